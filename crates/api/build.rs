@@ -1,6 +1,7 @@
 //! Compiles every file under `/proto` with protox, so that no `protoc` is needed to build.
 //!
-//! Also derives the JSON form of the messages: fields keep their proto names, and enum values are written as strings.
+//! Also derives the JSON form of the messages: fields keep their proto names, and enum values are
+//! written as strings.
 
 use std::{env, fmt::Write as _, fs, path::PathBuf};
 
@@ -16,8 +17,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let package = root.join("deployinator/v1");
     println!("cargo:rerun-if-changed={}", root.display());
 
-    let mut files: Vec<PathBuf> =
-        fs::read_dir(&package)?.map(|entry| entry.map(|entry| entry.path())).collect::<Result<_, _>>()?;
+    let mut files: Vec<PathBuf> = fs::read_dir(&package)?
+        .map(|entry| entry.map(|entry| entry.path()))
+        .collect::<Result<_, _>>()?;
     files.retain(|file| file.extension().is_some_and(|extension| extension == "proto"));
     files.sort();
 
@@ -31,9 +33,13 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 }
 
 fn derive_json(mut builder: Builder, descriptors: &FileDescriptorSet) -> Builder {
-    let messages =
-        descriptors.file.iter().flat_map(|file| file.message_type.iter().map(move |it| (file.package(), it)));
-    for (package, message) in messages.filter(|(_, message)| !STRING_MESSAGES.contains(&message.name())) {
+    let messages = descriptors
+        .file
+        .iter()
+        .flat_map(|file| file.message_type.iter().map(move |it| (file.package(), it)));
+    for (package, message) in
+        messages.filter(|(_, message)| !STRING_MESSAGES.contains(&message.name()))
+    {
         let path = format!(".{package}.{}", message.name());
         let derived = "#[derive(serde::Serialize)]\n#[serde(rename_all = \"snake_case\")]";
         builder = builder.type_attribute(&path, derived);
@@ -56,7 +62,8 @@ fn derive_json(mut builder: Builder, descriptors: &FileDescriptorSet) -> Builder
         builder = builder.field_attribute(format!("Provenance.{part}"), skip_if_empty);
     }
     builder = builder.field_attribute("Policy.knows_gates", "#[serde(skip)]");
-    builder.field_attribute("Operator.caller", "#[serde(skip_serializing_if = \"Option::is_none\")]")
+    builder
+        .field_attribute("Operator.caller", "#[serde(skip_serializing_if = \"Option::is_none\")]")
 }
 
 /// The implementation of `Texts` for a message.
@@ -64,11 +71,15 @@ fn texts(message: &DescriptorProto) -> String {
     let name = message.name();
     let module: String = name
         .chars()
-        .flat_map(|letter| letter.is_uppercase().then_some('_').into_iter().chain(letter.to_lowercase()))
+        .flat_map(|letter| {
+            letter.is_uppercase().then_some('_').into_iter().chain(letter.to_lowercase())
+        })
         .skip(1)
         .collect();
     let mut body = String::new();
-    for field in message.field.iter().filter(|field| matches!(field.r#type(), Type::String | Type::Message)) {
+    for field in
+        message.field.iter().filter(|field| matches!(field.r#type(), Type::String | Type::Message))
+    {
         let field_name = field.name();
         let oneof = field.oneof_index.filter(|_| !field.proto3_optional());
         let _ = match oneof.and_then(|at| message.oneof_decl.get(usize::try_from(at).ok()?)) {
@@ -85,7 +96,9 @@ fn texts(message: &DescriptorProto) -> String {
         };
     }
     let edit = if body.is_empty() { "_" } else { "edit" };
-    format!("impl Texts for v1::{name} {{ fn edit_texts(&mut self, _: &str, {edit}: Edit) {{\n{body}}} }}\n")
+    format!(
+        "impl Texts for v1::{name} {{ fn edit_texts(&mut self, _: &str, {edit}: Edit) {{\n{body}}} }}\n"
+    )
 }
 
 fn camel_case(name: &str) -> String {

@@ -39,15 +39,16 @@ impl Builder {
             secret.display(),
             public.display()
         ))?;
-        builder.public_key = fs::read_to_string(&public).context("read the public key")?.trim().to_owned();
+        builder.public_key =
+            fs::read_to_string(&public).context("read the public key")?.trim().to_owned();
         Ok(builder)
     }
 
     /// Builds a release without publishing it.
     pub(crate) fn build(&self, recipe: &Recipe) -> Result<String> {
         let migration_log = self.dir.join("migrations");
-        let folder =
-            releases::write(&self.dir, recipe, &self.service, &migration_log).context("write a release")?;
+        let folder = releases::write(&self.dir, recipe, &self.service, &migration_log)
+            .context("write a release")?;
         self.build_from(&recipe.name, &folder)
     }
 
@@ -64,12 +65,14 @@ impl Builder {
 
     /// Signs a store path, so that hosts accept it.
     pub(crate) fn sign(&self, path: &str) -> Result<()> {
-        self.run(&format!("nix store sign -k {}/secret.key -r {path}", self.dir.display())).map(drop)
+        self.run(&format!("nix store sign -k {}/secret.key -r {path}", self.dir.display()))
+            .map(drop)
     }
 
     /// Copies a store path to the cache.
     pub(crate) fn publish(&self, path: &str, cache: &Path) -> Result<()> {
-        self.run(&format!("nix copy --to 'file://{}?compression=zstd' {path}", cache.display())).map(drop)
+        self.run(&format!("nix copy --to 'file://{}?compression=zstd' {path}", cache.display()))
+            .map(drop)
     }
 
     /// The signing key.
@@ -86,11 +89,15 @@ impl Builder {
         releases::migration_runs(&self.dir.join("migrations"))
     }
 
-    /// A shell command that runs with the builder's own store mounted at `/nix`. It inherits only `PATH`.
+    /// A shell command that runs with the builder's own store mounted at `/nix`. It inherits only
+    /// `PATH`.
     pub(crate) fn command(&self, line: &str) -> Command {
-        let script = format!("set -e; mkdir -p /nix; mount --bind {}/nix /nix; {line}", self.dir.display());
+        let script =
+            format!("set -e; mkdir -p /nix; mount --bind {}/nix /nix; {line}", self.dir.display());
         let mut command = Command::new("unshare");
-        command.args(["--mount", "--propagation", "private", "sh", "-c", &script]).stdin(Stdio::null());
+        command
+            .args(["--mount", "--propagation", "private", "sh", "-c", &script])
+            .stdin(Stdio::null());
         command.env_clear().envs(env::var_os("PATH").map(|path| ("PATH", path)));
         command.env("HOME", &self.dir).env("NIX_CONFIG", NIX_CONFIG);
         command

@@ -1,4 +1,5 @@
-//! A binary cache over HTTP, for hosts and builders. It can stop responding, even in the middle of a response.
+//! A binary cache over HTTP, for hosts and builders. It can stop responding, even in the middle of
+//! a response.
 
 use std::{
     convert::Infallible,
@@ -54,7 +55,8 @@ impl Cache {
                 let _ = stream.set_nodelay(true);
                 let shared = shared.clone();
                 let files = files.clone();
-                let respond = service_fn(move |request| respond(shared.clone(), files.clone(), request));
+                let respond =
+                    service_fn(move |request| respond(shared.clone(), files.clone(), request));
                 // Connection errors concern only the client.
                 tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), respond));
             }
@@ -133,7 +135,8 @@ async fn respond(
         }
     };
     let Some(stalls) = stalls else { return std::future::pending().await };
-    let is_safe_path = Path::new(path).components().all(|part| matches!(part, Component::Normal(_)));
+    let is_safe_path =
+        Path::new(path).components().all(|part| matches!(part, Component::Normal(_)));
     if is_safe_path && request.method() == Method::PUT {
         let file = folder.join(path);
         let status = match write(&file, request.into_body()).await {
@@ -148,7 +151,8 @@ async fn respond(
     let status = if contents.is_some() { StatusCode::OK } else { StatusCode::NOT_FOUND };
     let mut bytes = Bytes::from(contents.unwrap_or_default());
     let withheld = if stalls { bytes.split_off(bytes.len() / 2) } else { Bytes::new() };
-    let mut response = Response::new(File { bytes: Some(bytes), withheld_bytes: withheld.len() as u64 });
+    let mut response =
+        Response::new(File { bytes: Some(bytes), withheld_bytes: withheld.len() as u64 });
     *response.status_mut() = status;
     Ok(response)
 }

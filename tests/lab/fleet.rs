@@ -13,7 +13,9 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use api::v1::deployinator_client::DeployinatorClient;
 use demo::{programs::Programs, releases::Recipe};
-use fakeaws::{AccessKey, Control, NewBalancer, NewInstance, NewKey, NewListener, Options, Server, Settings};
+use fakeaws::{
+    AccessKey, Control, NewBalancer, NewInstance, NewKey, NewListener, Options, Server, Settings,
+};
 use serde_json::Value;
 use tokio::{
     process::Command,
@@ -31,8 +33,8 @@ use crate::{
 
 /// The timeout of every wait, long enough for a busy machine.
 pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(150);
-/// Behind an NLB, the lab's agents drain for [`Lab::lag`] plus this margin, instead of the usual two minutes. The margin
-/// exceeds the longest request.
+/// Behind an NLB, the lab's agents drain for [`Lab::lag`] plus this margin, instead of the usual
+/// two minutes. The margin exceeds the longest request.
 const NLB_DRAIN_MARGIN: Duration = Duration::from_secs(10);
 /// The agents' port.
 pub(crate) const AGENT_PORT: u16 = 7100;
@@ -62,7 +64,8 @@ pub(crate) struct Lab {
     pub(crate) frontends: BTreeMap<String, SocketAddr>,
     /// The duration of long requests, in milliseconds.
     pub(crate) long_ms: RangeInclusive<u64>,
-    /// How long the NLB keeps using a deregistered target. `None` if HAProxy does not emulate an NLB.
+    /// How long the NLB keeps using a deregistered target. `None` if HAProxy does not emulate an
+    /// NLB.
     pub(crate) lag: Option<Duration>,
     /// The network that connects the hosts.
     pub(crate) net: Net,
@@ -77,8 +80,10 @@ impl Lab {
     /// Sets up a cloud, with hosts that are off.
     pub(crate) async fn new(layout: Layout) -> Result<Self> {
         let net = Net::new()?;
-        let dir =
-            tempfile::Builder::new().prefix("deployinator-lab-").tempdir().context("create a directory")?;
+        let dir = tempfile::Builder::new()
+            .prefix("deployinator-lab-")
+            .tempdir()
+            .context("create a directory")?;
         let at = |port| SocketAddr::from((LAB_ADDRESS, port));
         let options = Options {
             api: at(4566),
@@ -88,24 +93,28 @@ impl Lab {
         };
         let server = Server::start(options).await.context("start the cloud")?;
         let cloud = server.control();
-        let front = NewBalancer { name: "front".to_owned(), kind: layout.kind, ..NewBalancer::default() };
+        let front =
+            NewBalancer { name: "front".to_owned(), kind: layout.kind, ..NewBalancer::default() };
         cloud.make_balancer(&front).await?;
         let mut frontends = BTreeMap::new();
         let mut arns = BTreeMap::new();
         for (port, service) in (FRONTEND_PORT..).zip(&layout.services) {
             let Some(group) = &service.group else { continue };
-            let created = cloud.put_group(service.name, group).await.context("create a target group")?;
+            let created =
+                cloud.put_group(service.name, group).await.context("create a target group")?;
             arns.insert(service.name, created.arn);
             let listener = NewListener { address: at(port), group: service.name.to_owned() };
             let created = cloud.listen("front", &listener).await.context("create a listener")?;
             frontends.insert(service.name.to_owned(), created.address);
         }
-        let access_key = cloud.make_key(&NewKey::user(ENGINEER)).await.context("create an access key")?;
+        let access_key =
+            cloud.make_key(&NewKey::user(ENGINEER)).await.context("create an access key")?;
         let cache = Cache::start(&dir.path().join("cache"), at(8092)).await?;
         let builder = Builder::new(dir.path())?;
         let programs = Programs::find()?;
         let timeline = dir.path().join(TIMELINE);
-        let resources = Resources { cache: &cache.url, key: &builder.public_key, timeline: &timeline };
+        let resources =
+            Resources { cache: &cache.url, key: &builder.public_key, timeline: &timeline };
         let configuration = layout.configuration(&resources, &arns);
         let mut lab = Self {
             cloud,
@@ -220,7 +229,9 @@ impl Lab {
         command.args(arguments).env("DEPLOYINATOR_AGENTS", agents.join(",")).stdin(Stdio::null());
         // The user has AWS credentials and no other configuration.
         command.env("DEPLOYINATOR_TLS", "aws:lab").env("HOME", self.dir.path());
-        command.env("AWS_ENDPOINT_URL", self.server.api_url()).env("AWS_REGION", Settings::default().region);
+        command
+            .env("AWS_ENDPOINT_URL", self.server.api_url())
+            .env("AWS_REGION", Settings::default().region);
         command
             .env("AWS_ACCESS_KEY_ID", &self.access_key.id)
             .env("AWS_SECRET_ACCESS_KEY", &self.access_key.secret);
@@ -250,12 +261,21 @@ impl Lab {
     }
 
     /// Pushes a release and waits for the rollout. Returns the exit code and the output.
-    pub(crate) async fn push_to(&self, service: &str, path: &str, policy: &str) -> Result<(i32, String)> {
+    pub(crate) async fn push_to(
+        &self,
+        service: &str,
+        path: &str,
+        policy: &str,
+    ) -> Result<(i32, String)> {
         let policy = self.policy(policy)?.display().to_string();
-        let output =
-            self.run_cli(&["push", path, "--service", service, "--policy", &policy, "--wait"]).await?;
-        let text =
-            format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+        let output = self
+            .run_cli(&["push", path, "--service", service, "--policy", &policy, "--wait"])
+            .await?;
+        let text = format!(
+            "{}{}",
+            String::from_utf8_lossy(&output.stdout),
+            String::from_utf8_lossy(&output.stderr)
+        );
         Ok((output.status.code().unwrap_or(-1), text))
     }
 
@@ -267,7 +287,8 @@ impl Lab {
     /// Writes a policy.
     pub(crate) fn policy(&self, text: &str) -> Result<PathBuf> {
         // Use a unique file, because two services may be pushed at once.
-        let file = tempfile::Builder::new().prefix("policy-").suffix(".toml").tempfile_in(self.dir.path());
+        let file =
+            tempfile::Builder::new().prefix("policy-").suffix(".toml").tempfile_in(self.dir.path());
         let (_, path) = file.context("create a policy")?.keep().context("keep a policy")?;
         fs::write(&path, text).context("write a policy")?;
         Ok(path)

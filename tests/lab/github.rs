@@ -60,9 +60,16 @@ impl Drop for GitHub {
     }
 }
 
-fn respond(request: &Request<Incoming>, job: &str, job_taken_at: &OnceLock<Instant>) -> Response<String> {
-    let authorization =
-        request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok()).unwrap_or_default();
+fn respond(
+    request: &Request<Incoming>,
+    job: &str,
+    job_taken_at: &OnceLock<Instant>,
+) -> Response<String> {
+    let authorization = request
+        .headers()
+        .get(AUTHORIZATION)
+        .and_then(|value| value.to_str().ok())
+        .unwrap_or_default();
     let has_token = |token: &str| authorization.strip_prefix("Bearer ") == Some(token);
     let (status, text) = match (request.method(), request.uri().path()) {
         (&Method::POST, "/orgs/acme/actions/runners/registration-token") if has_token(TOKEN) => {

@@ -1,5 +1,5 @@
-//! A real HAProxy that mirrors the targets of a fakeaws group. It exposes failures that fakeaws' own data plane would
-//! get wrong or tolerate.
+//! A real HAProxy that mirrors the targets of a fakeaws group. It exposes failures that fakeaws'
+//! own data plane would get wrong or tolerate.
 
 use std::{
     collections::BTreeMap,
@@ -53,8 +53,9 @@ pub(crate) struct Haproxy {
 }
 
 impl Haproxy {
-    /// Starts HAProxy with the group's targets. With `lag`, it emulates an NLB: it forwards TCP, never closes
-    /// connections, and sends new ones to a deregistered target for that long, whatever the API reports.
+    /// Starts HAProxy with the group's targets. With `lag`, it emulates an NLB: it forwards TCP,
+    /// never closes connections, and sends new ones to a deregistered target for that long,
+    /// whatever the API reports.
     pub(crate) async fn start(cloud: Control, group: &str, lag: Option<Duration>) -> Result<Self> {
         let free = TcpListener::bind((LAB_ADDRESS, 0)).await.context("find a port for HAProxy")?;
         let frontend = free.local_addr().context("read the local address")?;
@@ -62,7 +63,8 @@ impl Haproxy {
         let dir = tempfile::tempdir().context("create a directory for HAProxy")?;
         let file = dir.path().join("haproxy.cfg");
         let socket = dir.path().join("socket");
-        fs::write(&file, configuration(&socket, frontend, lag.is_some())).context("configure HAProxy")?;
+        fs::write(&file, configuration(&socket, frontend, lag.is_some()))
+            .context("configure HAProxy")?;
         let mut command = Command::new("haproxy");
         command.args(["-db", "-q", "-f"]).arg(&file).stdin(Stdio::null()).kill_on_drop(true);
         let process = command.spawn().context("start HAProxy")?;
@@ -147,7 +149,8 @@ impl TargetSync {
         let Some(lag) = self.lag else { return desired };
         match (self.applied.get(&number), desired) {
             (Some(ServerState::Ready(port)), ServerState::Drain(_) | ServerState::Removed) => {
-                let deregistered_at = self.deregistered_at.entry(number).or_insert_with(Instant::now);
+                let deregistered_at =
+                    self.deregistered_at.entry(number).or_insert_with(Instant::now);
                 if deregistered_at.elapsed() < lag {
                     ServerState::Ready(*port)
                 } else {
@@ -186,7 +189,8 @@ fn desired_state(targets: &[TargetView], number: u8) -> ServerState {
     let instance = crate::fleet::instance_id(host_of(number));
     let ip = address(host_of(number)).to_string();
     let mut matching = targets.iter().filter(|target| target.id == instance || target.id == ip);
-    let Some(target) = matching.find(|target| (target.port == BESIDE_PORT) == (number > HOSTS)) else {
+    let Some(target) = matching.find(|target| (target.port == BESIDE_PORT) == (number > HOSTS))
+    else {
         return ServerState::Removed;
     };
     match target.state.as_str() {
@@ -201,11 +205,17 @@ fn commands(number: u8, desired: ServerState) -> String {
     let address: Ipv4Addr = address(host_of(number));
     match desired {
         ServerState::Ready(port) => {
-            format!("set server {server} addr {address} port {port}; set server {server} state ready")
+            format!(
+                "set server {server} addr {address} port {port}; set server {server} state ready"
+            )
         }
         ServerState::Drain(port) => {
-            format!("set server {server} addr {address} port {port}; set server {server} state drain")
+            format!(
+                "set server {server} addr {address} port {port}; set server {server} state drain"
+            )
         }
-        ServerState::Removed => format!("set server {server} state maint; shutdown sessions server {server}"),
+        ServerState::Removed => {
+            format!("set server {server} state maint; shutdown sessions server {server}")
+        }
     }
 }

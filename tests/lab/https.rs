@@ -1,5 +1,5 @@
-//! The external systems that an HTTPS site needs: DNS, an ACME server (pebble), a package repository with Caddy, and
-//! clients.
+//! The external systems that an HTTPS site needs: DNS, an ACME server (pebble), a package
+//! repository with Caddy, and clients.
 
 use std::{
     env, fs,
@@ -30,7 +30,8 @@ pub(crate) const ROOT_CERTIFICATE: &str = "root.crt";
 
 const POST: &[&str] = &["--data", "a=1"];
 const THINK_TIME: Duration = Duration::from_millis(50);
-/// A script that indexes the packages in the current directory, and makes it the host's only apt source.
+/// A script that indexes the packages in the current directory, and makes it the host's only apt
+/// source.
 const REPOSITORY: &str = r#"
 for file in *.deb; do
     dpkg-deb --field "$file"
@@ -39,8 +40,9 @@ done > Packages
 rm -rf /etc/apt/sources.list.d/* /var/lib/apt/lists/* /usr/sbin/policy-rc.d
 echo "deb [trusted=yes] file:$PWD ./" > /etc/apt/sources.list
 "#;
-/// An HTTP server that responds with its release's name. `/slow` takes a second, and `/cut` closes the connection
-/// without a response. SIGTERM aborts requests in flight, so only a drain protects them.
+/// An HTTP server that responds with its release's name. `/slow` takes a second, and `/cut` closes
+/// the connection without a response. SIGTERM aborts requests in flight, so only a drain protects
+/// them.
 const SERVE: &str = r#"#!/usr/bin/python3
 import http.server, os, time
 class Handler(http.server.BaseHTTPRequestHandler):
@@ -67,20 +69,25 @@ pub(crate) struct Internet {
 }
 
 impl Internet {
-    /// Points [`DOMAIN`] at the host with the index `front`, and lets all hosts install Caddy and runc.
+    /// Points [`DOMAIN`] at the host with the index `front`, and lets all hosts install Caddy and
+    /// runc.
     pub(crate) async fn start(user: &Workstation, front: usize) -> Result<Self> {
         Self::with_lifetime(user, front, Duration::from_secs(90 * 86_400)).await
     }
 
     /// Like [`Self::start`], with certificates that are valid for `lifetime`.
-    pub(crate) async fn with_lifetime(user: &Workstation, front: usize, lifetime: Duration) -> Result<Self> {
+    pub(crate) async fn with_lifetime(
+        user: &Workstation,
+        front: usize,
+        lifetime: Duration,
+    ) -> Result<Self> {
         let path = |name: &str| user.home.join(name).display().to_string();
         point_dns_to(user, &[front])?;
         net::run(&["mount", "--bind", &path("hosts"), "/etc/hosts"])?;
 
         let repository = user.shared_dir().join("repository");
-        let packages =
-            env::var("LAB_PACKAGES").context("LAB_PACKAGES is not set: run this with `cargo lab`")?;
+        let packages = env::var("LAB_PACKAGES")
+            .context("LAB_PACKAGES is not set: run this with `cargo lab`")?;
         net::run(&["cp", "-r", &packages, &repository.display().to_string()])?;
         for host in 0..user.hosts.len() {
             // A Debian 13 host has its own packages.
@@ -112,14 +119,20 @@ impl Internet {
         fs::write(path("pebble.json"), config.to_string())?;
         let mut pebble = Command::new("pebble");
         pebble.args(["-config", &path("pebble.json")]).env_clear().stdout(Stdio::null());
-        pebble.env("PATH", "/usr/bin").env("PEBBLE_VA_NOSLEEP", "1").env("PEBBLE_WFE_NONCEREJECT", "0");
+        pebble
+            .env("PATH", "/usr/bin")
+            .env("PEBBLE_VA_NOSLEEP", "1")
+            .env("PEBBLE_WFE_NONCEREJECT", "0");
         // Each renewal must pass a challenge.
         pebble.env("PEBBLE_AUTHZREUSE", "0");
-        let internet =
-            Self { pebble: pebble.spawn().context("start pebble")?, root: user.home.join(ROOT_CERTIFICATE) };
+        let internet = Self {
+            pebble: pebble.spawn().context("start pebble")?,
+            root: user.home.join(ROOT_CERTIFICATE),
+        };
         let url = format!("https://{}:15000/roots/0", net::LAB_ADDRESS);
-        let fetch =
-            async || net::run(&["curl", "-fsS", "--noproxy", "*", "--cacert", &certificate, &url]).ok();
+        let fetch = async || {
+            net::run(&["curl", "-fsS", "--noproxy", "*", "--cacert", &certificate, &url]).ok()
+        };
         fs::write(&internet.root, poll_until("pebble answers", fetch).await?)?;
         Ok(internet)
     }
@@ -151,7 +164,9 @@ impl Internet {
             })
         };
         SiteLoad {
-            threads: [("/", &[][..]), ("/", POST), ("/slow", &[]), ("/slow", POST)].map(spawn_client).into(),
+            threads: [("/", &[][..]), ("/", POST), ("/slow", &[]), ("/slow", POST)]
+                .map(spawn_client)
+                .into(),
             results,
             stop,
         }
@@ -167,19 +182,36 @@ impl Drop for Internet {
 
 /// Sets the DNS records of [`DOMAIN`] to the hosts with these indexes.
 pub(crate) fn point_dns_to(user: &Workstation, hosts: &[usize]) -> Result<()> {
-    point_dns_to_addresses(user, &hosts.iter().map(|host| user.hosts[*host].address).collect::<Vec<_>>())
+    point_dns_to_addresses(
+        user,
+        &hosts.iter().map(|host| user.hosts[*host].address).collect::<Vec<_>>(),
+    )
 }
 
 pub(crate) fn point_dns_to_addresses(user: &Workstation, addresses: &[Ipv4Addr]) -> Result<()> {
     let mut records = format!("127.0.0.1 localhost\n{} {MISDIRECTED_DOMAIN}\n", net::LAB_ADDRESS);
     records.extend(
-        addresses.iter().map(|address| format!("{address} {DOMAIN} www.{DOMAIN} blog.example.com\n")),
+        addresses
+            .iter()
+            .map(|address| format!("{address} {DOMAIN} www.{DOMAIN} blog.example.com\n")),
     );
     fs::write(user.home.join("hosts"), records).context("write the DNS records")
 }
 
 fn request(root: &str, url: &str, options: &[&str]) -> Result<String> {
-    let curl = ["curl", "-sSL", "--noproxy", "*", "-m", "20", "--cacert", root, "-w", " %{http_code}", url];
+    let curl = [
+        "curl",
+        "-sSL",
+        "--noproxy",
+        "*",
+        "-m",
+        "20",
+        "--cacert",
+        root,
+        "-w",
+        " %{http_code}",
+        url,
+    ];
     net::run(&[&curl, options].concat())
 }
 
@@ -190,8 +222,8 @@ pub(crate) struct SiteLoad {
 }
 
 impl SiteLoad {
-    /// Asserts that all requests since the last call succeeded. `reloads` is the number of Caddy reloads in that time:
-    /// each reload may drop one connection per client.
+    /// Asserts that all requests since the last call succeeded. `reloads` is the number of Caddy
+    /// reloads in that time: each reload may drop one connection per client.
     pub(crate) fn assert_no_failures(&self, step: &str, reloads: usize) -> Result<()> {
         let results = std::mem::take(&mut *self.results.lock().expect("lock poisoned"));
         let errors: Vec<_> =
@@ -220,7 +252,11 @@ impl Drop for SiteLoad {
 }
 
 /// Writes a release that answers with `name` to the folder of that name.
-pub(crate) fn write_site_release(user: &Workstation, name: &str, manifest: Option<&str>) -> Result<()> {
+pub(crate) fn write_site_release(
+    user: &Workstation,
+    name: &str,
+    manifest: Option<&str>,
+) -> Result<()> {
     let folder = user.home.join(name);
     fs::create_dir_all(folder.join("bin"))?;
     fs::write(folder.join("name"), name)?;
@@ -234,7 +270,8 @@ pub(crate) fn write_site_release(user: &Workstation, name: &str, manifest: Optio
 
 /// Lists the files, accounts and processes that Deployinator, its services or Caddy left on a host.
 pub(crate) fn leftovers(user: &Workstation, host: usize) -> Result<String> {
-    // `/etc/deployinator` and `/var/lib/deployinator` are mount points in the lab, so they remain as empty folders.
+    // `/etc/deployinator` and `/var/lib/deployinator` are mount points in the lab, so they remain
+    // as empty folders.
     let script = "find /etc/deployinator /var/lib/deployinator /usr/local -mindepth 1 ! -path /usr/local/bin; \
                   find /etc /run /var/lib /var/log -maxdepth 5 \\( -path /run/host -o -path /var/lib/apt \\) -prune -o \\( -name '*deployinator*' -o -name caddy \\) \
                   ! -path /etc/deployinator ! -path /var/lib/deployinator -print; \

@@ -1,6 +1,8 @@
 //! The configuration of a lab: hosts, services and the cloud's behaviour.
 
-use std::{collections::BTreeMap, fmt::Write as _, ops::RangeInclusive, path::Path, time::Duration};
+use std::{
+    collections::BTreeMap, fmt::Write as _, ops::RangeInclusive, path::Path, time::Duration,
+};
 
 use fakeaws::{BalancerKind, GroupOptions, Settings};
 
@@ -24,7 +26,12 @@ pub(crate) struct ServiceConfig {
 impl ServiceConfig {
     /// A service behind a balancer.
     pub(crate) fn balanced(name: &'static str, port: u16, group: GroupOptions) -> Self {
-        Self { name, port, group: Some(GroupOptions { port, ..group }), extra_config: String::new() }
+        Self {
+            name,
+            port,
+            group: Some(GroupOptions { port, ..group }),
+            extra_config: String::new(),
+        }
     }
 
     /// A service without a balancer or a probe.
@@ -56,8 +63,8 @@ pub(crate) struct Layout {
     pub(crate) kind: BalancerKind,
     /// Makes HAProxy emulate an NLB that keeps using a deregistered target for this long.
     pub(crate) lag: Option<Duration>,
-    /// The duration of long requests, in milliseconds. It must be shorter than a drain, because the balancer aborts
-    /// requests that outlast the drain.
+    /// The duration of long requests, in milliseconds. It must be shorter than a drain, because
+    /// the balancer aborts requests that outlast the drain.
     pub(crate) long_ms: RangeInclusive<u64>,
 }
 
@@ -88,7 +95,11 @@ pub(crate) struct Resources<'a> {
 
 impl Layout {
     /// The configuration of each host. `arns` maps each service to the ARN of its target group.
-    pub(crate) fn configuration(&self, resources: &Resources<'_>, arns: &BTreeMap<&str, String>) -> String {
+    pub(crate) fn configuration(
+        &self,
+        resources: &Resources<'_>,
+        arns: &BTreeMap<&str, String>,
+    ) -> String {
         let Resources { cache, key, timeline } = resources;
         let (tag, value) = TAG;
         let expected = self.hosts;
@@ -129,7 +140,8 @@ poll = "5s"
             );
             let _ = writeln!(text, "\n[service.{name}]\nport = {port}\n{environment}");
             if let Some(arn) = arns.get(name) {
-                let balancer = format!("{{ kind = \"aws\", target_groups = [{{ arn = \"{arn}\" }}] }}");
+                let balancer =
+                    format!("{{ kind = \"aws\", target_groups = [{{ arn = \"{arn}\" }}] }}");
                 let _ = writeln!(
                     text,
                     "probe = {{ kind = \"http\", path = \"/healthz\" }}\nbalancer = {balancer}"

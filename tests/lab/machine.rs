@@ -32,13 +32,15 @@ pub(crate) struct MachineOptions {
     pub(crate) environment: Vec<(String, String)>,
     /// A size limit for the host's Nix store.
     pub(crate) store_bytes: Option<u64>,
-    /// Boots a real systemd, which runs the agent from these programs. Otherwise the lab runs the agent.
+    /// Boots a real systemd, which runs the agent from these programs. Otherwise the lab runs the
+    /// agent.
     pub(crate) systemd: Option<Programs>,
     /// With a real systemd: the host installs itself from userdata.
     pub(crate) first_boot: Option<FirstBoot>,
     /// With a real systemd: none of our programs is installed.
     pub(crate) bare: bool,
-    /// With a real systemd: the host's root file system. By default it is that of the machine that runs the lab.
+    /// With a real systemd: the host's root file system. By default it is that of the machine that
+    /// runs the lab.
     pub(crate) root: Option<PathBuf>,
     /// Whether its instance also has a public address.
     pub(crate) has_public_address: bool,
@@ -88,7 +90,8 @@ impl Machine {
         fs::write(self.disk.join("etc/deployinator.toml"), text).context("write a configuration")
     }
 
-    /// Switches the host on. The agent does not run yet, unless the host has a systemd that starts it.
+    /// Switches the host on. The agent does not run yet, unless the host has a systemd that starts
+    /// it.
     pub(crate) fn power_on(&mut self) -> Result<()> {
         ensure!(self.running.is_none(), "h{} is on already", self.number);
         self.running = Some(match &self.options.systemd {
@@ -102,7 +105,9 @@ impl Machine {
         let name = net::namespace(self.number);
         let disk = self.disk.display().to_string();
         let store = match self.options.store_bytes {
-            Some(bytes) => format!("mount -t tmpfs -o size={bytes} tmpfs /nix; mkdir -p /nix/store"),
+            Some(bytes) => {
+                format!("mount -t tmpfs -o size={bytes} tmpfs /nix; mkdir -p /nix/store")
+            }
             None => format!("mount --bind {disk}/nix /nix"),
         };
         let boot = new_boot_id(&disk);
@@ -114,8 +119,18 @@ impl Machine {
         let mut launcher = Command::new("ip");
         cloud::clear_aws_env(&mut launcher);
         let mut launcher = launcher
-            .args(["netns", "exec", &name, "unshare", "--mount", "--uts", "--ipc", "--pid", "--fork"])
-            .args(["--kill-child", "--mount-proc", "--propagation", "private", "bash", "-c", &script])
+            .args([
+                "netns", "exec", &name, "unshare", "--mount", "--uts", "--ipc", "--pid", "--fork",
+            ])
+            .args([
+                "--kill-child",
+                "--mount-proc",
+                "--propagation",
+                "private",
+                "bash",
+                "-c",
+                &script,
+            ])
             .env("HOME", self.disk.join("root"))
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
@@ -142,7 +157,8 @@ impl Machine {
         let pids = self.pids_of("").unwrap_or_default();
         let Some(mut running) = self.running.take() else { return };
         let _ = kill(running.init_pid, Signal::KILL);
-        // The kernel kills the others only once init has exited, which can take a second on a busy machine.
+        // The kernel kills the others only once init has exited, which can take a second on a busy
+        // machine.
         for pid in pids {
             let _ = kill(pid, Signal::KILL);
         }
@@ -165,8 +181,11 @@ impl Machine {
 
     /// Starts its agent.
     pub(crate) fn start_agent(&mut self, program: &Path) -> Result<()> {
-        let log =
-            File::options().create(true).append(true).open(self.log()).context("open the agent's log")?;
+        let log = File::options()
+            .create(true)
+            .append(true)
+            .open(self.log())
+            .context("open the agent's log")?;
         let mut command = self.command(program)?;
         command.args(["run"]).stdout(log.try_clone()?).stderr(log).process_group(0);
         let running = self.running.as_mut().context("the host is off")?;
@@ -178,7 +197,8 @@ impl Machine {
     /// Sends a signal to its agent.
     pub(crate) fn signal_agent(&self, signal: Signal) -> Result<()> {
         let agent = self.running.as_ref().and_then(|running| running.agent.as_ref());
-        let agent = agent.with_context(|| format!("the agent of h{} is not running", self.number))?;
+        let agent =
+            agent.with_context(|| format!("the agent of h{} is not running", self.number))?;
         kill(only_child(agent.id())?, signal)
     }
 
@@ -259,7 +279,16 @@ pub(crate) fn kill(pid: i32, signal: Signal) -> Result<()> {
 fn nsenter(init_pid: i32) -> Command {
     let mut command = Command::new("nsenter");
     cloud::clear_aws_env(&mut command);
-    command.args(["-t", &init_pid.to_string(), "--mount", "--uts", "--ipc", "--net", "--pid", "--"]);
+    command.args([
+        "-t",
+        &init_pid.to_string(),
+        "--mount",
+        "--uts",
+        "--ipc",
+        "--net",
+        "--pid",
+        "--",
+    ]);
     command.stdin(Stdio::null());
     command
 }

@@ -44,8 +44,9 @@ impl Net {
         // Keep the namespace names private to this scenario.
         run(&["mount", "-t", "tmpfs", "tmpfs", "/run/netns"])?;
         run(&["ip", "link", "set", "lo", "up"])?;
-        // Without a fixed MAC address, a bridge uses the lowest MAC address among its ports. That can change when a
-        // host is added, which leaves the other hosts with stale ARP entries.
+        // Without a fixed MAC address, a bridge uses the lowest MAC address among its ports. That
+        // can change when a host is added, which leaves the other hosts with stale ARP
+        // entries.
         run(&["ip", "link", "add", BRIDGE, "address", MAC_ADDRESS, "type", "bridge"])?;
         run(&["ip", "addr", "add", &format!("{LAB_ADDRESS}/16"), "dev", BRIDGE])?;
         run(&["ip", "addr", "add", &format!("{METADATA}/32"), "dev", BRIDGE])?;
@@ -61,7 +62,9 @@ impl Net {
         let link_name = link_name(number);
         let address = address(number);
         run(&["ip", "netns", "add", &host])?;
-        run(&["ip", "link", "add", &link_name, "type", "veth", "peer", "name", "eth0", "netns", &host])?;
+        run(&[
+            "ip", "link", "add", &link_name, "type", "veth", "peer", "name", "eth0", "netns", &host,
+        ])?;
         run(&["ip", "link", "set", &link_name, "master", BRIDGE, "up"])?;
         run(&["ip", "-n", &host, "link", "set", "lo", "up"])?;
         run(&["ip", "-n", &host, "addr", "add", &format!("{address}/16"), "dev", "eth0"])?;
@@ -96,15 +99,28 @@ pub(crate) fn add_public_address(number: u8) -> Result<Ipv4Addr> {
 pub(crate) fn add_ipv6_address(number: u8) -> Result<String> {
     let address = format!("fd77::1:{number}");
     run(&["ip", "addr", "replace", "fd77::1/64", "dev", BRIDGE, "nodad"])?;
-    run(&["ip", "-n", &namespace(number), "addr", "add", &format!("{address}/64"), "dev", "eth0", "nodad"])?;
+    run(&[
+        "ip",
+        "-n",
+        &namespace(number),
+        "addr",
+        "add",
+        &format!("{address}/64"),
+        "dev",
+        "eth0",
+        "nodad",
+    ])?;
     Ok(address)
 }
 
 /// Checks that loopback is the only interface, so that no traffic can leave the lab.
 fn ensure_isolated() -> Result<()> {
     let devices = fs::read_to_string("/proc/net/dev").context("read /proc/net/dev")?;
-    let others: Vec<&str> =
-        devices.lines().filter_map(|line| line.split_once(':')).map(|(name, _)| name.trim()).collect();
+    let others: Vec<&str> = devices
+        .lines()
+        .filter_map(|line| line.split_once(':'))
+        .map(|(name, _)| name.trim())
+        .collect();
     ensure!(
         others.iter().all(|name| *name == "lo"),
         "a lab needs a network namespace of its own, and this one has {}: run it with `cargo lab`",

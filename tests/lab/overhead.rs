@@ -1,5 +1,5 @@
-//! Measures the overhead of a one-slot rollout. The baseline comes from the service's and the balancer's own records,
-//! never from an agent's.
+//! Measures the overhead of a one-slot rollout. The baseline comes from the service's and the
+//! balancer's own records, never from an agent's.
 
 use std::time::{Duration, SystemTime};
 
@@ -21,7 +21,8 @@ pub(crate) struct TimeBreakdown {
 }
 
 impl TimeBreakdown {
-    /// Measures the rollout that began at `pushed_at`. The balancer's counters must have been reset before it.
+    /// Measures the rollout that began at `pushed_at`. The balancer's counters must have been reset
+    /// before it.
     pub(crate) async fn measure(lab: &Lab, pushed_at: SystemTime, soak: Duration) -> Result<Self> {
         let samples = lab.cloud.samples(WEB).await.context("read the samples")?;
         let marks = Mark::read(&lab.timeline()).context("read the service's timeline")?;

@@ -1,9 +1,9 @@
-//! Fleets for system releases: containers with real systemd, sshd, nftables and Nix, behind HAProxy, with TLS and
-//! without AWS.
+//! Fleets for system releases: containers with real systemd, sshd, nftables and Nix, behind
+//! HAProxy, with TLS and without AWS.
 //!
-//! A host keeps its disk across reboots, and gets a new boot id, boot-time clock and network state. The scripts in
-//! `system/files` stand in for its firmware, for GRUB's choice of an entry, and for NixOS. They refuse to run outside
-//! such a host.
+//! A host keeps its disk across reboots, and gets a new boot id, boot-time clock and network state.
+//! The scripts in `system/files` stand in for its firmware, for GRUB's choice of an entry, and for
+//! NixOS. They refuse to run outside such a host.
 
 mod balancer;
 mod definition;

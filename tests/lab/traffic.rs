@@ -1,4 +1,5 @@
-//! Sends requests during a scenario, and checks the results. Half use fakeaws' data plane, and half use HAProxy.
+//! Sends requests during a scenario, and checks the results. Half use fakeaws' data plane, and half
+//! use HAProxy.
 
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
@@ -16,7 +17,8 @@ const MARGIN: Duration = Duration::from_millis(500);
 /// The pause after each request, which leaves most of the CPU to the fleet.
 const THINK_TIME: Duration = Duration::from_millis(25);
 
-/// The maximum age of a connection through an NLB, which does not notify clients when their host leaves.
+/// The maximum age of a connection through an NLB, which does not notify clients when their host
+/// leaves.
 const MAX_CONNECTION_AGE: Duration = Duration::from_secs(1);
 
 /// A running load.
@@ -51,7 +53,8 @@ impl Traffic {
         let haproxy = Haproxy::start(lab.cloud.clone(), service, lab.lag).await?;
         lab.cloud.reset(service).await.context("reset the counters")?;
         let calls_at_start = api_calls(lab).await?;
-        let front = *lab.frontends.get(service).with_context(|| format!("{service} has no balancer"))?;
+        let front =
+            *lab.frontends.get(service).with_context(|| format!("{service} has no balancer"))?;
         let via_fakeaws = start_load(lab, front);
         let via_haproxy = start_load(lab, haproxy.frontend);
         tokio::time::sleep(MARGIN).await;
@@ -63,7 +66,8 @@ impl Traffic {
         self.via_fakeaws.snapshot().failed + self.via_haproxy.snapshot().failed
     }
 
-    /// Like [`Self::stop`], but checks that no request failed and at least `min_hosts` hosts were always in service.
+    /// Like [`Self::stop`], but checks that no request failed and at least `min_hosts` hosts were
+    /// always in service.
     pub(crate) async fn assert_no_outage(
         self,
         lab: &Lab,
@@ -76,7 +80,10 @@ impl Traffic {
         for (balancer, totals) in [("fakeaws", &via_fakeaws), ("HAProxy", &via_haproxy)] {
             ensure!(totals.failed == 0, "requests by {balancer} failed: {:?}", totals.reasons);
             let kinds = [totals.long_requests, totals.uploads];
-            ensure!(kinds.iter().all(|kind| *kind > 0), "not every kind of request was sent by {balancer}");
+            ensure!(
+                kinds.iter().all(|kind| *kind > 0),
+                "not every kind of request was sent by {balancer}"
+            );
         }
         ensure!(balancer_failures == 0, "the balancer saw {balancer_failures} failures");
         ensure!(
@@ -89,22 +96,28 @@ impl Traffic {
     /// Stops the load, and prints figures.
     pub(crate) async fn stop(self, lab: &Lab, name: &str, took: Duration) -> Result<TrafficReport> {
         tokio::time::sleep(MARGIN).await;
-        let (via_fakeaws, via_haproxy) = tokio::join!(self.via_fakeaws.stop(), self.via_haproxy.stop());
+        let (via_fakeaws, via_haproxy) =
+            tokio::join!(self.via_fakeaws.stop(), self.via_haproxy.stop());
         drop(self.haproxy);
         let counters = lab.cloud.counters(self.service).await.context("read the counters")?;
         let samples = lab.cloud.samples(self.service).await.context("read the samples")?;
-        let min_in_service = samples.iter().map(|sample| sample.healthy).min().unwrap_or_default() as usize;
+        let min_in_service =
+            samples.iter().map(|sample| sample.healthy).min().unwrap_or_default() as usize;
         let sum = |field: fn(&Totals) -> u64| field(&via_fakeaws) + field(&via_haproxy);
         let mut calls = api_calls(lab).await?;
         for (action, count) in &mut calls {
-            *count = count.saturating_sub(self.calls_at_start.get(action).copied().unwrap_or_default());
+            *count =
+                count.saturating_sub(self.calls_at_start.get(action).copied().unwrap_or_default());
         }
         calls.retain(|_, count| *count > 0);
-        // Count metadata (IMDS) calls separately. They use no API quota, and their number grows with a rollout's
-        // duration, because hosts poll every 2 s.
-        let metadata: u64 =
-            calls.extract_if(.., |action, _| action.starts_with("imds:")).map(|(_, count)| count).sum();
-        let by_action: Vec<_> = calls.iter().map(|(action, count)| format!("{count} {action}")).collect();
+        // Count metadata (IMDS) calls separately. They use no API quota, and their number grows
+        // with a rollout's duration, because hosts poll every 2 s.
+        let metadata: u64 = calls
+            .extract_if(.., |action, _| action.starts_with("imds:"))
+            .map(|(_, count)| count)
+            .sum();
+        let by_action: Vec<_> =
+            calls.iter().map(|(action, count)| format!("{count} {action}")).collect();
         println!(
             "figures: {name}: {} hosts, {:.1} s, {} requests ({} by HAProxy; {} long, {} uploads), {} failed, {min_in_service} hosts in service at \
              the least, {} calls of AWS ({}), {metadata} of the metadata service",
@@ -118,14 +131,24 @@ impl Traffic {
             calls.values().sum::<u64>(),
             by_action.join(", "),
         );
-        Ok(TrafficReport { via_fakeaws, via_haproxy, min_in_service, balancer_failures: counters.failed() })
+        Ok(TrafficReport {
+            via_fakeaws,
+            via_haproxy,
+            min_in_service,
+            balancer_failures: counters.failed(),
+        })
     }
 }
 
-/// Short requests, plus long requests and uploads that last almost a whole drain, on keep-alive connections.
+/// Short requests, plus long requests and uploads that last almost a whole drain, on keep-alive
+/// connections.
 fn start_load(lab: &Lab, front: SocketAddr) -> Load {
-    let options =
-        LoadOptions { short_workers: 4, long_workers: 6, think_time: THINK_TIME, ..LoadOptions::new(front) };
+    let options = LoadOptions {
+        short_workers: 4,
+        long_workers: 6,
+        think_time: THINK_TIME,
+        ..LoadOptions::new(front)
+    };
     Load::start(LoadOptions {
         long_ms: lab.long_ms.clone(),
         max_connection_age: lab.lag.map(|_| MAX_CONNECTION_AGE),

@@ -74,29 +74,38 @@ impl Workstation {
             "IdentityFile {0}/id\nIdentitiesOnly yes\nUserKnownHostsFile {0}/known_hosts\nGlobalKnownHostsFile none\n",
             home.display()
         );
-        config.extend((1..=9).map(|n| format!("Host h{n}\nHostName {}\nUser lab-ann\n", net::address(n))));
+        config.extend(
+            (1..=9).map(|n| format!("Host h{n}\nHostName {}\nUser lab-ann\n", net::address(n))),
+        );
         fs::write(home.join("ssh_config"), config)?;
         Ok(Self { hosts: Vec::new(), net, home, programs: Programs::find()?, dir })
     }
 
-    /// Boots the next host, and returns its index. Its sshd is started through the command `wrapper`.
+    /// Boots the next host, and returns its index. Its sshd is started through the command
+    /// `wrapper`.
     pub(crate) async fn boot(&mut self, wrapper: &str) -> Result<usize> {
         self.boot_from(None, wrapper).await
     }
 
-    /// Boots the next host from a typical cloud image: minimal Debian 13, with ufw, and with SSH by IPv6.
+    /// Boots the next host from a typical cloud image: minimal Debian 13, with ufw, and with SSH by
+    /// IPv6.
     pub(crate) async fn boot_cloud_host(&mut self) -> Result<()> {
-        let root =
-            env::var("LAB_DEBIAN_13").context("LAB_DEBIAN_13 is not set: run this with `cargo lab`")?;
+        let root = env::var("LAB_DEBIAN_13")
+            .context("LAB_DEBIAN_13 is not set: run this with `cargo lab`")?;
         let index = self.boot_from(Some(root.into()), "env").await?;
         let host = &self.hosts[index];
         let ipv6 = net::add_ipv6_address(host.number)?;
-        self.shell(index, "grep -q 'VERSION_ID=.13' /etc/os-release; ufw limit 22/tcp; ufw --force enable")?;
+        self.shell(
+            index,
+            "grep -q 'VERSION_ID=.13' /etc/os-release; ufw limit 22/tcp; ufw --force enable",
+        )?;
         self.trust(index)?;
         let config = fs::read_to_string(self.home.join("ssh_config"))?;
         let ipv4 = host.address;
-        let config =
-            config.replace(&format!("HostName {ipv4}\n"), &format!("HostName {ipv6}\nHostKeyAlias {ipv4}\n"));
+        let config = config.replace(
+            &format!("HostName {ipv4}\n"),
+            &format!("HostName {ipv6}\nHostKeyAlias {ipv4}\n"),
+        );
         Ok(fs::write(self.home.join("ssh_config"), config)?)
     }
 
@@ -114,10 +123,12 @@ impl Workstation {
         let disk = host.disk.display().to_string();
         let address = host.address;
         self.hosts.push(host);
-        let sshd =
-            format!("systemd-run --unit lab-sshd {wrapper} /usr/sbin/sshd -D -e -f '{disk}/sshd_config'");
+        let sshd = format!(
+            "systemd-run --unit lab-sshd {wrapper} /usr/sbin/sshd -D -e -f '{disk}/sshd_config'"
+        );
         self.shell(index, &format!("cd '{disk}'{PREPARE_HOST}{sshd}"))?;
-        tests::poll_until("sshd listens", async || TcpStream::connect((address, 22)).await.ok()).await?;
+        tests::poll_until("sshd listens", async || TcpStream::connect((address, 22)).await.ok())
+            .await?;
         Ok(index)
     }
 
@@ -133,8 +144,10 @@ impl Workstation {
     /// Runs a script as root on a host, and returns its output.
     pub(crate) fn shell(&self, index: usize, script: &str) -> Result<String> {
         let mut command = self.hosts[index].command(Path::new("sh"))?;
-        let output =
-            command.env("PATH", "/usr/local/bin:/usr/sbin:/usr/bin").args(["-ec", script]).output()?;
+        let output = command
+            .env("PATH", "/usr/local/bin:/usr/sbin:/usr/bin")
+            .args(["-ec", script])
+            .output()?;
         ensure!(output.status.success(), "h{}: {script}: {output:?}", index + 1);
         Ok(String::from_utf8(output.stdout)?)
     }
@@ -159,20 +172,36 @@ impl Workstation {
     }
 
     /// Runs a CLI. Users other than ann have a home of their own, under hers.
-    pub(crate) async fn run(&self, cli: &Path, user: &str, arguments: &str, code: i32) -> Result<String> {
+    pub(crate) async fn run(
+        &self,
+        cli: &Path,
+        user: &str,
+        arguments: &str,
+        code: i32,
+    ) -> Result<String> {
         let home = if user == "ann" { self.home.clone() } else { self.home.join(user) };
         let mut command = Command::new(cli);
-        command.args(arguments.split(' ')).current_dir(&self.home).stdin(Stdio::null()).kill_on_drop(true);
+        command
+            .args(arguments.split(' '))
+            .current_dir(&self.home)
+            .stdin(Stdio::null())
+            .kill_on_drop(true);
         command.env_clear().env("PATH", "/usr/bin").env("HOME", home).env("USER", user);
         let started = Instant::now();
-        let output = timeout(COMMAND_TIMEOUT, command.output()).await.context(arguments.to_owned())??;
+        let output =
+            timeout(COMMAND_TIMEOUT, command.output()).await.context(arguments.to_owned())??;
         let text = String::from_utf8([output.stdout, output.stderr].concat())?;
         println!("{user}$ deployinator {arguments}    # {} s\n{text}", started.elapsed().as_secs());
-        ensure!(output.status.code() == Some(code), "{arguments}: {} instead of {code}", output.status);
+        ensure!(
+            output.status.code() == Some(code),
+            "{arguments}: {} instead of {code}",
+            output.status
+        );
         Ok(text)
     }
 
-    /// Runs a command that uses SSH. OpenSSH ignores `HOME`, so it needs the path of its configuration.
+    /// Runs a command that uses SSH. OpenSSH ignores `HOME`, so it needs the path of its
+    /// configuration.
     pub(crate) async fn cli_over_ssh(&self, arguments: &str, code: i32) -> Result<String> {
         self.cli(&format!("{arguments} --ssh-config ssh_config"), code).await
     }
@@ -181,7 +210,8 @@ impl Workstation {
         self.cli_over_ssh(&format!("setup {arguments}"), code).await
     }
 
-    /// Runs commands from the documentation, in the folder `shop` once that exists, and checks their exit code.
+    /// Runs commands from the documentation, in the folder `shop` once that exists, and checks
+    /// their exit code.
     pub(crate) async fn run_script(&self, commands: &str, code: i32) -> Result<String> {
         let project = self.home.join("shop");
         let mut shell = Command::new("sh");
@@ -193,7 +223,11 @@ impl Workstation {
         let output = shell.stdin(Stdio::null()).kill_on_drop(true).output().await?;
         let text = String::from_utf8(output.stdout)?;
         println!("$ {commands}{text}");
-        ensure!(output.status.code() == Some(code), "{commands}: {} instead of {code}", output.status);
+        ensure!(
+            output.status.code() == Some(code),
+            "{commands}: {} instead of {code}",
+            output.status
+        );
         Ok(text)
     }
 
@@ -217,11 +251,13 @@ pub(crate) async fn run_scenario(
     if outcome.is_err() {
         eprintln!("{}", log_tails(&user.hosts));
     }
-    let panics: Vec<_> = user.hosts.iter().flat_map(|it| panics(&it.log(), &it.disk.join("state"))).collect();
+    let panics: Vec<_> =
+        user.hosts.iter().flat_map(|it| panics(&it.log(), &it.disk.join("state"))).collect();
     ensure!(panics.is_empty(), "{}", panics.join("\n"));
     outcome
 }
 
 fn generate_key(file: &Path) -> Result<()> {
-    net::run(&["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", &file.display().to_string()]).map(drop)
+    net::run(&["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", &file.display().to_string()])
+        .map(drop)
 }

@@ -7,7 +7,11 @@ use demo::releases::Recipe;
 use crate::TestFleet;
 
 /// Sets a policy with short waits and the TOML `tables`, then pushes a good release.
-pub async fn push_with_policy(fixture: &TestFleet, release: &str, tables: &str) -> Result<v1::PushResponse> {
+pub async fn push_with_policy(
+    fixture: &TestFleet,
+    release: &str,
+    tables: &str,
+) -> Result<v1::PushResponse> {
     let source = fixture.release(&Recipe::good(release))?;
     fixture.set_policy(&format!("wave_soak = '0s'\n{tables}")).await?;
     Ok(fixture.push_at(0, &source, None).await??)

@@ -7,8 +7,13 @@ use tokio::time::timeout;
 
 use crate::fixture::{TestFleet, WAIT_TIMEOUT, poll_until};
 
-/// Runs `deployinator ARGUMENTS` against the agents of `hosts`. Returns the exit code, and stdout followed by stderr.
-pub async fn run_cli(fixture: &TestFleet, hosts: &[usize], arguments: &str) -> Result<(i32, String)> {
+/// Runs `deployinator ARGUMENTS` against the agents of `hosts`. Returns the exit code, and stdout
+/// followed by stderr.
+pub async fn run_cli(
+    fixture: &TestFleet,
+    hosts: &[usize],
+    arguments: &str,
+) -> Result<(i32, String)> {
     run_cli_with(fixture, &[], hosts, arguments).await
 }
 
@@ -29,8 +34,11 @@ pub async fn run_cli_with(
     command.args(arguments.split(' ')).stdin(Stdio::null()).kill_on_drop(true);
     let output = timeout(WAIT_TIMEOUT * 2, command.output()).await;
     let output = output.with_context(|| format!("waited until `{arguments}` exited"))??;
-    let text =
-        format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let text = format!(
+        "{}{}",
+        String::from_utf8_lossy(&output.stdout),
+        String::from_utf8_lossy(&output.stderr)
+    );
     Ok((output.status.code().context("missing exit code")?, text))
 }
 

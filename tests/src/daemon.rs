@@ -56,15 +56,23 @@ impl AgentCommand {
     async fn run_subcommand(&self, subcommand: &str) -> Result<AgentExit> {
         let mut command = Command::new(&self.program);
         command.envs(self.environment.iter().cloned());
-        command.arg(subcommand).arg("--config").arg(&self.config).stdin(Stdio::null()).kill_on_drop(true);
+        command
+            .arg(subcommand)
+            .arg("--config")
+            .arg(&self.config)
+            .stdin(Stdio::null())
+            .kill_on_drop(true);
         let result = timeout(WAIT_TIMEOUT, command.output())
             .await
             .with_context(|| format!("waited {WAIT_TIMEOUT:?} until the agent exited"))?
             .context("run the agent")?;
-        let output =
-            String::from_utf8_lossy(&result.stderr).into_owned() + &String::from_utf8_lossy(&result.stdout);
+        let output = String::from_utf8_lossy(&result.stderr).into_owned()
+            + &String::from_utf8_lossy(&result.stdout);
         anyhow::ensure!(!output.lines().any(demo::failure::is_panic), "{output}");
-        let code = result.status.code().with_context(|| format!("ended by {}\n{output}", result.status))?;
+        let code = result
+            .status
+            .code()
+            .with_context(|| format!("ended by {}\n{output}", result.status))?;
         Ok(AgentExit { code, output })
     }
 }

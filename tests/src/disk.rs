@@ -1,4 +1,5 @@
-//! State directories on small disks that can be filled or made read-only. Use within [`crate::with_own_mounts`].
+//! State directories on small disks that can be filled or made read-only. Use within
+//! [`crate::with_own_mounts`].
 
 use std::{
     fs::{self, File},
@@ -10,7 +11,8 @@ use std::{
 use anyhow::{Context, Result, bail};
 use demo::fleet::Agent;
 
-/// The disk's size: enough for the state of a small fleet, plus the space that staging a release must leave free.
+/// The disk's size: enough for the state of a small fleet, plus the space that staging a release
+/// must leave free.
 const BYTES: u64 = 128 << 20;
 /// The number of inodes.
 const INODES: u64 = 2000;
@@ -43,7 +45,8 @@ impl Disk {
     /// # Errors
     /// The reserve cannot be removed, or a write fails for a reason other than a full disk.
     pub fn fill_including_reserve(&self) -> Result<()> {
-        // Fill the disk first, because the agent would recreate its reserve on a disk that still has room.
+        // Fill the disk first, because the agent would recreate its reserve on a disk that still
+        // has room.
         self.fill()?;
         self.remove_reserve()?;
         self.fill()
@@ -80,7 +83,8 @@ impl Disk {
         Ok(())
     }
 
-    /// Makes `subdir` read-only, or the whole disk if it is the empty string. Open files stay writable.
+    /// Makes `subdir` read-only, or the whole disk if it is the empty string. Open files stay
+    /// writable.
     pub fn make_read_only(&mut self, subdir: &str) -> Result<()> {
         let path = self.path.join(subdir);
         let source = path.display().to_string();
@@ -108,7 +112,11 @@ fn mount(arguments: &[&str], path: &Path) -> Result<()> {
     let output = Command::new("mount").args(arguments).arg(path).stdin(Stdio::null()).output();
     let output = output.context("start mount")?;
     if !output.status.success() {
-        bail!("mount {arguments:?} {}: {}", path.display(), String::from_utf8_lossy(&output.stderr));
+        bail!(
+            "mount {arguments:?} {}: {}",
+            path.display(),
+            String::from_utf8_lossy(&output.stderr)
+        );
     }
     Ok(())
 }
@@ -116,7 +124,9 @@ fn mount(arguments: &[&str], path: &Path) -> Result<()> {
 fn remove(path: &Path) -> Result<()> {
     let removed = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
     match removed {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error).context("repair a disk"),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(error).context("repair a disk")
+        }
         _ => Ok(()),
     }
 }

@@ -1,4 +1,5 @@
-//! A file server that supports range requests and can truncate responses. It also stands in for a bucket.
+//! A file server that supports range requests and can truncate responses. It also stands in for a
+//! bucket.
 
 use std::{
     collections::{BTreeMap, hash_map::DefaultHasher},
@@ -55,14 +56,17 @@ impl FileServer {
 
     /// Like [`Self::start`], over TLS with this certificate.
     pub async fn start_tls(certificate: &Certificate) -> Result<Self> {
-        let (files, listener) = Self::listen("https", SocketAddr::from(([127, 0, 0, 1], 0))).await?;
+        let (files, listener) =
+            Self::listen("https", SocketAddr::from(([127, 0, 0, 1], 0))).await?;
         let server = files.clone();
         let acceptor = certificate.acceptor();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let server = server.clone();
                 let acceptor = acceptor.clone();
-                tokio::spawn(async move { server.respond(acceptor.accept(stream).await.ok()?).await });
+                tokio::spawn(
+                    async move { server.respond(acceptor.accept(stream).await.ok()?).await },
+                );
             }
         });
         Ok(files)
@@ -82,7 +86,8 @@ impl FileServer {
 
     /// Serves a file under its own name. Returns its URL.
     pub fn put(&self, file: &Path) -> Result<String> {
-        let name = file.file_name().and_then(|name| name.to_str()).context("missing name of a file")?;
+        let name =
+            file.file_name().and_then(|name| name.to_str()).context("missing name of a file")?;
         let content = fs::read(file).with_context(|| format!("read {}", file.display()))?;
         self.with(|inner| inner.files.insert(format!("/releases/{name}"), content));
         Ok(format!("{}/releases/{name}", self.url()))
@@ -136,13 +141,19 @@ impl FileServer {
         let condition = header("if-range").or_else(|| header("if-match"));
         let (head, body) = self.with(|inner| {
             inner.request_count += 1;
-            let token =
-                header("private-token").or_else(|| query.strip_prefix("private_token=").map(str::to_owned));
+            let token = header("private-token")
+                .or_else(|| query.strip_prefix("private_token=").map(str::to_owned));
             if inner.token.is_some() && token != inner.token {
-                return ("HTTP/1.1 401 Unauthorized\r\ncontent-length: 0\r\n\r\n".to_owned(), Vec::new());
+                return (
+                    "HTTP/1.1 401 Unauthorized\r\ncontent-length: 0\r\n\r\n".to_owned(),
+                    Vec::new(),
+                );
             }
             let Some(file) = inner.files.get(path) else {
-                return ("HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n".to_owned(), Vec::new());
+                return (
+                    "HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n".to_owned(),
+                    Vec::new(),
+                );
             };
             let mut hasher = DefaultHasher::new();
             file.hash(&mut hasher);
@@ -164,7 +175,10 @@ impl FileServer {
                 }
                 None => "200 OK".to_owned(),
             };
-            let head = format!("HTTP/1.1 {status}\r\netag: {tag}\r\ncontent-length: {}\r\n\r\n", rest.len());
+            let head = format!(
+                "HTTP/1.1 {status}\r\netag: {tag}\r\ncontent-length: {}\r\n\r\n",
+                rest.len()
+            );
             if inner.truncations_left > 0 {
                 inner.truncations_left -= 1;
                 rest.truncate(rest.len() / 2);

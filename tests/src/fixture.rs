@@ -35,8 +35,8 @@ use crate::{
 /// The timeout of every wait, long enough for a busy machine.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(45);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The pause after each short request of a load. Its eight workers together then send about one request every 3 ms,
-/// which leaves CPU for the agents.
+/// The pause after each short request of a load. Its eight workers together then send about one
+/// request every 3 ms, which leaves CPU for the agents.
 pub const THINK_TIME: Duration = Duration::from_millis(25);
 
 /// The extension of the file in which a migration counts its runs.
@@ -58,8 +58,8 @@ pub fn policy() -> v1::Policy {
     }
 }
 
-/// A fleet, its balancer and a directory for releases. Dropping it kills its processes and removes its files, and
-/// fails the test if an agent or a keeper has panicked.
+/// A fleet, its balancer and a directory for releases. Dropping it kills its processes and removes
+/// its files, and fails the test if an agent or a keeper has panicked.
 pub struct TestFleet {
     /// The agents.
     pub fleet: Fleet,
@@ -99,7 +99,8 @@ impl TestFleet {
     /// A program is missing, or an instance cannot be launched.
     pub async fn in_cloud(hosts: usize, cloud: &Cloud, service: &str) -> Result<Self> {
         let account = Some(cloud.account());
-        let options = FleetOptions { hosts, account, service: service.to_owned(), ..FleetOptions::default() };
+        let options =
+            FleetOptions { hosts, account, service: service.to_owned(), ..FleetOptions::default() };
         let fixture = Self::from_options(options, None, "", Fleet::new)?;
         for agent in &fixture.fleet.agents {
             cloud.launch(agent).await?;
@@ -115,8 +116,12 @@ impl TestFleet {
         new_fleet: fn(&Path, &FleetOptions, Programs) -> Result<Fleet>,
     ) -> Result<Self> {
         let url = balancer.as_ref().map(Server::admin_url);
-        let options =
-            FleetOptions { hosts, balancer: url, service: service.to_owned(), ..FleetOptions::default() };
+        let options = FleetOptions {
+            hosts,
+            balancer: url,
+            service: service.to_owned(),
+            ..FleetOptions::default()
+        };
         Self::from_options(options, balancer, extra, new_fleet)
     }
 
@@ -127,15 +132,18 @@ impl TestFleet {
         new_fleet: fn(&Path, &FleetOptions, Programs) -> Result<Fleet>,
     ) -> Result<Self> {
         orphans::adopt_and_clean_up_when_interrupted();
-        let dir =
-            tempfile::Builder::new().prefix("deployinator-test-").tempdir().context("create a directory")?;
+        let dir = tempfile::Builder::new()
+            .prefix("deployinator-test-")
+            .tempdir()
+            .context("create a directory")?;
         let programs = Programs::find()?;
         let options = FleetOptions { extra: format!("{TIMERS}{extra}"), ..options };
         let fleet = new_fleet(dir.path(), &options, programs.clone())?;
         Ok(Self { fleet, balancer, programs, dir: dir.into() })
     }
 
-    /// Starts a fleet behind a balancer, and waits until its cluster has formed. It runs no release yet.
+    /// Starts a fleet behind a balancer, and waits until its cluster has formed. It runs no release
+    /// yet.
     pub async fn formed(hosts: usize) -> Result<Self> {
         let mut fixture = Self::new(hosts).await?;
         fixture.fleet.start_all()?;
@@ -179,8 +187,13 @@ impl TestFleet {
     /// Writes a release, and returns the path to push.
     pub fn release(&self, recipe: &Recipe) -> Result<String> {
         let dir = self.dir.path().join("pushed");
-        let path = releases::write(&dir, recipe, &self.programs.service, &self.migration_log(&recipe.name))
-            .context("write a release")?;
+        let path = releases::write(
+            &dir,
+            recipe,
+            &self.programs.service,
+            &self.migration_log(&recipe.name),
+        )
+        .context("write a release")?;
         Ok(path.display().to_string())
     }
 
@@ -188,7 +201,8 @@ impl TestFleet {
         self.dir.path().join(format!("{release}.{MIGRATION_LOG_EXTENSION}"))
     }
 
-    /// How often the migration of this release has run, according to the log that the migration writes.
+    /// How often the migration of this release has run, according to the log that the migration
+    /// writes.
     #[must_use]
     pub fn migration_count(&self, release: &str) -> usize {
         releases::migration_runs(&self.migration_log(release))
@@ -249,7 +263,8 @@ impl TestFleet {
             follow: false,
             with_system: true,
         };
-        let mut stream = client(self.fleet.agents[number].address).await?.events(request).await?.into_inner();
+        let mut stream =
+            client(self.fleet.agents[number].address).await?.events(request).await?.into_inner();
         let mut events = Vec::new();
         while let Some(answer) = stream.message().await? {
             match answer.item {
@@ -272,8 +287,10 @@ impl TestFleet {
         let all_reported = |status: &v1::StatusResponse| {
             views::web(status).is_some_and(|web| web.hosts.iter().all(|host| host.pid.is_some()))
         };
-        let status =
-            self.fleet.wait_for("every host has reported its pid", WAIT_TIMEOUT, all_reported).await?;
+        let status = self
+            .fleet
+            .wait_for("every host has reported its pid", WAIT_TIMEOUT, all_reported)
+            .await?;
         let web = views::web(&status).context("missing service")?;
         Ok(web.hosts.iter().filter_map(|host| Some((host.host.clone(), host.pid?))).collect())
     }
@@ -317,12 +334,14 @@ impl TestFleet {
         description: &str,
         predicate: impl Fn(&v1::StatusResponse) -> bool,
     ) -> Result<v1::StatusResponse> {
-        let polled =
-            poll_until(description, async || self.fleet.status_of(number).await.ok().filter(&predicate));
+        let polled = poll_until(description, async || {
+            self.fleet.status_of(number).await.ok().filter(&predicate)
+        });
         match polled.await {
             Ok(status) => Ok(status),
             Err(error) => {
-                Err(error.context(format!("the status is {:#?}", self.fleet.status_of(number).await)))
+                Err(error
+                    .context(format!("the status is {:#?}", self.fleet.status_of(number).await)))
             }
         }
     }
@@ -334,12 +353,17 @@ impl TestFleet {
 
     /// The index of any host that is not in `numbers`.
     pub fn other_than(&self, numbers: &[usize]) -> Result<usize> {
-        (0..self.fleet.agents.len()).find(|number| !numbers.contains(number)).context("no other host")
+        (0..self.fleet.agents.len())
+            .find(|number| !numbers.contains(number))
+            .context("no other host")
     }
 }
 
 /// Polls until `poll` returns a value. `description` names the condition in the timeout error.
-pub async fn poll_until<T>(description: &str, mut poll: impl AsyncFnMut() -> Option<T>) -> Result<T> {
+pub async fn poll_until<T>(
+    description: &str,
+    mut poll: impl AsyncFnMut() -> Option<T>,
+) -> Result<T> {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         if let Some(found) = poll().await {

@@ -1,10 +1,11 @@
 //! Fixtures for cluster tests, which run real agents, keepers and services on loopback.
 //!
-//! Guarantees: a [`TestFleet`] leaves no process behind, however its test ends, and touches no other fleet's processes.
-//! An interrupted test leaves only files. Every wait has a deadline, and reports what it waited for. The programs are
-//! built from the current sources.
+//! Guarantees: a [`TestFleet`] leaves no process behind, however its test ends, and touches no
+//! other fleet's processes. An interrupted test leaves only files. Every wait has a deadline, and
+//! reports what it waited for. The programs are built from the current sources.
 //!
-//! Out of scope: sleeps in place of conditions, and access to an agent other than through its API and signals.
+//! Out of scope: sleeps in place of conditions, and access to an agent other than through its API
+//! and signals.
 
 mod alarms;
 mod certificate;

@@ -26,7 +26,8 @@ pub fn enable_metrics(fixture: &TestFleet) -> Result<Vec<SocketAddr>> {
     Ok(addresses)
 }
 
-/// Sends a request such as `GET /`, and returns the status and body. It uses HTTP/1.0, so the body is never chunked.
+/// Sends a request such as `GET /`, and returns the status and body. It uses HTTP/1.0, so the body
+/// is never chunked.
 pub async fn http(address: SocketAddr, request: &str) -> Result<(u16, String)> {
     let mut stream = TcpStream::connect(address).await?;
     let mut text = String::new();

@@ -7,12 +7,16 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 
-/// The environment variable that tells a re-executed test that it already runs in its own namespace.
+/// The environment variable that tells a re-executed test that it already runs in its own
+/// namespace.
 const IN_NAMESPACE_VAR: &str = "DEPLOYINATOR_OWN_MOUNTS";
 
-/// Runs `body` in a private mount namespace, by re-executing the current test there. Its mounts vanish with its last
-/// process. Call this on the test's own thread, which the harness names after the test.
-pub async fn with_own_mounts<F: Future<Output = Result<()>>>(body: impl FnOnce() -> F) -> Result<()> {
+/// Runs `body` in a private mount namespace, by re-executing the current test there. Its mounts
+/// vanish with its last process. Call this on the test's own thread, which the harness names after
+/// the test.
+pub async fn with_own_mounts<F: Future<Output = Result<()>>>(
+    body: impl FnOnce() -> F,
+) -> Result<()> {
     if std::env::var_os(IN_NAMESPACE_VAR).is_some() {
         return body().await;
     }
@@ -20,7 +24,8 @@ pub async fn with_own_mounts<F: Future<Output = Result<()>>>(body: impl FnOnce()
     let program = std::env::current_exe().context("find this program")?;
     let filter = ["--exact", name.as_str(), "--include-ignored"];
     // The harness reports success if the filter matches nothing.
-    let listing = Command::new(&program).args(filter).arg("--list").output().context("list the tests")?;
+    let listing =
+        Command::new(&program).args(filter).arg("--list").output().context("list the tests")?;
     let exists = String::from_utf8_lossy(&listing.stdout).contains(&format!("{name}: test"));
     ensure!(exists, "no test is named {name}");
     let Some(mut command) = unshare_command(&["--mount", "--propagation", "private"]) else {
@@ -32,32 +37,40 @@ pub async fn with_own_mounts<F: Future<Output = Result<()>>>(body: impl FnOnce()
     command.env_remove("CARGO");
     command.arg(program).args(filter).arg("--nocapture").env(IN_NAMESPACE_VAR, "1");
     let mut child = tokio::process::Command::from(command);
-    let status =
-        child.kill_on_drop(true).status().await.context("start this test in a namespace of its own")?;
+    let status = child
+        .kill_on_drop(true)
+        .status()
+        .await
+        .context("start this test in a namespace of its own")?;
     ensure!(status.success(), "in its own namespace the test exited with {status}");
     Ok(())
 }
 
-/// Reports that a test cannot run on this machine. With `CI=true`, `cargo verify` counts that as a failure.
+/// Reports that a test cannot run on this machine. With `CI=true`, `cargo verify` counts that as a
+/// failure.
 pub fn report_skip(why: &str) {
     eprintln!("skipped: {why}");
 }
 
-/// A command prefix that advances a program's boot-time and monotonic clocks, if this machine allows that.
+/// A command prefix that advances a program's boot-time and monotonic clocks, if this machine
+/// allows that.
 #[must_use]
 pub fn clock_offset_wrapper(seconds: u64) -> Option<Vec<String>> {
     let ahead = seconds.to_string();
-    let Some(command) = unshare_command(&["--time", "--boottime", &ahead, "--monotonic", &ahead]) else {
+    let Some(command) = unshare_command(&["--time", "--boottime", &ahead, "--monotonic", &ahead])
+    else {
         report_skip("this machine allows no time namespaces");
         return None;
     };
     Some(argv(&command))
 }
 
-/// A command prefix that runs a program as PID 1 of a new PID namespace, if this machine allows that.
+/// A command prefix that runs a program as PID 1 of a new PID namespace, if this machine allows
+/// that.
 #[must_use]
 pub fn as_pid_1() -> Option<Vec<String>> {
-    let Some(command) = unshare_command(&["--pid", "--fork", "--kill-child", "--mount-proc"]) else {
+    let Some(command) = unshare_command(&["--pid", "--fork", "--kill-child", "--mount-proc"])
+    else {
         report_skip("this machine allows no PID namespaces");
         return None;
     };
@@ -69,7 +82,8 @@ fn argv(command: &Command) -> Vec<String> {
     argv.map(|arg| arg.to_string_lossy().into_owned()).collect()
 }
 
-/// An `unshare` command with these arguments, in a user namespace if necessary. `None` if it is not permitted.
+/// An `unshare` command with these arguments, in a user namespace if necessary. `None` if it is not
+/// permitted.
 pub(crate) fn unshare_command(arguments: &[&str]) -> Option<Command> {
     let as_root: &[&str] = &["--user", "--map-root-user"];
     [&[], as_root].into_iter().find_map(|user_args| {
@@ -79,8 +93,12 @@ pub(crate) fn unshare_command(arguments: &[&str]) -> Option<Command> {
             command
         };
         let mut probe = command();
-        let probe =
-            probe.arg("true").stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).status();
+        let probe = probe
+            .arg("true")
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .status();
         probe.is_ok_and(|status| status.success()).then(command)
     })
 }

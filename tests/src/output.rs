@@ -32,10 +32,15 @@ impl JsonOutput {
     }
 
     /// Reads until an object satisfies `predicate`.
-    pub async fn wait_for(&mut self, description: &str, predicate: impl Fn(&Value) -> bool) -> Result<Value> {
+    pub async fn wait_for(
+        &mut self,
+        description: &str,
+        predicate: impl Fn(&Value) -> bool,
+    ) -> Result<Value> {
         let result = timeout(WAIT_TIMEOUT, async {
             while let Some(line) = self.lines.next_line().await? {
-                let item: Value = serde_json::from_str(&line).with_context(|| format!("read {line:?}"))?;
+                let item: Value =
+                    serde_json::from_str(&line).with_context(|| format!("read {line:?}"))?;
                 self.items.push(item.clone());
                 if predicate(&item) {
                     return Ok(item);
@@ -43,8 +48,12 @@ impl JsonOutput {
             }
             bail!("the command exited before {description}")
         });
-        let result =
-            result.await.with_context(|| format!("waited {WAIT_TIMEOUT:?} until {description}")).flatten();
-        result.with_context(|| format!("seen: {:#?}", &self.items[self.items.len().saturating_sub(30)..]))
+        let result = result
+            .await
+            .with_context(|| format!("waited {WAIT_TIMEOUT:?} until {description}"))
+            .flatten();
+        result.with_context(|| {
+            format!("seen: {:#?}", &self.items[self.items.len().saturating_sub(30)..])
+        })
     }
 }

@@ -11,8 +11,8 @@ use demo::releases::Recipe;
 
 use crate::{TestFleet, run_ok};
 
-/// The size of a release's incompressible padding. It exceeds the socket buffers, so a client has received part of
-/// the archive by the time its download is interrupted.
+/// The size of a release's incompressible padding. It exceeds the socket buffers, so a client has
+/// received part of the archive by the time its download is interrupted.
 const NOISE_BYTES: u64 = 3 << 20;
 
 /// Packs a good release of this name. Returns its directory and its archive.
@@ -22,7 +22,8 @@ pub async fn pack_release(fixture: &TestFleet, name: &str) -> Result<(PathBuf, P
     File::open("/dev/urandom")?.take(NOISE_BYTES).read_to_end(&mut noise)?;
     fs::write(root.join("noise"), noise)?;
     let output =
-        run_ok(fixture, &[], &format!("pack {} -o {}", root.display(), fixture.dir().display())).await?;
+        run_ok(fixture, &[], &format!("pack {} -o {}", root.display(), fixture.dir().display()))
+            .await?;
     let archive = PathBuf::from(output.trim_end());
     ensure!(archive.is_file(), "{output:?} is not a file");
     Ok((root, archive))

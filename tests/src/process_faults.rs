@@ -106,7 +106,8 @@ impl ProcessFault {
     }
 }
 
-/// Kills the host's keeper, if it has one. After a recent kill, the agent may not have started a new keeper yet.
+/// Kills the host's keeper, if it has one. After a recent kill, the agent may not have started a
+/// new keeper yet.
 fn kill_keeper(agent: &Agent) {
     let keeper: Option<Pid> = processes::keeper_of(agent).ok();
     if let Some(keeper) = keeper {

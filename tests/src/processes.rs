@@ -16,13 +16,17 @@ pub fn keeper_of(agent: &Agent) -> Result<Pid> {
 }
 
 fn is_keeper(pid: Pid) -> bool {
-    let arguments = fs::read(Path::new("/proc").join(pid.as_raw_nonzero().to_string()).join("cmdline"));
+    let arguments =
+        fs::read(Path::new("/proc").join(pid.as_raw_nonzero().to_string()).join("cmdline"));
     arguments.is_ok_and(|arguments| arguments.split(|byte| *byte == 0).nth(1) == Some(b"keeper"))
 }
 
 /// The pid of the service on an agent's host, from `/proc`.
 pub fn service_pid(agent: &Agent) -> Result<u32> {
-    service_pids(agent).first().copied().with_context(|| format!("missing service on {}", agent.host))
+    service_pids(agent)
+        .first()
+        .copied()
+        .with_context(|| format!("missing service on {}", agent.host))
 }
 
 /// All pids of the service on an agent's host, from `/proc`.
@@ -43,7 +47,10 @@ pub fn signal(pid: Pid, signal: Signal) -> Result<()> {
 /// Memory that a process has in use, in MiB.
 pub fn memory_mib(pid: Pid) -> Result<u64> {
     let status = fs::read_to_string(format!("/proc/{}/status", pid.as_raw_nonzero()))?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("missing memory size")?;
+    let line = status
+        .lines()
+        .find_map(|line| line.strip_prefix("VmRSS:"))
+        .context("missing memory size")?;
     let kib = line.split_whitespace().next().context("expected a number")?;
     Ok(kib.parse::<u64>()? / 1024)
 }

@@ -1,8 +1,8 @@
 //! Proxies that block or delay traffic between agents.
 //!
-//! Peers reach each agent through its proxy. The source address identifies the caller, because agents connect from
-//! their listen address. As with TCP, blocked data is not lost: it arrives when the link reopens, however late.
-//! Callers outside the fleet, such as the test, always get through.
+//! Peers reach each agent through its proxy. The source address identifies the caller, because
+//! agents connect from their listen address. As with TCP, blocked data is not lost: it arrives when
+//! the link reopens, however late. Callers outside the fleet, such as the test, always get through.
 
 use std::{
     collections::BTreeMap,
@@ -48,11 +48,16 @@ impl Network {
         let pairs = (0..hosts).flat_map(|from| (0..hosts).map(move |to| (from, to)));
         let links = pairs.map(|pair| (pair, watch::Sender::default())).collect();
         let network = Self { links: Arc::new(links), resets: watch::Sender::default() };
-        let numbers: BTreeMap<IpAddr, usize> =
-            fleet.agents.iter().enumerate().map(|(number, agent)| (agent.address.ip(), number)).collect();
+        let numbers: BTreeMap<IpAddr, usize> = fleet
+            .agents
+            .iter()
+            .enumerate()
+            .map(|(number, agent)| (agent.address.ip(), number))
+            .collect();
         for (to, agent) in fleet.agents.iter().enumerate() {
             let listener = TcpListener::bind(agent.advertised).await;
-            let listener = listener.with_context(|| format!("start a proxy at {}", agent.advertised))?;
+            let listener =
+                listener.with_context(|| format!("start a proxy at {}", agent.advertised))?;
             tokio::spawn(network.clone().accept(listener, agent.address, to, numbers.clone()));
         }
         Ok(network)
@@ -98,7 +103,9 @@ impl Network {
     }
 
     fn change(&self, filter: impl Fn(usize, usize) -> bool, change: impl Fn(&mut Link)) {
-        for (_, link) in self.links.iter().filter(|((from, to), _)| from != to && filter(*from, *to)) {
+        for (_, link) in
+            self.links.iter().filter(|((from, to), _)| from != to && filter(*from, *to))
+        {
             link.send_modify(&change);
         }
     }

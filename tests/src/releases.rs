@@ -1,7 +1,7 @@
 //! Macros that run a test once for each earlier release of Deployinator.
 
-/// Declares the tests `first::NAME` to `last::NAME` for each `async fn NAME(release: Released) -> Result<()>` that
-/// starts the release's programs. `cargo test` ignores them.
+/// Declares the tests `first::NAME` to `last::NAME` for each `async fn NAME(release: Released) ->
+/// Result<()>` that starts the release's programs. `cargo test` ignores them.
 ///
 /// A prefix such as `below level 3:` selects releases by their fleet level.
 #[macro_export]
@@ -13,7 +13,8 @@ macro_rules! for_each_release {
     };
 }
 
-/// Like [`for_each_release`], for tests that need only a release's recorded data. `cargo test` runs them.
+/// Like [`for_each_release`], for tests that need only a release's recorded data. `cargo test` runs
+/// them.
 #[macro_export]
 macro_rules! for_each_recording {
     ($($tests:tt)+) => {
@@ -21,8 +22,8 @@ macro_rules! for_each_recording {
     };
 }
 
-/// Generates one test module per release. The first argument is the attribute for the tests of older releases, and
-/// the second is the attribute for the tests of the last release.
+/// Generates one test module per release. The first argument is the attribute for the tests of
+/// older releases, and the second is the attribute for the tests of the last release.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! release_modules {

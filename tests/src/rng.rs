@@ -33,7 +33,8 @@ impl Rng {
 
     /// A number below `count`.
     pub fn index(&mut self, count: usize) -> usize {
-        usize::try_from(self.number(0..=u64::try_from(count).unwrap_or(u64::MAX) - 1)).unwrap_or_default()
+        usize::try_from(self.number(0..=u64::try_from(count).unwrap_or(u64::MAX) - 1))
+            .unwrap_or_default()
     }
 
     /// True with a probability of `1 / n`.
@@ -52,8 +53,9 @@ impl Rng {
     }
 }
 
-/// Runs a scenario with each seed, or with the one that `cargo xtask soak` selects. A failure reports the command
-/// that repeats it. The seed fixes the plan, but not the timing of the processes.
+/// Runs a scenario with each seed, or with the one that `cargo xtask soak` selects. A failure
+/// reports the command that repeats it. The seed fixes the plan, but not the timing of the
+/// processes.
 pub async fn seeded<F: Future<Output = Result<()>>>(
     name: &str,
     seeds: RangeInclusive<u64>,
@@ -66,7 +68,9 @@ pub async fn seeded<F: Future<Output = Result<()>>>(
         eprintln!("seed {seed} of {name}");
         let result = scenario(Rng::new(seed)).await;
         result.with_context(|| {
-            format!("seed {seed}; `cargo xtask soak --only {name} --from {seed} --seeds 1` repeats it")
+            format!(
+                "seed {seed}; `cargo xtask soak --only {name} --from {seed} --seeds 1` repeats it"
+            )
         })?;
     }
     Ok(())

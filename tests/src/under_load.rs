@@ -24,7 +24,8 @@ pub struct RolloutUnderLoad {
     pub push: v1::PushResponse,
     /// Follows the rollout from its start.
     pub watch: RolloutWatcher,
-    /// Whether the migration's result may be unknown, because its keeper was killed or could not record it.
+    /// Whether the migration's result may be unknown, because its keeper was killed or could not
+    /// record it.
     pub migration_may_be_unknown: bool,
     recipe: Recipe,
     load: Load,
@@ -42,7 +43,15 @@ impl RolloutUnderLoad {
         let source = fixture.release(&recipe)?;
         let push = fixture.push(&source, policy).await?;
         let watch = fixture.watch(&push);
-        Ok(Self { push, watch, migration_may_be_unknown: false, recipe, load, previous_release, pids })
+        Ok(Self {
+            push,
+            watch,
+            migration_may_be_unknown: false,
+            recipe,
+            load,
+            previous_release,
+            pids,
+        })
     }
 
     /// The release that was pushed.
@@ -50,8 +59,9 @@ impl RolloutUnderLoad {
         Ok(self.push.release.as_ref().context("missing release")?.id.clone())
     }
 
-    /// Waits for the rollout to end. Checks that all hosts run the new release, or the old one with the new one
-    /// quarantined; that the migration ran once; and that there was no repeated step, failed request or stray restart.
+    /// Waits for the rollout to end. Checks that all hosts run the new release, or the old one with
+    /// the new one quarantined; that the migration ran once; and that there was no repeated
+    /// step, failed request or stray restart.
     pub async fn assert_outcome(mut self, fixture: &mut TestFleet) -> Result<Vec<v1::Event>> {
         let mut ended = self.watch.wait_for_end().await?;
         if self.migration_may_be_unknown && ended.exit_code == 3 {
@@ -80,7 +90,10 @@ impl RolloutUnderLoad {
         );
         let web = views::web(&status).context("missing service")?;
         let quarantined = web.quarantine.iter().any(|entry| entry.release == pushed);
-        ensure!(quarantined == self.recipe.bad.is_some(), "quarantined: {quarantined}; {status:#?}");
+        ensure!(
+            quarantined == self.recipe.bad.is_some(),
+            "quarantined: {quarantined}; {status:#?}"
+        );
         let runs = fixture.migration_count(&self.recipe.name);
         ensure!(runs == 1, "the migration was run {runs} times{event_log}");
         self.assert_no_stray_restarts(fixture)?;
@@ -98,7 +111,10 @@ impl RolloutUnderLoad {
         let web = views::web(&status).context("missing service")?;
         let unknown = |migration: &&v1::Migration| {
             migration.release == release
-                && migration.state.as_ref().is_some_and(|state| state.word() == v1::MigrationWord::Unknown)
+                && migration
+                    .state
+                    .as_ref()
+                    .is_some_and(|state| state.word() == v1::MigrationWord::Unknown)
         };
         ensure!(
             web.migrations.iter().any(|migration| unknown(&migration)),
@@ -112,8 +128,12 @@ impl RolloutUnderLoad {
             verdict: verdict.into(),
             by: test_operator("looked at the database"),
         };
-        let number =
-            fixture.fleet.agents.iter().position(Agent::is_running).context("no agent is running")?;
+        let number = fixture
+            .fleet
+            .agents
+            .iter()
+            .position(Agent::is_running)
+            .context("no agent is running")?;
         client(fixture.fleet.agents[number].address).await?.resolve_migration(request).await?;
         Ok(())
     }
@@ -122,8 +142,9 @@ impl RolloutUnderLoad {
     fn assert_no_stray_restarts(&self, fixture: &TestFleet) -> Result<()> {
         for agent in &fixture.fleet.agents {
             let pid = service_pid(agent)?;
-            let granted =
-                |event: &&v1::Event| event.kind == "granted" && event.host.as_ref() == Some(&agent.host);
+            let granted = |event: &&v1::Event| {
+                event.kind == "granted" && event.host.as_ref() == Some(&agent.host)
+            };
             let changed = self.watch.events.iter().any(|event| granted(&event));
             let before = self.pids.get(&agent.host).copied();
             ensure!(
@@ -142,7 +163,12 @@ impl RolloutUnderLoad {
         for (host, step) in hosts.into_iter().flat_map(|host| STEPS.map(|step| (host, step))) {
             let times = phase_count(&self.watch.events, host, step);
             let valid = if self.recipe.bad.is_none() { times == 1 } else { times <= 1 };
-            ensure!(valid, "{host} was {} {times} times{}", step.as_str_name(), self.watch.event_log());
+            ensure!(
+                valid,
+                "{host} was {} {times} times{}",
+                step.as_str_name(),
+                self.watch.event_log()
+            );
         }
         Ok(())
     }

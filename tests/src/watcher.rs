@@ -32,7 +32,17 @@ impl RolloutWatcher {
     #[must_use]
     pub fn new(addresses: Vec<SocketAddr>, rollout: u64, after: Option<v1::Cursor>) -> Self {
         let (events, holds) = Default::default();
-        Self { addresses, agent_index: 0, rollout, after, stream: None, events, gaps: 0, failovers: 0, holds }
+        Self {
+            addresses,
+            agent_index: 0,
+            rollout,
+            after,
+            stream: None,
+            events,
+            gaps: 0,
+            failovers: 0,
+            holds,
+        }
     }
 
     /// The address of the current agent.
@@ -54,7 +64,9 @@ impl RolloutWatcher {
             loop {
                 match self.next().await? {
                     Item::Event(event) if predicate(&event) => return Ok(event),
-                    Item::Ended(ended) => bail!("the rollout ended before {description}: {ended:#?}"),
+                    Item::Ended(ended) => {
+                        bail!("the rollout ended before {description}: {ended:#?}")
+                    }
                     _ => (),
                 }
             }
@@ -71,7 +83,8 @@ impl RolloutWatcher {
     /// Waits until any host reaches `phase`, and returns that host.
     pub async fn wait_for_phase(&mut self, phase: v1::HostPhase) -> Result<String> {
         let moved = |event: &v1::Event| matches!(&event.detail, Some(v1::event::Detail::HostMoved(moved)) if moved.to() == phase);
-        let event = self.wait_for_event(&format!("a host was {}", phase.as_str_name()), moved).await?;
+        let event =
+            self.wait_for_event(&format!("a host was {}", phase.as_str_name()), moved).await?;
         event.host.context("the event has no host")
     }
 
@@ -132,9 +145,13 @@ impl RolloutWatcher {
     }
 
     async fn connect(&mut self) {
-        let request =
-            v1::WatchRequest { service: SERVICE.into(), rollout: Some(self.rollout), after: self.after };
-        let call = async { anyhow::Ok(client(self.address()).await?.watch(request).await?.into_inner()) };
+        let request = v1::WatchRequest {
+            service: SERVICE.into(),
+            rollout: Some(self.rollout),
+            after: self.after,
+        };
+        let call =
+            async { anyhow::Ok(client(self.address()).await?.watch(request).await?.into_inner()) };
         match call.await {
             Ok(stream) => self.stream = Some(stream),
             Err(_) => {

@@ -57,7 +57,9 @@ impl WebServer {
             while let Ok((stream, _)) = listener.accept().await {
                 let server = server.clone();
                 let acceptor = server.with(|inner| inner.acceptor.clone());
-                tokio::spawn(async move { server.respond(acceptor?.accept(stream).await.ok()?).await });
+                tokio::spawn(
+                    async move { server.respond(acceptor?.accept(stream).await.ok()?).await },
+                );
             }
         });
         Ok(web)
@@ -134,7 +136,10 @@ impl WebServer {
                 inner.not_modified_count += 1;
                 return format!("HTTP/1.1 304 Not Modified\r\netag: {tag}\r\n\r\n");
             }
-            format!("HTTP/1.1 200 OK\r\netag: {tag}\r\ncontent-length: {}\r\n\r\n{body}", body.len())
+            format!(
+                "HTTP/1.1 200 OK\r\netag: {tag}\r\ncontent-length: {}\r\n\r\n{body}",
+                body.len()
+            )
         });
         stream.get_mut().write_all(response.as_bytes()).await.ok()?;
         stream.get_mut().shutdown().await.ok()

@@ -1,4 +1,5 @@
-//! A record of the log or the audit trail. It may quote untrusted text, so it is redacted and escaped to a single line.
+//! A record of the log or the audit trail. It may quote untrusted text, so it is redacted and
+//! escaped to a single line.
 
 use std::io::{self, Write};
 
@@ -38,7 +39,8 @@ impl Write for Record {
 
 impl Drop for Record {
     fn drop(&mut self) {
-        // A single write keeps lines from interleaving. Errors are ignored: a full log must not stop the agent.
+        // A single write keeps lines from interleaving. Errors are ignored: a full log must not
+        // stop the agent.
         let _ = io::stderr().write_all(self.line().as_bytes());
     }
 }

@@ -51,8 +51,8 @@ struct Identity {
     host: String,
     #[serde(default)]
     state: Uuid,
-    /// The clusters in which this identity has had a Raft node. The node may have voted or accepted entries there, so
-    /// it must not start with an empty log.
+    /// The clusters in which this identity has had a Raft node. The node may have voted or
+    /// accepted entries there, so it must not start with an empty log.
     #[serde(default)]
     raft: BTreeSet<ClusterId>,
 }
@@ -66,8 +66,8 @@ pub(crate) struct StateDir {
     _lock: Lock,
 }
 
-/// A file lock that is released explicitly on drop. Closing the file is not enough while a newly forked child still has
-/// a copy of the descriptor.
+/// A file lock that is released explicitly on drop. Closing the file is not enough while a newly
+/// forked child still has a copy of the descriptor.
 #[derive(Debug)]
 struct Lock(File);
 
@@ -78,13 +78,14 @@ impl Drop for Lock {
 }
 
 impl StateDir {
-    /// Opens the directory of `host`, creating it if needed. Also tightens the process's umask, so that no new file is
-    /// writable by group or others.
+    /// Opens the directory of `host`, creating it if needed. Also tightens the process's umask, so
+    /// that no new file is writable by group or others.
     pub(crate) fn open(path: &Path, host: &HostId) -> Result<Self, StateError> {
         let not_writable = |source| StateError::NotWritable { path: path.to_owned(), source };
         let others_write = Mode::WGRP | Mode::WOTH;
         umask(umask(others_write) | others_write);
-        // A service that runs as another user must reach its release and its readiness socket, and nothing else.
+        // A service that runs as another user must reach its release and its readiness socket, and
+        // nothing else.
         create_dir(path, 0o711).map_err(not_writable)?;
         for (subdir, mode) in [
             ("releases", 0o755),
@@ -99,8 +100,12 @@ impl StateDir {
                 fs::set_permissions(&subdir, Permissions::from_mode(mode)).map_err(not_writable)?;
             }
         }
-        let lock =
-            OpenOptions::new().create(true).truncate(false).write(true).mode(0o600).open(path.join("lock"));
+        let lock = OpenOptions::new()
+            .create(true)
+            .truncate(false)
+            .write(true)
+            .mode(0o600)
+            .open(path.join("lock"));
         let lock = lock.map_err(not_writable)?;
         flock(&lock, FlockOperation::NonBlockingLockExclusive)
             .map_err(|_| StateError::InUse { path: path.to_owned() })?;
@@ -127,7 +132,8 @@ impl StateDir {
                 fresh
             }
         };
-        // Remove the temporary files of interrupted writes. Other folders are skipped, because they hold users' files.
+        // Remove the temporary files of interrupted writes. Other folders are skipped, because they
+        // hold users' files.
         for (folder, depth) in [("", 0), ("tls", 0), ("nix", 1), ("system", 0), ("services", 4)] {
             atomicfile::remove_leftovers(&path.join(folder), depth);
         }
@@ -135,7 +141,8 @@ impl StateDir {
         Ok(Self { path: path.to_owned(), uuid: state, identity: Mutex::new(identity), _lock: lock })
     }
 
-    /// A random id, generated with the directory. Two directories with the same host name count as two hosts.
+    /// A random id, generated with the directory. Two directories with the same host name count as
+    /// two hosts.
     pub(crate) fn uuid(&self) -> Uuid {
         self.uuid
     }
@@ -169,7 +176,8 @@ impl StateDir {
         &self.path
     }
 
-    /// Whether this identity has ever opened a Raft node of this cluster, even if its file has since been lost.
+    /// Whether this identity has ever opened a Raft node of this cluster, even if its file has
+    /// since been lost.
     pub(crate) fn had_raft(&self, cluster: &ClusterId) -> bool {
         self.identity.lock().unwrap_or_else(PoisonError::into_inner).raft.contains(cluster)
     }
@@ -188,8 +196,8 @@ impl StateDir {
         Ok(())
     }
 
-    /// The Raft directory of a cluster: `raft` for this host's first cluster, or `raft/CLUSTER` if the host has
-    /// `switched` to a recovered one.
+    /// The Raft directory of a cluster: `raft` for this host's first cluster, or `raft/CLUSTER` if
+    /// the host has `switched` to a recovered one.
     pub(crate) fn raft(&self, cluster: &ClusterId, switched: bool) -> PathBuf {
         raft_in(&self.path, cluster, switched)
     }
@@ -237,11 +245,12 @@ pub(crate) fn raft_in(state_dir: &Path, cluster: &ClusterId, switched: bool) -> 
 /// The Raft node that a state directory belongs to, if an agent has used it.
 pub(crate) fn node_in(state_dir: &Path) -> Result<Option<raft::NodeId>, FileError> {
     let identity = state_file::read::<Identity>(&state_dir.join("identity.json"))?;
-    Ok(identity.and_then(|it| crate::node_id(&it.host.parse().ok()?, &it.state.simple().to_string()).ok()))
+    Ok(identity
+        .and_then(|it| crate::node_id(&it.host.parse().ok()?, &it.state.simple().to_string()).ok()))
 }
 
-/// Creates a directory and its parents with exactly this mode, regardless of the umask. Existing directories are not
-/// changed.
+/// Creates a directory and its parents with exactly this mode, regardless of the umask. Existing
+/// directories are not changed.
 fn create_dir(path: &Path, mode: u32) -> io::Result<()> {
     if path.is_dir() {
         return Ok(());
@@ -276,7 +285,10 @@ mod tests {
         let state = first.uuid();
         assert!(matches!(StateDir::open(dir.path(), &host("h1")), Err(StateError::InUse { .. })));
         drop(first);
-        assert!(matches!(StateDir::open(dir.path(), &host("h2")), Err(StateError::AnotherHost { .. })));
+        assert!(matches!(
+            StateDir::open(dir.path(), &host("h2")),
+            Err(StateError::AnotherHost { .. })
+        ));
         assert_eq!(StateDir::open(dir.path(), &host("h1")).unwrap().uuid(), state);
     }
 
@@ -350,7 +362,10 @@ mod tests {
         let file = dir.path().join("identity.json");
         let text = fs::read_to_string(&file).unwrap();
         fs::write(&file, text.replace("\"format\": 1", "\"format\": 2")).unwrap();
-        assert!(matches!(StateDir::open(dir.path(), &host("h1")), Err(StateError::Newer { found: 2, .. })));
+        assert!(matches!(
+            StateDir::open(dir.path(), &host("h1")),
+            Err(StateError::Newer { found: 2, .. })
+        ));
         fs::write(&file, &text[..10]).unwrap();
         assert!(matches!(StateDir::open(dir.path(), &host("h1")), Err(StateError::File { .. })));
     }

@@ -1,6 +1,8 @@
-//! Named background tasks. One runner keeps each task's last run and last error, and ends the agent if one panics.
+//! Named background tasks. One runner keeps each task's last run and last error, and ends the agent
+//! if one panics.
 //!
-//! Work that repeats at an interval implements [`Periodic`]. Other tasks report through their [`Task`].
+//! Work that repeats at an interval implements [`Periodic`]. Other tasks report through their
+//! [`Task`].
 
 use std::{
     any::Any,
@@ -59,8 +61,8 @@ pub(crate) struct Tasks {
     failed: watch::Sender<Option<String>>,
 }
 
-/// The running tasks. Keyed by id instead of name, because a cancelled task may still exist when another with the same
-/// name starts.
+/// The running tasks. Keyed by id instead of name, because a cancelled task may still exist when
+/// another with the same name starts.
 #[derive(Default)]
 struct Table {
     next_id: u64,
@@ -72,8 +74,8 @@ impl Tasks {
         Self { table: Arc::default(), failed }
     }
 
-    /// Wraps `body` as a named task, for the caller to spawn or await. A panic shuts the agent down, because restarting
-    /// from the state on disk is safer than running without the task.
+    /// Wraps `body` as a named task, for the caller to spawn or await. A panic shuts the agent
+    /// down, because restarting from the state on disk is safer than running without the task.
     pub(crate) fn run<'a, F>(&self, name: String, body: impl FnOnce(Task) -> F) -> BoxFuture<'a, ()>
     where
         F: Future<Output = ()> + Send + 'a,
@@ -83,7 +85,10 @@ impl Tasks {
         let failed = self.failed.clone();
         Box::pin(async move {
             if let Err(panic) = AssertUnwindSafe(body).catch_unwind().await {
-                failed.send_replace(Some(format!("the task {name:?} panicked: {}", message(&*panic))));
+                failed.send_replace(Some(format!(
+                    "the task {name:?} panicked: {}",
+                    message(&*panic)
+                )));
             }
             drop(task);
         })
@@ -125,7 +130,13 @@ impl Tasks {
         let id = table.next_id;
         table.next_id += 1;
         let last_run = Instant::now();
-        let status = TaskStatus { name, last_run, last_success: None, last_error: None, failing_since: None };
+        let status = TaskStatus {
+            name,
+            last_run,
+            last_success: None,
+            last_error: None,
+            failing_since: None,
+        };
         table.running.insert(id, status);
         Task(Arc::new(Registration { table: self.table.clone(), id }))
     }
@@ -177,7 +188,8 @@ mod tests {
 
     use super::*;
 
-    /// A periodic task that receives its results from the test, and signals when it is ready for the next.
+    /// A periodic task that receives its results from the test, and signals when it is ready for
+    /// the next.
     struct Scripted {
         results: mpsc::Receiver<Result<(), String>>,
         ready: mpsc::Sender<()>,

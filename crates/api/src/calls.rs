@@ -1,4 +1,5 @@
-//! The rules for each public API call: required role, routing, retry safety, whether it needs a reason, and timeout.
+//! The rules for each public API call: required role, routing, retry safety, whether it needs a
+//! reason, and timeout.
 //!
 //! Agents and clients both use this table, and the one in docs/api.md is generated from it.
 //!
@@ -13,7 +14,8 @@ use model::Role;
 pub enum ServedBy {
     /// The leader. The call fails without a quorum.
     Leader,
-    /// The leader. Without one, any agent responds from its replica and marks the response as stale.
+    /// The leader. Without one, any agent responds from its replica and marks the response as
+    /// stale.
     LeaderOrStale,
     /// Any member of the Raft group.
     Member,
@@ -166,7 +168,8 @@ impl Call {
     #[must_use]
     pub fn is_forwarded(self) -> bool {
         self == Self::ClusterRecover
-            || (self.rules().retry == Retry::ReadOnly && self.rules().served_by != ServedBy::Receiver)
+            || (self.rules().retry == Retry::ReadOnly
+                && self.rules().served_by != ServedBy::Receiver)
     }
 
     /// Whether the caller signs the call, so that another agent can check the caller's role.
@@ -176,8 +179,8 @@ impl Call {
     }
 }
 
-/// Invokes the given macro with the list of calls that return `OperateResponse`. Each entry has the method name, the
-/// request type and the [`Call`] variant.
+/// Invokes the given macro with the list of calls that return `OperateResponse`. Each entry has the
+/// method name, the request type and the [`Call`] variant.
 #[macro_export]
 macro_rules! operations {
     ($make:ident) => {
@@ -217,8 +220,8 @@ macro_rules! operations {
     };
 }
 
-/// Implements the server methods for [`operations!`]. Each wraps its request in an [`Operation`](crate::Operation) and
-/// calls `self.serve`.
+/// Implements the server methods for [`operations!`]. Each wraps its request in an
+/// [`Operation`](crate::Operation) and calls `self.serve`.
 #[macro_export]
 macro_rules! serve_operations {
     ($($name:ident $message:ident $call:ident,)+) => {$(
@@ -254,7 +257,8 @@ mod tests {
     fn table_lists_every_rpc_once() {
         let files = prost_types::FileDescriptorSet::decode(crate::DESCRIPTORS).unwrap();
         let services = files.file.iter().flat_map(|file| &file.service);
-        let service = services.into_iter().find(|service| service.name() == "Deployinator").unwrap();
+        let service =
+            services.into_iter().find(|service| service.name() == "Deployinator").unwrap();
         let calls: BTreeSet<&str> = service.method.iter().map(|call| call.name()).collect();
         let rows: BTreeSet<&str> = Call::ALL.iter().map(|call| call.rules().name).collect();
         assert_eq!(rows, calls);
@@ -281,7 +285,8 @@ mod tests {
             let name = rules.name;
             let role = rules.role;
             let seconds = rules.timeout.as_secs();
-            writeln!(page, "| `{name}` | {role} | {served_by} | {retry} | {reason} | {seconds} |").unwrap();
+            writeln!(page, "| `{name}` | {role} | {served_by} | {retry} | {reason} | {seconds} |")
+                .unwrap();
         }
         page
     }

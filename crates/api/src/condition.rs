@@ -26,8 +26,8 @@ pub struct Capacity {
     pub condition: Condition,
     /// Hosts in service.
     pub serving: usize,
-    /// Hosts that should be in service: they have a release, failed to start one, or wait to be granted the secrets.
-    /// Drained and excluded hosts do not count.
+    /// Hosts that should be in service: they have a release, failed to start one, or wait to be
+    /// granted the secrets. Drained and excluded hosts do not count.
     pub expected: usize,
     /// Instances that still serve on the expected hosts that are out of service.
     pub remaining_instances: u32,
@@ -53,8 +53,8 @@ impl Condition {
 }
 
 impl Notice {
-    /// The prefix of a host's notice about a full disk. It must not change: notices are passed on as plain text, also
-    /// between versions, and are recognised by this prefix.
+    /// The prefix of a host's notice about a full disk. It must not change: notices are passed on
+    /// as plain text, also between versions, and are recognised by this prefix.
     pub const FULL_DISK: &str = "has a full disk";
 
     /// Whether this notice makes `status --check` fail.
@@ -71,7 +71,8 @@ impl Capacity {
         self.serving > 0 || self.remaining_instances > 0
     }
 
-    /// A suffix for the host count, which explains why a service without a host in service is not down.
+    /// A suffix for the host count, which explains why a service without a host in service is not
+    /// down.
     #[must_use]
     pub fn instances_suffix(&self) -> String {
         match (self.serving, self.remaining_instances) {
@@ -97,7 +98,8 @@ impl ServiceStatus {
         if self.is_system() {
             return self.system_capacity();
         }
-        // A host that is still fetching its first release counts as expected only if no other host serves.
+        // A host that is still fetching its first release counts as expected only if no other host
+        // serves.
         let none_serves = self.completed.is_some() && !self.hosts.iter().any(HostStatus::serves);
         let should_serve = |host: &&HostStatus| {
             let has_release = host.current.is_some()
@@ -107,7 +109,8 @@ impl ServiceStatus {
         };
         let hosts: Vec<&HostStatus> = self.hosts.iter().filter(should_serve).collect();
         let serving = hosts.iter().filter(|host| host.serves()).count();
-        let failing = hosts.iter().filter(|host| !host.serves() && !host.is_changing_normally()).count();
+        let failing =
+            hosts.iter().filter(|host| !host.serves() && !host.is_changing_normally()).count();
         let out = hosts.iter().filter(|host| !host.serves() && host.silent_ms.is_none());
         let remaining_instances =
             out.filter_map(|host| host.health.as_ref()?.serving).fold(0, u32::saturating_add);
@@ -125,10 +128,13 @@ impl ServiceStatus {
     /// Whether the host cannot start the service until an operator grants it the secrets.
     fn awaits_grant_for(&self, host: &HostStatus) -> bool {
         let mut remedies = self.holds.iter().flat_map(|hold| &hold.remedies);
-        remedies.any(|it| it.call == Call::GrantSecrets.rules().name && it.host.as_ref() == Some(&host.host))
+        remedies.any(|it| {
+            it.call == Call::GrantSecrets.rules().name && it.host.as_ref() == Some(&host.host)
+        })
     }
 
-    /// The excluded hosts that serve a quarantined release. Rollouts skip excluded hosts, so they stay on that release.
+    /// The excluded hosts that serve a quarantined release. Rollouts skip excluded hosts, so they
+    /// stay on that release.
     pub fn excluded_on_quarantined(&self) -> impl Iterator<Item = &HostStatus> {
         let excluded = self.hosts.iter().filter(|host| host.excluded.is_some() && host.serves());
         excluded.filter(|host| {
@@ -140,7 +146,8 @@ impl ServiceStatus {
 
     /// For `@system`, a host is healthy even without a release, and may be silent while it reboots.
     fn system_capacity(&self) -> Capacity {
-        let is_halted = self.active.as_ref().is_some_and(|it| it.phase_kind() == RolloutWord::Halted);
+        let is_halted =
+            self.active.as_ref().is_some_and(|it| it.phase_kind() == RolloutWord::Halted);
         let is_healthy = |host: &&HostStatus| match host.phase() {
             _ if host.system.as_ref().is_some_and(|system| system.damaged) => false,
             Some(HostPhase::Stuck) => false,
@@ -154,15 +161,18 @@ impl ServiceStatus {
         Capacity { condition, serving, expected, remaining_instances: 0 }
     }
 
-    /// Whether the host is expected to be unreachable, because its system change is still within its deadlines.
+    /// Whether the host is expected to be unreachable, because its system change is still within
+    /// its deadlines.
     fn awaits_return_of(&self, host: &HostStatus) -> bool {
-        self.holds.iter().any(|hold| hold.name == "system_change" && hold.host.as_ref() == Some(&host.host))
+        self.holds
+            .iter()
+            .any(|hold| hold.name == "system_change" && hold.host.as_ref() == Some(&host.host))
     }
 }
 
 impl HostStatus {
-    /// Whether the service is healthy on this host, but its balancer sends it no requests. The service's logs will not
-    /// show the cause.
+    /// Whether the service is healthy on this host, but its balancer sends it no requests. The
+    /// service's logs will not show the cause.
     #[must_use]
     pub fn awaits_balancer(&self) -> bool {
         let Some(health) = &self.health else { return false };
@@ -170,8 +180,11 @@ impl HostStatus {
             && !health.crash_loop
             && health.ready != Some(false)
             && health.probe.as_ref().is_none_or(|probe| probe.passed);
-        // `standing` is the target's health in the balancer, which agents of all versions report only as text.
-        is_healthy && (health.standing() == "initial" || health.standing().starts_with("it gets no requests"))
+        // `standing` is the target's health in the balancer, which agents of all versions report
+        // only as text.
+        is_healthy
+            && (health.standing() == "initial"
+                || health.standing().starts_with("it gets no requests"))
     }
 
     fn serves(&self) -> bool {
@@ -193,7 +206,8 @@ mod tests {
     use crate::v1;
 
     fn host(state: &str) -> HostStatus {
-        let change = |phase: HostPhase| Some(v1::Change { phase: phase.into(), ..Default::default() });
+        let change =
+            |phase: HostPhase| Some(v1::Change { phase: phase.into(), ..Default::default() });
         let out = HostStatus {
             current: Some(v1::Release::default()),
             availability: Availability::Out.into(),
@@ -202,12 +216,14 @@ mod tests {
         let serving = HostStatus { availability: Availability::In.into(), ..out.clone() };
         match state {
             "in" => serving,
-            "looping" => {
-                HostStatus { health: Some(v1::Health { crash_loop: true, ..Default::default() }), ..serving }
-            }
-            "partly" => {
-                HostStatus { health: Some(v1::Health { serving: Some(2), ..Default::default() }), ..out }
-            }
+            "looping" => HostStatus {
+                health: Some(v1::Health { crash_loop: true, ..Default::default() }),
+                ..serving
+            },
+            "partly" => HostStatus {
+                health: Some(v1::Health { serving: Some(2), ..Default::default() }),
+                ..out
+            },
             "partly-silent" => HostStatus { silent_ms: Some(9_000), ..host("partly") },
             "silent" => HostStatus { silent_ms: Some(9_000), ..serving },
             "changing" => HostStatus { change: change(HostPhase::Probing), ..out },
@@ -220,7 +236,11 @@ mod tests {
 
     #[test]
     fn host_awaiting_secrets_grant_degrades_service() {
-        let grant = v1::Remedy { call: "GrantSecrets".into(), host: Some("h2".into()), ..Default::default() };
+        let grant = v1::Remedy {
+            call: "GrantSecrets".into(),
+            host: Some("h2".into()),
+            ..Default::default()
+        };
         let service = ServiceStatus {
             hosts: vec![host("in"), HostStatus { host: "h2".into(), ..host("new") }],
             completed: Some(v1::Release::default()),

@@ -1,12 +1,15 @@
-//! Helper methods for the response types that describe a database: its backups, migrations and contracts.
+//! Helper methods for the response types that describe a database: its backups, migrations and
+//! contracts.
 
 use crate::v1;
 
 impl v1::Database {
-    /// The name of the last backup, followed by its caveat if another backup would be safer to restore.
+    /// The name of the last backup, followed by its caveat if another backup would be safer to
+    /// restore.
     #[must_use]
     pub fn last_backup_label(&self) -> Option<String> {
-        let caveat = self.backups.last().and_then(|backup| backup.caveat()).map(|text| format!(" ({text})"));
+        let caveat =
+            self.backups.last().and_then(|backup| backup.caveat()).map(|text| format!(" ({text})"));
         Some(self.last_backup.clone()? + &caveat.unwrap_or_default())
     }
 
@@ -14,7 +17,11 @@ impl v1::Database {
     #[must_use]
     pub fn restored_backup_label(&self) -> Option<String> {
         let id = self.restored_backup?;
-        let name = self.backups.iter().find(|backup| backup.id == id).and_then(|backup| backup.name.as_ref());
+        let name = self
+            .backups
+            .iter()
+            .find(|backup| backup.id == id)
+            .and_then(|backup| backup.name.as_ref());
         Some(name.map_or_else(|| format!("backup {id}"), |name| format!("{name} (backup {id})")))
     }
 }
@@ -30,7 +37,9 @@ impl v1::DatabaseBackup {
             None if self.unproven => {
                 Some("contains the migration of a rollout that had not completed".into())
             }
-            None => self.abandoned.then(|| "lacks all writes since an earlier backup was restored".into()),
+            None => self
+                .abandoned
+                .then(|| "lacks all writes since an earlier backup was restored".into()),
         }
     }
 }
@@ -45,8 +54,8 @@ impl v1::ServiceStatus {
             .is_some_and(|(release, database)| database.ahead.contains(&release.id))
     }
 
-    /// Whether the service is stopped and ready for `start`: no rollout is active, and no database restore has undone a
-    /// migration that it needs.
+    /// Whether the service is stopped and ready for `start`: no rollout is active, and no database
+    /// restore has undone a migration that it needs.
     #[must_use]
     pub fn awaits_start(&self) -> bool {
         self.stopped.is_some() && self.active.is_none() && !self.is_ahead_of_database()

@@ -1,4 +1,5 @@
-//! Display and JSON names of protocol enums. A value from a newer agent is shown as its number, and is not an error.
+//! Display and JSON names of protocol enums. A value from a newer agent is shown as its number, and
+//! is not an error.
 
 use std::fmt;
 

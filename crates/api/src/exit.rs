@@ -10,7 +10,8 @@ pub enum Exit {
     Done,
     /// 1: the rollout failed, was rolled back or was aborted.
     Failed,
-    /// 2: the rollback also failed, and a host is out of service; or there was nothing to do, but the service is down.
+    /// 2: the rollback also failed, and a host is out of service; or there was nothing to do, but
+    /// the service is down.
     RollbackFailed,
     /// 3: the rollout is halted until an operator decides.
     Halted,
@@ -103,7 +104,10 @@ mod tests {
     fn exit_codes_match_model_outcomes() {
         assert_eq!(Exit::from_code(Outcome::Completed.exit_code()), Some(Exit::Done));
         assert_eq!(Exit::from_code(Outcome::RolledBack.exit_code()), Some(Exit::Failed));
-        assert_eq!(Exit::from_code(Outcome::RollbackFailed.exit_code()), Some(Exit::RollbackFailed));
+        assert_eq!(
+            Exit::from_code(Outcome::RollbackFailed.exit_code()),
+            Some(Exit::RollbackFailed)
+        );
         let superseded = Outcome::Superseded { by: model::RolloutId(2) };
         assert_eq!(Exit::from_code(superseded.exit_code()), Some(Exit::Superseded));
         assert_eq!(Exit::from_code(EXIT_HALTED), Some(Exit::Halted));

@@ -3,8 +3,7 @@
 use crate::{ClientError, Exit};
 
 /// The suggested next step for a host's certificate that expires.
-pub const RENEW_HOST_HINT: &str =
-    "renew it with `deployinator ca renew` in a fleet from setup, or else with `deployinator ca host HOST`";
+pub const RENEW_HOST_HINT: &str = "renew it with `deployinator ca renew` in a fleet from setup, or else with `deployinator ca host HOST`";
 
 /// The suggested next step for a CA that expires.
 pub const REPLACE_CA_HINT: &str = "replace it with `deployinator ca replace` in a fleet from setup, or else as the \
@@ -43,8 +42,7 @@ impl From<ClientError> for Failure {
             text = format!("{text}: {source}");
             next = source.source();
         }
-        let is_expired =
-            matches!(&error, ClientError::Refused { reason, .. } if tls::TrustError::is_expiry(reason));
+        let is_expired = matches!(&error, ClientError::Refused { reason, .. } if tls::TrustError::is_expiry(reason));
         Self {
             exit: error.exit(),
             text,

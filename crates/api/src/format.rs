@@ -16,15 +16,16 @@ const SHORT_STORE_HASH: usize = 6;
 /// Abbreviates a release id. For a store path, keeps the start of the hash and of the name.
 #[must_use]
 pub fn short(release: &str) -> String {
-    if let Some((hash, name)) = release.split_once('-').filter(|(hash, _)| hash.len() == STORE_HASH) {
+    if let Some((hash, name)) = release.split_once('-').filter(|(hash, _)| hash.len() == STORE_HASH)
+    {
         let name = system_name(name).map_or_else(|| name.chars().take(20).collect(), str::to_owned);
         return format!("{}-{name}", hash.chars().take(SHORT_STORE_HASH).collect::<String>());
     }
     release.chars().take(12).collect()
 }
 
-/// Shortens the store name of a system release: drops the NixOS version from `nixos-system-*`, or the extension from
-/// `deployinator-index.json`. `None` for other names.
+/// Shortens the store name of a system release: drops the NixOS version from `nixos-system-*`, or
+/// the extension from `deployinator-index.json`. `None` for other names.
 fn system_name(name: &str) -> Option<&str> {
     if !name.starts_with("nixos-system-") {
         return name.strip_suffix(".json").filter(|stem| *stem == "deployinator-index");
@@ -37,7 +38,11 @@ fn system_name(name: &str) -> Option<&str> {
 /// The part of a short id that is a prefix of the full id.
 #[must_use]
 pub fn prefix(short: &str) -> &str {
-    short.split_once('-').map(|(hash, _)| hash).filter(|hash| hash.len() == SHORT_STORE_HASH).unwrap_or(short)
+    short
+        .split_once('-')
+        .map(|(hash, _)| hash)
+        .filter(|hash| hash.len() == SHORT_STORE_HASH)
+        .unwrap_or(short)
 }
 
 /// Cuts the UUID at the end of a cluster's or node's id to its first eight digits.
@@ -47,25 +52,29 @@ pub fn without_long_uuid(id: &str) -> &str {
         let mut groups = id.rsplit(|c: char| !c.is_ascii_hexdigit());
         lengths.iter().all(|length| groups.next().is_some_and(|group| group.len() == *length))
     };
-    let dropped =
-        [(&[12, 4, 4, 4, 8][..], 28), (&[32], 24)].into_iter().find(|(lengths, _)| ends_in(lengths));
+    let dropped = [(&[12, 4, 4, 4, 8][..], 28), (&[32], 24)]
+        .into_iter()
+        .find(|(lengths, _)| ends_in(lengths));
     dropped.and_then(|(_, dropped)| id.get(..id.len() - dropped)).unwrap_or(id)
 }
 
 /// The short form of a word that is the id of a release or a cluster.
 fn abbreviation(word: &str) -> Option<String> {
     let (first, rest) = word.split_once('-')?;
-    let is_directory =
-        ["dir", "img"].contains(&first) && rest.len() == 40 && rest.bytes().all(|it| it.is_ascii_hexdigit());
+    let is_directory = ["dir", "img"].contains(&first)
+        && rest.len() == 40
+        && rest.bytes().all(|it| it.is_ascii_hexdigit());
     let is_base32 = |c: char| matches!(c, '0'..='9' | 'a'..='z') && !"eout".contains(c);
     if is_directory || (first.len() == STORE_HASH && first.chars().all(is_base32)) {
         return Some(short(word));
     }
-    let is_cluster = first.strip_prefix(['c', 'r']).is_some_and(|round| round.parse::<u64>().is_ok());
+    let is_cluster =
+        first.strip_prefix(['c', 'r']).is_some_and(|round| round.parse::<u64>().is_ok());
     is_cluster.then(|| without_long_uuid(word).to_owned())
 }
 
-/// Abbreviates the ids in `text`, except in paths, quoted input and program output, or if the result would be ambiguous.
+/// Abbreviates the ids in `text`, except in paths, quoted input and program output, or if the
+/// result would be ambiguous.
 #[must_use]
 pub fn shortened(text: &str) -> String {
     let ends_word = |c: char| c.is_whitespace() || "`,:;()\x1b".contains(c);
@@ -81,7 +90,8 @@ pub fn shortened(text: &str) -> String {
         let (message, output) = line.split_at(line.find(GUTTER).unwrap_or(line.len()));
         for word in message.split_inclusive(ends_word) {
             let (id, end) = word.split_at(id_len(word));
-            let short = abbreviation(id).filter(|short| ids.get(short).is_some_and(|ids| ids.len() == 1));
+            let short =
+                abbreviation(id).filter(|short| ids.get(short).is_some_and(|ids| ids.len() == 1));
             out.push_str(short.as_deref().unwrap_or(id));
             out.push_str(end);
         }
@@ -151,9 +161,9 @@ mod tests {
 
     #[test]
     fn ids_are_shortened_in_sentences_and_commands() {
-        let text = format!("c1-{UUID} staged {DIR}.\nrun `deployinator rollback --to {DIR}` ({DIR})");
-        let expected =
-            "c1-88dd8c7e staged dir-01234567.\nrun `deployinator rollback --to dir-01234567` (dir-01234567)";
+        let text =
+            format!("c1-{UUID} staged {DIR}.\nrun `deployinator rollback --to {DIR}` ({DIR})");
+        let expected = "c1-88dd8c7e staged dir-01234567.\nrun `deployinator rollback --to dir-01234567` (dir-01234567)";
         assert_eq!(shortened(&text), expected);
         assert_eq!(shortened(&format!("r2-{}", UUID.replace('-', ""))), "r2-88dd8c7e");
     }

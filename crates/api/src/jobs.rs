@@ -49,8 +49,9 @@ impl JobStatus {
             format!("{} as {} since {} UTC", lock.activity(), lock.run, date(lock.granted_at_ms))
         });
         let blocked = self.blocked_by.as_ref().map(|why| format!("cannot start: {why}"));
-        let skipped =
-            self.last_skipped_ms.map(|at| format!("skipped {} UTC, because it was still running", date(at)));
+        let skipped = self
+            .last_skipped_ms
+            .map(|at| format!("skipped {} UTC, because it was still running", date(at)));
         [running, blocked, skipped].into_iter().flatten()
     }
 }
@@ -82,13 +83,16 @@ impl JobResult {
         }
     }
 
-    /// How to read the output of a run that started, but did not succeed. `None` if its host has left, because
-    /// only that host stores the output.
+    /// How to read the output of a run that started, but did not succeed. `None` if its host has
+    /// left, because only that host stores the output.
     #[must_use]
     pub fn output_hint(&self, service: &ServiceStatus) -> Option<String> {
         let is_useful = !matches!(self.outcome(), JobOutcome::Succeeded | JobOutcome::NotStarted);
         (is_useful && service.host(&self.host).is_some()).then(|| {
-            format!("read its output: `deployinator runs logs {} --service {}`", self.run, service.service)
+            format!(
+                "read its output: `deployinator runs logs {} --service {}`",
+                self.run, service.service
+            )
         })
     }
 }
@@ -96,14 +100,23 @@ impl JobResult {
 impl fmt::Display for JobResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let colon = if self.reason.is_empty() { "" } else { ": " };
-        write!(f, "{} on {} at {} UTC{colon}{}", self.verb(), self.host, date(self.ended_ms), self.reason)
+        write!(
+            f,
+            "{} on {} at {} UTC{colon}{}",
+            self.verb(),
+            self.host,
+            date(self.ended_ms),
+            self.reason
+        )
     }
 }
 
 impl Release {
     fn jobs(&self, service: &str) -> Vec<JobDefinition> {
-        let jobs = self.definition.iter().flat_map(|it| &it.jobs).filter(|job| job.service == service);
-        // Clear the line number, so that a job that only moved within deployinator.toml does not count as changed.
+        let jobs =
+            self.definition.iter().flat_map(|it| &it.jobs).filter(|job| job.service == service);
+        // Clear the line number, so that a job that only moved within deployinator.toml does not
+        // count as changed.
         jobs.map(|job| JobDefinition { line: 0, ..job.clone() }).collect()
     }
 
@@ -150,8 +163,12 @@ mod tests {
     fn changes_ignore_lines_and_other_services() {
         let release = |definition| Release { definition: Some(definition), ..Release::default() };
         let old = release(definition(&[("a", "web", 1), ("b", "web", 1), ("c", "web", 1)]));
-        let new =
-            release(definition(&[("b", "web", 1), ("c", "web", 2), ("d", "web", 1), ("a", "worker", 1)]));
+        let new = release(definition(&[
+            ("b", "web", 1),
+            ("c", "web", 2),
+            ("d", "web", 1),
+            ("a", "worker", 1),
+        ]));
         assert_eq!(
             new.job_changes(Some(&old), "web"),
             [

@@ -1,11 +1,14 @@
-//! The gRPC API: messages generated from `/proto`, conversions to and from the model, and the typed client.
+//! The gRPC API: messages generated from `/proto`, conversions to and from the model, and the typed
+//! client.
 //!
-//! Guarantees: the CLI calls agents through [`Client`], and a client generated from `/proto` can make the same calls.
-//! A stream that resumes at another agent neither skips nor repeats items, and reports events that were discarded.
+//! Guarantees: the CLI calls agents through [`Client`], and a client generated from `/proto` can
+//! make the same calls. A stream that resumes at another agent neither skips nor repeats items, and
+//! reports events that were discarded.
 //!
 //! Responses use the generated types throughout, so a new field needs no change in this crate.
 //!
-//! Out of scope: the layout of output. This crate provides only the shared wording, so that all clients agree.
+//! Out of scope: the layout of output. This crate provides only the shared wording, so that all
+//! clients agree.
 
 pub mod calls;
 mod client;
@@ -33,8 +36,8 @@ pub mod warrant;
 
 pub use calls::Call;
 pub use client::{
-    AUTHENTICATION_HINT, Address, Attempt, Client, ClientError, DEFAULT_PORT, Events, InvalidAddress, Logs,
-    RunOutput, Step, Timeouts, WaitNotice, Watch,
+    AUTHENTICATION_HINT, Address, Attempt, Client, ClientError, DEFAULT_PORT, Events,
+    InvalidAddress, Logs, RunOutput, Step, Timeouts, WaitNotice, Watch,
 };
 pub use condition::{Capacity, Condition};
 pub use convert::{
@@ -64,15 +67,18 @@ pub use model::SYSTEM;
 /// The descriptors of all proto files, for server reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
-/// The maximum message size in either direction. It fits the status of a large fleet, including failure output.
+/// The maximum message size in either direction. It fits the status of a large fleet, including
+/// failure output.
 pub const MESSAGE_LIMIT_BYTES: usize = 8 * 1024 * 1024;
-/// The flow-control window of a client's connection. Each stream's own window, at most 2 MiB, limits the memory.
+/// The flow-control window of a client's connection. Each stream's own window, at most 2 MiB,
+/// limits the memory.
 ///
-/// It is large, so that an unread stream neither blocks the others nor breaks the connection. The `h2` crate charges
-/// each unread frame 256 bytes minus its length, and disconnects when the sum exceeds half of this window. So
-/// this must be 512 times a stream's window.
+/// It is large, so that an unread stream neither blocks the others nor breaks the connection. The
+/// `h2` crate charges each unread frame 256 bytes minus its length, and disconnects when the sum
+/// exceeds half of this window. So this must be 512 times a stream's window.
 pub const CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
-/// An HTTP/2 ping timeout that never expires in practice. The timeout cannot be disabled while pings are enabled.
+/// An HTTP/2 ping timeout that never expires in practice. The timeout cannot be disabled while
+/// pings are enabled.
 pub const NO_PING_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(365 * 24 * 3600);
 
 /// The maximum size of a Raft message in either direction.

@@ -1,4 +1,5 @@
-//! Refuses oversized requests before they are decoded. Two bytes on the wire can become fifty in memory.
+//! Refuses oversized requests before they are decoded. Two bytes on the wire can become fifty in
+//! memory.
 
 use std::{
     convert::Infallible,
@@ -18,14 +19,15 @@ use tonic::{
 use crate::{Call, Invalid, warrant::first_message};
 
 const MAX_REQUEST_BYTES: usize = 256 << 10;
-/// The size limit for calls that need more: log requests (a position per program and host), uploads (the paths of a Nix
-/// closure, or a chunk of data), and secrets.
+/// The size limit for calls that need more: log requests (a position per program and host), uploads
+/// (the paths of a Nix closure, or a chunk of data), and secrets.
 const MAX_LARGE_REQUEST_BYTES: usize = 4 << 20;
-/// The maximum number of top-level fields, counting each list entry. It is enough for the largest valid log request.
+/// The maximum number of top-level fields, counting each list entry. It is enough for the largest
+/// valid log request.
 const MAX_FIELDS: usize = 40_000;
 
-/// The size of the pieces in which hosts pass on a packed release. Each host on the way adds the transfer time of one
-/// piece, so pieces must be small compared to the whole.
+/// The size of the pieces in which hosts pass on a packed release. Each host on the way adds the
+/// transfer time of one piece, so pieces must be small compared to the whole.
 #[must_use]
 pub fn piece_bytes(parcel_bytes: u64) -> u64 {
     (parcel_bytes / 512).clamp(16 << 10, 256 << 10)
@@ -69,8 +71,9 @@ where
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let Self { mut service, on_refusal } = std::mem::replace(self, self.clone());
-        // The two streaming calls are exempt. `ClusterRecover` is read only after the caller's role was checked. The
-        // messages of `Run` have no lists, so they do not grow when decoded.
+        // The two streaming calls are exempt. `ClusterRecover` is read only after the caller's role
+        // was checked. The messages of `Run` have no lists, so they do not grow when
+        // decoded.
         let call = Call::from_path(request.uri().path())
             .filter(|call| !matches!(call, Call::ClusterRecover | Call::Run));
         Box::pin(async move {
@@ -88,7 +91,8 @@ where
 }
 
 async fn checked(call: Call, body: Body) -> Result<Body, Status> {
-    let is_large = matches!(call, Call::Logs | Call::PlanUpload | Call::Upload | Call::StoreSecrets);
+    let is_large =
+        matches!(call, Call::Logs | Call::PlanUpload | Call::Upload | Call::StoreSecrets);
     let limit = if is_large { MAX_LARGE_REQUEST_BYTES } else { MAX_REQUEST_BYTES };
     let body = http_body_util::Limited::new(body, limit).collect().await.map_err(|error| {
         if error.is::<LengthLimitError>() {
@@ -98,9 +102,11 @@ async fn checked(call: Call, body: Body) -> Result<Body, Status> {
     })?;
     let body = body.to_bytes();
     if fields(first_message(&body).unwrap_or_default()).take(MAX_FIELDS + 1).count() > MAX_FIELDS {
-        return Err(
-            Invalid::new("request", format!("must have at most {MAX_FIELDS} entries in its lists")).into()
-        );
+        return Err(Invalid::new(
+            "request",
+            format!("must have at most {MAX_FIELDS} entries in its lists"),
+        )
+        .into());
     }
     Ok(Body::new(Full::new(body)))
 }

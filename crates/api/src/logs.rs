@@ -25,7 +25,8 @@ pub struct LogKey {
 }
 
 impl LogKey {
-    /// The number of the first instance on a service's second port. Older clients show these as additional instances.
+    /// The number of the first instance on a service's second port. Older clients show these as
+    /// additional instances.
     pub const SECOND_PORT_INSTANCE: u32 = 100;
 }
 
@@ -84,7 +85,10 @@ impl LogPositions {
     /// All positions, for the `after` field of a request.
     #[must_use]
     pub fn all(&self) -> Vec<LogPlace> {
-        self.0.iter().map(|(log_key, (attempt, offset))| LogPlace::at(log_key, *attempt, *offset)).collect()
+        self.0
+            .iter()
+            .map(|(log_key, (attempt, offset))| LogPlace::at(log_key, *attempt, *offset))
+            .collect()
     }
 }
 
@@ -104,7 +108,10 @@ impl v1::LogsRequest {
         }
         let known = |stream: i32| LogStream::try_from(stream).ok();
         if known(self.stream).is_none() {
-            return Err(Invalid::new("stream", format!("{} is not known to this version", self.stream)));
+            return Err(Invalid::new(
+                "stream",
+                format!("{} is not known to this version", self.stream),
+            ));
         }
         for position in &self.after {
             parse_id::<HostId>("after.host", &position.host)?;
@@ -117,7 +124,8 @@ impl v1::LogsRequest {
 }
 
 fn check_count(field: &str, count: usize, limit: usize) -> Result<(), Invalid> {
-    let too_many = || Invalid::new(field, format!("must have at most {limit} entries, but has {count}"));
+    let too_many =
+        || Invalid::new(field, format!("must have at most {limit} entries, but has {count}"));
     (count <= limit).then_some(()).ok_or_else(too_many)
 }
 
@@ -127,8 +135,11 @@ mod tests {
 
     #[test]
     fn log_request_validates_hosts_and_positions() {
-        let position =
-            || LogPlace { host: "h1".into(), stream: LogStream::Serve.into(), ..Default::default() };
+        let position = || LogPlace {
+            host: "h1".into(),
+            stream: LogStream::Serve.into(),
+            ..Default::default()
+        };
         let query = |hosts: usize, after: Vec<LogPlace>| {
             let hosts = (0..hosts).map(|n| format!("h{n}")).collect();
             v1::LogsRequest { service: "web".into(), hosts, after, ..Default::default() }
@@ -136,9 +147,18 @@ mod tests {
         assert_eq!(query(1024, vec![position(); 32_768]).check().unwrap().as_str(), "web");
         for (wire, expected) in [
             (query(1025, vec![]), "hosts: must have at most 1024 entries, but has 1025"),
-            (query(0, vec![position(); 32_769]), "after: must have at most 32768 entries, but has 32769"),
-            (query(0, vec![LogPlace { stream: 0, ..position() }]), "after.stream: must be serve or migrate"),
-            (v1::LogsRequest { stream: 9, ..query(0, vec![]) }, "stream: 9 is not known to this version"),
+            (
+                query(0, vec![position(); 32_769]),
+                "after: must have at most 32768 entries, but has 32769",
+            ),
+            (
+                query(0, vec![LogPlace { stream: 0, ..position() }]),
+                "after.stream: must be serve or migrate",
+            ),
+            (
+                v1::LogsRequest { stream: 9, ..query(0, vec![]) },
+                "stream: 9 is not known to this version",
+            ),
             (
                 v1::LogsRequest { since_ms: Some(2), until_ms: Some(1), ..query(0, vec![]) },
                 "since_ms: must not be later than until_ms",

@@ -11,8 +11,8 @@ use crate::{
     SYSTEM, Signing,
     calls::Call,
     convert::{
-        FromWire as _, Invalid, gate_name, parse_id, parse_operator, parse_policy_operator, parse_required,
-        required,
+        FromWire as _, Invalid, gate_name, parse_id, parse_operator, parse_policy_operator,
+        parse_required, required,
     },
     operations,
     v1::{self, ban_request::Subject, break_lock_request, deployinator_client::DeployinatorClient},
@@ -76,7 +76,9 @@ impl Operation {
             Self::OpenGate(it) => (&it.service, format!("open gate {} of {}", it.gate, it.service)),
             Self::Freeze(_) => return (None, "freeze the fleet".into()),
             Self::Thaw(_) => return (None, "thaw the fleet".into()),
-            Self::AddQuarantine(it) => (&it.service, format!("quarantine {} of {}", it.release, it.service)),
+            Self::AddQuarantine(it) => {
+                (&it.service, format!("quarantine {} of {}", it.release, it.service))
+            }
             Self::Sign(it) => (&it.service, format!("sign {} of {}", it.release, it.service)),
             Self::GrantSecrets(it) => {
                 (&it.service, format!("change who may have the secrets of {}", it.service))
@@ -100,12 +102,18 @@ impl Operation {
                 (&it.service, format!("break the {lock} {}", it.service))
             }
             Self::RunJob(it) => (&it.service, format!("run the job {} of {}", it.job, it.service)),
-            Self::ExcludeHost(it) => (&it.service, format!("exclude {} from {}", it.host, it.service)),
-            Self::IncludeHost(it) => (&it.service, format!("include {} in {}", it.host, it.service)),
+            Self::ExcludeHost(it) => {
+                (&it.service, format!("exclude {} from {}", it.host, it.service))
+            }
+            Self::IncludeHost(it) => {
+                (&it.service, format!("include {} in {}", it.host, it.service))
+            }
             Self::DrainHost(it) => (&it.service, format!("drain {} of {}", it.host, it.service)),
             Self::AdmitHost(it) => (&it.service, format!("admit {} to {}", it.host, it.service)),
             Self::Contract(it) => (&it.service, format!("run bin/contract of {}", it.service)),
-            Self::SetSchema(it) => (&it.service, format!("set the schema version of {}", it.service)),
+            Self::SetSchema(it) => {
+                (&it.service, format!("set the schema version of {}", it.service))
+            }
             Self::RemoveService(it) => (&it.service, format!("remove {}", it.service)),
             Self::Stop(it) => (&it.service, format!("stop {}", it.service)),
             Self::Start(it) => (&it.service, format!("start {}", it.service)),
@@ -209,7 +217,11 @@ impl TryFrom<Operation> for Mutation {
     }
 }
 
-fn service_mutation(service: &str, by: Option<v1::Operator>, request: Request) -> Result<Mutation, Invalid> {
+fn service_mutation(
+    service: &str,
+    by: Option<v1::Operator>,
+    request: Request,
+) -> Result<Mutation, Invalid> {
     service_mutation_by(service, parse_operator(by)?, request)
 }
 
@@ -217,7 +229,10 @@ fn service_mutation_by(service: &str, by: Operator, request: Request) -> Result<
     Ok(Mutation::Request { service: parse_id("service", service)?, by, request })
 }
 
-fn host_mutation(wire: v1::HostRequest, request: fn(HostId) -> Request) -> Result<Mutation, Invalid> {
+fn host_mutation(
+    wire: v1::HostRequest,
+    request: fn(HostId) -> Request,
+) -> Result<Mutation, Invalid> {
     service_mutation(&wire.service, wire.by, request(parse_id("host", &wire.host)?))
 }
 
@@ -232,7 +247,11 @@ fn remove_service(wire: v1::RemoveServiceRequest) -> Result<Mutation, Invalid> {
 
 fn run_job(wire: v1::RunJobRequest) -> Result<Mutation, Invalid> {
     let host = wire.host.map(|host| parse_id("host", &host)).transpose()?;
-    service_mutation(&wire.service, wire.by, Request::RunJob { job: parse_id("job", &wire.job)?, host })
+    service_mutation(
+        &wire.service,
+        wire.by,
+        Request::RunJob { job: parse_id("job", &wire.job)?, host },
+    )
 }
 
 fn retry_migration(wire: v1::RetryMigrationRequest) -> Result<Mutation, Invalid> {
@@ -274,13 +293,20 @@ fn drain_services(wire: v1::DrainServicesRequest) -> Result<Mutation, Invalid> {
     if wire.services.iter().any(|name| name == SYSTEM) {
         return Err(Invalid::new("services", "@system cannot be drained: name only services"));
     }
-    let services = wire.services.iter().map(|name| parse_id("services", name)).collect::<Result<_, _>>()?;
-    Ok(Mutation::DrainHost { host: parse_id("host", &wire.host)?, services, by: parse_operator(wire.by)? })
+    let services =
+        wire.services.iter().map(|name| parse_id("services", name)).collect::<Result<_, _>>()?;
+    Ok(Mutation::DrainHost {
+        host: parse_id("host", &wire.host)?,
+        services,
+        by: parse_operator(wire.by)?,
+    })
 }
 
 fn parse_ban(subject: Option<Subject>) -> Result<Ban, Invalid> {
     match required("subject", subject)? {
-        Subject::Person(name) => Ban::person(&name).map_err(|error| Invalid::new("person", error.problem)),
+        Subject::Person(name) => {
+            Ban::person(&name).map_err(|error| Invalid::new("person", error.problem))
+        }
         Subject::Host(host) => parse_id("host", &host).map(Ban::Host),
         Subject::Key(key) => parse_id("key", &key).map(Ban::Key),
     }
@@ -300,7 +326,10 @@ impl From<Ban> for Subject {
     }
 }
 
-fn break_lock(lock: Option<break_lock_request::Lock>, fence: Option<v1::Fence>) -> Result<Request, Invalid> {
+fn break_lock(
+    lock: Option<break_lock_request::Lock>,
+    fence: Option<v1::Fence>,
+) -> Result<Request, Invalid> {
     use break_lock_request::Lock as Wire;
     let lock = match required("lock", lock)? {
         Wire::SlotOf(host) => Lock::SlotOf(parse_id("slot_of", &host)?),
@@ -312,7 +341,9 @@ fn break_lock(lock: Option<break_lock_request::Lock>, fence: Option<v1::Fence>) 
         (lock, Some(fence)) => Request::BreakGrant { lock, fence: fence.into() },
         (Lock::SlotOf(host), None) => Request::BreakSlot { host },
         (Lock::Migration, None) => Request::BreakMigrationLock,
-        (Lock::Job(_), None) => return Err(Invalid::new("expected_fence", "is required for a job")),
+        (Lock::Job(_), None) => {
+            return Err(Invalid::new("expected_fence", "is required for a job"));
+        }
     })
 }
 
@@ -350,14 +381,19 @@ mod tests {
         let host = || "h1".parse().unwrap();
         let slot = || Wire::SlotOf("h1".into());
         assert_eq!(convert(break_lock(slot(), None)), Ok(Request::BreakSlot { host: host() }));
-        for (wire, lock) in [(slot(), Lock::SlotOf(host())), (Wire::Migration(true), Lock::Migration)] {
+        for (wire, lock) in
+            [(slot(), Lock::SlotOf(host())), (Wire::Migration(true), Lock::Migration)]
+        {
             assert_eq!(
                 convert(break_lock(wire, Some(fence.into()))),
                 Ok(Request::BreakGrant { lock, fence })
             );
         }
         assert_eq!(convert(break_lock(Wire::Migration(false), None)), Err("migration".into()));
-        assert_eq!(convert(break_lock(Wire::Job("mail".into()), None)), Err("expected_fence".into()));
+        assert_eq!(
+            convert(break_lock(Wire::Job("mail".into()), None)),
+            Err("expected_fence".into())
+        );
     }
 
     #[test]
@@ -376,8 +412,10 @@ mod tests {
                 verdict,
             })
         };
-        let request =
-            Request::ResolveMigration { release: release.parse().unwrap(), verdict: Verdict::Retry };
+        let request = Request::ResolveMigration {
+            release: release.parse().unwrap(),
+            verdict: Verdict::Retry,
+        };
         let expected = Mutation::Request {
             service: "web".parse().unwrap(),
             by: Operator::new("ada", "as told"),

@@ -20,12 +20,14 @@ pub const NEXT_KEY: &str = "deployinator-next";
 pub const CODE_KEY: &str = "deployinator-code";
 /// Metadata key of a refusal's fields, as JSON.
 pub const FIELDS_KEY: &str = "deployinator-fields-bin";
-/// Metadata key that marks an unknown result: a leader may have accepted the request, but its response was lost.
+/// Metadata key that marks an unknown result: a leader may have accepted the request, but its
+/// response was lost.
 pub const RESULT_UNKNOWN_KEY: &str = "deployinator-unsure";
 /// Metadata key of the address of an agent that accepts the call without a signature.
 pub const REDIRECT_KEY: &str = "deployinator-ask";
 
-/// The message is sent in a header. Clients accept 16 KiB of headers, and percent-encoding triples each non-ASCII byte.
+/// The message is sent in a header. Clients accept 16 KiB of headers, and percent-encoding triples
+/// each non-ASCII byte.
 const TEXT_LIMIT_BYTES: usize = 4096;
 const FIELDS_LIMIT_BYTES: usize = 1024;
 
@@ -43,8 +45,9 @@ pub fn status(code: Code, exit: Exit, text: impl Into<String>, next: Option<&str
     let mut status = Status::new(code, truncated(redact(&text.into()).into_owned()));
     let metadata = status.metadata_mut();
     metadata.insert(EXIT_KEY, MetadataValue::from(u32::from(exit.code())));
-    let ascii: Option<String> =
-        next.map(|next| redact(next).chars().map(|c| if matches!(c, ' '..='~') { c } else { '?' }).collect());
+    let ascii: Option<String> = next.map(|next| {
+        redact(next).chars().map(|c| if matches!(c, ' '..='~') { c } else { '?' }).collect()
+    });
     if let Some(Ok(next)) = ascii.map(|ascii| ascii.parse()) {
         metadata.insert(NEXT_KEY, next);
     }
@@ -93,7 +96,8 @@ pub fn is_result_unknown(status: &Status) -> bool {
     status.metadata().contains_key(RESULT_UNKNOWN_KEY)
 }
 
-/// The caller is not authenticated: `UNAUTHENTICATED`. Another agent may accept it while the fleet is migrating to TLS.
+/// The caller is not authenticated: `UNAUTHENTICATED`. Another agent may accept it while the fleet
+/// is migrating to TLS.
 #[must_use]
 pub fn unauthenticated(text: impl Into<String>, next: &str) -> Status {
     status(Code::Unauthenticated, Exit::Rejected, text, Some(next))
@@ -151,11 +155,17 @@ fn to_status(refusal: &Refusal, service: Option<&ServiceName>) -> Status {
     };
     with_code(
         refusal,
-        status(code, Exit::Rejected, refusal.to_string(), hints::next_step(refusal, service).as_deref()),
+        status(
+            code,
+            Exit::Rejected,
+            refusal.to_string(),
+            hints::next_step(refusal, service).as_deref(),
+        ),
     )
 }
 
-/// Adds the refusal's serialized variant name (`CODE_KEY`) and fields (`FIELDS_KEY`) to the status's metadata.
+/// Adds the refusal's serialized variant name (`CODE_KEY`) and fields (`FIELDS_KEY`) to the
+/// status's metadata.
 fn with_code(refusal: &Refusal, mut status: Status) -> Status {
     let stored = match refusal {
         Refusal::Rejected(rejection) => serde_json::to_value(rejection),
@@ -207,9 +217,13 @@ mod tests {
 
     #[test]
     fn a_refusal_has_a_code_and_fields() {
-        let status =
-            refused(&Rejection::SelfApproval { person: "Zoë".into(), rollout: model::RolloutId(7) }.into());
-        assert_eq!((status.code(), code_of(&status)), (Code::PermissionDenied, Some("self_approval")));
+        let status = refused(
+            &Rejection::SelfApproval { person: "Zoë".into(), rollout: model::RolloutId(7) }.into(),
+        );
+        assert_eq!(
+            (status.code(), code_of(&status)),
+            (Code::PermissionDenied, Some("self_approval"))
+        );
         let fields = status.metadata().get_bin(FIELDS_KEY).unwrap().to_bytes().unwrap();
         assert_eq!(fields, r#"{"person":"Zoë","rollout":7}"#);
         assert_eq!(code_of(&refused(&Refusal::NothingBefore)), Some("nothing_before"));
@@ -218,7 +232,8 @@ mod tests {
     #[test]
     fn refusal_includes_exit_code_and_next_step() {
         let release = "abc-web-2".parse().unwrap();
-        let status = refused(&Refusal::Quarantined { release, reason: "exited with code 3".into() });
+        let status =
+            refused(&Refusal::Quarantined { release, reason: "exited with code 3".into() });
         assert_eq!(status.code(), Code::FailedPrecondition);
         assert_eq!(status.message(), "release abc-web-2 is quarantined: exited with code 3");
         assert_eq!(exit_of(&status), Some(Exit::Rejected));
@@ -230,7 +245,8 @@ mod tests {
         let unknown = Refusal::UnknownService { service: "w".parse().unwrap(), declared: vec![] };
         assert_eq!(refused(&unknown).code(), Code::NotFound);
         assert_eq!(refused(&Refusal::ReasonMissing).code(), Code::InvalidArgument);
-        let status = no_quorum(&Stale { reason: "h2 and h3 do not answer".into(), missing: vec![] });
+        let status =
+            no_quorum(&Stale { reason: "h2 and h3 do not answer".into(), missing: vec![] });
         assert_eq!((status.code(), exit_of(&status)), (Code::Unavailable, Some(Exit::Unavailable)));
         assert_eq!(status.message(), "no quorum: h2 and h3 do not answer");
     }

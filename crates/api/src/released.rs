@@ -3,9 +3,12 @@
 use std::{collections::BTreeMap, fs, path::Path};
 
 use prost::Message as _;
-use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorSet, ServiceDescriptorProto};
+use prost_types::{
+    DescriptorProto, EnumDescriptorProto, FileDescriptorSet, ServiceDescriptorProto,
+};
 
-/// The releases whose proto files are recorded, without comments. To add one: `RECORD_DESCRIPTORS=COMMIT cargo test -p api released`.
+/// The releases whose proto files are recorded, without comments. To add one:
+/// `RECORD_DESCRIPTORS=COMMIT cargo test -p api released`.
 const RELEASES: [&str; 4] = ["3e30d76", "bce44f1", "1e7fb97c", "bc1453d0"];
 
 /// The definitions that a client can rely on, by their path.
@@ -14,9 +17,15 @@ type Signatures = BTreeMap<String, String>;
 fn signatures(set: &FileDescriptorSet) -> Signatures {
     let mut signatures = Signatures::new();
     for file in &set.file {
-        file.message_type.iter().for_each(|message| add_message(file.package(), message, &mut signatures));
-        file.enum_type.iter().for_each(|descriptor| add_enum(file.package(), descriptor, &mut signatures));
-        file.service.iter().for_each(|service| add_service(file.package(), service, &mut signatures));
+        file.message_type
+            .iter()
+            .for_each(|message| add_message(file.package(), message, &mut signatures));
+        file.enum_type
+            .iter()
+            .for_each(|descriptor| add_enum(file.package(), descriptor, &mut signatures));
+        file.service
+            .iter()
+            .for_each(|service| add_service(file.package(), service, &mut signatures));
     }
     signatures
 }
@@ -24,13 +33,18 @@ fn signatures(set: &FileDescriptorSet) -> Signatures {
 fn add_message(scope: &str, message: &DescriptorProto, signatures: &mut Signatures) {
     let name = format!("{scope}.{}", message.name());
     for field in &message.field {
-        let one_of = field.oneof_index.and_then(|index| message.oneof_decl.get(usize::try_from(index).ok()?));
+        let one_of = field
+            .oneof_index
+            .and_then(|index| message.oneof_decl.get(usize::try_from(index).ok()?));
         let one_of = one_of.filter(|_| !field.proto3_optional()).map_or("", |one_of| one_of.name());
         let kind = field.r#type();
         let label = field.label();
         let optional = field.proto3_optional();
-        let signature =
-            format!("{} {kind:?} {} {label:?} {optional} {one_of}", field.name(), field.type_name());
+        let signature = format!(
+            "{} {kind:?} {} {label:?} {optional} {one_of}",
+            field.name(),
+            field.type_name()
+        );
         signatures.insert(format!("{name}, field {}", field.number()), signature);
     }
     message.nested_type.iter().for_each(|nested| add_message(&name, nested, signatures));
@@ -48,17 +62,21 @@ fn add_service(scope: &str, service: &ServiceDescriptorProto, signatures: &mut S
     for call in &service.method {
         let streams = (call.client_streaming(), call.server_streaming());
         let path = format!("{scope}.{}.{}", service.name(), call.name());
-        signatures.insert(path, format!("{} -> {} {streams:?}", call.input_type(), call.output_type()));
+        signatures
+            .insert(path, format!("{} -> {} {streams:?}", call.input_type(), call.output_type()));
     }
 }
 
-/// Streaming calls between agents of 0.2.0. They were always optional: on `UNIMPLEMENTED` the caller uses the unary call.
+/// Streaming calls between agents of 0.2.0. They were always optional: on `UNIMPLEMENTED` the
+/// caller uses the unary call.
 const OPTIONAL_CALLS: [&str; 3] = ["ExchangeEach", "ProposeEach", "SightEach"];
 
 /// The definitions of `old` that are missing or different in `new`.
 fn breaking_changes(old: &Signatures, new: &Signatures) -> Vec<String> {
     let changed = old.iter().filter(|(path, signature)| new.get(*path) != Some(signature));
-    changed.map(|(path, signature)| format!("{path}: was {signature}, is {:?}", new.get(path))).collect()
+    changed
+        .map(|(path, signature)| format!("{path}: was {signature}, is {:?}", new.get(path)))
+        .collect()
 }
 
 fn current_api() -> FileDescriptorSet {
@@ -71,7 +89,8 @@ fn current_api() -> FileDescriptorSet {
 fn released_api_stays_compatible() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/released");
     if let Ok(release) = std::env::var("RECORD_DESCRIPTORS") {
-        fs::write(folder.join(release).join("descriptors.bin"), current_api().encode_to_vec()).unwrap();
+        fs::write(folder.join(release).join("descriptors.bin"), current_api().encode_to_vec())
+            .unwrap();
     }
     for release in RELEASES {
         let old = fs::read(folder.join(release).join("descriptors.bin")).unwrap();

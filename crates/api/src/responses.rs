@@ -109,7 +109,8 @@ impl v1::ServiceStatus {
 }
 
 impl v1::HostStatus {
-    /// The service's memory, such as "84 MiB". `None` if it is unknown, or the host's last report is out of date.
+    /// The service's memory, such as "84 MiB". `None` if it is unknown, or the host's last report
+    /// is out of date.
     #[must_use]
     pub fn memory(&self) -> Option<String> {
         let bytes = self.health.as_ref()?.memory_bytes.filter(|_| self.silent_ms.is_none())?;
@@ -129,22 +130,25 @@ impl v1::HostStatus {
 }
 
 impl v1::Channel {
-    /// The text in `refused` that marks a running download. It must not change, because the Raft log stores only the
-    /// text.
+    /// The text in `refused` that marks a running download. It must not change, because the Raft
+    /// log stores only the text.
     pub const FETCHING: &str = "is being fetched and will be pushed afterwards";
-    /// The text in `refused` that marks a failed lookup, which will be retried. It must not change either.
+    /// The text in `refused` that marks a failed lookup, which will be retried. It must not change
+    /// either.
     pub const LOOKUP_FAILED: &str = "cannot be looked up now";
     /// The text in `refused` that marks a rollback in progress. It must not change either.
     const ROLLING_BACK: &str = "is a rollback, which this request may not interrupt";
 
-    /// Whether the fleet has refused the release for a conflict that may need an operator, such as a due contract. The
-    /// leader retries such a release without limit.
+    /// Whether the fleet has refused the release for a conflict that may need an operator, such as
+    /// a due contract. The leader retries such a release without limit.
     #[must_use]
     pub fn is_blocked(&self) -> bool {
-        self.release.is_some() && self.refused.as_ref().is_some_and(|why| !why.contains(Self::ROLLING_BACK))
+        self.release.is_some()
+            && self.refused.as_ref().is_some_and(|why| !why.contains(Self::ROLLING_BACK))
     }
 
-    /// Whether `refused` is only a delay. Unlike the field `delayed`, this also works with agents before 0.4.0.
+    /// Whether `refused` is only a delay. Unlike the field `delayed`, this also works with agents
+    /// before 0.4.0.
     #[must_use]
     pub fn is_delayed(&self) -> bool {
         self.delayed.unwrap_or_else(|| {
@@ -197,7 +201,8 @@ impl v1::Rollout {
         self.is_undo() || self.kind() == RolloutKind::Rollback
     }
 
-    /// The rollout that a watch without an id follows while this one is active. For a rollback, that is the reverted rollout.
+    /// The rollout that a watch without an id follows while this one is active. For a rollback,
+    /// that is the reverted rollout.
     #[must_use]
     pub fn watched_id(&self) -> RolloutId {
         RolloutId(self.rollback_of.filter(|_| self.is_undo()).unwrap_or(self.id))
@@ -239,7 +244,8 @@ impl v1::GateStatus {
     /// An alarm's last reading and its age, formatted for display.
     #[must_use]
     pub fn reading(&self) -> Option<String> {
-        let value = self.value.as_ref().map(|value| format!(", last value {value}")).unwrap_or_default();
+        let value =
+            self.value.as_ref().map(|value| format!(", last value {value}")).unwrap_or_default();
         Some(format!(
             "{} for {}{value}",
             enum_label::<v1::GateState>(self.state),
@@ -264,8 +270,9 @@ impl v1::PreviewPushResponse {
     }
 }
 
-/// The exit code for an outcome. The code that the agent reports is preferred, because a newer agent may have more
-/// outcomes. Agents of 0.1.0 omit it for rollouts, and an absent field decodes as 0, which must not count as success.
+/// The exit code for an outcome. The code that the agent reports is preferred, because a newer
+/// agent may have more outcomes. Agents of 0.1.0 omit it for rollouts, and an absent field decodes
+/// as 0, which must not count as success.
 fn exit_of(outcome: i32, reported: Option<u32>) -> u8 {
     let known = Outcome::try_from(outcome).ok();
     let by_outcome = match known {
@@ -281,7 +288,10 @@ fn exit_of(outcome: i32, reported: Option<u32>) -> u8 {
 
 /// Maps unknown codes to [`Exit::Failed`].
 fn known_exit(code: u32) -> u8 {
-    u8::try_from(code).ok().filter(|code| *code <= Exit::Superseded.code()).unwrap_or(Exit::Failed.code())
+    u8::try_from(code)
+        .ok()
+        .filter(|code| *code <= Exit::Superseded.code())
+        .unwrap_or(Exit::Failed.code())
 }
 
 impl v1::Operator {
@@ -337,22 +347,30 @@ mod tests {
     fn a_rollback_in_progress_does_not_block_a_channel() {
         use model::fleet::{Refusal, Rejection};
 
-        let refused = Some(Refusal::from(Rejection::RollingBack { rollout: RolloutId(7) }).to_string());
+        let refused =
+            Some(Refusal::from(Rejection::RollingBack { rollout: RolloutId(7) }).to_string());
         assert!(
-            !v1::Channel { release: Some("dir-2222".into()), refused, ..Default::default() }.is_blocked()
+            !v1::Channel { release: Some("dir-2222".into()), refused, ..Default::default() }
+                .is_blocked()
         );
     }
 
     #[test]
     fn watch_uses_exit_code_from_agent() {
-        let ended =
-            |exit_code| v1::Ended { outcome: UNKNOWN_VALUE, exit_code, ..v1::Ended::default() }.exit();
+        let ended = |exit_code| {
+            v1::Ended { outcome: UNKNOWN_VALUE, exit_code, ..v1::Ended::default() }.exit()
+        };
         assert_eq!([0, 1, 2, 3, 4].map(ended), [0, 1, 2, 3, 4]);
         assert_eq!([77, 256].map(ended), [1, 1], "unknown codes are failures");
         let without_code =
             |outcome: Outcome| v1::Ended { outcome: outcome.into(), ..v1::Ended::default() }.exit();
-        let outcomes = [Outcome::Unspecified, Outcome::Completed, Outcome::RolledBack, Outcome::Halted];
-        assert_eq!(outcomes.map(without_code), [1, 0, 1, 3], "a missing code does not imply success");
+        let outcomes =
+            [Outcome::Unspecified, Outcome::Completed, Outcome::RolledBack, Outcome::Halted];
+        assert_eq!(
+            outcomes.map(without_code),
+            [1, 0, 1, 3],
+            "a missing code does not imply success"
+        );
     }
 
     #[test]

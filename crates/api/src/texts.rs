@@ -1,4 +1,5 @@
-//! Applies a filter to every string of a message, so that a new field cannot be forgotten. `build.rs` writes the implementations.
+//! Applies a filter to every string of a message, so that a new field cannot be forgotten.
+//! `build.rs` writes the implementations.
 
 use model::output;
 
@@ -21,8 +22,8 @@ pub trait Texts {
         });
     }
 
-    /// Makes all strings safe to print. Only `tail` and `query` keep their line breaks, because a tail is printed with a
-    /// prefix on each line, and a query as a quoted string.
+    /// Makes all strings safe to print. Only `tail` and `query` keep their line breaks, because a
+    /// tail is printed with a prefix on each line, and a query as a quoted string.
     fn sanitize(&mut self) {
         self.edit_texts("", |field, text| {
             *text = if matches!(field, "tail" | "query") {

@@ -1,4 +1,5 @@
-//! Summaries of a status, shared by the CLI, the web page, metrics and notifications so that all show the same state.
+//! Summaries of a status, shared by the CLI, the web page, metrics and notifications so that all
+//! show the same state.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +32,8 @@ pub enum State {
 }
 
 impl State {
-    /// The machine-readable name, such as `needs_person`. A rollback counts as `in_progress`, which existing queries rely on.
+    /// The machine-readable name, such as `needs_person`. A rollback counts as `in_progress`, which
+    /// existing queries rely on.
     #[must_use]
     pub fn label(self) -> &'static str {
         match self {
@@ -48,7 +50,8 @@ impl State {
 }
 
 impl StatusResponse {
-    /// The worst state among all services and `@system`. A fleet is `Stopped` or `NotDeployed` only if no service runs.
+    /// The worst state among all services and `@system`. A fleet is `Stopped` or `NotDeployed` only
+    /// if no service runs.
     #[must_use]
     pub fn state(&self) -> State {
         match self.with_system().map(|service| self.state_of(service)).min() {
@@ -88,31 +91,41 @@ impl ServiceStatus {
     /// Whether an automatic or requested rollback is in progress, and not halted.
     #[must_use]
     pub fn is_rolling_back(&self) -> bool {
-        self.active.as_ref().is_some_and(|it| it.is_rollback() && it.phase_kind() != RolloutWord::Halted)
+        self.active
+            .as_ref()
+            .is_some_and(|it| it.is_rollback() && it.phase_kind() != RolloutWord::Halted)
     }
 
-    /// Whether any release has been deployed. Always true for `@system`: hosts have an operating system from the start.
+    /// Whether any release has been deployed. Always true for `@system`: hosts have an operating
+    /// system from the start.
     fn is_deployed(&self) -> bool {
-        self.is_system() || self.completed.is_some() || self.hosts.iter().any(|host| host.current.is_some())
+        self.is_system()
+            || self.completed.is_some()
+            || self.hosts.iter().any(|host| host.current.is_some())
     }
 
     fn is_in_progress(&self) -> bool {
         self.active.is_some()
             || !self.holds.is_empty()
-            || self.hosts.iter().any(|host| host.phase().is_some_and(|phase| phase != HostPhase::Parked))
+            || self
+                .hosts
+                .iter()
+                .any(|host| host.phase().is_some_and(|phase| phase != HostPhase::Parked))
     }
 }
 
 impl Hold {
-    /// Whether the hold needs a person. Unlike the field `needs_person`, this also works with agents before 0.3.0.
+    /// Whether the hold needs a person. Unlike the field `needs_person`, this also works with
+    /// agents before 0.3.0.
     #[must_use]
     pub fn waits_for_person(&self) -> bool {
         // Only older agents omit the field, so new holds need not be added to this list.
         self.needs_person.unwrap_or_else(|| match self.name.as_str() {
-            "changing" | "leader_learning" | "migrating" | "queued" | "retiring" | "retry_later"
-            | "staging" | "wave_soak" => false,
+            "changing" | "leader_learning" | "migrating" | "queued" | "retiring"
+            | "retry_later" | "staging" | "wave_soak" => false,
             "host_silent" => self.ends_in_ms.is_none(),
-            // A person is needed if a drained host holds the slot, which agents of 0.1.0 report only in this text.
+            // A person is needed if a drained host holds the slot, which agents of 0.1.0 report
+            // only in this text.
             "no_free_slot" => self.ends_when.contains("hosts admit"),
             _ => true,
         })
@@ -211,7 +224,9 @@ mod tests {
         let full = hold("no_free_slot", "h1", None);
         assert!(silent.waits_for_person() && !full.waits_for_person());
         assert!(!Hold { ends_in_ms: Some(1), ..silent }.waits_for_person());
-        assert!(Hold { ends_when: "`deployinator hosts admit h1`".into(), ..full }.waits_for_person());
+        assert!(
+            Hold { ends_when: "`deployinator hosts admit h1`".into(), ..full }.waits_for_person()
+        );
     }
 
     #[test]

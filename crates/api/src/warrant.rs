@@ -1,5 +1,5 @@
-//! Signed calls, known as warrants. Any agent may forward a call to the leader, so the caller signs it to prevent
-//! forgery and tampering.
+//! Signed calls, known as warrants. Any agent may forward a call to the leader, so the caller signs
+//! it to prevent forgery and tampering.
 
 use std::{
     task::{Context, Poll},
@@ -30,8 +30,8 @@ pub const LIFETIME: Duration = Duration::from_secs(5 * 60);
 const KEY: &str = "deployinator-warrant-bin";
 /// The length of gRPC's message header.
 const PREFIX_BYTES: usize = 5;
-/// The largest request that can be signed, because the warrant carries a copy of it in the metadata. A larger request
-/// exceeds the limit of one of its fields, and is refused anyway.
+/// The largest request that can be signed, because the warrant carries a copy of it in the
+/// metadata. A larger request exceeds the limit of one of its fields, and is refused anyway.
 const REQUEST_LIMIT_BYTES: usize = 11 << 10;
 const NONCE_LIMIT_BYTES: usize = 64;
 
@@ -43,7 +43,8 @@ pub struct Signing {
 }
 
 impl Signing {
-    /// `credentials` must be those that the channel authenticated with. With `None`, calls are not signed.
+    /// `credentials` must be those that the channel authenticated with. With `None`, calls are not
+    /// signed.
     #[must_use]
     pub fn new(channel: Channel, credentials: Option<Credentials>) -> Self {
         Self { channel, credentials }
@@ -69,7 +70,8 @@ impl Service<http::Request<Body>> for Signing {
             };
             let (mut head, body) = request.into_parts();
             let body = body.collect().await?.to_bytes();
-            let message = first_message(&body).filter(|message| message.len() <= REQUEST_LIMIT_BYTES);
+            let message =
+                first_message(&body).filter(|message| message.len() <= REQUEST_LIMIT_BYTES);
             if let Some(warrant) =
                 message.and_then(|message| sign(&credentials, call, message, SystemTime::now()))
             {
@@ -94,7 +96,12 @@ pub fn attach(warrant: &v1::Warrant, metadata: &mut MetadataMap) {
 
 /// Signs the encoded request of a call.
 #[must_use]
-pub fn sign(credentials: &Credentials, call: Call, request: &[u8], now: SystemTime) -> Option<v1::Warrant> {
+pub fn sign(
+    credentials: &Credentials,
+    call: Call,
+    request: &[u8],
+    now: SystemTime,
+) -> Option<v1::Warrant> {
     let call = v1::SignedCall {
         fleet: credentials.fleets().into_iter().next()?,
         call: call.rules().name.into(),
@@ -128,7 +135,11 @@ impl Signed {
     /// Decodes a warrant. Returns `None` unless it was signed by the key of its first certificate.
     #[must_use]
     pub fn read(warrant: &v1::Warrant) -> Option<Self> {
-        let key = Purpose::Call.signer(warrant.certificates.first()?, &warrant.call, &warrant.signature)?;
+        let key = Purpose::Call.signer(
+            warrant.certificates.first()?,
+            &warrant.call,
+            &warrant.signature,
+        )?;
         let v1::SignedCall { fleet, call, request, number, ends_ms } =
             Message::decode(&warrant.call[..]).ok()?;
         let ticket = (number.len() <= NONCE_LIMIT_BYTES)
@@ -141,7 +152,8 @@ impl Signed {
         M::decode(&self.request[..]).is_ok_and(|signed| signed == *request)
     }
 
-    /// Converts the signed request to a mutation. For a push, `release` resolves the source to a release.
+    /// Converts the signed request to a mutation. For a push, `release` resolves the source to a
+    /// release.
     pub fn to_mutation(&self, release: impl FnOnce(&Push) -> Option<Release>) -> Option<Mutation> {
         let request = &self.request[..];
         match self.call {

@@ -49,11 +49,13 @@ impl TlsSource {
         Self::Aws { cluster: non_empty(cluster), role: non_empty(role) }
     }
 
-    /// Prepares the value for saving: makes paths absolute, and defaults the cluster name to the fleet name.
+    /// Prepares the value for saving: makes paths absolute, and defaults the cluster name to the
+    /// fleet name.
     pub(crate) fn for_fleet(self, fleet: &str) -> Result<Self, Failure> {
         let absolute = |path: &Path| {
-            std::path::absolute(path)
-                .map_err(|error| usage(format!("find {}: {error}", path.display()), "use an absolute path"))
+            std::path::absolute(path).map_err(|error| {
+                usage(format!("find {}: {error}", path.display()), "use an absolute path")
+            })
         };
         match self {
             Self::Folder(folder) => absolute(&folder).map(Self::Folder),
@@ -78,7 +80,8 @@ impl fmt::Display for TlsSource {
     }
 }
 
-/// TLS credentials. If they have no certificate, `notary` proves to agents who owns the key, through AWS or OIDC.
+/// TLS credentials. If they have no certificate, `notary` proves to agents who owns the key,
+/// through AWS or OIDC.
 pub(crate) struct Login {
     credentials: Credentials,
     notary: Option<Arc<UserNotary>>,
@@ -99,13 +102,18 @@ impl Login {
 }
 
 /// Loads or creates the credentials. Agents with a `pinned` key are trusted without further checks.
-pub(crate) fn login(source: &TlsSource, token: Option<Token>, pinned: &[KeyId]) -> Result<Login, Failure> {
+pub(crate) fn login(
+    source: &TlsSource,
+    token: Option<Token>,
+    pinned: &[KeyId],
+) -> Result<Login, Failure> {
     match (source, &token) {
         (TlsSource::Folder(folder), None) => {
             Ok(Login { credentials: load_certificate(folder, pinned)?, notary: None })
         }
         (TlsSource::Ca { fleet, file }, Some(_)) if !fleet.is_empty() => {
-            Ok(login_with_key(source, fleet, token, None, Some(file.clone()))?.trusting(pinned.to_vec()))
+            Ok(login_with_key(source, fleet, token, None, Some(file.clone()))?
+                .trusting(pinned.to_vec()))
         }
         (TlsSource::Ca { .. }, None) => Err(usage(
             "--tls ca: verifies the agents, but does not authenticate you",
@@ -118,7 +126,8 @@ pub(crate) fn login(source: &TlsSource, token: Option<Token>, pinned: &[KeyId]) 
         (TlsSource::Aws { cluster: Some(cluster), role }, _)
             if token.is_none() || role.as_ref().is_some_and(|role| role.starts_with("arn:")) =>
         {
-            let next = "`--tls` takes aws:CLUSTER, aws:CLUSTER/ROLE, or a folder with a certificate";
+            let next =
+                "`--tls` takes aws:CLUSTER, aws:CLUSTER/ROLE, or a folder with a certificate";
             let aws = Account::new(cluster, role.as_deref())
                 .map_err(|why| usage(format!("--tls aws: {why}"), next))?;
             Ok(login_with_key(source, cluster, token, Some(aws), None)?.trusting(pinned.to_vec()))
@@ -127,23 +136,27 @@ pub(crate) fn login(source: &TlsSource, token: Option<Token>, pinned: &[KeyId]) 
     }
 }
 
-/// The error for `--oidc` without a suitable `--tls`. A token must never be sent to an unverified agent.
+/// The error for `--oidc` without a suitable `--tls`. A token must never be sent to an unverified
+/// agent.
 pub(crate) fn unverified_agents_error() -> Failure {
-    let next =
-        "add `--tls aws:CLUSTER/ARN` with the role of the hosts, or `--tls ca:FLEET:FILE` with their ca.crt";
+    let next = "add `--tls aws:CLUSTER/ARN` with the role of the hosts, or `--tls ca:FLEET:FILE` with their ca.crt";
     usage("--oidc needs a way to verify the agents", next)
 }
 
 fn load_certificate(folder: &Path, pinned: &[KeyId]) -> Result<Credentials, Failure> {
     let next = "create a folder with ca.crt, tls.crt and tls.key: `deployinator ca person NAME`";
     let credentials = Credentials::open(folder).map_err(|error| {
-        usage(Chain(&error).to_string(), if error.is_expired_ca() { api::REPLACE_CA_HINT } else { next })
+        usage(
+            Chain(&error).to_string(),
+            if error.is_expired_ca() { api::REPLACE_CA_HINT } else { next },
+        )
     })?;
-    // Also trust the agent keys that this user has verified through AWS, which works during an AWS outage.
+    // Also trust the agent keys that this user has verified through AWS, which works during an AWS
+    // outage.
     let mut agents = pinned.to_vec();
     for (fleets, fleet) in Fleets::for_current_user().iter().zip(credentials.fleets()) {
-        let books =
-            files(&fleets.keys(&fleet)).filter(|file| file.extension().is_some_and(|end| end == "json"));
+        let books = files(&fleets.keys(&fleet))
+            .filter(|file| file.extension().is_some_and(|end| end == "json"));
         agents.extend(books.flat_map(|file| Book::open(&file, &fleet).find(|_| true).into_keys()));
     }
     Ok(credentials.with_pinned_keys(agents))
@@ -163,11 +176,13 @@ fn login_with_key(
     fs::create_dir_all(&folder)
         .map_err(|error| usage(format!("create {}: {error}", folder.display()), next))?;
     if let Some(ca) = &ca {
-        tls::check_ca(ca)
-            .map_err(|error| usage(Chain(&error).to_string(), "use the same ca.crt as the hosts"))?;
+        tls::check_ca(ca).map_err(|error| {
+            usage(Chain(&error).to_string(), "use the same ca.crt as the hosts")
+        })?;
     }
-    // Agents bind a key to one identity, so each profile or job needs its own key. Verified agents are cached per
-    // `--tls` value, because passing one check does not imply passing a stricter one.
+    // Agents bind a key to one identity, so each profile or job needs its own key. Verified agents
+    // are cached per `--tls` value, because passing one check does not imply passing a stricter
+    // one.
     let identity = (
         &token,
         ["AWS_PROFILE", "AWS_ACCESS_KEY_ID", "AWS_ROLE_ARN"]
@@ -175,25 +190,35 @@ fn login_with_key(
     );
     let file = folder.join(format!("{:x}.key", hash(&identity)));
     let book = folder.join(format!("{:x}.json", hash(&source.to_string())));
-    // Keep the current key: agents may still accept it, and a new one cannot be proven while STS is down.
+    // Keep the current key: agents may still accept it, and a new one cannot be proven while STS is
+    // down.
     let age = |file: &PathBuf| file.metadata().ok()?.modified().ok()?.elapsed().ok();
-    for old in files(&folder).filter(|old| *old != file && age(old).is_some_and(|age| age > MAX_KEY_AGE)) {
+    for old in
+        files(&folder).filter(|old| *old != file && age(old).is_some_and(|age| age > MAX_KEY_AGE))
+    {
         let _ = fs::remove_file(old);
     }
     let name = Name { fleet: format!("spiffe://{fleet}"), kind: Kind::Person, id: "you".into() };
     let github = GitHub::new(file.with_extension("sent"));
-    let notary =
-        Arc::new(UserNotary { book: Book::open(&book, fleet), fleet: fleet.into(), token, github, aws });
+    let notary = Arc::new(UserNotary {
+        book: Book::open(&book, fleet),
+        fleet: fleet.into(),
+        token,
+        github,
+        aws,
+    });
     let sources = Sources {
         folder: None,
         self_signed: Some(SelfSignedKey { file, name, ca }),
         notary: Some(notary.clone()),
     };
-    let credentials = Credentials::new(sources).map_err(|error| usage(Chain(&error).to_string(), next))?;
+    let credentials =
+        Credentials::new(sources).map_err(|error| usage(Chain(&error).to_string(), next))?;
     Ok(Login { credentials, notary: Some(notary) })
 }
 
-/// Used only for file names. If another build hashes differently, the CLI just creates and authenticates a new key.
+/// Used only for file names. If another build hashes differently, the CLI just creates and
+/// authenticates a new key.
 fn hash(value: &impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     value.hash(&mut hasher);

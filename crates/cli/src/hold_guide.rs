@@ -13,7 +13,8 @@ pub(crate) fn all() -> impl Iterator<Item = (&'static str, &'static str)> {
     })
 }
 
-/// Returns a hold's name and its section, formatted for a terminal. Ignores case, and accepts `-` or a space for `_`.
+/// Returns a hold's name and its section, formatted for a terminal. Ignores case, and accepts `-`
+/// or a space for `_`.
 pub(crate) fn help_for(hold: &str) -> Option<(&'static str, String)> {
     let wanted = hold.trim().to_lowercase().replace(['-', ' '], "_");
     let (name, text) = sections().find(|(name, _)| *name == wanted)?;
@@ -27,14 +28,17 @@ fn sections() -> impl Iterator<Item = (&'static str, &'static str)> {
 
 /// Converts Markdown to text, with one line for each paragraph or list item.
 ///
-/// Commands keep their backticks, as in all messages, so that a terminal gets each on a line of its own.
+/// Commands keep their backticks, as in all messages, so that a terminal gets each on a line of its
+/// own.
 fn plain_text(markdown: &str) -> String {
     let mut text = String::new();
     // The next number of each open list, or `None` for bullets.
     let mut lists: Vec<Option<u64>> = Vec::new();
     for event in Parser::new(markdown) {
         match event {
-            Event::Code(code) if code.starts_with("deployinator ") => text.extend(["`", &code, "`"]),
+            Event::Code(code) if code.starts_with("deployinator ") => {
+                text.extend(["`", &code, "`"])
+            }
             Event::Text(content) | Event::Code(content) => text.push_str(&content),
             Event::SoftBreak => text.push(' '),
             Event::Start(Tag::List(first)) => lists.push(first),
@@ -72,7 +76,10 @@ mod tests {
     fn hold_lookup_accepts_spelling_variants() {
         let (name, text) = help_for("Host-Silent").expect("missing section");
         assert_eq!(name, "host_silent");
-        assert!(text.starts_with("Says: h2 is unreachable") && !text.contains("host_stuck"), "{text}");
+        assert!(
+            text.starts_with("Says: h2 is unreachable") && !text.contains("host_stuck"),
+            "{text}"
+        );
         assert_eq!(help_for("no_such_hold"), None);
     }
 
@@ -93,9 +100,9 @@ mod tests {
 
     #[test]
     fn plain_text_keeps_lists_and_command_backticks() {
-        let markdown =
-            "See *the*\n[guide](a.md).\n\n1. Fix `port`:\n   - here\n2. Run `deployinator status`\n\nDone.";
-        let text = "See the guide.\n\n1. Fix port:\n   - here\n2. Run `deployinator status`\n\nDone.";
+        let markdown = "See *the*\n[guide](a.md).\n\n1. Fix `port`:\n   - here\n2. Run `deployinator status`\n\nDone.";
+        let text =
+            "See the guide.\n\n1. Fix port:\n   - here\n2. Run `deployinator status`\n\nDone.";
         assert_eq!(plain_text(markdown), text);
     }
 }

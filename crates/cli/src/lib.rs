@@ -1,10 +1,11 @@
 //! The command line, `deployinator`.
 //!
-//! Guarantees: the exit code reflects the outcome ([`api::Exit`]), and each error states the attempted action, the cause
-//! and the next step.
+//! Guarantees: the exit code reflects the outcome ([`api::Exit`]), and each error states the
+//! attempted action, the cause and the next step.
 //!
-//! Fleet commands use the public gRPC API, and can connect to any agent. `setup` and host maintenance also use SSH,
-//! through the `provision` crate. Commands such as `init` and `pack` work on local files.
+//! Fleet commands use the public gRPC API, and can connect to any agent. `setup` and host
+//! maintenance also use SSH, through the `provision` crate. Commands such as `init` and `pack` work
+//! on local files.
 
 mod args;
 mod commands;
@@ -28,21 +29,23 @@ pub fn main(version: &'static str) -> ExitCode {
         Ok(arguments) => arguments,
         Err(error) => {
             let error = args::add_suggestions(error);
-            let code = if error.use_stderr() { api::Exit::Usage.code() } else { api::Exit::Done.code() };
+            let code =
+                if error.use_stderr() { api::Exit::Usage.code() } else { api::Exit::Done.code() };
             // There is nowhere to report a failed write.
             let _ = error.print();
             return ExitCode::from(code);
         }
     };
-    // The command runs on this thread, and may block on SSH or a prompt. One worker thread keeps the API connections
-    // alive meanwhile.
-    let runtime = match tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(error) => {
-            eprintln!("deployinator: start: {error}");
-            return ExitCode::from(api::Exit::Unavailable.code());
-        }
-    };
+    // The command runs on this thread, and may block on SSH or a prompt. One worker thread keeps
+    // the API connections alive meanwhile.
+    let runtime =
+        match tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build() {
+            Ok(runtime) => runtime,
+            Err(error) => {
+                eprintln!("deployinator: start: {error}");
+                return ExitCode::from(api::Exit::Unavailable.code());
+            }
+        };
     let json = arguments.is_json();
     let code = runtime.block_on(commands::run(arguments)).unwrap_or_else(|failure| {
         failure::print(&failure, json);

@@ -49,7 +49,8 @@ async fn pack_prints_only_digest_based_name() {
         (&"archive".into(), &"web.tar.zst".into(), &digest.into())
     );
     assert!(json["release"].as_str().is_some_and(|release| release.starts_with("dir-")), "{json}");
-    let [one, other] = [&name, "web.tar.zst"].map(|name| fs::read(folder.path().join(name)).unwrap());
+    let [one, other] =
+        [&name, "web.tar.zst"].map(|name| fs::read(folder.path().join(name)).unwrap());
     assert!(one == other && json["bytes"] == one.len(), "{json}");
     assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 3, "no other files are left");
 }
@@ -61,7 +62,11 @@ async fn failed_pack_reports_cause_and_leaves_no_file() {
     for (arguments, code, expected) in [
         (&["pack", "none"][..], 5, "pack none: No such file"),
         (&["pack", "empty"], 5, "has no bin/serve"),
-        (&["pack", "dist", "--to", "dist/web.tar.zst"], 64, "would be inside the directory being packed"),
+        (
+            &["pack", "dist", "--to", "dist/web.tar.zst"],
+            64,
+            "would be inside the directory being packed",
+        ),
         (&["pack", "dist", "--to", "none/web.tar.zst"], 1, "write none: No such file"),
     ] {
         let output = run_in(&folder, arguments).await;
@@ -81,17 +86,25 @@ async fn archive_push_waits_for_download() {
     let address = format!("https://releases.example/web-{}.tar.zst", "0a".repeat(32));
     let fetched = |bytes_done| Ok(v1::Fetched { bytes_done, bytes: 9 });
     let pushed = PushResponse { rollout: 7, joined: false, ..Default::default() };
-    let script =
-        Script { fetches: [fetched(1), fetched(5)].into(), push: Some(Ok(pushed)), ..Script::default() };
+    let script = Script {
+        fetches: [fetched(1), fetched(5)].into(),
+        push: Some(Ok(pushed)),
+        ..Script::default()
+    };
     let agent = FakeAgent::start(script).await;
     let output = run(&[&agent], &["push", &address, "--service", "web"]).await;
     assert_eq!(output.code, Some(0), "{}", output.err);
     assert!(agent.script().fetches.is_empty(), "push should wait for the download");
     assert_eq!(agent.script().pushed[0].source, address);
 
-    agent.script().fetches = [Err(refusal::rejected("it unpacks to too much", Some("pack it anew")))].into();
+    agent.script().fetches =
+        [Err(refusal::rejected("it unpacks to too much", Some("pack it anew")))].into();
     let output = run(&[&agent], &["push", &address, "--service", "web"]).await;
-    assert!(output.code == Some(5) && output.err.contains("it unpacks to too much"), "{}", output.err);
+    assert!(
+        output.code == Some(5) && output.err.contains("it unpacks to too much"),
+        "{}",
+        output.err
+    );
     assert_eq!(agent.script().pushed.len(), 1, "a failed download must not be pushed");
 }
 
@@ -113,7 +126,16 @@ async fn a_command_for_macos_is_refused_before_anything_is_sent() {
     fs::write(root.join("bin/serve"), b"\xcf\xfa\xed\xfe\x0c\0\0\x01").unwrap();
     let archive = folder.path().join("web.tar");
     let mut tar = Command::new("tar");
-    assert!(tar.arg("-cf").arg(&archive).arg("bin").current_dir(&root).status().await.unwrap().success());
+    assert!(
+        tar.arg("-cf")
+            .arg(&archive)
+            .arg("bin")
+            .current_dir(&root)
+            .status()
+            .await
+            .unwrap()
+            .success()
+    );
     let agent = agent(Vec::new()).await;
     let [root, program, archive] =
         [root.clone(), root.join("bin/serve"), archive].map(|it| it.display().to_string());
@@ -131,19 +153,34 @@ async fn a_command_for_macos_is_refused_before_anything_is_sent() {
     assert_eq!(output.code, Some(0), "the hosts' copy may be for Linux: {}", output.err);
 }
 
-/// Starts a push of an archive to an agent that never answers, and waits until it has unpacked the archive.
+/// Starts a push of an archive to an agent that never answers, and waits until it has unpacked the
+/// archive.
 async fn stalled_push(folder: &TempDir, agent: &TcpListener, options: &str) -> (Child, PathBuf) {
     run_in(folder, &["pack", "dist", "-o", "web.tar.zst"]).await;
     let scratch = folder.path().join("tmp");
     fs::create_dir(&scratch).unwrap();
     let mut push = Command::new("/usr/bin/env");
     push.arg(options);
-    push.args([env!("CARGO_BIN_EXE_deployinator"), "push", "web.tar.zst", "--service", "web", "--agent"]);
+    push.args([
+        env!("CARGO_BIN_EXE_deployinator"),
+        "push",
+        "web.tar.zst",
+        "--service",
+        "web",
+        "--agent",
+    ]);
     push.arg(agent.local_addr().unwrap().to_string()).current_dir(folder.path());
-    push.env_clear().env("TMPDIR", &scratch).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    push.env_clear()
+        .env("TMPDIR", &scratch)
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null());
     let push = push.kill_on_drop(true).spawn().unwrap();
-    let is_unpacked =
-        || fs::read_dir(&scratch).unwrap().any(|it| it.unwrap().path().join("release/bin/serve").exists());
+    let is_unpacked = || {
+        fs::read_dir(&scratch)
+            .unwrap()
+            .any(|it| it.unwrap().path().join("release/bin/serve").exists())
+    };
     let unpacked = async {
         while !is_unpacked() {
             tokio::task::yield_now().await;

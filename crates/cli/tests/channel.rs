@@ -8,7 +8,8 @@ use model::fleet::{Obstacle, Refusal};
 
 use crate::support::{agent, fleet, run, send_end};
 
-/// The service `web` with no active rollout. It runs dir-1111, but its channel changed to dir-2222 after rollout r7.
+/// The service `web` with no active rollout. It runs dir-1111, but its channel changed to dir-2222
+/// after rollout r7.
 fn idle(refused: Option<&str>, delayed: bool) -> ServiceStatus {
     let mut web = ServiceStatus { active: None, ..fleet::service() };
     let refused = refused.map(str::to_owned);
@@ -41,16 +42,24 @@ async fn watch_exits_5_on_retryable_channel_refusal() {
         Obstacle::ContractDue { service: service(), release: release(), generation: 7 }.into(),
     ] {
         let why = refusal.to_string();
-        let output = run(&[&completing_agent(vec![idle(Some(&why), true)]).await], &["watch", "web"]).await;
-        assert!(output.code == Some(5) && output.err.contains(&why), "{}{}", output.out, output.err);
+        let output =
+            run(&[&completing_agent(vec![idle(Some(&why), true)]).await], &["watch", "web"]).await;
+        assert!(
+            output.code == Some(5) && output.err.contains(&why),
+            "{}{}",
+            output.out,
+            output.err
+        );
     }
 }
 
 #[tokio::test]
 async fn later_channel_refusal_does_not_fail_watch() {
-    let rolling = ServiceStatus { active: Some(Rollout { id: 7, ..fleet::rollout() }), ..fleet::service() };
+    let rolling =
+        ServiceStatus { active: Some(Rollout { id: 7, ..fleet::rollout() }), ..fleet::service() };
     for is_retried in [false, true] {
-        let agent = completing_agent(vec![rolling.clone(), idle(Some("no reason"), is_retried)]).await;
+        let agent =
+            completing_agent(vec![rolling.clone(), idle(Some("no reason"), is_retried)]).await;
         let output = run(&[&agent], &["watch", "web"]).await;
         assert_eq!(output.code, Some(0), "{}{}", output.out, output.err);
         assert!(
@@ -64,7 +73,8 @@ async fn later_channel_refusal_does_not_fail_watch() {
 #[tokio::test]
 async fn channel_refusal_is_ignored_after_manual_push() {
     let refused = idle(Some("no reason"), false);
-    let completed = ServiceStatus { completed: Some(fleet::release("dir-2222")), ..refused.clone() };
+    let completed =
+        ServiceStatus { completed: Some(fleet::release("dir-2222")), ..refused.clone() };
     let queued = ServiceStatus { next: Some(fleet::rollout()), ..refused.clone() };
     for (web, code) in [(refused, 5), (completed, 0), (queued, 0)] {
         let output = run(&[&completing_agent(vec![web]).await], &["watch", "web"]).await;
@@ -88,6 +98,11 @@ async fn watch_fails_while_host_runs_quarantined_release() {
         }];
         let output = run(&[&agent], &["watch", "web", "--release", "dir-1111"]).await;
         assert_eq!(output.code, Some(code), "{}{}", output.out, output.err);
-        assert_eq!(output.err.contains("still runs a quarantined release"), code == 2, "{}", output.err);
+        assert_eq!(
+            output.err.contains("still runs a quarantined release"),
+            code == 2,
+            "{}",
+            output.err
+        );
     }
 }

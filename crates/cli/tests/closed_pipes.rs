@@ -8,7 +8,8 @@ use tokio::io::AsyncReadExt as _;
 
 use crate::support::{Output, agent, fleet, start, wait_for_exit, wave};
 
-/// Runs the CLI and closes its stdout after the first byte. With `close_stderr`, closes its stderr too.
+/// Runs the CLI and closes its stdout after the first byte. With `close_stderr`, closes its stderr
+/// too.
 async fn run_and_close_stdout(agent: &FakeAgent, arguments: &[&str], close_stderr: bool) -> Output {
     let mut child = start(&[agent], arguments);
     child.stdout.take().unwrap().read_u8().await.expect("missing output");
@@ -23,7 +24,8 @@ async fn logs_and_events_exit_0_on_closed_pipe() {
     };
     let agent = FakeAgent::start(Script {
         logs: [vec![StreamStep::Send(fleet::lines()), StreamStep::KeepOpen]].into(),
-        events: [vec![StreamStep::Send(events_response::Item::Event(event)), StreamStep::KeepOpen]].into(),
+        events: [vec![StreamStep::Send(events_response::Item::Event(event)), StreamStep::KeepOpen]]
+            .into(),
         ..Script::default()
     })
     .await;

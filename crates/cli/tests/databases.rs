@@ -13,7 +13,8 @@ use crate::support::{
     run, send_end,
 };
 
-/// A status in which `web` has no active rollout, and `bin/contract` for schema generation 7 is due in three hours.
+/// A status in which `web` has no active rollout, and `bin/contract` for schema generation 7 is due
+/// in three hours.
 pub(crate) fn status() -> StatusResponse {
     let contract = v1::PendingContract {
         service: "web".into(),
@@ -37,7 +38,11 @@ pub(crate) fn status() -> StatusResponse {
 }
 
 fn state(kind: MigrationWord) -> Option<v1::MigrationState> {
-    Some(v1::MigrationState { word: kind.into(), tail: "lock timeout".into(), ..Default::default() })
+    Some(v1::MigrationState {
+        word: kind.into(),
+        tail: "lock timeout".into(),
+        ..Default::default()
+    })
 }
 
 fn status_with(edit: impl FnOnce(&mut v1::Database)) -> StatusResponse {
@@ -49,7 +54,11 @@ fn status_with(edit: impl FnOnce(&mut v1::Database)) -> StatusResponse {
 async fn assert_command(agent: &FakeAgent, input: &str, code: i32, expected: &str) {
     let output = run(&[agent], &input.split(' ').collect::<Vec<_>>()).await;
     let text = output.out + &output.err;
-    assert!(output.code == Some(code) && text.contains(expected), "{input}: {:?}: {text}", output.code);
+    assert!(
+        output.code == Some(code) && text.contains(expected),
+        "{input}: {:?}: {text}",
+        output.code
+    );
 }
 
 /// An agent whose services went from dir-0000 to dir-1111.
@@ -82,8 +91,10 @@ async fn database_features_require_fleet_level_3() {
     }
     for key in ["downtime = true", "contract_after = 'manual'", "schema_of = 'api'"] {
         write("policy", key);
-        assert_command(&agent, &format!("{push} --policy {dir}/policy"), 5, "needs fleet level 3").await;
-        assert_command(&agent, &format!("policy set {dir}/policy web"), 5, "needs fleet level 3").await;
+        assert_command(&agent, &format!("{push} --policy {dir}/policy"), 5, "needs fleet level 3")
+            .await;
+        assert_command(&agent, &format!("policy set {dir}/policy web"), 5, "needs fleet level 3")
+            .await;
     }
     write("deployinator.toml", "[environment]\nA = 'b'");
     assert_command(&agent, &push, 5, "deployinator.toml needs fleet level 3").await;
@@ -109,9 +120,11 @@ async fn status_shows_remaining_rollback_window() {
 
 #[tokio::test]
 async fn status_names_the_backup_that_was_restored() {
-    let backup = |id| v1::DatabaseBackup { id, name: Some(format!("web-{id}.dump")), ..Default::default() };
-    let status =
-        status_with(|it| (it.backups, it.restored_backup) = (vec![backup(41), backup(53)], Some(41)));
+    let backup =
+        |id| v1::DatabaseBackup { id, name: Some(format!("web-{id}.dump")), ..Default::default() };
+    let status = status_with(|it| {
+        (it.backups, it.restored_backup) = (vec![backup(41), backup(53)], Some(41))
+    });
     assert_command(
         &agent_with_statuses(vec![status]).await,
         "status",
@@ -144,7 +157,8 @@ async fn contract_wait_exit_code_matches_result() {
 async fn floor_blocks_rollback_and_needs_confirmation() {
     let agent = with_history(status()).await;
     let set = "schema set 0 --service web --reason WHY";
-    // The error names the backup only if the rollback target (generation 0) is exactly one generation below the floor.
+    // The error names the backup only if the rollback target (generation 0) is exactly one
+    // generation below the floor.
     assert_command(&agent, "rollback web --dry-run", 5, "restore the database, and then run").await;
     let agent = with_history(status_with(|database| database.floor = 1)).await;
     assert_command(
@@ -156,7 +170,13 @@ async fn floor_blocks_rollback_and_needs_confirmation() {
     .await;
     assert_command(&agent, set, 64, "--yes").await;
     assert!(operations(&agent).is_empty());
-    assert_command(&agent, &format!("{set} --yes"), 0, "minimum schema version of web, worker to 0").await;
+    assert_command(
+        &agent,
+        &format!("{set} --yes"),
+        0,
+        "minimum schema version of web, worker to 0",
+    )
+    .await;
 }
 
 #[tokio::test]
@@ -168,15 +188,21 @@ async fn joint_rollback_is_one_request_or_is_refused() {
         host: None,
         state: state(MigrationWord::Succeeded),
     }];
-    status.services.push(v1::ServiceStatus { service: "worker".into(), ..status.services[0].clone() });
+    status
+        .services
+        .push(v1::ServiceStatus { service: "worker".into(), ..status.services[0].clone() });
     let agent = with_history(status.clone()).await;
     assert_command(&agent, input, 0, "of web, worker").await;
     let push = agent.script().pushed.remove(0);
-    assert_eq!((&*push.source, push.also, push.downtime), ("dir-0000", vec!["worker".into()], false));
+    assert_eq!(
+        (&*push.source, push.also, push.downtime),
+        ("dir-0000", vec!["worker".into()], false)
+    );
     assert_command(&agent, "rollback --service web --service web", 64, "named twice").await;
 
     status.services[0].database = None;
-    assert_command(&with_history(status.clone()).await, input, 5, "not known to share a database").await;
+    assert_command(&with_history(status.clone()).await, input, 5, "not known to share a database")
+        .await;
     status.services[0].active = Some(fleet::rollout());
     assert_command(&with_history(status.clone()).await, input, 5, "--to RELEASE").await;
     status.services[1].migrations.clear();
@@ -188,15 +214,22 @@ async fn joint_rollback_is_one_request_or_is_refused() {
 async fn until_canary_waits_for_the_first_wave_of_every_service() {
     for (worker_waves, code) in [(0, 1), (2, 0)] {
         let service = |name: &str, waves| {
-            let active =
-                v1::Rollout { waves, joint: vec!["web".into(), "worker".into()], ..fleet::rollout() };
+            let active = v1::Rollout {
+                waves,
+                joint: vec!["web".into(), "worker".into()],
+                ..fleet::rollout()
+            };
             v1::ServiceStatus { service: name.into(), active: Some(active), ..fleet::service() }
         };
-        let snapshot =
-            StatusResponse { services: vec![service("web", 2), service("worker", worker_waves)], ..status() };
-        let agent =
-            support::agent(vec![StreamStep::Send(Item::Picture(snapshot)), send_end(Outcome::RolledBack)])
-                .await;
+        let snapshot = StatusResponse {
+            services: vec![service("web", 2), service("worker", worker_waves)],
+            ..status()
+        };
+        let agent = support::agent(vec![
+            StreamStep::Send(Item::Picture(snapshot)),
+            send_end(Outcome::RolledBack),
+        ])
+        .await;
         assert_command(&agent, "watch web --until canary", code, "").await;
     }
 }

@@ -16,7 +16,8 @@ async fn run_in(home: &Path, arguments: &[&str]) -> Output {
 }
 
 async fn add_fleet(home: &Path, name: &str, agent: &FakeAgent) {
-    let output = run_in(home, &["fleets", "add", name, "--agent", &agent.address().to_string()]).await;
+    let output =
+        run_in(home, &["fleets", "add", name, "--agent", &agent.address().to_string()]).await;
     assert_eq!(output.code, Some(0), "{}", output.err);
 }
 
@@ -37,12 +38,14 @@ async fn fleet_is_selected_by_name_or_default() {
     let suggested = unnamed.replace("`deployinator ", "`deployinator --fleet prod ");
     assert_eq!(by_name.out, suggested, "hints should name the selected fleet");
     let list = run_in(home, &["fleets", "list", "--output", "json"]).await;
-    let expected = format!(r#"{{"fleets":[{{"agents":["{}"],"name":"prod","used":true}}]}}"#, prod.address());
+    let expected =
+        format!(r#"{{"fleets":[{{"agents":["{}"],"name":"prod","used":true}}]}}"#, prod.address());
     assert_eq!(list.out.trim(), expected);
 
     // `--agent` and the environment take precedence over the default fleet.
     drop(prod);
-    let listed = command(&[other.address().to_string()], &["status"]).env("HOME", home).spawn().unwrap();
+    let listed =
+        command(&[other.address().to_string()], &["status"]).env("HOME", home).spawn().unwrap();
     assert_eq!(wait_for_exit(listed).await.code, Some(0));
     let named = ["status", "--agent", &other.address().to_string()];
     assert_eq!(run_in(home, &named).await.code, Some(0));
@@ -52,7 +55,10 @@ async fn fleet_is_selected_by_name_or_default() {
     let gone = run_in(home, &["--fleet", "prod", "status"]).await;
     assert_eq!(gone.code, Some(64));
     assert!(gone.err.contains("unknown fleet \"prod\"; known fleets: none"), "{}", gone.err);
-    assert!(!home.join(".config/deployinator/fleet").exists(), "the fleet is no longer the default");
+    assert!(
+        !home.join(".config/deployinator/fleet").exists(),
+        "the fleet is no longer the default"
+    );
 }
 
 #[tokio::test]
@@ -74,7 +80,11 @@ async fn fleet_can_be_replaced_and_bad_file_gets_hint() {
     fs::write(home.join(".config/deployinator/fleets/prod.json"), "{").unwrap();
     let broken = run_in(home, &["status"]).await;
     assert_eq!(broken.code, Some(64));
-    assert!(broken.err.contains("`deployinator fleets add prod --agent ADDRESS`"), "{}", broken.err);
+    assert!(
+        broken.err.contains("`deployinator fleets add prod --agent ADDRESS`"),
+        "{}",
+        broken.err
+    );
     assert_eq!(run_in(home, &["explain"]).await.code, Some(0), "no agent should be contacted");
     assert_contains(&run_in(home, &["fleets", "list"]).await, &["prod", "default"]);
     add_fleet(home, "prod", &prod).await;

@@ -18,7 +18,8 @@ use crate::support::{fleet, run, start, wait_for_exit};
 
 /// An agent that returns each status once, and then an error that ends the command.
 pub(crate) async fn scripted_agent(statuses: Vec<StatusResponse>) -> FakeAgent {
-    let unknown_service = Refusal::UnknownService { service: "web".parse().unwrap(), declared: Vec::new() };
+    let unknown_service =
+        Refusal::UnknownService { service: "web".parse().unwrap(), declared: Vec::new() };
     let status = Some(Err(refusal::refused(&unknown_service)));
     FakeAgent::start(Script { statuses: statuses.into(), status, ..Script::default() }).await
 }
@@ -55,7 +56,10 @@ async fn a_pipe_gets_the_status_and_then_only_its_changes() {
     let ["", first, change] = output.out.split("--- ").collect::<Vec<_>>()[..] else {
         panic!("{}", output.out)
     };
-    assert!(first.contains("needs action: h2 is unreachable") && first.contains("  h4  "), "{first}");
+    assert!(
+        first.contains("needs action: h2 is unreachable") && first.contains("  h4  "),
+        "{first}"
+    );
     for expected in ["\nweb  ", "the disk is full", "h3  removed", "ended: h2 is unreachable"] {
         assert!(change.contains(expected), "no {expected:?} in {change}");
     }
@@ -71,8 +75,11 @@ async fn a_pipe_gets_the_status_and_then_only_its_changes() {
 async fn lost_quorum_does_not_report_holds_as_ended() {
     let mut stale = fleet::stale(fleet::status(), fleet::without_h2("no leader answers"));
     stale.services[0].holds.clear();
-    let output =
-        run(&[&scripted_agent(vec![fleet::status(), stale, fleet::status()]).await], &["status", "-f"]).await;
+    let output = run(
+        &[&scripted_agent(vec![fleet::status(), stale, fleet::status()]).await],
+        &["status", "-f"],
+    )
+    .await;
     let ["", _, lost, recovered] = output.out.split("--- ").collect::<Vec<_>>()[..] else {
         panic!("{}", output.out)
     };
@@ -82,15 +89,18 @@ async fn lost_quorum_does_not_report_holds_as_ended() {
 
 #[tokio::test]
 async fn json_fails_over_and_exits_when_pipe_closes() {
-    let first =
-        FakeAgent::start(Script { statuses: [fleet::status(), later_status()].into(), ..Script::default() })
-            .await;
+    let first = FakeAgent::start(Script {
+        statuses: [fleet::status(), later_status()].into(),
+        ..Script::default()
+    })
+    .await;
     let second = FakeAgent::start(Script::default()).await;
     let mut child = start(&[&first, &second], &["status", "--follow", "--output", "json"]);
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
     let mut next = async || -> Value {
-        let line =
-            timeout(Duration::from_secs(30), lines.next_line()).await.expect("timed out waiting for a line");
+        let line = timeout(Duration::from_secs(30), lines.next_line())
+            .await
+            .expect("timed out waiting for a line");
         serde_json::from_str(&line.unwrap().expect("unexpected end of output")).unwrap()
     };
     let status = next().await;

@@ -42,8 +42,8 @@ prometheus = "http://127.0.0.1:9090"
 query = "up ##[error] \u202e\n::x"
 "#;
 
-/// A status in which rollout r42 has soaked its canary and waits on the named `holds`. A `!` after a name marks a hold
-/// that needs an operator.
+/// A status in which rollout r42 has soaked its canary and waits on the named `holds`. A `!` after
+/// a name marks a hold that needs an operator.
 pub(crate) fn status(holds: &[&str]) -> StatusResponse {
     let hold = |name: &&str| Hold {
         name: name.trim_end_matches('!').into(),
@@ -66,7 +66,8 @@ pub(crate) fn status(holds: &[&str]) -> StatusResponse {
     let mut status = StatusResponse { fleet_level: 3, ..fleet::status() };
     let web = &mut status.services[0];
     web.policy = Some(config::policy(POLICY, "test").unwrap().into());
-    web.active = Some(Rollout { waves: 1, wave_soaked: true, gates: vec![review], ..fleet::rollout() });
+    web.active =
+        Some(Rollout { waves: 1, wave_soaked: true, gates: vec![review], ..fleet::rollout() });
     web.holds = holds.iter().map(hold).collect();
     status
 }
@@ -113,7 +114,8 @@ async fn watch_prints_approve_command_once() {
         [("watch r42", 0, 1), ("watch r42 --until held", 3, 1), ("watch r50 --until held", 0, 0)]
     {
         let output =
-            assert_exit(&agent(status(&["gate_approval!"]), Outcome::Completed).await, input, code).await;
+            assert_exit(&agent(status(&["gate_approval!"]), Outcome::Completed).await, input, code)
+                .await;
         assert_eq!(output.out.matches("deployinator approve r42").count(), times, "{}", output.out);
     }
 }
@@ -129,7 +131,8 @@ async fn a_shown_policy_can_be_set_again() {
     let set = format!("policy set {}", file.path().display());
     std::fs::write(&file, &shown).unwrap();
     assert_contains(&assert_exit(&agent, &set, 0).await, &["the policy is unchanged"]);
-    std::fs::write(&file, shown.replace("approvals = 2", "approvals = 1").replace("odd", "new")).unwrap();
+    std::fs::write(&file, shown.replace("approvals = 2", "approvals = 1").replace("odd", "new"))
+        .unwrap();
     assert_contains(
         &assert_exit(&agent, &set, 0).await,
         &["gate review: approvals: 2 → 1", "alarm new: added", "alarm odd: removed"],
@@ -143,9 +146,12 @@ async fn gate_features_require_fleet_level_3() {
         assert!(assert_exit(&agent, input, 5).await.err.contains("fleet level 3"), "{input}");
     };
     let file = tempfile::NamedTempFile::new().unwrap();
-    for policy in
-        ["wave = '5%'", "max_unavailable = '5%'", "order = 'zone'", "[[gate]]\nname = 'a'\napprovals = 1"]
-    {
+    for policy in [
+        "wave = '5%'",
+        "max_unavailable = '5%'",
+        "order = 'zone'",
+        "[[gate]]\nname = 'a'\napprovals = 1",
+    ] {
         std::fs::write(&file, policy).unwrap();
         assert_refused(&format!("policy set {}", file.path().display())).await;
         assert_refused(&format!("push . --policy {}", file.path().display())).await;
@@ -185,14 +191,17 @@ async fn rollback_does_not_quarantine_good_release() {
     assert_exit(&agent, "rollback --quarantine --reason x", 5).await;
     assert_exit(&agent, "rollback --quarantine --from dir-0bad --dry-run", 0).await;
     assert_exit(&agent, "rollback --quarantine --from dir-0bad --reason x", 0).await;
-    assert!(matches!(&operations(&agent)[..], [Operation::AddQuarantine(it)] if it.release == "dir-0bad"));
+    assert!(
+        matches!(&operations(&agent)[..], [Operation::AddQuarantine(it)] if it.release == "dir-0bad")
+    );
 }
 
 #[tokio::test]
 async fn rollback_fails_if_quarantine_is_refused() {
     let agent = agent(status(&[]), Outcome::Completed).await;
     let refusal = model::fleet::Refusal::NotAllowed("the role operator is required".into());
-    agent.script().refusal = Some(api::refusal::refused_for_service(&"web".parse().unwrap(), &refusal));
+    agent.script().refusal =
+        Some(api::refusal::refused_for_service(&"web".parse().unwrap(), &refusal));
     let output = assert_exit(&agent, "rollback --to dir-1111 --quarantine --reason x", 1).await;
     assert!(output.err.contains("deployinator quarantine add dir-2222"), "{}", output.err);
 }
@@ -200,9 +209,11 @@ async fn rollback_fails_if_quarantine_is_refused() {
 #[tokio::test]
 async fn lift_reports_quarantine_in_other_service() {
     let mut fleet_status = status(&[]);
-    let worker = api::v1::ServiceStatus { service: "worker".into(), ..fleet_status.services[0].clone() };
+    let worker =
+        api::v1::ServiceStatus { service: "worker".into(), ..fleet_status.services[0].clone() };
     fleet_status.services.push(worker);
     let agent = agent(fleet_status, Outcome::Completed).await;
-    let output = assert_exit(&agent, "quarantine lift dir-0bad --service web --reason fixed --yes", 0).await;
+    let output =
+        assert_exit(&agent, "quarantine lift dir-0bad --service web --reason fixed --yes", 0).await;
     assert!(output.out.contains("--service worker"), "{}", output.out);
 }

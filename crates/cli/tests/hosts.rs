@@ -16,8 +16,9 @@ use crate::support::{
 async fn host_list_shows_location_role_and_releases() {
     let output = run(&[&agent().await], &["hosts", "list"]).await;
     assert_eq!(output.code, Some(0), "{}", output.err);
-    let line =
-        |host: &str| output.out.lines().find(|line| line.starts_with(host)).unwrap_or_default().to_owned();
+    let line = |host: &str| {
+        output.out.lines().find(|line| line.starts_with(host)).unwrap_or_default().to_owned()
+    };
     for (host, expected) in [
         ("h1", &["10.0.0.1:7100", "eu-1a", "leader", "yes", "web in dir-2222"][..]),
         ("h2", &["voter", "unreachable for 43 s", "web unknown dir-1111, probing"]),
@@ -46,7 +47,12 @@ async fn drain_covers_all_services_and_waits_until_parked() {
     assert_eq!(output.code, Some(0), "{}{}", output.out, output.err);
     assert_contains(
         &output,
-        &["draining h4 (web, api)", "h4 web: waiting for its turn", "h4 web: draining", "h4 is drained"],
+        &[
+            "draining h4 (web, api)",
+            "h4 web: waiting for its turn",
+            "h4 web: draining",
+            "h4 is drained",
+        ],
     );
     let received = operations(&agent);
     let [Operation::DrainServices(drain)] = &received[..] else { panic!("{received:?}") };
@@ -64,9 +70,11 @@ async fn host_wait_ends_on_timeout_or_opposite_request() {
 
     let mut admitted = waiting.clone();
     admitted.services[0].hosts[3].parked = None;
-    let output =
-        run(&[&agent_with_statuses(vec![waiting, admitted]).await], &["hosts", "drain", "h4", "--wait"])
-            .await;
+    let output = run(
+        &[&agent_with_statuses(vec![waiting, admitted]).await],
+        &["hosts", "drain", "h4", "--wait"],
+    )
+    .await;
     assert_eq!(output.code, Some(1), "{}", output.err);
     assert!(output.err.contains("reversed the request"), "{}", output.err);
 }
@@ -78,8 +86,11 @@ async fn host_wait_without_quorum_exits_69() {
     let no_quorum = fleet::stale(waiting.clone(), fleet::without_h2("no answer from h2"));
     for verb in ["drain", "admit"] {
         let arguments = ["hosts", verb, "h4", "--wait", "--timeout", "1s"];
-        let output =
-            run(&[&agent_with_statuses(vec![waiting.clone(), no_quorum.clone()]).await], &arguments).await;
+        let output = run(
+            &[&agent_with_statuses(vec![waiting.clone(), no_quorum.clone()]).await],
+            &arguments,
+        )
+        .await;
         assert_eq!(output.code, Some(69), "{verb}: {}{}", output.out, output.err);
         assert!(
             output.err.contains("no answer from h2") && output.err.contains("stays in effect"),
@@ -94,7 +105,11 @@ async fn unknown_host_is_rejected_before_any_change() {
     let agent = agent().await;
     let output = run(&[&agent], &["hosts", "drain", "h9"]).await;
     assert_eq!(output.code, Some(5), "{}", output.err);
-    assert!(output.err.contains("h9") && output.err.contains("`deployinator hosts list`"), "{}", output.err);
+    assert!(
+        output.err.contains("h9") && output.err.contains("`deployinator hosts list`"),
+        "{}",
+        output.err
+    );
     assert!(agent.script().operator_requests.is_empty());
 }
 
@@ -107,7 +122,11 @@ async fn timeout_during_pending_request_exits_69() {
     let silent = FakeAgent::start(Script { statuses, silent: true, ..Script::default() }).await;
     let output = run(&[&silent], &["hosts", "drain", "h4", "--wait", "--timeout", "2s"]).await;
     assert_eq!(output.code, Some(69), "{}{}", output.out, output.err);
-    assert!(output.err.contains("no answer for") && output.err.contains("stays in effect"), "{}", output.err);
+    assert!(
+        output.err.contains("no answer for") && output.err.contains("stays in effect"),
+        "{}",
+        output.err
+    );
 }
 
 #[tokio::test]

@@ -5,7 +5,8 @@ use std::{
     process::{Command, Output},
 };
 
-/// Runs `init` in a project named `shop`. Returns its output, and the parsed `deployinator.toml` if it wrote one.
+/// Runs `init` in a project named `shop`. Returns its output, and the parsed `deployinator.toml` if
+/// it wrote one.
 fn init(args: &[&str]) -> (Output, Option<toml::Table>) {
     let dir = tempfile::tempdir().unwrap();
     let root = dir.path().join("shop");
@@ -21,7 +22,10 @@ fn init(args: &[&str]) -> (Output, Option<toml::Table>) {
 #[test]
 fn name_defaults_to_the_folder() {
     let (output, file) = init(&[]);
-    assert!(String::from_utf8_lossy(&output.stdout).contains("the application is named shop"), "{output:?}");
+    assert!(
+        String::from_utf8_lossy(&output.stdout).contains("the application is named shop"),
+        "{output:?}"
+    );
     assert_eq!(file.unwrap()["name"].as_str(), Some("shop"));
 }
 
@@ -38,7 +42,9 @@ fn options_choose_names_and_port() {
 #[test]
 fn invalid_options_write_no_file() {
     let long = "x".repeat(60);
-    for args in [["--name", "Shop"], ["--service", "@system"], ["--service", &long], ["--port", "80"]] {
+    for args in
+        [["--name", "Shop"], ["--service", "@system"], ["--service", &long], ["--port", "80"]]
+    {
         let (output, file) = init(&args);
         assert!(!output.status.success() && file.is_none(), "{output:?}");
         assert!(String::from_utf8_lossy(&output.stderr).contains(args[0]), "{output:?}");

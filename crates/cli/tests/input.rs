@@ -30,7 +30,10 @@ async fn service_name_is_required_only_if_ambiguous() {
         let output = run(&[&agent], input).await;
         assert_eq!(output.code, Some(0), "{input:?}: {}", output.err);
         let received = operations(&agent);
-        assert!(matches!(&received[..], [Operation::Pause(pause)] if pause.service == "web"), "{received:?}");
+        assert!(
+            matches!(&received[..], [Operation::Pause(pause)] if pause.service == "web"),
+            "{received:?}"
+        );
     }
     let agent = agent_with_statuses(vec![two_services()]).await;
     let output = run(&[&agent], &["pause"]).await;
@@ -42,18 +45,25 @@ async fn service_name_is_required_only_if_ambiguous() {
 #[tokio::test]
 async fn release_is_selected_by_id_prefix() {
     let agent = agent().await;
-    let output =
-        run(&[&agent], &["migration", "resolve", "dir-2", "succeeded", "--reason", "seen", "--yes"]).await;
+    let output = run(
+        &[&agent],
+        &["migration", "resolve", "dir-2", "succeeded", "--reason", "seen", "--yes"],
+    )
+    .await;
     assert_eq!(output.code, Some(0), "{}", output.err);
-    let output = run(&[&agent], &["quarantine", "release", "dir-0", "--reason", "disk", "--yes"]).await;
+    let output =
+        run(&[&agent], &["quarantine", "release", "dir-0", "--reason", "disk", "--yes"]).await;
     assert_eq!(output.code, Some(0), "{}", output.err);
     let before = operations(&agent);
-    let [Operation::ResolveMigration(resolved), Operation::ReleaseQuarantine(released)] = &before[..] else {
+    let [Operation::ResolveMigration(resolved), Operation::ReleaseQuarantine(released)] =
+        &before[..]
+    else {
         panic!("{before:?}")
     };
     assert_eq!((&*resolved.release, &*released.release), ("dir-2222", "dir-0bad"));
     let output =
-        run(&[&agent], &["migration", "resolve", "dir-", "succeeded", "--reason", "seen", "--yes"]).await;
+        run(&[&agent], &["migration", "resolve", "dir-", "succeeded", "--reason", "seen", "--yes"])
+            .await;
     assert_eq!(output.code, Some(5), "{}", output.err);
     assert!(output.err.contains("dir-1111, dir-2222"), "{}", output.err);
     assert_eq!(operations(&agent).len(), before.len(), "ambiguous input must send no request");
@@ -65,14 +75,17 @@ async fn empty_agent_list_is_treated_as_unset() {
     let address = agent.address().to_string();
     for agent_list in ["", ",", "h1:port"] {
         let input = ["status", "--agent", &address];
-        let output =
-            wait_for_exit(command(&[], &input).env("DEPLOYINATOR_AGENTS", agent_list).spawn().unwrap()).await;
+        let output = wait_for_exit(
+            command(&[], &input).env("DEPLOYINATOR_AGENTS", agent_list).spawn().unwrap(),
+        )
+        .await;
         assert_eq!(output.code, Some(0), "{agent_list:?}: {}", output.err);
     }
     let agent_list = format!("{address},");
-    let output =
-        wait_for_exit(command(&[], &["status"]).env("DEPLOYINATOR_AGENTS", agent_list).spawn().unwrap())
-            .await;
+    let output = wait_for_exit(
+        command(&[], &["status"]).env("DEPLOYINATOR_AGENTS", agent_list).spawn().unwrap(),
+    )
+    .await;
     assert_eq!(output.code, Some(0), "{}", output.err);
     let output = run(&[&agent], &["locks", "break"]).await;
     assert!(output.code == Some(64) && !output.err.contains("--agent"), "{}", output.err);
@@ -82,7 +95,8 @@ async fn empty_agent_list_is_treated_as_unset() {
 async fn policy_is_read_from_stdin_and_diffed() {
     let agent = agent().await;
     let agents = [agent.address().to_string()];
-    let utf16: Vec<u8> = "\u{feff}soak = \"300ms\"\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let utf16: Vec<u8> =
+        "\u{feff}soak = \"300ms\"\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
     for encoded in [&b"\xef\xbb\xbfsoak = \"300ms\"\r\n"[..], &utf16] {
         let mut child =
             command(&agents, &["policy", "set", "-", "web"]).stdin(Stdio::piped()).spawn().unwrap();
@@ -98,9 +112,11 @@ async fn policy_is_read_from_stdin_and_diffed() {
 
 #[tokio::test]
 async fn status_without_quorum_suggests_recovery() {
-    let stale = Stale { reason: "no leader answers".into(), missing: vec!["h2".into(), "h3".into()] };
+    let stale =
+        Stale { reason: "no leader answers".into(), missing: vec!["h2".into(), "h3".into()] };
     let output =
-        run(&[&agent_with_statuses(vec![fleet::stale(fleet::status(), stale)]).await], &["status"]).await;
+        run(&[&agent_with_statuses(vec![fleet::stale(fleet::status(), stale)]).await], &["status"])
+            .await;
     assert_eq!(output.code, Some(69), "{}", output.err);
     assert_contains(
         &output,
@@ -133,7 +149,13 @@ async fn unknown_enum_values_are_shown_as_numbers() {
     let preview = PreviewPushResponse { end: UNKNOWN_VALUE, exit_code: 77, ..fleet::preview() };
     let agent = FakeAgent::start(Script { preview: Some(Ok(preview)), ..Script::default() }).await;
     let output = run(&[&agent], &["push", ".", "web", "--dry-run"]).await;
-    assert_eq!(output.code, Some(1), "a code that is not known is a failure: {}{}", output.out, output.err);
+    assert_eq!(
+        output.code,
+        Some(1),
+        "a code that is not known is a failure: {}{}",
+        output.out,
+        output.err
+    );
     assert_contains(&output, &["would end: 99 (unknown"]);
     let output = run(&[&agent], &["push", ".", "web", "--dry-run", "--output", "json"]).await;
     assert_eq!(output.code, Some(1), "{}{}", output.out, output.err);
@@ -171,5 +193,8 @@ async fn pushing_current_release_reports_no_change() {
         ..script()
     };
     let output = run(&[&FakeAgent::start(in_progress).await], &["deploy", ".", "web"]).await;
-    assert_contains(&output, &["joined rollout r42", "follow it: `deployinator watch r42 --service web`"]);
+    assert_contains(
+        &output,
+        &["joined rollout r42", "follow it: `deployinator watch r42 --service web`"],
+    );
 }

@@ -17,7 +17,8 @@ use crate::support::{
 const RUN: &str = "h1.mail-1";
 const FENCE: v1::Fence = v1::Fence { incarnation: 1, revision: 7 };
 
-/// A status with the stopped services `web` and `worker`. `worker` has `job`, under the name `mail`.
+/// A status with the stopped services `web` and `worker`. `worker` has `job`, under the name
+/// `mail`.
 fn status(job: v1::JobStatus) -> v1::StatusResponse {
     let service = |name: &str, jobs| v1::ServiceStatus {
         service: name.into(),
@@ -26,25 +27,40 @@ fn status(job: v1::JobStatus) -> v1::StatusResponse {
         hosts: vec![v1::HostStatus { host: "h1".into(), ..Default::default() }],
         ..Default::default()
     };
-    let job = v1::JobStatus { job: "mail".into(), schedule: "@daily".into(), zone: "UTC".into(), ..job };
+    let job =
+        v1::JobStatus { job: "mail".into(), schedule: "@daily".into(), zone: "UTC".into(), ..job };
     let services = vec![service("web", Vec::new()), service("worker", vec![job])];
     v1::StatusResponse { services, fleet_level: 5, ..Default::default() }
 }
 
 fn locked(started: bool) -> v1::StatusResponse {
-    let lock =
-        v1::JobLock { run: RUN.into(), host: "h1".into(), fence: Some(FENCE), started, ..Default::default() };
+    let lock = v1::JobLock {
+        run: RUN.into(),
+        host: "h1".into(),
+        fence: Some(FENCE),
+        started,
+        ..Default::default()
+    };
     status(v1::JobStatus { lock: Some(lock), ..Default::default() })
 }
 
 fn finished(run: &str, outcome: JobOutcome) -> v1::StatusResponse {
-    let last =
-        v1::JobResult { run: run.into(), host: "h1".into(), outcome: outcome.into(), ..Default::default() };
+    let last = v1::JobResult {
+        run: run.into(),
+        host: "h1".into(),
+        outcome: outcome.into(),
+        ..Default::default()
+    };
     status(v1::JobStatus { last: Some(last), ..Default::default() })
 }
 
 fn run_status() -> v1::RunStatus {
-    v1::RunStatus { run: RUN.into(), service: "worker".into(), job: "mail".into(), ..Default::default() }
+    v1::RunStatus {
+        run: RUN.into(),
+        service: "worker".into(),
+        job: "mail".into(),
+        ..Default::default()
+    }
 }
 
 /// An agent that starts the job, and sends one line of output.
@@ -65,8 +81,15 @@ async fn run_prints_output_and_returns_the_exit_code() {
         let end = Item::Status(v1::RunStatus { exit_code: Some(code), timed_out, ..run_status() });
         let agent = agent_running_job(StreamStep::Send(end), status(Default::default())).await;
         let output = cli(&agent, "run --job mail").await;
-        assert_eq!((output.code, output.out.as_str()), (Some(expected), "sent\n"), "{}", output.err);
-        assert!(matches!(&operations(&agent)[..], [Operation::RunJob(it)] if it.service == "worker"));
+        assert_eq!(
+            (output.code, output.out.as_str()),
+            (Some(expected), "sent\n"),
+            "{}",
+            output.err
+        );
+        assert!(
+            matches!(&operations(&agent)[..], [Operation::RunJob(it)] if it.service == "worker")
+        );
     }
 }
 
@@ -84,12 +107,18 @@ async fn lost_connection_uses_only_this_runs_result() {
 
 #[tokio::test]
 async fn detach_succeeds_only_after_the_start() {
-    let output =
-        cli(&agent_running_job(StreamStep::KeepOpen, locked(true)).await, "run --job mail --detach").await;
+    let output = cli(
+        &agent_running_job(StreamStep::KeepOpen, locked(true)).await,
+        "run --job mail --detach",
+    )
+    .await;
     assert_eq!((output.code, output.out.trim()), (Some(0), RUN));
     for started in [false, true] {
-        let statuses =
-            vec![status(Default::default()), locked(started), finished(RUN, JobOutcome::NotStarted)];
+        let statuses = vec![
+            status(Default::default()),
+            locked(started),
+            finished(RUN, JobOutcome::NotStarted),
+        ];
         let output = cli(&agent_with_statuses(statuses).await, "run --job mail --detach").await;
         assert_eq!(output.code, Some(5));
         assert!(output.err.contains("did not start"), "{}", output.err);
@@ -142,7 +171,10 @@ async fn status_and_runs_show_a_timeout() {
 async fn lock_is_listed_and_broken_by_its_fence() {
     let agent = agent_with_statuses(vec![locked(true)]).await;
     assert_contains(&cli(&agent, "locks list").await, &["running mail", "runs stop h1.mail-1"]);
-    assert_eq!(cli(&agent, "locks break h1 --service worker --reason gone --yes").await.code, Some(5));
+    assert_eq!(
+        cli(&agent, "locks break h1 --service worker --reason gone --yes").await.code,
+        Some(5)
+    );
     assert_eq!(
         cli(&agent, "locks break --job mail --service worker --reason gone --yes").await.code,
         Some(0)
@@ -168,7 +200,12 @@ async fn refusals_suggest_a_next_step() {
     for (state, wait, line, expected) in [
         (idle(), JobWait::NoHost, "run --job mail --host h9", "h9 cannot run the job mail"),
         (idle(), JobWait::Stopped, "run --job mail", "status worker"),
-        (locked(true), JobWait::Running("h1".parse().unwrap()), "run --job mail", "runs logs h1.mail-1"),
+        (
+            locked(true),
+            JobWait::Running("h1".parse().unwrap()),
+            "run --job mail",
+            "runs logs h1.mail-1",
+        ),
     ] {
         let agent = agent_with_statuses(vec![state]).await;
         agent.script().refusal = Some(api::refusal::refused(&wait.into()));

@@ -1,12 +1,14 @@
-//! Golden tests of `--output json` against a scripted agent. `json.golden` has the full output, and docs/json.md has
-//! examples. Regenerate both with `JSON_PAGE=write cargo test -p cli json`.
+//! Golden tests of `--output json` against a scripted agent. `json.golden` has the full output, and
+//! docs/json.md has examples. Regenerate both with `JSON_PAGE=write cargo test -p cli json`.
 
 use std::{fs, path::PathBuf};
 
 use api::{
     fake::{FakeAgent, Script, StreamStep},
     refusal,
-    v1::{self, ClusterShowResponse, Ended, Outcome, PushResponse, events_response, watch_response},
+    v1::{
+        self, ClusterShowResponse, Ended, Outcome, PushResponse, events_response, watch_response,
+    },
 };
 use model::{
     Revision, RolloutId,
@@ -99,7 +101,8 @@ fn script() -> Script {
         ]]
         .into(),
         events: [vec![StreamStep::Send(events_response::Item::Event(began))]].into(),
-        logs: [vec![StreamStep::Send(fleet::host_reached()), StreamStep::Send(fleet::lines())]].into(),
+        logs: [vec![StreamStep::Send(fleet::host_reached()), StreamStep::Send(fleet::lines())]]
+            .into(),
         ..Script::default()
     }
 }
@@ -112,10 +115,16 @@ fn examples() -> Vec<Example> {
     let drained = |heading, arguments| {
         let mut waiting = fleet::status();
         waiting.services[0].hosts[3].change = None;
-        example(heading, arguments, Script { statuses: [waiting.clone(), waiting].into(), ..script() })
+        example(
+            heading,
+            arguments,
+            Script { statuses: [waiting.clone(), waiting].into(), ..script() },
+        )
     };
-    let quarantined =
-        Refusal::Quarantined { release: "dir-0bad".parse().unwrap(), reason: "exited with code 3".into() };
+    let quarantined = Refusal::Quarantined {
+        release: "dir-0bad".parse().unwrap(),
+        reason: "exited with code 3".into(),
+    };
     let refusal = refusal::refused_for_service(&"web".parse().unwrap(), &quarantined);
     let rebuilt = ClusterShowResponse { cluster: fleet::NEW_CLUSTER.into(), ..fleet::cluster() };
     let examples = vec![
@@ -133,7 +142,10 @@ fn examples() -> Vec<Example> {
             "system status",
             "system status",
             Script {
-                status: Some(Ok(v1::StatusResponse { services: Vec::new(), ..crate::system::status() })),
+                status: Some(Ok(v1::StatusResponse {
+                    services: Vec::new(),
+                    ..crate::system::status()
+                })),
                 ..script()
             },
         ),
@@ -175,7 +187,11 @@ fn examples() -> Vec<Example> {
         example("policy show", "policy show", script()),
         example("policy set", "policy set POLICY --service web", script()),
         example("cluster show", "cluster show", script()),
-        example("cluster bootstrap", "cluster bootstrap --without h3 --reason it_burned --yes", script()),
+        example(
+            "cluster bootstrap",
+            "cluster bootstrap --without h3 --reason it_burned --yes",
+            script(),
+        ),
         example("cluster backup", "cluster backup --to BACKUP", script()),
         example(
             "cluster recover",
@@ -184,7 +200,11 @@ fn examples() -> Vec<Example> {
         ),
         Example {
             code: 5,
-            ..example("errors", "push . --service web", Script { push: Some(Err(refusal)), ..script() })
+            ..example(
+                "errors",
+                "push . --service web",
+                Script { push: Some(Err(refusal)), ..script() },
+            )
         },
     ];
     examples.into_iter().chain(gate_examples()).collect()
@@ -195,7 +215,11 @@ fn gate_examples() -> [Example; 7] {
     let snapshot = StreamStep::Send(watch_response::Item::Picture(status.clone()));
     let gated = |arguments| {
         let watches = [vec![snapshot.clone(); 2]].into();
-        example(arguments, arguments, Script { status: Some(Ok(status.clone())), watches, ..script() })
+        example(
+            arguments,
+            arguments,
+            Script { status: Some(Ok(status.clone())), watches, ..script() },
+        )
     };
     [
         Example { code: 3, ..gated("watch r42 --until held") },
@@ -233,12 +257,15 @@ fn format_example(out: &str) -> String {
     }
 }
 
-/// Replaces the example below `heading`. Commands that share another command's format have no heading, and are skipped.
+/// Replaces the example below `heading`. Commands that share another command's format have no
+/// heading, and are skipped.
 fn replace_example(page: &str, heading: &str, example: &str) -> String {
     let title = format!("### {heading}\n");
     let Some(at) = page.find(&title) else { return page.to_owned() };
-    let block_start = at + page[at..].find("```json\n").expect("missing JSON block") + "```json\n".len();
-    let block_end = block_start + page[block_start..].find("\n```").expect("unterminated JSON block");
+    let block_start =
+        at + page[at..].find("```json\n").expect("missing JSON block") + "```json\n".len();
+    let block_end =
+        block_start + page[block_start..].find("\n```").expect("unterminated JSON block");
     format!("{}{example}{}", &page[..block_start], &page[block_end..])
 }
 
@@ -248,9 +275,11 @@ async fn documented_json_output_is_current() {
     let policy = dir.path().join("policy.toml");
     fs::write(&policy, "max_unavailable = 2\n").unwrap();
     let backup = dir.path().join("fleet.backup").display().to_string();
-    let substitute =
-        |argument: &str| argument.replace("POLICY", policy.to_str().unwrap()).replace("BACKUP", &backup);
-    let mut page = fs::read_to_string(PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(PAGE)).unwrap();
+    let substitute = |argument: &str| {
+        argument.replace("POLICY", policy.to_str().unwrap()).replace("BACKUP", &backup)
+    };
+    let mut page =
+        fs::read_to_string(PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(PAGE)).unwrap();
     let mut golden = String::new();
     let known: Vec<&str> = examples().iter().map(|example| example.heading).collect();
     let headings = page.lines().filter_map(|line| line.strip_prefix("### "));
@@ -260,7 +289,8 @@ async fn documented_json_output_is_current() {
         let agent = FakeAgent::start(script).await;
         let input: Vec<String> =
             arguments.split(' ').map(|argument| substitute(&argument.replace('_', " "))).collect();
-        let input: Vec<&str> = input.iter().map(String::as_str).chain(["--output", "json"]).collect();
+        let input: Vec<&str> =
+            input.iter().map(String::as_str).chain(["--output", "json"]).collect();
         let output = wait_for_exit(start(&[&agent], &input)).await;
         assert_eq!(output.code, Some(code), "{heading}: {}{}", output.out, output.err);
         // Make the output independent of the working directory.

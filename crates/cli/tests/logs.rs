@@ -10,14 +10,15 @@ use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use crate::support::{Output, fleet, run, start};
 
-/// Runs `logs` against an agent with three log lines, whose timestamps are exact, estimated and missing. Returns the
-/// command's output and the request that the agent received.
+/// Runs `logs` against an agent with three log lines, whose timestamps are exact, estimated and
+/// missing. Returns the command's output and the request that the agent received.
 async fn logs(arguments: &[&str]) -> (Output, Option<LogsRequest>) {
     let Item::Lines(mut batch) = fleet::lines() else { unreachable!("expected a batch of lines") };
     let line = batch.lines[0].clone();
     batch.lines.push(LogLine { next: 20, estimated: true, ..line.clone() });
     batch.lines.push(LogLine { next: 30, at_ms: None, ..line });
-    let script = Script { logs: [vec![StreamStep::Send(Item::Lines(batch))]].into(), ..Script::default() };
+    let script =
+        Script { logs: [vec![StreamStep::Send(Item::Lines(batch))]].into(), ..Script::default() };
     let agent = FakeAgent::start(script).await;
     let output = run(&[&agent], &[&["logs", "web"], arguments].concat()).await;
     (output, agent.script().logs_requests.first().cloned())
@@ -36,9 +37,12 @@ async fn a_pipe_gets_the_time_column_only_on_request() {
 
 #[tokio::test]
 async fn piped_logs_are_merged_by_time_only_on_request() {
-    for (arguments, merges) in
-        [(&[][..], false), (&["--output", "json"], false), (&["-t"], true), (&["--since", "1h"], true)]
-    {
+    for (arguments, merges) in [
+        (&[][..], false),
+        (&["--output", "json"], false),
+        (&["-t"], true),
+        (&["--since", "1h"], true),
+    ] {
         assert_eq!(logs(arguments).await.1.unwrap().merge_by_time, merges, "{arguments:?}");
     }
 }
@@ -67,7 +71,9 @@ async fn since_accepts_times_and_durations() {
 
 #[tokio::test]
 async fn invalid_times_are_rejected_without_a_request() {
-    for text in ["", "10", "soon", "25:00", "2026-02-30", "21-11-26", "14:03 CET", "99999999999years"] {
+    for text in
+        ["", "10", "soon", "25:00", "2026-02-30", "21-11-26", "14:03 CET", "99999999999years"]
+    {
         let (output, received) = logs(&["--until", text]).await;
         assert_eq!((output.code, received), (Some(64), None), "{text}");
         assert!(output.err.contains("--until") && output.err.contains("2h30m"), "{}", output.err);
@@ -80,7 +86,10 @@ async fn invalid_times_are_rejected_without_a_request() {
 #[tokio::test]
 async fn json_names_the_hosts_that_could_not_filter() {
     let (output, received) = logs(&["-f", "--until", "1h", "--output", "json"]).await;
-    assert_eq!(output.out.lines().last(), Some(r#"{"hosts":["h1"],"item":"unfiltered","service":"web"}"#));
+    assert_eq!(
+        output.out.lines().last(),
+        Some(r#"{"hosts":["h1"],"item":"unfiltered","service":"web"}"#)
+    );
     assert_eq!(
         (output.code, received.unwrap().follow),
         (Some(0), false),
@@ -88,7 +97,8 @@ async fn json_names_the_hosts_that_could_not_filter() {
     );
 }
 
-/// A batch of log lines from `(timestamp, text)` pairs. Each timestamp also serves as the line's position in the log.
+/// A batch of log lines from `(timestamp, text)` pairs. Each timestamp also serves as the line's
+/// position in the log.
 fn batch(lines: &[(u64, &str)]) -> StreamStep<Item> {
     let Item::Lines(batch) = fleet::lines() else { unreachable!("expected a batch of lines") };
     let line = |&(at, text): &(u64, &str)| LogLine {
@@ -111,7 +121,9 @@ async fn grep_matches_the_text_and_searches_all_kept_lines() {
         (&["-ig", r"error \d", "-n", "5"], &["error 1", "ERROR 2"], 5),
         (&["--grep", "--nothing"], &[], u32::MAX),
     ] {
-        let logs = [vec![batch(&[(1, "fine")]), batch(&[(2, "error 1"), (3, "ok"), (4, "ERROR 2")])]].into();
+        let logs =
+            [vec![batch(&[(1, "fine")]), batch(&[(2, "error 1"), (3, "ok"), (4, "ERROR 2")])]]
+                .into();
         let agent = FakeAgent::start(Script { logs, ..Script::default() }).await;
         let output = run(&[&agent], &[&["logs", "web"], arguments].concat()).await;
         assert_eq!((output.code, &*texts(&output.out)), (Some(0), expected));
@@ -139,25 +151,34 @@ async fn several_services_are_merged_by_time_only_on_request() {
     let agent = FakeAgent::start(two_services()).await;
     let output = run(&[&agent], &["logs", "--service", "web", "--service", "worker"]).await;
     assert_eq!(texts(&output.out).concat(), "adebcf");
-    assert!(output.out.starts_with("web    h1 ") && output.out.contains("\nworker h1 "), "{}", output.out);
+    assert!(
+        output.out.starts_with("web    h1 ") && output.out.contains("\nworker h1 "),
+        "{}",
+        output.out
+    );
     assert_eq!(run(&[&agent], &["logs", "web", "web"]).await.code, Some(64));
 }
 
 #[tokio::test]
 async fn quiet_service_does_not_delay_other_logs() {
     let mut script = two_services();
-    script
-        .logs
-        .extend([vec![StreamStep::KeepOpen], vec![batch(&[(7, "skip"), (8, "g")]), StreamStep::KeepOpen]]);
+    script.logs.extend([
+        vec![StreamStep::KeepOpen],
+        vec![batch(&[(7, "skip"), (8, "g")]), StreamStep::KeepOpen],
+    ]);
     let agent = FakeAgent::start(script).await;
     let mut child = start(&[&agent], &["logs", "web", "worker", "-tf", "--grep", "^.$"]);
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
     for expected in "abcdefg".chars() {
-        let line = tokio::time::timeout(std::time::Duration::from_secs(30), lines.next_line()).await;
-        let line = line.expect("timed out waiting for a line").unwrap().expect("unexpected end of output");
+        let line =
+            tokio::time::timeout(std::time::Duration::from_secs(30), lines.next_line()).await;
+        let line =
+            line.expect("timed out waiting for a line").unwrap().expect("unexpected end of output");
         assert!(line.ends_with(expected), "{line}");
     }
     assert!(
-        agent.script().logs_requests[2..].iter().all(|request| request.follow && !request.after.is_empty())
+        agent.script().logs_requests[2..]
+            .iter()
+            .all(|request| request.follow && !request.after.is_empty())
     );
 }

@@ -21,7 +21,8 @@ fn by(reason: &str) -> Option<v1::Operator> {
 #[tokio::test]
 async fn pause_prints_effect_and_resume_hint() {
     let agent = agent().await;
-    let output = run(&[&agent], &["pause", "--service", "web", "--by", "ann", "--reason", "lunch"]).await;
+    let output =
+        run(&[&agent], &["pause", "--service", "web", "--by", "ann", "--reason", "lunch"]).await;
     assert_eq!(output.code, Some(0), "{}", output.err);
     assert_contains(
         &output,
@@ -50,7 +51,8 @@ async fn unnamed_caller_is_recorded_by_uid() {
 async fn abort_prints_rollback_and_watch_hint() {
     let mut after = fleet::status();
     let rollback = after.services[0].active.as_mut().unwrap();
-    (rollback.id, rollback.kind, rollback.rollback_of) = (50, RolloutKind::RollbackOf.into(), Some(42));
+    (rollback.id, rollback.kind, rollback.rollback_of) =
+        (50, RolloutKind::RollbackOf.into(), Some(42));
     rollback.aborted = true;
     rollback.target = Some(fleet::release("dir-1111"));
     let agent = agent_with_statuses(vec![fleet::status(), after]).await;
@@ -58,7 +60,10 @@ async fn abort_prints_rollback_and_watch_hint() {
     assert_eq!(output.code, Some(0), "{}", output.err);
     assert_contains(
         &output,
-        &["aborted r42 of web: r50 rolls 2 hosts back to dir-1111", "`deployinator watch r42 --service web`"],
+        &[
+            "aborted r42 of web: r50 rolls 2 hosts back to dir-1111",
+            "`deployinator watch r42 --service web`",
+        ],
     );
 }
 
@@ -93,10 +98,15 @@ async fn overrides_require_reason_and_confirmation() {
         let output = run(&[&agent], &[arguments, &["--reason", "it burned"]].concat()).await;
         assert_eq!(output.code, Some(64), "{arguments:?} without a confirmation: {}", output.err);
         for expected in ["make sure that", "--yes", "next: "] {
-            assert!(output.err.contains(expected), "{arguments:?}: no {expected:?} in {}", output.err);
+            assert!(
+                output.err.contains(expected),
+                "{arguments:?}: no {expected:?} in {}",
+                output.err
+            );
         }
         assert!(agent.script().operator_requests.is_empty(), "{arguments:?} still sent a request");
-        let output = run(&[&agent], &[arguments, &["--reason", "it burned", "--yes"]].concat()).await;
+        let output =
+            run(&[&agent], &[arguments, &["--reason", "it burned", "--yes"]].concat()).await;
         assert_eq!(output.code, Some(0), "{arguments:?}: {}", output.err);
         assert_eq!(agent.script().operator_requests.len(), 1, "{arguments:?}");
         assert!(output.err.contains("make sure that"), "--yes should still warn: {}", output.err);
@@ -106,21 +116,27 @@ async fn overrides_require_reason_and_confirmation() {
 #[tokio::test]
 async fn breaking_slot_shows_holder_and_risk() {
     let agent = agent().await;
-    let arguments = ["locks", "break", "h2", "--service", "web", "--by", "ann", "--reason", "gone", "--yes"];
+    let arguments =
+        ["locks", "break", "h2", "--service", "web", "--by", "ann", "--reason", "gone", "--yes"];
     let output = run(&[&agent], &arguments).await;
-    for expected in
-        ["fence 1.44", "probing for 43 s", "unreachable for 43 s", "more hosts than max_unavailable allows"]
-    {
+    for expected in [
+        "fence 1.44",
+        "probing for 43 s",
+        "unreachable for 43 s",
+        "more hosts than max_unavailable allows",
+    ] {
         assert!(output.err.contains(expected), "{expected:?} is not in {}", output.err);
     }
     assert_contains(&output, &["released the slot of h2 for web"]);
     let lock = Some(v1::break_lock_request::Lock::SlotOf("h2".into()));
     // The request must name the grant that the operator confirmed.
     let expected_fence = Some(v1::Fence { incarnation: 1, revision: 44 });
-    let request = v1::BreakLockRequest { service: "web".into(), by: by("gone"), lock, expected_fence };
+    let request =
+        v1::BreakLockRequest { service: "web".into(), by: by("gone"), lock, expected_fence };
     assert_eq!(operations(&agent), [Operation::BreakLock(request)]);
 
-    let arguments = ["locks", "break", "--migration", "--service", "web", "--reason", "gone", "--yes"];
+    let arguments =
+        ["locks", "break", "--migration", "--service", "web", "--reason", "gone", "--yes"];
     let output = run(&[&agent], &arguments).await;
     assert!(
         output.err.contains("if bin/migrate is still running on h2, the next migration"),
@@ -129,7 +145,10 @@ async fn breaking_slot_shows_holder_and_risk() {
     );
     assert_contains(
         &output,
-        &["unknown", "`deployinator migration resolve dir-2222 succeeded|failed|retry --service web"],
+        &[
+            "unknown",
+            "`deployinator migration resolve dir-2222 succeeded|failed|retry --service web",
+        ],
     );
 }
 
@@ -139,7 +158,11 @@ async fn free_or_unknown_lock_is_not_broken() {
     let arguments = ["locks", "break", "h1", "--service", "web", "--reason", "gone", "--yes"];
     let output = run(&[&agent], &arguments).await;
     assert_eq!(output.code, Some(5), "{}{}", output.out, output.err);
-    assert!(output.err.contains("h1 holds no slot") && output.err.contains("locks list"), "{}", output.err);
+    assert!(
+        output.err.contains("h1 holds no slot") && output.err.contains("locks list"),
+        "{}",
+        output.err
+    );
     assert!(agent.script().operator_requests.is_empty());
     agent.script().status = None;
     let output = run(&[&agent], &arguments).await;
@@ -192,8 +215,16 @@ async fn migration_and_quarantine_lists_have_hints() {
     let output = run(&[&agent().await], &["migration", "show", "dir-1111"]).await;
     assert!(!output.out.contains("dir-2222"), "{}", output.out);
     let output = run(&[&agent().await], &["migration", "show", "wbe"]).await;
-    assert_eq!((output.code, output.out.contains("no migrations")), (Some(0), false), "{}", output.out);
-    assert_contains(&output, &["\"wbe\" is neither a service nor a release with a migration; services: web"]);
+    assert_eq!(
+        (output.code, output.out.contains("no migrations")),
+        (Some(0), false),
+        "{}",
+        output.out
+    );
+    assert_contains(
+        &output,
+        &["\"wbe\" is neither a service nor a release with a migration; services: web"],
+    );
     let output = run(&[&agent().await], &["quarantine", "list"]).await;
     assert_contains(&output, &["dir-0bad", "r30", "failed on h1: exited with code 3"]);
 }
@@ -206,7 +237,8 @@ async fn shown_policy_round_trips() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("policy.toml");
     std::fs::write(&file, &output.out).unwrap();
-    let output = run(&[&agent], &["policy", "set", file.to_str().unwrap(), "--service", "web"]).await;
+    let output =
+        run(&[&agent], &["policy", "set", file.to_str().unwrap(), "--service", "web"]).await;
     assert_eq!(output.code, Some(0), "{}", output.err);
     assert_contains(&output, &["r42, which is in progress"]);
     let received = operations(&agent);
@@ -214,7 +246,8 @@ async fn shown_policy_round_trips() {
     assert_eq!(set.policy.clone().unwrap(), model::Policy::default().into());
 
     std::fs::write(&file, "canary = 0\nwav = 3\n").unwrap();
-    let output = run(&[&agent], &["policy", "set", file.to_str().unwrap(), "--service", "web"]).await;
+    let output =
+        run(&[&agent], &["policy", "set", file.to_str().unwrap(), "--service", "web"]).await;
     assert_eq!(output.code, Some(64), "{}", output.err);
     assert!(
         output.err.contains("canary") && output.err.contains("wav"),
@@ -238,8 +271,12 @@ async fn stale_data_is_marked_and_exits_69() {
     let (stale, stale_reason, missing) = Stale::fields(Some(why.clone()));
     let reason = stale_reason.clone();
     let missing_voters = missing.clone();
-    let history =
-        HistoryResponse { stale, stale_reason: reason, missing: missing_voters, ..fleet::history() };
+    let history = HistoryResponse {
+        stale,
+        stale_reason: reason,
+        missing: missing_voters,
+        ..fleet::history()
+    };
     let cluster = ClusterShowResponse { stale, stale_reason, missing, ..fleet::cluster() };
     let script = || Script {
         status: Some(Ok(fleet::stale(fleet::status(), why.clone()))),
@@ -276,8 +313,10 @@ async fn refusal_exits_5_and_lost_response_exits_69() {
     assert_eq!(output.code, Some(5), "{}", output.err);
     assert!(output.err.contains("`deployinator history --service web`"), "{}", output.err);
 
-    let script =
-        Script { refusal: Some(refusal::answer_lost("nobody saw it committed")), ..Script::default() };
+    let script = Script {
+        refusal: Some(refusal::answer_lost("nobody saw it committed")),
+        ..Script::default()
+    };
     let output = run(&[&FakeAgent::start(script).await], &["pause", "--service", "web"]).await;
     assert_eq!(output.code, Some(69), "{}", output.err);
     assert!(output.err.contains("the result is unknown"), "{}", output.err);
@@ -306,7 +345,10 @@ async fn status_lists_holds_once_and_actionable_first() {
         "{}",
         output.out
     );
-    assert_contains(&output, &["by ci: merge 12", "drained by ann: new disk", "excluded by ann: broken fan"]);
+    assert_contains(
+        &output,
+        &["by ci: merge 12", "drained by ann: new disk", "excluded by ann: broken fan"],
+    );
 }
 
 #[tokio::test]
@@ -324,7 +366,8 @@ async fn every_command_has_completions_and_man_page() {
     let pages = dir.path().join("man1");
     let arguments = ["man", "--dir", pages.to_str().unwrap()];
     let output =
-        wait_for_exit(command(std::slice::from_ref(&dead_address), &arguments).spawn().unwrap()).await;
+        wait_for_exit(command(std::slice::from_ref(&dead_address), &arguments).spawn().unwrap())
+            .await;
     assert_eq!(output.code, Some(0), "{}", output.err);
     for page in ["deployinator.1", "deployinator-push.1", "deployinator-hosts-drain.1"] {
         assert!(pages.join(page).exists(), "{page} is missing");

@@ -15,7 +15,8 @@ use crate::{
     },
 };
 
-/// Returns an agent whose service has the gate `review` and two alarms, and a policy file that contains `text`.
+/// Returns an agent whose service has the gate `review` and two alarms, and a policy file that
+/// contains `text`.
 async fn gated_agent_and_file(text: &str) -> (FakeAgent, NamedTempFile) {
     let file = NamedTempFile::new().unwrap();
     std::fs::write(&file, text).unwrap();
@@ -30,13 +31,14 @@ async fn on_terminal(agent: &FakeAgent, arguments: &str, input: &str) -> Option<
         .args(["-qec", &line, "/dev/null"])
         .env_clear()
         .env("DEPLOYINATOR_AGENTS", agent.address().to_string());
-    let mut child = match script.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn() {
-        Err(error) if error.kind() == ErrorKind::NotFound => {
-            eprintln!("skipped: this machine has no `script`");
-            return None;
-        }
-        spawned => spawned.unwrap(),
-    };
+    let mut child =
+        match script.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn() {
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                eprintln!("skipped: this machine has no `script`");
+                return None;
+            }
+            spawned => spawned.unwrap(),
+        };
     let mut stdin = child.stdin.take().unwrap();
     stdin.write_all(input.as_bytes()).await.unwrap();
     Some(wait_for_exit(child).await)
@@ -50,26 +52,38 @@ async fn ambiguous_window_warns_and_prints_its_hours() {
     let warning = "gate office: \"09:00-17:00\" applies to every day";
     let set = run(&[&agent], &["policy", "set", path]).await;
     assert!(set.code == Some(0) && set.err.contains(warning), "{}", set.err);
-    assert_contains(&set, &["gate office is open Mon-Fri all day, Sat-Sun 09:00-17:00 in UTC (136h a week)"]);
+    assert_contains(
+        &set,
+        &["gate office is open Mon-Fri all day, Sat-Sun 09:00-17:00 in UTC (136h a week)"],
+    );
     let release = tempfile::tempdir().unwrap();
-    let pushed = run(&[&agent], &["push", release.path().to_str().unwrap(), "--policy", path]).await;
+    let pushed =
+        run(&[&agent], &["push", release.path().to_str().unwrap(), "--policy", path]).await;
     assert!(pushed.err.contains(warning), "{}", pushed.err);
 }
 
 #[tokio::test]
 async fn empty_policy_lists_removed_gates_and_alarms() {
     let (agent, file) = gated_agent_and_file("# the policy of web\n").await;
-    let output = run(&[&agent], &["policy", "set", file.path().to_str().unwrap(), "--output", "json"]).await;
+    let output =
+        run(&[&agent], &["policy", "set", file.path().to_str().unwrap(), "--output", "json"]).await;
     assert_eq!((output.code, operations(&agent).len()), (Some(0), 1), "{}", output.err);
-    assert!(output.err.contains("removes from web: gate review, alarm errors, alarm odd"), "{}", output.err);
+    assert!(
+        output.err.contains("removes from web: gate review, alarm errors, alarm odd"),
+        "{}",
+        output.err
+    );
 }
 
 #[tokio::test]
 #[ignore = "needs script(1)"]
 async fn a_push_asks_before_an_empty_policy_removes_gates() {
     let (agent, file) = gated_agent_and_file("").await;
-    let arguments =
-        format!("push s3://releases/{}.tar.zst web --policy {}", "0".repeat(64), file.path().display());
+    let arguments = format!(
+        "push s3://releases/{}.tar.zst web --policy {}",
+        "0".repeat(64),
+        file.path().display()
+    );
     let Some(output) = on_terminal(&agent, &arguments, "no\n").await else { return };
     assert_eq!((output.code, agent.script().pushed.len()), (Some(5), 0), "{}", output.out);
     assert!(output.out.contains("removes from web: gate review"), "{}", output.out);

@@ -55,7 +55,11 @@ async fn rollback_to_release_pushes_it_with_reason() {
     );
     let script = agent.script();
     let [push] = &script.pushed[..] else { panic!("{:?}", script.pushed) };
-    let by = v1::Operator { name: "ann".into(), reason: "roll back to dir-1111: ugly".into(), caller: None };
+    let by = v1::Operator {
+        name: "ann".into(),
+        reason: "roll back to dir-1111: ugly".into(),
+        caller: None,
+    };
     assert_eq!((&*push.source, push.by.as_ref()), ("dir-1111", Some(&by)));
 }
 
@@ -76,10 +80,14 @@ async fn fleet_rollback_is_used_only_if_target_matches() {
 
 #[tokio::test]
 async fn running_rollback_is_not_requested_again() {
-    let to_earlier_release = || Rollout { target: Some(fleet::release("dir-0000")), ..fleet::rollout() };
+    let to_earlier_release =
+        || Rollout { target: Some(fleet::release("dir-0000")), ..fleet::rollout() };
     let manual = Rollout { kind: RolloutKind::Rollback.into(), ..to_earlier_release() };
-    let automatic =
-        Rollout { kind: RolloutKind::RollbackOf.into(), rollback_of: Some(41), ..to_earlier_release() };
+    let automatic = Rollout {
+        kind: RolloutKind::RollbackOf.into(),
+        rollback_of: Some(41),
+        ..to_earlier_release()
+    };
     let by_push = Rollout { by: fleet::by("ann", "roll back to dir-0000"), ..to_earlier_release() };
     for active in [manual, automatic, by_push] {
         let agent = agent(Some(active)).await;
@@ -87,7 +95,10 @@ async fn running_rollback_is_not_requested_again() {
         assert_eq!(output.code, Some(0), "{}", output.err);
         assert_contains(
             &output,
-            &["r42 is already moving web back to dir-0000", "`deployinator watch r42 --service web`"],
+            &[
+                "r42 is already moving web back to dir-0000",
+                "`deployinator watch r42 --service web`",
+            ],
         );
         assert_eq!(requests(&agent), (vec![], 0));
     }
@@ -103,10 +114,14 @@ async fn rollback_warns_about_queued_rollout() {
     status.services[0].next = Some(Rollout { id: 43, ..fleet::rollout() });
     agent.script().status = Some(Ok(status));
     let output = rollback(&agent, &[]).await;
-    assert_contains(&output, &["then r43 moves it to dir-2222", "`deployinator rollback web --to dir-0000`"]);
+    assert_contains(
+        &output,
+        &["then r43 moves it to dir-2222", "`deployinator rollback web --to dir-0000`"],
+    );
 }
 
-/// An agent that rejects release ids, as 0.1.0 does, and resolves the source of dir-0000 to `resolved`.
+/// An agent that rejects release ids, as 0.1.0 does, and resolves the source of dir-0000 to
+/// `resolved`.
 async fn legacy_agent(resolved: &str) -> FakeAgent {
     let agent = agent(Some(fleet::rollout())).await;
     let refused = "dir-0000: must be the absolute path of a directory";
@@ -128,9 +143,11 @@ async fn older_agent_gets_source_instead_of_id() {
     let changed = legacy_agent("dir-3333").await;
     let output = rollback(&changed, &["--to", "dir-0000"]).await;
     assert_eq!((output.code, requests(&changed).0), (Some(5), vec!["dir-0000".to_owned()]));
-    for expected in
-        ["/srv/releases/dir-0000 now contains dir-3333", "next: push a directory", "upgrade the agents"]
-    {
+    for expected in [
+        "/srv/releases/dir-0000 now contains dir-3333",
+        "next: push a directory",
+        "upgrade the agents",
+    ] {
         assert!(output.err.contains(expected), "{expected:?} is not in {}", output.err);
     }
 }

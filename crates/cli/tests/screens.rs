@@ -1,4 +1,5 @@
-//! Output for an unhealthy fleet: commands can be copied at 80 columns, and short ids are printed and accepted.
+//! Output for an unhealthy fleet: commands can be copied at 80 columns, and short ids are printed
+//! and accepted.
 
 use std::{env, process::Stdio};
 
@@ -21,7 +22,8 @@ const DIR: (&str, &str) = ("dir-0123456789abcdef0123456789abcdef01234567", "dir-
 const NIX: (&str, &str) = ("mxgjd2a4zyan9szh09sv6kyxp21zyv6h-web-1.2", "mxgjd2-web-1.2");
 const CLUSTER: (&str, &str) = ("c1-88dd8c7e-786f-4d77-a20c-e09a4f66a8b4", "c1-88dd8c7e ");
 
-/// Standard output and error of a command on a terminal of 80 columns, which util-linux's `script` provides.
+/// Standard output and error of a command on a terminal of 80 columns, which util-linux's `script`
+/// provides.
 async fn on_terminal(agent: &FakeAgent, arguments: &[&str]) -> String {
     let input = format!("stty cols 80 rows 50 && \"$PROGRAM\" {}", arguments.join(" "));
     let mut script = Command::new("script");
@@ -57,7 +59,8 @@ fn hold(why: HoldReason) -> v1::Hold {
 fn unhealthy_status(release: &str) -> StatusResponse {
     let mut status = StatusResponse { cluster: CLUSTER.0.into(), ..fleet::status() };
     let service = &mut status.services[0];
-    service.quarantine = vec![Quarantine { release: release.into(), reason: "failed".into(), rollout: None }];
+    service.quarantine =
+        vec![Quarantine { release: release.into(), reason: "failed".into(), rollout: None }];
     service.migrations[1].release = release.into();
     service.hosts[0].trouble = format!("{release} is not staged");
     service.holds = vec![
@@ -86,7 +89,10 @@ async fn at_80_columns_each_suggested_command_is_alone_on_one_line() {
     for (arguments, suggested) in cases {
         let screen = on_terminal(&agent, arguments).await;
         println!("$ {arguments:?}\n{screen}");
-        assert!(screen.lines().any(|line| line.trim_start() == suggested), "no {suggested:?} in\n{screen}");
+        assert!(
+            screen.lines().any(|line| line.trim_start() == suggested),
+            "no {suggested:?} in\n{screen}"
+        );
         assert!(!screen.contains("`deployinator"), "{screen}");
         assert!(screen.lines().all(|line| line.chars().count() <= 80), "{screen}");
     }
@@ -95,10 +101,12 @@ async fn at_80_columns_each_suggested_command_is_alone_on_one_line() {
 #[tokio::test]
 #[ignore = "needs script(1)"]
 async fn command_wider_than_terminal_is_not_wrapped() {
-    let screen =
-        on_terminal(&agent_with_statuses(vec![unhealthy_status(DIR.0)]).await, &["migration", "show"]).await;
-    let suggested =
-        "deployinator migration resolve dir-01234567 succeeded|failed|retry --service web --reason WHY";
+    let screen = on_terminal(
+        &agent_with_statuses(vec![unhealthy_status(DIR.0)]).await,
+        &["migration", "show"],
+    )
+    .await;
+    let suggested = "deployinator migration resolve dir-01234567 succeeded|failed|retry --service web --reason WHY";
     assert!(screen.lines().any(|line| line == suggested), "{screen}");
 }
 
@@ -108,7 +116,8 @@ async fn ids_are_short_in_text_and_whole_in_json() {
     for (full, short) in [DIR, NIX] {
         let agent = agent_with_statuses(vec![unhealthy_status(full)]).await;
         for arguments in [&["status"][..], &["quarantine", "list"], &["migration", "show"]] {
-            for text in [run(&[&agent], arguments).await.out, on_terminal(&agent, arguments).await] {
+            for text in [run(&[&agent], arguments).await.out, on_terminal(&agent, arguments).await]
+            {
                 assert!(text.contains(short) && !text.contains(full), "{text}");
             }
             let json = run(&[&agent], &[arguments, &["--output", "json"]].concat()).await.out;
@@ -130,13 +139,20 @@ async fn a_printed_id_is_accepted() {
             ..Script::default()
         })
         .await;
-        for input in [&["quarantine", "lift", short][..], &["migration", "resolve", short, "retry"]] {
+        for input in [&["quarantine", "lift", short][..], &["migration", "resolve", short, "retry"]]
+        {
             let output = run(&[&agent], &[input, &["--reason", "fixed", "--yes"]].concat()).await;
             assert_eq!(output.code, Some(0), "{}", output.err);
-            assert!(!output.out.contains(full) && !output.err.contains(full), "{}{}", output.out, output.err);
+            assert!(
+                !output.out.contains(full) && !output.err.contains(full),
+                "{}{}",
+                output.out,
+                output.err
+            );
         }
         let received = operations(&agent);
-        let [Operation::ReleaseQuarantine(lifted), Operation::ResolveMigration(resolved)] = &received[..]
+        let [Operation::ReleaseQuarantine(lifted), Operation::ResolveMigration(resolved)] =
+            &received[..]
         else {
             panic!("{received:?}")
         };
@@ -168,30 +184,43 @@ async fn degraded_service_without_hold_suggests_commands() {
     let silent = HostStatus { silent_ms: Some(40_000), ..host("h2", Availability::Unknown) };
     let hosts = vec![host("h1", Availability::In), silent, host("h3", Availability::Out)];
     let completed = Some(fleet::release("dir-1111"));
-    let service = ServiceStatus { service: "web".into(), hosts, completed, ..ServiceStatus::default() };
+    let service =
+        ServiceStatus { service: "web".into(), hosts, completed, ..ServiceStatus::default() };
     let mut status = StatusResponse { services: vec![service], ..fleet::status() };
     let output = run(&[&agent_with_statuses(vec![status.clone()]).await], &["status"]).await;
     assert_contains(
         &output,
-        &["`deployinator hosts remove h2 --reason WHY`", "`deployinator logs --service web --host h3`"],
+        &[
+            "`deployinator hosts remove h2 --reason WHY`",
+            "`deployinator logs --service web --host h3`",
+        ],
     );
     status.services[0].hosts.truncate(1);
     let output = run(&[&agent_with_statuses(vec![status]).await], &["status"]).await;
-    assert!(output.out.contains("web  running dir-1111") && !output.out.contains("next:"), "{}", output.out);
+    assert!(
+        output.out.contains("web  running dir-1111") && !output.out.contains("next:"),
+        "{}",
+        output.out
+    );
 }
 
 #[tokio::test]
 #[ignore = "needs script(1)"]
 async fn truncated_follow_screen_keeps_actionable_holds() {
     let mut tall = unhealthy_status(DIR.0);
-    let quiet = |number| ServiceStatus { service: format!("app{number}"), ..ServiceStatus::default() };
+    let quiet =
+        |number| ServiceStatus { service: format!("app{number}"), ..ServiceStatus::default() };
     tall.services.splice(0..0, (0..60).map(quiet));
     let agent = crate::follow::scripted_agent(vec![tall, fleet::status()]).await;
     let output = on_terminal(&agent, &["status", "--follow"]).await;
-    let [_, tall, small] = output.split("\x1b[H").collect::<Vec<_>>()[..] else { panic!("{output}") };
+    let [_, tall, small] = output.split("\x1b[H").collect::<Vec<_>>()[..] else {
+        panic!("{output}")
+    };
     assert_eq!(tall.lines().count(), 50, "{tall}");
     assert!(tall.lines().nth(1).unwrap().starts_with("web  "), "{tall}");
-    for expected in ["needs action: halted", "deployinator abort --service web", "app0", "shortened to fit"] {
+    for expected in
+        ["needs action: halted", "deployinator abort --service web", "app0", "shortened to fit"]
+    {
         assert!(tall.contains(expected), "no {expected:?} in {tall}");
     }
     assert!(small.contains("rollout slots") && !small.contains("shortened"), "{small}");

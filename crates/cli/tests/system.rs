@@ -5,8 +5,8 @@ use std::{collections::BTreeSet, time::Duration};
 use api::{
     fake::{OperatorRequest, StreamStep},
     v1::{
-        self, Change, HostPhase, HostStatus, Outcome, PartState, Rollout, ServiceStatus, StatusResponse,
-        SystemStatus,
+        self, Change, HostPhase, HostStatus, Outcome, PartState, Rollout, ServiceStatus,
+        StatusResponse, SystemStatus,
     },
 };
 
@@ -23,7 +23,11 @@ pub(crate) fn status() -> StatusResponse {
         current: Some(fleet::release("dir-1111")),
         availability: v1::Availability::In.into(),
         part: part.into(),
-        system: Some(SystemStatus { kind: "nixos".into(), drifted: name == "h1", ..Default::default() }),
+        system: Some(SystemStatus {
+            kind: "nixos".into(),
+            drifted: name == "h1",
+            ..Default::default()
+        }),
         ..Default::default()
     };
     let change = Change { phase: HostPhase::Starting.into(), ..Default::default() };
@@ -33,8 +37,11 @@ pub(crate) fn status() -> StatusResponse {
         silent_ms: Some(20_000),
         ..host("h2", PartState::Changing)
     };
-    let rebooting =
-        HostStatus { change: Some(Change { for_system: true, ..change }), system: None, ..h2.clone() };
+    let rebooting = HostStatus {
+        change: Some(Change { for_system: true, ..change }),
+        system: None,
+        ..h2.clone()
+    };
     let serving = HostStatus { system: None, ..host("h1", PartState::Unspecified) };
     let web = ServiceStatus {
         service: "web".into(),
@@ -85,7 +92,10 @@ async fn reboot_is_displayed_and_passes_status_check() {
     );
     assert!(output.code == Some(0) && !output.out.contains("explain"), "{}", output.out);
     assert_contains(&run(&[&agent], &["system", "history"]).await, &["reboot"]);
-    assert_contains(&run(&[&agent], &["locks", "list"]).await, &["@system", "the host's system change ends"]);
+    assert_contains(
+        &run(&[&agent], &["locks", "list"]).await,
+        &["@system", "the host's system change ends"],
+    );
 }
 
 #[tokio::test]
@@ -105,14 +115,17 @@ async fn a_damaged_or_lost_host_fails_the_check() {
 async fn wait_survives_lockout_and_shows_failure() {
     let agent = agent(vec![StreamStep::Fail(None)]).await;
     agent.script().status = Some(Ok(status()));
-    agent.script().watch_error = Some(api::refusal::unauthenticated("unknown caller".to_owned(), "log in"));
+    agent.script().watch_error =
+        Some(api::refusal::unauthenticated("unknown caller".to_owned(), "log in"));
     let child = start(&[&agent], &["system", "reboot", "--if-needed", "--wait"]);
     wait_until(|| agent.script().watch_requests.len() >= 3).await;
     agent.script().watches.push_back(vec![send_end(Outcome::RolledBack)]);
     let output = crate::support::wait_for_exit(child).await;
     assert_contains(&output, &["h1 failed while confirming", "line 40"]);
     assert_eq!(output.code, Some(1));
-    assert!(matches!(&agent.script().operator_requests[..], [OperatorRequest::Reboot(it)] if it.if_needed));
+    assert!(
+        matches!(&agent.script().operator_requests[..], [OperatorRequest::Reboot(it)] if it.if_needed)
+    );
 }
 
 #[tokio::test]
@@ -149,7 +162,10 @@ async fn system_and_service_options_cannot_be_mixed() {
         assert_eq!(output.code, Some(64), "{input}: {}", output.err);
     }
     let help = run(&[], &["system", "push", "--help"]).await.out;
-    assert!(help.contains("--witness") && help.contains("bin/apply") && !help.contains("SERVICE"), "{help}");
+    assert!(
+        help.contains("--witness") && help.contains("bin/apply") && !help.contains("SERVICE"),
+        "{help}"
+    );
 }
 
 #[tokio::test]
@@ -173,7 +189,9 @@ async fn removing_host_on_trial_warns_of_halt() {
     status.system.as_mut().unwrap().hosts[1].change.as_mut().unwrap().rollout = Some(42);
     let agent = crate::support::operators::agent().await;
     agent.script().status = Some(Ok(status));
-    for (host, effect) in [("h2", "the system rollout halts"), ("h3", "rollouts continue without it")] {
+    for (host, effect) in
+        [("h2", "the system rollout halts"), ("h3", "rollouts continue without it")]
+    {
         assert_contains(
             &run(&[&agent], &["hosts", "remove", host, "--reason", "lost", "--yes"]).await,
             &[effect],
@@ -197,5 +215,7 @@ async fn wait_until(is_met: impl Fn() -> bool) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(30), polling).await.expect("timed out waiting for CLI requests");
+    tokio::time::timeout(Duration::from_secs(30), polling)
+        .await
+        .expect("timed out waiting for CLI requests");
 }

@@ -5,7 +5,10 @@ use std::time::{Duration, Instant};
 use api::{
     fake::{FakeAgent, Script, StreamStep},
     refusal,
-    v1::{Cursor, Gap, Outcome, Rollout, RolloutKind, RolloutWord, events_response, watch_response::Item},
+    v1::{
+        Cursor, Gap, Outcome, Rollout, RolloutKind, RolloutWord, events_response,
+        watch_response::Item,
+    },
 };
 use model::{
     Revision,
@@ -42,9 +45,16 @@ async fn completed_push_exits_0() {
 
 #[tokio::test]
 async fn unknown_messages_do_not_end_watch() {
-    let agent = agent(vec![wave(8), StreamStep::SendUnknown, wave(9), send_end(Outcome::Completed)]).await;
+    let agent =
+        agent(vec![wave(8), StreamStep::SendUnknown, wave(9), send_end(Outcome::Completed)]).await;
     let output = run(&[&agent], &WATCH).await;
-    assert_eq!((output.code, waves(&output.out)), (Some(0), vec![8, 9]), "{}{}", output.out, output.err);
+    assert_eq!(
+        (output.code, waves(&output.out)),
+        (Some(0), vec![8, 9]),
+        "{}{}",
+        output.out,
+        output.err
+    );
 }
 
 #[tokio::test]
@@ -161,9 +171,11 @@ async fn event_gap_is_reported() {
 #[tokio::test]
 async fn json_prints_one_object_per_line_and_summary() {
     let dir = tempfile::tempdir().unwrap();
-    let push = ["push", dir.path().to_str().unwrap(), "--service", "web", "--wait", "--output", "json"];
+    let push =
+        ["push", dir.path().to_str().unwrap(), "--service", "web", "--wait", "--output", "json"];
     let output = run(&[&agent(vec![wave(8), send_end(Outcome::Halted)]).await], &push).await;
-    let lines: Vec<Value> = output.out.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    let lines: Vec<Value> =
+        output.out.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     let items: Vec<&str> = lines.iter().map(|line| line["item"].as_str().unwrap()).collect();
     assert_eq!(items, ["begun", "event", "ended"]);
     assert_eq!((&lines[2]["outcome"], &lines[2]["exit_code"]), (&"halted".into(), &3.into()));
@@ -179,9 +191,14 @@ async fn unreachable_fleet_fails_within_five_seconds() {
     let dir = tempfile::tempdir().unwrap();
     let began = Instant::now();
     let push = ["push", dir.path().to_str().unwrap(), "--service", "web", "--wait"];
-    let output = wait_for_exit(command(std::slice::from_ref(&dead_address), &push).spawn().unwrap()).await;
+    let output =
+        wait_for_exit(command(std::slice::from_ref(&dead_address), &push).spawn().unwrap()).await;
     assert_eq!(output.code, Some(69), "{}", output.err);
-    assert!(began.elapsed() < Duration::from_secs(5), "deadline has elapsed: took {:?}", began.elapsed());
+    assert!(
+        began.elapsed() < Duration::from_secs(5),
+        "deadline has elapsed: took {:?}",
+        began.elapsed()
+    );
     assert!(output.err.contains(&dead_address) && output.err.contains("next: "), "{}", output.err);
 }
 
@@ -198,11 +215,13 @@ async fn no_quorum_lists_missing_voters() {
 
 #[tokio::test]
 async fn refusal_exits_5_with_next_step() {
-    let quarantined = Refusal::Quarantined { release: "abc".parse().unwrap(), reason: "exited".into() };
+    let quarantined =
+        Refusal::Quarantined { release: "abc".parse().unwrap(), reason: "exited".into() };
     let script = Script { push: Some(Err(refusal::refused(&quarantined))), ..Script::default() };
     let agent = FakeAgent::start(script).await;
     let dir = tempfile::tempdir().unwrap();
-    let output = run(&[&agent], &["push", dir.path().to_str().unwrap(), "--service", "web", "--wait"]).await;
+    let output =
+        run(&[&agent], &["push", dir.path().to_str().unwrap(), "--service", "web", "--wait"]).await;
     assert_eq!(output.code, Some(5), "{}", output.err);
     assert!(output.err.contains("release abc is quarantined: exited"), "{}", output.err);
     assert!(output.err.contains("quarantine lift abc"), "{}", output.err);
@@ -236,7 +255,9 @@ async fn usage_error_exits_64_without_requests() {
 #[tokio::test]
 async fn event_stream_fails_over_to_next_agent() {
     let item = |step| match step {
-        StreamStep::Send(Item::Event(event)) => StreamStep::Send(events_response::Item::Event(event)),
+        StreamStep::Send(Item::Event(event)) => {
+            StreamStep::Send(events_response::Item::Event(event))
+        }
         _ => panic!("no event"),
     };
     let first = vec![item(wave(8)), StreamStep::Fail(None)];
@@ -252,7 +273,8 @@ async fn event_stream_fails_over_to_next_agent() {
 /// A status in which r7 is in the given phase, after its canary wave has soaked.
 fn past_canary(phase: RolloutWord) -> StreamStep<Item> {
     let mut snapshot = fleet::status();
-    snapshot.services[0].active = Some(Rollout { id: 7, phase: fleet::in_phase(phase), ..fleet::rollout() });
+    snapshot.services[0].active =
+        Some(Rollout { id: 7, phase: fleet::in_phase(phase), ..fleet::rollout() });
     StreamStep::Send(Item::Picture(snapshot))
 }
 
@@ -264,7 +286,8 @@ fn canary_soaked() -> StreamStep<Item> {
 async fn until_canary_exits_0_while_rollout_continues() {
     let dir = tempfile::tempdir().unwrap();
     let push = ["push", dir.path().to_str().unwrap(), "--service", "web", "--until", "canary"];
-    let agent = agent(vec![canary_soaked(), past_canary(RolloutWord::Rolling), StreamStep::KeepOpen]).await;
+    let agent =
+        agent(vec![canary_soaked(), past_canary(RolloutWord::Rolling), StreamStep::KeepOpen]).await;
     let output = run(&[&agent], &push).await;
     assert_eq!(output.code, Some(0), "{}{}", output.out, output.err);
     assert!(
@@ -274,7 +297,11 @@ async fn until_canary_exits_0_while_rollout_continues() {
     );
 
     let failed = self::agent(vec![send_end(Outcome::RolledBack)]).await;
-    assert_eq!(run(&[&failed], &push).await.code, Some(1), "it failed before the canary wave had soaked");
+    assert_eq!(
+        run(&[&failed], &push).await.code,
+        Some(1),
+        "it failed before the canary wave had soaked"
+    );
 }
 
 #[tokio::test]
@@ -293,7 +320,8 @@ async fn until_canary_keeps_finished_or_halted_exit_code() {
         let mut steps = vec![canary_soaked()];
         steps.extend(phase.map(past_canary));
         steps.push(send_end(outcome));
-        let output = run(&[&agent(steps).await], &[&WATCH[..], &["--until", "canary"]].concat()).await;
+        let output =
+            run(&[&agent(steps).await], &[&WATCH[..], &["--until", "canary"]].concat()).await;
         assert_eq!(output.code, Some(code), "{outcome:?}: {}{}", output.out, output.err);
     }
 }
@@ -321,7 +349,11 @@ async fn timeout_without_quorum_reports_no_quorum() {
     let output = run(&[&agent], &["watch", "r42", "--service", "web", "--timeout", "1s"]).await;
     assert_eq!(output.code, Some(69), "{}{}", output.out, output.err);
     assert!(output.out.contains("no answer from h2"), "{}", output.out);
-    assert!(output.err.contains("no answer from h2") && output.err.contains("watch r42"), "{}", output.err);
+    assert!(
+        output.err.contains("no answer from h2") && output.err.contains("watch r42"),
+        "{}",
+        output.err
+    );
 }
 
 #[tokio::test]
@@ -330,7 +362,8 @@ async fn timeout_without_any_response_exits_69() {
     let unresponsive = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = unresponsive.local_addr().unwrap().to_string();
     let watch = [&WATCH[..], &["--timeout", "500ms"]].concat();
-    let output = wait_for_exit(command(std::slice::from_ref(&address), &watch).spawn().unwrap()).await;
+    let output =
+        wait_for_exit(command(std::slice::from_ref(&address), &watch).spawn().unwrap()).await;
     assert_eq!(output.code, Some(69), "{}{}", output.out, output.err);
     assert!(output.err.contains("no agent has answered"), "{}", output.err);
     drop(unresponsive);

@@ -1,4 +1,5 @@
-//! The keys that restrict access: the section `access`, the sources of releases, and headers for web servers.
+//! The keys that restrict access: the section `access`, the sources of releases, and headers for
+//! web servers.
 
 use std::path::PathBuf;
 
@@ -11,7 +12,8 @@ use crate::{
     values::{one_of, text, texts},
 };
 
-/// Permissions of callers that are not in `people`. An absent key has a permissive default, which `check` warns about.
+/// Permissions of callers that are not in `people`. An absent key has a permissive default, which
+/// `check` warns about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Access {
     /// Whether a verified caller who is not in `people` is a viewer.
@@ -29,19 +31,25 @@ pub struct HeaderFile {
     pub file: PathBuf,
 }
 
-/// Parses the `access` table. `is_open_network` is true if the agent accepts plaintext from other machines.
+/// Parses the `access` table. `is_open_network` is true if the agent accepts plaintext from other
+/// machines.
 pub(crate) fn read(mut section: Section<'_>, is_open_network: bool) -> Option<Access> {
     let unlisted = section.read("unlisted", one_of([("viewer", true), ("none", false)]));
     let local = section.read("local_accounts", one_of([("all", true), ("root", false)]));
     if let Some((false, location)) = local.present().filter(|_| is_open_network) {
-        section.sink().at(location, "cannot be enforced with transport.insecure = true: set transport.tls");
+        section
+            .sink()
+            .at(location, "cannot be enforced with transport.insecure = true: set transport.tls");
     }
     section.finish(|_| None);
     Some(Access { unlisted_may_view: unlisted.optional()?, all_local_accounts: local.optional()? })
 }
 
 /// Reads the `headers` key. `refuses_plaintext` is true if `transport.insecure` is off.
-pub(crate) fn header_files(section: &mut Section<'_>, refuses_plaintext: bool) -> Option<Vec<HeaderFile>> {
+pub(crate) fn header_files(
+    section: &mut Section<'_>,
+    refuses_plaintext: bool,
+) -> Option<Vec<HeaderFile>> {
     section.tables("headers", |entry| header_file(entry, refuses_plaintext))
 }
 
@@ -65,13 +73,17 @@ fn header_file(mut section: Section<'_>, refuses_plaintext: bool) -> Option<Head
 
 /// Parses the allowed prefixes of release sources.
 pub(crate) fn sources(value: &Value) -> Result<Vec<String>, String> {
-    let sources: Vec<String> =
-        texts(value)?.iter().map(|source| crate::values::expand_home(source)).collect::<Result<_, _>>()?;
+    let sources: Vec<String> = texts(value)?
+        .iter()
+        .map(|source| crate::values::expand_home(source))
+        .collect::<Result<_, _>>()?;
     let is_prefix = |source: &&String| {
         let is_address = ["s3://", "https://", "http://"]
             .iter()
             .any(|kind| source.strip_prefix(kind).is_some_and(|rest| !rest.is_empty()));
-        (source.starts_with('/') || is_address) && !source.contains(['?', '#']) && !source.contains("..")
+        (source.starts_with('/') || is_address)
+            && !source.contains(['?', '#'])
+            && !source.contains("..")
     };
     match sources.iter().find(|source| !is_prefix(source) && *source != crate::UPLOAD_SOURCE) {
         Some(invalid) => Err(format!(

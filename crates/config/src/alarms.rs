@@ -57,7 +57,8 @@ pub enum AllowedSource<'a> {
 }
 
 impl Alarms {
-    /// Checks that a source is allowed. Also checks its syntax, because a policy set through the API bypasses the parser.
+    /// Checks that a source is allowed. Also checks its syntax, because a policy set through the
+    /// API bypasses the parser.
     ///
     /// # Errors
     /// Returns a message with the cause and the fix if the source is invalid or not allowed.
@@ -75,7 +76,8 @@ impl Alarms {
             AlarmSource::Prometheus { url, query } => {
                 check_base_url(url).map_err(|problem| format!("prometheus {problem}"))?;
                 let base = url.trim_end_matches('/');
-                let endpoint = format!("{}{QUERY_PATH}", base.strip_suffix(QUERY_PATH).unwrap_or(base));
+                let endpoint =
+                    format!("{}{QUERY_PATH}", base.strip_suffix(QUERY_PATH).unwrap_or(base));
                 check_allowed(&endpoint, url)?;
                 Ok(AllowedSource::Prometheus { endpoint, query })
             }
@@ -84,17 +86,19 @@ impl Alarms {
                 check_allowed(url, url.split('?').next().unwrap_or(url))?;
                 Ok(AllowedSource::Url(url))
             }
-            AlarmSource::CloudWatch { arn } if self.cloudwatch => {
-                arn.parse().map(AllowedSource::CloudWatch).map_err(|problem| format!("cloudwatch {problem}"))
-            }
+            AlarmSource::CloudWatch { arn } if self.cloudwatch => arn
+                .parse()
+                .map(AllowedSource::CloudWatch)
+                .map_err(|problem| format!("cloudwatch {problem}")),
             AlarmSource::CloudWatch { .. } => {
                 Err(refusal("CloudWatch is not enabled", "set alarms.cloudwatch = true"))
             }
             AlarmSource::Program { name } => match self.programs.get(name) {
                 Some(program) => Ok(AllowedSource::Program(name, program)),
-                None => {
-                    Err(refusal(&format!("there is no program {name:?}"), "declare it under alarms.program"))
-                }
+                None => Err(refusal(
+                    &format!("there is no program {name:?}"),
+                    "declare it under alarms.program",
+                )),
             },
         }
     }

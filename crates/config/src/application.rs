@@ -1,4 +1,5 @@
-//! Reads a release's `deployinator.toml` that defines services. The crate `manifest` reads its `[schema]` and variables.
+//! Reads a release's `deployinator.toml` that defines services. The crate `manifest` reads its
+//! `[schema]` and variables.
 
 mod folders;
 mod jobs;
@@ -56,10 +57,12 @@ const HOST_KEYS: [&str; 22] = [
     "after_limit",
     "log_limit_bytes",
 ];
-/// The lowest port that a release may choose. With socket activation, the agent opens the socket as root.
+/// The lowest port that a release may choose. With socket activation, the agent opens the socket as
+/// root.
 pub const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
 const MAX_SOAK: Duration = Duration::from_secs(3600);
-/// The size limit of a definition. It is small because the fleet stores a copy with every host's current release.
+/// The size limit of a definition. It is small because the fleet stores a copy with every host's
+/// current release.
 const MAX_RECORD_BYTES: usize = 8 << 10;
 
 /// The commands that change the database.
@@ -95,8 +98,9 @@ pub struct Application {
 }
 
 impl Application {
-    /// Whether the file opts in to defining services, with `version = 1` and a `[service.NAME]` table. Version 0.3.0
-    /// ignored unknown keys, so any other file must keep the meaning that it had then.
+    /// Whether the file opts in to defining services, with `version = 1` and a `[service.NAME]`
+    /// table. Version 0.3.0 ignored unknown keys, so any other file must keep the meaning that
+    /// it had then.
     #[must_use]
     pub fn is_defined_in(document: &Table) -> bool {
         let services = document.get("service").and_then(Value::as_table);
@@ -111,7 +115,8 @@ impl Application {
     pub fn read(document: &Table, text: &str) -> Result<Self, Vec<Problem>> {
         let sink = Sink::default();
         let lines = lines_of_keys(text);
-        let mut root = Section::root(Node::new(&FILE.into(), Value::Table(document.clone())), &sink);
+        let mut root =
+            Section::root(Node::new(&FILE.into(), Value::Table(document.clone())), &sink);
         root.read("version", |_| Ok(()));
         for key in ["schema", "environment"] {
             root.read(key, table);
@@ -124,7 +129,8 @@ impl Application {
         let mut services = Vec::new();
         let mut sections = root.named_sections("service");
         sections.sort_by_key(|(_, section)| lines.get(&section.location().key));
-        let names: Vec<ServiceName> = sections.iter().filter_map(|(name, _)| name.parse().ok()).collect();
+        let names: Vec<ServiceName> =
+            sections.iter().filter_map(|(name, _)| name.parse().ok()).collect();
         for (name, mut section) in sections {
             let location = section.location().clone();
             section.read("environment", table);
@@ -134,8 +140,10 @@ impl Application {
             match (name.parse::<ServiceName>(), definition) {
                 (Ok(name), Some(definition)) if !name.is_system() => {
                     let line = lines.get(&location.key).map_or(0, |line| *line as u32);
-                    services
-                        .push((ServiceDefinition { name, line, keys, soak: definition.soak }, definition));
+                    services.push((
+                        ServiceDefinition { name, line, keys, soak: definition.soak },
+                        definition,
+                    ));
                 }
                 (Ok(_), None) => (),
                 (Ok(_), Some(_)) => sink.at(&location, "is reserved for system releases"),
@@ -165,15 +173,17 @@ impl Application {
         sink.into_result(application).map_err(|problems| with_lines(problems, &lines))
     }
 
-    /// Whether the fleet's record has the same definition as this file. Compares parsed values, because different
-    /// versions of the agent may format them differently.
+    /// Whether the fleet's record has the same definition as this file. Compares parsed values,
+    /// because different versions of the agent may format them differently.
     #[must_use]
     pub fn matches(&self, record: &record::Definition) -> bool {
-        let is_same =
-            |((own, definition), other): ((&ServiceDefinition, &Definition), &ServiceDefinition)| {
-                (&own.name, own.soak) == (&other.name, other.soak)
-                    && read_keys(other.keys.iter(), service).as_ref() == Ok(definition)
-            };
+        let is_same = |((own, definition), other): (
+            (&ServiceDefinition, &Definition),
+            &ServiceDefinition,
+        )| {
+            (&own.name, own.soak) == (&other.name, other.soak)
+                && read_keys(other.keys.iter(), service).as_ref() == Ok(definition)
+        };
         self.services.len() == record.services.len()
             && self.record.name == record.name
             && self.record.jobs == record.jobs
@@ -183,7 +193,8 @@ impl Application {
     }
 }
 
-/// Parses the key-value pairs that the fleet has recorded, with `read`, the parser of the table that they came from.
+/// Parses the key-value pairs that the fleet has recorded, with `read`, the parser of the table
+/// that they came from.
 pub(crate) fn read_keys<'k, T>(
     keys: impl Iterator<Item = (&'k String, &'k String)>,
     read: fn(&mut Section<'_>) -> Option<T>,
@@ -211,10 +222,11 @@ pub(crate) fn service(section: &mut Section<'_>) -> Option<Definition> {
     let probe = section.optional_section("probe").map(fragment::service::probe);
     let probe = resolve::optional(probe, |probe| resolve::probe(probe, sink));
     let readiness = section.read("ready", one_of(READINESS)).optional();
-    let [instances, instances_at_once] =
-        ["instances", "instances_at_once"].map(|key| section.read(key, number(INSTANCES)).optional());
+    let [instances, instances_at_once] = ["instances", "instances_at_once"]
+        .map(|key| section.read(key, number(INSTANCES)).optional());
     let holds_socket = section.read("socket", one_of(programs::SOCKETS)).optional();
-    let stop_signal = section.read("stop_signal", one_of(ports::supervisor::StopSignal::ALL)).optional();
+    let stop_signal =
+        section.read("stop_signal", one_of(ports::supervisor::StopSignal::ALL)).optional();
     let kill_mode = section.read("kill_mode", one_of(ports::supervisor::KillMode::ALL)).optional();
     let limits = resolve::limits(programs::limits(section.section("limits")));
     let soak = section.read("soak", duration(Duration::ZERO..=MAX_SOAK)).or(Duration::ZERO);
@@ -237,7 +249,8 @@ pub(crate) fn service(section: &mut Section<'_>) -> Option<Definition> {
         limits: limits?,
         // The API carries milliseconds.
         soak: Duration::from_millis(soak?.as_millis() as u64),
-        // A container gets fresh files at each start, but a `writable` folder would keep changes across starts.
+        // A container gets fresh files at each start, but a `writable` folder would keep changes
+        // across starts.
         writable: if container { Vec::new() } else { writable },
         persistent,
         assets: assets?,
@@ -253,7 +266,10 @@ pub(crate) fn service(section: &mut Section<'_>) -> Option<Definition> {
 fn container(section: &mut Section<'_>) -> Option<(bool, Vec<u16>)> {
     if !section.has_table("container") {
         let refuse = |value: &Value| {
-            Err(format!("must be a table, not {}; write container = {{}}, or remove the key", kind(value)))
+            Err(format!(
+                "must be a table, not {}; write container = {{}}, or remove the key",
+                kind(value)
+            ))
         };
         return section.read("container", refuse).or((false, Vec::new()));
     }
@@ -276,7 +292,8 @@ fn port_list(value: &Value) -> Result<Vec<u16>, String> {
 fn defined_command(value: &Value) -> Result<Vec<String>, String> {
     let Some(program) = value.as_array().and_then(|argv| argv.first()?.as_str()) else {
         return Err(
-            "must be a list of strings, the program first, such as [\"bin/rails\", \"server\"]".into()
+            "must be a list of strings, the program first, such as [\"bin/rails\", \"server\"]"
+                .into(),
         );
     };
     if program.starts_with('~') || program.split('/').any(|part| part == "..") {
@@ -292,7 +309,11 @@ fn defined_command(value: &Value) -> Result<Vec<String>, String> {
 }
 
 fn entrypoint(value: &Value) -> Result<Vec<String>, String> {
-    if value.as_array().is_some_and(Vec::is_empty) { Ok(Vec::new()) } else { defined_command(value) }
+    if value.as_array().is_some_and(Vec::is_empty) {
+        Ok(Vec::new())
+    } else {
+        defined_command(value)
+    }
 }
 
 fn port(value: &Value) -> Result<u16, String> {
@@ -310,7 +331,10 @@ fn table(value: &Value) -> Result<(), String> {
 
 fn misplaced_key(key: &str) -> Option<String> {
     if HOST_KEYS.contains(&key) {
-        Some("only the hosts can set it; move it to this service's table in their /etc/deployinator".into())
+        Some(
+            "only the hosts can set it; move it to this service's table in their /etc/deployinator"
+                .into(),
+        )
     } else if key == "schedule" {
         Some("belongs in a [job.NAME] table".into())
     } else {
@@ -323,15 +347,18 @@ fn top_level_key(key: &str) -> Option<String> {
         .then(|| "belongs at the top of the file, before the first table".into())
 }
 
-/// Flattens a service's table into the keys that a host can override one by one. A probe counts as one key.
+/// Flattens a service's table into the keys that a host can override one by one. A probe counts as
+/// one key.
 fn service_keys(table: &Table) -> Keys {
     let entries = table.iter().filter(|(key, _)| *key != "environment");
-    let flat = entries.flat_map(|(key, value)| match value.as_table().filter(|_| key == "limits") {
-        Some(limits) => {
-            limits.iter().map(|(name, value)| (format!("{key}.{name}"), value.to_string())).collect()
-        }
-        None => vec![(key.clone(), value.to_string())],
-    });
+    let flat =
+        entries.flat_map(|(key, value)| match value.as_table().filter(|_| key == "limits") {
+            Some(limits) => limits
+                .iter()
+                .map(|(name, value)| (format!("{key}.{name}"), value.to_string()))
+                .collect(),
+            None => vec![(key.clone(), value.to_string())],
+        });
     flat.collect()
 }
 
@@ -360,7 +387,8 @@ fn lines_of_keys(text: &str) -> BTreeMap<String, usize> {
     lines
 }
 
-/// Adds line numbers to the problems, and sorts them. A problem about a missing key gets the line of its table.
+/// Adds line numbers to the problems, and sorts them. A problem about a missing key gets the line
+/// of its table.
 fn with_lines(mut problems: Vec<Problem>, lines: &BTreeMap<String, usize>) -> Vec<Problem> {
     for Problem { key, line, .. } in &mut problems {
         let parent = key.rsplit_once('.').map_or("", |(parent, _)| parent);

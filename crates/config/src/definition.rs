@@ -1,4 +1,5 @@
-//! A release's definition of one service, and how it combines with a host's settings. The host's values win.
+//! A release's definition of one service, and how it combines with a host's settings. The host's
+//! values win.
 
 use std::{
     collections::BTreeSet,
@@ -14,7 +15,8 @@ use ports::{
 
 use crate::{Balancer, Programs, Service, application, resolve::service::beside_conflict};
 
-/// The keys that decide where a service listens and how it is drained. The processes of a service on one host share them.
+/// The keys that decide where a service listens and how it is drained. The processes of a service
+/// on one host share them.
 pub const PLACEMENT_KEYS: [&str; 4] = ["port", "instances", "instances_at_once", "socket"];
 
 /// A `[service.NAME]` table of a release's `deployinator.toml`.
@@ -24,7 +26,8 @@ pub struct Definition {
     pub command: Option<Vec<String>>,
     /// Replaces an image's entry point. May be empty.
     pub entrypoint: Option<Vec<String>>,
-    /// The image runs as under Docker: each start gets a writable copy of its files. `writable` is then empty.
+    /// The image runs as under Docker: each start gets a writable copy of its files. `writable` is
+    /// then empty.
     pub container: bool,
     /// `container.unused_ports`: ports that the image exposes, but does not listen on.
     pub unused_ports: Vec<u16>,
@@ -38,26 +41,34 @@ pub struct Definition {
     pub kill_mode: Option<KillMode>,
     pub limits: Limits,
     pub soak: Duration,
-    /// Folders that start empty with each release, relative to its root. In an image, they may be absolute.
+    /// Folders that start empty with each release, relative to its root. In an image, they may be
+    /// absolute.
     pub writable: Vec<PathBuf>,
     /// Folders that all releases share.
     pub persistent: Vec<PathBuf>,
-    /// A read-only folder of files with hashed names. Hosts add the assets of the service's other releases to it.
+    /// A read-only folder of files with hashed names. Hosts add the assets of the service's other
+    /// releases to it.
     pub assets: Option<PathBuf>,
 }
 
 impl Definition {
-    /// The release's definition of a service, without the keys in `host_keys`. Empty if the release has none.
+    /// The release's definition of a service, without the keys in `host_keys`. Empty if the release
+    /// has none.
     ///
     /// # Errors
     /// The fleet's record of the release is invalid, for example because a newer agent wrote it.
-    pub fn of(release: &Release, name: &ServiceName, host_keys: &BTreeSet<String>) -> Result<Self, String> {
+    pub fn of(
+        release: &Release,
+        name: &ServiceName,
+        host_keys: &BTreeSet<String>,
+    ) -> Result<Self, String> {
         let Some(service) = release.service(name) else { return Ok(Self::default()) };
         let definition = Self::from_keys(&service.keys, host_keys)?;
         definition.needs_image().filter(|_| !release.id.is_image()).map_or(Ok(definition), Err)
     }
 
-    /// Returns an error message if this definition uses a feature that only container images support.
+    /// Returns an error message if this definition uses a feature that only container images
+    /// support.
     #[must_use]
     pub fn needs_image(&self) -> Option<String> {
         if self.container {
@@ -81,11 +92,15 @@ impl Definition {
     /// # Errors
     /// A key is unknown or invalid.
     pub fn from_keys(keys: &Keys, host_keys: &BTreeSet<String>) -> Result<Self, String> {
-        application::read_keys(keys.iter().filter(|(key, _)| !host_keys.contains(*key)), application::service)
+        application::read_keys(
+            keys.iter().filter(|(key, _)| !host_keys.contains(*key)),
+            application::service,
+        )
     }
 
-    /// The host's `programs`, completed by this definition. The definition's `command` is not merged in, because
-    /// `Programs::command` is always relative to the release, and the definition's need not be.
+    /// The host's `programs`, completed by this definition. The definition's `command` is not
+    /// merged in, because `Programs::command` is always relative to the release, and the
+    /// definition's need not be.
     #[must_use]
     pub fn programs(&self, programs: &Programs) -> Programs {
         let own = programs.limits;
@@ -104,7 +119,8 @@ impl Definition {
         }
     }
 
-    /// Why `assets` cannot be combined with the other folders. `resolve` gives all spellings of a folder the same path.
+    /// Why `assets` cannot be combined with the other folders. `resolve` gives all spellings of a
+    /// folder the same path.
     pub fn assets_conflict(&self, resolve: impl Fn(&Path) -> PathBuf) -> Option<String> {
         let assets = resolve(self.assets.as_ref()?);
         let other = self.writable.iter().chain(&self.persistent).find(|other| {
@@ -125,25 +141,29 @@ impl Definition {
 }
 
 impl Service {
-    /// Returns these settings with the definition's [`PLACEMENT_KEYS`] applied. The definition must have been parsed
-    /// without the keys in [`Self::host_keys`].
+    /// Returns these settings with the definition's [`PLACEMENT_KEYS`] applied. The definition must
+    /// have been parsed without the keys in [`Self::host_keys`].
     #[must_use]
     pub fn with_placement(&self, definition: &Definition) -> Self {
         let mut service = self.clone();
         if let Some(port) = definition.port {
             service.address.set_port(port);
             if let Some(Balancer::Aws { groups }) = &mut service.balancer {
-                groups.iter_mut().filter(|group| group.port == 0).for_each(|group| group.port = port);
+                groups
+                    .iter_mut()
+                    .filter(|group| group.port == 0)
+                    .for_each(|group| group.port = port);
             }
         }
         service.instances = definition.instances.unwrap_or(self.instances);
         service.instances_at_once = self.instances_at_once.or(definition.instances_at_once);
-        service.programs.holds_socket = definition.holds_socket.unwrap_or(self.programs.holds_socket);
+        service.programs.holds_socket =
+            definition.holds_socket.unwrap_or(self.programs.holds_socket);
         service.without_beside_conflicts()
     }
 
-    /// If `beside_fallback` is set, resolves conflicts with `beside` so that the service can still run: socket
-    /// activation disables `beside`, and `beside` disables `instances_at_once`.
+    /// If `beside_fallback` is set, resolves conflicts with `beside` so that the service can still
+    /// run: socket activation disables `beside`, and `beside` disables `instances_at_once`.
     pub(crate) fn without_beside_conflicts(mut self) -> Self {
         if self.beside_fallback && self.programs.holds_socket {
             self.beside = None;
@@ -172,10 +192,12 @@ impl Service {
             ));
         }
         let first_ports = service.port().into_iter().chain(self.beside);
-        if definition.instances.is_some_and(|count| count > 1) && first_ports.clone().any(|port| port < 1024)
+        if definition.instances.is_some_and(|count| count > 1)
+            && first_ports.clone().any(|port| port < 1024)
         {
             return Some(
-                "its further instances would take ports below 1024: set instances on the hosts".into(),
+                "its further instances would take ports below 1024: set instances on the hosts"
+                    .into(),
             );
         }
         if first_ports.max().is_some_and(|port| port.checked_add(service.instances - 1).is_none()) {
@@ -186,7 +208,8 @@ impl Service {
         }
         if service.programs.holds_socket && matches!(probe, Some(ProbeSpec::Tcp { .. })) {
             return Some(
-                "a \"tcp\" probe always passes with socket activation: use another probe.kind".into(),
+                "a \"tcp\" probe always passes with socket activation: use another probe.kind"
+                    .into(),
             );
         }
         service.beside.and(beside_conflict(&service)).map(|why| format!("the host's beside {why}"))

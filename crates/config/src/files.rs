@@ -26,8 +26,8 @@ pub fn keys(sources: &[(String, String)]) -> BTreeMap<String, String> {
     keys
 }
 
-/// Reads the configuration at `path`: one file, or a directory whose `*.toml` files are merged in name order. Hidden
-/// files, such as editors' temporary files, are skipped.
+/// Reads the configuration at `path`: one file, or a directory whose `*.toml` files are merged in
+/// name order. Hidden files, such as editors' temporary files, are skipped.
 ///
 /// # Errors
 /// Returns all problems, both I/O errors and invalid content.
@@ -39,7 +39,9 @@ pub fn load(path: &Path) -> Result<Loaded, Vec<Problem>> {
     let placeholder = Instance::placeholder();
     let parsed = crate::parse_available(&origin, &sources, problems.is_empty(), Some(&placeholder));
     match parsed {
-        Ok((settings, instance_keys)) => Ok(instance::loaded(settings, instance_keys, &origin, sources)),
+        Ok((settings, instance_keys)) => {
+            Ok(instance::loaded(settings, instance_keys, &origin, sources))
+        }
         Err(parse_problems) => {
             problems.extend(parse_problems);
             Err(problems)
@@ -62,7 +64,9 @@ impl Files {
     pub fn read(path: &Path) -> Self {
         let mut snapshot =
             Self { origin: path.display().to_string(), sources: Vec::new(), problems: Vec::new() };
-        for file in files(path).map_err(|problem| snapshot.problems.push(problem)).unwrap_or_default() {
+        for file in
+            files(path).map_err(|problem| snapshot.problems.push(problem)).unwrap_or_default()
+        {
             match read(&file) {
                 Ok(text) => snapshot.sources.push((file.display().to_string(), text)),
                 Err(text) => snapshot.problems.push(file_problem(&file, text)),
@@ -153,7 +157,11 @@ mod tests {
     fn files_are_merged_in_the_order_of_their_names() {
         let folder = tempfile::tempdir().unwrap();
         write(folder.path(), "10-base.toml", crate::EXAMPLE);
-        write(folder.path(), "20-site.toml", "[store]\nkeep_releases = 7\n[agent]\nlog = \"debug\"\n");
+        write(
+            folder.path(),
+            "20-site.toml",
+            "[store]\nkeep_releases = 7\n[agent]\nlog = \"debug\"\n",
+        );
         write(folder.path(), "15-between.toml", "[store]\nkeep_releases = 6\n");
         for ignored in [".30-hidden.toml", "40-notes.txt", "50-old.toml~"] {
             write(folder.path(), ignored, "this is no TOML");
@@ -178,7 +186,8 @@ mod tests {
         fs::write(&file, crate::EXAMPLE).unwrap();
         let plain = load_settings(&file);
         let windows = crate::EXAMPLE.replace('\n', "\r\n");
-        let utf16 = format!("\u{feff}{windows}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let utf16 =
+            format!("\u{feff}{windows}").encode_utf16().flat_map(u16::to_le_bytes).collect();
         for bytes in [[b"\xef\xbb\xbf", windows.as_bytes()].concat(), utf16] {
             fs::write(&file, &bytes).unwrap();
             assert_eq!(load_settings(&file), plain);
@@ -206,6 +215,10 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         assert_eq!(problems(folder.path()), "DIR: contains no *.toml file");
         let gone = folder.path().join("gone");
-        assert!(problems(&gone).starts_with("DIR: cannot be read: No such file"), "{}", problems(&gone));
+        assert!(
+            problems(&gone).starts_with("DIR: cannot be read: No such file"),
+            "{}",
+            problems(&gone)
+        );
     }
 }

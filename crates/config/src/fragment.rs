@@ -1,4 +1,5 @@
-//! Parses and validates each key on its own. The `resolve` module then checks keys against each other.
+//! Parses and validates each key on its own. The `resolve` module then checks keys against each
+//! other.
 
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
@@ -113,7 +114,10 @@ pub(crate) fn read(mut root: Section<'_>) -> Fragment {
         inventory,
         store: store(store_section),
         headers,
-        access: access::read(root.section("access"), is_insecure && transport.tls.present().is_none()),
+        access: access::read(
+            root.section("access"),
+            is_insecure && transport.tls.present().is_none(),
+        ),
         transport,
         timers: timers(root.section("timers")),
         people: people::read(root.named_sections("people")),
@@ -169,17 +173,23 @@ fn transport(mut section: Section<'_>) -> TransportFragment {
 
 fn tls(value: &Value) -> Result<Tls, String> {
     let methods = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
-    let (aws, folders): (Vec<_>, Vec<_>) = methods.iter().partition(|method| method.as_str() == Some("aws"));
+    let (aws, folders): (Vec<_>, Vec<_>) =
+        methods.iter().partition(|method| method.as_str() == Some("aws"));
     if methods.is_empty() || aws.len().max(folders.len()) > 1 {
         return Err("must be a folder, \"aws\", or a list of both".into());
     }
     let folder = folders.first().map(|folder| absolute_path(folder)).transpose();
-    Ok(Tls { folder: folder.map_err(|why| format!("{why}, or \"aws\""))?, aws: !aws.is_empty(), ca: None })
+    Ok(Tls {
+        folder: folder.map_err(|why| format!("{why}, or \"aws\""))?,
+        aws: !aws.is_empty(),
+        ca: None,
+    })
 }
 
 fn store(mut section: Section<'_>) -> StoreFragment {
     let fragment = StoreFragment {
-        kind: section.read("kind", one_of([("directory", StoreKind::Directory), ("nix", StoreKind::Nix)])),
+        kind: section
+            .read("kind", one_of([("directory", StoreKind::Directory), ("nix", StoreKind::Nix)])),
         keep_releases: section.read("keep_releases", number(2..=1000)),
         substituters: section.read("substituters", caches),
         trusted_public_keys: section.read("trusted_public_keys", public_keys),
@@ -206,9 +216,9 @@ fn public_keys(value: &Value) -> Result<Vec<String>, String> {
         return Err("must list at least one key; omit it to use the keys in nix.conf".into());
     }
     match keys.iter().find(|key| !is_public_key(key)) {
-        Some(key) => {
-            Err(format!("{key:?} is not a public key; expected a name, a colon and 44 base64 characters"))
-        }
+        Some(key) => Err(format!(
+            "{key:?} is not a public key; expected a name, a colon and 44 base64 characters"
+        )),
         None => Ok(keys),
     }
 }
@@ -218,7 +228,9 @@ fn is_public_key(key: &str) -> bool {
     let Some((name, bytes)) = key.split_once(':') else { return false };
     let has_name = !name.is_empty() && !name.contains(char::is_whitespace);
     let is_base64 = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'+' || byte == b'/';
-    has_name && bytes.len() == 44 && bytes.strip_suffix('=').is_some_and(|bytes| bytes.bytes().all(is_base64))
+    has_name
+        && bytes.len() == 44
+        && bytes.strip_suffix('=').is_some_and(|bytes| bytes.bytes().all(is_base64))
 }
 
 fn timers(mut section: Section<'_>) -> TimersFragment {

@@ -1,4 +1,5 @@
-//! Completes a configuration with EC2 instance metadata. The caller fetches the metadata; this module does no I/O.
+//! Completes a configuration with EC2 instance metadata. The caller fetches the metadata; this
+//! module does no I/O.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -63,9 +64,12 @@ pub(crate) fn loaded(
     sources: Vec<(String, String)>,
 ) -> Loaded {
     match &settings.inventory {
-        Inventory::Ec2(ec2) if !keys.is_empty() => {
-            Loaded::Partial(Partial { origin: origin.to_owned(), sources, keys, address: ec2.address })
-        }
+        Inventory::Ec2(ec2) if !keys.is_empty() => Loaded::Partial(Partial {
+            origin: origin.to_owned(),
+            sources,
+            keys,
+            address: ec2.address,
+        }),
         _ => Loaded::Complete(Box::new(settings)),
     }
 }

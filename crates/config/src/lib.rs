@@ -1,13 +1,16 @@
 //! Reads a host's configuration, a service's policy file, and the services that a release defines.
 //!
-//! Parsing has three stages. `tree` merges the files, and records the origin of each key. `fragment` validates each key
-//! on its own. `resolve` applies defaults, and checks keys against each other. The result is either valid [`Settings`]
-//! or a list of *all* problems, each with its file and key.
+//! Parsing has three stages. `tree` merges the files, and records the origin of each key.
+//! `fragment` validates each key on its own. `resolve` applies defaults, and checks keys against
+//! each other. The result is either valid [`Settings`] or a list of *all* problems, each with its
+//! file and key.
 //!
-//! [`parse`] and [`policy`] are pure, except for expanding `~` and looking up time zones. [`load`] reads the files and
-//! parses them. All defaults are in [`DEFAULTS`], from which [`reference()`] generates `docs/configuration.md`.
+//! [`parse`] and [`policy`] are pure, except for expanding `~` and looking up time zones. [`load`]
+//! reads the files and parses them. All defaults are in [`DEFAULTS`], from which [`reference()`]
+//! generates `docs/configuration.md`.
 //!
-//! To add a key, change `fragment`, [`Settings`] and the reference. The tests report any that you miss.
+//! To add a key, change `fragment`, [`Settings`] and the reference. The tests report any that you
+//! miss.
 //!
 //! Out of scope:
 //!
@@ -57,18 +60,19 @@ pub use problem::Problem;
 pub use reference::{EXAMPLE, POLICY_EXAMPLE, reference};
 pub use reload::{S3_KEY, is_reloadable, keys_needing_aws};
 pub use settings::{
-    AddressKind, Agent, Balancer, Channel, CheckBalancer, Cluster, DEFAULTS, Defaults, Ec2, Inventory,
-    LogFormat, NixStore, Program, Programs, Service, Settings, Signatures, Store, TargetGroup, Timers, Tls,
-    Transport, UPLOAD_SOURCE,
+    AddressKind, Agent, Balancer, Channel, CheckBalancer, Cluster, DEFAULTS, Defaults, Ec2,
+    Inventory, LogFormat, NixStore, Program, Programs, Service, Settings, Signatures, Store,
+    TargetGroup, Timers, Tls, Transport, UPLOAD_SOURCE,
 };
 pub use system::{ReleaseRules, SshLogin, System, SystemDeadlines};
 
-/// Parses `sources`, which are (file name, text) pairs. Later files override earlier ones key by key: tables are
-/// merged, and lists are replaced. `origin` is the location reported for a key that is missing from all files.
+/// Parses `sources`, which are (file name, text) pairs. Later files override earlier ones key by
+/// key: tables are merged, and lists are replaced. `origin` is the location reported for a key that
+/// is missing from all files.
 ///
 /// # Errors
-/// Returns all problems found. Syntax errors include the line number, and suppress the cross-key checks. Required keys
-/// that instance metadata could supply are reported as missing.
+/// Returns all problems found. Syntax errors include the line number, and suppress the cross-key
+/// checks. Required keys that instance metadata could supply are reported as missing.
 pub fn parse(origin: &str, sources: &[(String, String)]) -> Result<Settings, Vec<Problem>> {
     parse_with(origin, sources, None)
 }
@@ -85,8 +89,9 @@ pub fn parse_with(
     parse_available(origin, sources, true, instance).map(|(settings, _)| settings)
 }
 
-/// Returns the settings, and the absent keys that instance metadata can supply. Skips the cross-key checks if a file
-/// was unreadable (`is_complete` is false) or is not valid TOML, because that file might have satisfied them.
+/// Returns the settings, and the absent keys that instance metadata can supply. Skips the cross-key
+/// checks if a file was unreadable (`is_complete` is false) or is not valid TOML, because that file
+/// might have satisfied them.
 fn parse_available(
     origin: &str,
     sources: &[(String, String)],

@@ -1,7 +1,7 @@
 //! Parses `agent.log`: a level, or levels per module.
 //!
-//! Guarantees: a misspelled level never silences the agent. An unknown word is treated as a module name, which alone
-//! would disable all other logging, so the default level is added.
+//! Guarantees: a misspelled level never silences the agent. An unknown word is treated as a module
+//! name, which alone would disable all other logging, so the default level is added.
 
 use toml::Value;
 
@@ -41,7 +41,8 @@ pub(crate) fn filter(value: &Value) -> Result<String, String> {
     Ok(parts.join(","))
 }
 
-/// Returns the words in a filter that are not valid levels. The names in `modules` may appear without a level.
+/// Returns the words in a filter that are not valid levels. The names in `modules` may appear
+/// without a level.
 #[must_use]
 pub fn unknown_levels<'f>(filter: &'f str, modules: &[&str]) -> Vec<&'f str> {
     let word = |directive: &'f str| match directive.rsplit_once('=') {
@@ -51,13 +52,17 @@ pub fn unknown_levels<'f>(filter: &'f str, modules: &[&str]) -> Vec<&'f str> {
     let words = filter.split(',').filter(|_| !filter.contains('[')).filter_map(word);
     // The numbers 0 to 5 are also valid levels.
     words
-        .filter(|word| !LEVELS.contains(word) && !word.parse::<u8>().is_ok_and(|number| number <= 5))
+        .filter(|word| {
+            !LEVELS.contains(word) && !word.parse::<u8>().is_ok_and(|number| number <= 5)
+        })
         .collect()
 }
 
 fn directive(part: &str) -> String {
     match part.rsplit_once('=') {
-        Some((name, word)) => format!("{}={}", name.trim(), level(word.trim()).unwrap_or(word.trim())),
+        Some((name, word)) => {
+            format!("{}={}", name.trim(), level(word.trim()).unwrap_or(word.trim()))
+        }
         None => level(part).unwrap_or(part).to_owned(),
     }
 }

@@ -1,4 +1,5 @@
-//! Explains TOML syntax errors caused by lookalike characters, such as typographic quotes pasted from a web page.
+//! Explains TOML syntax errors caused by lookalike characters, such as typographic quotes pasted
+//! from a web page.
 
 use std::collections::BTreeMap;
 
@@ -6,8 +7,8 @@ use toml::de::DeTable;
 
 use crate::tree::line_of;
 
-/// Returns an explanation, by line number, for each line that has a lookalike character and that becomes valid once all
-/// lookalikes are replaced.
+/// Returns an explanation, by line number, for each line that has a lookalike character and that
+/// becomes valid once all lookalikes are replaced.
 pub(crate) fn explanations(text: &str) -> BTreeMap<usize, String> {
     let mut plain = String::new();
     for c in text.chars() {
@@ -56,7 +57,10 @@ mod tests {
     #[test]
     fn lookalike_is_reported_only_if_it_causes_the_error() {
         for (text, expected) in [
-            ("[agent]\nhost =\u{a0}\"h1\"", "a.toml:2: column 7 has a no-break space (U+00A0); replace it"),
+            (
+                "[agent]\nhost =\u{a0}\"h1\"",
+                "a.toml:2: column 7 has a no-break space (U+00A0); replace it",
+            ),
             ("\u{a0} [agent]", "a.toml:1: column 1 has a no-break space"),
             ("agent.host = \u{201c}h1\u{201d}", "a.toml:1: column 14 has a typographic quote"),
             ("agent.host\u{200b} = 'h1'", "a.toml:1: column 11 has an invisible character"),

@@ -25,7 +25,8 @@ pub struct Metrics {
     pub listen: SocketAddr,
 }
 
-/// A receiver of notifications. Holds only the paths of its URL and secret, so that settings are safe to print.
+/// A receiver of notifications. Holds only the paths of its URL and secret, so that settings are
+/// safe to print.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Notify {
     /// The file that contains the URL.
@@ -94,21 +95,33 @@ pub(crate) fn resolve_metrics(
         let port = listen.port();
         let overlaps = |other: SocketAddr| {
             other.port() == port
-                && (other.ip() == listen.ip() || other.ip().is_unspecified() || listen.ip().is_unspecified())
+                && (other.ip() == listen.ip()
+                    || other.ip().is_unspecified()
+                    || listen.ip().is_unspecified())
         };
         if agent.is_some_and(|agent| overlaps(agent.listen)) {
-            sink.at(location, format!("{port} is already used by agent.listen; choose another port"));
+            sink.at(
+                location,
+                format!("{port} is already used by agent.listen; choose another port"),
+            );
         }
-        for (name, _) in services.into_iter().flatten().filter(|(_, service)| uses_port(service, port)) {
-            sink.at(location, format!("{port} is already used by service.{name}; choose another port"));
+        for (name, _) in
+            services.into_iter().flatten().filter(|(_, service)| uses_port(service, port))
+        {
+            sink.at(
+                location,
+                format!("{port} is already used by service.{name}; choose another port"),
+            );
         }
     }
     listen.map(|listen| Metrics { listen }).optional()
 }
 
-/// Whether the service uses `port`. Ignores the IP address, because the program may bind to all addresses.
+/// Whether the service uses `port`. Ignores the IP address, because the program may bind to all
+/// addresses.
 fn uses_port(service: &Service, port: u16) -> bool {
-    let mut sides = [service.address.port()].into_iter().chain(service.beside).filter(|first| *first != 0);
+    let mut sides =
+        [service.address.port()].into_iter().chain(service.beside).filter(|first| *first != 0);
     sides.any(|first| port.checked_sub(first).is_some_and(|instance| instance < service.instances))
         || matches!(&service.balancer, Some(Balancer::Check(check)) if check.listen.port() == port)
 }
@@ -142,7 +155,8 @@ pub(crate) fn read_notify((name, mut section): (String, Section<'_>)) -> (String
     (name, fragment)
 }
 
-/// Parses the path of a file with a secret. The error does not quote the value, which may be the secret itself.
+/// Parses the path of a file with a secret. The error does not quote the value, which may be the
+/// secret itself.
 fn file_with(content: &'static str) -> impl FnOnce(&Value) -> Result<PathBuf, String> {
     move |value| {
         absolute_path(value)
@@ -167,7 +181,8 @@ pub(crate) fn resolve_notify(
     sink: &Sink,
 ) -> Option<BTreeMap<String, Notify>> {
     // Collected first, so that one receiver's problem does not hide the next one's.
-    let all: Vec<_> = fragments.into_iter().map(|(name, it)| Some((name, receiver(it, sink)?))).collect();
+    let all: Vec<_> =
+        fragments.into_iter().map(|(name, it)| Some((name, receiver(it, sink)?))).collect();
     all.into_iter().collect()
 }
 

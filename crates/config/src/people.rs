@@ -24,7 +24,8 @@ use crate::{
 /// People and CI jobs, by name.
 pub type People = BTreeMap<String, Person>;
 
-/// A person or CI job with a role. A certificate issued to the person's name is always accepted as proof of identity.
+/// A person or CI job with a role. A certificate issued to the person's name is always accepted as
+/// proof of identity.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Person {
     pub role: Role,
@@ -34,7 +35,8 @@ pub struct Person {
     pub aws: Option<Principal>,
     /// The OIDC tokens that map to this name.
     pub oidc: Option<Oidc>,
-    /// How long a key stays valid after AWS or OIDC authentication, if shorter than the fleet's default.
+    /// How long a key stays valid after AWS or OIDC authentication, if shorter than the fleet's
+    /// default.
     pub lifetime: Option<Duration>,
 }
 
@@ -85,8 +87,9 @@ pub(crate) fn read(sections: Vec<(String, Section<'_>)>) -> Option<People> {
 }
 
 fn person(mut section: Section<'_>, earlier_people: &People) -> Option<Person> {
-    let role =
-        section.read("role", one_of(Role::ALL.map(|role| (role.as_str(), role)))).required(section.sink());
+    let role = section
+        .read("role", one_of(Role::ALL.map(|role| (role.as_str(), role))))
+        .required(section.sink());
     let services = section.read("services", |value| {
         let services = names(value)?;
         if services.is_empty() {
@@ -104,13 +107,17 @@ fn person(mut section: Section<'_>, earlier_people: &People) -> Option<Person> {
             None => Ok(aws),
         }
     });
-    let oidc = section.optional_section("oidc").map(|section| oidc(section, earlier_people)).optional();
-    let lifetime =
-        section.read("lifetime", duration(Duration::from_secs(1)..=Duration::from_millis(USER_KEY_TTL_MS)));
+    let oidc =
+        section.optional_section("oidc").map(|section| oidc(section, earlier_people)).optional();
+    let lifetime = section.read(
+        "lifetime",
+        duration(Duration::from_secs(1)..=Duration::from_millis(USER_KEY_TTL_MS)),
+    );
     if let (Some((_, location)), Field::Absent(_), Some(None)) = (lifetime.present(), &aws, &oidc) {
-        section
-            .sink()
-            .at(location, "requires `aws` or `oidc`; a certificate is valid until it expires or is banned");
+        section.sink().at(
+            location,
+            "requires `aws` or `oidc`; a certificate is valid until it expires or is banned",
+        );
     }
     section.finish(|_| None);
     let oidc = match oidc? {
@@ -136,7 +143,8 @@ fn oidc(mut section: Section<'_>, earlier_people: &People) -> Option<Oidc> {
             "contains names that others could register later; match ids instead, plus `ref` or `environment`",
         );
     }
-    // All customers of a CI provider share its issuer and can choose any audience, so only an id restricts access.
+    // All customers of a CI provider share its issuer and can choose any audience, so only an id
+    // restricts access.
     if !claims.iter().any(|(name, ..)| name.ends_with("_id")) {
         sink.at(
             section.location(),
@@ -145,8 +153,9 @@ fn oidc(mut section: Section<'_>, earlier_people: &People) -> Option<Oidc> {
     }
     let claims = claims.into_iter().map(|(name, value, _)| (name, value)).collect();
     let rule = issuer.map(|issuer| Oidc { issuer, claims });
-    let ties =
-        |other: &Person| other.oidc.as_ref().zip(rule.as_ref()).is_some_and(|(one, two)| one.ties_with(two));
+    let ties = |other: &Person| {
+        other.oidc.as_ref().zip(rule.as_ref()).is_some_and(|(one, two)| one.ties_with(two))
+    };
     if let Some((other, _)) = earlier_people.iter().find(|(_, other)| ties(other)) {
         sink.at(
             section.location(),
@@ -189,13 +198,18 @@ mod tests {
 
     #[test]
     fn a_token_needs_the_issuer_and_every_claim() {
-        let ci = ci("oidc = { issuer = 'https://ci.example', claims = { project_id = '7', ref = 'main' } }")
-            .unwrap();
+        let ci = ci(
+            "oidc = { issuer = 'https://ci.example', claims = { project_id = '7', ref = 'main' } }",
+        )
+        .unwrap();
         let matches = |issuer: &str, claims: &[(&str, &str)]| {
             let claims = claims.iter().map(|&(name, value)| (name.into(), value.into())).collect();
             ci.matches(&Owner::Token { issuer: issuer.into(), claims })
         };
-        assert!(matches("https://ci.example", &[("project_id", "7"), ("ref", "main"), ("more", "x")]));
+        assert!(matches(
+            "https://ci.example",
+            &[("project_id", "7"), ("ref", "main"), ("more", "x")]
+        ));
         assert!(!matches("https://other.example", &[("project_id", "7"), ("ref", "main")]));
         assert!(!matches("https://ci.example", &[("project_id", "7"), ("ref", "topic")]));
         assert!(!matches("https://ci.example", &[("project_id", "7")]));
@@ -204,7 +218,9 @@ mod tests {
     #[test]
     fn ambiguous_token_rules_are_rejected() {
         let rule = |extra| {
-            format!("oidc = {{ issuer = 'https://ci.example', claims = {{ project_id = '7', {extra} }} }}")
+            format!(
+                "oidc = {{ issuer = 'https://ci.example', claims = {{ project_id = '7', {extra} }} }}"
+            )
         };
         for (extra, ties) in [
             ("ref = 'main'", true),
@@ -212,8 +228,11 @@ mod tests {
             ("ref = 'topic'", false),
             ("ref = 'main', environment = 'prod'", false),
         ] {
-            let result =
-                ci(&format!("{}\n[people.other]\nrole = 'admin'\n{}", rule("ref = 'main'"), rule(extra)));
+            let result = ci(&format!(
+                "{}\n[people.other]\nrole = 'admin'\n{}",
+                rule("ref = 'main'"),
+                rule(extra)
+            ));
             assert_eq!(
                 result.err().map(|problem| problem.contains("as closely as ci")),
                 ties.then_some(true),

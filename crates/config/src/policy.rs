@@ -8,8 +8,8 @@ use std::{num::NonZeroU32, ops::RangeInclusive, time::Duration};
 use model::{
     Policy,
     policy::{
-        AfterCanary, CONTRACT_LIMIT, ContractAfter, DEFAULTS, Deadlines, GRACE_LIMIT, HOSTS_LIMIT, HostOrder,
-        MigratePer, OnFailure, WAIT_LIMIT,
+        AfterCanary, CONTRACT_LIMIT, ContractAfter, DEFAULTS, Deadlines, GRACE_LIMIT, HOSTS_LIMIT,
+        HostOrder, MigratePer, OnFailure, WAIT_LIMIT,
     },
 };
 use toml::Value;
@@ -48,7 +48,8 @@ pub(crate) const POLICY_KEYS: [&str; 20] = [
 /// The allowed range of a step's deadline.
 pub(crate) const DEADLINES: RangeInclusive<Duration> = Duration::from_secs(1)..=WAIT_LIMIT;
 
-/// Parses a policy. `file` is the name to use in errors. Missing keys default to [`model::policy::DEFAULTS`].
+/// Parses a policy. `file` is the name to use in errors. Missing keys default to
+/// [`model::policy::DEFAULTS`].
 ///
 /// # Errors
 /// Returns all problems found.
@@ -59,7 +60,8 @@ pub fn policy(text: &str, file: &str) -> Result<Policy, Vec<Problem>> {
         return sink.into_result(None);
     }
     let policy = read(Section::root(root, &sink));
-    // Validate only if parsing succeeded, or a misspelled key would also be reported as a gate without a condition.
+    // Validate only if parsing succeeded, or a misspelled key would also be reported as a gate
+    // without a condition.
     if let Some(policy) = policy.as_ref().filter(|_| sink.is_empty()) {
         for (key, text) in policy.problems() {
             sink.add(Problem { file: file.to_owned(), line: None, key, text });
@@ -90,8 +92,9 @@ fn read(mut root: Section<'_>) -> Option<Policy> {
     let schema_of = root.read("schema_of", name).optional();
     let migrate = migrate(root.section("migrate"));
     let deadlines = deadlines(root.section("deadlines"));
-    let order =
-        root.read("order", one_of([("name", HostOrder::Name), ("zone", HostOrder::Zone)])).or(DEFAULTS.order);
+    let order = root
+        .read("order", one_of([("name", HostOrder::Name), ("zone", HostOrder::Zone)]))
+        .or(DEFAULTS.order);
     let modes = one_of([("rolling", AfterCanary::Rolling), ("together", AfterCanary::Together)]);
     let after_canary = root.read("after_canary", modes).or(DEFAULTS.after_canary);
     let gates = root.tables("gate", gates::gate);
@@ -138,12 +141,14 @@ fn reject_sub_millisecond(
 fn contract_after(value: &Value) -> Result<ContractAfter, String> {
     one_of([("manual", ContractAfter::Manual)])(value)
         .or_else(|_| {
-            reject_sub_millisecond(duration(Duration::ZERO..=CONTRACT_LIMIT))(value).map(ContractAfter::Wait)
+            reject_sub_millisecond(duration(Duration::ZERO..=CONTRACT_LIMIT))(value)
+                .map(ContractAfter::Wait)
         })
         .map_err(|_| "must be \"manual\", or a duration from \"0s\" to \"90days\"".into())
 }
 
-/// A number or a percentage of hosts. [`Policy`] stores this as a pair of fields, such as `wave` and `wave_percent`.
+/// A number or a percentage of hosts. [`Policy`] stores this as a pair of fields, such as `wave`
+/// and `wave_percent`.
 #[derive(Clone, Copy, Default)]
 struct Share {
     count: Option<NonZeroU32>,
@@ -151,10 +156,15 @@ struct Share {
 }
 
 fn share(value: &Value) -> Result<Share, String> {
-    let Value::String(text) = value else { return Ok(Share { count: Some(hosts(value)?), percent: None }) };
+    let Value::String(text) = value else {
+        return Ok(Share { count: Some(hosts(value)?), percent: None });
+    };
     match text.trim().strip_suffix('%').and_then(|number| number.trim_end().parse().ok()) {
         percent @ Some(1..=100) => Ok(Share { count: None, percent }),
-        _ => Err("must be a number without quotes, or a whole percentage from \"1%\" to \"100%\"".into()),
+        _ => {
+            Err("must be a number without quotes, or a whole percentage from \"1%\" to \"100%\""
+                .into())
+        }
     }
 }
 
@@ -164,7 +174,8 @@ fn hosts(value: &Value) -> Result<NonZeroU32, String> {
 }
 
 fn migrate(mut section: Section<'_>) -> Option<MigratePer> {
-    let per = section.read("per", one_of([("fleet", MigratePer::Fleet), ("host", MigratePer::Host)]));
+    let per =
+        section.read("per", one_of([("fleet", MigratePer::Fleet), ("host", MigratePer::Host)]));
     section.finish(|_| None);
     per.or(DEFAULTS.migrate)
 }
@@ -178,7 +189,13 @@ fn deadlines(mut section: Section<'_>) -> Option<Deadlines> {
     let healthy = read("healthy", defaults.healthy);
     let join = read("join", defaults.join);
     section.finish(|_| None);
-    Some(Deadlines { stage: stage?, migrate: migrate?, drain: drain?, healthy: healthy?, join: join? })
+    Some(Deadlines {
+        stage: stage?,
+        migrate: migrate?,
+        drain: drain?,
+        healthy: healthy?,
+        join: join?,
+    })
 }
 
 #[cfg(test)]
@@ -197,7 +214,9 @@ mod tests {
 
     #[test]
     fn sub_millisecond_durations_are_rejected() {
-        assert!(problems("soak = \"0.0001s\"").starts_with("p.toml: soak: is less than a millisecond"));
+        assert!(
+            problems("soak = \"0.0001s\"").starts_with("p.toml: soak: is less than a millisecond")
+        );
         assert!(problems("stop_grace = \"10us\"").contains("stop_grace"));
         assert_eq!(policy("soak = \"0s\"", "p.toml").unwrap().soak, Duration::ZERO);
         assert_eq!(policy("soak = \"0.001s\"", "p.toml").unwrap().soak, Duration::from_millis(1));
@@ -205,10 +224,18 @@ mod tests {
 
     #[test]
     fn contract_after_is_limited_to_90_days() {
-        for (value, is_valid) in
-            [("'0s'", true), ("'90days'", true), ("'91days'", false), ("'never'", false), ("1", false)]
-        {
-            assert_eq!(policy(&format!("contract_after = {value}"), "p.toml").is_ok(), is_valid, "{value}");
+        for (value, is_valid) in [
+            ("'0s'", true),
+            ("'90days'", true),
+            ("'91days'", false),
+            ("'never'", false),
+            ("1", false),
+        ] {
+            assert_eq!(
+                policy(&format!("contract_after = {value}"), "p.toml").is_ok(),
+                is_valid,
+                "{value}"
+            );
         }
     }
 

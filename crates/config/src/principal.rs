@@ -2,7 +2,8 @@
 
 use std::{fmt, str::FromStr};
 
-/// IAM Identity Center names a role with this prefix, the permission set's name, `_` and a random suffix.
+/// IAM Identity Center names a role with this prefix, the permission set's name, `_` and a random
+/// suffix.
 const SSO_ROLE_PREFIX: &str = "AWSReservedSSO_";
 
 /// An IAM user or role.
@@ -15,25 +16,34 @@ pub struct Principal {
 }
 
 impl Principal {
-    /// Whether the identity matches. Paths are ignored: session ARNs omit them, and names are unique in an account.
+    /// Whether the identity matches. Paths are ignored: session ARNs omit them, and names are
+    /// unique in an account.
     #[must_use]
     pub fn matches(&self, partition: &str, account: &str, is_role: bool, name: &str) -> bool {
         let is_random_suffix =
             |rest: &str| !rest.is_empty() && rest.bytes().all(|byte| byte.is_ascii_hexdigit());
         let name_matches = match self.name.strip_suffix("_*") {
-            Some(set) => {
-                name.strip_prefix(set).and_then(|rest| rest.strip_prefix('_')).is_some_and(is_random_suffix)
-            }
+            Some(set) => name
+                .strip_prefix(set)
+                .and_then(|rest| rest.strip_prefix('_'))
+                .is_some_and(is_random_suffix),
             None => self.name == name,
         };
-        self.partition == partition && self.account == account && self.is_role == is_role && name_matches
+        self.partition == partition
+            && self.account == account
+            && self.is_role == is_role
+            && name_matches
     }
 }
 
 impl fmt::Display for Principal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { partition, account, is_role, name } = self;
-        write!(f, "arn:{partition}:iam::{account}:{}/{name}", if *is_role { "role" } else { "user" })
+        write!(
+            f,
+            "arn:{partition}:iam::{account}:{}/{name}",
+            if *is_role { "role" } else { "user" }
+        )
     }
 }
 
@@ -48,17 +58,21 @@ impl FromStr for Principal {
             return Err(EXPECTED.into());
         };
         let is_account = account.len() == 12 && account.bytes().all(|byte| byte.is_ascii_digit());
-        let (kind, path) =
-            resource.split_once('/').filter(|_| is_account && !partition.is_empty()).ok_or(EXPECTED)?;
+        let (kind, path) = resource
+            .split_once('/')
+            .filter(|_| is_account && !partition.is_empty())
+            .ok_or(EXPECTED)?;
         let (kind, name) = match (service, kind) {
             ("iam", "role" | "user") => (kind, path.rsplit('/').next()),
-            // The form that `aws sts get-caller-identity` prints. The session name is caller-chosen, so ignore it.
+            // The form that `aws sts get-caller-identity` prints. The session name is
+            // caller-chosen, so ignore it.
             ("sts", "assumed-role") => ("role", path.split('/').next()),
             _ => return Err(EXPECTED.into()),
         };
         let name = name.filter(|name| !name.is_empty()).ok_or(EXPECTED)?;
-        let is_sso_pattern =
-            name.starts_with(SSO_ROLE_PREFIX) && name.matches('*').count() == 1 && name.ends_with("_*");
+        let is_sso_pattern = name.starts_with(SSO_ROLE_PREFIX)
+            && name.matches('*').count() == 1
+            && name.ends_with("_*");
         if name.contains('*') && !is_sso_pattern {
             return Err(format!("may contain `*` only as the suffix of {SSO_ROLE_PREFIX}NAME_*"));
         }
@@ -79,15 +93,26 @@ mod tests {
         };
         let deploy = "arn:aws:iam::123456789012:role/ops/Deploy";
         assert!(matches(deploy, "123456789012", true, "Deploy"));
-        assert!(!matches(deploy, "999999999999", true, "Deploy"), "the same name in another account");
+        assert!(
+            !matches(deploy, "999999999999", true, "Deploy"),
+            "the same name in another account"
+        );
         assert!(!matches(deploy, "123456789012", false, "Deploy"), "a user of that name");
         assert!(!matches(deploy, "123456789012", true, "Deploy2"));
-        assert!(matches("arn:aws:sts::123456789012:assumed-role/Deploy/ann", "123456789012", true, "Deploy"));
-        let admins = "arn:aws:iam::123456789012:role/aws-reserved/sso.amazonaws.com/AWSReservedSSO_Admin_*";
+        assert!(matches(
+            "arn:aws:sts::123456789012:assumed-role/Deploy/ann",
+            "123456789012",
+            true,
+            "Deploy"
+        ));
+        let admins =
+            "arn:aws:iam::123456789012:role/aws-reserved/sso.amazonaws.com/AWSReservedSSO_Admin_*";
         assert!(matches(admins, "123456789012", true, "AWSReservedSSO_Admin_0123456789abcdef"));
-        for other in
-            ["AWSReservedSSO_Admin_Junior_0123456789abcdef", "AWSReservedSSO_Admin_", "AWSReservedSSO_Admin"]
-        {
+        for other in [
+            "AWSReservedSSO_Admin_Junior_0123456789abcdef",
+            "AWSReservedSSO_Admin_",
+            "AWSReservedSSO_Admin",
+        ] {
             assert!(!matches(admins, "123456789012", true, other), "{other}");
         }
     }

@@ -60,7 +60,8 @@ impl Sink {
         self.0.borrow().is_empty()
     }
 
-    /// Returns the value if no problem was recorded. A caller that passes `None` must have recorded one.
+    /// Returns the value if no problem was recorded. A caller that passes `None` must have recorded
+    /// one.
     pub(crate) fn into_result<T>(self, value: Option<T>) -> Result<T, Vec<Problem>> {
         match (value, self.0.into_inner()) {
             (Some(value), problems) if problems.is_empty() => Ok(value),

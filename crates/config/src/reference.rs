@@ -50,7 +50,8 @@ struct Key {
     meaning: &'static str,
 }
 
-/// All keys of the configuration and of a policy file, with their defaults and meanings, in Markdown.
+/// All keys of the configuration and of a policy file, with their defaults and meanings, in
+/// Markdown.
 #[must_use]
 pub fn reference() -> String {
     let mut page = INTRODUCTION.to_owned();
@@ -87,7 +88,12 @@ fn add(page: &mut String, title: &str, keys: &[Key]) {
     page.push('\n');
 }
 
-fn key(name: &'static str, kind: &'static str, default: impl Into<String>, meaning: &'static str) -> Key {
+fn key(
+    name: &'static str,
+    kind: &'static str,
+    default: impl Into<String>,
+    meaning: &'static str,
+) -> Key {
     Key { name, kind, default: default.into(), meaning }
 }
 
@@ -136,7 +142,12 @@ fn host() -> Vec<Key> {
             "Address at which other agents reach this one. Required if `agent.listen` is `0.0.0.0` or `[::]`, except \
              with `\"ec2\"`.",
         ),
-        key("agent.zone", "name", "the inventory's", "Failure domain. Voters are spread across zones."),
+        key(
+            "agent.zone",
+            "name",
+            "the inventory's",
+            "Failure domain. Voters are spread across zones.",
+        ),
         key(
             "agent.log",
             "string",

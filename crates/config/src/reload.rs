@@ -16,15 +16,22 @@ pub fn is_reloadable(key: &str) -> bool {
     RELOADABLE_PREFIXES.iter().any(|start| key.starts_with(start))
 }
 
-/// The settings in use that need AWS. If an agent was started without any such setting, adding one requires a restart.
+/// The settings in use that need AWS. If an agent was started without any such setting, adding one
+/// requires a restart.
 pub fn keys_needing_aws(settings: &Settings) -> impl Iterator<Item = &'static str> {
     let any = |test: fn(&Service) -> bool| settings.services.values().any(test);
-    let channels =
-        settings.services.values().map(|it| &it.channel).chain(settings.system.iter().map(|it| &it.channel));
+    let channels = settings
+        .services
+        .values()
+        .map(|it| &it.channel)
+        .chain(settings.system.iter().map(|it| &it.channel));
     let in_bucket = channels.flatten().any(|channel| matches!(channel.url, Address::S3 { .. }));
     [
         ("inventory.kind = \"ec2\"", matches!(settings.inventory, Inventory::Ec2(_))),
-        ("balancer.kind = \"aws\"", any(|service| matches!(service.balancer, Some(Balancer::Aws { .. })))),
+        (
+            "balancer.kind = \"aws\"",
+            any(|service| matches!(service.balancer, Some(Balancer::Aws { .. }))),
+        ),
         (S3_KEY, in_bucket),
         ("service.NAME.secrets", any(|service| !service.secrets.is_empty())),
         ("alarms.cloudwatch", settings.alarms.cloudwatch),

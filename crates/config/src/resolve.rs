@@ -9,7 +9,9 @@ use std::{
 };
 
 use crate::{
-    fragment::{AgentFragment, ClusterFragment, Fragment, TimersFragment, inventory::InventoryKind},
+    fragment::{
+        AgentFragment, ClusterFragment, Fragment, TimersFragment, inventory::InventoryKind,
+    },
     instance::Instance,
     monitoring,
     problem::{Location, Sink},
@@ -25,20 +27,30 @@ mod store;
 mod system;
 
 /// With an EC2 inventory, `instance` supplies the missing host id, address and zone.
-pub(crate) fn resolve(fragment: Fragment, instance: Option<&Instance>, sink: &Sink) -> Option<Settings> {
+pub(crate) fn resolve(
+    fragment: Fragment,
+    instance: Option<&Instance>,
+    sink: &Sink,
+) -> Option<Settings> {
     let insecure = fragment.transport.insecure.or(DEFAULTS.insecure);
     if let (
         Some((Tls { aws: true, .. }, location)),
         Some((InventoryKind::Static | InventoryKind::Program, _)),
     ) = (fragment.transport.tls.present(), fragment.inventory.kind.present())
     {
-        sink.at(location, "\"aws\" requires inventory.kind = \"ec2\"; use a certificate folder instead");
+        sink.at(
+            location,
+            "\"aws\" requires inventory.kind = \"ec2\"; use a certificate folder instead",
+        );
     }
     let mut tls = fragment.transport.tls.optional();
     match (fragment.transport.ca.present(), &mut tls) {
         (Some((ca, _)), Some(Some(tls))) if tls.aws => tls.ca = Some(ca.clone()),
         (Some((_, location)), Some(_)) => {
-            sink.at(location, "requires transport.tls = \"aws\"; a certificate folder has its own ca.crt");
+            sink.at(
+                location,
+                "requires transport.tls = \"aws\"; a certificate folder has its own ca.crt",
+            );
         }
         _ => (),
     }
@@ -50,7 +62,8 @@ pub(crate) fn resolve(fragment: Fragment, instance: Option<&Instance>, sink: &Si
     let inventory_port = fragment.inventory.port.present().map(|(port, _)| *port);
     let instance = instance.filter(|_| inventory_kind == Some(InventoryKind::Ec2));
     let agent = agent(fragment.agent, instance, inventory_port, must_be_loopback, sink);
-    let inventory = inventory::inventory(fragment.inventory, agent.as_ref(), must_be_loopback, sink);
+    let inventory =
+        inventory::inventory(fragment.inventory, agent.as_ref(), must_be_loopback, sink);
     let cluster = cluster(fragment.cluster, inventory.as_ref(), sink);
     let is_nixos = matches!(
         fragment.system.present().and_then(|(it, _)| it.kind.present()),
@@ -63,15 +76,17 @@ pub(crate) fn resolve(fragment: Fragment, instance: Option<&Instance>, sink: &Si
     let system = service::optional(fragment.system, |it| {
         system::system(it, (agent.as_ref(), system_store), is_plaintext_refused, sink)
     });
-    let metrics = monitoring::resolve_metrics(fragment.metrics, agent.as_ref(), services.as_ref(), sink);
+    let metrics =
+        monitoring::resolve_metrics(fragment.metrics, agent.as_ref(), services.as_ref(), sink);
     let notify = monitoring::resolve_notify(fragment.notify, sink);
     let mut agent = agent?;
     let inventory = inventory?;
     if agent.zone.is_none() {
         agent.zone = match &inventory {
-            Inventory::Static { hosts } => {
-                hosts.iter().find(|listed| listed.host == agent.host).and_then(|entry| entry.zone.clone())
-            }
+            Inventory::Static { hosts } => hosts
+                .iter()
+                .find(|listed| listed.host == agent.host)
+                .and_then(|entry| entry.zone.clone()),
             Inventory::Ec2(_) => instance.and_then(|instance| instance.zone.clone()),
             Inventory::Program { .. } => None,
         };
@@ -106,7 +121,10 @@ fn check_loopback(ip: IpAddr, location: &Location, sink: &Sink) {
 }
 
 fn program(command: Field<Vec<String>>, timeout: Field<Duration>, sink: &Sink) -> Option<Program> {
-    Some(Program { command: command.required(sink)?, timeout: timeout.or(DEFAULTS.program_timeout)? })
+    Some(Program {
+        command: command.required(sink)?,
+        timeout: timeout.or(DEFAULTS.program_timeout)?,
+    })
 }
 
 /// Reports a value that another key already uses.
@@ -130,7 +148,8 @@ fn agent(
     must_be_loopback: bool,
     sink: &Sink,
 ) -> Option<Agent> {
-    for (address, location) in [&fragment.listen, &fragment.advertise].into_iter().filter_map(Field::present)
+    for (address, location) in
+        [&fragment.listen, &fragment.advertise].into_iter().filter_map(Field::present)
     {
         if must_be_loopback {
             check_loopback(address.ip(), location, sink);
@@ -150,10 +169,13 @@ fn agent(
     } else {
         fragment.advertise.present()
     };
-    if let Some((_, location)) =
-        advertised.filter(|(address, _)| instance_address.is_none() && address.ip().is_unspecified())
+    if let Some((_, location)) = advertised
+        .filter(|(address, _)| instance_address.is_none() && address.ip().is_unspecified())
     {
-        sink.at(location, "is not an address that other hosts can reach; set agent.advertise to one");
+        sink.at(
+            location,
+            "is not an address that other hosts can reach; set agent.advertise to one",
+        );
     }
 
     let host = match (fragment.host, instance) {
@@ -178,7 +200,11 @@ fn agent(
     })
 }
 
-fn cluster(fragment: ClusterFragment, inventory: Option<&Inventory>, sink: &Sink) -> Option<Cluster> {
+fn cluster(
+    fragment: ClusterFragment,
+    inventory: Option<&Inventory>,
+    sink: &Sink,
+) -> Option<Cluster> {
     if let (Some((expect, location)), Some(Inventory::Static { hosts })) =
         (fragment.bootstrap_expect.present(), inventory)
         && *expect > hosts.len()
@@ -209,12 +235,16 @@ fn timers(fragment: TimersFragment, sink: &Sink) -> Option<Timers> {
     let sighting = fragment.sighting.or(defaults.sighting);
     let silent_after = fragment.silent_after.or(defaults.silent_after);
 
-    if let (Some(heartbeat), Some(min), Some(location)) = (heartbeat, election_min, election_location)
+    if let (Some(heartbeat), Some(min), Some(location)) =
+        (heartbeat, election_min, election_location)
         && min < heartbeat * 2
     {
         let min = format_duration(min);
         let heartbeat = format_duration(heartbeat);
-        sink.at(&location, format!("election_min ({min}) must be at least twice heartbeat ({heartbeat})"));
+        sink.at(
+            &location,
+            format!("election_min ({min}) must be at least twice heartbeat ({heartbeat})"),
+        );
     }
     if let (Some(min), Some(max), Some(location)) = (election_min, election_max, range_location)
         && max.as_millis() <= min.as_millis()
@@ -223,12 +253,16 @@ fn timers(fragment: TimersFragment, sink: &Sink) -> Option<Timers> {
         let max = format_duration(max);
         sink.at(&location, format!("election_max ({max}) must be above election_min ({min})"));
     }
-    if let (Some(sighting), Some(silent), Some(location)) = (sighting, silent_after, silence_location)
+    if let (Some(sighting), Some(silent), Some(location)) =
+        (sighting, silent_after, silence_location)
         && silent <= sighting * 2
     {
         let sighting = format_duration(sighting);
         let silent = format_duration(silent);
-        sink.at(&location, format!("silent_after ({silent}) must be more than twice sighting ({sighting})"));
+        sink.at(
+            &location,
+            format!("silent_after ({silent}) must be more than twice sighting ({sighting})"),
+        );
     }
     Some(Timers {
         heartbeat: heartbeat?,

@@ -110,10 +110,13 @@ impl<'a> Section<'a> {
         self.sink
     }
 
-    /// The keys that have not been read. The subtable `nested` is expanded into dotted keys, such as `limits.processes`.
+    /// The keys that have not been read. The subtable `nested` is expanded into dotted keys, such
+    /// as `limits.processes`.
     pub(crate) fn keys(&self, nested: &str) -> BTreeSet<String> {
         let names = |(key, node): (&String, &Node)| match &node.content {
-            Content::Table(inner) if key == nested => inner.keys().map(|name| key_name(key, name)).collect(),
+            Content::Table(inner) if key == nested => {
+                inner.keys().map(|name| key_name(key, name)).collect()
+            }
             _ => vec![key.clone()],
         };
         self.entries.iter().flat_map(names).collect()
@@ -206,9 +209,14 @@ impl<'a> Section<'a> {
             match node.content {
                 Content::Value(Value::String(text)) => texts.push((name, text, location)),
                 Content::Value(other) => {
-                    self.sink.at(&location, format!("must be a quoted string, not {}", values::kind(&other)));
+                    self.sink.at(
+                        &location,
+                        format!("must be a quoted string, not {}", values::kind(&other)),
+                    );
                 }
-                Content::Table(_) => self.sink.at(&location, "must be a quoted string, not a table"),
+                Content::Table(_) => {
+                    self.sink.at(&location, "must be a quoted string, not a table")
+                }
             }
         }
         texts
@@ -245,8 +253,10 @@ impl<'a> Section<'a> {
             .into_iter()
             .enumerate()
             .filter_map(|(index, value)| {
-                let location =
-                    Location { file: Rc::clone(&node.file), key: format!("{}[{index}]", location.key) };
+                let location = Location {
+                    file: Rc::clone(&node.file),
+                    key: format!("{}[{index}]", location.key),
+                };
                 Self::from_node(Node::new(&node.file, value), location, self.sink).ok()
             })
             .collect();
@@ -259,11 +269,16 @@ impl<'a> Section<'a> {
         key: &'static str,
         read: impl FnMut(Self) -> Option<T>,
     ) -> Option<Vec<T>> {
-        if self.entries.get(key).is_some_and(|node| !matches!(node.content, Content::Value(Value::Array(_))))
+        if self
+            .entries
+            .get(key)
+            .is_some_and(|node| !matches!(node.content, Content::Value(Value::Array(_))))
         {
             let (location, _) = self.take(key);
-            self.sink
-                .at(&location, format!("must be a list of tables; begin each with [[{}]]", location.key));
+            self.sink.at(
+                &location,
+                format!("must be a list of tables; begin each with [[{}]]", location.key),
+            );
             return None;
         }
         let all: Vec<_> = self.list(key).or(Vec::new())?.into_iter().map(read).collect();

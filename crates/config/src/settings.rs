@@ -87,7 +87,8 @@ pub struct Cluster {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Transport {
     pub tls: Option<Tls>,
-    /// Allows plaintext outside loopback. With TLS, this applies only to the fleet's hosts, during a migration to TLS.
+    /// Allows plaintext outside loopback. With TLS, this applies only to the fleet's hosts, during
+    /// a migration to TLS.
     pub insecure: bool,
 }
 
@@ -105,7 +106,8 @@ pub struct Tls {
 /// The source of the fleet's host list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Inventory {
-    /// An ordered list in the configuration. Ids and addresses are unique, and this host is included.
+    /// An ordered list in the configuration. Ids and addresses are unique, and this host is
+    /// included.
     Static { hosts: Vec<ListedHost> },
     /// EC2 instances selected by tags.
     Ec2(Ec2),
@@ -122,7 +124,8 @@ pub enum Inventory {
 /// Selects the fleet's EC2 instances and their agents' addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ec2 {
-    /// An instance must have every tag, with one of its values. Neither the map nor any list is empty.
+    /// An instance must have every tag, with one of its values. Neither the map nor any list is
+    /// empty.
     pub tags: BTreeMap<String, Vec<String>>,
     /// The instance address to connect to.
     pub address: AddressKind,
@@ -165,7 +168,8 @@ pub struct NixStore {
     pub substituters: Option<Vec<String>>,
     /// `None` uses Nix's own configuration.
     pub trusted_public_keys: Option<Vec<String>>,
-    /// Absolute path of the directory with the Nix programs. `None` searches `PATH`, then the standard locations.
+    /// Absolute path of the directory with the Nix programs. `None` searches `PATH`, then the
+    /// standard locations.
     pub nix_bin: Option<PathBuf>,
     /// Absolute path of the Nix store.
     pub store_dir: PathBuf,
@@ -178,7 +182,8 @@ pub struct Timers {
     pub heartbeat: Duration,
     /// Minimum election timeout. At least twice `heartbeat`.
     pub election_min: Duration,
-    /// Maximum election timeout, above `election_min`. Each voter picks a random value in the range.
+    /// Maximum election timeout, above `election_min`. Each voter picks a random value in the
+    /// range.
     pub election_max: Duration,
     /// Interval of a host's status reports to the leader.
     pub sighting: Duration,
@@ -191,8 +196,8 @@ pub struct Timers {
 pub struct Service {
     /// The address for balancer traffic and probes. The service receives the port as `PORT`.
     pub address: SocketAddr,
-    /// The second port for blue-green updates, where a new release starts beside the old one. Further instances use the
-    /// following ports. Requires a balancer.
+    /// The second port for blue-green updates, where a new release starts beside the old one.
+    /// Further instances use the following ports. Requires a balancer.
     pub beside: Option<u16>,
     /// Stop the old release first if the service cannot run twice.
     pub beside_fallback: bool,
@@ -202,7 +207,8 @@ pub struct Service {
     pub instances: u16,
     /// Number of instances to update at a time. `None` means all.
     pub instances_at_once: Option<u16>,
-    /// Services on this host that must be healthy before this one starts after a boot. Has no cycles.
+    /// Services on this host that must be healthy before this one starts after a boot. Has no
+    /// cycles.
     pub after: BTreeSet<ServiceName>,
     /// Maximum wait for `after`. The service then starts anyway.
     pub after_limit: Duration,
@@ -222,30 +228,33 @@ pub struct Service {
     pub programs: Programs,
     /// Additional environment variables. Never includes `PORT` or `DEPLOYINATOR_*`.
     pub environment: BTreeMap<String, String>,
-    /// Environment variables that are fetched from AWS before each start. Never includes `PORT` or `DEPLOYINATOR_*`.
+    /// Environment variables that are fetched from AWS before each start. Never includes `PORT` or
+    /// `DEPLOYINATOR_*`.
     pub secrets: BTreeMap<String, Secret>,
     /// Amount of output to keep per attempt.
     pub log_limit_bytes: u64,
-    /// The keys that the host's files set, which override the release's definition. Each entry of `limits` counts as a
-    /// separate key.
+    /// The keys that the host's files set, which override the release's definition. Each entry of
+    /// `limits` counts as a separate key.
     pub host_keys: BTreeSet<String>,
 }
 
 impl Service {
-    /// Whether operators may run one-off commands. Defaults to false if `signatures` is set, because commands are unsigned.
+    /// Whether operators may run one-off commands. Defaults to false if `signatures` is set,
+    /// because commands are unsigned.
     #[must_use]
     pub fn allows_run(&self) -> bool {
         self.programs.run.unwrap_or(self.signatures.is_none())
     }
 
-    /// Whether this host runs the service's scheduled jobs. Independent of the `run` key, because jobs are part of the
-    /// release, and so are covered by its signatures.
+    /// Whether this host runs the service's scheduled jobs. Independent of the `run` key, because
+    /// jobs are part of the release, and so are covered by its signatures.
     #[must_use]
     pub fn allows_jobs(&self) -> bool {
         self.programs.jobs.unwrap_or(true)
     }
 
-    /// The first instance's port, or `None` if `address` has port 0: for a worker, or until a release sets it.
+    /// The first instance's port, or `None` if `address` has port 0: for a worker, or until a
+    /// release sets it.
     #[must_use]
     pub fn port(&self) -> Option<u16> {
         Some(self.address.port()).filter(|port| *port != 0)

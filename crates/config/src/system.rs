@@ -15,7 +15,8 @@ pub struct System {
     /// At least one of these logins must still work after a change.
     pub ssh: Vec<SshLogin>,
     pub ssh_port: u16,
-    /// Whether another machine must reach the host to confirm a change. Otherwise the agent checks its own address.
+    /// Whether another machine must reach the host to confirm a change. Otherwise the agent checks
+    /// its own address.
     pub needs_witness: bool,
     /// Whether services are drained even if there is no reboot.
     pub always_drains: bool,
@@ -61,14 +62,22 @@ pub struct ReleaseRules<'a> {
 }
 
 impl Settings {
-    /// The release rules of a service or of `@system`, or `None` if this host does not configure it.
+    /// The release rules of a service or of `@system`, or `None` if this host does not configure
+    /// it.
     #[must_use]
     pub fn release_rules(&self, name: &ServiceName) -> Option<ReleaseRules<'_>> {
         let (channel, signatures, sources, store) = if name.is_system() {
             self.system.as_ref().map(|it| (&it.channel, &it.signatures, &it.sources, &it.store))?
         } else {
-            self.services.get(name).map(|it| (&it.channel, &it.signatures, &it.sources, &self.store))?
+            self.services
+                .get(name)
+                .map(|it| (&it.channel, &it.signatures, &it.sources, &self.store))?
         };
-        Some(ReleaseRules { channel: channel.as_ref(), signatures: signatures.as_ref(), sources, store })
+        Some(ReleaseRules {
+            channel: channel.as_ref(),
+            signatures: signatures.as_ref(),
+            sources,
+            store,
+        })
     }
 }

@@ -14,7 +14,8 @@ use ports::{
 use super::*;
 
 fn read(texts: &[(&str, &str)]) -> Result<Settings, Vec<Problem>> {
-    let sources: Vec<_> = texts.iter().map(|(file, text)| ((*file).to_owned(), (*text).to_owned())).collect();
+    let sources: Vec<_> =
+        texts.iter().map(|(file, text)| ((*file).to_owned(), (*text).to_owned())).collect();
     parse("/etc/d", &sources)
 }
 
@@ -22,7 +23,8 @@ fn read(texts: &[(&str, &str)]) -> Result<Settings, Vec<Problem>> {
 fn assert_problems(extra: &str, expected: &str) {
     let problems = read(&[("10.toml", EXAMPLE), ("20.toml", extra)]).err().unwrap_or_default();
     let messages: Vec<String> = problems.iter().map(ToString::to_string).collect();
-    let expected: Vec<&str> = expected.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
+    let expected: Vec<&str> =
+        expected.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
     assert_eq!(messages, expected, "after merging:\n{extra}");
 }
 
@@ -100,7 +102,10 @@ fn example_parses_to_expected_settings() {
         cluster: Cluster { name: "demo".parse().unwrap(), bootstrap_expect: 2, relay_above: 100 },
         transport: Transport { tls: None, insecure: false },
         inventory: Inventory::Static {
-            hosts: vec![listed("h1", "127.0.0.1:7400", "a", 0), listed("h2", "127.0.0.2:7400", "b", 1)],
+            hosts: vec![
+                listed("h1", "127.0.0.1:7400", "a", 0),
+                listed("h2", "127.0.0.2:7400", "b", 1),
+            ],
         },
         store: Store::Directory { keep_releases: 5 },
         timers: DEFAULTS.timers,
@@ -143,7 +148,10 @@ fn grpc_and_command_probes_are_parsed() {
     let second = Duration::from_secs(1);
     let two_seconds = Duration::from_secs(2);
     assert_eq!(probe("a"), Some(ProbeSpec::Grpc { service: None, timeout: two_seconds }));
-    assert_eq!(probe("b"), Some(ProbeSpec::Grpc { service: Some("shop.v1.Cart".into()), timeout: second }));
+    assert_eq!(
+        probe("b"),
+        Some(ProbeSpec::Grpc { service: Some("shop.v1.Cart".into()), timeout: second })
+    );
     let argv = ["/usr/bin/check", "--deep", "a b"].map(str::to_owned).to_vec();
     assert_eq!(probe("c"), Some(ProbeSpec::Command { argv, timeout: two_seconds }));
 }
@@ -204,7 +212,8 @@ fn invalid_toml_does_not_hide_other_problems() {
 
 #[test]
 fn integer_overflow_is_reported_with_line() {
-    let problems = read(&[("10.toml", "[service.web]\nport = 99999999999999999999999\n")]).unwrap_err();
+    let problems =
+        read(&[("10.toml", "[service.web]\nport = 99999999999999999999999\n")]).unwrap_err();
     assert_eq!((problems.len(), problems[0].line), (1, Some(2)), "{problems:?}");
 }
 
@@ -362,14 +371,14 @@ fn process_settings_are_parsed_and_validated() {
 #[test]
 fn terraform_generated_config_is_valid() {
     let terraform = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../terraform");
-    let text = |file: &str| fs::read_to_string(terraform.join(file)).expect("read the Terraform fixture");
+    let text =
+        |file: &str| fs::read_to_string(terraform.join(file)).expect("read the Terraform fixture");
     // The host-specific keys, which Terraform does not write.
-    let host =
-        "[agent]\nhost = \"h1\"\nstate_dir = \"/var/lib/deployinator\"\nadvertise = \"10.0.0.1:7100\"\n";
+    let host = "[agent]\nhost = \"h1\"\nstate_dir = \"/var/lib/deployinator\"\nadvertise = \"10.0.0.1:7100\"\n";
     let fleet = text("fleet/tests/fleet.toml");
     let service = text("service/tests/service.toml");
-    let settings =
-        read(&[("host", host), ("fleet", &fleet), ("service", &service)]).expect("valid configuration");
+    let settings = read(&[("host", host), ("fleet", &fleet), ("service", &service)])
+        .expect("valid configuration");
     assert_eq!(settings.services[&"web".parse().unwrap()].secrets.len(), 2);
     let nix = text("fleet/tests/nix.toml");
     read(&[("host", host), ("fleet", &fleet), ("nix", &nix)]).expect("valid configuration");
@@ -386,8 +395,10 @@ fn command_must_be_relative_and_hook_absolute() {
         ("command = []", "the program first"),
         ("before_migrate = ['backup']", "must be an absolute path"),
     ] {
-        let files =
-            [("1.toml".into(), crate::EXAMPLE.into()), ("2.toml".into(), format!("[service.web]\n{line}"))];
+        let files = [
+            ("1.toml".into(), crate::EXAMPLE.into()),
+            ("2.toml".into(), format!("[service.web]\n{line}")),
+        ];
         let error = format!("{:?}", crate::parse("dir", &files).unwrap_err());
         assert!(error.contains(problem), "{line}: {error}");
     }

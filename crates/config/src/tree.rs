@@ -26,9 +26,9 @@ pub(crate) enum Content {
 impl Node {
     pub(crate) fn new(file: &Rc<str>, value: Value) -> Self {
         let content = match value {
-            Value::Table(table) => {
-                Content::Table(table.into_iter().map(|(key, value)| (key, Self::new(file, value))).collect())
-            }
+            Value::Table(table) => Content::Table(
+                table.into_iter().map(|(key, value)| (key, Self::new(file, value))).collect(),
+            ),
             value => Content::Value(value),
         };
         Self { file: Rc::clone(file), content }
@@ -39,7 +39,10 @@ impl Node {
         match &self.content {
             Content::Value(value) => drop(keys.insert(name.to_owned(), value.to_string())),
             Content::Table(table) => table.iter().for_each(|(key, node)| {
-                node.flatten(&if name.is_empty() { key.clone() } else { format!("{name}.{key}") }, keys);
+                node.flatten(
+                    &if name.is_empty() { key.clone() } else { format!("{name}.{key}") },
+                    keys,
+                );
             }),
         }
     }
@@ -82,8 +85,8 @@ fn read(file: &str, text: &str, sink: &Sink) -> Option<Table> {
         });
         return None;
     }
-    // The recovering parser finds multiple errors, but its output is unreliable, so only the errors are used. One
-    // mistake can cause several of them, so report at most one per line.
+    // The recovering parser finds multiple errors, but its output is unreliable, so only the errors
+    // are used. One mistake can cause several of them, so report at most one per line.
     let (_, mut errors) = DeTable::parse_recoverable(text);
     let table = match (errors.is_empty(), toml::from_str(text)) {
         (true, Ok(table)) => return Some(table),

@@ -31,7 +31,9 @@ pub(crate) fn text(value: &Value) -> Result<String, String> {
 pub(crate) fn texts(value: &Value) -> Result<Vec<String>, String> {
     match value {
         Value::Array(items) => items.iter().map(text).collect(),
-        other => Err(format!("must be a list of strings, such as [\"a\", \"b\"], not {}", kind(other))),
+        other => {
+            Err(format!("must be a list of strings, such as [\"a\", \"b\"], not {}", kind(other)))
+        }
     }
 }
 
@@ -52,25 +54,39 @@ where
             .ok()
             .filter(|number| range.contains(number))
             .ok_or_else(|| format!("must be {} to {}", range.start(), range.end())),
-        other => {
-            Err(format!("must be a whole number, {} to {}, not {}", range.start(), range.end(), kind(other)))
-        }
+        other => Err(format!(
+            "must be a whole number, {} to {}, not {}",
+            range.start(),
+            range.end(),
+            kind(other)
+        )),
     }
 }
 
 /// Parses a duration such as "1m 30s" within `range`.
-pub(crate) fn duration(range: RangeInclusive<Duration>) -> impl FnOnce(&Value) -> Result<Duration, String> {
+pub(crate) fn duration(
+    range: RangeInclusive<Duration>,
+) -> impl FnOnce(&Value) -> Result<Duration, String> {
     move |value| {
         let Value::String(text) = value else {
-            return Err(format!("must be a string with a unit, such as \"5s\", not {}", kind(value)));
+            return Err(format!(
+                "must be a string with a unit, such as \"5s\", not {}",
+                kind(value)
+            ));
         };
         let duration = humantime::parse_duration(text).map_err(|_| {
-            format!("{text:?} is not a duration; use a value such as \"500ms\", \"5s\" or \"1m 30s\"")
+            format!(
+                "{text:?} is not a duration; use a value such as \"500ms\", \"5s\" or \"1m 30s\""
+            )
         })?;
         if range.contains(&duration) {
             return Ok(duration);
         }
-        Err(format!("must be {} to {}", format_duration(*range.start()), format_duration(*range.end())))
+        Err(format!(
+            "must be {} to {}",
+            format_duration(*range.start()),
+            format_duration(*range.end())
+        ))
     }
 }
 
@@ -82,7 +98,9 @@ pub(crate) fn format_duration(duration: Duration) -> String {
 /// Parses a typed identifier.
 pub(crate) fn name<T: FromStr<Err = InvalidId>>(value: &Value) -> Result<T, String> {
     match value {
-        Value::String(text) => text.parse().map_err(|invalid: InvalidId| invalid.problem.to_owned()),
+        Value::String(text) => {
+            text.parse().map_err(|invalid: InvalidId| invalid.problem.to_owned())
+        }
         other => Err(format!("must be a quoted string, not {}", kind(other))),
     }
 }
@@ -92,7 +110,8 @@ pub(crate) fn label(value: &Value) -> Result<String, String> {
     name::<model::ServiceName>(value).map(String::from)
 }
 
-/// Parses an IP address and port. Rejects port 0, because peers could not discover an ephemeral port.
+/// Parses an IP address and port. Rejects port 0, because peers could not discover an ephemeral
+/// port.
 pub(crate) fn address(value: &Value) -> Result<SocketAddr, String> {
     let address: SocketAddr = text(value)?
         .trim()
@@ -106,9 +125,9 @@ pub(crate) fn one_of<T: Copy, const N: usize>(
     choices: [(&'static str, T); N],
 ) -> impl FnOnce(&Value) -> Result<T, String> {
     move |value| {
-        let found = value
-            .as_str()
-            .and_then(|text| choices.iter().find(|(keyword, _)| keyword.eq_ignore_ascii_case(text.trim())));
+        let found = value.as_str().and_then(|text| {
+            choices.iter().find(|(keyword, _)| keyword.eq_ignore_ascii_case(text.trim()))
+        });
         let list = || choices.map(|(keyword, _)| format!("{keyword:?}")).join(" or ");
         found.map(|(_, choice)| *choice).ok_or_else(|| format!("must be {}", list()))
     }
@@ -122,7 +141,10 @@ pub(crate) fn expand_home(path: &str) -> Result<String, String> {
 fn expand(path: &str, home: Option<&Path>) -> Result<String, String> {
     let Some(rest) = path.strip_prefix('~') else { return Ok(path.to_owned()) };
     if !rest.is_empty() && !rest.starts_with('/') {
-        return Err("`~` stands only for the agent's own home directory; write `~/…` or the full path".into());
+        return Err(
+            "`~` stands only for the agent's own home directory; write `~/…` or the full path"
+                .into(),
+        );
     }
     match home.filter(|home| home.is_absolute()).and_then(Path::to_str) {
         Some("/") if rest.is_empty() => Ok("/".into()),
@@ -136,9 +158,11 @@ fn expand(path: &str, home: Option<&Path>) -> Result<String, String> {
 
 /// Parses a program and its arguments.
 pub(crate) fn command(value: &Value) -> Result<Vec<String>, String> {
-    let expected = "must be a list of strings, the program first, such as [\"/usr/bin/check\", \"--deep\"]";
+    let expected =
+        "must be a list of strings, the program first, such as [\"/usr/bin/check\", \"--deep\"]";
     let Value::Array(argv) = value else { return Err(format!("{expected}, not {}", kind(value))) };
-    let argv: Option<Vec<String>> = argv.iter().map(|arg| arg.as_str().map(str::to_owned)).collect();
+    let argv: Option<Vec<String>> =
+        argv.iter().map(|arg| arg.as_str().map(str::to_owned)).collect();
     let mut argv = argv.ok_or(expected)?;
     if argv.iter().any(|arg| arg.contains('\0')) {
         return Err("must not contain a NUL byte".into());
@@ -148,14 +172,16 @@ pub(crate) fn command(value: &Value) -> Result<Vec<String>, String> {
     Ok(argv)
 }
 
-/// Parses a command that the agent runs outside any release, where a relative path has no meaning. Also expands `~/` in
-/// the arguments, as a shell would.
+/// Parses a command that the agent runs outside any release, where a relative path has no meaning.
+/// Also expands `~/` in the arguments, as a shell would.
 pub(crate) fn host_command(value: &Value) -> Result<Vec<String>, String> {
     let argv = command(value)?;
     if argv[0].contains('/') && !argv[0].starts_with('/') {
         return Err("the program must be an absolute path, or a name to look up in PATH".into());
     }
-    argv.into_iter().map(|arg| if arg.starts_with("~/") { expand_home(&arg) } else { Ok(arg) }).collect()
+    argv.into_iter()
+        .map(|arg| if arg.starts_with("~/") { expand_home(&arg) } else { Ok(arg) })
+        .collect()
 }
 
 /// Parses the timeout of a [`host_command`].

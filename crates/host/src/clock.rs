@@ -1,4 +1,5 @@
-//! Clocks and timers. Durations use the boot-time clock, which counts during suspend and cannot be set.
+//! Clocks and timers. Durations use the boot-time clock, which counts during suspend and cannot be
+//! set.
 
 use std::{
     sync::LazyLock,
@@ -23,13 +24,17 @@ pub fn now() -> Timestamp {
 #[must_use]
 pub fn wall() -> WallTime {
     WallTime(
-        u64::try_from(since_epoch().as_millis()).unwrap_or(u64::MAX).saturating_add_signed(test_skew_ms()),
+        u64::try_from(since_epoch().as_millis())
+            .unwrap_or(u64::MAX)
+            .saturating_add_signed(test_skew_ms()),
     )
 }
 
-/// The clock skew that a test asks for, in milliseconds, since the system has no per-process wall clock. Always 0 in a release build.
+/// The clock skew that a test asks for, in milliseconds, since the system has no per-process wall
+/// clock. Always 0 in a release build.
 fn test_skew_ms() -> i64 {
-    let skew = cfg!(debug_assertions).then(|| std::env::var("DEPLOYINATOR_WRONG_CLOCK_MS").ok()).flatten();
+    let skew =
+        cfg!(debug_assertions).then(|| std::env::var("DEPLOYINATOR_WRONG_CLOCK_MS").ok()).flatten();
     skew.and_then(|ms| ms.parse().ok()).unwrap_or_default()
 }
 
@@ -46,10 +51,12 @@ pub async fn sleep_until(moment: Option<Timestamp>) {
     }
 }
 
-/// Sleeps until the next multiple of `period`, shifted by an offset that is random for each process. Without the offset, hosts that
-/// start together would all call the leader at the same moment.
+/// Sleeps until the next multiple of `period`, shifted by an offset that is random for each
+/// process. Without the offset, hosts that start together would all call the leader at the same
+/// moment.
 pub async fn tick(period: Duration) {
-    static OFFSET: LazyLock<Duration> = LazyLock::new(|| Duration::from_millis(rand::random::<u32>().into()));
+    static OFFSET: LazyLock<Duration> =
+        LazyLock::new(|| Duration::from_millis(rand::random::<u32>().into()));
     tokio::time::sleep(until_next_tick(period, Duration::from_millis(now().0) + *OFFSET)).await;
 }
 
@@ -67,8 +74,9 @@ mod tests {
 
     #[test]
     fn next_tick_is_aligned_and_in_the_future() {
-        let wait =
-            |period, since| until_next_tick(Duration::from_millis(period), Duration::from_millis(since));
+        let wait = |period, since| {
+            until_next_tick(Duration::from_millis(period), Duration::from_millis(since))
+        };
         let waits = [wait(500, 7_300), wait(1_000, 7_300), wait(2_000, 7_300), wait(500, 7_500)];
         assert_eq!(waits, [200, 700, 700, 500].map(Duration::from_millis));
     }

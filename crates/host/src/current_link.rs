@@ -1,7 +1,7 @@
 //! Maintains `STATE_DIR/current/SERVICE`, a link to the service's current release.
 //!
-//! The link moves only when a change has succeeded. If it moved earlier, a cron job that uses the link could run a
-//! broken or unsigned release.
+//! The link moves only when a change has succeeded. If it moved earlier, a cron job that uses the
+//! link could run a broken or unsigned release.
 
 use std::{
     fs::{self, Permissions},
@@ -16,8 +16,8 @@ use crate::driver::World;
 
 pub(crate) const FOLDER: &str = "current";
 
-/// Points the link at the ledger's serving release, or removes it if there is none or it is below the schema floor.
-/// A failure must not stop the service, and is retried at the next ledger write.
+/// Points the link at the ledger's serving release, or removes it if there is none or it is below
+/// the schema floor. A failure must not stop the service, and is retried at the next ledger write.
 pub(crate) fn update(world: &World, service: &ServiceName, ledger: &Ledger) {
     let directories = &world.context.directories;
     let assigned = world.context.assignments.borrow().clone();

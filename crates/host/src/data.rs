@@ -1,8 +1,9 @@
-//! Finds a service's persistent folders in `data/SERVICE`, and the data that a release leaves unused.
+//! Finds a service's persistent folders in `data/SERVICE`, and the data that a release leaves
+//! unused.
 //!
-//! A folder is stored under the name that a release first gave it. `/app/storage` in an image and `storage` in a
-//! directory release are *aliases*: if only one of them exists, both names lead to it. Persistent folders are never
-//! moved or merged.
+//! A folder is stored under the name that a release first gave it. `/app/storage` in an image and
+//! `storage` in a directory release are *aliases*: if only one of them exists, both names lead to
+//! it. Persistent folders are never moved or merged.
 
 use std::{
     collections::BTreeSet,
@@ -19,7 +20,8 @@ use crate::writable::Folders;
 pub(crate) const FOLDER: &str = "data";
 /// The prefix of the agent's own entries.
 const RESERVED: &str = ".deployinator-";
-/// The directory that keeps, per release, the `writable` folders that an earlier release declared `persistent`.
+/// The directory that keeps, per release, the `writable` folders that an earlier release declared
+/// `persistent`.
 const RETAINED: &str = ".deployinator-writable";
 /// The links to the folders that other services of an image share with this one.
 pub(crate) const SHARED: &str = ".deployinator-shared";
@@ -29,7 +31,8 @@ const PLACEHOLDERS: [&str; 3] = [".keep", ".gitkeep", ".gitignore"];
 const MAX_EMPTY_FOLDERS: usize = 1000;
 pub(crate) const MAX_LINKS: usize = 40;
 
-/// One service's persistent folders on this host. In its methods, `names` is the `persistent` list of a release.
+/// One service's persistent folders on this host. In its methods, `names` is the `persistent` list
+/// of a release.
 pub struct Data<'a> {
     dir: PathBuf,
     /// An image's working directory, which decides between several aliases.
@@ -54,7 +57,8 @@ impl<'a> Data<'a> {
         Self { working_directory, ..self }
     }
 
-    /// A view of this service's links to other services' folders. Their names are resolved with the same alias rules.
+    /// A view of this service's links to other services' folders. Their names are resolved with the
+    /// same alias rules.
     #[must_use]
     pub fn shared(&self) -> Self {
         Self { dir: self.dir.join(SHARED), working_directory: self.working_directory }
@@ -67,7 +71,8 @@ impl<'a> Data<'a> {
     /// Like [`Self::locate`], but with `container = {}` the folder may be another service's.
     #[must_use]
     pub fn locate_for(&self, definition: &Definition, name: &Path) -> PathBuf {
-        let shared = self.shared_target(&definition.persistent, name).filter(|_| definition.container);
+        let shared =
+            self.shared_target(&definition.persistent, name).filter(|_| definition.container);
         shared.unwrap_or_else(|| self.locate(&definition.persistent, name))
     }
 
@@ -82,7 +87,8 @@ impl<'a> Data<'a> {
         self.candidates(names, name).pop_first().unwrap_or_else(|| self.path_of(name))
     }
 
-    /// Why a release cannot have these persistent folders: a name is ambiguous, or a new folder would hide data.
+    /// Why a release cannot have these persistent folders: a name is ambiguous, or a new folder
+    /// would hide data.
     pub(crate) fn obstacle(&self, names: &[PathBuf]) -> Option<String> {
         let mut claimed = BTreeSet::new();
         names.iter().filter(|name| self.exact(name).is_none()).find_map(|name| {
@@ -105,9 +111,11 @@ impl<'a> Data<'a> {
     pub fn dropped(&self, before: &[PathBuf], after: &[PathBuf]) -> Vec<DroppedFolder> {
         let added: Vec<&PathBuf> = after.iter().filter(|name| !before.contains(name)).collect();
         let dropped = before.iter().filter_map(|name| {
-            let path = Some(self.locate(before, name)).filter(|path| self.is_unused(after, path))?;
-            let successor =
-                added.iter().find(|other| added.len() == 1 || other.file_name() == name.file_name());
+            let path =
+                Some(self.locate(before, name)).filter(|path| self.is_unused(after, path))?;
+            let successor = added
+                .iter()
+                .find(|other| added.len() == 1 || other.file_name() == name.file_name());
             Some(DroppedFolder {
                 name: name.clone(),
                 path,
@@ -124,8 +132,8 @@ impl<'a> Data<'a> {
         stored.filter(|path| self.is_unused(names, path)).collect()
     }
 
-    /// The location of a writable folder that covers a previously persistent one. The service may still treat it as
-    /// persistent, so it must outlive its release.
+    /// The location of a writable folder that covers a previously persistent one. The service may
+    /// still treat it as persistent, so it must outlive its release.
     pub(crate) fn retained_writable(
         &self,
         names: &[PathBuf],
@@ -143,8 +151,8 @@ impl<'a> Data<'a> {
         Some(self.dir.join(RETAINED)).filter(|path| path.exists() && has_data(path))
     }
 
-    /// Rescues an old release's mirror from deletion by moving it into [`RETAINED`], if the service has written files
-    /// in it at a path that another release declares persistent.
+    /// Rescues an old release's mirror from deletion by moving it into [`RETAINED`], if the service
+    /// has written files in it at a path that another release declares persistent.
     pub(crate) fn preserve_mirror(&self, mirror: &Path) -> io::Result<()> {
         let mirror = mirror.canonicalize()?;
         let mirror_data = Self { dir: mirror.clone(), working_directory: None };
@@ -152,7 +160,8 @@ impl<'a> Data<'a> {
             mirror_data.stored().filter(|it| it.is_absolute() && it != Path::new("/tmp")).collect();
         let mut folders = self.stored().flat_map(|name| {
             let mounts = image_folders.iter().filter(|target| overlaps(target, &name));
-            let mounts: Vec<PathBuf> = mounts.map(|target| mirror.join(flat_name(target))).collect();
+            let mounts: Vec<PathBuf> =
+                mounts.map(|target| mirror.join(flat_name(target))).collect();
             mounts.into_iter().chain(name.is_relative().then(|| mirror.join(name)))
         });
         // The release's own files are read-only.
@@ -160,11 +169,14 @@ impl<'a> Data<'a> {
             entry.metadata().map_or(true, |file| file.is_file() && !file.permissions().readonly())
         };
         if !folders.any(|it| {
-            it.is_dir() && it.canonicalize().is_ok_and(|real| real == it) && has_file(&it, is_written)
+            it.is_dir()
+                && it.canonicalize().is_ok_and(|real| real == it)
+                && has_file(&it, is_written)
         }) {
             return Ok(());
         }
-        let destination = self.dir.join(RETAINED).join(mirror.file_name().unwrap_or_default()).join("mirror");
+        let destination =
+            self.dir.join(RETAINED).join(mirror.file_name().unwrap_or_default()).join("mirror");
         Folders::create_parents(&destination)?;
         fs::rename(&mirror, &destination).map_err(|error| {
             io::Error::new(
@@ -182,12 +194,14 @@ impl<'a> Data<'a> {
         path.exists() && !self.is_used(names, path) && has_data(path)
     }
 
-    /// Whether `path` overlaps one of these folders. An operator's link may lead to a part of another folder.
+    /// Whether `path` overlaps one of these folders. An operator's link may lead to a part of
+    /// another folder.
     #[must_use]
     pub fn is_used(&self, names: &[PathBuf], path: &Path) -> bool {
         let used = names.iter().flat_map(|name| self.candidates(names, name));
         let mut used = used.filter_map(|it| it.canonicalize().ok());
-        path.canonicalize().is_ok_and(|path| used.any(|it| it.starts_with(&path) || path.starts_with(it)))
+        path.canonicalize()
+            .is_ok_and(|path| used.any(|it| it.starts_with(&path) || path.starts_with(it)))
     }
 
     /// The existing folders that a name can mean.
@@ -196,7 +210,8 @@ impl<'a> Data<'a> {
             return [path].into();
         }
         let taken: Vec<PathBuf> = names.iter().filter_map(|other| self.exact(other)).collect();
-        let aliases = self.stored().filter(|other| is_alias(name, other)).filter_map(|it| self.existing(&it));
+        let aliases =
+            self.stored().filter(|other| is_alias(name, other)).filter_map(|it| self.existing(&it));
         let mut found: BTreeSet<PathBuf> = aliases.filter(|path| !taken.contains(path)).collect();
         if found.len() > 1 {
             found.retain(|path| has_data(path));
@@ -211,15 +226,18 @@ impl<'a> Data<'a> {
     /// The relative name for an absolute one in an image, and the reverse.
     fn other_spelling(&self, name: &Path) -> Option<PathBuf> {
         let directory = self.working_directory?;
-        let other = name.strip_prefix(directory).map_or_else(|_| directory.join(name), Path::to_owned);
+        let other =
+            name.strip_prefix(directory).map_or_else(|_| directory.join(name), Path::to_owned);
         other.file_name().is_some().then_some(other)
     }
 
-    /// The path stored under `name`, if it exists. Follows symlinks only within this service's data directory.
+    /// The path stored under `name`, if it exists. Follows symlinks only within this service's data
+    /// directory.
     fn existing(&self, name: &Path) -> Option<PathBuf> {
         let first = Some(self.path_of(name)).filter(|path| path.symlink_metadata().is_ok());
         let follow = |path: &PathBuf| {
-            Some(self.dir.join(path.read_link().ok()?)).filter(|target| target.parent() == Some(&self.dir))
+            Some(self.dir.join(path.read_link().ok()?))
+                .filter(|target| target.parent() == Some(&self.dir))
         };
         std::iter::successors(first, follow).take(MAX_LINKS).last()
     }
@@ -230,13 +248,14 @@ impl<'a> Data<'a> {
         names.filter(|name| !name.starts_with(RESERVED)).map(|name| name.replace('+', "/").into())
     }
 
-    /// Returns an error message if the new folder `name` contains, or is inside, an existing persistent folder. The new
-    /// folder starts empty, and so would hide that folder's data.
+    /// Returns an error message if the new folder `name` contains, or is inside, an existing
+    /// persistent folder. The new folder starts empty, and so would hide that folder's data.
     fn hidden_data(&self, name: &Path) -> Option<String> {
-        let spellings: Vec<PathBuf> = self.other_spelling(name).into_iter().chain([name.into()]).collect();
-        let other = self
-            .stored()
-            .find(|other| spellings.iter().any(|it| other.starts_with(it) || it.starts_with(other)))?;
+        let spellings: Vec<PathBuf> =
+            self.other_spelling(name).into_iter().chain([name.into()]).collect();
+        let other = self.stored().find(|other| {
+            spellings.iter().any(|it| other.starts_with(it) || it.starts_with(other))
+        })?;
         Some(format!(
             "the new persistent folder {} would hide the data in {}; keep the old entry, or create {} on each host with the data that it needs",
             name.display(),
@@ -282,7 +301,8 @@ pub(crate) fn link_to_other_service(state: &Path, path: &Path) -> Option<PathBuf
     path.read_link().ok().filter(|target| target.starts_with(state.join(FOLDER)))
 }
 
-/// Whether a tree has a matching entry other than a folder. Returns true if it cannot be searched completely.
+/// Whether a tree has a matching entry other than a folder. Returns true if it cannot be searched
+/// completely.
 fn has_file(root: &Path, matches: impl Fn(&DirEntry) -> bool) -> bool {
     let mut pending = vec![root.to_owned()];
     let mut count = 0;

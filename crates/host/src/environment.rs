@@ -13,15 +13,20 @@ use crate::images::Image;
 pub(crate) const NIXOS_BIN: &str = "/run/current-system/sw/bin";
 
 const USUAL_PATH: &str = "/usr/local/bin:/usr/bin:/bin";
-/// Tells programs on NixOS where to find the locales and time zones that other systems have in `/usr`. The values are
-/// links into the running system, because a Nix store path could be garbage-collected while a service uses it.
-const NIXOS_VARIABLES: [(&str, &str); 2] =
-    [("LOCALE_ARCHIVE", "/run/current-system/sw/lib/locale/locale-archive"), ("TZDIR", "/etc/zoneinfo")];
+/// Tells programs on NixOS where to find the locales and time zones that other systems have in
+/// `/usr`. The values are links into the running system, because a Nix store path could be
+/// garbage-collected while a service uses it.
+const NIXOS_VARIABLES: [(&str, &str); 2] = [
+    ("LOCALE_ARCHIVE", "/run/current-system/sw/lib/locale/locale-archive"),
+    ("TZDIR", "/etc/zoneinfo"),
+];
 
-/// The variable with the folder in which a release runs. For a release with writable folders, that is its mirror.
+/// The variable with the folder in which a release runs. For a release with writable folders, that
+/// is its mirror.
 pub(crate) const ROOT_VARIABLE: &str = "DEPLOYINATOR_ROOT";
 
-/// The variables that describe the host's own files. Any other source overrides them, and they never enter an image.
+/// The variables that describe the host's own files. Any other source overrides them, and they
+/// never enter an image.
 fn host_defaults(nixos_bin: &Path) -> BTreeMap<String, String> {
     if !nixos_bin.is_dir() {
         return BTreeMap::from([("PATH".to_owned(), USUAL_PATH.to_owned())]);
@@ -48,8 +53,8 @@ pub(crate) fn common_variables(
     environment
 }
 
-/// A checksum by which the leader notices hosts whose variables differ. It is too short to recover a value from. `None`
-/// if an environment file is unusable.
+/// A checksum by which the leader notices hosts whose variables differ. It is too short to recover
+/// a value from. `None` if an environment file is unusable.
 #[must_use]
 pub fn variables_digest(configured: &config::Service) -> Option<u32> {
     let mut variables = configured.environment.clone();
@@ -69,7 +74,11 @@ pub(crate) struct ReleaseVariables {
 }
 
 impl ReleaseVariables {
-    pub(crate) fn new(settings: &config::Settings, name: &ServiceName, service: &config::Service) -> Self {
+    pub(crate) fn new(
+        settings: &config::Settings,
+        name: &ServiceName,
+        service: &config::Service,
+    ) -> Self {
         let nix_store = match &settings.store {
             config::Store::Nix(nix) => Some(nix.store_dir.clone()),
             config::Store::Directory { .. } => None,
@@ -82,7 +91,8 @@ impl ReleaseVariables {
         }
     }
 
-    /// Checks that the fleet's record of a release matches its files. An older agent, or a cache, may have misreported them.
+    /// Checks that the fleet's record of a release matches its files. An older agent, or a cache,
+    /// may have misreported them.
     pub(crate) fn check_schema(&self, release: &Release, root: &Path) -> Result<(), String> {
         match (manifest::schema_of(root, self.nix_store.as_deref()), release.schema) {
             (Ok(actual), pushed) if actual == pushed => Ok(()),
@@ -100,19 +110,21 @@ impl ReleaseVariables {
         }
     }
 
-    /// Like [`Self::check_schema`], for the definition. A signature covers only the release's files, so this check is
-    /// what ties the recorded definition to the signature.
+    /// Like [`Self::check_schema`], for the definition. A signature covers only the release's
+    /// files, so this check is what ties the recorded definition to the signature.
     pub(crate) fn check_definition(&self, release: &Release, root: &Path) -> Result<(), String> {
         if release.id.is_image()
             && manifest::definition_of(root, None).is_ok_and(|it| it == release.definition)
         {
-            let migrates = release.definition.as_deref().is_some_and(model::definition::Definition::migrates);
+            let migrates =
+                release.definition.as_deref().is_some_and(model::definition::Definition::migrates);
             if release.migrates == migrates {
                 return Ok(());
             }
         }
         let manifest = manifest::read(root, self.nix_store.as_deref());
-        let actual = manifest.as_ref().map_err(Clone::clone).and_then(manifest::Manifest::application);
+        let actual =
+            manifest.as_ref().map_err(Clone::clone).and_then(manifest::Manifest::application);
         match (actual, &release.definition) {
             (Ok(Some(actual)), Some(pushed))
                 if actual.matches(pushed) && (release.migrates || !pushed.migrates()) =>
@@ -131,8 +143,8 @@ impl ReleaseVariables {
         }
     }
 
-    /// Returns the result of [`common_variables`] on top of an image's variables. The image keeps its `PATH`, unless
-    /// the host sets one.
+    /// Returns the result of [`common_variables`] on top of an image's variables. The image keeps
+    /// its `PATH`, unless the host sets one.
     pub(crate) fn over_image(
         &self,
         common: &BTreeMap<String, String>,
@@ -169,6 +181,9 @@ mod tests {
         let on_nixos = host_defaults(Path::new("/proc"));
         assert_eq!(on_nixos["PATH"], "/usr/local/bin:/usr/bin:/bin:/proc");
         assert_eq!(Vec::from_iter(on_nixos.keys()), ["LOCALE_ARCHIVE", "PATH", "TZDIR"]);
-        assert!(on_nixos.keys().all(|name| is_host_default(name)), "a host default would leak into images");
+        assert!(
+            on_nixos.keys().all(|name| is_host_default(name)),
+            "a host default would leak into images"
+        );
     }
 }

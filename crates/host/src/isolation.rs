@@ -1,7 +1,8 @@
 //! Keeps applications on one host from reading each other's releases and folders.
 //!
-//! The ACLs deny only the accounts of other services, so web servers and cron can still read the `current` link. They
-//! are set on directories that the agent owns, so a service cannot expose its files by changing their modes.
+//! The ACLs deny only the accounts of other services, so web servers and cron can still read the
+//! `current` link. They are set on directories that the agent owns, so a service cannot expose its
+//! files by changing their modes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,8 +23,8 @@ static NOTICE: Mutex<Option<String>> = Mutex::new(None);
 /// A service, and an account that it has or had.
 type User = (ServiceName, u32);
 
-/// Updates all ACLs. `starting` is a service and the release that it is about to run, which its ledger may not list
-/// yet. Does blocking I/O.
+/// Updates all ACLs. `starting` is a service and the release that it is about to run, which its
+/// ledger may not list yet. Does blocking I/O.
 pub fn update(settings: &Settings, starting: Option<(&ServiceName, &ReleaseId)>) {
     let error = set_acls(settings, starting).err();
     *NOTICE.lock().unwrap_or_else(PoisonError::into_inner) = error.map(|error| {
@@ -49,7 +50,8 @@ fn set_acls(settings: &Settings, starting: Option<(&ServiceName, &ReleaseId)>) -
             allowed.entry(folder).or_default().extend(access.folder_readers(&service));
         }
     }
-    // A shared persistent folder is a link to that of another service, which may have left the host.
+    // A shared persistent folder is a link to that of another service, which may have left the
+    // host.
     for (service, folder) in entries::<ServiceName>(&settings.agent.state_dir.join(data::FOLDER)) {
         for (_, target) in entries::<String>(&folder) {
             for (_, users) in allowed.iter_mut().filter(|(other, _)| target.starts_with(other)) {
@@ -63,7 +65,10 @@ fn set_acls(settings: &Settings, starting: Option<(&ServiceName, &ReleaseId)>) -
         if let Err(error) = deny(&path, &(&all - &users))
             && error.kind() != io::ErrorKind::NotFound
         {
-            result = Err(io::Error::new(error.kind(), format!("set the ACL of {}: {error}", path.display())));
+            result = Err(io::Error::new(
+                error.kind(),
+                format!("set the ACL of {}: {error}", path.display()),
+            ));
         }
     }
     result
@@ -84,21 +89,33 @@ impl<'a> Access<'a> {
         starting: Option<(&ServiceName, &ReleaseId)>,
     ) -> Self {
         let agent = rustix::process::geteuid().as_raw();
-        let staged = store.users().into_iter().map(|(release, users)| (release, users.into_iter().collect()));
-        let mut access =
-            Self { settings, accounts: BTreeMap::new(), users: staged.collect(), current: BTreeMap::new() };
+        let staged = store
+            .users()
+            .into_iter()
+            .map(|(release, users)| (release, users.into_iter().collect()));
+        let mut access = Self {
+            settings,
+            accounts: BTreeMap::new(),
+            users: staged.collect(),
+            current: BTreeMap::new(),
+        };
         for (name, service) in settings.services.iter().filter(|_| settings.services.len() > 1) {
-            let login = account::resolve(service.programs.user.as_deref(), service.programs.group.as_deref());
+            let login = account::resolve(
+                service.programs.user.as_deref(),
+                service.programs.group.as_deref(),
+            );
             let uid = login.ok().flatten().map_or(agent, |login| login.account.uid);
             if uid != agent && uid != 0 {
                 access.accounts.insert(name, uid);
             }
-            let ledger =
-                ledger::load(&ledger::service_dir(&settings.agent.state_dir, name)).unwrap_or_default();
+            let ledger = ledger::load(&ledger::service_dir(&settings.agent.state_dir, name))
+                .unwrap_or_default();
             let next = starting.filter(|(service, _)| *service == name).map(|(_, release)| release);
             let current = next.or(ledger.front_release().map(|it| &it.id));
             access.current.extend(current.map(|release| (name, release.clone())));
-            for release in ledger.release_history().chain(ledger.releases().map(|it| &it.id)).chain(next) {
+            for release in
+                ledger.release_history().chain(ledger.releases().map(|it| &it.id)).chain(next)
+            {
                 access.users.entry(release.clone()).or_default().insert((name.clone(), uid));
             }
         }
@@ -107,20 +124,28 @@ impl<'a> Access<'a> {
 
     /// The accounts of a service, and of the services in its `readable_by`.
     fn accounts_of(&self, name: &ServiceName) -> Vec<u32> {
-        let admitted = self.settings.services.get(name).into_iter().flat_map(|service| &service.readable_by);
+        let admitted =
+            self.settings.services.get(name).into_iter().flat_map(|service| &service.readable_by);
         admitted.chain([name]).filter_map(|service| self.accounts.get(service).copied()).collect()
     }
 
     fn release_readers(&self, release: &ReleaseId) -> BTreeSet<u32> {
         let users = self.users.get(release).into_iter().flatten();
-        users.flat_map(|(service, uid)| self.accounts_of(service).into_iter().chain([*uid])).collect()
+        users
+            .flat_map(|(service, uid)| self.accounts_of(service).into_iter().chain([*uid]))
+            .collect()
     }
 
-    /// The accounts that may read a service's folders. They include the other users of its current release, which
-    /// belong to the same application. Sharing an earlier release does not count: it may have been pushed by mistake.
+    /// The accounts that may read a service's folders. They include the other users of its current
+    /// release, which belong to the same application. Sharing an earlier release does not
+    /// count: it may have been pushed by mistake.
     fn folder_readers(&self, name: &ServiceName) -> BTreeSet<u32> {
-        let same_application =
-            self.current.get(name).and_then(|release| self.users.get(release)).into_iter().flatten();
+        let same_application = self
+            .current
+            .get(name)
+            .and_then(|release| self.users.get(release))
+            .into_iter()
+            .flatten();
         let own = self.users.values().flatten().filter(|(service, _)| service == name);
         same_application.chain(own).map(|(_, uid)| *uid).chain(self.accounts_of(name)).collect()
     }

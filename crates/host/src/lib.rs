@@ -1,12 +1,14 @@
-//! Stages, verifies, starts, probes and stops the services of one host, and manages their secrets, images and data.
+//! Stages, verifies, starts, probes and stops the services of one host, and manages their secrets,
+//! images and data.
 //!
-//! [`driver`] runs the host machine of `model`, and performs its effects through the ports that [`wiring`] assembles.
+//! [`driver`] runs the host machine of `model`, and performs its effects through the ports that
+//! [`wiring`] assembles.
 //!
-//! `model` chooses each step. This crate determines how it runs: `resolved` merges the host's settings with the
-//! release's definition, image and secrets.
+//! `model` chooses each step. This crate determines how it runs: `resolved` merges the host's
+//! settings with the release's definition, image and secrets.
 //!
-//! Out of scope: networking between agents. Assignments arrive through a channel, and reports leave through
-//! [`driver::Reporter`].
+//! Out of scope: networking between agents. Assignments arrive through a channel, and reports leave
+//! through [`driver::Reporter`].
 
 pub mod checks;
 pub mod clock;

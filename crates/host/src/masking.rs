@@ -1,7 +1,7 @@
 //! Masks the values of secrets and environment files in program output, before it leaves the host.
 //!
-//! Old output may contain a value that has since been rotated, so values are remembered while the agent runs. They are
-//! never written to disk.
+//! Old output may contain a value that has since been rotated, so values are remembered while the
+//! agent runs. They are never written to disk.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -21,17 +21,24 @@ const MIN_VALUE_BYTES: usize = 8;
 const EDGE_BYTES: usize = 4;
 /// Shorter excerpts cannot have been truncated.
 const UNCUT_BYTES: usize = 200;
-/// The limit on the total size of remembered values that are no longer in any file. Current values are not limited.
+/// The limit on the total size of remembered values that are no longer in any file. Current values
+/// are not limited.
 const MAX_ROTATED_BYTES: usize = 1 << 20;
 
-/// The masks of each service. They are kept apart: a program could guess another service's secret from what is masked in its own output.
+/// The masks of each service. They are kept apart: a program could guess another service's secret
+/// from what is masked in its own output.
 #[derive(Default)]
 pub struct ServiceMasks(Mutex<BTreeMap<ServiceName, Masks>>);
 
 impl ServiceMasks {
     /// The masks of one service.
     pub fn of(&self, service: &ServiceName) -> Masks {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(service.clone()).or_default().clone()
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .entry(service.clone())
+            .or_default()
+            .clone()
     }
 }
 
@@ -62,10 +69,11 @@ impl Masks {
 
     /// Adds the current values of these files, and returns all values seen so far.
     pub fn add_files(&self, files: &[EnvironmentFile]) -> Arc<Mask> {
-        // Read each file separately: a value that a later file overrides is secret too, and a broken file must not
-        // hide the others.
+        // Read each file separately: a value that a later file overrides is secret too, and a
+        // broken file must not hide the others.
         for file in files {
-            let variables = supervisor::environment::read(std::slice::from_ref(file)).unwrap_or_default();
+            let variables =
+                supervisor::environment::read(std::slice::from_ref(file)).unwrap_or_default();
             let values: Vec<String> = variables.into_values().collect();
             let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             if !values.is_empty() && known.current.get(&file.path) != Some(&values) {
@@ -132,23 +140,33 @@ impl Mask {
 
     /// The values that `other` does not have, if there are any.
     pub(crate) fn without(&self, other: &Self) -> Option<Self> {
-        Some(Self::of(self.parts.difference(&other.parts).cloned())).filter(|rest| !rest.parts.is_empty())
+        Some(Self::of(self.parts.difference(&other.parts).cloned()))
+            .filter(|rest| !rest.parts.is_empty())
     }
 
     /// The ranges to mask, in order and without overlaps.
     pub(crate) fn find(&self, text: &str, is_cut: bool) -> Vec<Range<usize>> {
         // A DFA would need hundreds of bytes for each byte of a value.
-        let build =
-            || AhoCorasick::builder().kind(Some(AhoCorasickKind::ContiguousNFA)).build(&self.parts).ok();
+        let build = || {
+            AhoCorasick::builder()
+                .kind(Some(AhoCorasickKind::ContiguousNFA))
+                .build(&self.parts)
+                .ok()
+        };
         let mut found: Vec<Range<usize>> = match self.searcher.get_or_init(build) {
-            Some(searcher) => searcher.find_overlapping_iter(text).map(|found| found.range()).collect(),
+            Some(searcher) => {
+                searcher.find_overlapping_iter(text).map(|found| found.range()).collect()
+            }
             None => std::iter::once(0..text.len()).collect(),
         };
         if is_cut {
             // A cut within a character leaves replacement characters.
             let is_cut_artifact = |letter| letter == char::REPLACEMENT_CHARACTER || letter == '\n';
             let start = text.len() - text.trim_start_matches(is_cut_artifact).len();
-            let edges = self.parts.iter().flat_map(|value| edges(text.trim_matches(is_cut_artifact), value));
+            let edges = self
+                .parts
+                .iter()
+                .flat_map(|value| edges(text.trim_matches(is_cut_artifact), value));
             found.extend(edges.map(|range| start + range.start..start + range.end));
         }
         merge(found)
@@ -168,15 +186,21 @@ pub(crate) fn merge(mut ranges: Vec<Range<usize>>) -> Vec<Range<usize>> {
     ranges
 }
 
-/// The ranges where `text` begins with a suffix of `value`, ends with a prefix of it, or is from its middle.
+/// The ranges where `text` begins with a suffix of `value`, ends with a prefix of it, or is from
+/// its middle.
 fn edges(text: &str, value: &str) -> impl Iterator<Item = Range<usize>> {
     let lengths = || (EDGE_BYTES..value.len().min(text.len() + 1)).rev();
     let middle = (text.len() >= EDGE_BYTES && value.contains(text)).then_some(text.len());
     let head = middle.or_else(|| {
-        lengths().find(|length| value.get(value.len() - length..).is_some_and(|end| text.starts_with(end)))
+        lengths().find(|length| {
+            value.get(value.len() - length..).is_some_and(|end| text.starts_with(end))
+        })
     });
-    let tail = lengths().find(|length| value.get(..*length).is_some_and(|start| text.ends_with(start)));
-    head.map(|length| 0..length).into_iter().chain(tail.map(|length| text.len() - length..text.len()))
+    let tail =
+        lengths().find(|length| value.get(..*length).is_some_and(|start| text.ends_with(start)));
+    head.map(|length| 0..length)
+        .into_iter()
+        .chain(tail.map(|length| text.len() - length..text.len()))
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
-//! Blocks a service from EC2's metadata service, and so from the instance's credentials. An nftables rule matches the
-//! service's user and the user ids of its containers.
+//! Blocks a service from EC2's metadata service, and so from the instance's credentials. An
+//! nftables rule matches the service's user and the user ids of its containers.
 //!
-//! The rule has its own table, which other firewalls leave alone unless they flush everything. It is reinstalled
-//! periodically for that case.
+//! The rule has its own table, which other firewalls leave alone unless they flush everything. It
+//! is reinstalled periodically for that case.
 
 use std::{
     fs, io,
@@ -22,7 +22,8 @@ use crate::images::Images;
 /// How long the rule may be missing after a firewall has flushed it.
 pub(crate) const RENEW_INTERVAL: Duration = Duration::from_secs(30);
 const NFT_TIMEOUT: Duration = Duration::from_secs(10);
-/// A copy of the rule in the service's directory. Its presence shows that a rule must be removed when the setting changes.
+/// A copy of the rule in the service's directory. Its presence shows that a rule must be removed
+/// when the setting changes.
 const SCRIPT: &str = "metadata.nft";
 
 /// The rule of one service.
@@ -76,7 +77,8 @@ impl MetadataRule {
         let table = &self.table;
         let Some(user) = self.user.clone() else {
             // A leftover rule must not keep the service down.
-            if self.script.exists() && nft(&format!("add table {table}; delete table {table}")).await.is_ok()
+            if self.script.exists()
+                && nft(&format!("add table {table}; delete table {table}")).await.is_ok()
             {
                 let _ = fs::remove_file(&self.script);
             }
@@ -84,18 +86,27 @@ impl MetadataRule {
             return Ok(());
         };
         self.install(user).await.map_err(|error| {
-            let why = format!("{error}; this requires root and the nft program from the nftables package");
-            Fault::new(FaultKind::Permanent, "block the metadata service, as metadata = false requires", why)
+            let why = format!(
+                "{error}; this requires root and the nft program from the nftables package"
+            );
+            Fault::new(
+                FaultKind::Permanent,
+                "block the metadata service, as metadata = false requires",
+                why,
+            )
         })?;
         *installed = Some(Instant::now());
         Ok(())
     }
 
     async fn install(&self, user: String) -> io::Result<()> {
-        let login = tokio::task::spawn_blocking(move || account::resolve(Some(&user), None)).await?;
+        let login =
+            tokio::task::spawn_blocking(move || account::resolve(Some(&user), None)).await?;
         let uid = login.map_err(io::Error::other)?.map_or(0, |login| login.account.uid);
         if uid == 0 {
-            return Err(io::Error::other("the service runs as root, so the rule would block the agent too"));
+            return Err(io::Error::other(
+                "the service runs as root, so the rule would block the agent too",
+            ));
         }
         let table = &self.table;
         // The set only grows: after `user` changes, the old process still runs as the old user.
@@ -112,7 +123,9 @@ impl MetadataRule {
             for address in ["ip daddr 169.254.169.254", "ip6 daddr fd00:ec2::254"] {
                 let first = ids.start;
                 let last = ids.end - 1;
-                script += &format!("add rule {table} metadata {address} meta skuid {first}-{last} reject\n");
+                script += &format!(
+                    "add rule {table} metadata {address} meta skuid {first}-{last} reject\n"
+                );
             }
         }
         nft(&script).await?;
@@ -127,8 +140,9 @@ impl MetadataRule {
 /// Runs the commands as one transaction.
 async fn nft(commands: &str) -> io::Result<()> {
     let output = Command::new("nft").arg(commands).stdin(Stdio::null()).kill_on_drop(true).output();
-    let output =
-        timeout(NFT_TIMEOUT, output).await?.map_err(|error| io::Error::other(format!("run nft: {error}")))?;
+    let output = timeout(NFT_TIMEOUT, output)
+        .await?
+        .map_err(|error| io::Error::other(format!("run nft: {error}")))?;
     let stderr = String::from_utf8_lossy(&output.stderr);
     if output.status.success() {
         Ok(())

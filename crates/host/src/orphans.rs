@@ -8,18 +8,21 @@ use std::{
 use config::Settings;
 use model::orphan_notice;
 
-/// The deepest keeper directories below a service's directory are those of additional instances on side B.
+/// The deepest keeper directories below a service's directory are those of additional instances on
+/// side B.
 const MAX_DEPTH: usize = 4;
 
 /// The names and directories of services that are not in the configuration.
 pub fn removed(settings: &Settings) -> impl Iterator<Item = (String, PathBuf)> {
-    let entries = fs::read_dir(settings.agent.state_dir.join("services")).into_iter().flatten().flatten();
-    let named = entries.filter_map(|entry| Some((entry.file_name().into_string().ok()?, entry.path())));
+    let entries =
+        fs::read_dir(settings.agent.state_dir.join("services")).into_iter().flatten().flatten();
+    let named =
+        entries.filter_map(|entry| Some((entry.file_name().into_string().ok()?, entry.path())));
     named.filter(|(name, _)| !settings.services.keys().any(|known| known.as_str() == name))
 }
 
-/// Stops the check responders of removed services, to free their ports. A removed service that is still running keeps
-/// its responder, so that it stays in the balancer.
+/// Stops the check responders of removed services, to free their ports. A removed service that is
+/// still running keeps its responder, so that it stays in the balancer.
 pub fn retire_responders(settings: &Settings) {
     for (_, dir) in removed(settings).filter(|(_, dir)| running_pid(dir).is_none()) {
         crate::responder::retire(&dir);
@@ -28,8 +31,9 @@ pub fn retire_responders(settings: &Settings) {
 
 /// One message for each removed service, with the command that deletes it.
 pub fn notices(settings: &Settings) -> Vec<String> {
-    let notice =
-        |(name, dir): (String, PathBuf)| orphan_notice::text(&name, &settings.agent.host, running_pid(&dir));
+    let notice = |(name, dir): (String, PathBuf)| {
+        orphan_notice::text(&name, &settings.agent.host, running_pid(&dir))
+    };
     let mut notices: Vec<String> = removed(settings).map(notice).collect();
     notices.sort();
     notices

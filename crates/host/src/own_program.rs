@@ -11,12 +11,17 @@ pub(crate) const RUNNING: &str = "/proc/self/exe";
 /// The suffix that the kernel adds to the path of an unlinked file.
 const DELETED: &[u8] = b" (deleted)";
 
-/// The file that this program was started from, or its replacement. Falls back to `/proc/self/exe` if neither exists.
+/// The file that this program was started from, or its replacement. Falls back to `/proc/self/exe`
+/// if neither exists.
 pub fn current_exe() -> PathBuf {
-    std::env::current_exe().ok().and_then(|reported| file(&reported)).unwrap_or_else(|| RUNNING.into())
+    std::env::current_exe()
+        .ok()
+        .and_then(|reported| file(&reported))
+        .unwrap_or_else(|| RUNNING.into())
 }
 
-/// The executable for keepers and check responders: `deployinatord-keeper` if it is installed, or else this program.
+/// The executable for keepers and check responders: `deployinatord-keeper` if it is installed, or
+/// else this program.
 pub(crate) fn keeper() -> PathBuf {
     sibling("deployinatord-keeper").unwrap_or_else(current_exe)
 }
@@ -52,6 +57,10 @@ mod tests {
         assert_eq!(file(&path).as_ref(), Some(&path));
         assert_eq!(file(&reported).as_ref(), Some(&path), "the file was replaced");
         fs::write(&reported, "").unwrap();
-        assert_eq!(file(&reported).as_ref(), Some(&reported), "the suffix is part of the file name");
+        assert_eq!(
+            file(&reported).as_ref(),
+            Some(&reported),
+            "the suffix is part of the file name"
+        );
     }
 }

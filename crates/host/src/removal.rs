@@ -20,11 +20,13 @@ use tokio::{
 };
 
 use crate::{
-    checks::service::directories, current_link, images::Images, ledger, metadata_firewall::MetadataRule,
-    orphans, responder, runs, secrets, state_file::FileError, store::HostStore, wiring, writable,
+    checks::service::directories, current_link, images::Images, ledger,
+    metadata_firewall::MetadataRule, orphans, responder, runs, secrets, state_file::FileError,
+    store::HostStore, wiring, writable,
 };
 
-/// How long commands started with the `run` command may take to end, beyond the service's grace period.
+/// How long commands started with the `run` command may take to end, beyond the service's grace
+/// period.
 const RUN_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -78,7 +80,11 @@ pub async fn remove(
     })
 }
 
-async fn stop_keepers(service: &ServiceName, dir: &Path, grace: Duration) -> Result<(), SupervisorError> {
+async fn stop_keepers(
+    service: &ServiceName,
+    dir: &Path,
+    grace: Duration,
+) -> Result<(), SupervisorError> {
     let mut stops = JoinSet::new();
     for dir in orphans::keepers(dir) {
         let keeper = wiring::keeper(service, u64::MAX, dir, None);
@@ -111,12 +117,19 @@ fn unshared_releases(
 ) -> Result<BTreeSet<ReleaseId>, RemovalError> {
     let mut staged = Isolation::lock(&directories(settings).releases).users();
     staged.retain(|_, users| users.contains_key(service));
-    let own: BTreeSet<_> =
-        assigned.releases.iter().chain(ledger.release_history()).chain(staged.keys()).cloned().collect();
+    let own: BTreeSet<_> = assigned
+        .releases
+        .iter()
+        .chain(ledger.release_history())
+        .chain(staged.keys())
+        .cloned()
+        .collect();
 
-    let mut needed = runs::releases_in_use(&settings.agent.state_dir).map_err(RemovalError::Runs)?;
+    let mut needed =
+        runs::releases_in_use(&settings.agent.state_dir).map_err(RemovalError::Runs)?;
     needed.extend(assigned.keep.iter().cloned());
-    // Also keep the releases of other removed services, which may still be running unknown to the fleet.
+    // Also keep the releases of other removed services, which may still be running unknown to the
+    // fleet.
     for (_, dir) in orphans::removed(settings).filter(|(name, _)| name != service.as_str()) {
         needed.extend(ledger::load(&dir)?.releases().map(|release| release.id.clone()));
     }

@@ -1,6 +1,8 @@
-//! Restarts services when the agent itself cannot run, such as after a reboot with a full disk or with unusable TLS files.
+//! Restarts services when the agent itself cannot run, such as after a reboot with a full disk or
+//! with unusable TLS files.
 //!
-//! Only the release that last served is started, and only if nothing is running. This needs neither the fleet nor a writable disk.
+//! Only the release that last served is started, and only if nothing is running. This needs neither
+//! the fleet nor a writable disk.
 
 use std::{fs, path::Path};
 
@@ -20,7 +22,8 @@ use crate::wiring::{self, HostContext, Wiring};
 pub async fn start_stopped(host_context: &HostContext<'_>) -> Vec<ServiceName> {
     let mut started = Vec::new();
     let mut services: Vec<_> = host_context.settings.services.iter().collect();
-    // There is no wait for dependencies: a service that starts too early is restarted by its keeper.
+    // There is no wait for dependencies: a service that starts too early is restarted by its
+    // keeper.
     services.sort_by_key(|(_, configured)| configured.after.len());
     for (service, configured) in services {
         match rescue_one(host_context, service, configured).await {
@@ -59,13 +62,18 @@ async fn rescue_one(
         read_settings: None,
     };
     // Skip the signature guard: a host needs no signatures for the release that it already serves.
-    let (worlds, _) = wiring::build(host_context, (service, configured), (&dir, &ledger), None, &wiring)
-        .map_err(|it| message(&it))?;
-    let world = worlds.second.as_ref().filter(|_| ledger.front() == Side::B).unwrap_or(&worlds.first);
+    let (worlds, _) =
+        wiring::build(host_context, (service, configured), (&dir, &ledger), None, &wiring)
+            .map_err(|it| message(&it))?;
+    let world =
+        worlds.second.as_ref().filter(|_| ledger.front() == Side::B).unwrap_or(&worlds.first);
     let observed = world.supervisor.observe().await.map_err(|error| message(&error))?;
     let observed = observed.side(ledger.front());
-    let folder =
-        configured.programs.working_directory.clone().unwrap_or_else(|| world.resolver().root(release));
+    let folder = configured
+        .programs
+        .working_directory
+        .clone()
+        .unwrap_or_else(|| world.resolver().root(release));
     if !observed.nothing_runs() || runs_unrecorded(service, &folder) {
         return Ok(false);
     }
@@ -80,15 +88,19 @@ async fn rescue_one(
     Ok(true)
 }
 
-/// Whether the service has a process that no keeper knows about. That happens if a keeper is killed after starting the
-/// process, but before recording it.
+/// Whether the service has a process that no keeper knows about. That happens if a keeper is killed
+/// after starting the process, but before recording it.
 fn runs_unrecorded(service: &ServiceName, folder: &Path) -> bool {
     let variable = format!("DEPLOYINATOR_SERVICE={service}");
     let folder = folder.canonicalize().ok();
-    fs::read_dir("/proc").into_iter().flatten().flatten().map(|process| process.path()).any(|process| {
-        let environment = || fs::read(process.join("environ")).unwrap_or_default();
-        fs::read_link(process.join("cwd")).ok() == folder
-            && environment().split(|byte| *byte == 0).any(|it| it == variable.as_bytes())
-            && !environment().split(|byte| *byte == 0).any(|it| it.starts_with(b"DEPLOYINATOR_RUN="))
-    })
+    fs::read_dir("/proc").into_iter().flatten().flatten().map(|process| process.path()).any(
+        |process| {
+            let environment = || fs::read(process.join("environ")).unwrap_or_default();
+            fs::read_link(process.join("cwd")).ok() == folder
+                && environment().split(|byte| *byte == 0).any(|it| it == variable.as_bytes())
+                && !environment()
+                    .split(|byte| *byte == 0)
+                    .any(|it| it.starts_with(b"DEPLOYINATOR_RUN="))
+        },
+    )
 }

@@ -1,5 +1,5 @@
-//! Merges a host's settings, a release, its image and its secrets into the service that runs. Starts, probes and checks
-//! all use the result, so they cannot disagree.
+//! Merges a host's settings, a release, its image and its secrets into the service that runs.
+//! Starts, probes and checks all use the result, so they cannot disagree.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,11 +25,12 @@ pub(crate) struct ResolvedService {
     pub(crate) release: Release,
     /// The release's files in the store.
     pub(crate) staged: PathBuf,
-    /// The release's definition of the service, without the keys that the host's configuration overrides.
+    /// The release's definition of the service, without the keys that the host's configuration
+    /// overrides.
     pub(crate) definition: Definition,
     pub(crate) tasks: Tasks,
-    /// The host's settings, completed by the definition and the image. The last environment file has the release's
-    /// secrets.
+    /// The host's settings, completed by the definition and the image. The last environment file
+    /// has the release's secrets.
     pub(crate) programs: Programs,
     /// The variables of the image, the manifest and the host. Environment files override them.
     pub(crate) variables: BTreeMap<String, String>,
@@ -39,7 +40,8 @@ pub(crate) struct ResolvedService {
 /// Where a release's programs run.
 #[derive(Debug, Clone)]
 pub(crate) enum Runtime {
-    /// `root` is the staged release, or its mirror if it has writable folders or assets. A start creates the mirror.
+    /// `root` is the staged release, or its mirror if it has writable folders or assets. A start
+    /// creates the mirror.
     Host { root: PathBuf },
     /// The release is an image, whether or not its definition sets `container`.
     Container(Box<Image>),
@@ -80,7 +82,11 @@ pub(crate) struct Resolver {
 }
 
 impl Resolver {
-    pub(crate) fn new(settings: &Settings, name: &ServiceName, configured: &config::Service) -> Self {
+    pub(crate) fn new(
+        settings: &Settings,
+        name: &ServiceName,
+        configured: &config::Service,
+    ) -> Self {
         Self {
             service: Some(name.clone()),
             host_keys: configured.host_keys.clone(),
@@ -92,7 +98,11 @@ impl Resolver {
     }
 
     /// Resolves the release whose files are in `staged`. Writes nothing.
-    pub(crate) fn resolve(&self, release: &Release, staged: &Path) -> Result<ResolvedService, ResolveError> {
+    pub(crate) fn resolve(
+        &self,
+        release: &Release,
+        staged: &Path,
+    ) -> Result<ResolvedService, ResolveError> {
         let host = self.host_only(release);
         let mut definition = self.definition(release)?;
         let tasks = Tasks::of(release).map_err(ResolveError::Definition)?;
@@ -107,7 +117,8 @@ impl Resolver {
                 variables = self.release_variables.over_image(&variables, image);
             }
         }
-        // A release without a schema has no variables, or was pushed through an agent that ignored its manifest.
+        // A release without a schema has no variables, or was pushed through an agent that ignored
+        // its manifest.
         if release.schema.is_some() {
             variables = self.release_variables.add_to(&variables, staged)?;
         }
@@ -122,11 +133,14 @@ impl Resolver {
         })
     }
 
-    /// Resolves the service for running programs that belong to the host. Only the secrets come from the release.
+    /// Resolves the service for running programs that belong to the host. Only the secrets come
+    /// from the release.
     pub(crate) fn host_only(&self, release: &Release) -> ResolvedService {
         let mut programs = self.programs.clone();
         if let (Some(service), Some(version)) = (&self.service, release.secrets) {
-            programs.environment_files.push(Store::of(&self.directories.state, service).file(version));
+            programs
+                .environment_files
+                .push(Store::of(&self.directories.state, service).file(version));
         }
         ResolvedService {
             release: release.clone(),
@@ -144,7 +158,8 @@ impl Resolver {
         self.directories.releases.join(release.id.as_str())
     }
 
-    /// The directory in which the service runs a release: the release itself, its mirror, or its unpacked image.
+    /// The directory in which the service runs a release: the release itself, its mirror, or its
+    /// unpacked image.
     pub(crate) fn root(&self, release: &Release) -> PathBuf {
         match self.images(release) {
             Some(images) => images.root(&release.id),
@@ -152,9 +167,15 @@ impl Resolver {
         }
     }
 
-    pub(crate) fn runtime(&self, release: &Release, staged: &Path) -> Result<Runtime, ResolveError> {
+    pub(crate) fn runtime(
+        &self,
+        release: &Release,
+        staged: &Path,
+    ) -> Result<Runtime, ResolveError> {
         let Some(images) = self.images(release) else {
-            return Ok(Runtime::Host { root: self.mirror(release).unwrap_or_else(|| staged.to_owned()) });
+            return Ok(Runtime::Host {
+                root: self.mirror(release).unwrap_or_else(|| staged.to_owned()),
+            });
         };
         if !images.root(&release.id).exists() {
             return Err(ResolveError::NotUnpacked);
@@ -181,7 +202,8 @@ impl Resolver {
 }
 
 impl ResolvedService {
-    /// The program and its arguments. For a release that runs in a mirror, the mirror must already exist.
+    /// The program and its arguments. For a release that runs in a mirror, the mirror must already
+    /// exist.
     pub(crate) fn argv(&self, program: Program<'_>) -> Result<Vec<String>, CommandError> {
         let command = self.command(program);
         match &self.runtime {
@@ -190,13 +212,17 @@ impl ResolvedService {
             Runtime::Container(_) if command.is_none() && !matches!(program, Program::Serve) => {
                 Err(CommandError::Missing)
             }
-            Runtime::Container(image) => manifest::image_argv(&image.config, &self.definition, command),
+            Runtime::Container(image) => {
+                manifest::image_argv(&image.config, &self.definition, command)
+            }
         }
     }
 
     fn command<'a>(&'a self, program: Program<'a>) -> Option<&'a [String]> {
         match program {
-            Program::Serve => self.programs.command.as_deref().or(self.definition.command.as_deref()),
+            Program::Serve => {
+                self.programs.command.as_deref().or(self.definition.command.as_deref())
+            }
             Program::Migrate => self.tasks.migrate.as_deref(),
             Program::Contract => self.tasks.contract.as_deref(),
             Program::Other(args) => Some(args),
@@ -220,14 +246,18 @@ impl ResolvedService {
 
     pub(crate) fn working_directory(&self) -> PathBuf {
         match &self.runtime {
-            Runtime::Host { root } => self.programs.working_directory.as_ref().unwrap_or(root).clone(),
+            Runtime::Host { root } => {
+                self.programs.working_directory.as_ref().unwrap_or(root).clone()
+            }
             Runtime::Container(image) => image.config.working_directory.clone(),
         }
     }
 
-    /// The `PATH` of the service's programs. Skips files that cannot be read, such as secrets that are yet to arrive.
+    /// The `PATH` of the service's programs. Skips files that cannot be read, such as secrets that
+    /// are yet to arrive.
     pub(crate) fn search_path(&self) -> String {
-        let in_file = |file| supervisor::environment::read(slice::from_ref(file)).ok()?.remove("PATH");
+        let in_file =
+            |file| supervisor::environment::read(slice::from_ref(file)).ok()?.remove("PATH");
         let from_files = self.programs.environment_files.iter().rev().find_map(in_file);
         from_files.or_else(|| self.variables.get("PATH").cloned()).unwrap_or_default()
     }

@@ -1,4 +1,5 @@
-//! Builds a service's check responder from its settings, and passes it the probes that only the agent can run.
+//! Builds a service's check responder from its settings, and passes it the probes that only the
+//! agent can run.
 
 use std::{net::SocketAddr, path::Path, sync::Arc};
 
@@ -11,8 +12,9 @@ use crate::own_program;
 /// The responder's subdirectory in its service's directory.
 const DIRECTORY: &str = "responder";
 
-/// Opens the responder of the service whose directory is `dir`. If the service has no `check` balancer, stops any
-/// leftover responder and returns `None`. `is_site` only affects what `status` reports.
+/// Opens the responder of the service whose directory is `dir`. If the service has no `check`
+/// balancer, stops any leftover responder and returns `None`. `is_site` only affects what `status`
+/// reports.
 pub fn open(
     configured: &config::Service,
     dir: &Path,
@@ -23,7 +25,8 @@ pub fn open(
         retire(dir);
         return None;
     };
-    let instances = |first: u16| (0..configured.instances).map(move |number| first.saturating_add(number));
+    let instances =
+        |first: u16| (0..configured.instances).map(move |number| first.saturating_add(number));
     let first = configured.address.port();
     let second = ledger.sides.as_ref().map(|sides| sides.port).or(configured.beside);
     let front = second.filter(|_| ledger.front() == Side::B).unwrap_or(first);
@@ -48,7 +51,9 @@ pub fn open(
         settings,
         drain: check.drain,
         required: instances(first).collect(),
-        needs_names: configured.instances_at_once.is_some_and(|at_once| at_once < configured.instances),
+        needs_names: configured
+            .instances_at_once
+            .is_some_and(|at_once| at_once < configured.instances),
         is_site,
     })))
 }

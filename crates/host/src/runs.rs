@@ -1,4 +1,5 @@
-//! Starts operators' commands and jobs with a service's release and settings, and limits how many are kept.
+//! Starts operators' commands and jobs with a service's release and settings, and limits how many
+//! are kept.
 
 pub mod jobs;
 
@@ -8,7 +9,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use model::{Fence, Incarnation, Release, ReleaseId, Revision, ServiceName, fleet::Assignment, host::Ledger};
+use model::{
+    Fence, Incarnation, Release, ReleaseId, Revision, ServiceName, fleet::Assignment, host::Ledger,
+};
 use ports::Fault;
 use supervisor::runs::{self, Attachment, Mode, Modes, Request, Run, RunInfo, Status};
 
@@ -60,7 +63,9 @@ pub enum RunError {
     #[error("this host's release is below the minimum schema version")]
     BelowFloor,
     /// The schema floor may have risen while this host was drained.
-    #[error("this host is drained, and has not heard from the leader whether its release may still run")]
+    #[error(
+        "this host is drained, and has not heard from the leader whether its release may still run"
+    )]
     FloorUnknown,
     /// Too many commands are running.
     #[error("{MAX_RUNNING} commands of the service are running on this host, which is the limit")]
@@ -94,13 +99,16 @@ pub async fn start(
     let ledger = ledger::load(&ledger::service_dir(state_dir, service))?;
     let release = choose_release(&ledger, &world.context.assignments.borrow(), service)?;
     let root = world.store.verify(&release.id).await?;
-    let fence = ledger.fence.unwrap_or(Fence { incarnation: Incarnation::default(), revision: Revision(0) });
+    let fence = ledger
+        .fence
+        .unwrap_or(Fence { incarnation: Incarnation::default(), revision: Revision(0) });
     let mut launch =
         world.prepare_launch(fence, &release, root, Purpose::Command(program, arguments)).await?;
     launch.environment.insert("DEPLOYINATOR_RUN".into(), id.clone());
     launch.environment.extend(term.map(|term| ("TERM".into(), term)));
     if utf8 {
-        // The caller's own locale may not be installed here. The service's environment files and `LC_*` override this.
+        // The caller's own locale may not be installed here. The service's environment files and
+        // `LC_*` override this.
         launch.environment.entry("LANG".into()).or_insert_with(|| "C.UTF-8".into());
     }
 
@@ -122,28 +130,31 @@ pub async fn start(
     Ok((run, attachment))
 }
 
-/// Chooses the serving release. During a rollout with downtime no release is serving, so the command runs in the
-/// release being deployed. That lets an operator inspect the database.
+/// Chooses the serving release. During a rollout with downtime no release is serving, so the
+/// command runs in the release being deployed. That lets an operator inspect the database.
 fn choose_release(
     ledger: &Ledger,
     assigned: &Assignment,
     service: &ServiceName,
 ) -> Result<Release, RunError> {
-    let staged = assigned
-        .services
-        .get(service)
-        .and_then(|assignment| assignment.stage.iter().find(|it| assignment.staged.contains(&it.id)));
+    let staged = assigned.services.get(service).and_then(|assignment| {
+        assignment.stage.iter().find(|it| assignment.staged.contains(&it.id))
+    });
     let release = ledger.serving.as_ref().or(staged).ok_or(RunError::NoRelease)?;
     let meets_floor =
         assigned.meets_floor(service, release, ledger.is_idle()).ok_or(RunError::FloorUnknown)?;
     // If the service is stopped here, use the fleet's current secrets, as its next start will.
-    let current = assigned.secrets.get(service).filter(|_| ledger.is_idle() && ledger.serving.is_some());
+    let current =
+        assigned.secrets.get(service).filter(|_| ledger.is_idle() && ledger.serving.is_some());
     let secrets = current.map_or(release.secrets, |it| it.current);
     meets_floor.then(|| release.with_secrets(secrets)).ok_or(RunError::BelowFloor)
 }
 
 /// Deletes the oldest finished runs of each group. Runs without a group are kept.
-fn make_room<G: Ord>(parent: &Path, group_of: impl Fn(&RunInfo) -> Option<G>) -> Result<(), RunError> {
+fn make_room<G: Ord>(
+    parent: &Path,
+    group_of: impl Fn(&RunInfo) -> Option<G>,
+) -> Result<(), RunError> {
     let (running, finished): (Vec<_>, Vec<_>) =
         runs::list(parent)?.into_iter().partition(|(_, it)| it.exit.is_none());
     let mut counts = BTreeMap::new();
@@ -163,10 +174,14 @@ fn make_room<G: Ord>(parent: &Path, group_of: impl Fn(&RunInfo) -> Option<G>) ->
 /// The versions of the secrets that detached commands may still write to their logs.
 pub fn secrets_in_use(service_dir: &Path) -> io::Result<Vec<Fence>> {
     let runs = runs::list(&service_dir.join(FOLDER))?.into_iter().map(|(_, status)| status);
-    Ok(runs.filter(|it| it.about.detached && it.exit.is_none()).filter_map(|it| it.about.secrets).collect())
+    Ok(runs
+        .filter(|it| it.about.detached && it.exit.is_none())
+        .filter_map(|it| it.about.secrets)
+        .collect())
 }
 
-/// The releases of all running commands. Services share the store, so this covers all of them, including removed ones.
+/// The releases of all running commands. Services share the store, so this covers all of them,
+/// including removed ones.
 pub(crate) fn releases_in_use(state_dir: &Path) -> io::Result<BTreeSet<ReleaseId>> {
     let services = match fs::read_dir(state_dir.join("services")) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeSet::new()),
@@ -175,7 +190,9 @@ pub(crate) fn releases_in_use(state_dir: &Path) -> io::Result<BTreeSet<ReleaseId
     let mut releases = BTreeSet::new();
     for service in services {
         let runs = runs::list(&service?.path().join(FOLDER))?;
-        releases.extend(runs.into_iter().filter(|(_, it)| it.exit.is_none()).map(|(_, it)| it.about.release));
+        releases.extend(
+            runs.into_iter().filter(|(_, it)| it.exit.is_none()).map(|(_, it)| it.about.release),
+        );
     }
     Ok(releases)
 }

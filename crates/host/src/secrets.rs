@@ -1,11 +1,13 @@
-//! Reads a service's secrets from AWS before each start, and caches them in a file in memory, never on disk. Those that
-//! the fleet distributes are in [`store`].
+//! Reads a service's secrets from AWS before each start, and caches them in a file in memory, never
+//! on disk. Those that the fleet distributes are in [`store`].
 //!
-//! The keeper reads that file like any other environment file, so it can restart a program by itself, even while AWS is
-//! unreachable. Without root the file is in `/dev/shm`, which systemd empties at an ordinary user's last logout.
+//! The keeper reads that file like any other environment file, so it can restart a program by
+//! itself, even while AWS is unreachable. Without root the file is in `/dev/shm`, which systemd
+//! empties at an ordinary user's last logout.
 //!
-//! Reading many secrets takes up to minutes, because the source limits its rate. So a background task reads them and
-//! caches each value as it arrives. Callers only mark secrets as due, and wait for as long as they can afford.
+//! Reading many secrets takes up to minutes, because the source limits its rate. So a background
+//! task reads them and caches each value as it arrives. Callers only mark secrets as due, and wait
+//! for as long as they can afford.
 
 mod file;
 pub(crate) mod old_logs;
@@ -34,12 +36,14 @@ use tracing::{error, warn};
 
 use self::{file::SecretsFile, schedule::Schedule};
 
-/// Maximum age of the cache for the prestart checks. They run every few seconds while a service is up, and AWS counts
-/// and bills each read.
+/// Maximum age of the cache for the prestart checks. They run every few seconds while a service is
+/// up, and AWS counts and bills each read.
 const MAX_AGE: Duration = Duration::from_secs(300);
-/// Maximum age after a process exits, possibly because a secret was rotated. It limits the calls that a crash loop causes.
+/// Maximum age after a process exits, possibly because a secret was rotated. It limits the calls
+/// that a crash loop causes.
 const MAX_AGE_AFTER_EXIT: Duration = Duration::from_secs(10);
-/// How long a start waits for cached values to be refreshed. It is short, because the host may be out of service.
+/// How long a start waits for cached values to be refreshed. It is short, because the host may be
+/// out of service.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for missing values.
 const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(10);
@@ -58,13 +62,15 @@ struct Reader {
     service: ServiceName,
     source: Arc<dyn SecretSource>,
     cache: SecretsFile,
-    /// Its lock also guards `cache`, so that the schedule and the cache agree on which values are missing.
+    /// Its lock also guards `cache`, so that the schedule and the cache agree on which values are
+    /// missing.
     schedule: watch::Sender<Schedule>,
     wake: Notify,
 }
 
 impl Secrets {
-    /// `state` is the agent's state directory. It separates the secrets of several agents on one machine.
+    /// `state` is the agent's state directory. It separates the secrets of several agents on one
+    /// machine.
     pub(crate) fn new(
         wanted: BTreeMap<String, Secret>,
         source: Arc<dyn SecretSource>,
@@ -78,13 +84,20 @@ impl Secrets {
         )
     }
 
-    fn with_cache(cache: SecretsFile, source: Arc<dyn SecretSource>, service: &ServiceName) -> Self {
-        let schedule = watch::Sender::new(Schedule::new(cache.wanted.values().map(Secret::without_key)));
-        let reader = Reader { service: service.clone(), source, cache, schedule, wake: Notify::new() };
+    fn with_cache(
+        cache: SecretsFile,
+        source: Arc<dyn SecretSource>,
+        service: &ServiceName,
+    ) -> Self {
+        let schedule =
+            watch::Sender::new(Schedule::new(cache.wanted.values().map(Secret::without_key)));
+        let reader =
+            Reader { service: service.clone(), source, cache, schedule, wake: Notify::new() };
         Self { reader: Arc::new(reader), task: OnceLock::new() }
     }
 
-    /// For the prestart checks: refreshes old values in the background, and waits only for missing ones.
+    /// For the prestart checks: refreshes old values in the background, and waits only for missing
+    /// ones.
     ///
     /// # Errors
     /// A secret has no cached value yet. Reading continues.
@@ -94,14 +107,16 @@ impl Secrets {
         self.reader.schedule.borrow().ensure_complete()
     }
 
-    /// Refreshes all values, and waits briefly for the refresh. Keeps waiting for missing values as long as reads make
-    /// progress.
+    /// Refreshes all values, and waits briefly for the refresh. Keeps waiting for missing values as
+    /// long as reads make progress.
     ///
     /// # Errors
     /// A secret could not be read, and has no cached value.
     pub(crate) async fn before_start(&self) -> Result<(), Fault> {
         let began = Instant::now();
-        self.reader.schedule.send_modify(|schedule| schedule.prioritize_until(began + REFRESH_TIMEOUT));
+        self.reader
+            .schedule
+            .send_modify(|schedule| schedule.prioritize_until(began + REFRESH_TIMEOUT));
         self.request(Duration::ZERO)?;
         let missing = || self.reader.schedule.borrow().missing();
         loop {
@@ -173,15 +188,19 @@ impl Reader {
         (secret, answer)
     }
 
-    /// Caches the response. Returns a fault only if an older cached value is used instead; callers report faults of
-    /// missing values.
+    /// Caches the response. Returns a fault only if an older cached value is used instead; callers
+    /// report faults of missing values.
     fn finish(&self, secret: &Secret, answer: Result<String, Fault>) -> Option<Fault> {
         let mut fallback_fault = None;
         self.schedule.send_modify(|schedule| {
             let fault = answer.and_then(|text| self.cache.store(secret, &text)).err();
-            // A fault does not imply a missing value: it may affect only a variable that is already cached.
+            // A fault does not imply a missing value: it may affect only a variable that is already
+            // cached.
             let missing = fault.is_some()
-                && self.cache.missing().map_or(schedule.is_missing(secret), |all| all.contains(secret));
+                && self
+                    .cache
+                    .missing()
+                    .map_or(schedule.is_missing(secret), |all| all.contains(secret));
             schedule.finish(secret, fault.as_ref(), missing);
             fallback_fault = fault.filter(|_| !schedule.is_missing(secret));
         });

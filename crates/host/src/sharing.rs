@@ -1,8 +1,9 @@
-//! Decides which persistent folders the services of an image share. Only services that set `container = {}` share.
+//! Decides which persistent folders the services of an image share. Only services that set
+//! `container = {}` share.
 //!
-//! A shared folder stays in the data directory of the service that had it first. The other services that list it, its
-//! *partners* in this module, get a link in [`Data::shared`]. Their own folders are left alone, so a release without
-//! `container` finds them again.
+//! A shared folder stays in the data directory of the service that had it first. The other services
+//! that list it, its *partners* in this module, get a link in [`Data::shared`]. Their own folders
+//! are left alone, so a release without `container` finds them again.
 
 pub(crate) mod obstacles;
 
@@ -49,28 +50,38 @@ pub(crate) struct Conflict {
 impl Sharing {
     #[must_use]
     pub fn of(release: &Release) -> Self {
-        Self { application: release.application().cloned(), ..Self::from_records(release.services()) }
+        Self {
+            application: release.application().cloned(),
+            ..Self::from_records(release.services())
+        }
     }
 
-    /// Reads the sharing from a staged release. A manifest can name any service, even one of another application, so a
-    /// service counts only if it has unpacked the release or is in `pushed`.
-    pub(crate) fn staged(state: &Path, release: &ReleaseId, pushed: &[ServiceName]) -> io::Result<Self> {
+    /// Reads the sharing from a staged release. A manifest can name any service, even one of
+    /// another application, so a service counts only if it has unpacked the release or is in
+    /// `pushed`.
+    pub(crate) fn staged(
+        state: &Path,
+        release: &ReleaseId,
+        pushed: &[ServiceName],
+    ) -> io::Result<Self> {
         let root = images::staged(state, release.as_str());
         let manifest = manifest::read(&root, None).map_err(io::Error::other)?;
         let Some(application) = manifest.application().map_err(io::Error::other)? else {
             return Ok(Self::default());
         };
         let mut sharing = Self::from_records(application.record.services.iter());
-        sharing
-            .services
-            .retain(|(name, _)| pushed.contains(name) || Images::of(state, name).root(release).exists());
+        sharing.services.retain(|(name, _)| {
+            pushed.contains(name) || Images::of(state, name).root(release).exists()
+        });
         sharing.working_directory =
             Some(ociimage::Config::read(&root).map_err(io::Error::other)?.working_directory);
         sharing.application.clone_from(&application.record.name);
         Ok(sharing)
     }
 
-    fn from_records<'a>(records: impl Iterator<Item = &'a model::definition::ServiceDefinition>) -> Self {
+    fn from_records<'a>(
+        records: impl Iterator<Item = &'a model::definition::ServiceDefinition>,
+    ) -> Self {
         let services = records.filter_map(|record| {
             let definition = Definition::from_keys(&record.keys, &BTreeSet::new()).ok()?;
             definition.container.then(|| (record.name.clone(), definition.persistent))
@@ -82,12 +93,13 @@ impl Sharing {
     #[must_use]
     pub fn partners(&self, service: &ServiceName) -> Vec<(&Path, &ServiceName)> {
         let folders = self.folders_of(service).iter();
-        let users =
-            folders.flat_map(|folder| self.users(folder).map(move |(name, _)| (folder.as_path(), name)));
+        let users = folders
+            .flat_map(|folder| self.users(folder).map(move |(name, _)| (folder.as_path(), name)));
         users.filter(|(_, name)| *name != service).collect()
     }
 
-    /// The services that need the same user ids as `service`: itself and, transitively, all that share folders with it.
+    /// The services that need the same user ids as `service`: itself and, transitively, all that
+    /// share folders with it.
     pub(crate) fn group(&self, service: &ServiceName) -> Vec<&ServiceName> {
         let mut found = BTreeSet::new();
         let mut pending = vec![service];
@@ -102,9 +114,11 @@ impl Sharing {
     /// The owners of the shared folders that exist already.
     pub(crate) fn owners(&self, state: &Path, service: &ServiceName) -> Vec<u32> {
         let names = self.folders_of(service);
-        // If the serving release shares a folder, keep its owner: a service outside this push may still use it.
+        // If the serving release shares a folder, keep its owner: a service outside this push may
+        // still use it.
         let before = serving(state, service).filter(|_| !self.is_other_application(state, service));
-        let has_partners = before.is_some_and(|before| !Self::of(&before).partners(service).is_empty());
+        let has_partners =
+            before.is_some_and(|before| !Self::of(&before).partners(service).is_empty());
         let paths = names.iter().filter_map(|folder| {
             let shared = self.locate(state, service, folder).ok()?;
             shared.or_else(|| has_partners.then(|| self.data(state, service).locate(names, folder)))
@@ -116,14 +130,16 @@ impl Sharing {
         paths.filter_map(|path| Some(path.metadata().ok()?.uid())).collect()
     }
 
-    /// Whether the service runs another application. That is known only if both applications have a name.
+    /// Whether the service runs another application. That is known only if both applications have a
+    /// name.
     fn is_other_application(&self, state: &Path, service: &ServiceName) -> bool {
         let ledger = ledger_of(state, service);
         let theirs = ledger.front_release().and_then(Release::application);
         self.application.as_ref().zip(theirs).is_some_and(|(own, theirs)| own != theirs)
     }
 
-    /// The host path that all services listing `folder` will share. `None` if it is not shared, or does not exist yet.
+    /// The host path that all services listing `folder` will share. `None` if it is not shared, or
+    /// does not exist yet.
     pub(crate) fn locate(
         &self,
         state: &Path,
@@ -136,7 +152,8 @@ impl Sharing {
             let data = self.data(state, user);
             linked.extend(data.shared_target(self.folders_of(user), name));
             let path = data.locate(self.folders_of(user), name);
-            // With a directory release, the service's own folder may itself be a link to another service's.
+            // With a directory release, the service's own folder may itself be a link to another
+            // service's.
             own.push(data::link_to_other_service(state, &path).unwrap_or(path));
         }
         if linked.is_empty() && self.users(folder).all(|(user, _)| user == service) {
@@ -148,15 +165,23 @@ impl Sharing {
             path.symlink_metadata().is_ok()
                 && seen.insert(path.canonicalize().unwrap_or_else(|_| path.clone()))
         });
-        let mut filled = existing.iter().filter(|path| data::has_more_than_placeholders(path)).cloned();
+        let mut filled =
+            existing.iter().filter(|path| data::has_more_than_placeholders(path)).cloned();
         match (filled.next(), filled.next()) {
-            (Some(first), Some(second)) => Err(Conflict { folder: folder.to_owned(), first, second }),
+            (Some(first), Some(second)) => {
+                Err(Conflict { folder: folder.to_owned(), first, second })
+            }
             (only, _) => Ok(only.or_else(|| existing.first().cloned())),
         }
     }
 
     /// Points the service's links at the folders of its partners.
-    pub(crate) fn link(&self, state: &Path, service: &ServiceName, release: &ReleaseId) -> io::Result<()> {
+    pub(crate) fn link(
+        &self,
+        state: &Path,
+        service: &ServiceName,
+        release: &ReleaseId,
+    ) -> io::Result<()> {
         let data = self.data(state, service);
         let names = self.folders_of(service);
         for folder in names {
@@ -185,8 +210,12 @@ impl Sharing {
         self.services.iter().find(|(name, _)| name == service).map_or(&[], |(_, folders)| folders)
     }
 
-    /// The services that list `folder`, each with the path as its definition writes it, relative or absolute.
-    fn users<'a>(&'a self, folder: &'a Path) -> impl Iterator<Item = (&'a ServiceName, &'a PathBuf)> {
+    /// The services that list `folder`, each with the path as its definition writes it, relative or
+    /// absolute.
+    fn users<'a>(
+        &'a self,
+        folder: &'a Path,
+    ) -> impl Iterator<Item = (&'a ServiceName, &'a PathBuf)> {
         let base = self.working_directory.as_deref().unwrap_or(Path::new(""));
         self.services.iter().filter_map(move |(service, names)| {
             Some((service, names.iter().find(|name| base.join(name) == base.join(folder))?))
@@ -211,8 +240,8 @@ fn serving(state: &Path, service: &ServiceName) -> Option<Release> {
     ledger_of(state, service).serving
 }
 
-/// Whether the service runs or has run the release. If so, a conflict between folders must not block the restart or
-/// rollback, and the service keeps its existing folders.
+/// Whether the service runs or has run the release. If so, a conflict between folders must not
+/// block the restart or rollback, and the service keeps its existing folders.
 fn has_run(state: &Path, service: &ServiceName, release: &ReleaseId) -> bool {
     is_serving(state, service, release) || ledger_of(state, service).served_before.contains(release)
 }
@@ -221,10 +250,14 @@ fn is_serving(state: &Path, service: &ServiceName, release: &ReleaseId) -> bool 
     serving(state, service).is_some_and(|serving| serving.id == *release)
 }
 
-/// Names the data that the service will no longer see, because the release adds `container`. The warning is printed
-/// after the host's name.
+/// Names the data that the service will no longer see, because the release adds `container`. The
+/// warning is printed after the host's name.
 #[must_use]
-pub fn key_change_warning(state: &Path, service: &ServiceName, release: &Release) -> Option<String> {
+pub fn key_change_warning(
+    state: &Path,
+    service: &ServiceName,
+    release: &Release,
+) -> Option<String> {
     let before = Definition::of(&serving(state, service)?, service, &BTreeSet::new()).ok()?;
     let after = Definition::of(release, service, &BTreeSet::new()).ok()?;
     if before.container || !after.container {

@@ -1,4 +1,5 @@
-//! Small JSON files that are replaced atomically: after a crash they have either the old or the new content.
+//! Small JSON files that are replaced atomically: after a crash they have either the old or the new
+//! content.
 
 use std::{
     fs, io,

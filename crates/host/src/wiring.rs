@@ -104,9 +104,17 @@ pub fn build(
     {
         return Err(WiringError::SharedPort { service: service.clone(), port });
     }
-    let second =
-        port.map(|port| SideSettings::open(Side::B, at_port(configured, port), instances::beside_dir(dir)));
-    let worlds = worlds(host_context, service, &first, second.transpose()?.as_ref(), (guard, ledger), wiring);
+    let second = port.map(|port| {
+        SideSettings::open(Side::B, at_port(configured, port), instances::beside_dir(dir))
+    });
+    let worlds = worlds(
+        host_context,
+        service,
+        &first,
+        second.transpose()?.as_ref(),
+        (guard, ledger),
+        wiring,
+    );
     worlds.first.track_releases(ledger);
     let setup = Setup {
         has_balancer: worlds.first.balancer.is_some(),
@@ -120,10 +128,17 @@ pub fn build(
     Ok((worlds, setup))
 }
 
-/// The first port of side B, if the service has one. A running process keeps its port, even if the configuration has changed.
-fn second_port(service: &ServiceName, configured: &config::Service, ledger: &Ledger) -> Option<u16> {
+/// The first port of side B, if the service has one. A running process keeps its port, even if the
+/// configuration has changed.
+fn second_port(
+    service: &ServiceName,
+    configured: &config::Service,
+    ledger: &Ledger,
+) -> Option<u16> {
     let used = ledger.sides.as_ref().map(|sides| sides.port);
-    if let Some((used, wanted)) = used.zip(configured.beside).filter(|(used, wanted)| used != wanted) {
+    if let Some((used, wanted)) =
+        used.zip(configured.beside).filter(|(used, wanted)| used != wanted)
+    {
         tracing::warn!(%service, "beside = {wanted} is not applied yet, because port {used} is in use: restart the agent when the service is on its first port");
     }
     used.or(configured.beside)
@@ -155,7 +170,12 @@ impl SideSettings {
     }
 
     fn open(side: Side, configured: config::Service, dir: PathBuf) -> Result<Self, FileError> {
-        Ok(Self { count: Count::open(&dir, usize::from(configured.instances))?, side, configured, dir })
+        Ok(Self {
+            count: Count::open(&dir, usize::from(configured.instances))?,
+            side,
+            configured,
+            dir,
+        })
     }
 }
 
@@ -174,10 +194,13 @@ fn worlds(
         secrets::environment_files(&host_context.settings.agent.state_dir, service, configured);
     let masks = host_context.masks.of(service);
     masks.add_files(&environment_files);
-    masks.add_files(&secrets::store::Store::of(&host_context.settings.agent.state_dir, service).files());
+    masks.add_files(
+        &secrets::store::Store::of(&host_context.settings.agent.state_dir, service).files(),
+    );
     let programs = config::Programs { environment_files, ..configured.programs.clone() };
-    let metadata = MetadataRule::of(service, &programs, &host_context.settings.agent.state_dir, &first.dir)
-        .map(Arc::new);
+    let metadata =
+        MetadataRule::of(service, &programs, &host_context.settings.agent.state_dir, &first.dir)
+            .map(Arc::new);
     let store = host_context.store.used_by(
         service,
         configured,
@@ -198,7 +221,8 @@ fn worlds(
         Supervisors::new(keeper, count.clone(), configured.address.port())
     };
     let first_keepers = keepers(first);
-    let supervisor = SideSupervisor::new(first_keepers.select(Selection::default()), second.map(keepers));
+    let supervisor =
+        SideSupervisor::new(first_keepers.select(Selection::default()), second.map(keepers));
     let definitions = Definitions {
         service: Some(service.clone()),
         host_keys: configured.host_keys.clone(),
@@ -210,17 +234,24 @@ fn worlds(
     let world = |settings @ SideSettings { side, configured, dir, .. }: &SideSettings| {
         let mut environment = environment::common_variables(host, service, configured);
         if second.is_some() {
-            environment.insert("DEPLOYINATOR_SIDE".into(), if *side == Side::A { "a" } else { "b" }.into());
+            environment.insert(
+                "DEPLOYINATOR_SIDE".into(),
+                if *side == Side::A { "a" } else { "b" }.into(),
+            );
         }
         let instances = InstanceAdapters::new(settings, host, (&environment, &programs), wiring);
         let directories = checks::directories(host_context.settings);
-        let mut context =
-            SideContext::new(directories.releases, directories.state, checks::addresses(configured));
+        let mut context = SideContext::new(
+            directories.releases,
+            directories.state,
+            checks::addresses(configured),
+        );
         context.release_variables =
             environment::ReleaseVariables::new(host_context.settings, service, configured);
         context.is_balancer_usable = Arc::clone(&is_balancer_usable);
         context.assignments = wiring.assignments.clone();
-        (context.side, context.keepers) = (*side, configured.programs.holds_socket.then(|| dir.clone()));
+        (context.side, context.keepers) =
+            (*side, configured.programs.holds_socket.then(|| dir.clone()));
         let world = Arc::new(World {
             address: configured.address,
             balancer: instances.balancer(Selection::default()),
@@ -247,10 +278,17 @@ fn worlds(
         });
         (world, instances)
     };
-    let collides = second.is_some_and(|second| first.ports().any(|port| second.ports().contains(&port)));
+    let collides =
+        second.is_some_and(|second| first.ports().any(|port| second.ports().contains(&port)));
     let (first, instances) = world(first);
     let select = instances.into_select(first.clone(), first_keepers);
-    Worlds::new(first, second.map(|second| world(second).0), select, configured.beside.is_none(), collides)
+    Worlds::new(
+        first,
+        second.map(|second| world(second).0),
+        select,
+        configured.beside.is_none(),
+        collides,
+    )
 }
 
 /// The targets and probers of one side's instances.
@@ -269,11 +307,18 @@ impl InstanceAdapters {
         wiring: &Wiring,
     ) -> Self {
         // Until a release sets the port, there is no target to ask about.
+        let balancer = configured
+            .balancer
+            .as_ref()
+            .zip(wiring.balancer)
+            .filter(|_| configured.port().is_some());
         let balancer =
-            configured.balancer.as_ref().zip(wiring.balancer).filter(|_| configured.port().is_some());
-        let balancer = balancer.map(|(settings, make)| make(settings, configured.address.port(), dir));
-        let context =
-            ProbeContext { environment: environment.clone(), programs: programs.clone(), container: None };
+            balancer.map(|(settings, make)| make(settings, configured.address.port(), dir));
+        let context = ProbeContext {
+            environment: environment.clone(),
+            programs: programs.clone(),
+            container: None,
+        };
         Self {
             balancers: balancer.map(|balancer| Balancers::new(balancer, count.clone())),
             target: Target { host: host.clone(), address: configured.address },
@@ -318,7 +363,10 @@ fn secrets_of(
     })
 }
 
-fn make_prober(SideSettings { configured, count, .. }: &SideSettings, wiring: &Wiring) -> MakeProber {
+fn make_prober(
+    SideSettings { configured, count, .. }: &SideSettings,
+    wiring: &Wiring,
+) -> MakeProber {
     let configured = configured.clone();
     let count = count.clone();
     let responder = wiring.responder.clone();
@@ -341,12 +389,18 @@ fn probers(
 }
 
 /// The prober of one instance.
-fn prober(configured: &config::Service, instance: usize, context: &ProbeContext) -> probe::ServiceProber {
+fn prober(
+    configured: &config::Service,
+    instance: usize,
+    context: &ProbeContext,
+) -> probe::ServiceProber {
     let mut context = context.clone();
     let environment = &mut context.environment;
     if configured.port().is_some() {
-        environment
-            .insert("PORT".into(), instances::address_of(configured.address, instance).port().to_string());
+        environment.insert(
+            "PORT".into(),
+            instances::address_of(configured.address, instance).port().to_string(),
+        );
     }
     environment.insert(instances::INSTANCE_VARIABLE.into(), instance.to_string());
     probe::ServiceProber::new(move || context.resolve())
@@ -360,8 +414,12 @@ pub(crate) fn keeper(
     open_files: Option<u64>,
 ) -> KeeperClient {
     let program = own_program::keeper();
-    let command =
-        [program.clone().into_os_string(), "keeper".into(), "--dir".into(), dir.clone().into_os_string()];
+    let command = [
+        program.clone().into_os_string(),
+        "keeper".into(),
+        "--dir".into(),
+        dir.clone().into_os_string(),
+    ];
     KeeperClient::new(supervisor::Options {
         dir,
         keeper_command: command.into(),

@@ -1,11 +1,12 @@
 //! Gives a service writable folders below its release's root, and a home directory.
 //!
-//! Releases are read-only and shared between services, so such a service runs in a *mirror* of its release: a tree of
-//! hard links or copies of the files, plus its own writable folders. Symbolic links would not work, because frameworks
-//! find their root by resolving them. Mounts would need root, and would hide the folders from cron and web servers.
+//! Releases are read-only and shared between services, so such a service runs in a *mirror* of its
+//! release: a tree of hard links or copies of the files, plus its own writable folders. Symbolic
+//! links would not work, because frameworks find their root by resolving them. Mounts would need
+//! root, and would hide the folders from cron and web servers.
 //!
-//! The agent may be root, so it never writes below a folder that the service can write to. It fills each one under a
-//! temporary name, before the service has access.
+//! The agent may be root, so it never writes below a folder that the service can write to. It fills
+//! each one under a temporary name, before the service has access.
 
 pub(crate) mod assets;
 mod image;
@@ -61,19 +62,24 @@ pub(crate) fn remove_mirrors(
     keep: &BTreeSet<ReleaseId>,
 ) -> io::Result<()> {
     let _guard = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
-    let mirrors = fs::read_dir(state.join(MIRRORS).join(service.as_str())).into_iter().flatten().flatten();
+    let mirrors =
+        fs::read_dir(state.join(MIRRORS).join(service.as_str())).into_iter().flatten().flatten();
     let mirrors = mirrors.filter(|entry| entry.file_name() != assets::FOLDER);
     let unused = mirrors.filter(|mirror| !keep.iter().any(|id| mirror.file_name() == id.as_str()));
     let data = Data::of(state, service);
-    // A mirror with a mount point cannot be removed, but must not prevent the removal of the others.
+    // A mirror with a mount point cannot be removed, but must not prevent the removal of the
+    // others.
     let results: Vec<_> = unused
-        .map(|mirror| data.preserve_mirror(&mirror.path()).and_then(|()| remove_tree(&mirror.path())))
+        .map(|mirror| {
+            data.preserve_mirror(&mirror.path()).and_then(|()| remove_tree(&mirror.path()))
+        })
         .collect();
     results.into_iter().collect()
 }
 
 impl Folders<'_> {
-    /// Creates or updates the mirror of the release in `root`, and returns its path. An intact mirror needs no write.
+    /// Creates or updates the mirror of the release in `root`, and returns its path. An intact
+    /// mirror needs no write.
     pub(crate) fn mirror(
         &self,
         release: &Release,
@@ -109,8 +115,9 @@ impl Folders<'_> {
                 }
                 continue;
             }
-            let is_usable =
-                path.metadata().is_ok_and(|metadata| self.uid() == 0 || metadata.uid() == self.uid());
+            let is_usable = path
+                .metadata()
+                .is_ok_and(|metadata| self.uid() == 0 || metadata.uid() == self.uid());
             let moved = self.retain_existing(&path, folder, &release.id, definition);
             if !is_usable {
                 moved?;
@@ -127,8 +134,9 @@ impl Folders<'_> {
 
     /// Why the service cannot use its persistent folders.
     pub(crate) fn obstacle(&self, definition: &Definition) -> Option<String> {
-        let shared =
-            || self.data().shared().obstacle(&definition.persistent).filter(|_| definition.container);
+        let shared = || {
+            self.data().shared().obstacle(&definition.persistent).filter(|_| definition.container)
+        };
         self.data()
             .obstacle(&definition.persistent)
             .or_else(shared)
@@ -163,21 +171,23 @@ impl Folders<'_> {
         self.data().locate_for(definition, folder)
     }
 
-    /// If a persistent folder is stored under another name than the definition uses, adds a link with the definition's
-    /// name, so that later releases and operators find it there.
+    /// If a persistent folder is stored under another name than the definition uses, adds a link
+    /// with the definition's name, so that later releases and operators find it there.
     fn link_aliases(&self, definition: &Definition) {
         for folder in &definition.persistent {
             let alias = self.data().path_of(folder);
             let stored = self.data().locate(&definition.persistent, folder);
             if stored != alias {
-                // Ignore errors: the link may already exist, and it is optional, so a full disk need not fail a start.
+                // Ignore errors: the link may already exist, and it is optional, so a full disk
+                // need not fail a start.
                 let _ = symlink(stored.file_name().unwrap_or_default(), alias);
             }
         }
     }
 
-    /// Moves a writable folder out of the mirror if it covers a path that used to be persistent, as after a rollback.
-    /// Its data then outlives the mirror. If the move fails, the service can still use the folder in place.
+    /// Moves a writable folder out of the mirror if it covers a path that used to be persistent, as
+    /// after a rollback. Its data then outlives the mirror. If the move fails, the service can
+    /// still use the folder in place.
     fn retain_existing(
         &self,
         path: &Path,
@@ -185,8 +195,11 @@ impl Folders<'_> {
         release: &ReleaseId,
         definition: &Definition,
     ) -> io::Result<()> {
-        let Some(metadata) = path.symlink_metadata().ok().filter(Metadata::is_dir) else { return Ok(()) };
-        let Some(retained) = self.data().retained_writable(&definition.persistent, folder, release) else {
+        let Some(metadata) = path.symlink_metadata().ok().filter(Metadata::is_dir) else {
+            return Ok(());
+        };
+        let Some(retained) = self.data().retained_writable(&definition.persistent, folder, release)
+        else {
             return Ok(());
         };
         Self::create_parents(&retained)?;
@@ -203,8 +216,8 @@ impl Folders<'_> {
         symlink(&retained, path).or_else(|error| fs::rename(&retained, path).and(Err(error)))
     }
 
-    /// Returns where to create the writable folder for `path` in the mirror. If the folder must outlive the mirror, it
-    /// goes elsewhere, and `path` becomes a link to it.
+    /// Returns where to create the writable folder for `path` in the mirror. If the folder must
+    /// outlive the mirror, it goes elsewhere, and `path` becomes a link to it.
     fn place_writable(
         &self,
         path: &Path,
@@ -213,25 +226,28 @@ impl Folders<'_> {
         definition: &Definition,
     ) -> io::Result<PathBuf> {
         remove_tree(path)?;
-        let Some(retained) = self.data().retained_writable(&definition.persistent, folder, release) else {
+        let Some(retained) = self.data().retained_writable(&definition.persistent, folder, release)
+        else {
             return Ok(path.to_owned());
         };
         Self::create_parents(&retained)?;
-        // The uid in the name preserves a folder that another account has used with the same release.
+        // The uid in the name preserves a folder that another account has used with the same
+        // release.
         let retained = retained.with_added_extension(self.uid().to_string());
         symlink(&retained, path).map_err(with_path(path))?;
         Ok(retained)
     }
 
-    /// Creates the two levels above `path`. An operator may have replaced them with links to another disk.
+    /// Creates the two levels above `path`. An operator may have replaced them with links to
+    /// another disk.
     pub(crate) fn create_parents(path: &Path) -> io::Result<()> {
         let parents: Vec<&Path> = path.ancestors().skip(1).take(2).collect();
         let mut missing = parents.into_iter().rev().filter(|parent| !parent.is_dir());
         missing.try_for_each(|parent| create_folder(parent, 0o755).map_err(with_path(parent)))
     }
 
-    /// Creates a missing persistent folder. If another service of the release lists the same folder and already has it
-    /// under the same account, links to that folder instead.
+    /// Creates a missing persistent folder. If another service of the release lists the same folder
+    /// and already has it under the same account, links to that folder instead.
     fn create_persistent(
         &self,
         release: &Release,
@@ -253,9 +269,13 @@ impl Folders<'_> {
             .map(|it| &it.name)
             .filter(names_folder)
             .map(|name| Data::of(self.state, name).path_of(folder));
-        match shared.find(|other| fs::metadata(other).is_ok_and(|metadata| metadata.uid() == self.uid())) {
+        match shared
+            .find(|other| fs::metadata(other).is_ok_and(|metadata| metadata.uid() == self.uid()))
+        {
             Some(other) => symlink(other, &path).map_err(with_path(&path))?,
-            None => self.create_service_folder(&path, |draft| copy_subfolders(root, folder, draft))?,
+            None => {
+                self.create_service_folder(&path, |draft| copy_subfolders(root, folder, draft))?
+            }
         }
         atomicfile::sync_parent(&path)
     }
@@ -293,7 +313,8 @@ impl Folders<'_> {
         })
     }
 
-    /// Changes the owner of the contents first, because the service can modify a folder as soon as it owns it.
+    /// Changes the owner of the contents first, because the service can modify a folder as soon as
+    /// it owns it.
     fn chown_to_service(&self, path: &Path) -> io::Result<()> {
         let Some(account) = self.account else { return Ok(()) };
         if path.symlink_metadata()?.is_dir() {
@@ -302,8 +323,8 @@ impl Folders<'_> {
         lchown(path, Some(account.uid), Some(account.gid))
     }
 
-    /// Makes `mirror` match `root`, except for the `excluded` folders. The store replaces files when it repairs a
-    /// release.
+    /// Makes `mirror` match `root`, except for the `excluded` folders. The store replaces files
+    /// when it repairs a release.
     fn link_files(&self, root: &Path, mirror: &Path, excluded: &[&PathBuf]) -> io::Result<()> {
         let mut pending = vec![PathBuf::new()];
         while let Some(relative) = pending.pop() {
@@ -351,7 +372,8 @@ impl Folders<'_> {
         self.copy_access(metadata, copy, if metadata.mode() & 0o100 == 0 { 0o440 } else { 0o550 })
     }
 
-    /// Sets `mode`, plus the release's permissions for others. The service reads a private entry through its group.
+    /// Sets `mode`, plus the release's permissions for others. The service reads a private entry
+    /// through its group.
     fn copy_access(&self, metadata: &Metadata, copy: &Path, mode: u32) -> io::Result<()> {
         let current = copy.symlink_metadata()?;
         let mode = mode | (metadata.mode() & 0o005);
@@ -366,16 +388,19 @@ impl Folders<'_> {
     }
 }
 
-/// Points `link` at `target`, even if a service running as root has changed it. A folder at `link` is left alone,
-/// because it may contain data.
+/// Points `link` at `target`, even if a service running as root has changed it. A folder at `link`
+/// is left alone, because it may contain data.
 fn replace_link(target: &Path, link: &Path) -> io::Result<()> {
     match link.symlink_metadata() {
-        Ok(metadata) if metadata.is_dir() || fs::read_link(link).is_ok_and(|old| old == target) => Ok(()),
+        Ok(metadata) if metadata.is_dir() || fs::read_link(link).is_ok_and(|old| old == target) => {
+            Ok(())
+        }
         _ => remove_tree(link).and_then(|()| symlink(target, link)),
     }
 }
 
-/// Replaces `path` with a new folder, which `fill` prepares under a temporary name while only the agent has access.
+/// Replaces `path` with a new folder, which `fill` prepares under a temporary name while only the
+/// agent has access.
 fn replace_with_folder(path: &Path, fill: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
     let draft = path.with_file_name(DRAFT);
     let create = || {
@@ -388,7 +413,8 @@ fn replace_with_folder(path: &Path, fill: impl FnOnce(&Path) -> io::Result<()>) 
     create().map_err(with_path(path))
 }
 
-/// Copies the subfolders of a release's `folder`, without files. Frameworks expect folders such as `tmp/pids` to exist.
+/// Copies the subfolders of a release's `folder`, without files. Frameworks expect folders such as
+/// `tmp/pids` to exist.
 fn copy_subfolders(root: &Path, folder: &Path, to: &Path) -> io::Result<()> {
     match root.join(folder).canonicalize() {
         // A link in a Nix release can lead anywhere.

@@ -7,7 +7,8 @@ use crate::MAX_BYTES;
 
 const NIX_HASH_CHARS: usize = 32;
 
-/// The digest of a script. Compiled programs have none, and Nix hashes are ignored, because both change with every build.
+/// The digest of a script. Compiled programs have none, and Nix hashes are ignored, because both
+/// change with every build.
 #[must_use]
 pub fn contract_digest(program: &str) -> ContractDigest {
     if !program.starts_with("#!") || program.len() > MAX_BYTES {

@@ -20,17 +20,24 @@ pub fn definition_of(
         return image::definition(root, &manifest).map(|definition| Some(Arc::new(definition)));
     }
     let Some(application) = manifest.application()? else { return Ok(None) };
-    let tasks = [("migrate", &application.tasks.migrate), ("contract", &application.tasks.contract)];
-    let tasks = tasks
-        .into_iter()
-        .filter_map(|(key, argv)| Some(format!("{key}: {}", program_problem(root, argv.as_ref()?)?)));
+    let tasks =
+        [("migrate", &application.tasks.migrate), ("contract", &application.tasks.contract)];
+    let tasks = tasks.into_iter().filter_map(|(key, argv)| {
+        Some(format!("{key}: {}", program_problem(root, argv.as_ref()?)?))
+    });
     let check_service =
         |(ServiceDefinition { name, line, .. }, definition): (&ServiceDefinition, &Definition)| {
             Some(format!("line {line}: service.{name}: {}", service_problem(root, definition)?))
         };
-    let services = application.record.services.iter().zip(&application.services).filter_map(check_service);
+    let services =
+        application.record.services.iter().zip(&application.services).filter_map(check_service);
     let jobs = application.record.jobs.iter().filter_map(|job| {
-        Some(format!("line {}: job.{}: {}", job.line, job.name, program_problem(root, &job.command)?))
+        Some(format!(
+            "line {}: job.{}: {}",
+            job.line,
+            job.name,
+            program_problem(root, &job.command)?
+        ))
     });
     match tasks.chain(services).chain(jobs).next() {
         Some(problem) => Err(Error::new(problem, DEFAULT_HINT)),
@@ -57,8 +64,10 @@ fn service_problem(root: &Path, definition: &Definition) -> Option<String> {
         ),
     };
     let folders = definition.writable.iter().chain(&definition.persistent);
-    let mut parts = folders.flat_map(|folder| folder.ancestors()).filter(|part| !part.as_os_str().is_empty());
-    let file = parts.find(|part| root.join(part).symlink_metadata().is_ok_and(|metadata| !metadata.is_dir()));
+    let mut parts =
+        folders.flat_map(|folder| folder.ancestors()).filter(|part| !part.as_os_str().is_empty());
+    let file = parts
+        .find(|part| root.join(part).symlink_metadata().is_ok_and(|metadata| !metadata.is_dir()));
     let assets = definition.assets.as_ref().and_then(|folder| assets_problem(root, folder));
     program.or(assets).or(file.map(|path| {
         format!(
@@ -86,10 +95,11 @@ pub(crate) fn missing_assets(folder: &Path) -> String {
     )
 }
 
-/// Checks a program that is given by a relative path in the release. A program in `PATH`, an absolute path and the
-/// target of a link are skipped, because only hosts can check them.
+/// Checks a program that is given by a relative path in the release. A program in `PATH`, an
+/// absolute path and the target of a link are skipped, because only hosts can check them.
 fn program_problem(root: &Path, argv: &[String]) -> Option<String> {
-    let program = argv.first().filter(|program| program.contains('/') && !program.starts_with('/'))?;
+    let program =
+        argv.first().filter(|program| program.contains('/') && !program.starts_with('/'))?;
     let path = root.join(program);
     if is_executable(&path)
         || Path::new(program)

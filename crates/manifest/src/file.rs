@@ -14,8 +14,8 @@ use crate::{Error, FILE, MAX_BYTES, Manifest, contract_digest, parse};
 const CONTRACT: &str = "bin/contract";
 const REGULAR_FILE_HINT: &str = "replace it with a regular file, and push again";
 
-/// Reads the manifest of the release in `root`. A symlinked manifest must resolve within `nix_store` if given, and
-/// otherwise within the release.
+/// Reads the manifest of the release in `root`. A symlinked manifest must resolve within
+/// `nix_store` if given, and otherwise within the release.
 ///
 /// # Errors
 /// The file exists, and is unreadable or invalid.
@@ -24,11 +24,18 @@ pub fn read(root: &Path, nix_store: Option<&Path>) -> Result<Manifest, Error> {
 }
 
 /// Reads at most one byte more than [`MAX_BYTES`]. Returns `None` if the file does not exist.
-pub(crate) fn read_file(root: &Path, name: &str, nix_store: Option<&Path>) -> Result<Option<Vec<u8>>, Error> {
-    let unreadable =
-        |error: io::Error| Error::new(format!("cannot be read: {error}"), "make it readable, and push again");
-    // Use one message for broken and escaping links, so that the error does not reveal which files exist.
-    let outside = || Error::new("is a link that is broken or leaves the release", REGULAR_FILE_HINT);
+pub(crate) fn read_file(
+    root: &Path,
+    name: &str,
+    nix_store: Option<&Path>,
+) -> Result<Option<Vec<u8>>, Error> {
+    let unreadable = |error: io::Error| {
+        Error::new(format!("cannot be read: {error}"), "make it readable, and push again")
+    };
+    // Use one message for broken and escaping links, so that the error does not reveal which files
+    // exist.
+    let outside =
+        || Error::new("is a link that is broken or leaves the release", REGULAR_FILE_HINT);
     let path = root.join(name);
     match fs::symlink_metadata(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -36,8 +43,10 @@ pub(crate) fn read_file(root: &Path, name: &str, nix_store: Option<&Path>) -> Re
     };
     let allowed = fs::canonicalize(nix_store.unwrap_or(root)).map_err(unreadable)?;
     let target = fs::canonicalize(path).map_err(|_| outside())?;
-    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
-    // Open one path component at a time, because the directory's owner could replace a parent with a symlink.
+    let flags =
+        OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
+    // Open one path component at a time, because the directory's owner could replace a parent with
+    // a symlink.
     let mut opened = rustix::fs::open(&allowed, flags, Mode::empty());
     for name in target.strip_prefix(&allowed).map_err(|_| outside())? {
         opened = opened.and_then(|parent| rustix::fs::openat(parent, name, flags, Mode::empty()));
@@ -59,12 +68,15 @@ pub fn schema_of(root: &Path, nix_store: Option<&Path>) -> Result<Option<model::
     let manifest = read(root, nix_store)?;
     let path = root.join(CONTRACT);
     // Like `bin/migrate`, `bin/contract` may be a symlink only in a Nix release.
-    let contract = if nix_store.is_some() { fs::metadata(path) } else { fs::symlink_metadata(path) }.ok();
+    let contract =
+        if nix_store.is_some() { fs::metadata(path) } else { fs::symlink_metadata(path) }.ok();
     let is_broken = contract.as_ref().is_some_and(|it| !it.is_file() || it.mode() & 0o111 == 0);
     if manifest.schema.is_some() && is_broken && manifest.contract_command().is_none() {
         let problem = "has [schema], but bin/contract is not an executable file";
         return Err(Error::new(problem, "chmod +x it or remove it, and push again"));
     }
-    let script = contract.map(|_| read_file(root, CONTRACT, nix_store).ok().flatten().unwrap_or_default());
-    Ok(manifest.release_schema(script.map(|bytes| contract_digest(&String::from_utf8_lossy(&bytes)))))
+    let script =
+        contract.map(|_| read_file(root, CONTRACT, nix_store).ok().flatten().unwrap_or_default());
+    Ok(manifest
+        .release_schema(script.map(|bytes| contract_digest(&String::from_utf8_lossy(&bytes)))))
 }

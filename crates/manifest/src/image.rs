@@ -1,4 +1,5 @@
-//! Checks a container image against its manifest, and defines a default service if the manifest defines none.
+//! Checks a container image against its manifest, and defines a default service if the manifest
+//! defines none.
 
 use std::{path::Path, time::Duration};
 
@@ -32,8 +33,9 @@ pub(crate) fn definition(root: &Path, manifest: &Manifest) -> Result<record::Def
     let port = only_port(&config);
     let mut keys = Keys::new();
     keys.extend(port.map(|port| ("port".into(), port.to_string())));
-    // An image that exposes only privileged ports gets its port from the hosts' configuration. Add the TCP probe in
-    // that case too, to detect a program that does not listen on the configured port.
+    // An image that exposes only privileged ports gets its port from the hosts' configuration. Add
+    // the TCP probe in that case too, to detect a program that does not listen on the
+    // configured port.
     if port.is_some() || config.ports.last().is_some_and(|port| *port < FIRST_UNPRIVILEGED_PORT) {
         keys.insert("probe".into(), r#"{ kind = "tcp" }"#.into());
     }
@@ -42,7 +44,8 @@ pub(crate) fn definition(root: &Path, manifest: &Manifest) -> Result<record::Def
     Ok(record::Definition { fallback: Some(fallback), ..record::Definition::default() })
 }
 
-/// The image's exposed port, if it has exactly one. Ignores privileged ports, which often come from a base image.
+/// The image's exposed port, if it has exactly one. Ignores privileged ports, which often come from
+/// a base image.
 fn only_port(config: &Config) -> Option<u16> {
     let mut usable = config.ports.range(FIRST_UNPRIVILEGED_PORT..);
     usable.next().copied().filter(|_| usable.next().is_none())
@@ -62,7 +65,8 @@ pub enum CommandError {
     Ignored,
 }
 
-/// The program and arguments with which a service runs `command`, or else the image's own command. Not empty.
+/// The program and arguments with which a service runs `command`, or else the image's own command.
+/// Not empty.
 pub fn image_argv(
     config: &Config,
     definition: &Definition,
@@ -77,7 +81,11 @@ pub fn image_argv(
         config.docker_argv(entrypoint, command)
     };
     if argv.is_empty() {
-        return Err(if config.cmd.is_empty() { CommandError::Missing } else { CommandError::Discarded });
+        return Err(if config.cmd.is_empty() {
+            CommandError::Missing
+        } else {
+            CommandError::Discarded
+        });
     }
     Ok(argv)
 }
@@ -104,7 +112,9 @@ pub fn check_image(root: &Path, config: &Config, files: &impl Files) -> Result<(
         checked.map_err(|problem| format!("{FILE}: line {line}: service.{name}: {problem}"))?;
         for job in application.record.jobs.iter().filter(|job| job.service == *name) {
             let checked = image.check_command(Some(service), definition, Some(&job.command));
-            checked.map_err(|problem| format!("{FILE}: line {}: job.{}: {problem}", job.line, job.name))?;
+            checked.map_err(|problem| {
+                format!("{FILE}: line {}: job.{}: {problem}", job.line, job.name)
+            })?;
         }
     }
     image.check_tasks(application)
@@ -124,14 +134,18 @@ impl<F: Files> Image<'_, F> {
     ) -> Result<(), String> {
         self.check_command(service, definition, definition.command.as_deref())?;
         if let Some(ProbeSpec::Command { argv, .. }) = &definition.probe {
-            let without_entrypoint = Definition { entrypoint: Some(Vec::new()), ..Definition::default() };
+            let without_entrypoint =
+                Definition { entrypoint: Some(Vec::new()), ..Definition::default() };
             self.check_command(service, &without_entrypoint, Some(argv))
                 .map_err(|problem| format!("probe: {problem}"))?;
         }
-        if let Some(name) = self.config.stop_signal_name().filter(|_| definition.stop_signal.is_none())
+        if let Some(name) =
+            self.config.stop_signal_name().filter(|_| definition.stop_signal.is_none())
             && StopSignal::named(&name).is_none()
         {
-            return Err(format!("its STOPSIGNAL {name:?} is not supported; set stop_signal in a {FILE}"));
+            return Err(format!(
+                "its STOPSIGNAL {name:?} is not supported; set stop_signal in a {FILE}"
+            ));
         }
         self.check_assets(definition)?;
         let mut folders = definition.writable.iter().chain(&definition.persistent);
@@ -140,11 +154,14 @@ impl<F: Files> Image<'_, F> {
 
     fn check_assets(&self, definition: &Definition) -> Result<(), String> {
         let Some(folder) = &definition.assets else { return Ok(()) };
-        let resolve =
-            |path: &Path| self.files.resolve(&self.config.working_directory.join(path)).unwrap_or_default();
+        let resolve = |path: &Path| {
+            self.files.resolve(&self.config.working_directory.join(path)).unwrap_or_default()
+        };
         let resolved = resolve(folder);
         let is_mounted = SYSTEM_FOLDERS.iter().any(|system| resolved.starts_with(system))
-            || TEMPORARY_FOLDERS.iter().any(|temporary| resolve(Path::new(temporary)).starts_with(&resolved));
+            || TEMPORARY_FOLDERS
+                .iter()
+                .any(|temporary| resolve(Path::new(temporary)).starts_with(&resolved));
         if is_mounted {
             return Err(format!(
                 "assets: {} is a system folder; name one that has only assets",
@@ -154,7 +171,9 @@ impl<F: Files> Image<'_, F> {
         if self.files.entry(&resolved) != Some(EntryKind::Directory) {
             return Err(missing_assets(folder));
         }
-        definition.assets_conflict(resolve).map_or(Ok(()), |problem| Err(format!("assets: {problem}")))
+        definition
+            .assets_conflict(resolve)
+            .map_or(Ok(()), |problem| Err(format!("assets: {problem}")))
     }
 
     /// Checks the tasks with the settings of the first service, which usually runs them.
@@ -164,8 +183,9 @@ impl<F: Files> Image<'_, F> {
         for (key, command) in
             [("migrate", &application.tasks.migrate), ("contract", &application.tasks.contract)]
         {
-            let checked =
-                command.as_deref().map_or(Ok(()), |it| self.check_command(service, first, Some(it)));
+            let checked = command
+                .as_deref()
+                .map_or(Ok(()), |it| self.check_command(service, first, Some(it)));
             checked.map_err(|problem| format!("{FILE}: {key}: {problem}"))?;
         }
         Ok(())
@@ -177,7 +197,8 @@ impl<F: Files> Image<'_, F> {
         definition: &Definition,
         command: Option<&[String]>,
     ) -> Result<(), String> {
-        let argv = image_argv(self.config, definition, command).map_err(|error| error.to_string())?;
+        let argv =
+            image_argv(self.config, definition, command).map_err(|error| error.to_string())?;
         let program = &argv[0];
         let variables = self.manifest.environment("", service.map(|service| &service.name));
         let path = variables.get("PATH").or(self.config.environment.get("PATH"));
@@ -186,15 +207,19 @@ impl<F: Files> Image<'_, F> {
         if let Some(file) = self.files.find_program(program, directory, path) {
             return self.check_interpreter(program, &file);
         }
-        let replaced = (command.is_some_and(|command| command == argv) && definition.entrypoint.is_none())
-            .then(|| self.config.entrypoint.first())
-            .flatten();
+        let replaced = (command.is_some_and(|command| command == argv)
+            && definition.entrypoint.is_none())
+        .then(|| self.config.entrypoint.first())
+        .flatten();
         Err(match (self.files.find(&directory.join(program)), replaced) {
             (Some(EntryKind::File { is_executable: false }), _) => {
                 format!("{program:?} is not executable in the image; chmod +x it")
             }
             (Some(EntryKind::File { .. }), _) => {
-                format!("{program:?} is not in the image's PATH; write \"./{}\"", program.escape_debug())
+                format!(
+                    "{program:?} is not in the image's PATH; write \"./{}\"",
+                    program.escape_debug()
+                )
             }
             (_, Some(entrypoint)) => format!(
                 "the image has no program {program:?}; a command replaces this image's ENTRYPOINT, so begin it with {entrypoint:?}"
@@ -203,12 +228,14 @@ impl<F: Files> Image<'_, F> {
         })
     }
 
-    /// Checks that a script's interpreter exists. Otherwise the kernel would misleadingly report the script as missing.
+    /// Checks that a script's interpreter exists. Otherwise the kernel would misleadingly report
+    /// the script as missing.
     fn check_interpreter(&self, program: &str, file: &Path) -> Result<(), String> {
         let head = self.files.read(file, SCRIPT_HEAD_BYTES).ok().flatten().unwrap_or_default();
         let head = String::from_utf8_lossy(&head);
         let line = head.strip_prefix("#!").and_then(|rest| Some(rest.split_once('\n')?.0));
-        let Some(interpreter) = line.and_then(|line| line.split([' ', '\t']).find(|word| !word.is_empty()))
+        let Some(interpreter) =
+            line.and_then(|line| line.split([' ', '\t']).find(|word| !word.is_empty()))
         else {
             return Ok(());
         };
@@ -224,8 +251,10 @@ impl<F: Files> Image<'_, F> {
     }
 
     fn check_folder(&self, folder: &Path) -> Result<(), String> {
-        let resolved = self.files.resolve(&self.config.working_directory.join(folder)).unwrap_or_default();
-        let is_file = |part: &Path| self.files.entry(part).is_some_and(|kind| kind != EntryKind::Directory);
+        let resolved =
+            self.files.resolve(&self.config.working_directory.join(folder)).unwrap_or_default();
+        let is_file =
+            |part: &Path| self.files.entry(part).is_some_and(|kind| kind != EntryKind::Directory);
         if resolved.ancestors().any(is_file) {
             return Err(format!(
                 "{} is a file in the image, so it cannot be made a writable folder",

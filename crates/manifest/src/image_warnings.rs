@@ -16,8 +16,9 @@ pub(crate) fn likely_mistakes(root: &Path) -> Option<Vec<String>> {
     let application = manifest.application().ok()?;
     let directory = &config.working_directory;
     let mut mistakes = Vec::new();
-    let misplaced_manifest =
-        || tree.entries().map(|(path, _)| Path::new("/").join(path)).find(|path| path.ends_with(FILE));
+    let misplaced_manifest = || {
+        tree.entries().map(|(path, _)| Path::new("/").join(path)).find(|path| path.ends_with(FILE))
+    };
     if let Some(path) = (!root.join(FILE).exists()).then(misplaced_manifest).flatten() {
         mistakes.push(format!("the image's {path:?} is ignored, because it is not in the WORKDIR {directory:?}; move it there, or pass --manifest"));
     }
@@ -69,22 +70,28 @@ struct Image<'a> {
 }
 
 impl Image<'_> {
-    /// Describes how a service without `container` differs from Docker. Omits differences that apply to every image.
+    /// Describes how a service without `container` differs from Docker. Omits differences that
+    /// apply to every image.
     fn differences(&self, definition: &Definition, tasks: &Tasks) -> Option<String> {
         let Config { entrypoint, cmd, .. } = self.config;
         let mut differences = Vec::new();
         let skips_entrypoint = |command: &Vec<String>| {
             !self.repeats_entrypoint(command)
-                && self.config.argv(None, Some(command)) != self.config.docker_argv(None, Some(command))
+                && self.config.argv(None, Some(command))
+                    != self.config.docker_argv(None, Some(command))
         };
         if definition.entrypoint.is_some() {
             if definition.command.is_none() && !cmd.is_empty() {
                 differences.push("entrypoint keeps the image's CMD".to_owned());
             }
-        } else if !self.config.ignores_arguments() && commands(definition, tasks).any(skips_entrypoint) {
-            differences.push(format!("commands run without the image's entry point {entrypoint:?}"));
+        } else if !self.config.ignores_arguments()
+            && commands(definition, tasks).any(skips_entrypoint)
+        {
+            differences
+                .push(format!("commands run without the image's entry point {entrypoint:?}"));
         }
-        let argv = self.config.argv(definition.entrypoint.as_deref(), definition.command.as_deref());
+        let argv =
+            self.config.argv(definition.entrypoint.as_deref(), definition.command.as_deref());
         if argv.first().is_some_and(|program| program == "/init")
             && self.tree.find(Path::new("/etc/s6-overlay")).is_some()
         {
@@ -94,7 +101,9 @@ impl Image<'_> {
             definition.writable.iter().filter(|folder| self.has_content(folder)).collect();
         if !changeable.is_empty() {
             let folders = list(changeable.iter().map(|folder| folder.display()));
-            differences.push(format!("edits to the image's files in {folders} outlast a change of secrets"));
+            differences.push(format!(
+                "edits to the image's files in {folders} outlast a change of secrets"
+            ));
         }
         (!differences.is_empty()).then(|| {
             format!(
@@ -105,7 +114,12 @@ impl Image<'_> {
         })
     }
 
-    fn container_warnings(&self, definition: &Definition, tasks: &Tasks, has_writable: bool) -> Vec<String> {
+    fn container_warnings(
+        &self,
+        definition: &Definition,
+        tasks: &Tasks,
+        has_writable: bool,
+    ) -> Vec<String> {
         let mut warnings = Vec::new();
         let volumes = self.volumes_outside(&definition.persistent);
         for volume in volumes.into_iter().filter(|volume| !is_temporary_volume(volume)) {
@@ -130,8 +144,11 @@ impl Image<'_> {
     }
 
     fn read_only_volumes(&self, services: &[Definition]) -> Vec<String> {
-        let folders: Vec<_> =
-            services.iter().flat_map(|it| it.writable.iter().chain(&it.persistent)).cloned().collect();
+        let folders: Vec<_> = services
+            .iter()
+            .flat_map(|it| it.writable.iter().chain(&it.persistent))
+            .cloned()
+            .collect();
         let describe = |volume| {
             format!(
                 "the image's VOLUME {volume:?} is read-only, unless the hosts mount it; list it under persistent in {FILE}"
@@ -145,10 +162,15 @@ impl Image<'_> {
         let folders = folders.iter().map(PathBuf::as_path).chain(TEMPORARY_FOLDERS.map(Path::new));
         let folders: Vec<_> = folders.filter_map(|folder| self.resolve(folder)).collect();
         let is_covered = |volume: PathBuf| folders.iter().any(|folder| volume.starts_with(folder));
-        self.config.volumes.iter().filter(|volume| !self.resolve(volume).is_some_and(is_covered)).collect()
+        self.config
+            .volumes
+            .iter()
+            .filter(|volume| !self.resolve(volume).is_some_and(is_covered))
+            .collect()
     }
 
-    /// Whether the folder has a file that an entry point could edit. Placeholders such as `.keep` do not count.
+    /// Whether the folder has a file that an entry point could edit. Placeholders such as `.keep`
+    /// do not count.
     fn has_content(&self, folder: &Path) -> bool {
         let Some(folder) = self.resolve(folder) else { return false };
         self.tree.entries().any(|(path, entry)| {
@@ -160,10 +182,13 @@ impl Image<'_> {
 
     /// Whether the command begins with the entry point's program, under any path.
     fn repeats_entrypoint(&self, command: &[String]) -> bool {
-        let ([program, arguments @ ..], [first, rest @ ..]) = (&self.config.entrypoint[..], command) else {
+        let ([program, arguments @ ..], [first, rest @ ..]) =
+            (&self.config.entrypoint[..], command)
+        else {
             return false;
         };
-        Path::new(program).file_name() == Path::new(first).file_name() && rest.starts_with(arguments)
+        Path::new(program).file_name() == Path::new(first).file_name()
+            && rest.starts_with(arguments)
     }
 
     fn resolve(&self, folder: &Path) -> Option<PathBuf> {
@@ -171,6 +196,9 @@ impl Image<'_> {
     }
 }
 
-fn commands<'a>(definition: &'a Definition, tasks: &'a Tasks) -> impl Iterator<Item = &'a Vec<String>> {
+fn commands<'a>(
+    definition: &'a Definition,
+    tasks: &'a Tasks,
+) -> impl Iterator<Item = &'a Vec<String>> {
     [&definition.command, &tasks.migrate, &tasks.contract].into_iter().flatten()
 }

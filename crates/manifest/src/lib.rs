@@ -1,7 +1,9 @@
-//! Reads a release's optional `deployinator.toml`, and checks it against the release's files or container image.
+//! Reads a release's optional `deployinator.toml`, and checks it against the release's files or
+//! container image.
 //!
-//! The file's author is less privileged than the agent, which reads it as root. So errors never quote values, and a
-//! symlink may point outside the release only if its target is in the Nix store.
+//! The file's author is less privileged than the agent, which reads it as root. So errors never
+//! quote values, and a symlink may point outside the release only if its target is in the Nix
+//! store.
 
 mod contract;
 mod definition;
@@ -42,8 +44,9 @@ pub struct Manifest {
     common: Variables,
     clusters: BTreeMap<String, Variables>,
     services: BTreeMap<String, Variables>,
-    /// The services and tasks. An error in them is deferred to [`Self::application`], because version 0.3.0 did not
-    /// validate these keys, and a release that it accepted must still get its variables.
+    /// The services and tasks. An error in them is deferred to [`Self::application`], because
+    /// version 0.3.0 did not validate these keys, and a release that it accepted must still
+    /// get its variables.
     application: Option<Result<Application, Error>>,
 }
 
@@ -52,7 +55,8 @@ pub struct Manifest {
 pub struct Schema {
     /// The generation of this release. At least 1.
     pub generation: u32,
-    /// The oldest generation that still works after this release's migration. At most `generation`.
+    /// The oldest generation that still works after this release's migration. At most
+    /// `generation`.
     pub tolerates: u32,
 }
 
@@ -69,8 +73,8 @@ impl Manifest {
         self.application().ok()??.tasks.contract.as_deref()
     }
 
-    /// The value of [`model::Release::schema`]. `contract` describes `bin/contract`, which is ignored unless the manifest
-    /// has `[schema]`.
+    /// The value of [`model::Release::schema`]. `contract` describes `bin/contract`, which is
+    /// ignored unless the manifest has `[schema]`.
     #[must_use]
     pub fn release_schema(&self, contract: Option<model::ContractDigest>) -> Option<model::Schema> {
         let command_digest =
@@ -87,12 +91,18 @@ impl Manifest {
         }
     }
 
-    /// The variables of `[environment]`, overridden by those of the service, and then by `[environment.CLUSTER]`.
+    /// The variables of `[environment]`, overridden by those of the service, and then by
+    /// `[environment.CLUSTER]`.
     #[must_use]
-    pub fn environment(&self, cluster: &str, service: Option<&ServiceName>) -> BTreeMap<String, String> {
+    pub fn environment(
+        &self,
+        cluster: &str,
+        service: Option<&ServiceName>,
+    ) -> BTreeMap<String, String> {
         let mut variables = self.common.clone();
-        variables
-            .extend(service.and_then(|name| self.services.get(name.as_str())).cloned().unwrap_or_default());
+        variables.extend(
+            service.and_then(|name| self.services.get(name.as_str())).cloned().unwrap_or_default(),
+        );
         variables.extend(self.clusters.get(cluster).cloned().unwrap_or_default());
         variables
     }

@@ -1,5 +1,5 @@
-//! Finds ignored settings that look like misspelled Deployinator settings. They cause only warnings, because the file
-//! may be meant for another tool.
+//! Finds ignored settings that look like misspelled Deployinator settings. They cause only
+//! warnings, because the file may be meant for another tool.
 
 use std::{
     fs,
@@ -17,16 +17,23 @@ const TABLES: [(&str, &[&str]); 2] =
     [("schema", &[]), ("environment", &["env", "envs", "vars", "variables"])];
 const SCHEMA_KEYS: [&str; 2] = ["generation", "tolerates"];
 const MAX_TYPOS: usize = 2;
-/// The variable with the release's root. If one manifest line mentions both this variable and a folder, the program
-/// is assumed to locate that folder through the variable, and gets no warning about it.
+/// The variable with the release's root. If one manifest line mentions both this variable and a
+/// folder, the program is assumed to locate that folder through the variable, and gets no warning
+/// about it.
 const ROOT_VARIABLE: &str = "DEPLOYINATOR_ROOT";
-/// How much of a program is searched for its store path. Even a compiled Nix wrapper is smaller than this.
+/// How much of a program is searched for its store path. Even a compiled Nix wrapper is smaller
+/// than this.
 const MAX_WRAPPER_BYTES: u64 = 256 << 10;
 
-/// Describes each ignored file, table or key of the release in `root` that was probably meant to have an effect.
-/// `cluster` is the name of the cluster that gets the release, if known. An invalid manifest has no such mistakes.
+/// Describes each ignored file, table or key of the release in `root` that was probably meant to
+/// have an effect. `cluster` is the name of the cluster that gets the release, if known. An invalid
+/// manifest has no such mistakes.
 #[must_use]
-pub fn likely_mistakes(root: &Path, nix_store: Option<&Path>, cluster: Option<&str>) -> Vec<String> {
+pub fn likely_mistakes(
+    root: &Path,
+    nix_store: Option<&Path>,
+    cluster: Option<&str>,
+) -> Vec<String> {
     let warnings = match read_file(root, FILE, nix_store) {
         Ok(Some(bytes)) => {
             let warnings = document(&bytes).map(|(document, _)| in_document(&document, cluster));
@@ -42,7 +49,8 @@ pub fn likely_mistakes(root: &Path, nix_store: Option<&Path>, cluster: Option<&s
         Ok(None) => misnamed_files(root),
         Err(_) => Vec::new(),
     };
-    let image_mistakes = ociimage::is_release(root).then(|| image_warnings::likely_mistakes(root)).flatten();
+    let image_mistakes =
+        ociimage::is_release(root).then(|| image_warnings::likely_mistakes(root)).flatten();
     [warnings, image_mistakes.unwrap_or_default()].concat()
 }
 
@@ -65,7 +73,8 @@ pub(crate) fn in_document(document: &Table, cluster: Option<&str>) -> Vec<String
                 && Some(name.as_str()) != cluster
         };
         let tables = document.get("environment").and_then(Value::as_table).into_iter().flatten();
-        let names = tables.filter(|(_, value)| value.is_table()).map(|(name, _)| name).filter(is_service);
+        let names =
+            tables.filter(|(_, value)| value.is_table()).map(|(name, _)| name).filter(is_service);
         warnings.extend(names.map(|name| {
             format!("[environment.{name}] is for a cluster of that name; for the service, use [service.{name}.environment]")
         }));
@@ -73,11 +82,13 @@ pub(crate) fn in_document(document: &Table, cluster: Option<&str>) -> Vec<String
         warnings.extend(ignored_services(document));
         search(document, "", &mut warnings);
     }
-    if let Some((environment, cluster)) = document.get("environment").and_then(Value::as_table).zip(cluster)
+    if let Some((environment, cluster)) =
+        document.get("environment").and_then(Value::as_table).zip(cluster)
         && !environment.contains_key(cluster)
     {
-        let similar =
-            environment.iter().filter(|(name, value)| value.is_table() && is_typo_of(name, cluster));
+        let similar = environment
+            .iter()
+            .filter(|(name, value)| value.is_table() && is_typo_of(name, cluster));
         warnings.extend(similar.map(|(name, _)| {
             format!("[environment.{name}] is ignored, because this cluster's name is \"{cluster}\"")
         }));
@@ -91,12 +102,18 @@ fn ignored_services(document: &Table) -> Vec<String> {
         inner.or(value.as_array().map(|items| items.iter().any(Value::is_table))).unwrap_or(false)
     };
     let is_ignored = |(key, value): &(&String, &Value)| {
-        ((resembles(key, "service") || ["job", "jobs"].contains(&key.as_str())) && has_tables(value))
+        ((resembles(key, "service") || ["job", "jobs"].contains(&key.as_str()))
+            && has_tables(value))
             || (["migrate", "contract"].contains(&key.as_str()) && value.is_array())
             || (*key == "name" && document.get("version") == Some(&Value::Integer(1)))
     };
-    let advice = "to define services, begin the file with version = 1, and name each table [service.NAME]";
-    document.iter().filter(is_ignored).map(|(key, _)| format!("{key} is ignored; {advice}")).collect()
+    let advice =
+        "to define services, begin the file with version = 1, and name each table [service.NAME]";
+    document
+        .iter()
+        .filter(is_ignored)
+        .map(|(key, _)| format!("{key} is ignored; {advice}"))
+        .collect()
 }
 
 fn unexpanded_ports(bytes: &[u8]) -> Vec<String> {
@@ -115,12 +132,16 @@ fn unexpanded_ports(bytes: &[u8]) -> Vec<String> {
     warnings
 }
 
-/// Finds links at the top of an `assets` folder, such as `symlinkJoin` and `collectstatic --link` create.
+/// Finds links at the top of an `assets` folder, such as `symlinkJoin` and `collectstatic --link`
+/// create.
 fn linked_assets(root: &Path, bytes: &[u8]) -> Vec<String> {
     let manifest = crate::parse(bytes).unwrap_or_default();
     let Ok(Some(application)) = manifest.application() else { return Vec::new() };
     let warning = |folder: &PathBuf| {
-        let link = fs::read_dir(root.join(folder)).ok()?.flatten().find(|entry| entry.path().is_symlink())?;
+        let link = fs::read_dir(root.join(folder))
+            .ok()?
+            .flatten()
+            .find(|entry| entry.path().is_symlink())?;
         Some(format!(
             "the asset {:?} is a link, so other releases will not offer it; copy it into the folder",
             folder.join(link.file_name())
@@ -130,8 +151,9 @@ fn linked_assets(root: &Path, bytes: &[u8]) -> Vec<String> {
     folders.filter(|folder| folder.is_relative()).filter_map(warning).collect()
 }
 
-/// Finds programs that hard-code the store path `root`, as Nix's `wrapProgram` wrappers do. Such a program bypasses the
-/// release's mirror, and so does not see the writable folders or shared assets.
+/// Finds programs that hard-code the store path `root`, as Nix's `wrapProgram` wrappers do. Such a
+/// program bypasses the release's mirror, and so does not see the writable folders or shared
+/// assets.
 fn wrapped_programs(root: &Path, bytes: &[u8]) -> Vec<String> {
     let manifest = crate::parse(bytes).unwrap_or_default();
     let Ok(Some(application)) = manifest.application() else { return Vec::new() };
@@ -139,7 +161,8 @@ fn wrapped_programs(root: &Path, bytes: &[u8]) -> Vec<String> {
     let mentions: String = file.lines().filter(|line| line.contains(ROOT_VARIABLE)).collect();
     let mut warnings = Vec::new();
     for (service, definition) in application.record.services.iter().zip(&application.services) {
-        let program = definition.command.iter().flatten().next().map_or("bin/serve", String::as_str);
+        let program =
+            definition.command.iter().flatten().next().map_or("bin/serve", String::as_str);
         let mut start = Vec::new();
         // `push` reports a missing program elsewhere.
         let _ = fs::File::open(root.join(program))
@@ -167,7 +190,8 @@ fn wrapped_programs(root: &Path, bytes: &[u8]) -> Vec<String> {
     warnings
 }
 
-/// Searches `table` for misspelled or misplaced keys. The recursion is bounded, because `document` limits the depth.
+/// Searches `table` for misspelled or misplaced keys. The recursion is bounded, because `document`
+/// limits the depth.
 fn search(table: &Table, prefix: &str, warnings: &mut Vec<String>) {
     for (key, value) in table {
         let path = format!("{prefix}{key}");
@@ -178,7 +202,10 @@ fn search(table: &Table, prefix: &str, warnings: &mut Vec<String>) {
         match (intended, inner) {
             (Some((name, _)), Some(_)) if path == *name => (),
             (Some((name, _)), Some(_)) => {
-                warnings.push(format!("[{path}] is ignored; did you mean [{name}]?{}", consequence(name)));
+                warnings.push(format!(
+                    "[{path}] is ignored; did you mean [{name}]?{}",
+                    consequence(name)
+                ));
             }
             (Some((name, _)), None) if prefix.is_empty() => {
                 warnings.push(format!(
@@ -210,12 +237,14 @@ fn resembles(typed: &str, name: &str) -> bool {
     strsim::osa_distance(&typed.to_lowercase(), name) <= MAX_TYPOS
 }
 
-/// Stricter than [`resembles`], because one manifest may serve similarly named clusters, such as `prod-1` and `prod-2`.
+/// Stricter than [`resembles`], because one manifest may serve similarly named clusters, such as
+/// `prod-1` and `prod-2`.
 fn is_typo_of(typed: &str, cluster: &str) -> bool {
     let simplified = |name: &str| name.to_lowercase().replace(['-', '_', '.'], "");
     let typed = simplified(typed);
     let cluster = simplified(cluster);
-    let is_abbreviation = matches!((&*typed, &*cluster), ("prod", "production") | ("production", "prod"));
+    let is_abbreviation =
+        matches!((&*typed, &*cluster), ("prod", "production") | ("production", "prod"));
     let is_one_edit_away = cluster.len() >= 6
         && !format!("{typed}{cluster}").contains(|letter: char| letter.is_ascii_digit())
         && strsim::osa_distance(&typed, &cluster) == 1;

@@ -9,14 +9,17 @@ use crate::{Error, MAX_BYTES, Manifest, Schema, Variables};
 
 pub(crate) const DEFAULT_HINT: &str = "correct it, and push again";
 
-/// Parses a manifest. Unknown tables are ignored, because a release may contain an unrelated file with the same name.
+/// Parses a manifest. Unknown tables are ignored, because a release may contain an unrelated file
+/// with the same name.
 ///
 /// # Errors
 /// The content is too large, is not TOML, or has an invalid `[schema]` or `[environment]`.
 pub fn parse(bytes: &[u8]) -> Result<Manifest, Error> {
     let (document, text) = document(bytes)?;
-    let mut manifest =
-        Manifest { schema: table(&document, "schema")?.map(schema).transpose()?, ..Manifest::default() };
+    let mut manifest = Manifest {
+        schema: table(&document, "schema")?.map(schema).transpose()?,
+        ..Manifest::default()
+    };
     for (name, value) in table(&document, "environment")?.into_iter().flatten() {
         if let Value::Table(cluster) = value {
             let variables = cluster.iter().map(|(name, value)| variable(name, value));
@@ -26,7 +29,8 @@ pub fn parse(bytes: &[u8]) -> Result<Manifest, Error> {
         }
     }
     if Application::is_defined_in(&document) {
-        let application = Application::read(&document, &text).map_err(|problems| invalid_keys(&problems));
+        let application =
+            Application::read(&document, &text).map_err(|problems| invalid_keys(&problems));
         manifest.application = Some(application.and_then(|application| {
             manifest.services = service_variables(&document)?;
             Ok(application)
@@ -61,8 +65,8 @@ pub(crate) fn document(bytes: &[u8]) -> Result<(Table, String), Error> {
             "move large values to other files",
         ));
     }
-    let text =
-        model::text::decode(bytes).map_err(|error| Error::new(error.to_string(), "then push again"))?;
+    let text = model::text::decode(bytes)
+        .map_err(|error| Error::new(error.to_string(), "then push again"))?;
     // Normalize line endings, so that multi-line values do not depend on git's checkout settings.
     let text = text.replace("\r\n", "\n");
     tomldepth::check(&text)
@@ -89,15 +93,18 @@ fn table<'a>(document: &'a Table, name: &str) -> Result<Option<&'a Table>, Error
 
 fn schema(table: &Table) -> Result<Schema, Error> {
     const HINT: &str = "set generation to this release's schema version, and tolerates to the oldest one that works after its migration";
-    if let Some(key) = table.keys().find(|key| !["generation", "tolerates"].contains(&key.as_str())) {
+    if let Some(key) = table.keys().find(|key| !["generation", "tolerates"].contains(&key.as_str()))
+    {
         return Err(Error::new(
             format!("[schema] has the unknown key {key:?}"),
             "use only generation and tolerates",
         ));
     }
     let number = |key: &str, min: u32| {
-        let value = table.get(key).ok_or_else(|| Error::new(format!("schema.{key} is missing"), HINT))?;
-        let number = value.as_integer().and_then(|it| u32::try_from(it).ok()).filter(|it| min <= *it);
+        let value =
+            table.get(key).ok_or_else(|| Error::new(format!("schema.{key} is missing"), HINT))?;
+        let number =
+            value.as_integer().and_then(|it| u32::try_from(it).ok()).filter(|it| min <= *it);
         number.ok_or_else(|| {
             Error::new(format!("schema.{key} must be a whole number, {min} to {}", u32::MAX), HINT)
         })
@@ -118,7 +125,10 @@ fn variable(name: &str, value: &Value) -> Result<(String, String), Error> {
     let is_name = name.starts_with(|first: char| !first.is_ascii_digit())
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
     if !is_name {
-        return invalid("has an invalid name", "use letters, digits and `_`, and do not start with a digit");
+        return invalid(
+            "has an invalid name",
+            "use letters, digits and `_`, and do not start with a digit",
+        );
     }
     if model::secrets::is_reserved(name) {
         return invalid("is set by Deployinator itself", "remove it, and push again");

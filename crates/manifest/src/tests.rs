@@ -25,7 +25,8 @@ fn nested(parts: usize, tables: usize) -> String {
 
 #[test]
 fn the_deepest_accepted_file_fits_on_the_stack() {
-    let headers: String = (1..=64).map(|parts| format!("[[{}]]\n", vec!["b"; parts].join("."))).collect();
+    let headers: String =
+        (1..=64).map(|parts| format!("[[{}]]\n", vec!["b"; parts].join("."))).collect();
     assert_eq!(parse((headers + &nested(64, 1)).as_bytes()), Ok(Manifest::default()));
 }
 
@@ -126,7 +127,8 @@ fn valid_and_unrelated_settings_are_not_reported() {
 
 #[test]
 fn misnamed_manifest_is_reported() {
-    for name in ["Deployinator.toml", ".deployinator.toml", "deploynator.toml", "deployinator.yml"] {
+    for name in ["Deployinator.toml", ".deployinator.toml", "deploynator.toml", "deployinator.yml"]
+    {
         let root = tempfile::tempdir().unwrap();
         for name in [name, ".deployinatorignore", "pyproject.toml"] {
             fs::write(root.path().join(name), "").unwrap();
@@ -150,10 +152,17 @@ fn store_path_wrapper_with_folders_is_reported() {
         ("#!/bin/sh\nexec ./shop\n", "persistent = ['uploads']", false),
     ] {
         fs::write(root.join("bin/shop"), program).unwrap();
-        fs::write(root.join(FILE), format!("version = 1\n[service.web]\ncommand = ['bin/shop']\n{keys}"))
-            .unwrap();
+        fs::write(
+            root.join(FILE),
+            format!("version = 1\n[service.web]\ncommand = ['bin/shop']\n{keys}"),
+        )
+        .unwrap();
         let found = likely_mistakes(&root, Some(store.path()), None);
-        assert_eq!(found.iter().any(|it| it.contains("own store path")), is_mistake, "{keys}: {found:?}");
+        assert_eq!(
+            found.iter().any(|it| it.contains("own store path")),
+            is_mistake,
+            "{keys}: {found:?}"
+        );
     }
 }
 
@@ -163,7 +172,8 @@ const JOB: &str = "[job.cleanup]\ncommand = ['bin/cleanup']\nschedule = '@daily'
 fn job_needs_its_program_in_a_folder_or_store_path() {
     let directory = tempfile::tempdir().unwrap();
     let root = directory.path();
-    fs::write(root.join(FILE), format!("version = 1\nservice.web.command = ['sh']\n{JOB}")).unwrap();
+    fs::write(root.join(FILE), format!("version = 1\nservice.web.command = ['sh']\n{JOB}"))
+        .unwrap();
     for store in [None, root.parent()] {
         let error = definition_of(root, store).unwrap_err();
         assert_eq!(error.problem, "line 3: job.cleanup: the release has no bin/cleanup");

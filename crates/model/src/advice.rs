@@ -4,7 +4,9 @@
 
 use std::{fmt, ops::AddAssign};
 
-use crate::{HostId, JobName, ReleaseId, Revision, RolloutId, ServiceName, fleet::Verdict, time::WallTime};
+use crate::{
+    HostId, JobName, ReleaseId, Revision, RolloutId, ServiceName, fleet::Verdict, time::WallTime,
+};
 
 /// An operator action that clears a hold.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -13,8 +15,8 @@ pub enum Remedy {
     Contract(ServiceName),
     /// Set the schema floor after a restore, and undo the migrations of these releases.
     SetSchema(u32, Vec<ReleaseId>, ServiceName),
-    /// Record the restore of this backup. The number, if any, is the schema generation that an older client can set
-    /// instead.
+    /// Record the restore of this backup. The number, if any, is the schema generation that an
+    /// older client can set instead.
     RecordRestore(Revision, Option<u32>, ServiceName),
     /// Stop the service, and wait for all hosts.
     Stop(ServiceName),
@@ -121,7 +123,11 @@ impl Advice {
 
     /// Renders the advice, formatting each remedy with `write`, and each time with `date`.
     #[must_use]
-    pub fn text(&self, write: impl Fn(&Remedy) -> String, date: impl Fn(WallTime) -> String) -> String {
+    pub fn text(
+        &self,
+        write: impl Fn(&Remedy) -> String,
+        date: impl Fn(WallTime) -> String,
+    ) -> String {
         let part = |part: &Part| match part {
             Part::Text(text) => text.clone(),
             Part::Time(at) => date(*at),
@@ -146,7 +152,8 @@ impl fmt::Display for Advice {
 
 impl fmt::Display for Remedy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let host_name = |host: &Option<HostId>| host.as_ref().map_or("a host".to_owned(), HostId::to_string);
+        let host_name =
+            |host: &Option<HostId>| host.as_ref().map_or("a host".to_owned(), HostId::to_string);
         match self {
             Self::Contract(service) => write!(f, "contract {service}"),
             Self::SetSchema(generation, _, service) => {
@@ -168,7 +175,9 @@ impl fmt::Display for Remedy {
             Self::ListLocks(service) => write!(f, "list the locks of {service}"),
             Self::BreakSlot(host, service) => write!(f, "break the slot of {host} for {service}"),
             Self::BreakMigrationLock(service) => write!(f, "break the migration lock of {service}"),
-            Self::BreakJobLock(job, service) => write!(f, "break the lock of the job {job} of {service}"),
+            Self::BreakJobLock(job, service) => {
+                write!(f, "break the lock of the job {job} of {service}")
+            }
             Self::StopRun(run, service) => write!(f, "stop the run {run} of {service}"),
             Self::ResolveMigration(release, service, verdict) => {
                 write!(f, "resolve the migration of {release} of {service}")?;
@@ -179,13 +188,19 @@ impl fmt::Display for Remedy {
             }
             Self::Sign(release, service) => write!(f, "sign {release} of {service}"),
             Self::Approve(rollout, service) => write!(f, "approve {rollout} of {service}"),
-            Self::OpenGate(gate, rollout, service) => write!(f, "open {gate} for {rollout} of {service}"),
-            Self::GrantSecrets(host, service) => write!(f, "grant the secrets of {service} to {host}"),
+            Self::OpenGate(gate, rollout, service) => {
+                write!(f, "open {gate} for {rollout} of {service}")
+            }
+            Self::GrantSecrets(host, service) => {
+                write!(f, "grant the secrets of {service} to {host}")
+            }
             Self::ImportSecrets(service) => write!(f, "import the secrets of {service}"),
             Self::Thaw => f.write_str("thaw"),
             Self::Admit(host) => write!(f, "admit {host}"),
             Self::Exclude(host, None) => write!(f, "exclude {}", host_name(host)),
-            Self::Exclude(host, Some(service)) => write!(f, "exclude {} from {service}", host_name(host)),
+            Self::Exclude(host, Some(service)) => {
+                write!(f, "exclude {} from {service}", host_name(host))
+            }
             Self::Remove(host) => write!(f, "remove {}", host_name(host)),
             Self::FormWithout(host) => write!(f, "form without {host}"),
         }

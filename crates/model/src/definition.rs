@@ -1,6 +1,7 @@
 //! The services, tasks and jobs that a release's `deployinator.toml` defines.
 //!
-//! The values of services and tasks are TOML text. The fleet stores and compares them, and only hosts interpret them.
+//! The values of services and tasks are TOML text. The fleet stores and compares them, and only
+//! hosts interpret them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -36,7 +37,8 @@ impl NewKey {
         self.path.strip_prefix("service.").unwrap_or(self.path)
     }
 
-    /// The error message for a fleet whose level is too low for this key. `upgrade` says how to raise the level.
+    /// The error message for a fleet whose level is too low for this key. `upgrade` says how to
+    /// raise the level.
     #[must_use]
     pub fn refusal(self, upgrade: &str) -> String {
         let line = self.line.map(|line| format!(" (line {line})")).unwrap_or_default();
@@ -58,7 +60,8 @@ pub struct Definition {
     /// The commands `migrate` and `contract`.
     #[serde(default, skip_serializing_if = "Keys::is_empty")]
     pub tasks: Keys,
-    /// The services in the file's order. A push to several services deploys them in this order too.
+    /// The services in the file's order. A push to several services deploys them in this order
+    /// too.
     pub services: Vec<ServiceDefinition>,
     /// The definition used for every service if an image defines none. Its `name` is ignored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -117,7 +120,8 @@ pub struct JobDefinition {
     pub timeout: Duration,
 }
 
-/// A cron expression and the name of its time zone. The fleet machine compares these strings, but never parses them.
+/// A cron expression and the name of its time zone. The fleet machine compares these strings, but
+/// never parses them.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Schedule {
     pub cron: String,
@@ -161,7 +165,12 @@ impl Release {
     pub fn definition_changes(&self, name: &ServiceName, before: Option<&Self>) -> Vec<String> {
         let keys = |release: &Self| -> Keys {
             let tasks = release.definition.iter().flat_map(|definition| definition.tasks.clone());
-            release.service(name).into_iter().flat_map(|service| service.keys.clone()).chain(tasks).collect()
+            release
+                .service(name)
+                .into_iter()
+                .flat_map(|service| service.keys.clone())
+                .chain(tasks)
+                .collect()
         };
         let old = before.map(keys).unwrap_or_default();
         let new = keys(self);
@@ -170,6 +179,11 @@ impl Release {
             (Some(old), None) => Some(format!("{key} is removed (was {old})")),
             (None, new) => Some(format!("{key} = {} (new)", new?)),
         };
-        old.keys().chain(new.keys()).collect::<BTreeSet<_>>().into_iter().filter_map(describe).collect()
+        old.keys()
+            .chain(new.keys())
+            .collect::<BTreeSet<_>>()
+            .into_iter()
+            .filter_map(describe)
+            .collect()
     }
 }

@@ -1,12 +1,14 @@
 //! The two trees along which hosts distribute a release to each other.
 //!
-//! Each tree is a binary heap of the receivers, one in forward and one in reverse order, and carries half of the
-//! pieces. An inner host of one tree is a leaf of the other, so no host sends more than one copy.
+//! Each tree is a binary heap of the receivers, one in forward and one in reverse order, and
+//! carries half of the pieces. An inner host of one tree is a leaf of the other, so no host sends
+//! more than one copy.
 
 /// The number of trees. Piece `n` travels along tree `n % TREES`.
 pub const TREES: usize = 2;
 
-/// The ancestors of the receiver at `position` among `count`, in each tree, parent first. The seed is above both roots, and is not listed.
+/// The ancestors of the receiver at `position` among `count`, in each tree, parent first. The seed
+/// is above both roots, and is not listed.
 #[must_use]
 pub fn ancestors(position: usize, count: usize) -> [Vec<usize>; TREES] {
     let parent = |child: &usize| child.checked_sub(1).map(|index| index / 2);

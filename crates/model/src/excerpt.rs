@@ -1,5 +1,5 @@
-//! Shortens the output of a failed program. Most runtimes print an error's message above its stack, so the end alone
-//! is not enough.
+//! Shortens the output of a failed program. Most runtimes print an error's message above its stack,
+//! so the end alone is not enough.
 
 use std::collections::BTreeSet;
 
@@ -8,13 +8,16 @@ pub const INSTANCE_HEADING: &str = "--- instance ";
 
 /// Stands for omitted lines.
 const GAP: &str = "[...]\n";
-/// How many error messages to keep. The last ones are chosen, because a chain of causes ends with the root cause.
+/// How many error messages to keep. The last ones are chosen, because a chain of causes ends with
+/// the root cause.
 const MAX_MESSAGES: usize = 3;
-/// The lines kept per message: the message and the following lines, which continue it or give its location.
+/// The lines kept per message: the message and the following lines, which continue it or give its
+/// location.
 const MESSAGE_LINES: usize = 3;
 const MAX_MESSAGE_LINE_BYTES: usize = 500;
 
-/// Splits output into each instance's heading line and text. The heading is empty for a single instance.
+/// Splits output into each instance's heading line and text. The heading is empty for a single
+/// instance.
 #[must_use]
 pub fn sections(output: &str) -> Vec<(&str, String)> {
     let mut sections: Vec<(&str, String)> = Vec::new();
@@ -36,7 +39,8 @@ pub fn last_lines(output: &str, count: usize) -> String {
     messages(above, end) + end
 }
 
-/// Shortens `output` to at most `limit` bytes: its end, preceded by error messages from the omitted part.
+/// Shortens `output` to at most `limit` bytes: its end, preceded by error messages from the omitted
+/// part.
 #[must_use]
 pub fn last_bytes(output: &str, limit: usize) -> String {
     let (above, end) = split_end(output, limit);
@@ -59,7 +63,8 @@ fn split_end(text: &str, limit: usize) -> (&str, &str) {
 fn messages(above: &str, end: &str) -> String {
     let lines: Vec<&str> = above.lines().collect();
     let mut seen: BTreeSet<&str> = end.lines().collect();
-    let next = |at: usize| lines.get(at + 1).copied().or_else(|| end.lines().next()).unwrap_or_default();
+    let next =
+        |at: usize| lines.get(at + 1).copied().or_else(|| end.lines().next()).unwrap_or_default();
     let kept: BTreeSet<usize> = (0..lines.len())
         .rev()
         .filter(|&at| is_message(lines[at], next(at)) && seen.insert(lines[at]))
@@ -82,8 +87,15 @@ fn is_message(line: &str, next: &str) -> bool {
     // Go, Elixir, Java and Node.js.
     const STARTS: [&str; 5] = ["panic: ", "fatal error: ", "** (", "Caused by:", "[cause]: "];
     // Rust, PHP, and the usual names of error types.
-    const PARTS: [&str; 7] =
-        [" panicked at ", "Fatal error: ", "Parse error: ", "Error: ", "Error [", "Error)", "Exception: "];
+    const PARTS: [&str; 7] = [
+        " panicked at ",
+        "Fatal error: ",
+        "Parse error: ",
+        "Error: ",
+        "Error [",
+        "Error)",
+        "Exception: ",
+    ];
     const FRAME_STARTS: [&str; 2] = ["at ", "from "];
 
     if STARTS.iter().any(|start| line.trim_start().starts_with(start)) {
@@ -106,12 +118,18 @@ mod tests {
 
     /// The start of a crash with the message "no database", and one frame of its stack.
     const CRASHES: [(&str, &str); 10] = [
-        ("Error: no database\nRequire stack:\n- /app/a.js", "    at load (node:internal/loader:1:2)"),
+        (
+            "Error: no database\nRequire stack:\n- /app/a.js",
+            "    at load (node:internal/loader:1:2)",
+        ),
         ("error: no database\n    at parse (/app/pg.js:1:2) {", "  onError: undefined,"),
         ("    connect()\nRuntimeError: no database", "[INFO] Worker exiting"),
         ("Exception in thread \"main\" a.Fault: no database", "\tat a.Main.run(Main.java:3)"),
         ("Caused by: java.io.IOException: no database", "\tat a.Main.run(Main.java:3)"),
-        ("a.rb:1:in 'run': no database (PG::ConnectionBad)\nIs it up?\n", "\tfrom a.rb:2:in 'main'"),
+        (
+            "a.rb:1:in 'run': no database (PG::ConnectionBad)\nIs it up?\n",
+            "\tfrom a.rb:2:in 'main'",
+        ),
         ("panic: no database\n", "goroutine 1 [running]:\nmain.run()\n\t/app/main.go:5 +0x1d\n"),
         ("thread 'main' panicked at a.rs:1:2:\nno database", "   1: a::run\n        at ./a.rs:1:2"),
         ("    ** (RuntimeError) no database", "        (shop 0.1.0) lib/shop.ex:5: Shop.start/2"),

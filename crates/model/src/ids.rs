@@ -1,4 +1,5 @@
-//! Newtypes for identifiers. Names are reference-counted, because the state contains many and is cloned often.
+//! Newtypes for identifiers. Names are reference-counted, because the state contains many and is
+//! cloned often.
 
 use std::{
     fmt,
@@ -127,7 +128,9 @@ impl ServiceName {
 }
 
 /// The index of an applied log entry. It orders all replicated changes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
+)]
 pub struct Revision(pub u64);
 
 impl fmt::Display for Revision {
@@ -136,9 +139,9 @@ impl fmt::Display for Revision {
     }
 }
 
-/// The epoch of a cluster. `cluster recover` raises it, so that fences from the lost majority are always older. The
-/// upper 32 bits are a counter. The lower 32 are random, so that two partitions that are recovered separately issue
-/// different fences.
+/// The epoch of a cluster. `cluster recover` raises it, so that fences from the lost majority are
+/// always older. The upper 32 bits are a counter. The lower 32 are random, so that two partitions
+/// that are recovered separately issue different fences.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Incarnation(pub u64);
 
@@ -194,7 +197,8 @@ impl FromStr for RolloutId {
     }
 }
 
-/// The fencing token of a grant. Fences only increase, and the protected resource rejects older ones.
+/// The fencing token of a grant. Fences only increase, and the protected resource rejects older
+/// ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Fence {
     /// The cluster's incarnation at the grant.

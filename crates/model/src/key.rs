@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{HostId, ids::InvalidId, time::WallTime};
 
-/// How long a user's key stays valid. This outlasts an STS outage of several hours, while a lost laptop's key expires
-/// by the next day.
+/// How long a user's key stays valid. This outlasts an STS outage of several hours, while a lost
+/// laptop's key expires by the next day.
 pub const USER_KEY_TTL_MS: u64 = 12 * 60 * 60 * 1000;
 
 /// The SHA-256 of a public key.
@@ -25,8 +25,11 @@ impl FromStr for KeyId {
     type Err = InvalidId;
 
     fn from_str(text: &str) -> Result<Self, InvalidId> {
-        let invalid =
-            || InvalidId { kind: "key", value: text.into(), problem: "must be 64 hexadecimal digits" };
+        let invalid = || InvalidId {
+            kind: "key",
+            value: text.into(),
+            problem: "must be 64 hexadecimal digits",
+        };
         if text.len() != 64 || !text.bytes().all(|digit| digit.is_ascii_hexdigit()) {
             return Err(invalid());
         }
@@ -52,7 +55,8 @@ impl From<KeyId> for String {
     }
 }
 
-/// The verified owner of a key. Each host derives names and roles from this with its own configuration.
+/// The verified owner of a key. Each host derives names and roles from this with its own
+/// configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Owner {
@@ -92,7 +96,8 @@ impl Owner {
         if let Self::Host { host, .. } = self { Some(host) } else { None }
     }
 
-    /// Identifies the host, IAM principal or token issuer. All keys that one caller can register have the same origin.
+    /// Identifies the host, IAM principal or token issuer. All keys that one caller can register
+    /// have the same origin.
     #[must_use]
     pub fn origin(&self) -> (&str, &str) {
         match self {

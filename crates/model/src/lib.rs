@@ -1,10 +1,12 @@
 //! Deployinator's decision logic, as pure state machines.
 //!
-//! Three state machines live here: [`fleet`] is replicated and guards safety, [`planner`] runs on the leader and
-//! chooses what to do next, [`host`] runs on every agent and changes one service. A fourth, [`forming`], agrees on the
-//! members of a new cluster, and [`system`] changes a whole host.
+//! Three state machines live here: [`fleet`] is replicated and guards safety, [`planner`] runs on
+//! the leader and chooses what to do next, [`host`] runs on every agent and changes one service. A
+//! fourth, [`forming`], agrees on the members of a new cluster, and [`system`] changes a whole
+//! host.
 //!
-//! Out of scope: I/O, clocks, randomness and async. Time is an argument, and random values arrive in commands.
+//! Out of scope: I/O, clocks, randomness and async. Time is an argument, and random values arrive
+//! in commands.
 
 pub mod advice;
 mod backoff;
@@ -33,7 +35,8 @@ pub mod time;
 
 pub use backoff::Backoff;
 pub use ids::{
-    ApplicationName, ClusterId, Fence, HostId, Incarnation, JobName, Revision, RolloutId, SYSTEM, ServiceName,
+    ApplicationName, ClusterId, Fence, HostId, Incarnation, JobName, Revision, RolloutId, SYSTEM,
+    ServiceName,
 };
 pub use policy::Policy;
 pub use release::{ContractDigest, Release, ReleaseId, Schema, StageProgress};

@@ -1,5 +1,6 @@
-//! A host's notice about a service that was removed from its configuration, but still has files or processes there.
-//! Notices are sent as plain text, so the agent formats them and the CLI parses them with this module.
+//! A host's notice about a service that was removed from its configuration, but still has files or
+//! processes there. Notices are sent as plain text, so the agent formats them and the CLI parses
+//! them with this module.
 
 use crate::HostId;
 

@@ -1,16 +1,18 @@
-//! Filters for text from users and programs, before it reaches a terminal, a CI log or the agent's log.
+//! Filters for text from users and programs, before it reaches a terminal, a CI log or the agent's
+//! log.
 
 use std::{borrow::Cow, fmt::Write as _};
 
 /// CI runners interpret these anywhere in a line.
 const WORKFLOW_COMMANDS: [(&str, &str); 2] = [("##[", "## ["), ("##vso[", "## vso[")];
 /// A query parameter whose name contains one of these is taken to be a credential.
-const CREDENTIAL_WORDS: [&str; 8] = ["token", "key", "sig", "secret", "pass", "auth", "cred", "jwt"];
+const CREDENTIAL_WORDS: [&str; 8] =
+    ["token", "key", "sig", "secret", "pass", "auth", "cred", "jwt"];
 /// The replacement for a query that contains a credential. The URL stays valid.
 const REDACTED: &str = "redacted";
 
-/// Escapes a line so that it cannot move the cursor, start another line or issue a workflow command. Control characters
-/// appear in caret notation.
+/// Escapes a line so that it cannot move the cursor, start another line or issue a workflow
+/// command. Control characters appear in caret notation.
 #[must_use]
 pub fn sanitize(text: &str) -> Cow<'_, str> {
     let text = text.strip_suffix('\r').unwrap_or(text);
@@ -27,7 +29,9 @@ pub fn sanitize(text: &str) -> Cow<'_, str> {
         }
     }
     Cow::Owned(
-        WORKFLOW_COMMANDS.iter().fold(escaped, |escaped, (command, inert)| escaped.replace(command, inert)),
+        WORKFLOW_COMMANDS
+            .iter()
+            .fold(escaped, |escaped, (command, inert)| escaped.replace(command, inert)),
     )
 }
 
@@ -48,14 +52,16 @@ pub fn sanitize_json(json: &str) -> Cow<'_, str> {
     Cow::Owned(json.chars().map(escape).collect::<String>().replace("##", "#\\u0023"))
 }
 
-/// Breaks up a `::` at the start of a line of final output, which GitHub's runner would interpret as a command.
+/// Breaks up a `::` at the start of a line of final output, which GitHub's runner would interpret
+/// as a command.
 #[must_use]
 pub fn without_commands(output: &str) -> Cow<'_, str> {
     let is_command = |line: &str| line.trim_start().starts_with("::");
     if !output.lines().any(is_command) {
         return Cow::Borrowed(output);
     }
-    let inert = |line: &str| if is_command(line) { line.replacen("::", ": :", 1) } else { line.to_owned() };
+    let inert =
+        |line: &str| if is_command(line) { line.replacen("::", ": :", 1) } else { line.to_owned() };
     Cow::Owned(output.split_inclusive('\n').map(inert).collect())
 }
 
@@ -75,10 +81,12 @@ pub fn redact(text: &str) -> Cow<'_, str> {
         if at < copied || !(text[..at].ends_with("http") || text[..at].ends_with("https")) {
             continue;
         }
-        let address = text[at..].split(|c: char| !c.is_ascii_graphic() || "#\"\\".contains(c)).next();
+        let address =
+            text[at..].split(|c: char| !c.is_ascii_graphic() || "#\"\\".contains(c)).next();
         // Trailing punctuation belongs to the sentence, not the URL.
         let address = address.unwrap_or_default().trim_end_matches([':', ',', ';', ')', '`']);
-        if let Some((path, _)) = address.split_once('?').filter(|(_, query)| has_credential(query)) {
+        if let Some((path, _)) = address.split_once('?').filter(|(_, query)| has_credential(query))
+        {
             redacted.extend([&text[copied..at + path.len()], "?", REDACTED]);
             copied = at + address.len();
         }
@@ -93,8 +101,9 @@ pub fn has_token(address: &str) -> bool {
 }
 
 fn has_credential(query: &str) -> bool {
-    let mut names =
-        query.split(['&', ';']).filter_map(|part| Some(part.split_once('=')?.0.to_ascii_lowercase()));
+    let mut names = query
+        .split(['&', ';'])
+        .filter_map(|part| Some(part.split_once('=')?.0.to_ascii_lowercase()));
     names.any(|name| name != "author" && CREDENTIAL_WORDS.iter().any(|word| name.contains(word)))
 }
 
@@ -104,8 +113,14 @@ mod tests {
 
     #[test]
     fn terminal_and_ci_commands_are_escaped() {
-        assert_eq!(sanitize("a\x1b[2J\rb\nc\u{9b}\u{202e}\td\r"), "a^[[2J^Mb^Jc<U+009B><U+202E>\td");
-        assert_eq!(sanitize("x ###[error]y ##vso[task.complete]"), "x ### [error]y ## vso[task.complete]");
+        assert_eq!(
+            sanitize("a\x1b[2J\rb\nc\u{9b}\u{202e}\td\r"),
+            "a^[[2J^Mb^Jc<U+009B><U+202E>\td"
+        );
+        assert_eq!(
+            sanitize("x ###[error]y ##vso[task.complete]"),
+            "x ### [error]y ## vso[task.complete]"
+        );
         assert_eq!(sanitize("::1 - GET / ## ü"), "::1 - GET / ## ü");
         assert_eq!(without_commands("a ::b\n  ::error::c\n"), "a ::b\n  : :error::c\n");
     }
@@ -133,7 +148,8 @@ mod tests {
             assert_eq!(redact(text), expected);
             assert!(!has_token(expected));
         }
-        for plain in ["https://h/a?build=3", "s3://b/k?region=eu-west-1", "https://h/token=1", "ü://?key=1"]
+        for plain in
+            ["https://h/a?build=3", "s3://b/k?region=eu-west-1", "https://h/token=1", "ü://?key=1"]
         {
             assert_eq!(redact(plain), plain);
         }

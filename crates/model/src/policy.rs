@@ -7,12 +7,13 @@ use std::{num::NonZeroU32, time::Duration};
 use serde::{Deserialize, Serialize};
 
 pub use self::gates::{
-    APPROVALS_LIMIT, Alarm, AlarmAction, AlarmSource, CHANGED, DEFAULT_LASTING, FREEZE, GATES_LIMIT, Gate,
-    GatePoint, UNCHANGED, Window,
+    APPROVALS_LIMIT, Alarm, AlarmAction, AlarmSource, CHANGED, DEFAULT_LASTING, FREEZE,
+    GATES_LIMIT, Gate, GatePoint, UNCHANGED, Window,
 };
 use crate::ServiceName;
 
-/// A service's rollout settings. Each duration is measured on the boot-time clock of the agent that waits.
+/// A service's rollout settings. Each duration is measured on the boot-time clock of the agent that
+/// waits.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Policy {
@@ -47,8 +48,9 @@ pub struct Policy {
     /// When `bin/contract` runs.
     #[serde(skip_serializing_if = "crate::is_default")]
     pub contract_after: ContractAfter,
-    /// A service whose database this service shares. Removing `schema_of` does not end the sharing. To end it, set
-    /// `schema_of` to this service's own name; that works only if no other service's `schema_of` names this service.
+    /// A service whose database this service shares. Removing `schema_of` does not end the
+    /// sharing. To end it, set `schema_of` to this service's own name; that works only if no
+    /// other service's `schema_of` names this service.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub schema_of: Option<ServiceName>,
     /// Replaces `max_unavailable` with a share of the hosts that count toward capacity.
@@ -72,22 +74,25 @@ pub struct Policy {
 }
 
 impl Policy {
-    /// Resolves `max_unavailable` for this number of hosts. A percentage is rounded down, to at least one host.
+    /// Resolves `max_unavailable` for this number of hosts. A percentage is rounded down, to at
+    /// least one host.
     #[must_use]
     pub fn unavailable_limit(&self, hosts: usize) -> u32 {
         self.max_unavailable_percent
             .map_or(self.max_unavailable.get(), |percent| (hundredths(hosts, percent) / 100).max(1))
     }
 
-    /// Resolves the size of a later wave for this number of hosts; `None` for all remaining ones. A percentage is
-    /// rounded up.
+    /// Resolves the size of a later wave for this number of hosts; `None` for all remaining ones. A
+    /// percentage is rounded up.
     #[must_use]
     pub fn wave_size(&self, hosts: usize) -> Option<u32> {
-        let share = self.wave_percent.map(|percent| hundredths(hosts, percent).div_ceil(100).max(1));
+        let share =
+            self.wave_percent.map(|percent| hundredths(hosts, percent).div_ceil(100).max(1));
         share.or(self.wave.map(NonZeroU32::get))
     }
 
-    /// The policy without gates, alarms, percentages, order and pace, which hosts do not need in assignments and ledgers.
+    /// The policy without gates, alarms, percentages, order and pace, which hosts do not need in
+    /// assignments and ledgers.
     pub(crate) fn for_hosts(&self) -> Self {
         Self {
             max_unavailable_percent: None,
@@ -246,7 +251,8 @@ mod tests {
     use super::*;
     use crate::fleet::{Command, Request};
 
-    /// The keys known to Deployinator's first release, which rejects log entries with any other key.
+    /// The keys known to Deployinator's first release, which rejects log entries with any other
+    /// key.
     const FIRST_RELEASE_KEYS: [&str; 12] = [
         "canary",
         "deadlines",

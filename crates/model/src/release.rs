@@ -13,8 +13,8 @@ use crate::{Fence, definition::Definition, ids::InvalidId};
 
 const UPLOAD_SCHEME: &str = "upload://";
 
-/// A release's id, derived from its content. It is used as a file name in the state directory, so it cannot contain a
-/// path separator.
+/// A release's id, derived from its content. It is used as a file name in the state directory, so
+/// it cannot contain a path separator.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct ReleaseId(Arc<str>);
@@ -102,25 +102,31 @@ pub struct StageProgress {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Release {
     pub id: ReleaseId,
-    /// The location to fetch from: a directory, a store path, an archive URL or `upload://ID`. Only the store
-    /// interprets it.
+    /// The location to fetch from: a directory, a store path, an archive URL or `upload://ID`.
+    /// Only the store interprets it.
     pub source: String,
-    /// Whether the release has a migration: `bin/migrate`, or `migrate` in its `deployinator.toml`.
+    /// Whether the release has a migration: `bin/migrate`, or `migrate` in its
+    /// `deployinator.toml`.
     pub migrates: bool,
-    /// Present if the release's `deployinator.toml` has any table that Deployinator reads, even if it has no `[schema]`;
-    /// all fields are then zero. Its presence marks a release whose tables older agents would ignore.
+    /// Present if the release's `deployinator.toml` has any table that Deployinator reads, even if
+    /// it has no `[schema]`; all fields are then zero. Its presence marks a release whose
+    /// tables older agents would ignore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schema: Option<Schema>,
-    /// Present if its `deployinator.toml` defines services, and for every image. Needs fleet level 4.
+    /// Present if its `deployinator.toml` defines services, and for every image. Needs fleet level
+    /// 4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub definition: Option<Arc<Definition>>,
-    /// The version of the service's secrets that it runs with. The fleet sets this when it begins a rollout.
+    /// The version of the service's secrets that it runs with. The fleet sets this when it begins
+    /// a rollout.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secrets: Option<Fence>,
 }
 
 /// The schema versions that a release uses and is compatible with.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
+)]
 pub struct Schema {
     /// The schema generation that the release declares.
     pub generation: u32,
@@ -132,8 +138,9 @@ pub struct Schema {
     pub contract_digest: ContractDigest,
 }
 
-/// A digest of the script `bin/contract`, used only for warnings. All values compare as equal, because older agents
-/// omit the digest, and their copy of a [`Release`] must still equal the original.
+/// A digest of the script `bin/contract`, used only for warnings. All values compare as equal,
+/// because older agents omit the digest, and their copy of a [`Release`] must still equal the
+/// original.
 #[derive(Debug, Clone, Copy, Eq, Default, Serialize, Deserialize)]
 pub struct ContractDigest(pub Option<u32>);
 

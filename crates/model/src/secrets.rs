@@ -1,4 +1,5 @@
-//! The fleet's record of secrets: their names, and the changes that set them. Values never enter the model.
+//! The fleet's record of secrets: their names, and the changes that set them. Values never enter
+//! the model.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,10 +15,12 @@ use crate::{Fence, ids::InvalidId, time::WallTime};
 /// The maximum number of secrets of one service.
 pub const MAX_SECRETS: usize = 200;
 pub const MAX_NAME_BYTES: usize = 128;
-/// The limit on the total size of the names in one change. They are part of a signed call, which must fit in a header.
+/// The limit on the total size of the names in one change. They are part of a signed call, which
+/// must fit in a header.
 pub const MAX_NAMES_BYTES: usize = 8 << 10;
 pub const MAX_VALUE_BYTES: usize = 64 << 10;
-/// The limit on the total size of a service's values, chosen so that they fit in an environment file even when quoted.
+/// The limit on the total size of a service's values, chosen so that they fit in an environment
+/// file even when quoted.
 pub const MAX_TOTAL_BYTES: usize = 480 << 10;
 
 const RESERVED: [&str; 4] = ["PORT", "NOTIFY_SOCKET", "LISTEN_FDS", "LISTEN_PID"];
@@ -32,7 +35,8 @@ pub fn is_reserved(name: &str) -> bool {
 /// Validates a secret's name.
 ///
 /// # Errors
-/// The name is malformed or reserved. The message does not quote a malformed name, which may be a misplaced value.
+/// The name is malformed or reserved. The message does not quote a malformed name, which may be a
+/// misplaced value.
 pub fn check_name(name: &str) -> Result<(), String> {
     let is_name = name.starts_with(|first: char| !first.is_ascii_digit())
         && name.len() <= MAX_NAME_BYTES
@@ -66,12 +70,15 @@ pub fn check_value(name: &str, value: &str) -> Result<(), String> {
 pub fn list(names: impl IntoIterator<Item = impl fmt::Display>) -> String {
     let names: Vec<String> = names.into_iter().map(|name| name.to_string()).collect();
     match names.split_at_checked(LISTED_NAMES) {
-        Some((first, rest)) if !rest.is_empty() => format!("{} and {} more", first.join(", "), rest.len()),
+        Some((first, rest)) if !rest.is_empty() => {
+            format!("{} and {} more", first.join(", "), rest.len())
+        }
         _ => names.join(", "),
     }
 }
 
-/// The random id of a batch: the values that one command has set. A batch id and a secret's name identify a value.
+/// The random id of a batch: the values that one command has set. A batch id and a secret's name
+/// identify a value.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct BatchId(Arc<str>);

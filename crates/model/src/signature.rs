@@ -1,7 +1,7 @@
 //! Release signatures: the signed statement, and how hosts report missing signatures.
 //!
-//! Out of scope: cryptography. The fleet only stores signatures. Each host verifies them with `ssh-keygen`, against its
-//! own list of signers.
+//! Out of scope: cryptography. The fleet only stores signatures. Each host verifies them with
+//! `ssh-keygen`, against its own list of signers.
 
 use std::{fmt, sync::Arc};
 
@@ -9,12 +9,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ClusterId, ReleaseId, ServiceName};
 
-/// The namespace for `ssh-keygen -Y`: a signature for anything else, such as a commit, does not count.
+/// The namespace for `ssh-keygen -Y`: a signature for anything else, such as a commit, does not
+/// count.
 pub const NAMESPACE: &str = "release@deployinator";
 /// The maximum number of signers that a host may require.
 pub const MAX_REQUIRED_SIGNERS: usize = 8;
-/// The prefix of a staging error that means only signatures are missing. It is plain text in an ordinary report, so
-/// that older agents can still read the log.
+/// The prefix of a staging error that means only signatures are missing. It is plain text in an
+/// ordinary report, so that older agents can still read the log.
 pub const UNSIGNED: &str = "too few signatures";
 /// Large enough for a certificate with a 4096-bit RSA key.
 const SIGNATURE_LIMIT_BYTES: usize = 4096;
@@ -48,8 +49,8 @@ pub struct Signature {
 }
 
 impl Signature {
-    /// Checks the signature's format and size. `apply` stores the error in the replicated state, so its wording must
-    /// never change.
+    /// Checks the signature's format and size. `apply` stores the error in the replicated state, so
+    /// its wording must never change.
     ///
     /// # Errors
     /// Returns the violated requirement.
@@ -70,8 +71,13 @@ impl Signature {
 /// # Errors
 /// The digest is empty, too long, or contains anything but visible ASCII characters.
 pub fn check_content(content: &str) -> Result<(), &'static str> {
-    let is_valid = (1..=255).contains(&content.len()) && content.bytes().all(|byte| byte.is_ascii_graphic());
-    if is_valid { Ok(()) } else { Err("the content must be a digest: one word of at most 255 characters") }
+    let is_valid =
+        (1..=255).contains(&content.len()) && content.bytes().all(|byte| byte.is_ascii_graphic());
+    if is_valid {
+        Ok(())
+    } else {
+        Err("the content must be a digest: one word of at most 255 characters")
+    }
 }
 
 /// If a staging error is about missing signatures, returns its description of the signers so far.

@@ -1,11 +1,11 @@
 //! Decides how a host reacts to a termination notice from its cloud.
 //!
-//! Guarantees: the host drains immediately without waiting for a slot, because the termination would cut off its
-//! requests anyway. Operators' drains and exclusions are preserved. If the termination is cancelled, the host returns
-//! to service.
+//! Guarantees: the host drains immediately without waiting for a slot, because the termination
+//! would cut off its requests anyway. Operators' drains and exclusions are preserved. If the
+//! termination is cancelled, the host returns to service.
 //!
-//! Out of scope: local state. Decisions depend only on the current notice and assignment, so they survive an agent
-//! restart.
+//! Out of scope: local state. Decisions depend only on the current notice and assignment, so they
+//! survive an agent restart.
 
 use crate::{
     HostId, ServiceName,
@@ -60,7 +60,8 @@ pub struct Notice {
     pub reason: String,
 }
 
-/// The requests to send to the fleet, in order. With a notice they drain the host; without one they undo such a drain.
+/// The requests to send to the fleet, in order. With a notice they drain the host; without one they
+/// undo such a drain.
 #[must_use]
 pub fn requests(
     notice: Option<&Notice>,
@@ -73,9 +74,10 @@ pub fn requests(
         let mut push = |by: Operator, request| requests.push((service.clone(), by, request));
         let host = host.clone();
         if let Some(Notice { initiator, reason }) = notice {
-            // An assignment with `parked` but no `parked_by` comes from an older agent, which does not report
-            // exclusions either.
-            if assigned.excluded_by.is_none() && (!assigned.parked || assigned.parked_by.is_some()) {
+            // An assignment with `parked` but no `parked_by` comes from an older agent, which does
+            // not report exclusions either.
+            if assigned.excluded_by.is_none() && (!assigned.parked || assigned.parked_by.is_some())
+            {
                 // An excluded host does not count toward capacity, so it need not wait for a slot.
                 push(initiator.operator(reason), Request::Exclude { host: host.clone() });
             }
@@ -131,7 +133,8 @@ impl TerminatingService<'_> {
             // The service is drained after its current change.
             _ if !self.has_balancer => Remaining::Wait,
             (_, None) => Remaining::AskBalancer,
-            // This also applies during a change, which may never finish. The host will not be registered again.
+            // This also applies during a change, which may never finish. The host will not be
+            // registered again.
             (_, Some(TargetHealth::Absent)) => Remaining::Nothing,
             (_, Some(TargetHealth::Draining)) => Remaining::Wait,
             // A granted change cannot start while the fleet is unreachable.
@@ -177,12 +180,18 @@ mod tests {
             staged: Default::default(),
             policy: Default::default(),
         };
-        Assignment { services: [("web".parse().unwrap(), assigned)].into(), ..Assignment::default() }
+        Assignment {
+            services: [("web".parse().unwrap(), assigned)].into(),
+            ..Assignment::default()
+        }
     }
 
     /// The resulting requests, each with its operator's name.
     fn requested(notice: Option<&Notice>, assignment: &Assignment) -> Vec<(Request, String)> {
-        requests(notice, &host(), assignment).into_iter().map(|(_, by, request)| (request, by.name)).collect()
+        requests(notice, &host(), assignment)
+            .into_iter()
+            .map(|(_, by, request)| (request, by.name))
+            .collect()
     }
 
     #[test]
@@ -192,8 +201,14 @@ mod tests {
         let notice = terminated();
         let exclude = (Request::Exclude { host: host.clone() }, group.to_owned());
         let drain = (Request::Drain { host }, group.to_owned());
-        assert_eq!(requested(Some(&notice), &assignment(None, None)), [exclude.clone(), drain.clone()]);
-        assert_eq!(requested(Some(&notice), &assignment(by(group), None)), std::slice::from_ref(&drain));
+        assert_eq!(
+            requested(Some(&notice), &assignment(None, None)),
+            [exclude.clone(), drain.clone()]
+        );
+        assert_eq!(
+            requested(Some(&notice), &assignment(by(group), None)),
+            std::slice::from_ref(&drain)
+        );
         assert_eq!(requested(Some(&notice), &assignment(by(group), by(group))), []);
         // An operator's drain may be waiting for a slot, so the host must still be excluded.
         assert_eq!(requested(Some(&notice), &assignment(None, by("ann"))), [exclude]);
@@ -251,7 +266,10 @@ mod tests {
             (Soaking, false, Some(&serves), Remaining::Wait),
         ] {
             let actual = leaving(phase, drain_requested, target_health).remaining();
-            assert_eq!(actual, expected, "{phase}, drain requested: {drain_requested}, {target_health:?}");
+            assert_eq!(
+                actual, expected,
+                "{phase}, drain requested: {drain_requested}, {target_health:?}"
+            );
         }
         for (phase, drain_requested, expected) in [
             (Steady, true, Remaining::Wait),

@@ -1,4 +1,5 @@
-//! Saves the commands that unit tests send, as scripts for `cargo xtask sim --logs DIR --record SCRIPTS`.
+//! Saves the commands that unit tests send, as scripts for `cargo xtask sim --logs DIR --record
+//! SCRIPTS`.
 
 use std::{env, fs::File, io::Write, path::Path, thread};
 

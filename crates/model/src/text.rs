@@ -1,7 +1,7 @@
 //! Decodes text files that users have edited.
 //!
-//! Guarantees: UTF-8 with or without a byte-order mark, and UTF-16 with one, decode to the same text. Any other
-//! encoding is rejected with a suggested fix.
+//! Guarantees: UTF-8 with or without a byte-order mark, and UTF-16 with one, decode to the same
+//! text. Any other encoding is rejected with a suggested fix.
 //!
 //! Out of scope: guessing other encodings, which a file does not identify.
 
@@ -18,7 +18,9 @@ pub enum DecodeError {
     #[error("must be UTF-8 text, but is damaged UTF-16: save it as UTF-8")]
     Damaged,
     /// The input looks like UTF-16 without a byte-order mark.
-    #[error("must be UTF-8 text, but looks like UTF-16 without a byte-order mark: save it as UTF-8")]
+    #[error(
+        "must be UTF-8 text, but looks like UTF-16 without a byte-order mark: save it as UTF-8"
+    )]
     Unmarked,
 }
 
@@ -35,7 +37,9 @@ pub fn decode(bytes: &[u8]) -> Result<String, DecodeError> {
             let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
             let text = str::from_utf8(bytes).map_err(|error| {
                 let before = &bytes[..error.valid_up_to()];
-                DecodeError::Encoding { line: 1 + before.iter().filter(|byte| **byte == b'\n').count() }
+                DecodeError::Encoding {
+                    line: 1 + before.iter().filter(|byte| **byte == b'\n').count(),
+                }
             })?;
             Ok(text.to_owned())
         }

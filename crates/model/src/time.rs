@@ -1,4 +1,5 @@
-//! Time types. The state machines take the time as an argument, which the caller reads from the boot-time clock.
+//! Time types. The state machines take the time as an argument, which the caller reads from the
+//! boot-time clock.
 
 use std::{
     ops::{Add, Sub},
@@ -7,9 +8,11 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-/// A reading of one machine's boot-time clock, in milliseconds, including time spent suspended. Readings from different
-/// machines or boots are not comparable, so hosts exchange only durations.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
+/// A reading of one machine's boot-time clock, in milliseconds, including time spent suspended.
+/// Readings from different machines or boots are not comparable, so hosts exchange only durations.
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
+)]
 pub struct Timestamp(pub u64);
 
 impl Timestamp {
@@ -34,7 +37,7 @@ impl Sub<Duration> for Timestamp {
     }
 }
 
-/// Wall-clock time in milliseconds since the Unix epoch. Used only for display, schedules, and the expiry of keys and
-/// signed calls.
+/// Wall-clock time in milliseconds since the Unix epoch. Used only for display, schedules, and the
+/// expiry of keys and signed calls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct WallTime(pub u64);

@@ -27,7 +27,8 @@ impl FromStr for AlarmArn {
             return Err(InvalidAlarmArn);
         };
         let is_label = |part: &str| {
-            !part.is_empty() && part.bytes().all(|it| matches!(it, b'a'..=b'z' | b'0'..=b'9' | b'-'))
+            !part.is_empty()
+                && part.bytes().all(|it| matches!(it, b'a'..=b'z' | b'0'..=b'9' | b'-'))
         };
         if name.is_empty() || ![partition, region, account].into_iter().all(is_label) {
             return Err(InvalidAlarmArn);

@@ -23,43 +23,53 @@ pub struct Target {
     pub address: SocketAddr,
 }
 
-/// Admits and drains the targets of one service. [`contract`] tests the requirements for every implementation.
+/// Admits and drains the targets of one service. [`contract`] tests the requirements for every
+/// implementation.
 #[async_trait]
 pub trait Balancer: Send + Sync + 'static {
     /// Registers the target. Idempotent. During a drain, it cancels the drain.
     async fn join(&self, target: &Target) -> Result<(), Fault>;
-    /// Deregisters the target, which starts its drain. Idempotent. Returns the longest remaining drain time, if the
-    /// balancer reports one. The target is in service for as long as it may still receive new requests.
+    /// Deregisters the target, which starts its drain. Idempotent. Returns the longest remaining
+    /// drain time, if the balancer reports one. The target is in service for as long as it may
+    /// still receive new requests.
     async fn leave(&self, target: &Target) -> Result<Option<Duration>, Fault>;
     /// Queries the target's current health.
     async fn health(&self, target: &Target) -> Result<TargetHealth, Fault>;
-    /// Like [`Self::health`], but may reuse another caller's response if it is at most `age` old. Also returns the
-    /// response's age.
+    /// Like [`Self::health`], but may reuse another caller's response if it is at most `age` old.
+    /// Also returns the response's age.
     ///
-    /// Only a host without a change in progress passes an `age` above one second. In that case, a balancer whose queries
-    /// are costly may also return its own last good response again.
-    async fn health_within(&self, target: &Target, age: Duration) -> Result<(TargetHealth, Duration), Fault> {
+    /// Only a host without a change in progress passes an `age` above one second. In that case, a
+    /// balancer whose queries are costly may also return its own last good response again.
+    async fn health_within(
+        &self,
+        target: &Target,
+        age: Duration,
+    ) -> Result<(TargetHealth, Duration), Fault> {
         let _ = age;
         Ok((self.health(target).await?, Duration::ZERO))
     }
-    /// Checks that the target could be admitted and drained: its group exists and receives requests, and this host may
-    /// query it. Changes nothing. The result depends neither on the port nor on whether the target is registered.
+    /// Checks that the target could be admitted and drained: its group exists and receives
+    /// requests, and this host may query it. Changes nothing. The result depends neither on the
+    /// port nor on whether the target is registered.
     async fn check(&self, target: &Target) -> Result<(), Fault>;
-    /// Why the balancer cannot track two targets on one host separately, and how to fix that. `None` if it can.
+    /// Why the balancer cannot track two targets on one host separately, and how to fix that.
+    /// `None` if it can.
     async fn two_targets_obstacle(&self) -> Result<Option<String>, Fault> {
         Ok(None)
     }
-    /// Whether every call ends within a time limit that the user has set. The caller must then not impose its own.
+    /// Whether every call ends within a time limit that the user has set. The caller must then not
+    /// impose its own.
     fn has_own_timeout(&self) -> bool {
         false
     }
 }
 
-/// Operations on whole target groups. The leader performs them for all hosts, because the hosts share a rate limit.
+/// Operations on whole target groups. The leader performs them for all hosts, because the hosts
+/// share a rate limit.
 #[async_trait]
 pub trait BalancerGroups: Send + Sync + 'static {
-    /// Returns a target's health in `group`, from a response that is at most `age` old, and that response's age. The
-    /// port in `target` must be the one that is registered in this group.
+    /// Returns a target's health in `group`, from a response that is at most `age` old, and that
+    /// response's age. The port in `target` must be the one that is registered in this group.
     async fn health(
         &self,
         group: &str,
@@ -67,9 +77,14 @@ pub trait BalancerGroups: Send + Sync + 'static {
         age: Duration,
     ) -> Result<(TargetHealth, Duration), Fault>;
 
-    /// Deregisters from `group` each unhealthy target that has one of these `addresses` and this `port`.
-    async fn sweep(&self, group: &str, port: u16, addresses: &BTreeSet<IpAddr>)
-    -> Result<SweepResult, Fault>;
+    /// Deregisters from `group` each unhealthy target that has one of these `addresses` and this
+    /// `port`.
+    async fn sweep(
+        &self,
+        group: &str,
+        port: u16,
+        addresses: &BTreeSet<IpAddr>,
+    ) -> Result<SweepResult, Fault>;
 }
 
 /// The result of [`BalancerGroups::sweep`]. Targets are written `address:port`.
@@ -81,9 +96,9 @@ pub struct SweepResult {
     pub remaining: Vec<String>,
 }
 
-/// Combines the health of several targets, or of one target in several groups. The result is absent only if all are, in
-/// service only if all are, and never better than the worst. A reason is prefixed with the entry's name, unless there
-/// is only one entry.
+/// Combines the health of several targets, or of one target in several groups. The result is absent
+/// only if all are, in service only if all are, and never better than the worst. A reason is
+/// prefixed with the entry's name, unless there is only one entry.
 #[must_use]
 pub fn combine_health<N: std::fmt::Display>(all: &[(N, TargetHealth)]) -> TargetHealth {
     let all_in = |wanted: &[TargetHealth]| all.iter().all(|(_, health)| wanted.contains(health));
@@ -92,21 +107,27 @@ pub fn combine_health<N: std::fmt::Display>(all: &[(N, TargetHealth)]) -> Target
         _ => format!("{name}: {reason}"),
     };
     let unhealthy = all.iter().find_map(|(name, health)| match health {
-        TargetHealth::Unhealthy { reason } => Some(TargetHealth::Unhealthy { reason: named(name, reason) }),
+        TargetHealth::Unhealthy { reason } => {
+            Some(TargetHealth::Unhealthy { reason: named(name, reason) })
+        }
         _ => None,
     });
     let unused = || {
         all.iter().find_map(|(name, health)| match health {
-            TargetHealth::Unused { reason } => Some(TargetHealth::Unused { reason: named(name, reason) }),
+            TargetHealth::Unused { reason } => {
+                Some(TargetHealth::Unused { reason: named(name, reason) })
+            }
             _ => None,
         })
     };
-    // Unhealthy takes precedence: it describes the process, whatever state the other entries are in.
+    // Unhealthy takes precedence: it describes the process, whatever state the other entries are
+    // in.
     match unhealthy.or_else(unused) {
         Some(bad) => bad,
         None if all_in(&[TargetHealth::Absent]) => TargetHealth::Absent,
         None if all_in(&[TargetHealth::InService]) => TargetHealth::InService,
-        // No target receives new requests. If one still does, the deregistration has not taken effect.
+        // No target receives new requests. If one still does, the deregistration has not taken
+        // effect.
         None if all_in(&[TargetHealth::Absent, TargetHealth::Draining]) => TargetHealth::Draining,
         None => TargetHealth::Initial,
     }
@@ -141,8 +162,9 @@ mod tests {
             (vec![&unused("no listener"), &unhealthy("502")], unhealthy("instance 1: 502")),
             (vec![&initial], TargetHealth::Initial),
         ] {
-            let named =
-                |(number, health): (usize, &TargetHealth)| (format!("instance {number}"), health.clone());
+            let named = |(number, health): (usize, &TargetHealth)| {
+                (format!("instance {number}"), health.clone())
+            };
             let all: Vec<_> = all.into_iter().enumerate().map(named).collect();
             assert_eq!(combine_health(&all), expected, "{all:?}");
         }

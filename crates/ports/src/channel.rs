@@ -5,7 +5,8 @@ use std::{fmt, path::PathBuf, str::FromStr};
 use crate::Fault;
 use async_trait::async_trait;
 
-/// The largest content of a channel, in bytes. Readers return one extra byte, so that the caller can detect oversized content.
+/// The largest content of a channel, in bytes. Readers return one extra byte, so that the caller
+/// can detect oversized content.
 pub const LIMIT_BYTES: usize = 16 << 10;
 
 /// The result of polling a channel.
@@ -92,7 +93,8 @@ impl fmt::Debug for Headers {
     }
 }
 
-/// Whether an address equals `prefix` or is below it. An address with `..` in any encoding never is, because a server may resolve it.
+/// Whether an address equals `prefix` or is below it. An address with `..` in any encoding never
+/// is, because a server may resolve it.
 #[must_use]
 pub fn is_below(address: &str, prefix: &str) -> bool {
     let path = address.split(['?', '#']).next().unwrap_or_default();
@@ -113,7 +115,9 @@ pub enum InvalidAddress {
     )]
     S3,
     /// The host or path is missing or invalid.
-    #[error("must name a host and a path, such as https://releases.example.com/web, and no user or password")]
+    #[error(
+        "must name a host and a path, such as https://releases.example.com/web, and no user or password"
+    )]
     Web,
     /// The path is not absolute.
     #[error("must be file: and an absolute path, such as file:/srv/releases/web")]
@@ -143,9 +147,9 @@ fn s3(rest: &str) -> Option<Address> {
     let (bucket, key) = object.strip_prefix("//")?.split_once('/')?;
     let is_valid = |text: &str| {
         !text.is_empty()
-            && text
-                .bytes()
-                .all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-.".contains(&byte))
+            && text.bytes().all(|byte| {
+                byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-.".contains(&byte)
+            })
     };
     let is_well_formed = is_valid(bucket) && !key.is_empty() && region.is_none_or(is_valid);
     let region = region.map(str::to_owned);
@@ -192,9 +196,17 @@ mod tests {
     #[test]
     fn prefix_match_needs_slash_and_rejects_dots() {
         let is_under_prefix = |address| is_below(address, "https://h/web/");
-        assert!(["https://h/web", "https://h/web/1.tar.zst?a=..#sha256=0"].into_iter().all(is_under_prefix));
-        let outside =
-            ["https://h/web2/a", "http://h/web/a", "https://h/web/../api/a", "https://h/web/%2E%2e%2fapi"];
+        assert!(
+            ["https://h/web", "https://h/web/1.tar.zst?a=..#sha256=0"]
+                .into_iter()
+                .all(is_under_prefix)
+        );
+        let outside = [
+            "https://h/web2/a",
+            "http://h/web/a",
+            "https://h/web/../api/a",
+            "https://h/web/%2E%2e%2fapi",
+        ];
         assert!(!outside.into_iter().any(is_under_prefix));
         assert!(!is_below("https://h.evil/a", "https://h/"));
     }

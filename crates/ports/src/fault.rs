@@ -26,7 +26,8 @@ impl Fault {
     }
 }
 
-/// Displays an error and all its sources on one line. Use it only where the error is finally printed.
+/// Displays an error and all its sources on one line. Use it only where the error is finally
+/// printed.
 pub struct Chain<'a>(pub &'a dyn Error);
 
 impl std::fmt::Display for Chain<'_> {

@@ -12,12 +12,14 @@ pub struct Fuzzer(u64);
 impl Fuzzer {
     /// Calls `check` with `runs` different fuzzers, and names the seed if it panics.
     pub fn run(runs: u64, mut check: impl FnMut(&mut Self)) {
-        let factor =
-            std::env::var("DEPLOYINATOR_FUZZ_FACTOR").ok().and_then(|text| text.parse().ok()).unwrap_or(1);
+        let factor = std::env::var("DEPLOYINATOR_FUZZ_FACTOR")
+            .ok()
+            .and_then(|text| text.parse().ok())
+            .unwrap_or(1);
         for seed in 1..=runs * factor {
-            if let Err(panic) =
-                catch_unwind(AssertUnwindSafe(|| check(&mut Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15)))))
-            {
+            if let Err(panic) = catch_unwind(AssertUnwindSafe(|| {
+                check(&mut Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15)))
+            })) {
                 eprintln!("the fuzzer's seed was {seed}");
                 resume_unwind(panic);
             }

@@ -51,20 +51,22 @@ pub trait Inventory: Send + Sync + 'static {
         false
     }
 
-    /// Sets whether this agent queries on behalf of all hosts, or only for itself. A rate-limited inventory may refresh
-    /// more often for the former.
+    /// Sets whether this agent queries on behalf of all hosts, or only for itself. A rate-limited
+    /// inventory may refresh more often for the former.
     fn set_leading(&self, is_leader: bool) {
         let _ = is_leader;
     }
-    /// Returns those of the unlisted `hosts` that are known to be terminated. The lookup may continue in the
-    /// background, so call again later. A host's absence from the result proves nothing.
+    /// Returns those of the unlisted `hosts` that are known to be terminated. The lookup may
+    /// continue in the background, so call again later. A host's absence from the result proves
+    /// nothing.
     async fn terminated(&self, hosts: &BTreeSet<HostId>) -> Result<BTreeSet<HostId>, Fault> {
         let _ = hosts;
         Ok(BTreeSet::new())
     }
 
-    /// Rechecks hosts that were reported as terminated, and returns those that still are. An inventory whose names can
-    /// be reused must query its source again, because a cached result may describe a host's predecessor.
+    /// Rechecks hosts that were reported as terminated, and returns those that still are. An
+    /// inventory whose names can be reused must query its source again, because a cached result
+    /// may describe a host's predecessor.
     async fn confirm_terminated(&self, hosts: BTreeSet<HostId>) -> Result<BTreeSet<HostId>, Fault> {
         Ok(hosts)
     }

@@ -1,9 +1,9 @@
-//! The traits for external systems: balancer, inventory, release store, archive origin, supervisor, prober, release
-//! channel, secret source, release transfer between hosts, and termination notices.
+//! The traits for external systems: balancer, inventory, release store, archive origin, supervisor,
+//! prober, release channel, secret source, release transfer between hosts, and termination notices.
 //!
-//! Each trait is named after its role, never after a vendor. [`Balancer`], [`Inventory`], [`Prober`], [`ReleaseStore`]
-//! and [`Supervisor`] come with a fake that supports fault injection. The balancer and the store also have a contract
-//! test, which both the fake and the adapters pass.
+//! Each trait is named after its role, never after a vendor. [`Balancer`], [`Inventory`],
+//! [`Prober`], [`ReleaseStore`] and [`Supervisor`] come with a fake that supports fault injection.
+//! The balancer and the store also have a contract test, which both the fake and the adapters pass.
 //!
 //! Adapters make no decisions: an adapter classifies a fault, and `model` decides what follows.
 

@@ -1,4 +1,5 @@
-//! A cloud's notices that it is about to terminate this host, and the hooks that delay a launch or a termination.
+//! A cloud's notices that it is about to terminate this host, and the hooks that delay a launch or
+//! a termination.
 
 use std::time::Duration;
 

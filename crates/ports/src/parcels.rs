@@ -1,5 +1,5 @@
-//! Moves releases between stores. A *parcel* is one compressed stream with the parts of a release that its receiver lacks.
-//! Each store has its own format.
+//! Moves releases between stores. A *parcel* is one compressed stream with the parts of a release
+//! that its receiver lacks. Each store has its own format.
 
 use std::io::{Read, Write};
 
@@ -50,8 +50,8 @@ pub enum Extent {
 /// The result of an import.
 #[derive(Debug)]
 pub struct Imported {
-    /// The uploaded release, or the reason why this agent would reject a push of it. The release can be staged even
-    /// then, because an older agent may already have accepted the push.
+    /// The uploaded release, or the reason why this agent would reject a push of it. The release
+    /// can be staged even then, because an older agent may already have accepted the push.
     pub release: Result<Release, ResolveSourceError>,
     /// Whether this parcel also contains everything that the service's other hosts lack.
     pub suits_other_hosts: bool,
@@ -60,31 +60,33 @@ pub struct Imported {
 /// A release store's support for uploads and for transfers between hosts.
 #[async_trait]
 pub trait Parcels: Send + Sync + 'static {
-    /// Whether this host can stage `release` from `source` without a parcel or the download of an archive.
+    /// Whether this host can stage `release` from `source` without a parcel or the download of an
+    /// archive.
     async fn is_available(&self, release: &ReleaseId, source: &str) -> bool;
-    /// Determines what a client must upload, using the first of `bases` that is intact. Returns `None` if the release is for
-    /// another kind of store.
+    /// Determines what a client must upload, using the first of `bases` that is intact. Returns
+    /// `None` if the release is for another kind of store.
     async fn missing(
         &self,
         release: &ReleaseId,
         bases: &[ReleaseId],
         closure: &[ClosurePath],
     ) -> Result<Option<Missing>, ResolveSourceError>;
-    /// For each file and folder in this host's copy of the release, in path order, the permission bits for other users.
-    /// The release id does not cover these bits. Empty if this host has no copy, or if the store's releases have fixed
-    /// permissions.
+    /// For each file and folder in this host's copy of the release, in path order, the permission
+    /// bits for other users. The release id does not cover these bits. Empty if this host has
+    /// no copy, or if the store's releases have fixed permissions.
     async fn modes(&self, _release: &ReleaseId) -> Vec<u8> {
         Vec::new()
     }
-    /// Unpacks and verifies an untrusted parcel, so that staging the release soon afterwards needs no source. The parcel may
-    /// refer only to files of `bases`.
+    /// Unpacks and verifies an untrusted parcel, so that staging the release soon afterwards needs
+    /// no source. The parcel may refer only to files of `bases`.
     async fn import(
         &self,
         release: &ReleaseId,
         bases: &[ReleaseId],
         parcel: Box<dyn Read + Send>,
     ) -> Result<Imported, ResolveSourceError>;
-    /// Writes a parcel of a release that is staged, or was recently imported or fetched. `to` may block.
+    /// Writes a parcel of a release that is staged, or was recently imported or fetched. `to` may
+    /// block.
     async fn export(
         &self,
         release: &ReleaseId,
@@ -97,6 +99,10 @@ pub trait Parcels: Send + Sync + 'static {
 #[async_trait]
 pub trait PeerSource: Send + Sync + 'static {
     /// Downloads a release of `service` from other hosts, and [imports](Parcels::import) it.
-    async fn fetch(&self, service: &ServiceName, release: &Release, progress: &Progress)
-    -> Result<(), Fault>;
+    async fn fetch(
+        &self,
+        service: &ServiceName,
+        release: &Release,
+        progress: &Progress,
+    ) -> Result<(), Fault>;
 }

@@ -84,7 +84,8 @@ impl fmt::Display for Word<'_> {
     }
 }
 
-/// Why a probe did not pass, as a message such as "GET /healthz answered 503" or "connection refused".
+/// Why a probe did not pass, as a message such as "GET /healthz answered 503" or "connection
+/// refused".
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProbeFailure {
     /// The service did not respond as expected.
@@ -116,7 +117,10 @@ mod tests {
         let table = [
             (ProbeSpec::Tcp { timeout }, "connect"),
             (ProbeSpec::Grpc { service: None, timeout }, "gRPC health"),
-            (ProbeSpec::Grpc { service: Some("shop.Cart".into()), timeout }, "gRPC health of shop.Cart"),
+            (
+                ProbeSpec::Grpc { service: Some("shop.Cart".into()), timeout },
+                "gRPC health of shop.Cart",
+            ),
             (command(&["/bin/check", "--port=80"]), "run /bin/check --port=80"),
             (command(&["/bin/check", "a b", ""]), "run /bin/check \"a b\" \"\""),
         ];

@@ -11,7 +11,8 @@ use crate::Fault;
 pub trait SecretSource: Send + Sync + 'static {
     /// The whole current value. The caller picks a JSON key out of it.
     ///
-    /// A read waits for the store's rate limit and for the backoff after a throttled read. The call itself has a timeout.
+    /// A read waits for the store's rate limit and for the backoff after a throttled read. The call
+    /// itself has a timeout.
     async fn read(&self, secret: &Secret) -> Result<String, Fault>;
 }
 
@@ -119,7 +120,11 @@ mod tests {
             ("ssm:database:3", Provider::ParameterStore, None),
             ("secretsmanager:prod/web", Provider::SecretsManager { key: None }, None),
             ("secretsmanager:prod/web#password", key("password"), None),
-            ("arn:aws:ssm:eu-west-1:123456789012:parameter/web", Provider::ParameterStore, Some("eu-west-1")),
+            (
+                "arn:aws:ssm:eu-west-1:123456789012:parameter/web",
+                Provider::ParameterStore,
+                Some("eu-west-1"),
+            ),
             (
                 "arn:aws-cn:secretsmanager:cn-north-1:123456789012:secret:web-AbCdEf#user",
                 key("user"),

@@ -77,9 +77,9 @@ impl fmt::Debug for Progress {
 pub trait ReleaseStore: Send + Sync + 'static {
     /// Resolves `source` to a release: determines its id, and whether it has a migration.
     async fn resolve(&self, source: &str) -> Result<Release, ResolveSourceError>;
-    /// Starts fetching a source that [`Self::resolve`] must read completely, such as an archive, and waits at most the
-    /// given time. Returns the progress, or `None` once there is nothing to wait for. The fetch continues if the caller
-    /// gives up, and another call joins it.
+    /// Starts fetching a source that [`Self::resolve`] must read completely, such as an archive,
+    /// and waits at most the given time. Returns the progress, or `None` once there is nothing
+    /// to wait for. The fetch continues if the caller gives up, and another call joins it.
     async fn prepare(
         &self,
         _source: &str,
@@ -87,25 +87,27 @@ pub trait ReleaseStore: Send + Sync + 'static {
     ) -> Result<Option<StageProgress>, ResolveSourceError> {
         Ok(None)
     }
-    /// Fetches, verifies and pins the release. Idempotent, and safe to interrupt. Reports to `progress` as often as the store can.
+    /// Fetches, verifies and pins the release. Idempotent, and safe to interrupt. Reports to
+    /// `progress` as often as the store can.
     async fn stage(&self, release: &Release, progress: &Progress) -> Result<(), Fault>;
-    /// Verifies a staged release again, and returns its root. Changes that [`Self::prepare_start`] can repair are not errors.
-    /// Called before every use: either right before it, or while the host drains.
+    /// Verifies a staged release again, and returns its root. Changes that [`Self::prepare_start`]
+    /// can repair are not errors. Called before every use: either right before it, or while the
+    /// host drains.
     async fn verify(&self, release: &ReleaseId) -> Result<PathBuf, Fault>;
-    /// The digest that people sign. It covers everything that [`Self::verify`] checks, and is the same on every host.
-    /// Defaults to the id, for stores whose ids are such digests.
+    /// The digest that people sign. It covers everything that [`Self::verify`] checks, and is the
+    /// same on every host. Defaults to the id, for stores whose ids are such digests.
     async fn content_digest(&self, release: &ReleaseId) -> Result<String, Fault> {
         Ok(release.to_string())
     }
-    /// Prepares a just-verified release to run, and reverts any repairable modifications of its files. The service must
-    /// not be running this release on this host.
+    /// Prepares a just-verified release to run, and reverts any repairable modifications of its
+    /// files. The service must not be running this release on this host.
     async fn prepare_start(&self, _release: &ReleaseId) -> Result<(), Fault> {
         Ok(())
     }
-    /// The staged releases. A release that [`Self::verify`] found modified is omitted until it is staged again, so that
-    /// callers see it as missing.
+    /// The staged releases. A release that [`Self::verify`] found modified is omitted until it is
+    /// staged again, so that callers see it as missing.
     async fn staged(&self) -> Result<BTreeSet<ReleaseId>, Fault>;
-    /// Unpins and removes old releases, least recently staged first, until the store is within its limit. Never removes
-    /// those in `keep`. Returns the removed releases.
+    /// Unpins and removes old releases, least recently staged first, until the store is within its
+    /// limit. Never removes those in `keep`. Returns the removed releases.
     async fn collect(&self, keep: &BTreeSet<ReleaseId>) -> Result<Vec<ReleaseId>, Fault>;
 }

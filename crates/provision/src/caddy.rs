@@ -1,7 +1,7 @@
 //! The state of Caddy on a host, and the sites that `setup --domain` keeps there.
 //!
-//! A site's settings are stored on the host, in the first line of the site's file, rather than in the fleet's folder on
-//! an admin's machine. Every admin therefore sees the same sites.
+//! A site's settings are stored on the host, in the first line of the site's file, rather than in
+//! the fleet's folder on an admin's machine. Every admin therefore sees the same sites.
 
 pub mod access_log;
 mod features;
@@ -24,8 +24,8 @@ pub const SITES_DIR: &str = "/etc/caddy/deployinator";
 const IMPORT_LINE: &str = "import /etc/caddy/deployinator/*.caddy";
 const SITE_PREFIX: &str = "# deployinator-site ";
 
-/// The Caddyfile that `setup` writes when it installs Caddy. If the user has not edited it, removing the last site
-/// also uninstalls Caddy.
+/// The Caddyfile that `setup` writes when it installs Caddy. If the user has not edited it,
+/// removing the last site also uninstalls Caddy.
 pub const OWN_CADDYFILE: &str = r#"# Written by "deployinator setup --install". You can add your own sites and options.
 {
 	# By default, every local account could change the configuration through localhost:2019.
@@ -39,7 +39,8 @@ pub const OWN_CADDYFILE: &str = r#"# Written by "deployinator setup --install". 
 import /etc/caddy/deployinator/*.caddy
 "#;
 
-/// Caddy's admin socket. SELinux allows it below `/run`, but not in Caddy's home, where Deployinator 0.4.0 put it.
+/// Caddy's admin socket. SELinux allows it below `/run`, but not in Caddy's home, where
+/// Deployinator 0.4.0 put it.
 const SOCKET: &str = "/run/caddy/admin.sock";
 const LEGACY_SOCKET: &str = "/var/lib/caddy/admin.sock";
 
@@ -82,13 +83,13 @@ pub struct Site {
     pub domains: Vec<Domain>,
     pub acme_directory: Option<String>,
     pub has_acme_root: bool,
-    /// All ports that Caddy sends requests to. After a change of ports this includes the previous ones, because running
-    /// processes keep using those until their next start.
+    /// All ports that Caddy sends requests to. After a change of ports this includes the previous
+    /// ones, because running processes keep using those until their next start.
     pub ports: Vec<u16>,
     #[serde(default, skip_serializing_if = "Features::is_empty")]
     pub features: Features,
-    /// The hosts that run Caddy for this site forward ACME challenges to each other. False for a site that
-    /// Deployinator 0.4 created.
+    /// The hosts that run Caddy for this site forward ACME challenges to each other. False for a
+    /// site that Deployinator 0.4 created.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub forwards_challenges: bool,
 }
@@ -110,14 +111,17 @@ impl Site {
         format!("{}.caddy", self.service)
     }
 
-    /// The names of the site's files, in the order of their removal. The `.caddy` file is last, because a removal that
-    /// resumes after an interruption needs it to find the others.
+    /// The names of the site's files, in the order of their removal. The `.caddy` file is last,
+    /// because a removal that resumes after an interruption needs it to find the others.
     fn files(&self) -> [String; 4] {
         [self.page_file(), self.root_file(), self.directives_file(), self.site_file()]
     }
 
     pub fn first_line(&self) -> String {
-        format!("{SITE_PREFIX}{}", serde_json::to_string(self).expect("it has only strings and numbers"))
+        format!(
+            "{SITE_PREFIX}{}",
+            serde_json::to_string(self).expect("it has only strings and numbers")
+        )
     }
 
     pub fn urls(&self) -> String {
@@ -150,17 +154,18 @@ impl Caddy {
     }
 
     pub fn sites(&self) -> impl Iterator<Item = Site> {
-        self.files
-            .values()
-            .filter_map(|text| serde_json::from_str(text.lines().next()?.strip_prefix(SITE_PREFIX)?).ok())
+        self.files.values().filter_map(|text| {
+            serde_json::from_str(text.lines().next()?.strip_prefix(SITE_PREFIX)?).ok()
+        })
     }
 
     pub fn site(&self, service: &ServiceName) -> Option<Site> {
         self.sites().find(|site| site.service == *service)
     }
 
-    /// Whether Caddy is 2.9 or later, in which health checks can name their target and have thresholds. False if Caddy
-    /// is not installed yet, because the version that gets installed may be older.
+    /// Whether Caddy is 2.9 or later, in which health checks can name their target and have
+    /// thresholds. False if Caddy is not installed yet, because the version that gets installed
+    /// may be older.
     pub fn is_recent(&self) -> bool {
         Some([2, 9, 0]) <= self.version.as_deref().and_then(version_number)
     }
@@ -187,16 +192,20 @@ impl Caddy {
         self.caddyfile.as_ref().is_some_and(is_own) && self.other_files().is_empty()
     }
 
-    /// Whether removing the sites of the services that `loses_site` selects would also uninstall Caddy.
+    /// Whether removing the sites of the services that `loses_site` selects would also uninstall
+    /// Caddy.
     pub fn is_uninstalled_with(&self, loses_site: impl Fn(&ServiceName) -> bool) -> bool {
         self.is_ours() && self.sites().all(|site| loses_site(&site.service))
     }
 
-    /// Whether an earlier `setup` installed Caddy without the systemd drop-in that restarts it after a crash. Only the
-    /// Caddyfile's first line is compared, because the user may have added sites since.
+    /// Whether an earlier `setup` installed Caddy without the systemd drop-in that restarts it
+    /// after a crash. Only the Caddyfile's first line is compared, because the user may have
+    /// added sites since.
     pub(crate) fn needs_drop_in(&self) -> bool {
         let is_own = |text: &String| text.lines().next() == OWN_CADDYFILE.lines().next();
-        self.version.is_some() && self.restart == "no" && self.caddyfile.as_ref().is_some_and(is_own)
+        self.version.is_some()
+            && self.restart == "no"
+            && self.caddyfile.as_ref().is_some_and(is_own)
     }
 }
 
@@ -207,11 +216,13 @@ mod tests {
     #[test]
     fn last_site_removes_caddy_only_if_we_installed_it() {
         let file = |name: &str| {
-            let site = format!(r#"{{"service":"{name}","domains":[],"has_acme_root":false,"ports":[]}}"#);
+            let site =
+                format!(r#"{{"service":"{name}","domains":[],"has_acme_root":false,"ports":[]}}"#);
             (format!("{name}.caddy"), format!("{SITE_PREFIX}{site}"))
         };
         let files = ["web", "blog"].map(file).into();
-        let mut caddy = Caddy { caddyfile: Some(OWN_CADDYFILE.to_owned()), files, ..Caddy::default() };
+        let mut caddy =
+            Caddy { caddyfile: Some(OWN_CADDYFILE.to_owned()), files, ..Caddy::default() };
         assert!(caddy.is_uninstalled_with(|_| true));
         assert!(!caddy.is_uninstalled_with(|service| service.as_str() == "web"));
         caddy.caddyfile = Some(IMPORT_LINE.to_owned());

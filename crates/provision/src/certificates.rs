@@ -43,15 +43,20 @@ impl NewKey {
         address: IpAddr,
         days: u32,
     ) -> Result<Self, Failure> {
-        let authority =
-            session.local.authority()?.with_addresses(address.to_string().parse().into_iter().collect());
+        let authority = session
+            .local
+            .authority()?
+            .with_addresses(address.to_string().parse().into_iter().collect());
         let report = session.run(&host.ssh, "create its key", &[Request::NewKey { folder }])?;
-        let public =
-            report.get("request").and_then(decode_hex).and_then(|pem| PublicKey::of_certificate(&pem));
+        let public = report
+            .get("request")
+            .and_then(decode_hex)
+            .and_then(|pem| PublicKey::of_certificate(&pem));
         let public = public.ok_or_else(|| {
             Failure::new(Exit::Failed, format!("{}: it sent no public key", host.ssh), None)
         })?;
-        let certificate = certify(&session.local, &authority, (Kind::Host, &host.name()), &public, days)?;
+        let certificate =
+            certify(&session.local, &authority, (Kind::Host, &host.name()), &public, days)?;
         Ok(Self { public, certificate, folder: folder.to_owned() })
     }
 
@@ -64,8 +69,8 @@ impl NewKey {
         ]
     }
 
-    /// Stores the certificate on this machine, so that `ca host` can find the host's public key. Also deletes the host's
-    /// private key if Deployinator 0.3.0 left a copy here.
+    /// Stores the certificate on this machine, so that `ca host` can find the host's public key.
+    /// Also deletes the host's private key if Deployinator 0.3.0 left a copy here.
     pub fn record(&self, local: &LocalState, host: &HostId) -> Result<(), Failure> {
         local.forget(Kind::Host, host)?;
         let folder = local.certificates(Kind::Host).join(host.as_str());
@@ -86,14 +91,17 @@ pub fn stored_key(folder: &Path) -> Option<PublicKey> {
 pub fn people(local: &LocalState) -> Vec<(HostId, PublicKey)> {
     let folders = fs::read_dir(local.certificates(Kind::Person)).into_iter().flatten().flatten();
     let mut people: Vec<_> = folders
-        .filter_map(|it| Some((it.file_name().to_str()?.parse::<HostId>().ok()?, stored_key(&it.path())?)))
+        .filter_map(|it| {
+            Some((it.file_name().to_str()?.parse::<HostId>().ok()?, stored_key(&it.path())?))
+        })
         .collect();
     people.sort_by(|(a, _), (b, _)| a.cmp(b));
     people
 }
 
-/// Issues and stores a person's certificate, and returns the path of the invitation to send to that person. Returns
-/// `None` if no invitation is needed, because the person's private key is on this machine.
+/// Issues and stores a person's certificate, and returns the path of the invitation to send to that
+/// person. Returns `None` if no invitation is needed, because the person's private key is on this
+/// machine.
 pub fn invite(
     local: &LocalState,
     name: &HostId,
@@ -107,8 +115,10 @@ pub fn invite(
     if folder.join("tls.key").exists() {
         return Ok(None);
     }
-    // An admin who once joined by invitation is renewing their own certificate, so install it directly.
-    if let Some(own) = local.saved_fleet()?.tls.map(PathBuf::from).filter(|own| stored_key(own) == Some(*key))
+    // An admin who once joined by invitation is renewing their own certificate, so install it
+    // directly.
+    if let Some(own) =
+        local.saved_fleet()?.tls.map(PathBuf::from).filter(|own| stored_key(own) == Some(*key))
         && local.own_name().as_deref() == Some(name.as_str())
     {
         return authority.store(&certificate, &own).map(|()| None).map_err(failed("write", &own));

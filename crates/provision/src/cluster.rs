@@ -21,14 +21,15 @@ pub async fn show(client: &Client) -> Result<ClusterShowResponse, String> {
 /// The hosts of the cluster, if there is one and it has a majority.
 pub async fn members(client: &Client) -> Result<Vec<(HostId, SocketAddr)>, String> {
     let cluster = show(client).await?;
-    let members = cluster.hosts.iter().map(|host| host.host.parse().ok().zip(host.address.parse().ok()));
+    let members =
+        cluster.hosts.iter().map(|host| host.host.parse().ok().zip(host.address.parse().ok()));
     // A cluster that has only just formed does not list its hosts yet.
     let members = members.collect::<Option<Vec<_>>>().filter(|members| !members.is_empty());
     members.ok_or_else(|| "it lists no host".to_owned())
 }
 
-/// Repeats `check` until it succeeds. After `timeout`, fails with `problem` and the last error of `check`, and with
-/// `next` as the advice for the user.
+/// Repeats `check` until it succeeds. After `timeout`, fails with `problem` and the last error of
+/// `check`, and with `next` as the advice for the user.
 pub async fn poll<T>(
     session: &Session,
     (problem, next): (&str, &str),
@@ -44,7 +45,8 @@ pub async fn poll<T>(
                 Err(reason) => reason,
             };
             if timeout <= started.elapsed() {
-                let text = format!("{problem} after {}: {reason}", humantime::format_duration(timeout));
+                let text =
+                    format!("{problem} after {}: {reason}", humantime::format_duration(timeout));
                 return Err(Failure::new(Exit::GaveUp, text, Some(next)));
             }
             if reported.elapsed() >= PROGRESS_INTERVAL {
@@ -63,15 +65,21 @@ pub async fn poll<T>(
 }
 
 /// Waits until every host reports to the leader, with all of its services.
-pub async fn wait(session: &Session, hosts: &[&Settings], timeout: Duration) -> Result<(), Failure> {
+pub async fn wait(
+    session: &Session,
+    hosts: &[&Settings],
+    timeout: Duration,
+) -> Result<(), Failure> {
     session.progress("waiting for the cluster");
     let port = hosts.last().map_or(api::DEFAULT_PORT, |settings| settings.agent.advertise.port());
     let next = format!(
         "allow TCP port {port} between the hosts and from this machine, and read \
          `journalctl -t deployinatord` on the hosts; then run the same command again to resume"
     );
-    poll(session, ("the fleet is not ready", &next), timeout, async |client| check_ready(client, hosts).await)
-        .await
+    poll(session, ("the fleet is not ready", &next), timeout, async |client| {
+        check_ready(client, hosts).await
+    })
+    .await
 }
 
 async fn check_ready(client: &Client, hosts: &[&Settings]) -> Result<(), String> {

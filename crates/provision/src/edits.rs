@@ -1,5 +1,5 @@
-//! Changes the hosts' configuration files: checks a draft on every host, applies it to one host at a time, and restores
-//! the old files on a host where that fails.
+//! Changes the hosts' configuration files: checks a draft on every host, applies it to one host at
+//! a time, and restores the old files on a host where that fails.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -18,9 +18,16 @@ use crate::{
 
 /// How long the changed hosts may take to report to the leader.
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
-/// The configuration keys that may not be edited, because a different value would cut the host off from its fleet.
-const FIXED_KEYS: [&str; 6] =
-    ["agent.host", "agent.listen", "agent.advertise", "agent.state_dir", "cluster.name", "transport.tls"];
+/// The configuration keys that may not be edited, because a different value would cut the host off
+/// from its fleet.
+const FIXED_KEYS: [&str; 6] = [
+    "agent.host",
+    "agent.listen",
+    "agent.advertise",
+    "agent.state_dir",
+    "cluster.name",
+    "transport.tls",
+];
 
 /// The new configuration of one host.
 pub struct Edit {
@@ -32,8 +39,8 @@ pub struct Edit {
 }
 
 impl Edit {
-    /// Validates the new files `after`. `own_name` is the current user's name in the fleet; an edit that would take away
-    /// that user's admin role is rejected.
+    /// Validates the new files `after`. `own_name` is the current user's name in the fleet; an edit
+    /// that would take away that user's admin role is rejected.
     pub fn new(host: Host, after: ConfigFiles, own_name: Option<&str>) -> Result<Self, Failure> {
         let before = &host.facts.files;
         let settings = after.settings().map_err(|problems| {
@@ -43,27 +50,38 @@ impl Edit {
                 Some("correct the file"),
             )
         })?;
-        if let Some(key) = before.changed_keys(&after).iter().find(|key| FIXED_KEYS.contains(&key.as_str())) {
+        if let Some(key) =
+            before.changed_keys(&after).iter().find(|key| FIXED_KEYS.contains(&key.as_str()))
+        {
             let cause = format!("{key} cannot be changed, because the host would leave its fleet");
             return Err(host.refusal(&cause, "leave that key as it is"));
         }
-        // Reject a metrics port that is in use, because the agent would only log the failure to bind it.
+        // Reject a metrics port that is in use, because the agent would only log the failure to
+        // bind it.
         let port = |settings: &Settings| settings.metrics.map(|metrics| metrics.listen.port());
         if let Some(taken) = port(&settings).filter(|port| host.facts.ports_in_use.contains(port))
             && before.settings().is_ok_and(|before| port(&before) != Some(taken))
         {
-            return Err(
-                host.refusal(&format!("port {taken} of metrics.listen is in use"), "choose another port")
-            );
+            return Err(host.refusal(
+                &format!("port {taken} of metrics.listen is in use"),
+                "choose another port",
+            ));
         }
         let is_admin = |settings: &Settings, name: &str| {
-            settings.people.get(name).is_some_and(|it| it.role == Role::Admin && it.services.is_empty())
+            settings
+                .people
+                .get(name)
+                .is_some_and(|it| it.role == Role::Admin && it.services.is_empty())
         };
         if let Some(name) = own_name.filter(|name| !is_admin(&settings, name))
             && before.settings().is_ok_and(|before| is_admin(&before, name))
         {
             let text = format!("you, {name}, would no longer be an admin of the fleet");
-            return Err(Failure::new(Exit::Rejected, text, Some("ask another admin to make this change")));
+            return Err(Failure::new(
+                Exit::Rejected,
+                text,
+                Some("ask another admin to make this change"),
+            ));
         }
         let needs_restart = before.needs_restart(&after);
         Ok(Self { host, after, settings, needs_restart })
@@ -80,34 +98,46 @@ impl Edit {
         let new = self.after.keys();
         let mut lines = Vec::new();
         for key in before.changed_keys(&self.after) {
-            // Hide values that may be secrets, because the output may end up in the log of a CI job.
+            // Hide values that may be secrets, because the output may end up in the log of a CI
+            // job.
             let is_secret = key.contains(".environment.") || key.contains(".headers.");
             for (sign, value) in [('-', old.get(&key)), ('+', new.get(&key))] {
-                lines.extend(
-                    value.map(|value| {
-                        format!("{sign} {key} = {}", if is_secret { "(hidden)" } else { value })
-                    }),
-                );
+                lines.extend(value.map(|value| {
+                    format!("{sign} {key} = {}", if is_secret { "(hidden)" } else { value })
+                }));
             }
         }
         if lines.is_empty() {
-            lines.push(if self.is_change() { "no setting changes" } else { "already up to date" }.to_owned());
+            lines.push(
+                if self.is_change() { "no setting changes" } else { "already up to date" }
+                    .to_owned(),
+            );
         }
         lines
     }
 
     /// The requests that change the files from `from` to `to`, and make a running agent load them.
-    fn requests<'a>(&self, session: &Session, from: &ConfigFiles, to: &'a ConfigFiles) -> Vec<Request<'a>> {
+    fn requests<'a>(
+        &self,
+        session: &Session,
+        from: &ConfigFiles,
+        to: &'a ConfigFiles,
+    ) -> Vec<Request<'a>> {
         let mut requests = Request::replace_files(CONFIG_DIR, PRIVATE, &from.0, &to.0);
         if self.host.facts.is_running {
-            let action = if self.needs_restart { Action::RestartAgent } else { Action::ReloadAgent };
+            let action =
+                if self.needs_restart { Action::RestartAgent } else { Action::ReloadAgent };
             requests.insert(0, Request::Schedule(action));
-            requests.extend([Request::Check, Request::Refresh { socket: session.rejoin_socket(&self.host) }]);
+            requests.extend([
+                Request::Check,
+                Request::Refresh { socket: session.rejoin_socket(&self.host) },
+            ]);
         }
         requests
     }
 
-    /// Writes the files, which must have passed [`check`]. After a failure, the host gets its old ones back.
+    /// Writes the files, which must have passed [`check`]. After a failure, the host gets its old
+    /// ones back.
     pub(crate) fn write(&self, session: &Session) -> Result<(), Failure> {
         let before = &self.host.facts.files;
         let change = self.requests(session, before, &self.after);
@@ -153,12 +183,15 @@ pub fn differences(edits: &[Edit]) -> Vec<String> {
         }
     }
     let lines = |(lines, hosts): (Vec<String>, _)| {
-        [format!("{}:", join(hosts))].into_iter().chain(lines.into_iter().map(|line| format!("  {line}")))
+        [format!("{}:", join(hosts))]
+            .into_iter()
+            .chain(lines.into_iter().map(|line| format!("  {line}")))
     };
     groups.into_iter().flat_map(lines).collect()
 }
 
-/// Lets each host's own agent check a temporary copy of the new files, and prints the warnings that are new.
+/// Lets each host's own agent check a temporary copy of the new files, and prints the warnings that
+/// are new.
 pub fn check(session: &Session, edits: &[Edit]) -> Result<(), Failure> {
     let checked =
         collect_all(edits.iter().filter(|edit| edit.is_change()).map(|Edit { host, after, .. }| {
@@ -172,8 +205,8 @@ pub fn check(session: &Session, edits: &[Edit]) -> Result<(), Failure> {
                     .or_next("correct the file; if the agent is too old for it: `deployinator hosts upgrade`")
             })?;
             let old: BTreeSet<&str> = report.all("old-warning").collect();
-            // If the draft removes a service, the agent warns that the service is no longer in its configuration. That
-            // is intended here, so the warning is omitted.
+            // If the draft removes a service, the agent warns that the service is no longer in its
+            // configuration. That is intended here, so the warning is omitted.
             let is_new = |it: &&str| !old.contains(it) && orphan_notice::service(it).is_none();
             for warning in report.all("warning").filter(is_new) {
                 session.warn(&format!("{}: {warning}", host.name()));
@@ -183,7 +216,8 @@ pub fn check(session: &Session, edits: &[Edit]) -> Result<(), Failure> {
     checked.map(drop)
 }
 
-/// Applies the edits in order. A host that rejects its edit gets its old files back, and later hosts are left alone.
+/// Applies the edits in order. A host that rejects its edit gets its old files back, and later
+/// hosts are left alone.
 pub async fn apply(session: &Session, edits: &[Edit]) -> Result<(), Failure> {
     let changes: Vec<&Edit> = edits.iter().filter(|edit| edit.is_change()).collect();
     for (index, edit) in changes.iter().enumerate() {
@@ -240,7 +274,8 @@ mod tests {
     #[test]
     fn diff_lists_changed_keys_and_hides_variables() {
         let text = "service.web = { run = false, port = 8080, environment.TOKEN = 'hunter2' }";
-        let edits = [edit("h1", text), edit("h2", "# nothing"), edit("h3", text)].map(Result::unwrap);
+        let edits =
+            [edit("h1", text), edit("h2", "# nothing"), edit("h3", text)].map(Result::unwrap);
         let expected = [
             "h1, h3:",
             "  + service.web.environment.TOKEN = (hidden)",

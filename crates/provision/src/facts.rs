@@ -28,14 +28,14 @@ impl Host {
         self.facts.files.host().unwrap_or_else(|| self.ssh.name.clone())
     }
 
-    /// Whether the host still needs to be set up. `setup` writes [`HOST_FILE`] last, so an interrupted installation
-    /// counts as new.
+    /// Whether the host still needs to be set up. `setup` writes [`HOST_FILE`] last, so an
+    /// interrupted installation counts as new.
     pub fn is_new(&self) -> bool {
         !self.facts.files.0.contains_key(HOST_FILE) && self.facts.files.host().is_none()
     }
 
-    /// Whether the host is known to have no agent state. The inspection checks only the default state directory, so this
-    /// is false if another directory is configured.
+    /// Whether the host is known to have no agent state. The inspection checks only the default
+    /// state directory, so this is false if another directory is configured.
     pub(crate) fn has_lost_state(&self) -> bool {
         !self.facts.has_state && self.facts.files.value(&["agent", "state_dir"]).is_none()
     }
@@ -44,11 +44,12 @@ impl Host {
         self.facts.version.is_none()
     }
 
-    /// Whether the host belongs to another fleet: it has an agent's configuration or state, but does not trust the CA
-    /// certificate `ca`.
+    /// Whether the host belongs to another fleet: it has an agent's configuration or state, but
+    /// does not trust the CA certificate `ca`.
     pub fn is_foreign(&self, ca: Option<&str>) -> bool {
         let facts = &self.facts;
-        let is_ours = facts.ca.as_ref().zip(ca).is_some_and(|(trusted, ours)| trusted.contains(ours));
+        let is_ours =
+            facts.ca.as_ref().zip(ca).is_some_and(|(trusted, ours)| trusted.contains(ours));
         !is_ours && (facts.ca.is_some() || facts.has_state || facts.is_running || !self.is_new())
     }
 
@@ -75,8 +76,8 @@ pub struct Facts {
     pub ssh_port: Option<u16>,
     /// The other end of the SSH connection, as the host sees it.
     pub ssh_client: Option<IpAddr>,
-    /// The host's IP addresses, each with the name of its interface. An interface's primary address comes first. Empty
-    /// if the host has no `ip` program.
+    /// The host's IP addresses, each with the name of its interface. An interface's primary
+    /// address comes first. Empty if the host has no `ip` program.
     pub addresses: Vec<(IpAddr, String)>,
     pub(crate) firewall: Option<Firewall>,
     pub ports_in_use: Vec<u16>,
@@ -96,7 +97,8 @@ pub struct Facts {
     pub version: Option<String>,
     /// The path of `deployinatord`, unless that is a link.
     pub program: Option<String>,
-    /// An interrupted command has changed the host's files, but has not reloaded or restarted the agent.
+    /// An interrupted command has changed the host's files, but has not reloaded or restarted the
+    /// agent.
     pub is_refresh_due: bool,
     pub units: Vec<String>,
     pub ca: Option<String>,
@@ -120,8 +122,9 @@ impl Facts {
             let (hex, name) = entry.split_once(' ').unwrap_or_default();
             // Validate the file name, because it is used as a path on other hosts.
             let is_valid = name.ends_with(".toml") && !name.contains('/');
-            let text =
-                decode_hex(hex).filter(|_| is_valid).ok_or_else(|| format!("{name} is not a text file"))?;
+            let text = decode_hex(hex)
+                .filter(|_| is_valid)
+                .ok_or_else(|| format!("{name} is not a text file"))?;
             Ok((name.to_owned(), text))
         };
         let address = |entry: &str| {
@@ -139,7 +142,9 @@ impl Facts {
             time: text("time").parse().unwrap_or_default(),
             ssh_address: words("connection").nth(2).and_then(|ip| ip.parse().ok()),
             addresses: words("addresses").filter_map(address).collect(),
-            ports_in_use: words("listeners").filter_map(|at| at.rsplit(':').next()?.parse().ok()).collect(),
+            ports_in_use: words("listeners")
+                .filter_map(|at| at.rsplit(':').next()?.parse().ok())
+                .collect(),
             accounts: words("accounts").filter_map(account).collect(),
             groups: words("groups").map(str::to_owned).collect(),
             has_systemd: has("systemd"),
@@ -167,7 +172,10 @@ impl Facts {
     }
 
     pub(crate) fn interface_of(&self, address: IpAddr) -> Option<&str> {
-        self.addresses.iter().find(|(ip, _)| *ip == address).map(|(_, interface)| interface.as_str())
+        self.addresses
+            .iter()
+            .find(|(ip, _)| *ip == address)
+            .map(|(_, interface)| interface.as_str())
     }
 
     /// The IPv4 address of the interface at which SSH arrives.
@@ -176,9 +184,10 @@ impl Facts {
         if ssh.is_ipv4() {
             return Some(ssh);
         }
-        let own = self.addresses.iter().filter(|(_, name)| Some(name.as_str()) == self.interface_of(ssh));
-        // Some providers give an IPv6-only host a shared (carrier-grade NAT) IPv4 address, which other hosts cannot
-        // reach.
+        let own =
+            self.addresses.iter().filter(|(_, name)| Some(name.as_str()) == self.interface_of(ssh));
+        // Some providers give an IPv6-only host a shared (carrier-grade NAT) IPv4 address, which
+        // other hosts cannot reach.
         let is_usable = |ip: &IpAddr| match ip {
             IpAddr::V4(v4) => !(v4.is_link_local() || (is_shared(*ip) && is_public(ssh))),
             IpAddr::V6(_) => false,
@@ -192,16 +201,19 @@ impl Facts {
     }
 }
 
-/// The first version number in a program's output, such as `deployinatord 0.4.0 (1a2b3c4)` or `v2.9.1 h1:…`.
+/// The first version number in a program's output, such as `deployinatord 0.4.0 (1a2b3c4)` or
+/// `v2.9.1 h1:…`.
 pub fn version_number(output: &str) -> Option<[u32; 3]> {
     output.split_whitespace().find_map(|word| {
-        let mut parts = word.trim_start_matches('v').split(['.', '-', '+']).map(|part| part.parse().ok());
+        let mut parts =
+            word.trim_start_matches('v').split(['.', '-', '+']).map(|part| part.parse().ok());
         Some([parts.next()??, parts.next()??, parts.next()??])
     })
 }
 
 pub(crate) fn decode_hex(hex: &str) -> Option<String> {
-    let bytes = (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok());
+    let bytes =
+        (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok());
     model::text::decode(&bytes.collect::<Option<Vec<u8>>>()?).ok()
 }
 
@@ -225,8 +237,14 @@ mod tests {
             "file 230a a b.toml",
         ];
         let facts = parse(&lines).unwrap();
-        assert_eq!((facts.system.as_str(), facts.has_systemd, facts.has_state), ("Linux", true, false));
-        assert_eq!((facts.ssh_address, facts.ports_in_use), (Some([10, 0, 0, 1].into()), vec![22, 80]));
+        assert_eq!(
+            (facts.system.as_str(), facts.has_systemd, facts.has_state),
+            ("Linux", true, false)
+        );
+        assert_eq!(
+            (facts.ssh_address, facts.ports_in_use),
+            (Some([10, 0, 0, 1].into()), vec![22, 80])
+        );
         assert_eq!(facts.files.0["a b.toml"], "#\n");
     }
 

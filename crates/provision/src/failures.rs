@@ -25,12 +25,15 @@ pub fn incomplete(failure: impl Into<Failure>) -> Failure {
     let failure = failure.into();
     let resume = "; then run the same command again to resume";
     let next =
-        failure.next.as_deref().unwrap_or("fix the cause").trim_end_matches(resume).to_owned() + resume;
+        failure.next.as_deref().unwrap_or("fix the cause").trim_end_matches(resume).to_owned()
+            + resume;
     Failure::new(Exit::Failed, failure.text, Some(&next))
 }
 
 /// Like `collect`, but reports every failure, so that the user can fix all hosts at once.
-pub fn collect_all<T>(results: impl Iterator<Item = Result<T, Failure>>) -> Result<Vec<T>, Failure> {
+pub fn collect_all<T>(
+    results: impl Iterator<Item = Result<T, Failure>>,
+) -> Result<Vec<T>, Failure> {
     let mut values = Vec::new();
     let mut causes = Vec::new();
     let mut remedies = Vec::new();

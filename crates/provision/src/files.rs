@@ -17,11 +17,12 @@ pub const INVENTORY_FILE: &str = "30-inventory.toml";
 
 pub const DEFAULT_STATE_DIR: &str = "/var/lib/deployinator";
 
-const EDIT_ADVICE: &str = "# After an edit, run: deployinatord check && systemctl reload deployinatord";
+const EDIT_ADVICE: &str =
+    "# After an edit, run: deployinatord check && systemctl reload deployinatord";
 
 pub const UNIT_DIR: &str = "/etc/systemd/system";
-/// A systemd drop-in that makes an existing agent unit drain the services at shutdown. The unit itself is not replaced,
-/// because the user may have edited it.
+/// A systemd drop-in that makes an existing agent unit drain the services at shutdown. The unit
+/// itself is not replaced, because the user may have edited it.
 pub const SHUTDOWN_DROP_IN: (&str, &str) =
     ("deployinatord.service.d/10-shutdown.conf", include_str!("shutdown.conf"));
 pub const UNITS: [(&str, &str); 3] = [
@@ -66,7 +67,9 @@ impl ConfigFiles {
     /// The hosts of a static inventory.
     pub fn listed_hosts(&self) -> Vec<HostId> {
         match self.settings().map(|settings| settings.inventory) {
-            Ok(config::Inventory::Static { hosts }) => hosts.into_iter().map(|it| it.host).collect(),
+            Ok(config::Inventory::Static { hosts }) => {
+                hosts.into_iter().map(|it| it.host).collect()
+            }
             _ => Vec::new(),
         }
     }
@@ -81,7 +84,11 @@ impl ConfigFiles {
     /// A set with only the file `name`. Empty if there is no such file.
     pub fn only(&self, name: &str) -> Self {
         Self(
-            self.0.get_key_value(name).map(|(name, text)| (name.clone(), text.clone())).into_iter().collect(),
+            self.0
+                .get_key_value(name)
+                .map(|(name, text)| (name.clone(), text.clone()))
+                .into_iter()
+                .collect(),
         )
     }
 
@@ -92,17 +99,19 @@ impl ConfigFiles {
 
     /// The absolute paths among the values, which may name files that the host needs.
     pub(crate) fn paths(&self) -> BTreeSet<String> {
-        // Skip environment variables, which only the application interprets, and `.path` keys, such as a probe's URL
-        // path.
+        // Skip environment variables, which only the application interprets, and `.path` keys, such
+        // as a probe's URL path.
         let keys = self
             .keys()
             .into_iter()
             .filter(|(key, _)| !key.contains(".environment.") && !key.ends_with(".path"));
         let values =
-            keys.filter_map(|(_, value)| value.parse::<Value>().ok()).flat_map(|value| match value {
-                Value::Array(items) => items,
-                single => vec![single],
-            });
+            keys.filter_map(|(_, value)| value.parse::<Value>().ok()).flat_map(
+                |value| match value {
+                    Value::Array(items) => items,
+                    single => vec![single],
+                },
+            );
         values
             .filter_map(|value| value.as_str().filter(|it| it.starts_with('/')).map(str::to_owned))
             .collect()
@@ -118,10 +127,15 @@ impl ConfigFiles {
     /// Whether an agent with these files needs more than a reload to apply `after`.
     pub fn needs_restart(&self, after: &Self) -> bool {
         let uses_aws = |files: &Self| {
-            files.settings().is_ok_and(|settings| config::keys_needing_aws(&settings).next().is_some())
+            files
+                .settings()
+                .is_ok_and(|settings| config::keys_needing_aws(&settings).next().is_some())
         };
-        // `beside` needs a restart too, because an agent sets up a service's second port only at startup.
-        self.changed_keys(after).iter().any(|key| !config::is_reloadable(key) || key.ends_with(".beside"))
+        // `beside` needs a restart too, because an agent sets up a service's second port only at
+        // startup.
+        self.changed_keys(after)
+            .iter()
+            .any(|key| !config::is_reloadable(key) || key.ends_with(".beside"))
             || (uses_aws(after) && !uses_aws(self))
     }
 
@@ -137,8 +151,8 @@ impl ConfigFiles {
             .collect()
     }
 
-    /// These files with only the `[service.*]` tables of `services`. A file from which a table is removed is serialised
-    /// again, and so loses its comments.
+    /// These files with only the `[service.*]` tables of `services`. A file from which a table is
+    /// removed is serialised again, and so loses its comments.
     pub fn with_only(self, services: &[ServiceName]) -> Self {
         let is_kept = |name: &str| services.iter().any(|service| service.as_str() == name);
         let filter = |(name, text): (String, String)| {
@@ -156,7 +170,8 @@ impl ConfigFiles {
         Self(self.0.into_iter().filter_map(filter).collect())
     }
 
-    /// The settings of one service, as one file. If they have a file of their own, its comments are kept.
+    /// The settings of one service, as one file. If they have a file of their own, its comments are
+    /// kept.
     pub fn service_text(&self, name: &ServiceName) -> String {
         let part = |text| {
             let table = parse(text)?;
@@ -170,13 +185,15 @@ impl ConfigFiles {
         {
             return (*text).to_owned();
         }
-        let merged = parts.into_iter().map(|(.., own)| own).reduce(merge).unwrap_or(Table::new().into());
+        let merged =
+            parts.into_iter().map(|(.., own)| own).reduce(merge).unwrap_or(Table::new().into());
         format!("{EDIT_ADVICE}\n{}", service_table(name, merged))
     }
 
     pub fn settings(&self) -> Result<Settings, String> {
-        config::parse(CONFIG_DIR, &self.sources())
-            .map_err(|problems| problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))
+        config::parse(CONFIG_DIR, &self.sources()).map_err(|problems| {
+            problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
+        })
     }
 }
 
@@ -197,7 +214,10 @@ fn services_in(file: &Table) -> Option<&Table> {
 }
 
 fn service_table(name: &ServiceName, settings: Value) -> Table {
-    Table::from_iter([("service".to_owned(), Table::from_iter([(name.to_string(), settings)]).into())])
+    Table::from_iter([(
+        "service".to_owned(),
+        Table::from_iter([(name.to_string(), settings)]).into(),
+    )])
 }
 
 /// Merges as the agent does: tables key by key, while other values are replaced.
@@ -205,8 +225,10 @@ fn merge(earlier: Value, later: Value) -> Value {
     match (earlier, later) {
         (Value::Table(mut merged), Value::Table(later)) => {
             for (key, value) in later {
-                let value =
-                    merged.remove(&key).into_iter().fold(value, |later, earlier| merge(earlier, later));
+                let value = merged
+                    .remove(&key)
+                    .into_iter()
+                    .fold(value, |later, earlier| merge(earlier, later));
                 merged.insert(key, value);
             }
             merged.into()
@@ -216,23 +238,34 @@ fn merge(earlier: Value, later: Value) -> Value {
 }
 
 /// A file with only the given values for a service.
-pub fn options(name: &ServiceName, user: Option<&str>, port: Option<u16>, probe: Option<&str>) -> String {
-    let http =
-        |path: &str| Table::from_iter([("kind".into(), "http".into()), ("path".into(), path.into())]).into();
+pub fn options(
+    name: &ServiceName,
+    user: Option<&str>,
+    port: Option<u16>,
+    probe: Option<&str>,
+) -> String {
+    let http = |path: &str| {
+        Table::from_iter([("kind".into(), "http".into()), ("path".into(), path.into())]).into()
+    };
     let values = [
         ("user", user.map(Value::from)),
         ("port", port.map(|port| i64::from(port).into())),
         ("probe", probe.map(http)),
     ];
-    let table: Table = values.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))).collect();
+    let table: Table =
+        values.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))).collect();
     service_table(name, table.into()).to_string()
 }
 
-/// The content of [`HOST_FILE`]. With `wildcard`, the agent also listens on the host's other addresses.
+/// The content of [`HOST_FILE`]. With `wildcard`, the agent also listens on the host's other
+/// addresses.
 pub fn host(name: &HostId, address: SocketAddr, wildcard: Option<IpAddr>) -> String {
     let addresses = match wildcard {
         Some(ip) => {
-            format!("listen = \"{}\"\nadvertise = \"{address}\"", SocketAddr::new(ip, address.port()))
+            format!(
+                "listen = \"{}\"\nadvertise = \"{address}\"",
+                SocketAddr::new(ip, address.port())
+            )
         }
         None => format!("listen = \"{address}\""),
     };
@@ -291,7 +324,12 @@ pub enum Probe<'a> {
     Tcp,
 }
 
-pub fn service(name: &ServiceName, user: &str, port: Option<u16>, probe: Option<Probe<'_>>) -> String {
+pub fn service(
+    name: &ServiceName,
+    user: &str,
+    port: Option<u16>,
+    probe: Option<Probe<'_>>,
+) -> String {
     let key = service_key(name);
     let mut text = format!(
         r#"{EDIT_ADVICE}
@@ -304,7 +342,9 @@ sources = ["upload"]
     );
     let Some(port) = port else { return text };
     let probe = match probe {
-        Some(Probe::Http(path)) => format!("probe = {{ kind = \"http\", path = {} }}\n", Value::from(path)),
+        Some(Probe::Http(path)) => {
+            format!("probe = {{ kind = \"http\", path = {} }}\n", Value::from(path))
+        }
         Some(Probe::Tcp) => "probe = { kind = \"tcp\" }\n".to_owned(),
         None => String::new(),
     };
@@ -349,7 +389,8 @@ pub fn is_unedited(text: &str) -> bool {
     text.split_once('\n').is_some_and(|(first, body)| first == checksum_line(body))
 }
 
-/// The checksum comment for `body`. Uses FNV-1a, which is the same in every build, unlike the standard library's hash.
+/// The checksum comment for `body`. Uses FNV-1a, which is the same in every build, unlike the
+/// standard library's hash.
 fn checksum_line(body: &str) -> String {
     let step = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
     format!("# checksum: {:016x}", body.bytes().fold(0xcbf2_9ce4_8422_2325, step))

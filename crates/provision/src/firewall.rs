@@ -1,6 +1,7 @@
 //! The rules of a host's ufw or firewalld, as far as they concern incoming TCP.
 //!
-//! Other programs can add rules that these two do not list. So only a test connection shows that a port is closed.
+//! Other programs can add rules that these two do not list. So only a test connection shows that a
+//! port is closed.
 
 mod firewalld;
 mod ufw;
@@ -69,7 +70,9 @@ pub(crate) struct Opening {
 impl Firewall {
     pub(crate) fn parse(report: &Report) -> Option<Self> {
         let text = |key| report.get(key).and_then(decode_hex);
-        text("ufw").map(|it| Self::ufw(&it)).or_else(|| text("firewalld").map(|it| Self::firewalld(&it)))
+        text("ufw")
+            .map(|it| Self::ufw(&it))
+            .or_else(|| text("firewalld").map(|it| Self::firewalld(&it)))
     }
 
     /// From the output of `ufw status verbose`.
@@ -79,21 +82,26 @@ impl Firewall {
 
     /// From the output of `firewall-cmd --list-all-zones`.
     pub(crate) fn firewalld(zones: &str) -> Self {
-        Self { kind: Kind::Firewalld, rules: firewalld::parse(zones), zones: firewalld::other_zones(zones) }
+        Self {
+            kind: Kind::Firewalld,
+            rules: firewalld::parse(zones),
+            zones: firewalld::other_zones(zones),
+        }
     }
 
     pub(crate) fn admits(&self, port: u16, path: Path<'_>) -> bool {
         self.first_match(port, path).is_some_and(|rule| !rule.denies)
     }
 
-    /// Whether an explicit rule denies the connection. Adding an allow rule is no remedy then: it would come after the
-    /// user's deny rule and have no effect, or it would replace that rule.
+    /// Whether an explicit rule denies the connection. Adding an allow rule is no remedy then: it
+    /// would come after the user's deny rule and have no effect, or it would replace that rule.
     pub(crate) fn forbids(&self, port: u16, path: Path<'_>) -> bool {
         self.first_match(port, path).is_some_and(|rule| rule.denies)
     }
 
     fn first_match(&self, port: u16, path: Path<'_>) -> Option<&Rule> {
-        let mut rules = self.rules.iter().filter(|rule| !rule.default_zone_only || self.zone(path).is_none());
+        let mut rules =
+            self.rules.iter().filter(|rule| !rule.default_zone_only || self.zone(path).is_none());
         rules.find(|rule| rule.matches(port, path))
     }
 
@@ -104,9 +112,9 @@ impl Firewall {
     /// Whether the user has decided who may reach this port.
     pub(crate) fn has_rule_for(&self, port: u16) -> bool {
         let is_general = |rule: &Rule| rule.from.is_none_or(|from| from.prefix_len() == 0);
-        self.rules
-            .iter()
-            .any(|rule| rule.ports.is_some() && rule.has_port(port) && (!rule.denies || is_general(rule)))
+        self.rules.iter().any(|rule| {
+            rule.ports.is_some() && rule.has_port(port) && (!rule.denies || is_general(rule))
+        })
     }
 }
 
@@ -155,7 +163,10 @@ impl Opening {
         // `firewall-cmd --reload` would drop the user's temporary rules.
         let zone = self.zone.as_ref().map(|zone| format!(" --zone={zone}")).unwrap_or_default();
         let both = |option: String| {
-            [format!("firewall-cmd{zone} {option}"), format!("firewall-cmd --permanent{zone} {option}")]
+            [
+                format!("firewall-cmd{zone} {option}"),
+                format!("firewall-cmd --permanent{zone} {option}"),
+            ]
         };
         self.ports.iter().map(option).flat_map(both).collect()
     }
@@ -185,10 +196,12 @@ fn tcp_ports(text: &str) -> Option<Vec<RangeInclusive<u16>>> {
 mod tests {
     use super::*;
 
-    /// Each case is a port, its source (or `anyone`), the address on `eth0` that it calls, and the verdict.
+    /// Each case is a port, its source (or `anyone`), the address on `eth0` that it calls, and the
+    /// verdict.
     fn check(firewall: &Firewall, cases: &[(u16, &str, &str, bool)]) {
         for &(port, from, to, expected) in cases {
-            let path = Path { from: from.parse().ok(), to: to.parse().unwrap(), interface: Some("eth0") };
+            let path =
+                Path { from: from.parse().ok(), to: to.parse().unwrap(), interface: Some("eth0") };
             assert_eq!(firewall.admits(port, path), expected, "{port} from {from}");
         }
     }
@@ -282,13 +295,21 @@ trusted (active)
             "public (default)\n  ports: 22/tcp\n\ninternal (active)\n  interfaces: eth0\n  ports: 80/tcp",
         );
         check(&firewall, &[(22, "anyone", "10.0.0.1", false), (80, "anyone", "10.0.0.1", true)]);
-        let opening = Opening { ports: [7100].into(), from: None, zone: firewall.zones.get("eth0").cloned() };
-        assert_eq!(opening.commands(Kind::Firewalld)[0], "firewall-cmd --zone=internal --add-port=7100/tcp");
+        let opening =
+            Opening { ports: [7100].into(), from: None, zone: firewall.zones.get("eth0").cloned() };
+        assert_eq!(
+            opening.commands(Kind::Firewalld)[0],
+            "firewall-cmd --zone=internal --add-port=7100/tcp"
+        );
     }
 
     #[test]
     fn a_long_list_of_ports_is_split_for_ufw() {
-        let opening = Opening { ports: (8000..8016).collect(), from: "10.0.0.1".parse().ok(), zone: None };
-        assert_eq!(opening.commands(Kind::Ufw)[1], "ufw allow proto tcp from 10.0.0.1 to any port 8015");
+        let opening =
+            Opening { ports: (8000..8016).collect(), from: "10.0.0.1".parse().ok(), zone: None };
+        assert_eq!(
+            opening.commands(Kind::Ufw)[1],
+            "ufw allow proto tcp from 10.0.0.1 to any port 8015"
+        );
     }
 }

@@ -1,9 +1,11 @@
 //! Sets up and maintains the hosts of a fleet from the user's machine, with SSH and the fleet's CA.
 //!
-//! A command first inspects the hosts, and derives its plan from their state. So an interrupted run can be repeated.
-//! Hosts are handled one at a time, so that SSH prompts do not mix and a majority of the agents keeps running.
+//! A command first inspects the hosts, and derives its plan from their state. So an interrupted run
+//! can be repeated. Hosts are handled one at a time, so that SSH prompts do not mix and a majority
+//! of the agents keeps running.
 //!
-//! Out of scope: the terminal, which is behind [`Frontend`], and rollouts, which the agents carry out.
+//! Out of scope: the terminal, which is behind [`Frontend`], and rollouts, which the agents carry
+//! out.
 
 pub mod caddy;
 pub mod certificates;

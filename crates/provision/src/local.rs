@@ -52,10 +52,11 @@ pub struct Record {
 /// An unfinished `setup --rebuild`.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Rebuild {
-    /// The id of the new, empty cluster that the backup replaces. A different id shows that the restore has happened.
+    /// The id of the new, empty cluster that the backup replaces. A different id shows that the
+    /// restore has happened.
     pub empty_cluster: Option<String>,
-    /// The backup is restored, and its hosts are removed. A resumed run must not remove them again, because the new
-    /// host may have the same name as an old one.
+    /// The backup is restored, and its hosts are removed. A resumed run must not remove them
+    /// again, because the new host may have the same name as an old one.
     pub is_restored: bool,
     /// The new host.
     pub host: Option<Destination>,
@@ -120,7 +121,8 @@ impl LocalState {
         Ok(Self { fleet, folder, record, fleets, _lock: lock })
     }
 
-    /// Like [`Self::open`], for a fleet that `setup` has created. `otherwise` is the advice for any other fleet.
+    /// Like [`Self::open`], for a fleet that `setup` has created. `otherwise` is the advice for any
+    /// other fleet.
     pub fn open_existing(
         fleets: Fleets,
         name: Option<&str>,
@@ -153,7 +155,8 @@ impl LocalState {
     pub fn is_default(&self) -> Result<bool, Failure> {
         let is_set = |name| env::var_os(name).is_some_and(|value| !value.is_empty());
         let is_overridden = is_set("DEPLOYINATOR_AGENTS") || is_set("DEPLOYINATOR_TLS");
-        Ok(!is_overridden && self.fleets.default_name()?.is_none_or(|used| used == self.fleet.as_str()))
+        Ok(!is_overridden
+            && self.fleets.default_name()?.is_none_or(|used| used == self.fleet.as_str()))
     }
 
     /// The saved fleet, which the user may have changed, or else one with the recorded hosts.
@@ -165,9 +168,15 @@ impl LocalState {
         Ok(SavedFleet::new(agents, Some(self.admin_folder().display().to_string())))
     }
 
-    /// Records the hosts, and applies only the difference to the saved fleet. `extra_agents` are tried first.
-    pub fn save_hosts(&mut self, hosts: Vec<RecordedHost>, extra_agents: &[String]) -> Result<(), Failure> {
-        let has = |hosts: &[RecordedHost], agent: &String| hosts.iter().any(|host| host.agent == *agent);
+    /// Records the hosts, and applies only the difference to the saved fleet. `extra_agents` are
+    /// tried first.
+    pub fn save_hosts(
+        &mut self,
+        hosts: Vec<RecordedHost>,
+        extra_agents: &[String],
+    ) -> Result<(), Failure> {
+        let has =
+            |hosts: &[RecordedHost], agent: &String| hosts.iter().any(|host| host.agent == *agent);
         let SavedFleet { agents: mut kept, tls, .. } = self.saved_fleet()?;
         kept.retain(|agent| has(&hosts, agent) || !has(&self.record.hosts, agent));
         let added = hosts
@@ -205,17 +214,20 @@ impl LocalState {
         Some(tls::Credentials::open(Path::new(&self.saved_fleet().ok()?.tls?)).ok()?.name().id)
     }
 
-    /// The name under which the user gets a new admin role. It differs from `record.admin` if the user has taken the
-    /// fleet over from another admin.
+    /// The name under which the user gets a new admin role. It differs from `record.admin` if the
+    /// user has taken the fleet over from another admin.
     pub(crate) fn own_admin(&self) -> HostId {
-        self.own_name().and_then(|name| name.parse().ok()).unwrap_or_else(|| self.record.admin.clone())
+        self.own_name()
+            .and_then(|name| name.parse().ok())
+            .unwrap_or_else(|| self.record.admin.clone())
     }
 
     /// The fleet's name on its hosts. This machine may have saved it under another.
     pub(crate) fn certified_name(&self) -> Result<HostId, Failure> {
         let uri = self.authority()?.name(Kind::Host, &self.fleet).fleet;
-        let name =
-            uri.strip_prefix("spiffe://").filter(|name| !name.eq_ignore_ascii_case(self.fleet.as_str()));
+        let name = uri
+            .strip_prefix("spiffe://")
+            .filter(|name| !name.eq_ignore_ascii_case(self.fleet.as_str()));
         Ok(name.and_then(|name| name.parse().ok()).unwrap_or_else(|| self.fleet.clone()))
     }
 
@@ -225,7 +237,8 @@ impl LocalState {
         atomicfile::remove_tree(&folder).map_err(failed("remove", &folder))
     }
 
-    /// The current CA's certificate: the first in `ca.crt`. While a CA is being replaced, the old one comes second.
+    /// The current CA's certificate: the first in `ca.crt`. While a CA is being replaced, the old
+    /// one comes second.
     pub fn ca_certificate(&self) -> Result<Option<String>, Failure> {
         let file = self.ca_folder().join("ca.crt");
         if self.record.hosts.is_empty() && !self.ca_folder().exists() {
@@ -261,7 +274,8 @@ impl LocalState {
         }
         let admin = self.admin_folder();
         if self.record.hosts.is_empty() && !admin.join("tls.crt").exists() {
-            let issued = self.authority()?.issue(Kind::Person, &self.record.admin, CERTIFICATE_DAYS, &admin);
+            let issued =
+                self.authority()?.issue(Kind::Person, &self.record.admin, CERTIFICATE_DAYS, &admin);
             issued.map_err(failed("create", &admin))?;
         }
         Ok(())
@@ -271,14 +285,16 @@ impl LocalState {
         let ca = self.ca_folder();
         // An interruption must not leave a key without its certificate.
         let draft = tempfile::tempdir_in(&self.folder).map_err(failed("create", &ca))?;
-        Authority::new(fleet).and_then(|new| new.write(draft.path())).map_err(failed("create", &ca))?;
+        Authority::new(fleet)
+            .and_then(|new| new.write(draft.path()))
+            .map_err(failed("create", &ca))?;
         fs::rename(draft.keep(), &ca)
             .and_then(|()| atomicfile::sync_parent(&ca))
             .map_err(failed("create", &ca))
     }
 
-    /// Fails if the saved fleet of this name does not trust `ca`. An entry that an interrupted `ca replace` has saved is
-    /// accepted: its credentials are inside this folder.
+    /// Fails if the saved fleet of this name does not trust `ca`. An entry that an interrupted `ca
+    /// replace` has saved is accepted: its credentials are inside this folder.
     pub(crate) fn check_saved_fleet(&self, ca: &str) -> Result<(), Failure> {
         if self.saved_fleet()?.tls.is_some_and(|tls| Path::new(&tls).starts_with(&self.folder)) {
             return Ok(());
@@ -288,7 +304,10 @@ impl LocalState {
 
     /// Creates a new CA, unless an interrupted run has done so.
     pub(crate) fn begin_ca_replacement(&mut self, fleet: &HostId) -> Result<(), Failure> {
-        if self.authority().is_ok_and(|ca| Some(ca.certificate()) == self.record.pending_ca.as_deref()) {
+        if self
+            .authority()
+            .is_ok_and(|ca| Some(ca.certificate()) == self.record.pending_ca.as_deref())
+        {
             return Ok(());
         }
         if self.ca_folder().exists() {
@@ -299,29 +318,37 @@ impl LocalState {
         self.save()
     }
 
-    /// Gives the admin a new key. Archives the old CA's user certificates, so that `ca renew` cannot sign a stolen key.
+    /// Gives the admin a new key. Archives the old CA's user certificates, so that `ca renew`
+    /// cannot sign a stolen key.
     pub(crate) fn replace_people(&mut self, admin: &HostId) -> Result<(), Failure> {
         let authority = self.authority()?;
         self.record.admin = admin.clone();
         self.save()?;
-        for person in fs::read_dir(self.certificates(Kind::Person)).into_iter().flatten().flatten() {
-            if !fs::read_to_string(person.path().join("ca.crt")).is_ok_and(|ca| ca == authority.certificate())
+        for person in fs::read_dir(self.certificates(Kind::Person)).into_iter().flatten().flatten()
+        {
+            if !fs::read_to_string(person.path().join("ca.crt"))
+                .is_ok_and(|ca| ca == authority.certificate())
             {
                 self.archive(&person.path())?;
             }
         }
         let folder = self.admin_folder();
-        authority.issue(Kind::Person, admin, CERTIFICATE_DAYS, &folder).map_err(failed("create", &folder))?;
+        authority
+            .issue(Kind::Person, admin, CERTIFICATE_DAYS, &folder)
+            .map_err(failed("create", &folder))?;
         let saved = SavedFleet { tls: Some(folder.display().to_string()), ..self.saved_fleet()? };
         self.fleets.add(self.fleet.as_str(), &saved)
     }
 
-    /// Moves a folder into `replaced/` instead of deleting it, because the key in it may have other uses.
+    /// Moves a folder into `replaced/` instead of deleting it, because the key in it may have other
+    /// uses.
     fn archive(&self, path: &Path) -> Result<(), Failure> {
         let replaced = self.folder.join("replaced");
         fs::create_dir_all(&replaced)
             .and_then(|()| tempfile::Builder::new().prefix("").tempdir_in(&replaced))
-            .and_then(|unique| fs::rename(path, unique.keep().join(path.file_name().unwrap_or_default())))
+            .and_then(|unique| {
+                fs::rename(path, unique.keep().join(path.file_name().unwrap_or_default()))
+            })
             .map_err(failed("move", path))
     }
 }
@@ -337,11 +364,15 @@ pub fn certificates_folder(kind: Kind) -> &'static str {
 }
 
 fn fleet_name(fleets: &Fleets, name: Option<&str>) -> Result<String, Failure> {
-    Ok(name.map(str::to_owned).or(fleets.default_name()?).unwrap_or_else(|| DEFAULT_FLEET.to_owned()))
+    Ok(name
+        .map(str::to_owned)
+        .or(fleets.default_name()?)
+        .unwrap_or_else(|| DEFAULT_FLEET.to_owned()))
 }
 
 fn missing(name: &str, file: &Path, otherwise: &str) -> Failure {
-    let text = format!("fleet {name} was not set up from this machine: {} is missing", file.display());
+    let text =
+        format!("fleet {name} was not set up from this machine: {} is missing", file.display());
     let next = format!(
         "if another machine has set it up, take over with a copy of that folder: `deployinator fleets add {name} --from FOLDER`; \
          if that folder is lost: `deployinator ca replace USER@HOST...`; {otherwise}"
@@ -351,7 +382,11 @@ fn missing(name: &str, file: &Path, otherwise: &str) -> Failure {
 
 /// Prevents concurrent runs, which could each form a cluster.
 pub fn lock(folder: &Path) -> Result<File, Failure> {
-    DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(failed("create", folder))?;
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(folder)
+        .map_err(failed("create", folder))?;
     let file = File::create(folder.join("lock")).map_err(failed("lock", folder))?;
     match file.try_lock() {
         Ok(()) => Ok(file),
@@ -372,7 +407,11 @@ pub fn user_name() -> HostId {
 pub fn failed<E: Error + 'static>(action: &str, path: &Path) -> impl Fn(E) -> Failure {
     let next = "check its permissions and the free space, or restore it from your backup";
     move |error| {
-        Failure::new(Exit::Usage, format!("{action} {}: {}", path.display(), Chain(&error)), Some(next))
+        Failure::new(
+            Exit::Usage,
+            format!("{action} {}: {}", path.display(), Chain(&error)),
+            Some(next),
+        )
     }
 }
 
@@ -413,7 +452,10 @@ mod tests {
         assert_eq!(LocalState::open(fleets(), None, false).err().unwrap().exit, Exit::Rejected);
         let mut local = LocalState::open(fleets(), Some("new"), false).unwrap();
         local.save_hosts(hosts(&["h1"]), &[]).unwrap();
-        assert_eq!((fleets().default_name(), local.is_default()), (Ok(Some("old".into())), Ok(false)));
+        assert_eq!(
+            (fleets().default_name(), local.is_default()),
+            (Ok(Some("old".into())), Ok(false))
+        );
     }
 
     #[test]
@@ -422,7 +464,8 @@ mod tests {
         let mut local = LocalState::open(Fleets::at(home.path()), None, false).unwrap();
         local.initialize().unwrap();
         local.save_hosts(hosts(&["h1"]), &[]).unwrap();
-        let state = |local: &LocalState| (local.ca_certificate(), crate::certificates::people(local));
+        let state =
+            |local: &LocalState| (local.ca_certificate(), crate::certificates::people(local));
         let old = state(&local);
         let mut replace = || {
             local.begin_ca_replacement(&local.fleet.clone()).unwrap();

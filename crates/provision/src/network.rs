@@ -13,18 +13,26 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Looks up a DNS name. Empty if that fails.
 pub async fn resolve(name: &str) -> BTreeSet<IpAddr> {
-    tokio::net::lookup_host((name, 0)).await.into_iter().flatten().map(|address| address.ip()).collect()
+    tokio::net::lookup_host((name, 0))
+        .await
+        .into_iter()
+        .flatten()
+        .map(|address| address.ip())
+        .collect()
 }
 
 /// Whether packets get to this port. Nothing has to listen there yet.
 pub(crate) async fn is_reachable(address: SocketAddr) -> bool {
     let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
-    connected.is_ok_and(|it| it.err().is_none_or(|error| error.kind() == ErrorKind::ConnectionRefused))
+    connected
+        .is_ok_and(|it| it.err().is_none_or(|error| error.kind() == ErrorKind::ConnectionRefused))
 }
 
 /// Whether a server accepts connections at this address.
 pub(crate) async fn accepts(address: SocketAddr) -> bool {
-    timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await.is_ok_and(|connected| connected.is_ok())
+    timeout(CONNECT_TIMEOUT, TcpStream::connect(address))
+        .await
+        .is_ok_and(|connected| connected.is_ok())
 }
 
 /// Like [`is_reachable`], for any address of a name.
@@ -39,7 +47,9 @@ pub(crate) async fn is_name_reachable(name: &str, port: u16) -> bool {
 
 pub(crate) fn is_public(ip: IpAddr) -> bool {
     match ip {
-        IpAddr::V4(v4) => !(v4.is_private() || v4.is_loopback() || v4.is_link_local() || is_shared(ip)),
+        IpAddr::V4(v4) => {
+            !(v4.is_private() || v4.is_loopback() || v4.is_link_local() || is_shared(ip))
+        }
         IpAddr::V6(v6) => !(v6.is_unique_local() || v6.is_loopback() || v6.is_unicast_link_local()),
     }
 }

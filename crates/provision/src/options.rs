@@ -12,7 +12,8 @@ use crate::caddy::Site;
 /// Options of the commands that reach hosts by SSH.
 #[derive(Debug, Clone, Default, Args)]
 pub struct SshArgs {
-    /// SSH configuration file to use instead of ~/.ssh/config. The fleet remembers it; `default` forgets it.
+    /// SSH configuration file to use instead of ~/.ssh/config. The fleet remembers it; `default`
+    /// forgets it.
     #[arg(long, value_name = "FILE")]
     pub ssh_config: Option<PathBuf>,
     /// Check the hosts and show the plan, without changing anything.
@@ -23,34 +24,35 @@ pub struct SshArgs {
 #[derive(Debug, Default, Args)]
 #[command(after_help = AFTER_HELP)]
 pub struct Setup {
-    /// Hosts, as you pass them to ssh: USER@HOST, an alias, or ssh://USER@HOST:PORT. The user must be root or have
-    /// passwordless sudo. Required for a new fleet.
+    /// Hosts, as you pass them to ssh: USER@HOST, an alias, or ssh://USER@HOST:PORT. The user must
+    /// be root or have passwordless sudo. Required for a new fleet.
     #[arg(value_name = "HOST")]
     pub hosts: Vec<Destination>,
-    /// Service to add to these hosts, with the settings that other hosts have for it. Can be repeated. Required for a
-    /// new fleet.
+    /// Service to add to these hosts, with the settings that other hosts have for it. Can be
+    /// repeated. Required for a new fleet.
     #[arg(long, value_name = "SERVICE")]
     pub service: Vec<ServiceName>,
-    /// Give new hosts only the services named with --service. By default they also get those of the oldest host.
+    /// Give new hosts only the services named with --service. By default they also get those of
+    /// the oldest host.
     #[arg(long, requires = "service")]
     pub only: bool,
-    /// Port that the service listens on. Omit it for a worker, or if deployinator.toml sets it. For a service with a
-    /// domain, it changes the port.
+    /// Port that the service listens on. Omit it for a worker, or if deployinator.toml sets it.
+    /// For a service with a domain, it changes the port.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
     pub port: Option<u16>,
-    /// Path of the service's HTTP health check, which overrides that of deployinator.toml. Default with --port: a TCP
-    /// check, which overrides it too; but none with --domain.
+    /// Path of the service's HTTP health check, which overrides that of deployinator.toml. Default
+    /// with --port: a TCP check, which overrides it too; but none with --domain.
     #[arg(long, value_name = "PATH", requires = "port", requires = "service")]
     pub probe: Option<String>,
     /// Account that runs the service; it is created if missing. Default: the service's name.
     #[arg(long, value_name = "ACCOUNT", requires = "service")]
     pub user: Option<String>,
-    /// Give the services of --service the settings that new ones get: fast checks and blue-green updates for a site, and
-    /// the policy after_canary = "together".
+    /// Give the services of --service the settings that new ones get: fast checks and blue-green
+    /// updates for a site, and the policy after_canary = "together".
     #[arg(long, requires = "service", conflicts_with = "no_domain")]
     pub fast: bool,
-    /// IP addresses at which the hosts reach each other, one for each HOST, in order. Default: that of the interface at
-    /// which SSH arrives, IPv4 if possible.
+    /// IP addresses at which the hosts reach each other, one for each HOST, in order. Default:
+    /// that of the interface at which SSH arrives, IPv4 if possible.
     #[arg(long = "address", value_name = "IP", value_delimiter = ',')]
     pub addresses: Vec<IpAddr>,
     /// Port for new agents to listen on.
@@ -59,12 +61,13 @@ pub struct Setup {
     /// Add the rules that the fleet needs to ufw, on hosts where it is active. No rule is removed.
     #[arg(long)]
     pub open_ports: bool,
-    /// Folder with the Linux builds of deployinatord, deployinatord-keeper and deployinator; or the folder or https URL
-    /// of a release's tarballs and SHA256SUMS. Default: the folder of this program.
+    /// Folder with the Linux builds of deployinatord, deployinatord-keeper and deployinator; or
+    /// the folder or https URL of a release's tarballs and SHA256SUMS. Default: the folder of
+    /// this program.
     #[arg(long, value_name = "FOLDER")]
     pub programs: Option<PathBuf>,
-    /// Build the fleet again on one new HOST, with its name and CA. This confirms that all of its hosts are permanently
-    /// gone.
+    /// Build the fleet again on one new HOST, with its name and CA. This confirms that all of its
+    /// hosts are permanently gone.
     #[arg(long, requires = "hosts", requires = "service")]
     pub rebuild: bool,
     /// With --rebuild, restore this file from `cluster backup`.
@@ -73,7 +76,8 @@ pub struct Setup {
     /// How long to wait for all hosts to join the cluster, and for a certificate.
     #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = humantime::parse_duration)]
     pub timeout: Duration,
-    /// This run is the last step of another command, which has already asked the user for confirmation.
+    /// This run is the last step of another command, which has already asked the user for
+    /// confirmation.
     #[arg(skip)]
     pub is_update: bool,
     #[command(flatten)]
@@ -85,25 +89,36 @@ pub struct Setup {
 #[derive(Debug, Default, Args)]
 #[command(next_help_heading = "HTTPS")]
 pub struct Https {
-    /// Serve the service at https://DOMAIN, through Caddy on one of the hosts. Can be repeated. Replaces the service's
-    /// earlier domains.
+    /// Serve the service at https://DOMAIN, through Caddy on one of the hosts. Can be repeated.
+    /// Replaces the service's earlier domains.
     #[arg(long = "domain", value_name = "DOMAIN", value_delimiter = ',')]
     pub domains: Vec<Domain>,
-    /// Add a host that runs Caddy for the site. Can be repeated, up to three hosts. Default: those that do already, or
-    /// the one that the domain points to, or the first.
-    #[arg(long = "front", value_name = "NAME", value_delimiter = ',', conflicts_with = "no_domain")]
+    /// Add a host that runs Caddy for the site. Can be repeated, up to three hosts. Default: those
+    /// that do already, or the one that the domain points to, or the first.
+    #[arg(
+        long = "front",
+        value_name = "NAME",
+        value_delimiter = ',',
+        conflicts_with = "no_domain"
+    )]
     pub fronts: Vec<HostId>,
     /// Take the site off this host's Caddy, once visitors reach another one. Can be repeated.
-    #[arg(long = "no-front", value_name = "NAME", value_delimiter = ',', conflicts_with = "no_domain")]
+    #[arg(
+        long = "no-front",
+        value_name = "NAME",
+        value_delimiter = ',',
+        conflicts_with = "no_domain"
+    )]
     pub dropped_fronts: Vec<HostId>,
-    /// Install missing packages from the hosts' distribution: Caddy for --domain, and runc for container images.
+    /// Install missing packages from the hosts' distribution: Caddy for --domain, and runc for
+    /// container images.
     #[arg(long)]
     pub install: bool,
     /// HTML file that visitors get, with status 503, while no host serves.
     #[arg(long, value_name = "FILE")]
     pub maintenance_page: Option<PathBuf>,
-    /// Directory URL of the CA that issues the domain's certificate. It is kept for this service; `default` returns to
-    /// Caddy's own, which is Let's Encrypt.
+    /// Directory URL of the CA that issues the domain's certificate. It is kept for this service;
+    /// `default` returns to Caddy's own, which is Let's Encrypt.
     #[arg(long, value_name = "URL", requires = "domains", value_parser = acme_directory)]
     pub acme_directory: Option<String>,
     /// PEM file with the root certificate that verifies the server of --acme-directory.
@@ -120,8 +135,9 @@ pub struct Https {
 }
 
 impl Https {
-    /// Whether these options may be meant to move a site to another front host, as they did in release 0.4.0. Such
-    /// commands must keep working, so the checks for several front hosts then warn instead of failing.
+    /// Whether these options may be meant to move a site to another front host, as they did in
+    /// release 0.4.0. Such commands must keep working, so the checks for several front hosts
+    /// then warn instead of failing.
     pub(crate) fn may_be_move(&self) -> bool {
         !self.domains.is_empty() && self.fronts.len() <= 1
     }
@@ -136,8 +152,8 @@ impl Https {
 #[derive(Debug, Default, PartialEq, Eq, Args)]
 #[group(conflicts_with = "no_domain")]
 pub struct FeatureArgs {
-    /// Redirect this domain of the site to the same name with or without www, or else to the site's first other domain.
-    /// Can be repeated.
+    /// Redirect this domain of the site to the same name with or without www, or else to the
+    /// site's first other domain. Can be repeated.
     #[arg(long = "redirect", value_name = "DOMAIN", value_delimiter = ',')]
     pub redirects: Vec<Domain>,
     /// Compress text responses, except event streams. The default for a new site.
@@ -146,8 +162,8 @@ pub struct FeatureArgs {
     /// Keep a log of up to 30 MiB for `hosts requests`. The default for a new site.
     #[arg(long)]
     pub access_log: bool,
-    /// Take the visitor's address from this proxy in front of Caddy: `cloudflare`, an address or a network. Can be
-    /// repeated.
+    /// Take the visitor's address from this proxy in front of Caddy: `cloudflare`, an address or a
+    /// network. Can be repeated.
     #[arg(long = "trusted-proxy", value_name = "PROXY", value_delimiter = ',')]
     pub trusted_proxies: Vec<TrustedProxy>,
     /// File with your own Caddy directives for the site. Caddy checks it, and the site keeps it.
@@ -200,7 +216,9 @@ impl FromStr for TrustedProxy {
         }
         match text.parse::<IpAddr>().map(IpNet::from).or_else(|_| text.parse::<IpNet>()) {
             Ok(network) if network.prefix_len() > 0 => Ok(Self::Network(network.trunc())),
-            Ok(_) => Err("every visitor could then forge an address; name only the proxy's network"),
+            Ok(_) => {
+                Err("every visitor could then forge an address; name only the proxy's network")
+            }
             Err(_) => Err("must be `cloudflare`, an IP address, or a network such as 10.0.0.0/24"),
         }
     }
@@ -225,13 +243,15 @@ impl From<TrustedProxy> for String {
 
 #[derive(Debug, Default, Args)]
 pub struct ReplaceCa {
-    /// All hosts of the fleet, as you pass them to ssh. Those that this machine has set up can be omitted.
+    /// All hosts of the fleet, as you pass them to ssh. Those that this machine has set up can be
+    /// omitted.
     #[arg(value_name = "HOST")]
     pub hosts: Vec<Destination>,
     /// Name under which you become an admin. Default: your name in the fleet, or else $USER.
     #[arg(long, value_name = "NAME")]
     pub admin: Option<HostId>,
-    /// Lost host to leave out. Can be repeated. The command exits with 1 until you have removed it from the fleet.
+    /// Lost host to leave out. Can be repeated. The command exits with 1 until you have removed it
+    /// from the fleet.
     #[arg(long, value_name = "NAME")]
     pub without: Vec<HostId>,
     /// Do not ask for confirmation.
@@ -269,7 +289,10 @@ impl FromStr for Domain {
             )
         } else if !name.is_ascii() {
             Err("write an international name in its xn-- form")
-        } else if name.parse::<IpAddr>().is_ok() || !name.contains('.') || !name.split('.').all(is_label) {
+        } else if name.parse::<IpAddr>().is_ok()
+            || !name.contains('.')
+            || !name.split('.').all(is_label)
+        {
             Err("must be a DNS name such as shop.example.com, without https:// or a port")
         } else {
             Ok(Self(name))
@@ -317,14 +340,16 @@ impl FromStr for Destination {
         let login = uri.unwrap_or(text);
         let host = login.rsplit('@').next().unwrap_or(login);
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.@:[]".contains(c);
-        if !login.chars().all(is_allowed) || login.starts_with(['-', '@']) || host.starts_with('-') {
+        if !login.chars().all(is_allowed) || login.starts_with(['-', '@']) || host.starts_with('-')
+        {
             return Err("must be HOST, USER@HOST or ssh://USER@HOST:PORT".into());
         }
         if uri.is_none() && host.matches(':').count() == 1 {
             return Err(format!("to name a port, write ssh://{text}"));
         }
         let name = host.replace(['[', ']'], "").replace(':', "-").to_ascii_lowercase();
-        let name = name.parse().map_err(|error| format!("{error}; use an alias from ~/.ssh/config"))?;
+        let name =
+            name.parse().map_err(|error| format!("{error}; use an alias from ~/.ssh/config"))?;
         Ok(Self { text: text.to_owned(), name })
     }
 }
@@ -369,9 +394,17 @@ mod tests {
     #[test]
     fn a_domain_is_a_plain_dns_name() {
         assert_eq!("Shop.Example.com.".parse::<Domain>().unwrap().to_string(), "shop.example.com");
-        for text in
-            ["shop", "https://a.b", "a.b:443", "*.a.b", "10.0.0.1", "a..b", "a.b {", "-a.b", "bücher.de"]
-        {
+        for text in [
+            "shop",
+            "https://a.b",
+            "a.b:443",
+            "*.a.b",
+            "10.0.0.1",
+            "a..b",
+            "a.b {",
+            "-a.b",
+            "bücher.de",
+        ] {
             assert!(text.parse::<Domain>().is_err(), "{text}");
         }
     }
@@ -385,8 +418,18 @@ mod tests {
 
     #[test]
     fn options_and_shell_syntax_are_not_destinations() {
-        for text in ["", "root@", "@h1", "-v", "root@-v", "ssh://-v@h1", "h1;id", "$(id)@h1", "a b", "h1:22"]
-        {
+        for text in [
+            "",
+            "root@",
+            "@h1",
+            "-v",
+            "root@-v",
+            "ssh://-v@h1",
+            "h1;id",
+            "$(id)@h1",
+            "a b",
+            "h1:22",
+        ] {
             assert!(text.parse::<Destination>().is_err(), "{text}");
         }
     }

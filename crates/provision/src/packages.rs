@@ -7,7 +7,8 @@ use std::{
 
 use crate::{HostError, Report, Request, Session, facts::Host, ssh::Fault};
 
-/// How long to wait for apt's lock. A new cloud host may hold it to upgrade all of its packages at its first boot.
+/// How long to wait for apt's lock. A new cloud host may hold it to upgrade all of its packages at
+/// its first boot.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(600);
 const LOCK_INTERVAL: Duration = Duration::from_secs(3);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
@@ -19,7 +20,8 @@ pub(crate) struct MissingPackage {
     pub(crate) remedy: String,
 }
 
-/// Returns the unavailable packages. With `may_refresh`, updates apt's lists before reporting one as missing.
+/// Returns the unavailable packages. With `may_refresh`, updates apt's lists before reporting one
+/// as missing.
 pub(crate) fn missing(
     session: &Session,
     host: &Host,
@@ -29,8 +31,12 @@ pub(crate) fn missing(
     let mut report = session.run(&host.ssh, "find packages", &[Request::FindPackages(names)])?;
     if may_refresh && report.get("missing").is_some() {
         session.progress(&format!("{}: updating its package lists", host.name()));
-        report =
-            run(session, host, "find packages", &[Request::RefreshPackages, Request::FindPackages(names)])?;
+        report = run(
+            session,
+            host,
+            "find packages",
+            &[Request::RefreshPackages, Request::FindPackages(names)],
+        )?;
     }
     let describe = |name: &str| match report.get("source-error").filter(|error| !error.is_empty()) {
         Some(error) => MissingPackage {
@@ -55,23 +61,34 @@ pub(crate) fn install(session: &Session, host: &Host, names: &[&str]) -> Result<
 }
 
 /// Repeats the requests while another program holds one of apt's locks. dnf waits by itself.
-fn run(session: &Session, host: &Host, action: &str, requests: &[Request<'_>]) -> Result<Report, HostError> {
+fn run(
+    session: &Session,
+    host: &Host,
+    action: &str,
+    requests: &[Request<'_>],
+) -> Result<Report, HostError> {
     let started = Instant::now();
     let mut reported: Option<Instant> = None;
     loop {
         match session.run(&host.ssh, action, requests) {
-            Err(error) if error.fault == Fault::PackagesLocked && started.elapsed() < LOCK_TIMEOUT => (),
+            Err(error)
+                if error.fault == Fault::PackagesLocked && started.elapsed() < LOCK_TIMEOUT =>
+            {
+                ()
+            }
             result => return result,
         }
         if reported.is_none_or(|at| at.elapsed() >= PROGRESS_INTERVAL) {
-            session.progress(&format!("{}: waiting for another program that uses apt", host.name()));
+            session
+                .progress(&format!("{}: waiting for another program that uses apt", host.name()));
             reported = Some(Instant::now());
         }
         thread::sleep(LOCK_INTERVAL);
     }
 }
 
-/// How to get a package that the distribution lacks. The repositories are those of Caddy's and Docker's install pages.
+/// How to get a package that the distribution lacks. The repositories are those of Caddy's and
+/// Docker's install pages.
 fn remedy(distribution: &[String], package: &str) -> String {
     let is = |id: &str| distribution.iter().any(|it| it == id);
     let commands: &[&str] = match package {
@@ -93,7 +110,10 @@ fn remedy(distribution: &[String], package: &str) -> String {
         ],
         _ => return format!("install {package} there yourself"),
     };
-    format!("run these there as root, and then repeat this command:\n    {}", commands.join("\n    "))
+    format!(
+        "run these there as root, and then repeat this command:\n    {}",
+        commands.join("\n    ")
+    )
 }
 
 #[cfg(test)]

@@ -23,7 +23,8 @@ pub struct Programs(pub(crate) Vec<Build>);
 
 /// The programs for one processor.
 pub struct Build {
-    /// As `uname -m` prints it. `None` if unrecognized; only the test run on the host checks it then.
+    /// As `uname -m` prints it. `None` if unrecognized; only the test run on the host checks it
+    /// then.
     pub(crate) processor: Option<&'static str>,
     pub(crate) programs: Vec<Program>,
 }
@@ -35,8 +36,13 @@ pub(crate) struct Program {
 
 impl Programs {
     /// Reads the programs for these hosts. `option` is `--programs`.
-    pub async fn load(session: &Session, option: Option<&Path>, hosts: &[&Host]) -> Result<Self, Failure> {
-        let processors: BTreeSet<&str> = hosts.iter().map(|host| host.facts.processor.as_str()).collect();
+    pub async fn load(
+        session: &Session,
+        option: Option<&Path>,
+        hosts: &[&Host],
+    ) -> Result<Self, Failure> {
+        let processors: BTreeSet<&str> =
+            hosts.iter().map(|host| host.facts.processor.as_str()).collect();
         if processors.is_empty() {
             return Ok(Self::default());
         }
@@ -63,12 +69,16 @@ impl Programs {
 
 impl Build {
     fn new(programs: Vec<Program>) -> Self {
-        Self { processor: programs.iter().find_map(|program| processor(&program.content)), programs }
+        Self {
+            processor: programs.iter().find_map(|program| processor(&program.content)),
+            programs,
+        }
     }
 
     /// Whether a report of [`Request::InspectPrograms`] shows these programs.
     pub fn is_installed(&self, report: &Report) -> bool {
-        let mut wanted = self.programs.iter().map(|it| format!("{} {}", it.name, sha256(&it.content)));
+        let mut wanted =
+            self.programs.iter().map(|it| format!("{} {}", it.name, sha256(&it.content)));
         wanted.all(|wanted| report.all("checksum").any(|found| found == wanted))
     }
 }
@@ -77,7 +87,8 @@ fn sha256(content: &[u8]) -> String {
     Sha256::digest(content).iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Refuses an agent that would exit because the fleet's level is too high for it. `version` is its `--version`.
+/// Refuses an agent that would exit because the fleet's level is too high for it. `version` is its
+/// `--version`.
 pub fn check_level(host: &Host, version: &str, fleet_level: u32) -> Result<(), Failure> {
     let minor = match fleet_level {
         LEVEL_5.. => 5,
@@ -90,10 +101,14 @@ pub fn check_level(host: &Host, version: &str, fleet_level: u32) -> Result<(), F
     let next = format!(
         "use programs of 0.{minor}.0 or later. If old ones are installed there, upgrade their package, or delete them"
     );
-    Err(host.refusal(&format!("{version} cannot run in this fleet, which is at level {fleet_level}"), &next))
+    Err(host.refusal(
+        &format!("{version} cannot run in this fleet, which is at level {fleet_level}"),
+        &next,
+    ))
 }
 
-/// Copies the programs to a temporary folder on each host, and runs them there. A failure removes all copies.
+/// Copies the programs to a temporary folder on each host, and runs them there. A failure removes
+/// all copies.
 pub fn stage(
     session: &Session,
     hosts: &[&Host],
@@ -107,7 +122,8 @@ pub fn stage(
             index + 1,
             hosts.len()
         ));
-        stage_one(session, host, programs, fleet_level).inspect_err(|_| discard(session, &hosts[..=index]))
+        stage_one(session, host, programs, fleet_level)
+            .inspect_err(|_| discard(session, &hosts[..=index]))
     });
     stage_all.collect()
 }
@@ -139,7 +155,8 @@ fn stage_one(
 /// Removes the copies of [`stage`].
 pub fn discard(session: &Session, hosts: &[&Host]) {
     for host in hosts {
-        if let Err(error) = session.run(&host.ssh, "remove the temporary copies", &[Request::DiscardPrograms])
+        if let Err(error) =
+            session.run(&host.ssh, "remove the temporary copies", &[Request::DiscardPrograms])
         {
             session.warn(&Failure::from(error).text);
         }

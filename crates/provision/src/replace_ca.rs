@@ -1,7 +1,7 @@
 //! `ca replace`: gives a running fleet a new CA and admin, with root's SSH alone.
 //!
-//! All hosts first trust both CAs, then get new keys, and then drop the old CA. So they accept each other after an
-//! interruption at any step.
+//! All hosts first trust both CAs, then get new keys, and then drop the old CA. So they accept each
+//! other after an interruption at any step.
 
 mod plan;
 #[cfg(test)]
@@ -32,7 +32,8 @@ use crate::{
 const RELOAD_TIME: Duration = Duration::from_secs(12);
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Inspects the hosts, and changes nothing. `is_named` means that the user has chosen the fleet's name on this machine.
+/// Inspects the hosts, and changes nothing. `is_named` means that the user has chosen the fleet's
+/// name on this machine.
 pub fn prepare(session: &Session, args: &ReplaceCa, is_named: bool) -> Result<Plan, Failure> {
     let local = &session.local;
     let mut hosts = collect_all(args.hosts.iter().map(|ssh| survey(session, ssh)))?;
@@ -40,7 +41,8 @@ pub fn prepare(session: &Session, args: &ReplaceCa, is_named: bool) -> Result<Pl
         if args.without.contains(name) || hosts.iter().any(|it| it.host.name() == *name) {
             continue;
         }
-        // A warning is enough here: if the unreachable host is still in the cluster, `Plan::new` fails below.
+        // A warning is enough here: if the unreachable host is still in the cluster, `Plan::new`
+        // fails below.
         match survey(session, ssh) {
             Ok(host) => hosts.push(host),
             Err(failure) => session.warn(&failure.text),
@@ -50,11 +52,13 @@ pub fn prepare(session: &Session, args: &ReplaceCa, is_named: bool) -> Result<Pl
     let plan = Plan::new(hosts, args, admin)?;
     let ca = local.ca_certificate().ok().flatten();
     plan.check_folder(&local.fleet, &local.record, ca.as_deref(), is_named)?;
-    let is_left_out =
-        |it: &&RecordedHost| !args.without.contains(&it.name) && plan.hosts().all(|name| name != it.name);
+    let is_left_out = |it: &&RecordedHost| {
+        !args.without.contains(&it.name) && plan.hosts().all(|name| name != it.name)
+    };
     for RecordedHost { name, ssh, .. } in local.record.hosts.iter().filter(is_left_out) {
-        session
-            .warn(&format!("{name} is not in the cluster, and keeps the old CA; to include it, name {ssh}"));
+        session.warn(&format!(
+            "{name} is not in the cluster, and keeps the old CA; to include it, name {ssh}"
+        ));
     }
     if local.record.hosts.is_empty() {
         local.check_saved_fleet(plan.edits[0].host.facts.ca.as_deref().unwrap_or_default())?;
@@ -64,8 +68,10 @@ pub fn prepare(session: &Session, args: &ReplaceCa, is_named: bool) -> Result<Pl
 
 fn survey(session: &Session, ssh: &Destination) -> Result<SurveyedHost, Failure> {
     let host = session.inspect(ssh, None)?;
-    let report = session.run(ssh, "ask its agent", &[Request::ShowCluster { socket: host.socket() }])?;
-    let view = report.get("cluster").and_then(|json| serde_json::from_str::<ClusterView>(json).ok());
+    let report =
+        session.run(ssh, "ask its agent", &[Request::ShowCluster { socket: host.socket() }])?;
+    let view =
+        report.get("cluster").and_then(|json| serde_json::from_str::<ClusterView>(json).ok());
     Ok(SurveyedHost { host, view })
 }
 
@@ -104,12 +110,19 @@ async fn change_hosts(session: &mut Session, plan: &Plan) -> Result<(), Failure>
 
     for Edit { host, settings, .. } in &plan.edits {
         session.progress(&format!("{}: replacing its key and certificate", host.name()));
-        let key = NewKey::create(session, host, TLS_DIR, settings.agent.advertise.ip(), CERTIFICATE_DAYS)?;
+        let key = NewKey::create(
+            session,
+            host,
+            TLS_DIR,
+            settings.agent.advertise.ip(),
+            CERTIFICATE_DAYS,
+        )?;
         session.run(&host.ssh, "install the certificate", &key.install())?;
         key.record(&session.local, &host.name())?;
     }
     session.local.replace_people(&plan.admin)?;
-    // An agent cannot check a configuration while its only CA has expired, so this comes after the certificates.
+    // An agent cannot check a configuration while its only CA has expired, so this comes after the
+    // certificates.
     edits::check(session, &plan.edits)?;
     for edit in plan.edits.iter().filter(|edit| edit.is_change()) {
         edit.write(session)?;
@@ -128,8 +141,8 @@ fn trust(cas: &str) -> Request<'_> {
     Request::Write { path: format!("{TLS_DIR}/ca.crt"), mode: PRIVATE, content: cas.as_bytes() }
 }
 
-/// Gives the agents time to reload their certificate files. An agent that takes longer only loses contact with the
-/// others until it has read them.
+/// Gives the agents time to reload their certificate files. An agent that takes longer only loses
+/// contact with the others until it has read them.
 async fn wait_for_reload(session: &Session, plan: &Plan) {
     if plan.edits.len() > 1 {
         session.progress("waiting until the agents have read their files");
@@ -137,9 +150,14 @@ async fn wait_for_reload(session: &Session, plan: &Plan) {
     }
 }
 
-/// Makes the host trust only `ca`, and restarts its agent. The restart also closes the connections that the agent has
-/// opened to holders of old certificates.
-async fn remove_old_ca(session: &Session, host: &Host, ca: &str, can_rejoin: bool) -> Result<(), Failure> {
+/// Makes the host trust only `ca`, and restarts its agent. The restart also closes the connections
+/// that the agent has opened to holders of old certificates.
+async fn remove_old_ca(
+    session: &Session,
+    host: &Host,
+    ca: &str,
+    can_rejoin: bool,
+) -> Result<(), Failure> {
     let name = host.name();
     let mut requests = vec![trust(ca), Request::Check];
     if host.facts.is_running {
@@ -149,17 +167,22 @@ async fn remove_old_ca(session: &Session, host: &Host, ca: &str, can_rejoin: boo
         let socket = can_rejoin.then(|| host.socket());
         requests.extend([Request::Schedule(Action::RestartAgent), Request::Refresh { socket }]);
     } else {
-        session
-            .warn(&format!("{name}: its agent is stopped; to start it: `deployinator setup {}`", host.ssh));
+        session.warn(&format!(
+            "{name}: its agent is stopped; to start it: `deployinator setup {}`",
+            host.ssh
+        ));
     }
     if session.run(&host.ssh, "remove the old CA", &requests)?.get("not-restarted").is_some() {
-        session.warn(&format!("{name}: its agent is only reloaded, because its unit lacks KillMode=process"));
+        session.warn(&format!(
+            "{name}: its agent is only reloaded, because its unit lacks KillMode=process"
+        ));
         sleep(RELOAD_TIME).await;
     }
     Ok(())
 }
 
-/// Connects as the new admin, and checks that every member has the new CA. A host may have joined since planning.
+/// Connects as the new admin, and checks that every member has the new CA. A host may have joined
+/// since planning.
 async fn verify(session: &mut Session, plan: &Plan) -> Result<(), Failure> {
     session.connect().await?;
     session.progress("waiting for the cluster");
@@ -167,15 +190,17 @@ async fn verify(session: &mut Session, plan: &Plan) -> Result<(), Failure> {
         "the hosts have the new CA, but the cluster does not answer",
         "find the cause: `deployinator status`. Behind a jump host, name a tunnel with `--agent ADDRESS`",
     );
-    let answer =
-        cluster::poll(session, timeout_message, READY_TIMEOUT, async |client| match client.cluster().await {
-            // Keep waiting for a majority, unless the cluster may have none without the skipped hosts.
+    let answer = cluster::poll(session, timeout_message, READY_TIMEOUT, async |client| {
+        match client.cluster().await {
+            // Keep waiting for a majority, unless the cluster may have none without the skipped
+            // hosts.
             Ok(cluster) if cluster.stale && (plan.keeps_majority || plan.skipped.is_empty()) => {
                 Err(cluster.stale_reason)
             }
             answer @ (Ok(_) | Err(ClientError::Refused { .. })) => Ok(answer),
             Err(error) => Err(error.to_string()),
-        });
+        }
+    });
     let cluster = answer.await?.map_err(|error| {
         let next = format!("if {} is banned, choose another name: `--admin NAME`", plan.admin);
         Failure::new(Exit::Failed, error.to_string(), Some(&next))

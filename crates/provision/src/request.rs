@@ -8,7 +8,8 @@ use crate::{files::HOST_FILE, options::Domain};
 
 /// One step on a host. The steps of a connection run in order, until one fails.
 ///
-/// A `socket` is that of the agent. With one, a restart waits until the agent is back in its cluster.
+/// A `socket` is that of the agent. With one, a restart waits until the agent is back in its
+/// cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Request<'a> {
     Inspect,
@@ -25,7 +26,8 @@ pub enum Request<'a> {
         content: &'a [u8],
     },
     Remove(String),
-    /// Records on the host that an action is due. If this run is interrupted, the next run performs it.
+    /// Records on the host that an action is due. If this run is interrupted, the next run performs
+    /// it.
     Schedule(Action),
     /// Lets the agent check its configuration.
     Check,
@@ -84,7 +86,8 @@ pub enum Request<'a> {
     CheckCaddy,
     /// Ends the state "reloading", in which a rejected reload leaves Caddy's unit.
     EndCaddyReload,
-    /// Records that Caddy has loaded the current site files, and deletes the access logs that those no longer name.
+    /// Records that Caddy has loaded the current site files, and deletes the access logs that those
+    /// no longer name.
     CaddyReloaded,
     ReadAccessLog {
         service: &'a ServiceName,
@@ -92,7 +95,8 @@ pub enum Request<'a> {
         count: u16,
     },
     UninstallCaddy,
-    /// Waits for the domain's certificate. Ignores Caddy's log entries before `since`, a time on the host's clock.
+    /// Waits for the domain's certificate. Ignores Caddy's log entries before `since`, a time on
+    /// the host's clock.
     AwaitCertificate {
         since: u64,
         timeout: Duration,
@@ -118,14 +122,16 @@ pub enum Action {
 }
 
 impl<'a> Request<'a> {
-    /// The requests that change the files of `folder` from `from` to `to`. Both map a file's name to its text.
+    /// The requests that change the files of `folder` from `from` to `to`. Both map a file's name
+    /// to its text.
     pub(crate) fn replace_files(
         folder: &str,
         mode: u32,
         from: &BTreeMap<String, String>,
         to: &'a BTreeMap<String, String>,
     ) -> Vec<Self> {
-        let mut written: Vec<_> = to.iter().filter(|(name, text)| from.get(*name) != Some(text)).collect();
+        let mut written: Vec<_> =
+            to.iter().filter(|(name, text)| from.get(*name) != Some(text)).collect();
         // Write `HOST_FILE` last, because a host counts as new until it has that file.
         written.sort_by_key(|(name, _)| *name == HOST_FILE);
         let path = |name: &String| format!("{folder}/{name}");
@@ -151,8 +157,9 @@ impl<'a> Request<'a> {
 
     fn line(&self) -> String {
         let flag = |is_set: bool, word| if is_set { word } else { "" };
-        let encode_all =
-            |addresses: &[SocketAddr]| addresses.iter().map(encode_address).collect::<Vec<_>>().join(" ");
+        let encode_all = |addresses: &[SocketAddr]| {
+            addresses.iter().map(encode_address).collect::<Vec<_>>().join(" ")
+        };
         match self {
             Self::Inspect => line("inspect", ""),
             Self::ShowCluster { socket } => line("show-cluster", socket),
@@ -199,7 +206,9 @@ impl<'a> Request<'a> {
                 line("await-certificate", &format!("{since} {} {domain}", timeout.as_secs()))
             }
             Self::AwaitService(domain) => line("await-service", &domain.to_string()),
-            Self::AwaitResponder(address) => line("reach", &format!("{} {}", address.ip(), address.port())),
+            Self::AwaitResponder(address) => {
+                line("reach", &format!("{} {}", address.ip(), address.port()))
+            }
             Self::Connect(addresses) => line("connect", &encode_all(addresses)),
             Self::Listen(addresses) => line("listen", &encode_all(addresses)),
             Self::StopListening(addresses) => line("stop-listening", &encode_all(addresses)),
@@ -213,7 +222,8 @@ fn line(name: &str, argument: &str) -> String {
     format!("{name} {}\n", argument.replace('\n', " "))
 }
 
-/// An address as the script reads and reports it: without brackets, which the shell would take for a pattern.
+/// An address as the script reads and reports it: without brackets, which the shell would take for
+/// a pattern.
 pub(crate) fn encode_address(address: &SocketAddr) -> String {
     format!("{}/{}", address.ip(), address.port())
 }

@@ -1,4 +1,5 @@
-//! Saved fleets in the user's configuration directory: one file each in `fleets/`, and the default's name in `fleet`.
+//! Saved fleets in the user's configuration directory: one file each in `fleets/`, and the
+//! default's name in `fleet`.
 
 use std::{
     env, fs,
@@ -23,7 +24,8 @@ pub struct SavedFleet {
     pub discovered: Vec<String>,
 }
 
-/// Enough to outlast the replacement of several hosts, and few enough to try quickly when all are gone.
+/// Enough to outlast the replacement of several hosts, and few enough to try quickly when all are
+/// gone.
 const MAX_DISCOVERED: usize = 8;
 
 impl SavedFleet {
@@ -33,13 +35,16 @@ impl SavedFleet {
 
     /// The agents to try, in order. The user's own come last, because they are older.
     pub fn candidates(&self) -> impl Iterator<Item = &String> {
-        self.discovered.iter().chain(self.agents.iter().filter(|agent| !self.discovered.contains(agent)))
+        self.discovered
+            .iter()
+            .chain(self.agents.iter().filter(|agent| !self.discovered.contains(agent)))
     }
 
-    /// Returns a copy that has `current` as its discovered agents, or `None` if there is nothing to update.
+    /// Returns a copy that has `current` as its discovered agents, or `None` if there is nothing to
+    /// update.
     ///
-    /// A fleet that is reached indirectly, as through a tunnel, is never updated: on this machine's network, the hosts'
-    /// own addresses may belong to other machines.
+    /// A fleet that is reached indirectly, as through a tunnel, is never updated: on this machine's
+    /// network, the hosts' own addresses may belong to other machines.
     pub fn with_discovered(&self, current: &[SocketAddr]) -> Option<Self> {
         let current: Vec<String> = current.iter().map(ToString::to_string).collect();
         let is_direct = self.candidates().any(|agent| current.contains(agent));
@@ -60,8 +65,10 @@ pub struct Fleets {
 impl Fleets {
     /// Returns `None` if neither `XDG_CONFIG_HOME` nor `HOME` is an absolute path.
     pub fn for_current_user() -> Option<Self> {
-        let env_path = |name: &str| env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
-        let base = env_path("XDG_CONFIG_HOME").or_else(|| Some(env_path("HOME")?.join(".config")))?;
+        let env_path =
+            |name: &str| env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
+        let base =
+            env_path("XDG_CONFIG_HOME").or_else(|| Some(env_path("HOME")?.join(".config")))?;
         Some(Self::at(&base))
     }
 
@@ -102,7 +109,9 @@ impl Fleets {
         let mut names = Vec::new();
         for entry in entries {
             let name = entry.map_err(failed("read", &folder))?.file_name();
-            names.extend(name.to_str().and_then(|name| name.strip_suffix(".json")).map(str::to_owned));
+            names.extend(
+                name.to_str().and_then(|name| name.strip_suffix(".json")).map(str::to_owned),
+            );
         }
         names.sort();
         Ok(names)
@@ -115,9 +124,11 @@ impl Fleets {
             text => text.map_err(failed("read", &file))?,
         };
         let next = format!("recreate it: `deployinator fleets add {name} --agent ADDRESS`");
-        let broken =
-            |why: &str| Failure::new(Exit::Usage, format!("read {}: {why}", file.display()), Some(&next));
-        let saved: SavedFleet = serde_json::from_str(&text).map_err(|error| broken(&error.to_string()))?;
+        let broken = |why: &str| {
+            Failure::new(Exit::Usage, format!("read {}: {why}", file.display()), Some(&next))
+        };
+        let saved: SavedFleet =
+            serde_json::from_str(&text).map_err(|error| broken(&error.to_string()))?;
         if saved.agents.is_empty() { Err(broken("it names no agent")) } else { Ok(saved) }
     }
 
@@ -125,14 +136,18 @@ impl Fleets {
         let known = self.names().unwrap_or_default();
         let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
         let next = format!("add it: `deployinator fleets add {name} --agent ADDRESS`");
-        Failure::new(Exit::Usage, format!("unknown fleet {name:?}; known fleets: {known}"), Some(&next))
+        Failure::new(
+            Exit::Usage,
+            format!("unknown fleet {name:?}; known fleets: {known}"),
+            Some(&next),
+        )
     }
 
     /// Saves a fleet, replacing any with the same name.
     pub fn add(&self, name: &str, saved: &SavedFleet) -> Result<(), Failure> {
         let file = self.file(name);
-        let text =
-            serde_json::to_string_pretty(saved).map_err(|error| failed("write", &file)(error.into()))?;
+        let text = serde_json::to_string_pretty(saved)
+            .map_err(|error| failed("write", &file)(error.into()))?;
         write(&file, &format!("{text}\n"))
     }
 
@@ -145,7 +160,9 @@ impl Fleets {
             fs::remove_file(self.default_file()).map_err(failed("remove", &self.default_file()))?;
         }
         match fs::remove_file(&file) {
-            Err(error) if error.kind() == ErrorKind::NotFound && !was_default => Err(self.unknown(name)),
+            Err(error) if error.kind() == ErrorKind::NotFound && !was_default => {
+                Err(self.unknown(name))
+            }
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
             removed => removed.map_err(failed("remove", &file)),
         }
@@ -161,8 +178,9 @@ impl Fleets {
         }
     }
 
-    /// Returns the saved fleet of this name, if any, which the caller may overwrite. Fails if that fleet does not trust
-    /// the first certificate in `ca`, because it is then a different fleet with the same name.
+    /// Returns the saved fleet of this name, if any, which the caller may overwrite. Fails if that
+    /// fleet does not trust the first certificate in `ca`, because it is then a different fleet
+    /// with the same name.
     pub fn replaceable(
         &self,
         name: &str,
@@ -173,8 +191,10 @@ impl Fleets {
             return Ok(None);
         }
         let saved = self.get(name)?;
-        let trusted =
-            saved.tls.as_ref().and_then(|folder| fs::read_to_string(Path::new(folder).join("ca.crt")).ok());
+        let trusted = saved
+            .tls
+            .as_ref()
+            .and_then(|folder| fs::read_to_string(Path::new(folder).join("ca.crt")).ok());
         let first = ca.split_inclusive("-----END CERTIFICATE-----").next().unwrap_or(ca);
         if trusted.is_some_and(|trusted| trusted.contains(first)) {
             return Ok(Some(saved));
@@ -182,7 +202,11 @@ impl Fleets {
         let next = format!(
             "to save this one under another name, {rename_hint}; or if the fleet has a new CA, first forget the old entry: `deployinator fleets remove {name}`"
         );
-        Err(Failure::new(Exit::Rejected, format!("you have another fleet named {name}"), Some(&next)))
+        Err(Failure::new(
+            Exit::Rejected,
+            format!("you have another fleet named {name}"),
+            Some(&next),
+        ))
     }
 
     /// Makes a fleet the default, unless there is one. Returns whether it is the default.
@@ -227,7 +251,10 @@ mod tests {
         assert_eq!(first.with_discovered(&hosts(&[1, 2])), None);
         assert_eq!(first.with_discovered(&[]), None);
         let second = first.with_discovered(&hosts(&[2, 3])).unwrap();
-        assert_eq!(Vec::from_iter(second.candidates()), ["10.0.0.2:7100", "10.0.0.3:7100", "10.0.0.1:7100"]);
+        assert_eq!(
+            Vec::from_iter(second.candidates()),
+            ["10.0.0.2:7100", "10.0.0.3:7100", "10.0.0.1:7100"]
+        );
         let tunnel = SavedFleet::new(vec!["127.0.0.1:7100".into()], None);
         assert_eq!(tunnel.with_discovered(&hosts(&[1, 2])), None);
     }

@@ -66,7 +66,8 @@ impl Session {
             local.record.ssh_config = ssh_config(file)?;
         }
         let mut config = local.record.ssh_config.clone();
-        if let Some(file) = config.take_if(|file| args.ssh_config.is_none() && !is_ssh_config(file)) {
+        if let Some(file) = config.take_if(|file| args.ssh_config.is_none() && !is_ssh_config(file))
+        {
             frontend.warn(&format!(
                 "the fleet's SSH configuration {} is gone. Name another with `--ssh-config FILE`, or pass `--ssh-config default`",
                 file.display()
@@ -139,14 +140,26 @@ impl Session {
     pub fn require_cluster(&self) -> Result<(), Failure> {
         let Err(reason) = &self.members else { return Ok(()) };
         let text = format!("the cluster of fleet {} does not answer: {reason}", self.local.fleet);
-        Err(Failure::new(Exit::Unavailable, text, Some("find the cause: `deployinator cluster show`")))
+        Err(Failure::new(
+            Exit::Unavailable,
+            text,
+            Some("find the cause: `deployinator cluster show`"),
+        ))
     }
 
-    pub fn inspect(&self, ssh: &Destination, requested_address: Option<IpAddr>) -> Result<Host, Failure> {
+    pub fn inspect(
+        &self,
+        ssh: &Destination,
+        requested_address: Option<IpAddr>,
+    ) -> Result<Host, Failure> {
         self.progress(&format!("{ssh}: connecting"));
         let report = self.run(ssh, "log in", &[Request::Inspect])?;
         let facts = Facts::parse(&report).map_err(|cause| {
-            Failure::new(Exit::Rejected, format!("{ssh}: {cause}"), Some("replace or delete that file"))
+            Failure::new(
+                Exit::Rejected,
+                format!("{ssh}: {cause}"),
+                Some("replace or delete that file"),
+            )
         })?;
         // Save a new `--ssh-config` only now that a login with it has succeeded.
         if self.has_new_ssh_config.take() && !self.local.record.hosts.is_empty() {
@@ -178,24 +191,42 @@ impl Session {
         }))
     }
 
-    /// Fails if the cluster has a host that `setup.json` does not list, because a command would silently skip that host.
+    /// Fails if the cluster has a host that `setup.json` does not list, because a command would
+    /// silently skip that host.
     pub fn check_all_recorded(&self) -> Result<(), Failure> {
-        let is_recorded = |name: &HostId| self.local.record.hosts.iter().any(|host| host.name == *name);
-        let Some((name, _)) = self.members.iter().flatten().find(|(name, _)| !is_recorded(name)) else {
+        let is_recorded =
+            |name: &HostId| self.local.record.hosts.iter().any(|host| host.name == *name);
+        let Some((name, _)) = self.members.iter().flatten().find(|(name, _)| !is_recorded(name))
+        else {
             return Ok(());
         };
-        let text =
-            format!("{name} is in fleet {}, but this machine does not know its SSH login", self.local.fleet);
-        Err(Failure::new(Exit::Rejected, text, Some(&format!("record it: `deployinator setup USER@{name}`"))))
+        let text = format!(
+            "{name} is in fleet {}, but this machine does not know its SSH login",
+            self.local.fleet
+        );
+        Err(Failure::new(
+            Exit::Rejected,
+            text,
+            Some(&format!("record it: `deployinator setup USER@{name}`")),
+        ))
     }
 
     /// Inspects the named hosts, or all hosts if none is named.
     pub fn select(&self, names: &[HostId]) -> Result<Vec<Host>, Failure> {
         let mut selected = self.current_hosts();
-        if let Some(unknown) = names.iter().find(|name| selected.iter().all(|host| host.name != **name)) {
+        if let Some(unknown) =
+            names.iter().find(|name| selected.iter().all(|host| host.name != **name))
+        {
             let known = join(selected.iter().map(|host| &host.name));
-            let text = format!("{unknown} is not a host that setup has added to fleet {}", self.local.fleet);
-            return Err(Failure::new(Exit::Rejected, text, Some(&format!("name one of these: {known}"))));
+            let text = format!(
+                "{unknown} is not a host that setup has added to fleet {}",
+                self.local.fleet
+            );
+            return Err(Failure::new(
+                Exit::Rejected,
+                text,
+                Some(&format!("name one of these: {known}")),
+            ));
         }
         if names.is_empty() {
             self.check_all_recorded()?;
@@ -203,7 +234,11 @@ impl Session {
         selected.retain(|host| names.is_empty() || names.contains(&host.name));
         if selected.is_empty() {
             let text = format!("fleet {} has no hosts", self.local.fleet);
-            return Err(Failure::new(Exit::Rejected, text, Some("add them: `deployinator setup HOST...`")));
+            return Err(Failure::new(
+                Exit::Rejected,
+                text,
+                Some("add them: `deployinator setup HOST...`"),
+            ));
         }
         let hosts = self.inspect_recorded(&selected)?;
         let ca = self.local.ca_certificate()?;
@@ -223,7 +258,8 @@ impl Session {
         }))
     }
 
-    /// The addresses of a host's interfaces, and those of the name that SSH uses, which may be in front of NAT.
+    /// The addresses of a host's interfaces, and those of the name that SSH uses, which may be in
+    /// front of NAT.
     pub async fn addresses(&self, host: &Host) -> BTreeSet<IpAddr> {
         let mut addresses = resolve(&self.ssh.hostname(&host.ssh).unwrap_or_default()).await;
         addresses.extend(host.facts.ips());
@@ -234,8 +270,8 @@ impl Session {
     pub(crate) fn agent_hostname(&self, host: &Host, settings: &Settings) -> String {
         let agent = &settings.agent;
         // Behind NAT, this machine reaches the host's address only by the name that SSH uses.
-        let is_at_ssh_address =
-            agent.listen.ip().is_unspecified() || host.facts.ssh_address == Some(agent.advertise.ip());
+        let is_at_ssh_address = agent.listen.ip().is_unspecified()
+            || host.facts.ssh_address == Some(agent.advertise.ip());
         let hostname = is_at_ssh_address.then(|| self.ssh.hostname(&host.ssh)).flatten();
         hostname.unwrap_or_else(|| agent.advertise.ip().to_string())
     }
@@ -249,8 +285,8 @@ impl Session {
         }
     }
 
-    /// The agent's socket, through which a restart waits for the agent to rejoin. `None` if the host is not known to be
-    /// a member, because it may then have no cluster to rejoin.
+    /// The agent's socket, through which a restart waits for the agent to rejoin. `None` if the
+    /// host is not known to be a member, because it may then have no cluster to rejoin.
     pub(crate) fn rejoin_socket(&self, host: &Host) -> Option<String> {
         self.is_member(&host.name()).then(|| host.socket())
     }

@@ -1,4 +1,5 @@
-//! `setup`: turns hosts with SSH and systemd into a fleet, adds them to one, or puts Caddy in front of a service.
+//! `setup`: turns hosts with SSH and systemd into a fleet, adds them to one, or puts Caddy in front
+//! of a service.
 //!
 //! Before changing any host, it inspects all hosts, tests the plan, and runs the programs there.
 
@@ -37,12 +38,20 @@ const UPDATE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Refuses options that contradict each other.
 pub fn check_options(args: &Setup) -> Result<(), Failure> {
     if !args.addresses.is_empty() && args.addresses.len() != args.hosts.len() {
-        return usage("--address needs one address for each host", "list them in the order of the hosts");
+        return usage(
+            "--address needs one address for each host",
+            "list them in the order of the hosts",
+        );
     }
     if args.rebuild && args.hosts.len() != 1 {
-        return usage("--rebuild takes one host", "add the others afterwards: `deployinator setup HOST...`");
+        return usage(
+            "--rebuild takes one host",
+            "add the others afterwards: `deployinator setup HOST...`",
+        );
     }
-    if let Some(name) = args.https.fronts.iter().find(|name| args.https.dropped_fronts.contains(name)) {
+    if let Some(name) =
+        args.https.fronts.iter().find(|name| args.https.dropped_fronts.contains(name))
+    {
         return usage(&format!("both --front and --no-front name {name}"), "omit one of the two");
     }
     if args.port.is_some() && args.service.len() > 1 {
@@ -64,11 +73,17 @@ pub async fn run(session: &mut Session, args: &Setup, operator: &str) -> Result<
         );
     }
     if is_new && args.service.is_empty() {
-        return usage("a new fleet needs a service", "add `--service web --port 8080 --probe /healthz`");
+        return usage(
+            "a new fleet needs a service",
+            "add `--service web --port 8080 --probe /healthz`",
+        );
     }
     if is_new && args.rebuild {
         let text = format!("this machine has no fleet {} to rebuild", session.local.fleet);
-        return usage(&text, "select it with `--fleet NAME`; or omit --rebuild, to create it with a new CA");
+        return usage(
+            &text,
+            "select it with `--fleet NAME`; or omit --rebuild, to create it with a new CA",
+        );
     }
     if session.local.record.rebuild.is_some() && !args.rebuild {
         let record = &mut session.local.record;
@@ -85,13 +100,15 @@ pub async fn run(session: &mut Session, args: &Setup, operator: &str) -> Result<
     }
     let kind = if is_new { "new" } else { "existing" };
     session.progress(&format!("checking the hosts for the {kind} fleet {}", session.local.fleet));
-    let backup = if args.rebuild { rebuild::begin(session, args).await.map_err(unchanged)? } else { None };
+    let backup =
+        if args.rebuild { rebuild::begin(session, args).await.map_err(unchanged)? } else { None };
     let mut inputs = Inputs::gather(session, args).await.map_err(unchanged)?;
     let plan = prepare(session, args, &mut inputs).await.map_err(|failure| {
         match inputs.findings.has_opened_ports {
-            true => {
-                Failure { text: format!("{}\n  only the rules of ufw were changed", failure.text), ..failure }
-            }
+            true => Failure {
+                text: format!("{}\n  only the rules of ufw were changed", failure.text),
+                ..failure
+            },
             false => unchanged(failure),
         }
     })?;
@@ -108,8 +125,8 @@ pub async fn run(session: &mut Session, args: &Setup, operator: &str) -> Result<
     Ok(summary)
 }
 
-/// Brings the hosts' inventories and Caddy's sites up to date, after another command has changed the fleet. Returns
-/// the warnings about closed ports.
+/// Brings the hosts' inventories and Caddy's sites up to date, after another command has changed
+/// the fleet. Returns the warnings about closed ports.
 pub async fn update(session: &mut Session, operator: &str) -> Result<Vec<String>, Failure> {
     update_without(session, None, operator).await
 }
@@ -154,7 +171,8 @@ struct Inputs {
 impl Inputs {
     async fn gather(session: &Session, args: &Setup) -> Result<Self, Failure> {
         let hosts = inspect_all(session, args)?;
-        let programs = Programs::load(session, args.programs.as_deref(), &without_programs(&hosts)).await?;
+        let programs =
+            Programs::load(session, args.programs.as_deref(), &without_programs(&hosts)).await?;
         let ca = session.local.ca_certificate()?;
         if ca.is_some() && hosts.iter().any(Host::is_new) {
             // A dry run must also report a CA that cannot issue certificates.
@@ -165,7 +183,11 @@ impl Inputs {
             Ok(_) => session.client.status(None).await?,
             Err(_) => StatusResponse::default(),
         };
-        let fleet = if args.rebuild { session.local.certified_name()? } else { session.local.fleet.clone() };
+        let fleet = if args.rebuild {
+            session.local.certified_name()?
+        } else {
+            session.local.fleet.clone()
+        };
         Ok(Self { fleet, hosts, programs, ca, request, status, findings: Findings::default() })
     }
 
@@ -190,20 +212,23 @@ fn without_programs(hosts: &[Host]) -> Vec<&Host> {
     hosts.iter().filter(|host| host.needs_programs()).collect()
 }
 
-/// Makes and tests the plan. Except in a dry run, it then copies the programs to a temporary folder.
+/// Makes and tests the plan. Except in a dry run, it then copies the programs to a temporary
+/// folder.
 async fn prepare(session: &Session, args: &Setup, inputs: &mut Inputs) -> Result<Plan, Failure> {
     let draft = plan_addresses(session, args, inputs).await?;
     survey::check_jump_host(session, &draft.hosts).await?;
     let host_warnings = draft.hosts.iter().map(|it| (&it.host, &it.warnings));
-    for (host, warnings) in host_warnings.chain(draft.fronts.iter().map(|it| (&it.host, &it.warnings))) {
+    for (host, warnings) in
+        host_warnings.chain(draft.fronts.iter().map(|it| (&it.host, &it.warnings)))
+    {
         warnings.iter().for_each(|warning| session.warn(&format!("{}: {warning}", host.name())));
     }
     inputs.findings.missing_files = survey::missing_files(session, args, &draft.hosts)?;
     inputs.findings.missing_files.iter().for_each(|warning| session.warn(warning));
     firewalls::check(session, args, &draft, &inputs.findings).await?;
     draft.warnings_to_confirm.iter().for_each(|warning| session.warn(warning));
-    let borrows_account =
-        args.user.is_none() && draft.hosts.iter().any(|it| it.borrows_account && it.copied_from.is_none());
+    let borrows_account = args.user.is_none()
+        && draft.hosts.iter().any(|it| it.borrows_account && it.copied_from.is_none());
     if !args.ssh.dry_run && (borrows_account || !draft.warnings_to_confirm.is_empty()) {
         session.frontend.confirm("set up the hosts")?;
     }
@@ -214,7 +239,8 @@ async fn prepare(session: &Session, args: &Setup, inputs: &mut Inputs) -> Result
         firewalls::open(session, args, &draft, &mut inputs.findings)?;
     }
     firewalls::check_visitors(session, args, &draft).await;
-    // Skip the port test in a dry run that would open ports: they are still closed, so the test would fail.
+    // Skip the port test in a dry run that would open ports: they are still closed, so the test
+    // would fail.
     let would_open = draft.hosts.iter().any(|host| firewalls::will_open_ports(args, host))
         && draft.hosts.iter().all(|host| host.forbidden_ports.is_empty());
     if !(args.ssh.dry_run && would_open) {
@@ -235,7 +261,11 @@ async fn prepare(session: &Session, args: &Setup, inputs: &mut Inputs) -> Result
 }
 
 /// A plan whose addresses work on this network.
-async fn plan_addresses(session: &Session, args: &Setup, inputs: &mut Inputs) -> Result<Plan, Failure> {
+async fn plan_addresses(
+    session: &Session,
+    args: &Setup,
+    inputs: &mut Inputs,
+) -> Result<Plan, Failure> {
     inputs.findings.needs_ipv6 = survey::needs_ipv6(session, &inputs.plan(session, args)?.hosts)?;
     for host in inputs.plan(session, args)?.hosts {
         inputs.findings.routes.insert(host.host.name(), survey::route(session, &host).await);
@@ -246,16 +276,20 @@ async fn plan_addresses(session: &Session, args: &Setup, inputs: &mut Inputs) ->
 /// Inspects the named hosts, and those of earlier runs unless they have left the cluster.
 fn inspect_all(session: &Session, args: &Setup) -> Result<Vec<Host>, Failure> {
     let named = args.hosts.iter().enumerate();
-    let mut hosts =
-        collect_all(named.map(|(index, ssh)| session.inspect(ssh, args.addresses.get(index).copied())))?;
+    let mut hosts = collect_all(
+        named.map(|(index, ssh)| session.inspect(ssh, args.addresses.get(index).copied())),
+    )?;
     let mut others = if args.rebuild { Vec::new() } else { session.current_hosts() };
     others.retain(|other| hosts.iter().all(|host| host.name() != other.name));
     let others = session.inspect_recorded(&others)?;
     // The user may have stopped the agent on purpose, so do not start it implicitly.
-    if let Some(host) = others.iter().find(|host| !host.facts.is_running && session.is_member(&host.name())) {
-        return Err(
-            host.refusal("its agent is stopped", "start it, or name this host too and setup will start it")
-        );
+    if let Some(host) =
+        others.iter().find(|host| !host.facts.is_running && session.is_member(&host.name()))
+    {
+        return Err(host.refusal(
+            "its agent is stopped",
+            "start it, or name this host too and setup will start it",
+        ));
     }
     hosts.extend(others);
     hosts.sort_by_cached_key(|host| {

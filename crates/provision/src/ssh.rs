@@ -1,4 +1,5 @@
-//! Sends requests to `host.sh` on a host, through the system's `ssh`. Host key checking is left as the user configured it.
+//! Sends requests to `host.sh` on a host, through the system's `ssh`. Host key checking is left as
+//! the user configured it.
 
 use std::{
     cell::RefCell,
@@ -111,9 +112,9 @@ pub struct Report(pub(crate) String);
 
 impl Report {
     pub fn all(&self, key: &str) -> impl Iterator<Item = &str> {
-        self.0
-            .lines()
-            .filter_map(move |line| line.strip_prefix(REPORT_PREFIX)?.strip_prefix(key)?.strip_prefix(' '))
+        self.0.lines().filter_map(move |line| {
+            line.strip_prefix(REPORT_PREFIX)?.strip_prefix(key)?.strip_prefix(' ')
+        })
     }
 
     pub fn get(&self, key: &str) -> Option<&str> {
@@ -145,14 +146,17 @@ impl Ssh {
         Self { config, sockets, sharing: RefCell::default() }
     }
 
-    /// The `ssh` options that reuse one connection for each host, unless the user has configured that already. Without
-    /// reuse, a `ufw limit` rule would refuse the sixth connection in 30 s.
+    /// The `ssh` options that reuse one connection for each host, unless the user has configured
+    /// that already. Without reuse, a `ufw limit` rule would refuse the sixth connection in 30
+    /// s.
     fn sharing(&self, host: &Destination) -> Vec<String> {
         let mut known = self.sharing.borrow_mut();
         let number = known.len();
         let options = known.entry(host.to_string()).or_insert_with(|| {
-            // With `ControlPersist`, `ssh` hides the messages of a proxy, which may be a request to sign in.
-            let may_share = self.setting(host, &["controlpath"]).is_none() && !self.uses_proxy(host);
+            // With `ControlPersist`, `ssh` hides the messages of a proxy, which may be a request to
+            // sign in.
+            let may_share =
+                self.setting(host, &["controlpath"]).is_none() && !self.uses_proxy(host);
             let Some(folder) = self.sockets.as_ref().filter(|_| may_share) else {
                 return Vec::new();
             };
@@ -187,8 +191,10 @@ impl Ssh {
     fn setting(&self, host: &Destination, keys: &[&str]) -> Option<String> {
         let output = self.command().args(["-G", "--", &host.to_string()]).output().ok()?;
         let settings = String::from_utf8_lossy(&output.stdout);
-        let found =
-            settings.lines().filter_map(|line| line.split_once(' ')).find(|(key, _)| keys.contains(key));
+        let found = settings
+            .lines()
+            .filter_map(|line| line.split_once(' '))
+            .find(|(key, _)| keys.contains(key));
         found.map(|(_, value)| value.to_owned())
     }
 
@@ -204,7 +210,8 @@ impl Ssh {
         let mut command = self.command();
         command.args(self.sharing(host));
         command.args(["--", &host.to_string(), &login_command(script.len())]);
-        // `ssh` prints sign-in links to stderr, and prompts to touch a hardware key only if stderr is a terminal.
+        // `ssh` prints sign-in links to stderr, and prompts to touch a hardware key only if stderr
+        // is a terminal.
         command.stderr(if io::stderr().is_terminal() { Stdio::inherit() } else { Stdio::piped() });
         let output = exchange(command, &script, requests, meter).map_err(|error| HostError {
             fault: Fault::NoSshClient,
@@ -221,8 +228,9 @@ impl Ssh {
     }
 }
 
-/// The remote command, which reads the script from standard input. It is one single-quoted line, so that any login
-/// shell accepts it. Its errors go to standard output, which keeps them separate from the errors of `ssh` itself.
+/// The remote command, which reads the script from standard input. It is one single-quoted line, so
+/// that any login shell accepts it. Its errors go to standard output, which keeps them separate
+/// from the errors of `ssh` itself.
 fn login_command(script_bytes: usize) -> String {
     let load = format!(r#"eval \"\$(dd bs=1 count={script_bytes} 2>/dev/null)\""#);
     format!(
@@ -239,13 +247,19 @@ fn exchange(
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
     let input = child.stdin.take().expect("standard input is piped");
     thread::scope(|scope| {
-        // Ignore write errors: they mean that `ssh` has exited, and its output then gives the cause.
+        // Ignore write errors: they mean that `ssh` has exited, and its output then gives the
+        // cause.
         scope.spawn(|| drop(send(input, script, requests, meter)));
         child.wait_with_output()
     })
 }
 
-fn send(mut input: ChildStdin, script: &str, requests: &[Request<'_>], mut meter: Meter) -> io::Result<()> {
+fn send(
+    mut input: ChildStdin,
+    script: &str,
+    requests: &[Request<'_>],
+    mut meter: Meter,
+) -> io::Result<()> {
     input.write_all(script.as_bytes())?;
     let encoded: Vec<_> = requests.iter().map(Request::encode).collect();
     let total = encoded.iter().map(|(_, content)| content.len() as u64).sum();
@@ -269,11 +283,14 @@ fn failure(host: &Destination, action: &str, output: &Output) -> HostError {
     // Drop the output of login scripts, which precedes the `begin` marker.
     let remote = remote.rsplit(&format!("{REPORT_PREFIX}begin")).next().unwrap_or_default();
     let text = if is_own_error || remote.trim().is_empty() { &own } else { remote };
-    // Omit report lines, because those of an inspection may contain secrets from configuration files.
+    // Omit report lines, because those of an inspection may contain secrets from configuration
+    // files.
     let is_message = |line: &&str| !line.is_empty() && !line.starts_with(REPORT_PREFIX);
     let lines: Vec<&str> = text.lines().map(str::trim).filter(is_message).collect();
     let cause = match &lines[lines.len().saturating_sub(5)..] {
-        [] if is_own_error && io::stderr().is_terminal() => "ssh failed; see its message above".to_owned(),
+        [] if is_own_error && io::stderr().is_terminal() => {
+            "ssh failed; see its message above".to_owned()
+        }
         [] => format!("the command ended early ({})", output.status),
         last => last.join("; "),
     };
@@ -336,7 +353,8 @@ mod tests {
     fn names_and_contents_of_files_arrive_unchanged() {
         let dir = tempfile::tempdir().unwrap();
         let large: Vec<u8> = (0..=255).cycle().take(200_001).collect();
-        let files = [("a '$(echo b)\" *;\\", &b"end\n$HOME"[..]), ("empty", b""), ("new/large", &large)];
+        let files =
+            [("a '$(echo b)\" *;\\", &b"end\n$HOME"[..]), ("empty", b""), ("new/large", &large)];
         let requests = files.map(|(name, content)| Request::Write {
             path: dir.path().join(name).display().to_string(),
             mode: 0o640,
@@ -356,7 +374,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
         fs::write(&path, "old").unwrap();
-        let request = Request::Write { path: path.display().to_string(), mode: 0o600, content: &[0; 100] };
+        let request =
+            Request::Write { path: path.display().to_string(), mode: 0o600, content: &[0; 100] };
         let (header, _) = request.encode();
         let error = error(&run_locally(&format!("exec <<'END'\n{header}part\nEND"), &[]));
         assert!(error.text.ends_with("was cut off"), "{error:?}");
@@ -366,7 +385,8 @@ mod tests {
 
     #[test]
     fn script_failures_are_classified() {
-        let request = Request::Write { path: "/dev/null/folder/file".to_owned(), mode: 0o600, content: b"" };
+        let request =
+            Request::Write { path: "/dev/null/folder/file".to_owned(), mode: 0o600, content: b"" };
         assert_eq!(error(&run_locally("", &[request])).fault, Fault::Write);
         let refused = run_locally("echo 'sudo: a password is required'; exit 1", &[]);
         assert_eq!(error(&refused).fault, Fault::SudoRefused);

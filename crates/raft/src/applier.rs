@@ -21,7 +21,8 @@ use crate::{
     types::{LogId, SnapshotMeta, StoredMembership, Types},
 };
 
-/// The in-memory state machine. Entries are applied directly to the published state, so there is no second copy.
+/// The in-memory state machine. Entries are applied directly to the published state, so there is no
+/// second copy.
 pub(crate) struct Applier<M: Machine> {
     store: Store,
     state: watch::Sender<Arc<M>>,
@@ -37,10 +38,17 @@ impl<M: Machine> Applier<M> {
         state: watch::Sender<Arc<M>>,
         unsupported_reason: Arc<OnceLock<String>>,
     ) -> Self {
-        Self { store, state, applied: None, membership: StoredMembership::<M>::default(), unsupported_reason }
+        Self {
+            store,
+            state,
+            applied: None,
+            membership: StoredMembership::<M>::default(),
+            unsupported_reason,
+        }
     }
 
-    /// Fails if the state requires a newer release. The error stops the node before it applies another entry.
+    /// Fails if the state requires a newer release. The error stops the node before it applies
+    /// another entry.
     fn check(&self, machine: &M) -> io::Result<()> {
         let Some(why) = machine.unsupported_reason() else { return Ok(()) };
         let _ = self.unsupported_reason.set(why.clone());
@@ -67,13 +75,15 @@ impl<M: Machine> RaftStateMachine<Types<M>> for Applier<M> {
                     let revision = Revision(entry.log_id.index());
                     let mut reply = None;
                     // Clones the state only if a reader still holds the previous version.
-                    self.state
-                        .send_modify(|state| reply = Some(Arc::make_mut(state).apply(revision, &proposal.0)));
+                    self.state.send_modify(|state| {
+                        reply = Some(Arc::make_mut(state).apply(revision, &proposal.0))
+                    });
                     self.check(&self.state.borrow())?;
                     reply
                 }
                 EntryPayload::Membership(membership) => {
-                    self.membership = StoredMembership::<M>::new(Some(entry.log_id.clone()), membership);
+                    self.membership =
+                        StoredMembership::<M>::new(Some(entry.log_id.clone()), membership);
                     None
                 }
             };
@@ -86,8 +96,10 @@ impl<M: Machine> RaftStateMachine<Types<M>> for Applier<M> {
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder<M> {
-        let meta =
-            SnapshotMeta::<M> { last_log_id: self.applied.clone(), last_membership: self.membership.clone() };
+        let meta = SnapshotMeta::<M> {
+            last_log_id: self.applied.clone(),
+            last_membership: self.membership.clone(),
+        };
         Builder { store: self.store.clone(), state: self.state.borrow().clone(), meta }
     }
 

@@ -1,4 +1,5 @@
-//! A checksum that finds truncated, flipped and reordered bytes. It does not protect against forgery.
+//! A checksum that finds truncated, flipped and reordered bytes. It does not protect against
+//! forgery.
 
 use std::fmt;
 

@@ -29,7 +29,8 @@ impl Contact {
         *self.last_contact.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The time since the last contact. Startup counts as contact, which gives a new node a grace period.
+    /// The time since the last contact. Startup counts as contact, which gives a new node a grace
+    /// period.
     fn elapsed(&self) -> Duration {
         self.last().unwrap_or(self.opened).elapsed()
     }
@@ -42,9 +43,9 @@ impl<M: Machine> Node<M> {
         self.inner.contact.last()
     }
 
-    /// Whether this node is an active member: it is in its own copy of the membership, and recently had contact with
-    /// the leader or, as leader, with a quorum. Stays true during an election. Becomes false after the node's removal,
-    /// even though a removed node is rarely notified.
+    /// Whether this node is an active member: it is in its own copy of the membership, and recently
+    /// had contact with the leader or, as leader, with a quorum. Stays true during an election.
+    /// Becomes false after the node's removal, even though a removed node is rarely notified.
     #[must_use]
     pub fn is_active_member(&self) -> bool {
         let status = self.inner.status.borrow();

@@ -3,8 +3,8 @@
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
 use openraft::errors::{
-    ChangeMembershipError, ClientWriteError, Fatal, ForwardReason, ForwardToLeader, InitializeError,
-    RaftError,
+    ChangeMembershipError, ClientWriteError, Fatal, ForwardReason, ForwardToLeader,
+    InitializeError, RaftError,
 };
 
 use crate::{Machine, NodeId, types::Types};
@@ -21,14 +21,15 @@ pub enum ProposeError {
     /// Rejected, because this leader has had no recent contact with a quorum.
     #[error("propose: this leader cannot reach a majority of the voters")]
     NoQuorum,
-    /// The command was submitted, and may or may not commit. To be sure, the caller must retry with a command that the
-    /// state machine deduplicates.
+    /// The command was submitted, and may or may not commit. To be sure, the caller must retry with
+    /// a command that the state machine deduplicates.
     #[error("propose: not confirmed within {within:?}, but it may still commit")]
     Unknown { within: Duration },
     /// Rejected, because this node had already stopped.
     #[error("propose: this node has stopped ({reason})")]
     Stopped { reason: String },
-    /// This node stopped during the call. The command may have been replicated, and may still commit.
+    /// This node stopped during the call. The command may have been replicated, and may still
+    /// commit.
     #[error("propose: this node stopped during the proposal ({reason}), but it may still commit")]
     StoppedMeanwhile { reason: String },
 }

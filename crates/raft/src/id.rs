@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 /// Long enough for a host name and a UUID.
 const LIMIT_BYTES: usize = 128;
 
-/// An agent's Raft id. Ids are never reused: a node that lost its directory must rejoin under a new id, because its
-/// vote and its log are gone.
+/// An agent's Raft id. Ids are never reused: a node that lost its directory must rejoin under a new
+/// id, because its vote and its log are gone.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct NodeId(String);

@@ -18,8 +18,9 @@ use crate::{
 };
 
 impl<M: Machine> Node<M> {
-    /// Adds `node` as a learner, or updates the address of an existing member. Does not wait for the node to catch up;
-    /// [`RaftStatus::peers`](crate::RaftStatus::peers) shows its progress.
+    /// Adds `node` as a learner, or updates the address of an existing member. Does not wait for
+    /// the node to catch up; [`RaftStatus::peers`](crate::RaftStatus::peers) shows its
+    /// progress.
     ///
     /// # Errors
     /// This node is not the leader, or the change was not committed.
@@ -38,7 +39,8 @@ impl<M: Machine> Node<M> {
             Some(_) | None => ChangeMembers::AddNodes(info),
         };
         let revision = self.change(change, within).await?;
-        // The status is published shortly after the commit. Wait for it, so that the caller sees the new member.
+        // The status is published shortly after the commit. Wait for it, so that the caller sees
+        // the new member.
         let _ = self.wait(deadline, |current| current.address(&added) == Some(address)).await;
         Ok(revision)
     }
@@ -47,21 +49,27 @@ impl<M: Machine> Node<M> {
     ///
     /// # Errors
     /// `node` is a voter, this node is not the leader, or the change was not committed.
-    pub async fn remove_learner(&self, node: NodeId, within: Duration) -> Result<Revision, ChangeError> {
+    pub async fn remove_learner(
+        &self,
+        node: NodeId,
+        within: Duration,
+    ) -> Result<Revision, ChangeError> {
         if self.inner.status.borrow().voters.contains_key(&node) {
             return Err(ChangeError::IsVoter { node });
         }
         self.change(ChangeMembers::RemoveNodes(BTreeSet::from([node])), within).await
     }
 
-    /// Replaces the set of voters. Former voters leave the group; learners stay. New voters must already be members,
-    /// and the call first waits for them to catch up with the current log.
+    /// Replaces the set of voters. Former voters leave the group; learners stay. New voters must
+    /// already be members, and the call first waits for them to catch up with the current log.
     ///
     /// A change that has started continues after the timeout. If a leader failure interrupts it,
-    /// [`RaftStatus::changing`](crate::RaftStatus::changing) stays set, and the next call completes it first.
+    /// [`RaftStatus::changing`](crate::RaftStatus::changing) stays set, and the next call completes
+    /// it first.
     ///
     /// # Errors
-    /// A new voter is not a member or does not catch up, this node is not the leader, or the change was not committed.
+    /// A new voter is not a member or does not catch up, this node is not the leader, or the change
+    /// was not committed.
     pub async fn set_voters(
         &self,
         voters: BTreeSet<NodeId>,
@@ -101,14 +109,20 @@ impl<M: Machine> Node<M> {
             (new, current.last_log)
         };
         for node in new {
-            let has_caught_up =
-                |current: &RaftStatus| current.peers.get(&node).is_some_and(|peer| peer.matched >= goal);
-            match self.wait(deadline, |current| current.role != Role::Leader || has_caught_up(current)).await
+            let has_caught_up = |current: &RaftStatus| {
+                current.peers.get(&node).is_some_and(|peer| peer.matched >= goal)
+            };
+            match self
+                .wait(deadline, |current| current.role != Role::Leader || has_caught_up(current))
+                .await
             {
                 Ok(current) if current.role == Role::Leader => {}
                 Ok(current) => return Err(not_leader(&current).into()),
                 Err(current) => {
-                    let lag = current.peers.get(&node).map_or(goal.map_or(0, |goal| goal.0), |peer| peer.lag);
+                    let lag = current
+                        .peers
+                        .get(&node)
+                        .map_or(goal.map_or(0, |goal| goal.0), |peer| peer.lag);
                     return Err(ChangeError::NotCaughtUp { node, lag, within });
                 }
             }
@@ -116,7 +130,8 @@ impl<M: Machine> Node<M> {
         Ok(())
     }
 
-    /// Waits until the status satisfies `wanted`, or the node stops. On timeout, returns the last status as the error.
+    /// Waits until the status satisfies `wanted`, or the node stops. On timeout, returns the last
+    /// status as the error.
     async fn wait(
         &self,
         deadline: Instant,
@@ -126,7 +141,10 @@ impl<M: Machine> Node<M> {
         let reached = async {
             loop {
                 let current = status.borrow_and_update().clone();
-                if wanted(&current) || current.role == Role::Stopped || status.changed().await.is_err() {
+                if wanted(&current)
+                    || current.role == Role::Stopped
+                    || status.changed().await.is_err()
+                {
                     return current;
                 }
             }
@@ -149,11 +167,15 @@ impl<M: Machine> Node<M> {
             let step = change.clone();
             let precondition = [self.precondition(&change)?];
             let attempt =
-                tokio::spawn(async move { raft.change_membership_if(step, false, precondition).await });
+                tokio::spawn(
+                    async move { raft.change_membership_if(step, false, precondition).await },
+                );
             let answer = match timeout_at(deadline, attempt).await {
                 Ok(Ok(answer)) => answer,
                 Ok(Err(join_error)) => {
-                    return Err(ProposeError::StoppedMeanwhile { reason: join_error.to_string() }.into());
+                    return Err(
+                        ProposeError::StoppedMeanwhile { reason: join_error.to_string() }.into()
+                    );
                 }
                 Err(_) => return Err(ProposeError::Unknown { within }.into()),
             };
@@ -167,10 +189,12 @@ impl<M: Machine> Node<M> {
         }
     }
 
-    /// Checks that this node may make `change`, and returns a precondition that the membership is still the same.
+    /// Checks that this node may make `change`, and returns a precondition that the membership is
+    /// still the same.
     ///
-    /// An interrupted joint change must complete before another starts. Otherwise openraft would move straight to a new
-    /// joint configuration, and this node would stop midway if it is a voter in neither half.
+    /// An interrupted joint change must complete before another starts. Otherwise openraft would
+    /// move straight to a new joint configuration, and this node would stop midway if it is a
+    /// voter in neither half.
     fn precondition(
         &self,
         change: &ChangeMembers<NodeId, NodeInfo>,
@@ -182,7 +206,8 @@ impl<M: Machine> Node<M> {
             return Err(not_leader(&self.inner.status.borrow()).into());
         }
         let sets = members.membership().get_joint_config();
-        if let (ChangeMembers::ReplaceAllVoters(voters), [_, in_progress, ..]) = (change, sets.as_slice())
+        if let (ChangeMembers::ReplaceAllVoters(voters), [_, in_progress, ..]) =
+            (change, sets.as_slice())
             && voters != in_progress
         {
             return Err(ChangeError::InProgress);
@@ -190,10 +215,12 @@ impl<M: Machine> Node<M> {
         Ok(Precondition::LastMembershipLogId { last_membership_log_id: members.log_id().clone() })
     }
 
-    /// Transfers leadership to the most up-to-date reachable voter, and returns the new leader once it has taken over.
+    /// Transfers leadership to the most up-to-date reachable voter, and returns the new leader once
+    /// it has taken over.
     ///
     /// # Errors
-    /// This node is not the leader, no other voter is reachable, or the successor did not take over in time.
+    /// This node is not the leader, no other voter is reachable, or the successor did not take over
+    /// in time.
     pub async fn transfer_leadership(&self, within: Duration) -> Result<NodeId, TransferError> {
         let current = self.inner.status.borrow().clone();
         if current.role != Role::Leader {
@@ -230,7 +257,10 @@ fn not_leader(current: &RaftStatus) -> ProposeError {
 /// The most up-to-date voter among those that responded within `max_silence`.
 fn successor(current: &RaftStatus, max_silence: Duration) -> Option<NodeId> {
     let candidates = current.peers.iter().filter(|(node, peer)| {
-        current.voters.contains_key(*node) && peer.last_contact.is_some_and(|at| at.elapsed() <= max_silence)
+        current.voters.contains_key(*node)
+            && peer.last_contact.is_some_and(|at| at.elapsed() <= max_silence)
     });
-    candidates.max_by_key(|(_, peer)| (peer.matched, peer.last_contact)).map(|(node, _)| node.clone())
+    candidates
+        .max_by_key(|(_, peer)| (peer.matched, peer.last_contact))
+        .map(|(node, _)| node.clone())
 }

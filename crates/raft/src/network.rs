@@ -19,8 +19,8 @@ use crate::{
     peers::{CallError, Peers},
     types::{NodeInfo, Types, Vote},
     wire::{
-        Append, InstallSnapshot, Message, PART_BYTES, PartAnswer, PreVote, RequestVote, SnapshotAnswer,
-        SnapshotPart, TransferLeader,
+        Append, InstallSnapshot, Message, PART_BYTES, PartAnswer, PreVote, RequestVote,
+        SnapshotAnswer, SnapshotPart, TransferLeader,
     },
 };
 
@@ -50,16 +50,21 @@ impl<M: Machine> Connection<M> {
         message: &T,
         limit: Duration,
     ) -> Result<T::Answer, RPCError<Types<M>>> {
-        let answer = self.peers.call(&self.target, self.info.address, message, Bytes::new(), limit).await;
+        let answer =
+            self.peers.call(&self.target, self.info.address, message, Bytes::new(), limit).await;
         answer.map_err(|error| self.classify(action, error))
     }
 
-    /// Converts a call error. openraft backs off after `Unreachable`, but not after `Timeout`, which has already waited.
+    /// Converts a call error. openraft backs off after `Unreachable`, but not after `Timeout`,
+    /// which has already waited.
     fn classify(&self, action: RPCTypes, error: CallError) -> RPCError<Types<M>> {
         match error {
-            CallError::TimedOut { to, limit, .. } => {
-                RPCError::Timeout(Timeout { action, id: self.peers.me().clone(), target: to, timeout: limit })
-            }
+            CallError::TimedOut { to, limit, .. } => RPCError::Timeout(Timeout {
+                action,
+                id: self.peers.me().clone(),
+                target: to,
+                timeout: limit,
+            }),
             error => {
                 tracing::debug!(error = %chain(&error), "peer");
                 RPCError::Unreachable(Unreachable::from_string(chain(&error)))
@@ -98,8 +103,8 @@ impl<M: Machine> RaftNetworkV2<Types<M>> for Connection<M> {
         _: RPCOption,
     ) -> Result<AppendEntriesResponse<Types<M>>, RPCError<Types<M>>> {
         check_not_silenced(&self.peers)?;
-        // Ignore openraft's timeout of three quarters of a heartbeat, which a slow disk could miss on every retry.
-        // openraft times out heartbeats separately.
+        // Ignore openraft's timeout of three quarters of a heartbeat, which a slow disk could miss
+        // on every retry. openraft times out heartbeats separately.
         let limit = self.peers.timers().election_min;
         self.call(RPCTypes::AppendEntries, &Append::from(rpc), limit).await.map(Into::into)
     }
@@ -126,8 +131,9 @@ impl<M: Machine> RaftNetworkV2<Types<M>> for Connection<M> {
         rpc: TransferLeaderRequest<Types<M>>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types<M>>, RPCError<Types<M>>> {
-        let answer =
-            self.call(RPCTypes::TransferLeader, &TransferLeader::from(rpc), option.soft_ttl()).await?;
+        let answer = self
+            .call(RPCTypes::TransferLeader, &TransferLeader::from(rpc), option.soft_ttl())
+            .await?;
         Ok(answer.map_err(Into::into))
     }
 
@@ -165,14 +171,17 @@ impl<M: Machine> Connection<M> {
             let upto = meta.last_log_id.clone().map(Into::into);
             let message = SnapshotPart { vote, upto, offset_bytes: sent, state_bytes };
             (sent, sum) = (sent + part.len() as u64, sum.update(&part));
-            let response = self.peers.call(&self.target, self.info.address, &message, part, limit).await;
+            let response =
+                self.peers.call(&self.target, self.info.address, &message, part, limit).await;
             let PartAnswer { held_bytes, deposed_by } =
                 response.map_err(|error| self.classify(RPCTypes::InstallSnapshot, error))?;
             if let Some(vote) = deposed_by {
                 return Ok(SnapshotResponse::new(vote.into()));
             }
             if held_bytes != sent {
-                return Err(Unreachable::from_string("another snapshot transfer has started").into());
+                return Err(
+                    Unreachable::from_string("another snapshot transfer has started").into()
+                );
             }
         }
         check_not_silenced(&self.peers)?;
@@ -180,7 +189,8 @@ impl<M: Machine> Connection<M> {
         let revision = meta.last_log_id.as_ref().map(|last| last.index());
         let vote = vote.into();
         let meta = meta.into();
-        let message = InstallSnapshot { vote, meta, before_bytes: sent, state_bytes, state_checksum };
+        let message =
+            InstallSnapshot { vote, meta, before_bytes: sent, state_bytes, state_checksum };
         let answer = self.peers.call(&self.target, self.info.address, &message, rest, limit).await;
         let SnapshotAnswer { vote } =
             answer.map_err(|error| self.classify(RPCTypes::InstallSnapshot, error))?;

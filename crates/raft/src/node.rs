@@ -20,7 +20,8 @@ use tokio::{
 };
 
 use crate::{
-    BootstrapError, Machine, NodeId, OpenError, Options, PeerService, ProposeError, RaftStatus, Role, Timers,
+    BootstrapError, Machine, NodeId, OpenError, Options, PeerService, ProposeError, RaftStatus,
+    Role, Timers,
     applier::Applier,
     contact::Contact,
     error::{WriteError, bootstrap, classify_write, reason},
@@ -77,8 +78,8 @@ impl<M: Machine> Clone for Node<M> {
 }
 
 impl<M: Machine> Node<M> {
-    /// Opens the store, restores the state machine and starts the node. An uninitialized node waits for
-    /// [`bootstrap`](Self::bootstrap), or for a leader to add it.
+    /// Opens the store, restores the state machine and starts the node. An uninitialized node waits
+    /// for [`bootstrap`](Self::bootstrap), or for a leader to add it.
     ///
     /// # Errors
     /// The file is inaccessible or fails validation. It is left unchanged.
@@ -106,7 +107,8 @@ impl<M: Machine> Node<M> {
         let applier = Applier::new(store.clone(), sender, unsupported_reason.clone());
         let peers = Arc::new(Peers::new(node.clone(), cluster.clone(), transport, timers.clone()));
         let network = Network(Arc::clone(&peers));
-        let started = Raft::<M>::new(node.clone(), Arc::new(config), network, store.clone(), applier).await;
+        let started =
+            Raft::<M>::new(node.clone(), Arc::new(config), network, store.clone(), applier).await;
         let raft = started.map_err(|fatal| {
             let node = node.clone();
             let path = store.path().to_owned();
@@ -137,15 +139,22 @@ impl<M: Machine> Node<M> {
         Ok(Self { inner: Arc::new(inner) })
     }
 
-    /// Forms a group of `members`, which must include this node. Call it on one node, or on several with the same list;
-    /// different lists create separate groups.
+    /// Forms a group of `members`, which must include this node. Call it on one node, or on several
+    /// with the same list; different lists create separate groups.
     ///
     /// # Errors
     /// This node is in a group already, is not in the list, or has stopped.
-    pub async fn bootstrap(&self, members: BTreeMap<NodeId, SocketAddr>) -> Result<(), BootstrapError> {
+    pub async fn bootstrap(
+        &self,
+        members: BTreeMap<NodeId, SocketAddr>,
+    ) -> Result<(), BootstrapError> {
         let members: BTreeMap<NodeId, NodeInfo> =
             members.into_iter().map(|(node, address)| (node, NodeInfo { address })).collect();
-        self.inner.raft.initialize(members).await.map_err(|error| bootstrap(&self.inner.node, error))
+        self.inner
+            .raft
+            .initialize(members)
+            .await
+            .map_err(|error| bootstrap(&self.inner.node, error))
     }
 
     /// Whether this node is, or ever was, in a group.
@@ -157,11 +166,12 @@ impl<M: Machine> Node<M> {
         answer.map_err(|fatal| BootstrapError::Stopped { reason: reason(&fatal) })
     }
 
-    /// Commits and applies `command`, and returns its revision and reply. On return, this node's [`state`](Self::state)
-    /// reflects the command.
+    /// Commits and applies `command`, and returns its revision and reply. On return, this node's
+    /// [`state`](Self::state) reflects the command.
     ///
     /// # Errors
-    /// See [`ProposeError`]. [`ProposeError::may_still_commit`] tells whether the command may still take effect.
+    /// See [`ProposeError`]. [`ProposeError::may_still_commit`] tells whether the command may still
+    /// take effect.
     pub async fn propose(
         &self,
         command: M::Command,
@@ -180,7 +190,10 @@ impl<M: Machine> Node<M> {
                 Ok(done) => {
                     let revision = Revision(done.log_id.index());
                     // Only entries without a command have no reply, and this one has a command.
-                    return done.data.map(|reply| (revision, reply)).ok_or(ProposeError::Unknown { within });
+                    return done
+                        .data
+                        .map(|reply| (revision, reply))
+                        .ok_or(ProposeError::Unknown { within });
                 }
                 Err(WriteError::NoLease) if retry.wait().await => {}
                 Err(WriteError::NoLease) => return Err(ProposeError::NoQuorum),
@@ -211,8 +224,8 @@ impl<M: Machine> Node<M> {
         self.inner.status.clone()
     }
 
-    /// Confirms leadership with a quorum. If this returns true, [`state`](Self::state) includes every command that was
-    /// acknowledged before the call. A stale leader returns false.
+    /// Confirms leadership with a quorum. If this returns true, [`state`](Self::state) includes
+    /// every command that was acknowledged before the call. A stale leader returns false.
     pub async fn confirm_leader(&self, within: Duration) -> bool {
         let confirmation = self.inner.raft.ensure_linearizable(ReadPolicy::ReadIndex);
         match timeout_at(deadline_after(within), confirmation).await {
@@ -227,9 +240,9 @@ impl<M: Machine> Node<M> {
         self.inner.unsupported_reason.get().map(String::as_str)
     }
 
-    /// The gRPC service for peers. It does not keep the node alive. The listener must set `TCP_NODELAY`, or each
-    /// response can take 40 ms. Use `TcpIncoming::with_nodelay`; `Server::tcp_nodelay` has no effect on a custom
-    /// listener.
+    /// The gRPC service for peers. It does not keep the node alive. The listener must set
+    /// `TCP_NODELAY`, or each response can take 40 ms. Use `TcpIncoming::with_nodelay`;
+    /// `Server::tcp_nodelay` has no effect on a custom listener.
     #[must_use]
     pub fn peer_service(&self) -> PeerServer<PeerService<M>> {
         PeerService::server(Arc::downgrade(&self.inner))
@@ -276,12 +289,13 @@ async fn send_heartbeats<M: Machine>(
     }
 }
 
-/// Enables openraft's tick only while this node could start an election. The tick fires several times a second, which
-/// is wasted on the many hosts that never vote.
+/// Enables openraft's tick only while this node could start an election. The tick fires several
+/// times a second, which is wasted on the many hosts that never vote.
 async fn tick<M: Machine>(raft: Raft<M>, mut status: watch::Receiver<RaftStatus>) {
     let may_elect = |current: &RaftStatus| {
         current.role != Role::Leader
-            && (current.voters.contains_key(&current.node) || current.leaving.contains_key(&current.node))
+            && (current.voters.contains_key(&current.node)
+                || current.leaving.contains_key(&current.node))
     };
     let mut ticks = true;
     while status.wait_for(|current| may_elect(current) != ticks).await.is_ok() {
@@ -298,8 +312,8 @@ pub(crate) fn deadline_after(within: Duration) -> Instant {
 
 /// Retries with backoff for one heartbeat interval, or until the deadline if that is earlier.
 ///
-/// A new leader rejects proposals for a few milliseconds, until a quorum first responds. A partitioned leader returns
-/// the same error indefinitely, so retries must be bounded.
+/// A new leader rejects proposals for a few milliseconds, until a quorum first responds. A
+/// partitioned leader returns the same error indefinitely, so retries must be bounded.
 pub(crate) struct LeaseRetry {
     until: Instant,
     retries: u32,
@@ -345,7 +359,8 @@ mod tests {
         node.inner.store.close();
         let within = Duration::from_secs(30);
         let refused = node.propose(TallyCommand::Add(1), within).await.unwrap_err();
-        // The entry may have been replicated before the disk failed, so the next leader may commit it.
+        // The entry may have been replicated before the disk failed, so the next leader may commit
+        // it.
         assert!(
             matches!(&refused, ProposeError::StoppedMeanwhile { reason } if reason.contains("closed")),
             "{refused}"
@@ -353,7 +368,8 @@ mod tests {
         assert!(refused.may_still_commit());
         let mut status = node.status();
         let stopped =
-            tokio::time::timeout(within, status.wait_for(|current| current.role == Role::Stopped)).await;
+            tokio::time::timeout(within, status.wait_for(|current| current.role == Role::Stopped))
+                .await;
         let failure = stopped.expect("node should stop").unwrap().failure.clone();
         assert!(failure.is_some_and(|failure| failure.contains("the store is closed")));
         let refused = node.propose(TallyCommand::Add(1), within).await.unwrap_err();

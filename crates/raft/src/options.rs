@@ -15,7 +15,8 @@ pub struct Options {
     pub cluster: ClusterId,
     /// The directory of `raft.redb`. Created if missing.
     pub dir: PathBuf,
-    /// Requires the file to exist. A node that lost its file must not start, because it has lost its vote and its log.
+    /// Requires the file to exist. A node that lost its file must not start, because it has lost
+    /// its vote and its log.
     pub had_file: bool,
     pub timers: Timers,
     pub compaction: Compaction,
@@ -60,7 +61,8 @@ pub struct Timers {
     pub heartbeat: Duration,
     /// The lower bound of the randomized election timeout.
     pub election_min: Duration,
-    /// The upper bound of the election timeout. Also the lease after which a leader without a quorum rejects proposals.
+    /// The upper bound of the election timeout. Also the lease after which a leader without a
+    /// quorum rejects proposals.
     pub election_max: Duration,
     /// The connect timeout.
     pub connect: Duration,
@@ -88,7 +90,8 @@ impl Default for Timers {
 pub struct Compaction {
     /// The number of entries between snapshots.
     pub every: u64,
-    /// The number of entries to keep before a snapshot, for followers that are only slightly behind.
+    /// The number of entries to keep before a snapshot, for followers that are only slightly
+    /// behind.
     pub keep: u64,
 }
 
@@ -102,8 +105,9 @@ impl Default for Compaction {
 pub(crate) fn config(options: &Options) -> Result<Config, String> {
     let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let Timers { heartbeat, election_min, election_max, snapshot, .. } = options.timers;
-    // openraft also uses the heartbeat interval as the response timeout, so a leader with distant peers would never
-    // reach a quorum. Give it a longer interval, and let `send_heartbeats` send them at the configured rate.
+    // openraft also uses the heartbeat interval as the response timeout, so a leader with distant
+    // peers would never reach a quorum. Give it a longer interval, and let `send_heartbeats`
+    // send them at the configured rate.
     let response_timeout = heartbeat.max(election_min * 3 / 4);
     let config = Config {
         cluster_name: options.cluster.as_str().to_owned(),
@@ -115,15 +119,17 @@ pub(crate) fn config(options: &Options) -> Result<Config, String> {
         install_snapshot_timeout: millis(snapshot),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(options.compaction.every),
         max_in_snapshot_log_to_keep: options.compaction.keep,
-        // Only a blocking `add_learner` uses this, and the default of 5000 would treat an empty node as caught up.
-        // `Node::set_voters` checks replication itself.
+        // Only a blocking `add_learner` uses this, and the default of 5000 would treat an empty
+        // node as caught up. `Node::set_voters` checks replication itself.
         replication_lag_threshold: 10,
-        // Without pre-vote, a partitioned node rejoins with a higher term and forces a healthy leader to step down.
+        // Without pre-vote, a partitioned node rejoins with a higher term and forces a healthy
+        // leader to step down.
         enable_pre_vote: Some(true),
         // Disabled because it suppresses only heartbeats. The `silence` module replaces it.
         quorum_loss_probe_interval: None,
-        // A leader replicates entries before its own flush completes, so a crash can lose entries that followers
-        // committed. If it resumed in the same term, it would silently reuse their log ids for different entries.
+        // A leader replicates entries before its own flush completes, so a crash can lose entries
+        // that followers committed. If it resumed in the same term, it would silently reuse
+        // their log ids for different entries.
         enable_leader_restore: Some(false),
         ..Config::default()
     };

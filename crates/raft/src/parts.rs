@@ -1,7 +1,8 @@
 //! Reassembles a snapshot that is sent in several parts.
 //!
-//! Guarantees: only a complete state with a valid checksum is returned. One snapshot is buffered at a time, up to its
-//! announced size. A new transfer replaces the current one unless its vote is older. Abandoned transfers expire.
+//! Guarantees: only a complete state with a valid checksum is returned. One snapshot is buffered at
+//! a time, up to its announced size. A new transfer replaces the current one unless its vote is
+//! older. Abandoned transfers expire.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
@@ -76,8 +77,14 @@ impl<V: PartialOrd + Clone + Send + 'static> SnapshotBuffer<V> {
         self.slot.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Appends a part if it is the next in order. Returns the number of bytes buffered for this transfer.
-    pub(crate) fn append(&self, info: &TransferInfo<V>, offset: u64, part: &[u8]) -> Result<u64, PartError> {
+    /// Appends a part if it is the next in order. Returns the number of bytes buffered for this
+    /// transfer.
+    pub(crate) fn append(
+        &self,
+        info: &TransferInfo<V>,
+        offset: u64,
+        part: &[u8],
+    ) -> Result<u64, PartError> {
         let end = offset.saturating_add(part.len() as u64);
         let mut slot = self.slot();
         check(&slot, info, end)?;
@@ -89,7 +96,8 @@ impl<V: PartialOrd + Clone + Send + 'static> SnapshotBuffer<V> {
             slot.transfer = Some(Transfer { info: info.clone(), state, sum, last_progress });
             tokio::spawn(expire(Arc::downgrade(&self.slot), slot.generation, self.idle_timeout));
         }
-        let Some(transfer) = slot.transfer.as_mut().filter(|transfer| transfer.matches(info)) else {
+        let Some(transfer) = slot.transfer.as_mut().filter(|transfer| transfer.matches(info))
+        else {
             return Ok(0);
         };
         if transfer.state.len() as u64 == offset && !part.is_empty() {
@@ -113,9 +121,11 @@ impl<V: PartialOrd + Clone + Send + 'static> SnapshotBuffer<V> {
             let sum = Checksum::of(&last_part);
             (last_part, sum)
         } else {
-            let matches =
-                |transfer: &mut Transfer<V>| transfer.matches(info) && transfer.state.len() as u64 == offset;
-            let Transfer { mut state, sum, .. } = slot.transfer.take_if(matches).ok_or(PartError::Missing)?;
+            let matches = |transfer: &mut Transfer<V>| {
+                transfer.matches(info) && transfer.state.len() as u64 == offset
+            };
+            let Transfer { mut state, sum, .. } =
+                slot.transfer.take_if(matches).ok_or(PartError::Missing)?;
             state.extend_from_slice(&last_part);
             (state, sum.update(&last_part))
         };
@@ -139,7 +149,8 @@ fn check<V: PartialOrd>(slot: &Slot<V>, info: &TransferInfo<V>, end: u64) -> Res
     }
 }
 
-/// Drops the given generation's transfer once it has been idle too long. Returns early if it completed or was replaced.
+/// Drops the given generation's transfer once it has been idle too long. Returns early if it
+/// completed or was replaced.
 async fn expire<V>(slot: Weak<Mutex<Slot<V>>>, expected_generation: u64, idle_timeout: Duration) {
     let mut until = Instant::now() + idle_timeout;
     loop {
@@ -147,7 +158,8 @@ async fn expire<V>(slot: Weak<Mutex<Slot<V>>>, expected_generation: u64, idle_ti
         let Some(slot) = slot.upgrade() else { return };
         let mut slot = slot.lock().unwrap_or_else(PoisonError::into_inner);
         let generation = slot.generation;
-        let Some(transfer) = slot.transfer.as_ref().filter(|_| generation == expected_generation) else {
+        let Some(transfer) = slot.transfer.as_ref().filter(|_| generation == expected_generation)
+        else {
             return;
         };
         until = transfer.last_progress + idle_timeout;
@@ -213,7 +225,10 @@ mod tests {
     async fn announced_size_and_limit_are_enforced() {
         let parts = SnapshotBuffer::new(LONG);
         let huge = STATE_LIMIT_BYTES + 1;
-        assert_eq!(parts.append(&transfer_info(1, "a", huge), 0, b"one"), Err(PartError::TooLarge(huge)));
+        assert_eq!(
+            parts.append(&transfer_info(1, "a", huge), 0, b"one"),
+            Err(PartError::TooLarge(huge))
+        );
         assert_eq!(parts.append(&transfer_info(1, "a", 5), 0, b"one"), Ok(3));
         assert_eq!(parts.append(&transfer_info(1, "a", 5), 3, b"two"), Err(PartError::Overrun(5)));
         assert_eq!(
@@ -232,10 +247,18 @@ mod tests {
     async fn new_transfer_replaces_old_unless_deposed() {
         let parts = SnapshotBuffer::new(LONG);
         parts.append(&transfer_info(1, "a", 6), 0, b"one").unwrap();
-        assert_eq!(parts.append(&transfer_info(2, "b", 6), 3, b"two"), Ok(0), "its beginning is missing");
+        assert_eq!(
+            parts.append(&transfer_info(2, "b", 6), 3, b"two"),
+            Ok(0),
+            "its beginning is missing"
+        );
         assert_eq!(parts.append(&transfer_info(2, "b", 6), 0, b"one"), Ok(3));
         assert_eq!(parts.append(&transfer_info(1, "a", 6), 0, b"one"), Err(PartError::Deposed));
-        assert_eq!(parts.append(&transfer_info(2, "b", 6), 0, b"1"), Ok(1), "from the beginning again");
+        assert_eq!(
+            parts.append(&transfer_info(2, "b", 6), 0, b"1"),
+            Ok(1),
+            "from the beginning again"
+        );
     }
 
     #[tokio::test]
@@ -247,7 +270,11 @@ mod tests {
             assert!(Instant::now() < deadline, "deadline has elapsed: transfer did not expire");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        assert_eq!(parts.append(&transfer_info(1, "a", 9), 3, b"two"), Ok(0), "the sender must start over");
+        assert_eq!(
+            parts.append(&transfer_info(1, "a", 9), 3, b"two"),
+            Ok(0),
+            "the sender must start over"
+        );
         // A new transfer gets a fresh timeout.
         parts.append(&transfer_info(1, "a", 9), 0, b"one").unwrap();
         let slot = parts.slot();

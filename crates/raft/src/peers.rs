@@ -46,13 +46,26 @@ pub(crate) struct Peers {
 struct PeerTable {
     /// The addresses from the latest known membership.
     addresses: BTreeMap<NodeId, SocketAddr>,
-    /// For each unreachable peer, the time of the first failure and whether it was logged. Only lasting failures are logged.
+    /// For each unreachable peer, the time of the first failure and whether it was logged. Only
+    /// lasting failures are logged.
     silent: BTreeMap<NodeId, (Instant, bool)>,
 }
 
 impl Peers {
-    pub(crate) fn new(me: NodeId, cluster: ClusterId, transport: Box<dyn Transport>, timers: Timers) -> Self {
-        Self { me, cluster, transport, timers, table: Mutex::default(), silence: Silence::default() }
+    pub(crate) fn new(
+        me: NodeId,
+        cluster: ClusterId,
+        transport: Box<dyn Transport>,
+        timers: Timers,
+    ) -> Self {
+        Self {
+            me,
+            cluster,
+            transport,
+            timers,
+            table: Mutex::default(),
+            silence: Silence::default(),
+        }
     }
 
     pub(crate) fn timers(&self) -> &Timers {
@@ -141,16 +154,17 @@ impl Peers {
             payload,
             state: state.into(),
         };
-        let answer = match tokio::time::timeout(limit, self.transport.send(to, address, request)).await {
-            Ok(Ok(answer)) => answer,
-            Ok(Err(TransportError::Failed(status))) => {
-                return Err(CallError::Failed { to: to.clone(), address, status });
-            }
-            Ok(Err(TransportError::Dial(source))) => {
-                return Err(CallError::Dial { to: to.clone(), address, source });
-            }
-            Err(_) => return Err(CallError::TimedOut { to: to.clone(), address, limit }),
-        };
+        let answer =
+            match tokio::time::timeout(limit, self.transport.send(to, address, request)).await {
+                Ok(Ok(answer)) => answer,
+                Ok(Err(TransportError::Failed(status))) => {
+                    return Err(CallError::Failed { to: to.clone(), address, status });
+                }
+                Ok(Err(TransportError::Dial(source))) => {
+                    return Err(CallError::Dial { to: to.clone(), address, source });
+                }
+                Err(_) => return Err(CallError::TimedOut { to: to.clone(), address, limit }),
+            };
         serde_json::from_slice(&answer.payload).map_err(coding)
     }
 }
@@ -180,7 +194,10 @@ mod tests {
 
     #[tonic::async_trait]
     impl Peer for Unresponsive {
-        async fn exchange(&self, _: Request<PeerRequest>) -> Result<Response<PeerResponse>, Status> {
+        async fn exchange(
+            &self,
+            _: Request<PeerRequest>,
+        ) -> Result<Response<PeerResponse>, Status> {
             std::future::pending().await
         }
     }
@@ -191,16 +208,21 @@ mod tests {
         let incoming = TcpIncoming::bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let address = incoming.local_addr().unwrap();
         tokio::spawn(
-            Server::builder().add_service(PeerServer::new(Unresponsive)).serve_with_incoming(incoming),
+            Server::builder()
+                .add_service(PeerServer::new(Unresponsive))
+                .serve_with_incoming(incoming),
         );
         let me: NodeId = "a".parse().unwrap();
         let slow_peer: NodeId = "b".parse().unwrap();
         let transport = Channels::new(plaintext(), Timers::default());
-        let peers = Peers::new(me.clone(), "blue".parse().unwrap(), Box::new(transport), Timers::default());
-        let message = RequestVote::from(VoteRequest::<Types<Tally>>::new(Vote::<Tally>::new(1, me), None));
+        let peers =
+            Peers::new(me.clone(), "blue".parse().unwrap(), Box::new(transport), Timers::default());
+        let message =
+            RequestVote::from(VoteRequest::<Types<Tally>>::new(Vote::<Tally>::new(1, me), None));
         for _ in 0..20 {
-            let answer =
-                peers.call(&slow_peer, address, &message, Bytes::new(), Duration::from_millis(50)).await;
+            let answer = peers
+                .call(&slow_peer, address, &message, Bytes::new(), Duration::from_millis(50))
+                .await;
             assert!(matches!(answer, Err(CallError::TimedOut { .. })), "{:?}", answer.err());
         }
     }

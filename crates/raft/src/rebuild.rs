@@ -1,6 +1,7 @@
 //! Rebuilds a group from one surviving node after the quorum is lost.
 //!
-//! Out of scope: verifying that the old group is gone. If both groups keep running, this code cannot detect the split brain.
+//! Out of scope: verifying that the old group is gone. If both groups keep running, this code
+//! cannot detect the split brain.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,8 +22,8 @@ use crate::{
 /// The term of a rebuilt group's initial snapshot.
 const FIRST_TERM: u64 = 1;
 
-/// The position of a node's last log entry, committed or not. Within a group, the node with the greater position has
-/// every acknowledged entry that the other has.
+/// The position of a node's last log entry, committed or not. Within a group, the node with the
+/// greater position has every acknowledged entry that the other has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogPosition {
     pub term: u64,
@@ -48,8 +49,8 @@ pub fn verify<M: Machine>(dir: &Path, node: &NodeId, cluster: &ClusterId) -> Res
     Ok(())
 }
 
-/// Replays a stopped node's whole log, because entries that it does not know to be committed may have been
-/// acknowledged. Returns `None` if the store is empty.
+/// Replays a stopped node's whole log, because entries that it does not know to be committed may
+/// have been acknowledged. Returns `None` if the store is empty.
 ///
 /// # Errors
 /// The file is inaccessible or fails validation.
@@ -62,7 +63,9 @@ pub fn salvage<M: Machine>(
     let read = || -> io::Result<Option<Salvaged<M>>> {
         let snapshot = store.snapshot::<M>()?;
         let (mut machine, mut last) = match snapshot {
-            Some(StoredSnapshot { meta, state }) => (serde_json::from_slice(&state)?, meta.last_log_id),
+            Some(StoredSnapshot { meta, state }) => {
+                (serde_json::from_slice(&state)?, meta.last_log_id)
+            }
             None => (M::default(), None),
         };
         let next = last.as_ref().map_or(0, |last: &LogId<M>| last.index() + 1);
@@ -79,8 +82,9 @@ pub fn salvage<M: Machine>(
     salvaged.map_err(|source| OpenError::Unusable { path: store.path().to_owned(), source })
 }
 
-/// Creates the store of a new single-node group in `dir`, with `machine` as the state at `revision`. This deletes the
-/// content of `dir`, so call it only for a cluster that is not in use yet.
+/// Creates the store of a new single-node group in `dir`, with `machine` as the state at
+/// `revision`. This deletes the content of `dir`, so call it only for a cluster that is not in use
+/// yet.
 ///
 /// # Errors
 /// The file cannot be written. A partial file may remain, which a retry replaces.

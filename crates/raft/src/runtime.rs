@@ -1,4 +1,5 @@
-//! The async runtime for openraft. Unit tests seed the election jitter, so that simulations are reproducible.
+//! The async runtime for openraft. Unit tests seed the election jitter, so that simulations are
+//! reproducible.
 
 /// Tokio, with system randomness.
 #[cfg(not(test))]

@@ -16,8 +16,8 @@ use crate::{
     parts::{PartError, TransferInfo},
     types::{LogId, SnapshotMeta, Vote},
     wire::{
-        Append, AppendAnswer, InstallSnapshot, Message, PartAnswer, PreVote, RequestVote, SnapshotAnswer,
-        SnapshotPart, TransferLeader, TransferRefused, VERSION, VoteAnswer,
+        Append, AppendAnswer, InstallSnapshot, Message, PartAnswer, PreVote, RequestVote,
+        SnapshotAnswer, SnapshotPart, TransferLeader, TransferRefused, VERSION, VoteAnswer,
     },
 };
 
@@ -41,8 +41,12 @@ impl<M: Machine> PeerService<M> {
 
 #[tonic::async_trait]
 impl<M: Machine> Peer for PeerService<M> {
-    async fn exchange(&self, request: Request<PeerRequest>) -> Result<Response<PeerResponse>, Status> {
-        let node = self.node.upgrade().ok_or_else(|| Status::unavailable("this node has stopped"))?;
+    async fn exchange(
+        &self,
+        request: Request<PeerRequest>,
+    ) -> Result<Response<PeerResponse>, Status> {
+        let node =
+            self.node.upgrade().ok_or_else(|| Status::unavailable("this node has stopped"))?;
         let request = request.into_inner();
         check_envelope(&node, &request)?;
         let payload = dispatch(&node, request).await?;
@@ -66,7 +70,9 @@ fn check_envelope<M: Machine>(node: &Inner<M>, request: &PeerRequest) -> Result<
         )));
     }
     if to != me.as_str() {
-        return Err(Status::failed_precondition(format!("node {from} called node {to}, this is node {me}")));
+        return Err(Status::failed_precondition(format!(
+            "node {from} called node {to}, this is node {me}"
+        )));
     }
     Ok(())
 }
@@ -76,7 +82,8 @@ async fn dispatch<M: Machine>(node: &Inner<M>, request: PeerRequest) -> Result<V
     match request.kind.as_str() {
         Append::<M::Command>::KIND => {
             let append = read::<Append<M::Command>>(&request)?.into();
-            let response = raft.append_entries(append).await.map_err(|error| stopped(node, &error))?;
+            let response =
+                raft.append_entries(append).await.map_err(|error| stopped(node, &error))?;
             let response = AppendAnswer::from(response);
             // A message from a stale leader does not count as contact.
             if !matches!(response, AppendAnswer::HigherVote(_)) {
@@ -86,7 +93,9 @@ async fn dispatch<M: Machine>(node: &Inner<M>, request: PeerRequest) -> Result<V
         }
         RequestVote::KIND => {
             let message = read::<RequestVote>(&request)?.into();
-            encode_answer(&VoteAnswer::from(raft.vote(message).await.map_err(|error| stopped(node, &error))?))
+            encode_answer(&VoteAnswer::from(
+                raft.vote(message).await.map_err(|error| stopped(node, &error))?,
+            ))
         }
         PreVote::KIND => {
             let message = read::<PreVote>(&request)?.0.into();
@@ -96,8 +105,10 @@ async fn dispatch<M: Machine>(node: &Inner<M>, request: PeerRequest) -> Result<V
         }
         TransferLeader::KIND => {
             let message = read::<TransferLeader>(&request)?.into();
-            let response =
-                raft.handle_transfer_leader(message).await.map_err(|error| stopped(node, &error))?;
+            let response = raft
+                .handle_transfer_leader(message)
+                .await
+                .map_err(|error| stopped(node, &error))?;
             encode_answer(&response.map_err(TransferRefused::from))
         }
         InstallSnapshot::KIND => install(node, request).await,
@@ -119,18 +130,21 @@ async fn install<M: Machine>(node: &Inner<M>, mut request: PeerRequest) -> Resul
     let end = std::mem::take(&mut request.state);
     let state = node.parts.finish(&info, before_bytes, end, &state_checksum);
     request.state = state.map_err(|error| refusal(&request, &error))?;
-    // Parse the state here: an unreadable one then fails only the transfer, whereas during installation it would stop
-    // the node.
-    let machine =
-        serde_json::from_slice::<M>(&request.state).map_err(|error| unreadable(&request, &error))?;
+    // Parse the state here: an unreadable one then fails only the transfer, whereas during
+    // installation it would stop the node.
+    let machine = serde_json::from_slice::<M>(&request.state)
+        .map_err(|error| unreadable(&request, &error))?;
     if let Some(why) = machine.unsupported_reason() {
         node.stop_as_outdated(why.clone());
         return Err(Status::failed_precondition(why));
     }
     let revision = meta.last_log_id.as_ref().map(|last| last.index());
     let snapshot = Snapshot { meta, snapshot: bytes::Bytes::from(request.state) };
-    let response =
-        node.raft.install_full_snapshot(vote, snapshot).await.map_err(|error| stopped(node, &error))?;
+    let response = node
+        .raft
+        .install_full_snapshot(vote, snapshot)
+        .await
+        .map_err(|error| stopped(node, &error))?;
     tracing::info!(peer = %request.from, revision, "received a snapshot");
     node.contact.record();
     encode_answer(&SnapshotAnswer { vote: response.vote.into() })
@@ -145,8 +159,11 @@ fn receive_part<M: Machine>(node: &Inner<M>, request: &PeerRequest) -> Result<Ve
     if vote < known {
         return encode_answer(&PartAnswer { held_bytes: 0, deposed_by: Some(known.into()) });
     }
-    let info =
-        TransferInfo { vote, snapshot_id: snapshot_id::<M>(request, upto.as_ref()), bytes: state_bytes };
+    let info = TransferInfo {
+        vote,
+        snapshot_id: snapshot_id::<M>(request, upto.as_ref()),
+        bytes: state_bytes,
+    };
     let appended = node.parts.append(&info, offset_bytes, &request.state);
     let buffered_bytes = appended.map_err(|error| refusal(request, &error))?;
     encode_answer(&PartAnswer { held_bytes: buffered_bytes, deposed_by: None })
@@ -173,7 +190,8 @@ fn read<T: Message>(request: &PeerRequest) -> Result<T, Status> {
     serde_json::from_slice(&request.payload).map_err(|error| unreadable(request, &error))
 }
 
-/// An unknown command from a newer release fails here. It is not acknowledged, so replication to this node stalls.
+/// An unknown command from a newer release fails here. It is not acknowledged, so replication to
+/// this node stalls.
 fn unreadable(request: &PeerRequest, error: &serde_json::Error) -> Status {
     let PeerRequest { from, kind, .. } = request;
     tracing::error!(%from, %kind, %error, "a peer's message cannot be read; this release may be too old");
@@ -181,5 +199,6 @@ fn unreadable(request: &PeerRequest, error: &serde_json::Error) -> Status {
 }
 
 fn encode_answer<T: Serialize>(answer: &T) -> Result<Vec<u8>, Status> {
-    serde_json::to_vec(answer).map_err(|error| Status::internal(format!("write the answer: {error}")))
+    serde_json::to_vec(answer)
+        .map_err(|error| Status::internal(format!("write the answer: {error}")))
 }

@@ -1,11 +1,12 @@
-//! Suppresses a leader's messages after it loses contact with its quorum, in case its inbound link is broken.
+//! Suppresses a leader's messages after it loses contact with its quorum, in case its inbound link
+//! is broken.
 //!
-//! Followers do not start an election while they receive a leader's messages. A leader that can send but not receive
-//! would therefore stay leader forever without committing anything. So it pauses long enough for an election, and then
-//! resumes for a while in case the link has recovered.
+//! Followers do not start an election while they receive a leader's messages. A leader that can
+//! send but not receive would therefore stay leader forever without committing anything. So it
+//! pauses long enough for an election, and then resumes for a while in case the link has recovered.
 //!
-//! openraft's equivalent covers only heartbeats. It keeps resending unacknowledged entries, each of which delays an
-//! election, so it is disabled in favour of this module.
+//! openraft's equivalent covers only heartbeats. It keeps resending unacknowledged entries, each of
+//! which delays an election, so it is disabled in favour of this module.
 
 use std::{
     collections::BTreeSet,
@@ -23,9 +24,11 @@ pub(crate) struct Silence(Mutex<QuorumState>);
 
 #[derive(Debug, Default)]
 struct QuorumState {
-    /// The term, the voters, and the time at which either last changed. The lease never starts before that time.
+    /// The term, the voters, and the time at which either last changed. The lease never starts
+    /// before that time.
     epoch: Option<(u64, BTreeSet<NodeId>, Instant)>,
-    /// When a quorum last confirmed this leader. `None` if this node is the only voter, or not the leader.
+    /// When a quorum last confirmed this leader. `None` if this node is the only voter, or not the
+    /// leader.
     confirmed: Option<Instant>,
 }
 
@@ -56,7 +59,8 @@ impl Silence {
 
 /// Whether a leader must be silent, given the time since a quorum last confirmed it.
 ///
-/// The silence covers the followers' lease, one election, and a second one after a split vote or a late lease expiry.
+/// The silence covers the followers' lease, one election, and a second one after a split vote or a
+/// late lease expiry.
 fn should_suppress(unconfirmed: Duration, timers: &Timers) -> bool {
     let silent = timers.election_max * 3;
     let active = timers.election_max;
@@ -136,7 +140,10 @@ mod tests {
         silence.update(&status(Role::Leader, 1, &["a", "b", "c"], None), end);
         assert!(!silence.should_suppress(&timers, end), "the voters have just changed");
         silence.update(&status(Role::Leader, 1, &["a"], None), end);
-        assert!(!silence.should_suppress(&timers, end + timers.election_max), "it is the only voter");
+        assert!(
+            !silence.should_suppress(&timers, end + timers.election_max),
+            "it is the only voter"
+        );
         silence.update(&status(Role::Follower, 2, &["a", "b"], None), end);
         assert!(!silence.should_suppress(&timers, end + timers.election_max), "it does not lead");
     }

@@ -57,7 +57,8 @@ pub struct RaftStatus {
     pub quorums: Vec<BTreeSet<NodeId>>,
     /// The non-voting members and their addresses.
     pub learners: BTreeMap<NodeId, SocketAddr>,
-    /// A membership change is in progress. If a leader failure leaves it stuck, call `set_voters` again with the same voters.
+    /// A membership change is in progress. If a leader failure leaves it stuck, call `set_voters`
+    /// again with the same voters.
     pub changing: bool,
     /// The last entry in the log.
     pub last_log: Option<Revision>,
@@ -88,12 +89,19 @@ impl RaftStatus {
     /// All voters and learners, with their addresses.
     #[must_use]
     pub fn members(&self) -> BTreeMap<NodeId, SocketAddr> {
-        self.voters.iter().chain(&self.learners).map(|(node, address)| (node.clone(), *address)).collect()
+        self.voters
+            .iter()
+            .chain(&self.learners)
+            .map(|(node, address)| (node.clone(), *address))
+            .collect()
     }
 }
 
 /// Publishes the node's status until it stops, and passes each update to `peers`.
-pub(crate) fn publish<M: Machine>(raft: &Raft<M>, peers: Arc<Peers>) -> watch::Receiver<RaftStatus> {
+pub(crate) fn publish<M: Machine>(
+    raft: &Raft<M>,
+    peers: Arc<Peers>,
+) -> watch::Receiver<RaftStatus> {
     let mut metrics = raft.metrics();
     let first = status::<M>(&metrics.borrow_and_update());
     peers.update(&first);
@@ -149,8 +157,9 @@ fn status<M: Machine>(metrics: &Metrics<M>) -> RaftStatus {
 fn leaving<M: Machine>(metrics: &Metrics<M>) -> BTreeMap<NodeId, SocketAddr> {
     let committed = metrics.committed_membership_config.membership();
     let voters: BTreeSet<NodeId> = committed.voter_ids().collect();
-    let stays =
-        |node: &NodeId| metrics.membership_config.membership().voter_ids().any(|voter| voter == *node);
+    let stays = |node: &NodeId| {
+        metrics.membership_config.membership().voter_ids().any(|voter| voter == *node)
+    };
     let nodes = committed.nodes().filter(|(node, _)| voters.contains(*node) && !stays(node));
     nodes.map(|(node, info)| (node.clone(), info.address)).collect()
 }
@@ -170,7 +179,8 @@ fn peer_progress<M: Machine>(metrics: &Metrics<M>) -> BTreeMap<NodeId, PeerProgr
     let end = metrics.last_log_index.map_or(0, |index| index + 1);
     let others = replication.iter().filter(|(node, _)| **node != metrics.id);
     let progress = others.map(|(node, matched)| {
-        let contact = metrics.heartbeat.as_ref().and_then(|heartbeat| heartbeat.get(node)?.as_deref());
+        let contact =
+            metrics.heartbeat.as_ref().and_then(|heartbeat| heartbeat.get(node)?.as_deref());
         let status = PeerProgress {
             matched: matched.as_ref().map(|log| Revision(log.index())),
             lag: end.saturating_sub(matched.as_ref().map_or(0, |log| log.index() + 1)),
@@ -212,7 +222,8 @@ mod tests {
             metrics.membership_config = membership(newest);
             metrics.committed_membership_config = membership(committed);
             let RaftStatus { voters, leaving, .. } = status::<Tally>(&metrics);
-            [voters, leaving].map(|nodes| nodes.keys().map(ToString::to_string).collect::<Vec<_>>().join(" "))
+            [voters, leaving]
+                .map(|nodes| nodes.keys().map(ToString::to_string).collect::<Vec<_>>().join(" "))
         };
         let both: &[&[&str]] = &[&["a"], &["b"]];
         let new: &[&[&str]] = &[&["b"]];

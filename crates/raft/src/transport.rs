@@ -22,7 +22,8 @@ use crate::{NodeId, Timers};
 /// Applies this crate's timeouts and keepalive settings to an endpoint.
 pub type ConfigureEndpoint<'a> = &'a dyn Fn(Endpoint) -> Endpoint;
 
-/// Creates a channel to a node, applying the given endpoint settings. The channel connects on first use.
+/// Creates a channel to a node, applying the given endpoint settings. The channel connects on first
+/// use.
 pub type Dial =
     Arc<dyn Fn(&NodeId, SocketAddr, ConfigureEndpoint<'_>) -> Result<Channel, Error> + Send + Sync>;
 
@@ -57,8 +58,8 @@ pub(crate) trait Transport: Send + Sync {
     fn set_members(&self, addresses: &BTreeMap<NodeId, SocketAddr>);
 }
 
-/// A channel is closed after being idle for this many times `election_max`. Followers contact each other only during
-/// elections, and would otherwise send keepalives on those connections forever.
+/// A channel is closed after being idle for this many times `election_max`. Followers contact each
+/// other only during elections, and would otherwise send keepalives on those connections forever.
 const IDLE_ELECTION_TIMEOUTS: u32 = 5;
 
 /// A cache of gRPC channels, one per peer.
@@ -79,7 +80,10 @@ struct CachedChannel {
 impl Channels {
     pub(crate) fn new(dial: Dial, timers: Timers) -> Self {
         let open = Arc::default();
-        tokio::spawn(evict_idle(Arc::downgrade(&open), timers.election_max * IDLE_ELECTION_TIMEOUTS));
+        tokio::spawn(evict_idle(
+            Arc::downgrade(&open),
+            timers.election_max * IDLE_ELECTION_TIMEOUTS,
+        ));
         Self { dial, timers, open }
     }
 
@@ -90,7 +94,8 @@ impl Channels {
             cached.last_used = Instant::now();
             return Ok(cached.channel.clone());
         }
-        // A partition can leave a connection half-open. Detecting that requires keepalives, even on an idle connection.
+        // A partition can leave a connection half-open. Detecting that requires keepalives, even on
+        // an idle connection.
         let configure = |endpoint: Endpoint| {
             endpoint
                 .connect_timeout(self.timers.connect)
@@ -152,8 +157,9 @@ mod tests {
     async fn only_idle_channels_are_closed() {
         let timers = Timers::default();
         let channels = Channels::new(plaintext(), timers.clone());
-        let call =
-            |name: &str| channels.channel(&name.parse().unwrap(), "127.0.0.1:9".parse().unwrap()).unwrap();
+        let call = |name: &str| {
+            channels.channel(&name.parse().unwrap(), "127.0.0.1:9".parse().unwrap()).unwrap()
+        };
         call("a");
         call("b");
         for _ in 0..=IDLE_ELECTION_TIMEOUTS {

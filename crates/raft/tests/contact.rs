@@ -45,12 +45,14 @@ async fn replaced_voter_detects_its_removal() {
     let status = group.hosts[&removed].node.status().borrow().clone();
     assert!(status.address(&removed).is_some(), "{status:?}");
 
-    // Heartbeats keep the other nodes active while the group is idle, and the removed node can rejoin.
+    // Heartbeats keep the other nodes active while the group is idle, and the removed node can
+    // rejoin.
     sleep(group.timers.election_max * 4).await;
     wait_for_active(&group, "the remaining voters stay active", &expected).await;
     node.add_learner(removed.clone(), group.hosts[&removed].address, CALL_TIMEOUT).await.unwrap();
     let all: Vec<NodeId> = ids(["a", "b", "c", "d"]).into_iter().collect();
-    wait_for_active(&group, "the removed node is a member again", &all.iter().collect::<Vec<_>>()).await;
+    wait_for_active(&group, "the removed node is a member again", &all.iter().collect::<Vec<_>>())
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -61,8 +63,12 @@ async fn nodes_are_inactive_without_a_majority() {
     let others: Vec<NodeId> = group.hosts.keys().filter(|name| **name != leader).cloned().collect();
     group.kill(&others[0]).await;
     group.network.cut(&others[1]);
-    wait_for_active(&group, "a leader without a quorum and a voter without a leader become inactive", &[])
-        .await;
+    wait_for_active(
+        &group,
+        "a leader without a quorum and a voter without a leader become inactive",
+        &[],
+    )
+    .await;
     group.network.heal(&others[1]);
     let mut survivors = [&leader, &others[1]];
     survivors.sort();

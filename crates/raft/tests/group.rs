@@ -17,7 +17,9 @@ async fn followers_know_the_elected_leader() {
 
     for name in group.hosts.keys().filter(|name| **name != leader) {
         let status = group
-            .wait_for_status(name, "knows its leader", |status| status.leader.as_ref() == Some(&leader))
+            .wait_for_status(name, "knows its leader", |status| {
+                status.leader.as_ref() == Some(&leader)
+            })
             .await;
         assert_eq!(status.role, Role::Follower);
         assert_eq!(status.voters.len(), 3);
@@ -47,7 +49,10 @@ async fn bootstrap_works_once_and_requires_membership() {
     assert_eq!(error, ProposeError::NotLeader { leader: None });
 
     let others = BTreeMap::from([(id("b"), host.address)]);
-    assert_eq!(host.node.bootstrap(others).await, Err(BootstrapError::NotAMember { node: id("a") }));
+    assert_eq!(
+        host.node.bootstrap(others).await,
+        Err(BootstrapError::NotAMember { node: id("a") })
+    );
     let alone = BTreeMap::from([(id("a"), host.address)]);
     host.node.bootstrap(alone.clone()).await.unwrap();
     assert_eq!(host.node.bootstrap(alone).await, Err(BootstrapError::Initialised));
@@ -111,9 +116,13 @@ async fn partitioned_leader_reports_no_quorum() {
     let slack = Duration::from_secs(2);
     let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
-        assert!(Instant::now() < deadline, "deadline has elapsed: {old} did not notice that it was cut off");
+        assert!(
+            Instant::now() < deadline,
+            "deadline has elapsed: {old} did not notice that it was cut off"
+        );
         let started = Instant::now();
-        let error = group.hosts[&old].node.propose(TallyCommand::Add(1000), within).await.unwrap_err();
+        let error =
+            group.hosts[&old].node.propose(TallyCommand::Add(1000), within).await.unwrap_err();
         assert!(
             started.elapsed() < within + slack,
             "deadline has elapsed: an answer took {:?}",
@@ -134,9 +143,15 @@ async fn partitioned_leader_reports_no_quorum() {
     let revision = group.commit(TallyCommand::Add(10)).await;
     group.network.heal(&old);
     group
-        .wait_for_status(&old, "follows the new leader", |status| status.leader.as_ref() == Some(&new))
+        .wait_for_status(&old, "follows the new leader", |status| {
+            status.leader.as_ref() == Some(&new)
+        })
         .await;
-    assert_eq!(group.wait_for_convergence(revision).await.sum, 11, "uncommitted entries are discarded");
+    assert_eq!(
+        group.wait_for_convergence(revision).await.sum,
+        11,
+        "uncommitted entries are discarded"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -145,10 +160,12 @@ async fn leader_with_blocked_inbound_is_replaced() {
     group.commit(TallyCommand::Add(1)).await;
     let old = group.leader().await;
     group.network.block_inbound(&old);
-    // The leader accepts these proposals and keeps resending them, because it receives no acknowledgements.
+    // The leader accepts these proposals and keeps resending them, because it receives no
+    // acknowledgements.
     let node = &group.hosts[&old].node;
     for _ in 0..20 {
-        let error = node.propose(TallyCommand::Add(10), Duration::from_millis(1)).await.unwrap_err();
+        let error =
+            node.propose(TallyCommand::Add(10), Duration::from_millis(1)).await.unwrap_err();
         assert_eq!(error, ProposeError::Unknown { within: Duration::from_millis(1) });
     }
     let new = group.leader().await;
@@ -156,7 +173,9 @@ async fn leader_with_blocked_inbound_is_replaced() {
     let revision = group.commit(TallyCommand::Add(1000)).await;
     group.network.unblock_inbound(&old);
     group
-        .wait_for_status(&old, "follows the new leader", |status| status.leader.as_ref() == Some(&new))
+        .wait_for_status(&old, "follows the new leader", |status| {
+            status.leader.as_ref() == Some(&new)
+        })
         .await;
     let sum = group.wait_for_convergence(revision).await.sum;
     assert!((1001..=1201).contains(&sum), "{sum}");
@@ -169,13 +188,20 @@ async fn halt_leaves_pending_proposal_undecided() {
     let old = group.leader().await;
     group.network.block_inbound(&old);
     let node = group.hosts[&old].node.clone();
-    let proposal = tokio::spawn(async move { node.propose(TallyCommand::Add(10), WAIT_TIMEOUT).await });
-    group.wait_for_status(&old, "has appended the entry", |status| status.last_log > Some(newest)).await;
+    let proposal =
+        tokio::spawn(async move { node.propose(TallyCommand::Add(10), WAIT_TIMEOUT).await });
+    group
+        .wait_for_status(&old, "has appended the entry", |status| status.last_log > Some(newest))
+        .await;
     group.hosts[&old].node.halt().await;
     let error = proposal.await.unwrap().unwrap_err();
-    assert!(matches!(error, ProposeError::StoppedMeanwhile { .. }) && error.may_still_commit(), "{error}");
+    assert!(
+        matches!(error, ProposeError::StoppedMeanwhile { .. }) && error.may_still_commit(),
+        "{error}"
+    );
     // The followers may still commit the first proposal, but a new one is definitely rejected.
-    let late = group.hosts[&old].node.propose(TallyCommand::Add(100), WAIT_TIMEOUT).await.unwrap_err();
+    let late =
+        group.hosts[&old].node.propose(TallyCommand::Add(100), WAIT_TIMEOUT).await.unwrap_err();
     assert!(matches!(late, ProposeError::Stopped { .. }) && !late.may_still_commit(), "{late}");
 }
 
@@ -213,7 +239,9 @@ async fn concurrent_proposals_apply_in_one_order() {
     let proposals: Vec<_> = (0..200)
         .map(|_| {
             let node = group.hosts[&leader].node.clone();
-            tokio::spawn(async move { node.propose(TallyCommand::Add(1), WAIT_TIMEOUT).await.unwrap() })
+            tokio::spawn(
+                async move { node.propose(TallyCommand::Add(1), WAIT_TIMEOUT).await.unwrap() },
+            )
         })
         .collect();
     let mut answers = Vec::new();
@@ -221,7 +249,10 @@ async fn concurrent_proposals_apply_in_one_order() {
         answers.push(proposal.await.unwrap());
     }
     answers.sort();
-    assert_eq!(answers.iter().map(|(_, sum)| *sum).collect::<Vec<_>>(), (1..=200).collect::<Vec<_>>());
+    assert_eq!(
+        answers.iter().map(|(_, sum)| *sum).collect::<Vec<_>>(),
+        (1..=200).collect::<Vec<_>>()
+    );
     let last = answers.last().unwrap().0;
     assert_eq!(group.wait_for_convergence(last).await.applied, 200);
     wait_for(group.hosts[&leader].node.status(), "the status catches up", |status| {

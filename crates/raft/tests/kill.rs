@@ -51,14 +51,19 @@ impl Drop for KillOnDrop {
     }
 }
 
-/// Starts a child, kills it after `acknowledgements` commits, and returns the last sum that it printed.
+/// Starts a child, kills it after `acknowledgements` commits, and returns the last sum that it
+/// printed.
 fn run_and_kill(dir: &Path, acknowledgements: usize) -> u64 {
     let mut command = Command::new(env::current_exe().unwrap());
-    command.args(["--exact", "kill::child_that_commits", "--ignored", "--nocapture"]).env(DIRECTORY, dir);
+    command
+        .args(["--exact", "kill::child_that_commits", "--ignored", "--nocapture"])
+        .env(DIRECTORY, dir);
     let mut child = KillOnDrop(command.stdout(Stdio::piped()).spawn().unwrap());
     let lines = BufReader::new(child.0.stdout.take().unwrap()).lines();
-    let mut sums = lines.map_while(Result::ok).filter_map(|line| line.strip_prefix("sum ")?.parse().ok());
-    let last_sum = sums.by_ref().take(acknowledgements).last().expect("the child acknowledged nothing");
+    let mut sums =
+        lines.map_while(Result::ok).filter_map(|line| line.strip_prefix("sum ")?.parse().ok());
+    let last_sum =
+        sums.by_ref().take(acknowledgements).last().expect("the child acknowledged nothing");
     child.0.kill().unwrap();
     sums.last().unwrap_or(last_sum)
 }
@@ -78,7 +83,11 @@ async fn no_acknowledged_commit_is_lost_to_sigkill() {
         let node = open(dir.path()).await;
         assert!(node.confirm_leader(CALL_TIMEOUT).await);
         let state = node.state().borrow().clone();
-        assert!(state.sum >= acknowledged, "round {round}: {acknowledged} acknowledged, {} found", state.sum);
+        assert!(
+            state.sum >= acknowledged,
+            "round {round}: {acknowledged} acknowledged, {} found",
+            state.sum
+        );
         assert_eq!(state.sum, state.applied, "round {round}: a commit was applied twice");
         before = state.sum;
         node.shutdown().await;

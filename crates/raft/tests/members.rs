@@ -18,7 +18,9 @@ async fn snapshot_may_exceed_default_message_size() {
         group.commit(TallyCommand::Add(1)).await;
     }
     let status = group
-        .wait_for_status(&leader, "has purged its log", |status| status.purged > Some(model::Revision(20)))
+        .wait_for_status(&leader, "has purged its log", |status| {
+            status.purged > Some(model::Revision(20))
+        })
         .await;
     assert!(status.snapshot >= status.purged);
 
@@ -85,14 +87,16 @@ async fn group_keeps_working_after_voter_replacement() {
     group.start("d").await;
     node.add_learner(id("d"), group.host("d").address, CALL_TIMEOUT).await.unwrap();
     node.set_voters(voters.clone(), CALL_TIMEOUT).await.unwrap();
-    let settled = |status: &raft::RaftStatus| !status.changing && status.voters.keys().eq(voters.iter());
+    let settled =
+        |status: &raft::RaftStatus| !status.changing && status.voters.keys().eq(voters.iter());
     group.wait_for_status(&leader, "has the new voters", settled).await;
 
     group.kill(&removed).await;
     let revision = group.commit(TallyCommand::Add(10)).await;
     assert_eq!(group.wait_for_convergence(revision).await.sum, 11);
-    let status =
-        group.wait_for_status(&id("d"), "votes", |status| status.voters.contains_key(&id("d"))).await;
+    let status = group
+        .wait_for_status(&id("d"), "votes", |status| status.voters.contains_key(&id("d")))
+        .await;
     assert_eq!(status.address(&removed), None);
 
     // Cut off an old voter, so that the quorum depends on the new one.
@@ -110,7 +114,9 @@ async fn lagging_learner_is_removable_but_not_promoted() {
     node.add_learner(id("ghost"), "127.0.0.1:9".parse().unwrap(), CALL_TIMEOUT).await.unwrap();
     let within = Duration::from_millis(300);
     let refused = node.set_voters(ids(["a", "ghost"]), within).await.unwrap_err();
-    assert!(matches!(refused, ChangeError::NotCaughtUp { node, lag: 1.., .. } if node == id("ghost")));
+    assert!(
+        matches!(refused, ChangeError::NotCaughtUp { node, lag: 1.., .. } if node == id("ghost"))
+    );
     assert_eq!(node.status().borrow().voters.len(), 1);
     node.remove_learner(id("ghost"), CALL_TIMEOUT).await.unwrap();
     group
@@ -132,12 +138,20 @@ async fn leadership_is_handed_over_on_request() {
     assert_ne!(new, old);
     assert_eq!(group.leader().await, new);
 
-    let refused = group.hosts[&old].node.propose(TallyCommand::Add(1), CALL_TIMEOUT).await.unwrap_err();
-    assert!(matches!(refused, ProposeError::NotLeader { leader: Some((leader, _)) } if leader == new));
     let refused =
-        group.hosts[&old].node.add_learner(id("d"), "127.0.0.1:9".parse().unwrap(), CALL_TIMEOUT).await;
+        group.hosts[&old].node.propose(TallyCommand::Add(1), CALL_TIMEOUT).await.unwrap_err();
+    assert!(
+        matches!(refused, ProposeError::NotLeader { leader: Some((leader, _)) } if leader == new)
+    );
+    let refused = group.hosts[&old]
+        .node
+        .add_learner(id("d"), "127.0.0.1:9".parse().unwrap(), CALL_TIMEOUT)
+        .await;
     assert!(matches!(refused, Err(ChangeError::Propose(ProposeError::NotLeader { .. }))));
-    assert_eq!(group.hosts[&old].node.transfer_leadership(CALL_TIMEOUT).await, Err(TransferError::NotLeader));
+    assert_eq!(
+        group.hosts[&old].node.transfer_leadership(CALL_TIMEOUT).await,
+        Err(TransferError::NotLeader)
+    );
     let revision = group.commit(TallyCommand::Add(10)).await;
     assert_eq!(group.wait_for_convergence(revision).await.sum, 11);
 }
@@ -165,7 +179,10 @@ async fn shutdown_transfers_leadership_and_unlocks_file() {
     let node = group.hosts[&old].node.clone();
     node.shutdown().await;
     let successor = node.status().borrow().leader.clone();
-    assert!(successor.is_some_and(|successor| successor != old), "shutdown should transfer leadership");
+    assert!(
+        successor.is_some_and(|successor| successor != old),
+        "shutdown should transfer leadership"
+    );
     group
         .wait_for_status(&old, "has stopped", |status| {
             status.role == Role::Stopped && status.failure.is_none()
@@ -210,7 +227,9 @@ async fn add_learner_updates_existing_member_address() {
     let revision = group.commit(TallyCommand::Add(10)).await;
     assert_eq!(group.wait_for_convergence(revision).await.sum, 11);
     let status = group
-        .wait_for_status(&moved, "knows its address", |status| status.address(&moved) == Some(after))
+        .wait_for_status(&moved, "knows its address", |status| {
+            status.address(&moved) == Some(after)
+        })
         .await;
     assert!(status.voters.contains_key(&moved), "moved node should remain a voter");
 }

@@ -56,8 +56,10 @@ async fn stopped_node_returns_unavailable() {
     let group = Group::bootstrapped(["a"]).await;
     group.leader().await;
     group.host("a").node.shutdown().await;
-    let vote = r#"{"vote":{"leader_id":{"term":9,"node_id":"x"},"committed":false},"last_log_id":null}"#;
-    let status = refusal(&group, PeerRequest { payload: vote.as_bytes().to_vec(), ..request() }).await;
+    let vote =
+        r#"{"vote":{"leader_id":{"term":9,"node_id":"x"},"committed":false},"last_log_id":null}"#;
+    let status =
+        refusal(&group, PeerRequest { payload: vote.as_bytes().to_vec(), ..request() }).await;
     assert_eq!(status.code(), Code::Unavailable, "{status}");
 }
 
@@ -81,7 +83,8 @@ const OLDER_VOTE: &str = r#"{"leader_id":{"term":0,"node_id":"x"},"committed":tr
 
 /// A request with one part of an 8-byte snapshot.
 fn part(vote: &str, offset: u64, state: &[u8]) -> PeerRequest {
-    let payload = format!(r#"{{"vote":{vote},"upto":null,"offset_bytes":{offset},"state_bytes":8}}"#);
+    let payload =
+        format!(r#"{{"vote":{vote},"upto":null,"offset_bytes":{offset},"state_bytes":8}}"#);
     let kind = "snapshot_part".to_owned();
     let payload = payload.into_bytes();
     PeerRequest { kind, payload, state: state.to_vec(), ..request() }
@@ -101,10 +104,14 @@ async fn snapshot_parts_check_vote_size_and_checksum() {
     let revision = group.commit(TallyCommand::Add(7)).await;
 
     let deposed = send_part(&group, part(OLDER_VOTE, 0, b"half")).await;
-    assert!(deposed.contains(r#""held_bytes":0"#) && deposed.contains(r#""node_id":"a""#), "{deposed}");
+    assert!(
+        deposed.contains(r#""held_bytes":0"#) && deposed.contains(r#""node_id":"a""#),
+        "{deposed}"
+    );
     let huge = String::from_utf8(part(NEWER_VOTE, 0, b"half").payload).unwrap();
     let huge = huge.replace(r#""state_bytes":8"#, r#""state_bytes":99999999999"#).into_bytes();
-    let status = refusal(&group, PeerRequest { payload: huge, ..part(NEWER_VOTE, 0, b"half") }).await;
+    let status =
+        refusal(&group, PeerRequest { payload: huge, ..part(NEWER_VOTE, 0, b"half") }).await;
     assert!(status.message().contains("larger than any"), "{status}");
     assert!(send_part(&group, part(NEWER_VOTE, 0, b"half")).await.contains(r#""held_bytes":4"#));
     let status = refusal(&group, part(NEWER_VOTE, 4, b"and more")).await;
@@ -129,6 +136,10 @@ async fn snapshot_parts_check_vote_size_and_checksum() {
     assert!(status.message().contains("not as it was sent: 8 bytes with checksum"), "{status}");
     let status = refusal(&group, last_part).await;
     assert!(status.message().contains("are not here"), "{status}");
-    assert_eq!(group.wait_for_convergence(revision).await.sum, 7, "snapshot should not be installed");
+    assert_eq!(
+        group.wait_for_convergence(revision).await.sum,
+        7,
+        "snapshot should not be installed"
+    );
     group.commit(TallyCommand::Add(1)).await;
 }

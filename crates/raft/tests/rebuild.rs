@@ -37,8 +37,15 @@ async fn assert_rebuild_works(mut group: Group, survivor: NodeId, revision: Revi
     let address = "127.0.0.1:9".parse().unwrap();
     for _ in 0..2 {
         // Run it twice, as after an interrupted attempt.
-        raft::create_group(&fresh, &survivor, address, &group.cluster, first_revision, &salvaged.machine)
-            .unwrap();
+        raft::create_group(
+            &fresh,
+            &survivor,
+            address,
+            &group.cluster,
+            first_revision,
+            &salvaged.machine,
+        )
+        .unwrap();
     }
     let options = raft::Options { dir: fresh, ..group.options(survivor.as_str()) };
     group.start_with(options).await;
@@ -93,7 +100,8 @@ async fn salvage_includes_uncommitted_entries() {
     // The entry reaches only the leader's log, so the leader cannot know whether it was replicated.
     let node = group.hosts[&leader].node.clone();
     let before = node.log_position();
-    let proposal = tokio::spawn(async move { node.propose(TallyCommand::Add(10), WAIT_TIMEOUT).await });
+    let proposal =
+        tokio::spawn(async move { node.propose(TallyCommand::Add(10), WAIT_TIMEOUT).await });
     let node = group.hosts[&leader].node.clone();
     crate::common::wait_for(node.status(), "the entry is written", |status| {
         status.last_log > before.map(|position| position.revision)
@@ -101,13 +109,15 @@ async fn salvage_includes_uncommitted_entries() {
     .await;
     proposal.abort();
     group.kill(&leader).await;
-    let salvaged =
-        raft::salvage::<Tally>(&group.dir(leader.as_str()), &leader, &group.cluster).unwrap().unwrap();
-    assert_eq!(salvaged.machine.sum, 11);
-    group.kill(&partitioned).await;
-    let behind = raft::salvage::<Tally>(&group.dir(partitioned.as_str()), &partitioned, &group.cluster)
+    let salvaged = raft::salvage::<Tally>(&group.dir(leader.as_str()), &leader, &group.cluster)
         .unwrap()
         .unwrap();
+    assert_eq!(salvaged.machine.sum, 11);
+    group.kill(&partitioned).await;
+    let behind =
+        raft::salvage::<Tally>(&group.dir(partitioned.as_str()), &partitioned, &group.cluster)
+            .unwrap()
+            .unwrap();
     assert!(behind.position < salvaged.position, "{:?} {:?}", behind.position, salvaged.position);
 }
 

@@ -39,8 +39,8 @@ pub struct Login {
     pub shell: Option<PathBuf>,
 }
 
-/// Resolves `user` and `group`, each a name or a numeric id. The group defaults to the user's primary group, and the
-/// user to the current one. Returns `None` if neither is given.
+/// Resolves `user` and `group`, each a name or a numeric id. The group defaults to the user's
+/// primary group, and the user to the current one. Returns `None` if neither is given.
 ///
 /// # Errors
 /// The user or group does not exist, or this process cannot switch to it.
@@ -51,7 +51,9 @@ pub fn resolve(user: Option<&str>, group: Option<&str>) -> Result<Option<Login>,
     let own = geteuid();
     let found = match user {
         Some(name) => find(name, User::from_name, |number| User::from_uid(Uid::from_raw(number)))?,
-        None => find(&own.to_string(), User::from_name, |number| User::from_uid(Uid::from_raw(number)))?,
+        None => {
+            find(&own.to_string(), User::from_name, |number| User::from_uid(Uid::from_raw(number)))?
+        }
     };
     let uid = match (&found, user) {
         (Some(found), _) => found.uid.as_raw(),
@@ -64,7 +66,8 @@ pub fn resolve(user: Option<&str>, group: Option<&str>) -> Result<Option<Login>,
     };
     let gid = match (group, &found) {
         (Some(name), _) => {
-            let found = find(name, Group::from_name, |number| Group::from_gid(Gid::from_raw(number)))?;
+            let found =
+                find(name, Group::from_name, |number| Group::from_gid(Gid::from_raw(number)))?;
             let number = found.map(|found| found.gid.as_raw()).or_else(|| name.parse().ok());
             number.ok_or_else(|| AccountError::NoGroup { name: name.to_owned() })?
         }
@@ -108,7 +111,8 @@ pub(crate) fn check_can_run_as(account: &Account) -> Result<(), AccountError> {
     Err(AccountError::NotRoot { name, own: format!("{}:{}", geteuid(), getegid()) })
 }
 
-/// Describes the first component of `path` whose mode bits deny `account` execute permission, if any.
+/// Describes the first component of `path` whose mode bits deny `account` execute permission, if
+/// any.
 #[must_use]
 pub fn access_problem(account: &Account, path: &Path) -> Option<String> {
     if account.uid == 0 {
@@ -184,7 +188,9 @@ mod tests {
     #[test]
     fn inaccessible_path_is_reported_with_its_mode() {
         let dir = tempfile::tempdir().unwrap();
-        let set = |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+        let set = |path: &Path, mode| {
+            fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap()
+        };
         let program = dir.path().join("serve");
         fs::write(&program, "").unwrap();
         let other = Account { user: "www".to_owned(), uid: 3_999_999_999, gid: 3_999_999_999 };

@@ -1,7 +1,8 @@
 //! cgroup v2 support: finds the delegated subtree, and creates a cgroup for each program.
 //!
-//! A cgroup contains all processes of a program, even daemonized ones, and limits them together. Its parent must be
-//! delegated to the agent and must not contain processes, so the agent itself runs in a child cgroup.
+//! A cgroup contains all processes of a program, even daemonized ones, and limits them together.
+//! Its parent must be delegated to the agent and must not contain processes, so the agent itself
+//! runs in a child cgroup.
 //!
 //! Out of scope: cgroup v1, and moving other processes between cgroups.
 
@@ -20,9 +21,11 @@ mod group;
 pub(crate) use group::{EnterGuard, Group};
 
 const ADVICE: &str = "run it with the systemd units of packaging/systemd";
-/// If the agent's cgroup has this name, its parent counts as delegated even without systemd's extended attribute.
+/// If the agent's cgroup has this name, its parent counts as delegated even without systemd's
+/// extended attribute.
 const SUBGROUP: &str = "agent";
-/// The cgroup of the unit that holds the services. The units of packaging/systemd use the same path.
+/// The cgroup of the unit that holds the services. The units of packaging/systemd use the same
+/// path.
 const SERVICES_UNIT: &str = "system.slice/deployinator-services.service";
 const MOUNTS: &str = "/proc/self/mountinfo";
 
@@ -100,12 +103,14 @@ impl Delegation {
         let mounts = read(MOUNTS)?;
         let own = read("/proc/self/cgroup")?;
         let mount = mount(&mounts).ok_or(CgroupError::Missing)?;
-        let path = own.lines().find_map(|line| line.strip_prefix("0::")).ok_or(CgroupError::Missing)?;
+        let path =
+            own.lines().find_map(|line| line.strip_prefix("0::")).ok_or(CgroupError::Missing)?;
         Self::from_own_cgroup(&mount, Path::new(path))
     }
 
-    /// Predicts the agent's cgroup from outside the agent. Returns the cgroup of `deployinator-services.service` if it
-    /// exists, and otherwise the one delegated to this process. Read-only.
+    /// Predicts the agent's cgroup from outside the agent. Returns the cgroup of
+    /// `deployinator-services.service` if it exists, and otherwise the one delegated to this
+    /// process. Read-only.
     ///
     /// # Errors
     /// As [`Self::find`].
@@ -114,7 +119,8 @@ impl Delegation {
         from_unit.map_or_else(Self::find, Ok)
     }
 
-    /// The cgroup of [`SERVICES_UNIT`]. Does not check write access: the caller may have fewer rights than the agent.
+    /// The cgroup of [`SERVICES_UNIT`]. Does not check write access: the caller may have fewer
+    /// rights than the agent.
     fn of_services_unit(mount: &Path) -> Option<Self> {
         let base = mount.join(SERVICES_UNIT);
         let controllers = controllers(&base).ok().filter(|found| !found.is_empty())?;
@@ -166,7 +172,10 @@ impl Delegation {
 
 /// Returns the limits that can be enforced, and a warning about the others.
 #[must_use]
-pub fn enforceable(limits: &Limits, lookup: Result<&Delegation, &CgroupError>) -> (Limits, Option<String>) {
+pub fn enforceable(
+    limits: &Limits,
+    lookup: Result<&Delegation, &CgroupError>,
+) -> (Limits, Option<String>) {
     let mut enforced = *limits;
     let mut unenforced = Vec::new();
     let mut why = BTreeSet::new();
@@ -188,7 +197,10 @@ pub fn enforceable(limits: &Limits, lookup: Result<&Delegation, &CgroupError>) -
     }
     let verb = if unenforced.len() == 1 { "is" } else { "are" };
     let why: Vec<String> = why.into_iter().collect();
-    (enforced, Some(format!("{} {verb} not enforced: {}", unenforced.join(" and "), why.join("; "))))
+    (
+        enforced,
+        Some(format!("{} {verb} not enforced: {}", unenforced.join(" and "), why.join("; "))),
+    )
 }
 
 /// Finds the cgroup v2 mount point in `mountinfo`.
@@ -204,14 +216,17 @@ fn mount(mounts: &str) -> Option<PathBuf> {
 fn is_delegated(cgroup: &Path) -> bool {
     ["user.delegate", "trusted.delegate"].iter().any(|name| {
         let mut value = [0; 8];
-        rustix::fs::getxattr(cgroup, *name, &mut value[..]).is_ok_and(|length| &value[..length] == b"1")
+        rustix::fs::getxattr(cgroup, *name, &mut value[..])
+            .is_ok_and(|length| &value[..length] == b"1")
     })
 }
 
 fn controllers(cgroup: &Path) -> Result<BTreeSet<Controller>, CgroupError> {
     let file = cgroup.join("cgroup.controllers");
     let text = fs::read_to_string(&file).map_err(io_error("read", &file))?;
-    let named = |controller: &Controller| text.split_whitespace().any(|word| word == controller.to_string());
+    let named = |controller: &Controller| {
+        text.split_whitespace().any(|word| word == controller.to_string())
+    };
     Ok(Controller::ALL.into_iter().filter(named).collect())
 }
 

@@ -1,4 +1,5 @@
-//! The agent's client for a keeper. It starts the keeper on demand, and retries if the keeper dies during a request.
+//! The agent's client for a keeper. It starts the keeper on demand, and retries if the keeper dies
+//! during a request.
 //!
 //! Requests are fenced and idempotent, so a retry after a lost reply is safe.
 
@@ -33,20 +34,24 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// The keeper's directory, one per service: an absolute path of any length. Created if missing.
+    /// The keeper's directory, one per service: an absolute path of any length. Created if
+    /// missing.
     pub dir: PathBuf,
     /// The command that starts a keeper, including the directory argument.
     pub keeper_command: Vec<OsString>,
-    /// A fallback executable, run with the same arguments if the one in `keeper_command` is missing.
+    /// A fallback executable, run with the same arguments if the one in `keeper_command` is
+    /// missing.
     pub fallback: Option<PathBuf>,
-    /// The executable that `keeper_command` ultimately runs. A keeper that runs a different file, even one from the
-    /// same path, is replaced at the next start of its service. `None` disables this check.
+    /// The executable that `keeper_command` ultimately runs. A keeper that runs a different file,
+    /// even one from the same path, is replaced at the next start of its service. `None`
+    /// disables this check.
     pub program: Option<PathBuf>,
     /// The service's name, for error messages.
     pub service: ServiceName,
     /// The size limit of one attempt's log. A larger log is trimmed to half of the limit.
     pub log_limit_bytes: u64,
-    /// The default open file limit of the keeper and its children. `None` inherits this process's limit.
+    /// The default open file limit of the keeper and its children. `None` inherits this process's
+    /// limit.
     pub open_files: Option<u64>,
 }
 
@@ -65,8 +70,8 @@ impl KeeperClient {
         Self { options: Arc::new(options), starting: Arc::default() }
     }
 
-    /// Stops the service and its migration regardless of their fences, and then the keeper. Meant for teardown; a later
-    /// request starts a new, idle keeper.
+    /// Stops the service and its migration regardless of their fences, and then the keeper. Meant
+    /// for teardown; a later request starts a new, idle keeper.
     pub async fn shut_down(&self, grace: Duration) -> Result<(), SupervisorError> {
         match self.send("shut down", &Request::Quit { grace }, grace + REQUEST_TIMEOUT).await? {
             Reply::Leaving => Ok(()),
@@ -74,8 +79,8 @@ impl KeeperClient {
         }
     }
 
-    /// Asks an idle keeper to exit. Fails with [`SupervisorError::Occupied`] while a process is running, because the
-    /// next keeper could not get the exit code of an adopted process.
+    /// Asks an idle keeper to exit. Fails with [`SupervisorError::Occupied`] while a process is
+    /// running, because the next keeper could not get the exit code of an adopted process.
     pub async fn retire(&self) -> Result<(), SupervisorError> {
         match self.send("retire", &Request::Retire, REQUEST_TIMEOUT).await? {
             Reply::Leaving => Ok(()),
@@ -95,7 +100,8 @@ impl KeeperClient {
         }
     }
 
-    /// Converts the reply to a start request. If an older keeper does not support the request, the fault has `kind`.
+    /// Converts the reply to a start request. If an older keeper does not support the request, the
+    /// fault has `kind`.
     fn start_result(
         &self,
         attempted: &str,
@@ -109,7 +115,11 @@ impl KeeperClient {
                     "the supervisor is from an earlier build and does not support this configuration; it is replaced at the next start of the service: deployinator restart {}",
                     self.options.service
                 );
-                Err(self.fault(kind, attempted, io::Error::new(io::ErrorKind::Unsupported, problem)))
+                Err(self.fault(
+                    kind,
+                    attempted,
+                    io::Error::new(io::ErrorKind::Unsupported, problem),
+                ))
             }
             reply => Err(self.reply_error(attempted, reply)),
         }
@@ -131,7 +141,9 @@ impl KeeperClient {
                     return Err(self.fault(FaultKind::Permanent, attempted, source));
                 }
                 Ok(Err(CallError::Transient(source))) => source,
-                Err(_) => io::Error::new(io::ErrorKind::TimedOut, format!("no answer within {limit:?}")),
+                Err(_) => {
+                    io::Error::new(io::ErrorKind::TimedOut, format!("no answer within {limit:?}"))
+                }
             };
             if Instant::now() + RETRY_INTERVAL >= deadline {
                 return Err(self.fault(FaultKind::Transient, attempted, source));
@@ -140,7 +152,8 @@ impl KeeperClient {
         }
     }
 
-    /// Makes one attempt. A failure to spawn is not retried, because spawning has its own timeout and error message.
+    /// Makes one attempt. A failure to spawn is not retried, because spawning has its own timeout
+    /// and error message.
     async fn send_once(&self, request: &Request) -> Result<Reply, CallError> {
         let stream = match call::connect(&self.options.dir).await {
             Ok(stream) => stream,
@@ -151,8 +164,12 @@ impl KeeperClient {
     }
 
     fn fault(&self, kind: FaultKind, attempted: &str, source: io::Error) -> SupervisorError {
-        Fault::new(kind, format!("{attempted} through the supervisor of {}", self.options.service), source)
-            .into()
+        Fault::new(
+            kind,
+            format!("{attempted} through the supervisor of {}", self.options.service),
+            source,
+        )
+        .into()
     }
 
     fn reply_error(&self, attempted: &str, reply: Reply) -> SupervisorError {
@@ -160,7 +177,8 @@ impl KeeperClient {
             Reply::Stale { offered, newest } => SupervisorError::Stale { offered, newest },
             Reply::Occupied { release, fence } => SupervisorError::Occupied { release, fence },
             Reply::Exec { program, os_error, problem } => {
-                let source = os_error.map_or_else(|| io::Error::other(problem), io::Error::from_raw_os_error);
+                let source = os_error
+                    .map_or_else(|| io::Error::other(problem), io::Error::from_raw_os_error);
                 SupervisorError::Exec { program, source }
             }
             Reply::Fault { permanent, attempted, problem } => {
@@ -186,7 +204,11 @@ impl Supervisor for KeeperClient {
         let request = Request::Changed { seen, wait: LONG_POLL_TIMEOUT };
         loop {
             let observation = self
-                .send_and_observe("wait for a change", &request, LONG_POLL_TIMEOUT + REQUEST_TIMEOUT)
+                .send_and_observe(
+                    "wait for a change",
+                    &request,
+                    LONG_POLL_TIMEOUT + REQUEST_TIMEOUT,
+                )
                 .await?;
             if observation.change_count > seen {
                 return Ok(observation);
@@ -197,17 +219,27 @@ impl Supervisor for KeeperClient {
     async fn start(&self, launch: &Launch) -> Result<Observation, SupervisorError> {
         self.replace_keeper().await;
         let reply = self.send_start("start", &Request::start(launch)).await?;
-        // Transient: only a running migration can block the keeper's replacement, and it will finish.
+        // Transient: only a running migration can block the keeper's replacement, and it will
+        // finish.
         self.start_result("start", reply, FaultKind::Transient)
     }
 
-    async fn keep_running(&self, fence: Fence, auto_restart: bool) -> Result<Observation, SupervisorError> {
-        self.send_and_observe("keep running", &Request::KeepRunning { fence, auto_restart }, REQUEST_TIMEOUT)
-            .await
+    async fn keep_running(
+        &self,
+        fence: Fence,
+        auto_restart: bool,
+    ) -> Result<Observation, SupervisorError> {
+        self.send_and_observe(
+            "keep running",
+            &Request::KeepRunning { fence, auto_restart },
+            REQUEST_TIMEOUT,
+        )
+        .await
     }
 
     async fn stop(&self, fence: Fence, grace: Duration) -> Result<Observation, SupervisorError> {
-        self.send_and_observe("stop", &Request::Stop { fence, grace }, grace + REQUEST_TIMEOUT).await
+        self.send_and_observe("stop", &Request::Stop { fence, grace }, grace + REQUEST_TIMEOUT)
+            .await
     }
 
     async fn close_socket(&self) {
@@ -219,7 +251,8 @@ impl Supervisor for KeeperClient {
     }
 
     async fn rescue(&self, launch: &Launch) -> Result<Observation, SupervisorError> {
-        self.send_and_observe("start", &Request::Rescue(Box::new(launch.clone())), REQUEST_TIMEOUT).await
+        self.send_and_observe("start", &Request::Rescue(Box::new(launch.clone())), REQUEST_TIMEOUT)
+            .await
     }
 
     async fn migrate(&self, launch: &Launch) -> Result<Observation, SupervisorError> {
@@ -231,7 +264,11 @@ impl Supervisor for KeeperClient {
         self.start_result("migrate", reply, FaultKind::Permanent)
     }
 
-    async fn stop_migration(&self, fence: Fence, grace: Duration) -> Result<Observation, SupervisorError> {
+    async fn stop_migration(
+        &self,
+        fence: Fence,
+        grace: Duration,
+    ) -> Result<Observation, SupervisorError> {
         self.send_and_observe(
             "stop the migration",
             &Request::StopMigration { fence, grace },
@@ -240,8 +277,16 @@ impl Supervisor for KeeperClient {
         .await
     }
 
-    async fn tail(&self, fence: Fence, migration: bool, limit: usize) -> Result<String, SupervisorError> {
-        match self.send("read the log", &Request::Tail { fence, migration, limit }, REQUEST_TIMEOUT).await? {
+    async fn tail(
+        &self,
+        fence: Fence,
+        migration: bool,
+        limit: usize,
+    ) -> Result<String, SupervisorError> {
+        match self
+            .send("read the log", &Request::Tail { fence, migration, limit }, REQUEST_TIMEOUT)
+            .await?
+        {
             Reply::Tail(text) => Ok(text),
             reply => Err(self.reply_error("read the log", reply)),
         }

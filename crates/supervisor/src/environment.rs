@@ -7,7 +7,8 @@
 //! NAME="the same, but \\ escapes \" \\ ` and $"
 //! ```
 //!
-//! Unlike systemd, this parser rejects a malformed line instead of skipping it. Out of scope: variable expansion.
+//! Unlike systemd, this parser rejects a malformed line instead of skipping it. Out of scope:
+//! variable expansion.
 
 use std::{
     collections::BTreeMap,
@@ -39,7 +40,8 @@ pub enum EnvironmentError {
     },
 }
 
-/// Reads and merges the files; later ones take precedence. An optional file may be missing, but not malformed.
+/// Reads and merges the files; later ones take precedence. An optional file may be missing, but not
+/// malformed.
 ///
 /// # Errors
 /// A file cannot be read or parsed.
@@ -52,7 +54,8 @@ pub fn read(files: &[EnvironmentFile]) -> Result<BTreeMap<String, String>, Envir
             Err(source) => return Err(EnvironmentError::Read { path: path.clone(), source }),
         };
         let parsed = parse(&text);
-        let line_error = |(line, problem)| EnvironmentError::Line { path: path.clone(), line, problem };
+        let line_error =
+            |(line, problem)| EnvironmentError::Line { path: path.clone(), line, problem };
         variables.extend(parsed.map_err(line_error)?);
     }
     Ok(variables)
@@ -76,8 +79,8 @@ fn read_text(path: &Path) -> io::Result<String> {
 /// A line number and an error message.
 type ParseError = (usize, String);
 
-/// The line and name of each variable whose value includes what `.env` files treat as a comment. A malformed file has
-/// none, because [`read`] rejects it.
+/// The line and name of each variable whose value includes what `.env` files treat as a comment. A
+/// malformed file has none, because [`read`] rejects it.
 #[must_use]
 pub fn trailing_comments(text: &str) -> Vec<(usize, String)> {
     let mut reader = Reader::new(text);
@@ -126,7 +129,10 @@ impl<'a> Reader<'a> {
             match self.next() {
                 Some('=') => break,
                 Some('\n') | None => {
-                    return Err((line, "has no `=`; write NAME=VALUE, or # before a comment".to_owned()));
+                    return Err((
+                        line,
+                        "has no `=`; write NAME=VALUE, or # before a comment".to_owned(),
+                    ));
                 }
                 Some(c) => name.push(c),
             }
@@ -141,7 +147,8 @@ impl<'a> Reader<'a> {
     }
 
     fn value(&mut self, name: &str, line: usize) -> Result<String, ParseError> {
-        let spaces = iter::from_fn(|| self.rest.next_if(|&c| c.is_whitespace() && c != '\n')).count();
+        let spaces =
+            iter::from_fn(|| self.rest.next_if(|&c| c.is_whitespace() && c != '\n')).count();
         match self.rest.peek() {
             Some(&quote @ ('\'' | '"')) => {
                 self.next();
@@ -159,8 +166,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Parses an unquoted value up to the end of the line. Trailing whitespace is dropped unless it is escaped.
-    /// Also returns whether a `#` follows whitespace.
+    /// Parses an unquoted value up to the end of the line. Trailing whitespace is dropped unless it
+    /// is escaped. Also returns whether a `#` follows whitespace.
     fn unquoted(&mut self, mut follows_space: bool) -> (String, bool) {
         let mut value = String::new();
         let mut trimmed_len = 0;
@@ -219,7 +226,10 @@ impl<'a> Reader<'a> {
                     ));
                 }
                 _ => {
-                    return Err((line, "has text after the closing quote; quote the whole value".to_owned()));
+                    return Err((
+                        line,
+                        "has text after the closing quote; quote the whole value".to_owned(),
+                    ));
                 }
             }
         }

@@ -1,7 +1,9 @@
-//! The guard process, which activates a system release and rolls it back on failure, and the agent's interface to it.
+//! The guard process, which activates a system release and rolls it back on failure, and the
+//! agent's interface to it.
 //!
-//! [`model::system::guard::Guard`] makes the decisions; this module persists its state and performs its actions. The
-//! guard and the agent share only the files in `STATE_DIR/system`, called `dir` here. All functions block.
+//! [`model::system::guard::Guard`] makes the decisions; this module persists its state and performs
+//! its actions. The guard and the agent share only the files in `STATE_DIR/system`, called `dir`
+//! here. All functions block.
 
 mod actions;
 pub mod boot;
@@ -56,5 +58,7 @@ fn log_failure<T>(result: io::Result<T>) -> Option<T> {
 
 /// Adds the operation and the path to an error.
 fn cannot(verb: &str, path: impl AsRef<Path>) -> impl FnOnce(io::Error) -> io::Error {
-    move |error| io::Error::new(error.kind(), format!("cannot {verb} {}: {error}", path.as_ref().display()))
+    move |error| {
+        io::Error::new(error.kind(), format!("cannot {verb} {}: {error}", path.as_ref().display()))
+    }
 }

@@ -1,6 +1,7 @@
 //! A minimal init for containers: it reaps orphans, forwards signals and keeps the agent running.
 //!
-//! When PID 1 exits, the kernel kills every other process. With the agent as PID 1, services could not outlive it.
+//! When PID 1 exits, the kernel kills every other process. With the agent as PID 1, services could
+//! not outlive it.
 
 use std::{
     ffi::OsString,
@@ -26,18 +27,29 @@ const EXIT_USAGE: u8 = 64;
 const MIN_BACKOFF: Duration = Duration::from_millis(250);
 /// The maximum restart delay. The backoff resets once the agent has run for this long.
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
-/// The handled signals, by priority. Ctrl-C also stops the agent, whose exit must not be mistaken for a crash.
-const SIGNALS: [Signal; 7] =
-    [Signal::TERM, Signal::INT, Signal::CHILD, Signal::HUP, Signal::QUIT, Signal::USR1, Signal::USR2];
+/// The handled signals, by priority. Ctrl-C also stops the agent, whose exit must not be mistaken
+/// for a crash.
+const SIGNALS: [Signal; 7] = [
+    Signal::TERM,
+    Signal::INT,
+    Signal::CHILD,
+    Signal::HUP,
+    Signal::QUIT,
+    Signal::USR1,
+    Signal::USR2,
+];
 
-/// Runs the agent, `program`, until SIGTERM or SIGINT, and then stops all processes. Returns the exit code.
+/// Runs the agent, `program`, until SIGTERM or SIGINT, and then stops all processes. Returns the
+/// exit code.
 pub fn run(program: &Path, arguments: &[OsString]) -> io::Result<u8> {
     if std::process::id() != 1 {
         log("must run as PID 1; make it the container's entry point, or use `deployinatord run`");
         return Ok(EXIT_USAGE);
     }
     if !fs::read_link("/proc/self").is_ok_and(|target| target == Path::new("1")) {
-        log("/proc is missing or belongs to another PID namespace; run `mount -t proc proc /proc` first");
+        log(
+            "/proc is missing or belongs to another PID namespace; run `mount -t proc proc /proc` first",
+        );
         return Ok(EXIT_USAGE);
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -46,7 +58,8 @@ pub fn run(program: &Path, arguments: &[OsString]) -> io::Result<u8> {
     Ok(code)
 }
 
-/// Keeps the agent running until shutdown. Returns the agent's pid, if it is still running, and the exit code.
+/// Keeps the agent running until shutdown. Returns the agent's pid, if it is still running, and the
+/// exit code.
 async fn supervise(program: &Path, arguments: &[OsString]) -> io::Result<(Option<Pid>, u8)> {
     let mut signals = Signals::listen()?;
     let mut agent = Some(spawn(program, arguments)?);
@@ -99,15 +112,17 @@ struct Signals(Vec<(Signal, unix::Signal)>);
 
 impl Signals {
     fn listen() -> io::Result<Self> {
-        let listen = |signal: Signal| Ok((signal, unix::signal(SignalKind::from_raw(signal.as_raw()))?));
+        let listen =
+            |signal: Signal| Ok((signal, unix::signal(SignalKind::from_raw(signal.as_raw()))?));
         SIGNALS.into_iter().map(listen).collect::<io::Result<_>>().map(Self)
     }
 
     async fn next(&mut self) -> Signal {
         std::future::poll_fn(|context| {
             let mut streams = self.0.iter_mut();
-            let received =
-                streams.find_map(|(signal, stream)| stream.poll_recv(context).is_ready().then_some(*signal));
+            let received = streams.find_map(|(signal, stream)| {
+                stream.poll_recv(context).is_ready().then_some(*signal)
+            });
             received.map_or(Poll::Pending, Poll::Ready)
         })
         .await
@@ -117,7 +132,9 @@ impl Signals {
 fn spawn(program: &Path, arguments: &[OsString]) -> io::Result<Pid> {
     match Command::new(program).args(arguments).spawn() {
         Ok(child) => Ok(Pid::from_child(&child)),
-        Err(error) => Err(io::Error::new(error.kind(), format!("run {}: {error}", program.display()))),
+        Err(error) => {
+            Err(io::Error::new(error.kind(), format!("run {}: {error}", program.display())))
+        }
     }
 }
 

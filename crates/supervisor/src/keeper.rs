@@ -1,9 +1,11 @@
 //! The keeper: a small process that starts, monitors and stops one service, and outlives the agent.
 //!
-//! Guarantees: each directory has at most one keeper. A program's fence is persisted before the program starts, except
-//! for rescues and automatic restarts. The service keeps running if the keeper dies; SIGTERM stops only the keeper.
+//! Guarantees: each directory has at most one keeper. A program's fence is persisted before the
+//! program starts, except for rescues and automatic restarts. The service keeps running if the
+//! keeper dies; SIGTERM stops only the keeper.
 //!
-//! Out of scope: long-lived threads, and configuration files. All input comes from requests or from the record.
+//! Out of scope: long-lived threads, and configuration files. All input comes from requests or from
+//! the record.
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions, Permissions},
@@ -77,9 +79,11 @@ pub enum KeeperError {
     Events(#[source] io::Error),
 }
 
-/// Runs the keeper in `dir` until it is asked to quit, receives SIGTERM, or has been idle for a minute.
+/// Runs the keeper in `dir` until it is asked to quit, receives SIGTERM, or has been idle for a
+/// minute.
 ///
-/// Call this first, in a dedicated process: it starts a new session, closes inherited descriptors and reaps all children.
+/// Call this first, in a dedicated process: it starts a new session, closes inherited descriptors
+/// and reaps all children.
 pub fn run(dir: &Path) -> Result<(), KeeperError> {
     inheritance::detach().map_err(KeeperError::Detach)?;
     let dir_error = |source| KeeperError::Directory { path: dir.to_owned(), source };
@@ -87,8 +91,10 @@ pub fn run(dir: &Path) -> Result<(), KeeperError> {
     DirBuilder::new().recursive(true).mode(0o700).create(&dir).map_err(dir_error)?;
     fs::set_permissions(&dir, Permissions::from_mode(0o700)).map_err(dir_error)?;
     let lock = lock_dir(&dir)?;
-    let runtime =
-        tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(KeeperError::Events)?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(KeeperError::Events)?;
     runtime.block_on(event_loop(&dir, &lock))
 }
 
@@ -102,11 +108,16 @@ fn lock_dir(dir: &Path) -> Result<File, KeeperError> {
     loop {
         match file.try_lock() {
             Ok(()) => return Ok(file),
-            // If the lock holder is not listening, it is an exiting keeper or a child that is about to exec.
-            Err(fs::TryLockError::WouldBlock) if Instant::now() < deadline && !is_listening(dir) => {
+            // If the lock holder is not listening, it is an exiting keeper or a child that is about
+            // to exec.
+            Err(fs::TryLockError::WouldBlock)
+                if Instant::now() < deadline && !is_listening(dir) =>
+            {
                 std::thread::sleep(Duration::from_millis(20));
             }
-            Err(fs::TryLockError::WouldBlock) => return Err(KeeperError::Locked { path: dir.to_owned() }),
+            Err(fs::TryLockError::WouldBlock) => {
+                return Err(KeeperError::Locked { path: dir.to_owned() });
+            }
             Err(fs::TryLockError::Error(source)) => return Err(dir_error(source)),
         }
     }
@@ -133,7 +144,8 @@ async fn event_loop(dir: &Path, lock: &File) -> Result<(), KeeperError> {
     while !keeper.is_done() {
         tokio::select! {
             _ = terminated.recv() => {
-                // Record pending notifications for the next keeper. Pending requests are dropped; clients retry them.
+                // Record pending notifications for the next keeper. Pending requests are dropped;
+                // clients retry them.
                 while let Ok(event) = event_queue.try_recv() {
                     if matches!(event, Event::Notified { .. }) {
                         keeper.handle(event).await;
@@ -160,7 +172,8 @@ async fn event_loop(dir: &Path, lock: &File) -> Result<(), KeeperError> {
                 tracing::warn!(path = %control_socket.path().display(), "the socket was removed; recreating it");
                 keeper.watch_removal(&control_socket.path());
                 server_task.abort();
-                server_task = tokio::spawn(server::serve(listener, handler.clone(), clients.clone()));
+                server_task =
+                    tokio::spawn(server::serve(listener, handler.clone(), clients.clone()));
             }
             Err(error) => tracing::warn!(%error, "failed to recreate the socket"),
         }
@@ -176,7 +189,10 @@ async fn event_loop(dir: &Path, lock: &File) -> Result<(), KeeperError> {
 }
 
 /// Registers a file descriptor with the runtime.
-#[expect(deprecated, reason = "the replacement is unsafe; an OwnedFd already meets its safety requirements")]
+#[expect(
+    deprecated,
+    reason = "the replacement is unsafe; an OwnedFd already meets its safety requirements"
+)]
 pub(crate) fn watch_fd(fd: OwnedFd, interest: Interest) -> io::Result<AsyncFd<OwnedFd>> {
     AsyncFd::with_interest(fd, interest)
 }

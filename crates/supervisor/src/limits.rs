@@ -1,8 +1,9 @@
 //! Applies resource limits (rlimits) to a program.
 //!
-//! A child inherits its parent's limits, so the keeper applies them to itself during the spawn, and restores its own
-//! afterwards. Lowering a hard limit is irreversible without `CAP_SYS_RESOURCE`. In that case the keeper changes only
-//! its soft limits, and lowers the child's hard limits after the spawn.
+//! A child inherits its parent's limits, so the keeper applies them to itself during the spawn, and
+//! restores its own afterwards. Lowering a hard limit is irreversible without `CAP_SYS_RESOURCE`.
+//! In that case the keeper changes only its soft limits, and lowers the child's hard limits after
+//! the spawn.
 
 use std::io;
 
@@ -16,9 +17,12 @@ use crate::account;
 
 /// The limits that a child must inherit, with their configuration keys.
 fn inherited(limits: &Limits) -> impl Iterator<Item = (&'static str, Resource, u64)> {
-    [("open_files", Resource::Nofile, limits.open_files), ("core_bytes", Resource::Core, limits.core_bytes)]
-        .into_iter()
-        .filter_map(|(name, resource, value)| Some((name, resource, value?)))
+    [
+        ("open_files", Resource::Nofile, limits.open_files),
+        ("core_bytes", Resource::Core, limits.core_bytes),
+    ]
+    .into_iter()
+    .filter_map(|(name, resource, value)| Some((name, resource, value?)))
 }
 
 /// The limit that can be set after the child has started.
@@ -40,15 +44,17 @@ pub fn obstacle(limits: &Limits, account: Option<&Account>) -> Option<String> {
     if may_raise() {
         return None;
     }
-    let requested =
-        inherited(limits).chain(limits.processes.map(|value| ("processes", Resource::Nproc, value)));
+    let requested = inherited(limits)
+        .chain(limits.processes.map(|value| ("processes", Resource::Nproc, value)));
     let excessive = requested.filter_map(|(name, resource, value)| {
         let max = getrlimit(resource).maximum.filter(|max| *max < value)?;
         Some(format!("limits.{name} = {value} is more than the {max} that the agent itself is allowed; raise its own limit"))
     });
-    let other_user = limits.processes.filter(|_| account.is_some_and(|account| !account::is_own(account)));
+    let other_user =
+        limits.processes.filter(|_| account.is_some_and(|account| !account::is_own(account)));
     let other_user = other_user.map(|_| {
-        "limits.processes of another user cannot be set by an agent that lacks CAP_SYS_RESOURCE".to_owned()
+        "limits.processes of another user cannot be set by an agent that lacks CAP_SYS_RESOURCE"
+            .to_owned()
     });
     excessive.chain(other_user).next()
 }
@@ -88,8 +94,13 @@ impl Drop for LimitsGuard {
     }
 }
 
-/// Sets the remaining limits on a running child. `RLIMIT_NPROC` is skipped if a cgroup already limits its processes.
-pub(crate) fn apply_to_child(limits: &Limits, child: u32, cgroup_limits_pids: bool) -> io::Result<()> {
+/// Sets the remaining limits on a running child. `RLIMIT_NPROC` is skipped if a cgroup already
+/// limits its processes.
+pub(crate) fn apply_to_child(
+    limits: &Limits,
+    child: u32,
+    cgroup_limits_pids: bool,
+) -> io::Result<()> {
     let child = Pid::from_raw(child.cast_signed());
     if let Some((resource, value)) = deferred(limits).filter(|_| !cgroup_limits_pids) {
         prlimit(child, resource, Rlimit { current: Some(value), maximum: Some(value) })?;

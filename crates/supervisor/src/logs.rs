@@ -1,7 +1,9 @@
-//! Program logs: one size-limited file per fence and attempt, to which the program or its container's init appends.
+//! Program logs: one size-limited file per fence and attempt, to which the program or its
+//! container's init appends.
 //!
-//! Guarantees: the keeper reads no pipe, so a slow or dead keeper never affects a writer. Trimming preserves byte offsets. A
-//! file can exceed its limit only by the amount written between two polls.
+//! Guarantees: the keeper reads no pipe, so a slow or dead keeper never affects a writer. Trimming
+//! preserves byte offsets. A file can exceed its limit only by the amount written between two
+//! polls.
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions},
@@ -177,7 +179,8 @@ impl Logs {
         Ok(files(&self.dir)?.last().map_or(0, |file| file.number))
     }
 
-    /// Creates a log file in append mode. `number` must increase across all fences and both writers.
+    /// Creates a log file in append mode. `number` must increase across all fences and both
+    /// writers.
     pub(crate) fn create(
         &self,
         writer: Writer,
@@ -193,12 +196,18 @@ impl Logs {
         let label = Label { release: release.clone(), restored, task: task.map(str::to_owned) };
         let label = serde_json::to_vec(&label)?;
         let label_file = retry(&file.path, || {
-            OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(file.label_path())
+            OpenOptions::new()
+                .write(true)
+                .create(true)
+                .truncate(true)
+                .mode(0o600)
+                .open(file.label_path())
         })?;
         retry(&file.path, || label_file.write_all_at(&label, 0))?;
         self.release_log_space(writer)?;
-        let log =
-            retry(&file.path, || OpenOptions::new().append(true).create(true).mode(0o600).open(&file.path))?;
+        let log = retry(&file.path, || {
+            OpenOptions::new().append(true).create(true).mode(0o600).open(&file.path)
+        })?;
         self.prune(writer)?;
         Ok(log)
     }
@@ -213,13 +222,17 @@ impl Logs {
         Some(files(&self.dir).ok()?.into_iter().rfind(|file| file.writer == writer)?.path)
     }
 
-    /// Whether `release` differs from the first one started under `fence`, which means that the host has reverted.
+    /// Whether `release` differs from the first one started under `fence`, which means that the
+    /// host has reverted.
     fn is_restored(&self, fence: Fence, release: &ReleaseId) -> io::Result<bool> {
         let files = files(&self.dir)?;
-        let latest = files.iter().rev().find(|file| file.writer == Writer::Service && file.fence == fence);
-        // A fence has at most two releases, so `restored` flips whenever the release changes. The latest label is
-        // therefore enough, even after older logs have been pruned.
-        Ok(latest.and_then(LogFile::label).is_some_and(|last| last.restored != (last.release != *release)))
+        let latest =
+            files.iter().rev().find(|file| file.writer == Writer::Service && file.fence == fence);
+        // A fence has at most two releases, so `restored` flips whenever the release changes. The
+        // latest label is therefore enough, even after older logs have been pruned.
+        Ok(latest
+            .and_then(LogFile::label)
+            .is_some_and(|last| last.restored != (last.release != *release)))
     }
 
     /// Preallocates disk space for the program's latest log.
@@ -254,7 +267,8 @@ impl Logs {
         Ok(())
     }
 
-    /// The last `limit` bytes that were written under `fence`, over all its attempts, from the start of a line.
+    /// The last `limit` bytes that were written under `fence`, over all its attempts, from the
+    /// start of a line.
     pub(crate) fn tail(&self, writer: Writer, fence: Fence, limit: usize) -> io::Result<String> {
         let limit = limit.min(TAIL_LIMIT_BYTES);
         let mut bytes = Vec::new();
@@ -287,7 +301,8 @@ fn read_tail(path: &Path, limit: usize) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Decodes a tail. If it exceeds `limit`, the result starts at the first complete line, if there is one.
+/// Decodes a tail. If it exceeds `limit`, the result starts at the first complete line, if there is
+/// one.
 fn decode_tail(bytes: &[u8], limit: usize) -> String {
     let from = if bytes.len() <= limit {
         0

@@ -1,19 +1,26 @@
-//! Measures the memory of a service's instance. The keeper is not involved, so its version does not matter.
+//! Measures the memory of a service's instance. The keeper is not involved, so its version does not
+//! matter.
 //!
-//! Anonymous and shared memory count. Cached files do not, because the kernel drops them when memory is short.
+//! Anonymous and shared memory count. Cached files do not, because the kernel drops them when
+//! memory is short.
 
 use std::{fs, path::Path};
 
 use crate::{cgroup, processes};
 
-/// The memory in bytes of all processes of the instance whose main process is `pid`. `None` if that has exited.
+/// The memory in bytes of all processes of the instance whose main process is `pid`. `None` if that
+/// has exited.
 ///
-/// Without a cgroup, the kernel walks the page tables, which blocks for some milliseconds per gigabyte.
+/// Without a cgroup, the kernel walks the page tables, which blocks for some milliseconds per
+/// gigabyte.
 #[must_use]
 pub fn of_instance(pid: u32) -> Option<u64> {
     let in_cgroup = cgroup::of_service(pid).and_then(|dir| of_cgroup(&dir));
     in_cgroup.or_else(|| {
-        processes::instance_processes(pid)?.into_iter().filter_map(of_process).reduce(u64::saturating_add)
+        processes::instance_processes(pid)?
+            .into_iter()
+            .filter_map(of_process)
+            .reduce(u64::saturating_add)
     })
 }
 
@@ -22,7 +29,8 @@ fn of_cgroup(dir: &Path) -> Option<u64> {
 }
 
 fn of_process(pid: u32) -> Option<u64> {
-    // Proportional sizes count the pages that forked workers share only once, but need the right to trace the process.
+    // Proportional sizes count the pages that forked workers share only once, but need the right to
+    // trace the process.
     let kibibytes = sum_fields(format!("/proc/{pid}/smaps_rollup"), ["Pss_Anon:", "Pss_Shmem:"])
         .or_else(|| sum_fields(format!("/proc/{pid}/status"), ["RssAnon:", "RssShmem:"]))?;
     Some(kibibytes * 1024)
@@ -46,8 +54,11 @@ mod tests {
     fn cgroup_memory_excludes_cached_files() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(of_cgroup(dir.path()), None, "the memory controller is off");
-        fs::write(dir.path().join("memory.stat"), "anon_thp 7\nanon 4096\nfile 900000\nshmem 8192\n")
-            .unwrap();
+        fs::write(
+            dir.path().join("memory.stat"),
+            "anon_thp 7\nanon 4096\nfile 900000\nshmem 8192\n",
+        )
+        .unwrap();
         assert_eq!(of_cgroup(dir.path()), Some(12_288));
     }
 

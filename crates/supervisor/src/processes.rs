@@ -41,7 +41,8 @@ impl Stat {
     }
 }
 
-/// The variable with which tests override the boot id to simulate a reboot. Ignored in release builds.
+/// The variable with which tests override the boot id to simulate a reboot. Ignored in release
+/// builds.
 pub(crate) const BOOT_ID_OVERRIDE: &str = "DEPLOYINATOR_BOOT_ID";
 
 pub(crate) fn boot_id() -> io::Result<String> {
@@ -59,12 +60,15 @@ pub(crate) fn stat(pid: u32) -> io::Result<Option<Stat>> {
     let Some(length) = none_if_exited(read)? else { return Ok(None) };
     match parse(pid, &String::from_utf8_lossy(&line[..length])) {
         Some((stat, is_dead)) => Ok((!is_dead).then_some(stat)),
-        None => Err(io::Error::new(io::ErrorKind::InvalidData, format!("/proc/{pid}/stat cannot be parsed"))),
+        None => Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!("/proc/{pid}/stat cannot be parsed"),
+        )),
     }
 }
 
-/// Parses a stat line, and also returns whether the process is dead. The name is arbitrary, so fields start after the
-/// last `)`.
+/// Parses a stat line, and also returns whether the process is dead. The name is arbitrary, so
+/// fields start after the last `)`.
 fn parse(pid: u32, line: &str) -> Option<(Stat, bool)> {
     let (_, rest) = line.rsplit_once(')')?;
     let fields: Vec<&str> = rest.split_ascii_whitespace().collect();
@@ -86,7 +90,10 @@ pub(crate) fn identify(pid: u32) -> io::Result<Identity> {
     let line = fs::read(format!("/proc/{pid}/stat"))?;
     match parse(pid, &String::from_utf8_lossy(&line)) {
         Some((stat, _)) => Ok(stat.identity()),
-        None => Err(io::Error::new(io::ErrorKind::InvalidData, format!("/proc/{pid}/stat cannot be parsed"))),
+        None => Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!("/proc/{pid}/stat cannot be parsed"),
+        )),
     }
 }
 
@@ -94,17 +101,20 @@ pub(crate) fn identify(pid: u32) -> io::Result<Identity> {
 pub(crate) fn all() -> io::Result<Vec<Stat>> {
     let mut found = Vec::new();
     for entry in fs::read_dir("/proc")? {
-        let Some(pid) = entry?.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
+        let Some(pid) = entry?.file_name().to_str().and_then(|name| name.parse().ok()) else {
+            continue;
+        };
         found.extend(stat(pid)?);
     }
     Ok(found)
 }
 
-/// All live descendants of this process, which must be a subreaper and must not reap concurrently. This avoids scanning
-/// the whole host. Falls back to [`all`] if the kernel does not list children, or if new orphans keep appearing.
+/// All live descendants of this process, which must be a subreaper and must not reap concurrently.
+/// This avoids scanning the whole host. Falls back to [`all`] if the kernel does not list children,
+/// or if new orphans keep appearing.
 ///
-/// The kernel's list can skip a child while a sibling is being reaped. Without a cgroup, a skipped child that has left
-/// the process group does not receive the stop signal.
+/// The kernel's list can skip a child while a sibling is being reaped. Without a cgroup, a skipped
+/// child that has left the process group does not receive the stop signal.
 pub(crate) fn descendants() -> io::Result<Vec<Stat>> {
     if !Path::new("/proc/thread-self/children").exists() {
         return all();
@@ -112,7 +122,8 @@ pub(crate) fn descendants() -> io::Result<Vec<Stat>> {
     let mut found = Vec::new();
     let mut seen = BTreeSet::new();
     for _ in 0..PASSES_LIMIT {
-        // Repeat, because the children of a process that exits during the scan are reparented to this one.
+        // Repeat, because the children of a process that exits during the scan are reparented to
+        // this one.
         let mut next = children(std::process::id())?;
         next.retain(|pid| !seen.contains(pid));
         if next.is_empty() {
@@ -130,10 +141,12 @@ pub(crate) fn descendants() -> io::Result<Vec<Stat>> {
 
 /// The children of all threads of a process, including zombies.
 pub(crate) fn children(pid: u32) -> io::Result<Vec<u32>> {
-    let threads = fs::read_dir(format!("/proc/{pid}/task")).and_then(Iterator::collect::<io::Result<Vec<_>>>);
+    let threads =
+        fs::read_dir(format!("/proc/{pid}/task")).and_then(Iterator::collect::<io::Result<Vec<_>>>);
     let mut found = Vec::new();
     for thread in none_if_exited(threads)?.unwrap_or_default() {
-        let listed = none_if_exited(fs::read_to_string(thread.path().join("children")))?.unwrap_or_default();
+        let listed =
+            none_if_exited(fs::read_to_string(thread.path().join("children")))?.unwrap_or_default();
         found.extend(listed.split_ascii_whitespace().filter_map(|pid| pid.parse::<u32>().ok()));
     }
     Ok(found)
@@ -144,13 +157,14 @@ pub(crate) fn children(pid: u32) -> io::Result<Vec<u32>> {
 pub fn instance_processes(pid: u32) -> Option<BTreeSet<u32>> {
     let main = stat(pid).ok()??;
     let mut pending = vec![pid];
-    // Look for orphans only if the parent is the keeper, which leads the session. If the keeper has died, the new
-    // parent's other children are unrelated.
+    // Look for orphans only if the parent is the keeper, which leads the session. If the keeper has
+    // died, the new parent's other children are unrelated.
     if main.parent == main.session {
         let siblings = children(main.parent).unwrap_or_default();
         let siblings = siblings.into_iter().filter_map(|pid| stat(pid).ok()?);
         // Skip other process groups in the keeper's session, because they belong to a migration.
-        let orphans = siblings.filter(|other| other.group == main.group || other.session != main.session);
+        let orphans =
+            siblings.filter(|other| other.group == main.group || other.session != main.session);
         pending.extend(orphans.map(|orphan| orphan.pid));
     }
     let mut found = BTreeSet::new();
@@ -191,8 +205,9 @@ pub(crate) struct GroupLeader<'a> {
     pub(crate) environment: &'a BTreeMap<String, String>,
 }
 
-/// All live processes of `leader`: its process group, orphans reparented to the keeper, and their descendants. If `other`
-/// is also running, orphans are matched by their environment, and may belong to neither.
+/// All live processes of `leader`: its process group, orphans reparented to the keeper, and their
+/// descendants. If `other` is also running, orphans are matched by their environment, and may
+/// belong to neither.
 pub(crate) fn members(
     processes: &[Stat],
     leader: GroupLeader<'_>,
@@ -267,18 +282,23 @@ pub(crate) fn belongs(
     false
 }
 
-/// Whether an orphan has `leader`'s environment. If it also has `other`'s, the larger environment wins.
+/// Whether an orphan has `leader`'s environment. If it also has `other`'s, the larger environment
+/// wins.
 fn has_environment_of(pid: u32, leader: GroupLeader<'_>, other: GroupLeader<'_>) -> bool {
     let Ok(bytes) = fs::read(format!("/proc/{pid}/environ")) else { return false };
     let environ: BTreeSet<&[u8]> = bytes.split(|&byte| byte == 0).collect();
     let has_variables = |leader: GroupLeader<'_>| {
-        leader.environment.iter().all(|(key, value)| environ.contains(format!("{key}={value}").as_bytes()))
+        leader
+            .environment
+            .iter()
+            .all(|(key, value)| environ.contains(format!("{key}={value}").as_bytes()))
     };
-    has_variables(leader) && (!has_variables(other) || leader.environment.len() > other.environment.len())
+    has_variables(leader)
+        && (!has_variables(other) || leader.environment.len() > other.environment.len())
 }
 
-/// Finds a group leader in `session`, other than `known`, that started at or after `since`. This recovers a process
-/// whose keeper died before recording its pid.
+/// Finds a group leader in `session`, other than `known`, that started at or after `since`. This
+/// recovers a process whose keeper died before recording its pid.
 pub(crate) fn find_started(
     processes: &[Stat],
     session: u32,
@@ -313,16 +333,22 @@ pub(crate) fn signal(identity: Identity, signo: Signal) -> io::Result<()> {
     }
 }
 
-/// Signals each member once. `leader`'s process group is signalled as a whole, so that a concurrent fork cannot escape.
+/// Signals each member once. `leader`'s process group is signalled as a whole, so that a concurrent
+/// fork cannot escape.
 pub(crate) fn signal_all(members: &[Stat], leader: Identity, signo: Signal) -> io::Result<()> {
     let in_group = |stat: &Stat| stat.group == leader.pid && stat.session == leader.session;
-    if let Some(group) = Pid::from_raw(leader.pid.cast_signed()).filter(|_| members.iter().any(in_group)) {
+    if let Some(group) =
+        Pid::from_raw(leader.pid.cast_signed()).filter(|_| members.iter().any(in_group))
+    {
         match rustix::process::kill_process_group(group, signo) {
             Ok(()) | Err(rustix::io::Errno::SRCH) => (),
             Err(e) => return Err(e.into()),
         }
     }
-    members.iter().filter(|stat| !in_group(stat)).try_for_each(|stat| signal(stat.identity(), signo))
+    members
+        .iter()
+        .filter(|stat| !in_group(stat))
+        .try_for_each(|stat| signal(stat.identity(), signo))
 }
 
 #[cfg(test)]
@@ -358,7 +384,11 @@ mod tests {
             .stdout(Stdio::piped());
         let mut child = shell.spawn().unwrap();
         let mut output = String::new();
-        io::BufRead::read_line(&mut io::BufReader::new(child.stdout.as_mut().unwrap()), &mut output).unwrap();
+        io::BufRead::read_line(
+            &mut io::BufReader::new(child.stdout.as_mut().unwrap()),
+            &mut output,
+        )
+        .unwrap();
         let found = std::thread::spawn(descendants).join().unwrap().unwrap();
         let has = |pid| found.iter().any(|stat| stat.pid == pid);
         let found = [child.id(), output.trim().parse().unwrap(), std::process::id()].map(has);

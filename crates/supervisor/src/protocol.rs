@@ -1,7 +1,9 @@
-//! The keeper's protocol: newline-delimited JSON over a Unix socket, with one request per connection.
+//! The keeper's protocol: newline-delimited JSON over a Unix socket, with one request per
+//! connection.
 //!
-//! The client sends [`Hello`] and a [`Request`]; the keeper responds with [`Welcome`] and a [`Reply`]. Keepers outlive
-//! agent upgrades, so a keeper rejects an unsupported version before it reads the request.
+//! The client sends [`Hello`] and a [`Request`]; the keeper responds with [`Welcome`] and a
+//! [`Reply`]. Keepers outlive agent upgrades, so a keeper rejects an unsupported version before it
+//! reads the request.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -9,8 +11,8 @@ use model::{Fence, ReleaseId};
 use ports::supervisor::{Launch, Observation};
 use serde::{Deserialize, Serialize};
 
-/// Bump this only if an older keeper would misread `Observe` or `Stop`, which must always work. For other incompatible
-/// changes, add a new request.
+/// Bump this only if an older keeper would misread `Observe` or `Stop`, which must always work. For
+/// other incompatible changes, add a new request.
 pub(crate) const VERSION: u32 = 1;
 
 /// Bounds a peer's memory use, and is large enough for an environment.
@@ -62,12 +64,15 @@ pub(crate) enum Request {
         fence: Fence,
         grace: Duration,
     },
-    /// Close the held socket. An older keeper rejects this, and closes the socket after its idle timeout.
+    /// Close the held socket. An older keeper rejects this, and closes the socket after its idle
+    /// timeout.
     CloseSocket,
-    /// Like `Start`, but the service starts even if the record cannot be written, and is restarted when it exits.
+    /// Like `Start`, but the service starts even if the record cannot be written, and is restarted
+    /// when it exits.
     Rescue(Box<Launch>),
     Migrate(Box<Launch>),
-    /// `Start` with exec options. It is a separate request so that an older keeper rejects it instead of ignoring them.
+    /// `Start` with exec options. It is a separate request so that an older keeper rejects it
+    /// instead of ignoring them.
     #[serde(rename = "start_in_manner")]
     StartWithOptions(Box<Launch>),
     /// `Migrate` with exec options; see `StartWithOptions`.
@@ -117,12 +122,13 @@ pub(crate) enum Reply {
     },
 }
 
-/// The value of `attempted` in the fault for a request that the keeper cannot parse. Clients compare it with the replies
-/// of older keepers, so the text must not change.
+/// The value of `attempted` in the fault for a request that the keeper cannot parse. Clients
+/// compare it with the replies of older keepers, so the text must not change.
 pub(crate) const PARSE_REQUEST: &str = "understand the request";
 
 impl Request {
-    /// The request that starts `bin/serve`, chosen so that an older keeper cannot silently ignore exec options.
+    /// The request that starts `bin/serve`, chosen so that an older keeper cannot silently ignore
+    /// exec options.
     pub(crate) fn start(launch: &Launch) -> Self {
         let launch = Box::new(launch.clone());
         if launch.options.is_plain() { Self::Start(launch) } else { Self::StartWithOptions(launch) }
@@ -131,7 +137,11 @@ impl Request {
     /// Like [`Self::start`], for `bin/migrate`.
     pub(crate) fn migrate(launch: &Launch) -> Self {
         let launch = Box::new(launch.clone());
-        if launch.options.is_plain() { Self::Migrate(launch) } else { Self::MigrateWithOptions(launch) }
+        if launch.options.is_plain() {
+            Self::Migrate(launch)
+        } else {
+            Self::MigrateWithOptions(launch)
+        }
     }
 }
 

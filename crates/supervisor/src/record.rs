@@ -15,8 +15,8 @@ use crate::processes::Identity;
 
 /// The format version of a record without exec options.
 const PLAIN_VERSION: u32 = 1;
-/// The format version of a record with exec options. Older keepers must reject it, or they would restart the service
-/// without them.
+/// The format version of a record with exec options. Older keepers must reject it, or they would
+/// restart the service without them.
 const VERSION: u32 = 2;
 /// The first word of the file.
 const MAGIC: &str = "deployinator-keeper";
@@ -52,7 +52,8 @@ pub(crate) struct Run {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Stage {
-    /// About to exec. The next keeper uses the session and the time to find the process, if it was started.
+    /// About to exec. The next keeper uses the session and the time to find the process, if it was
+    /// started.
     #[serde(rename = "begun")]
     Spawning {
         session: u32,
@@ -76,8 +77,8 @@ pub(crate) struct Service {
     /// Details about the last exit.
     #[serde(default)]
     pub(crate) note: Option<String>,
-    /// Stored outside the exec options, so that an older keeper can still load the record. Such a keeper signals all
-    /// processes.
+    /// Stored outside the exec options, so that an older keeper can still load the record. Such a
+    /// keeper signals all processes.
     #[serde(default)]
     pub(crate) kill_mode: KillMode,
 }
@@ -111,8 +112,8 @@ pub const RECORD_FILE: &str = "record";
 pub fn running_service(dir: &Path) -> Option<u32> {
     let record = RecordFile::new(dir).load().ok()??;
     let Stage::Running(identity) = record.service?.run.stage else { return None };
-    let is_alive =
-        record.boot == crate::processes::boot_id().ok()? && crate::processes::is_alive(identity).ok()?;
+    let is_alive = record.boot == crate::processes::boot_id().ok()?
+        && crate::processes::is_alive(identity).ok()?;
     is_alive.then_some(identity.pid)
 }
 
@@ -126,7 +127,8 @@ pub enum RecordError {
         path: PathBuf,
         source: io::Error,
     },
-    /// The record is corrupt. The keeper refuses to start, because it cannot tell which processes are running.
+    /// The record is corrupt. The keeper refuses to start, because it cannot tell which processes
+    /// are running.
     #[error("{path}: {problem}; stop any running processes of the service, then remove the file", path = path.display())]
     Damaged { path: PathBuf, problem: String },
 }
@@ -157,7 +159,8 @@ impl Record {
         self.migrations.drain(..excess);
     }
 
-    /// Clears the environments of finished migrations, so that secrets are not stored longer than needed.
+    /// Clears the environments of finished migrations, so that secrets are not stored longer than
+    /// needed.
     pub(crate) fn clear_finished_environments(&mut self) {
         let ended = self.migrations.iter_mut().filter(|run| matches!(run.stage, Stage::Ended(_)));
         ended.for_each(|run| run.launch.environment.clear());
@@ -183,20 +186,29 @@ impl RecordFile {
         let text = match fs::read(self.path()) {
             Ok(text) => text,
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(source) => return Err(RecordError::Io { attempted: "read", path: self.path(), source }),
+            Err(source) => {
+                return Err(RecordError::Io { attempted: "read", path: self.path(), source });
+            }
         };
-        parse(&text).map(Some).map_err(|problem| RecordError::Damaged { path: self.path(), problem })
+        parse(&text)
+            .map(Some)
+            .map_err(|problem| RecordError::Damaged { path: self.path(), problem })
     }
 
     /// Writes the record atomically and durably.
     pub(crate) fn save(&self, record: &Record) -> Result<(), RecordError> {
-        self.write(record).map_err(|source| RecordError::Io { attempted: "write", path: self.path(), source })
+        self.write(record).map_err(|source| RecordError::Io {
+            attempted: "write",
+            path: self.path(),
+            source,
+        })
     }
 
     fn write(&self, record: &Record) -> io::Result<()> {
         let body = serde_json::to_string(record)?;
         let version = if record.is_plain() { PLAIN_VERSION } else { VERSION };
-        let text = format!("{MAGIC} {version} {sum:016x}\n{body}\n", sum = checksum(body.as_bytes()));
+        let text =
+            format!("{MAGIC} {version} {sum:016x}\n{body}\n", sum = checksum(body.as_bytes()));
         atomicfile::replace(&self.path(), text.as_bytes(), atomicfile::PRIVATE)
     }
 }
@@ -218,9 +230,9 @@ fn parse(text: &[u8]) -> Result<Record, String> {
 
 /// FNV-1a, which is sufficient to detect accidental corruption.
 pub(crate) fn checksum(bytes: &[u8]) -> u64 {
-    bytes
-        .iter()
-        .fold(0xcbf2_9ce4_8422_2325, |sum, &byte| (sum ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3))
+    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |sum, &byte| {
+        (sum ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
+    })
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! Operators' commands and jobs. Each run has a directory, and a [keeper](crate::keeper::command) that outlives the agent.
+//! Operators' commands and jobs. Each run has a directory, and a [keeper](crate::keeper::command)
+//! that outlives the agent.
 //!
 //! A run is never restarted or retried, so it needs no fence. Its state is read from its directory.
 
@@ -146,8 +147,9 @@ pub struct Run {
 /// The directory or a record cannot be read.
 pub fn list(parent: &Path) -> io::Result<Vec<(Run, Status)>> {
     use io::ErrorKind::{InvalidData, NotADirectory, NotFound, UnexpectedEof};
-    let is_absent =
-        |error: &io::Error| matches!(error.kind(), NotFound | NotADirectory | InvalidData | UnexpectedEof);
+    let is_absent = |error: &io::Error| {
+        matches!(error.kind(), NotFound | NotADirectory | InvalidData | UnexpectedEof)
+    };
     let entries = match fs::read_dir(parent) {
         Err(error) if is_absent(&error) => return Ok(Vec::new()),
         entries => entries?,
@@ -180,7 +182,10 @@ impl Run {
     /// Reads the run's status. The exit is unknown if the keeper died first, or the host rebooted.
     pub fn status(&self) -> io::Result<Status> {
         let mut record = self.load()?;
-        if record.exit.is_none() && !record.is_alive(record.keeper)? && !self.has_job_processes(&record)? {
+        if record.exit.is_none()
+            && !record.is_alive(record.keeper)?
+            && !self.has_job_processes(&record)?
+        {
             // The keeper may have written the result since the first read.
             record = self.load()?;
             if !record.process.map_or(Ok(false), |process| record.is_alive(process))? {
@@ -198,7 +203,8 @@ impl Run {
         self.load().is_ok_and(|record| record.process.is_some())
     }
 
-    /// Asks the command to stop, without waiting. Kills the command immediately if its keeper has died.
+    /// Asks the command to stop, without waiting. Kills the command immediately if its keeper has
+    /// died.
     pub fn stop(&self) -> io::Result<()> {
         let record = self.load()?;
         if !record.is_alive(record.keeper)? {
@@ -213,12 +219,13 @@ impl Run {
         record.process.map_or(Ok(()), |_| processes::signal(record.keeper, Signal::USR1))
     }
 
-    /// Reads a chunk of a detached run's output. Also returns the chunk's offset, which differs from `offset` if the log
-    /// was trimmed.
+    /// Reads a chunk of a detached run's output. Also returns the chunk's offset, which differs
+    /// from `offset` if the log was trimmed.
     pub fn read_output(&self, offset: u64) -> io::Result<(u64, Vec<u8>)> {
         let file = File::open(self.output_file())?;
         let length = file.metadata()?.len();
-        // On a file system without holes, trimming shortens the file, so `offset` may be past its end.
+        // On a file system without holes, trimming shortens the file, so `offset` may be past its
+        // end.
         let offset = logs::data_start(&file, length)?.max(if length < offset { 0 } else { offset });
         let mut chunk = vec![0; CHUNK_BYTES];
         let read = file.read_at(&mut chunk, offset)?;
@@ -244,6 +251,10 @@ impl Run {
     }
 
     pub(crate) fn save(&self, record: &Record) -> io::Result<()> {
-        atomicfile::replace(&self.dir.join("run.json"), &serde_json::to_vec(record)?, atomicfile::PRIVATE)
+        atomicfile::replace(
+            &self.dir.join("run.json"),
+            &serde_json::to_vec(record)?,
+            atomicfile::PRIVATE,
+        )
     }
 }

@@ -1,7 +1,8 @@
 //! Addresses a Unix socket in a directory whose path may be of any length.
 //!
-//! A socket path is limited to 107 bytes, but a state directory may be longer. In that case the socket is reached
-//! through the open directory, as `/proc/self/fd/N/keeper.sock`. The keeper requires `/proc` anyway.
+//! A socket path is limited to 107 bytes, but a state directory may be longer. In that case the
+//! socket is reached through the open directory, as `/proc/self/fd/N/keeper.sock`. The keeper
+//! requires `/proc` anyway.
 
 use std::{
     fs::File,
@@ -17,7 +18,8 @@ pub(crate) const LOCK: &str = "lock";
 /// The kernel's limit on the length of a socket path.
 pub(crate) const PATH_LIMIT_BYTES: usize = 107;
 
-/// A socket path within the length limit. It may refer to an open directory, so it is valid only while this value lives.
+/// A socket path within the length limit. It may refer to an open directory, so it is valid only
+/// while this value lives.
 pub(crate) struct SocketPath {
     path: PathBuf,
     _dir: Option<File>,

@@ -6,7 +6,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 #[must_use]
 pub fn table_address(field: &str) -> Option<SocketAddr> {
     let (address, port) = field.split_once(':')?;
-    let word = |at: usize| Some(u32::from_str_radix(address.get(at..at + 8)?, 16).ok()?.to_ne_bytes());
+    let word =
+        |at: usize| Some(u32::from_str_radix(address.get(at..at + 8)?, 16).ok()?.to_ne_bytes());
     let ip = if address.len() == 8 {
         IpAddr::V4(Ipv4Addr::from(word(0)?))
     } else {

@@ -13,10 +13,12 @@ pub(crate) struct Suggestion {
     pub(crate) commands: Vec<String>,
 }
 
-/// Extracts the commands from a hold's advice. The advice can quote a program's untrusted output, so only commands that
-/// the hold declares as remedies, or that have a known form, are offered for copying.
+/// Extracts the commands from a hold's advice. The advice can quote a program's untrusted output,
+/// so only commands that the hold declares as remedies, or that have a known form, are offered for
+/// copying.
 pub(crate) fn remedies(hold: &Hold, service: &str) -> Vec<Suggestion> {
-    // Older agents may declare no remedies. Their advice never quotes output, so all of its commands are trusted.
+    // Older agents may declare no remedies. Their advice never quotes output, so all of its
+    // commands are trusted.
     let is_undeclared = hold.needs_person.is_none() && hold.remedies.is_empty();
     split(&format!("It waits until {}", hold.ends_when), |command| {
         is_undeclared
@@ -28,16 +30,19 @@ pub(crate) fn remedies(hold: &Hold, service: &str) -> Vec<Suggestion> {
     })
 }
 
-/// Whether this is a `push` command. It is never a declared remedy, because the user must supply the release.
+/// Whether this is a `push` command. It is never a declared remedy, because the user must supply
+/// the release.
 fn is_push(command: &str) -> bool {
     let services = command.strip_prefix("deployinator push RELEASE --service ");
-    services
-        .is_some_and(|all| all.split(" --service ").all(|name| name.parse::<model::ServiceName>().is_ok()))
+    services.is_some_and(|all| {
+        all.split(" --service ").all(|name| name.parse::<model::ServiceName>().is_ok())
+    })
 }
 
 /// Splits advice at the backquoted commands that `is_trusted` accepts.
 pub(crate) fn split(advice: &str, is_trusted: impl Fn(&str) -> bool) -> Vec<Suggestion> {
-    let tidy = |parts: &[&str]| parts.join("`").trim_start_matches([';', ',', '.']).trim().to_owned();
+    let tidy =
+        |parts: &[&str]| parts.join("`").trim_start_matches([';', ',', '.']).trim().to_owned();
     let mut suggestions = Vec::new();
     let mut text = Vec::new();
     for part in advice.split('`') {
@@ -66,7 +71,8 @@ pub(crate) fn is_placeholder(word: &str) -> bool {
     matches!(word, "WHY" | "HOST" | "FILE")
 }
 
-/// Quotes one shell argument. A word with a NUL byte cannot be quoted, and becomes an empty argument.
+/// Quotes one shell argument. A word with a NUL byte cannot be quoted, and becomes an empty
+/// argument.
 pub(crate) fn quote(word: &str) -> Cow<'_, str> {
     shlex::try_quote(word).unwrap_or(Cow::Borrowed("''"))
 }

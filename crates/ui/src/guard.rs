@@ -20,7 +20,8 @@ pub(crate) const HEADERS: [(&str, &str); 7] = [
 
 pub(crate) struct Guard {
     pub(crate) port: u16,
-    /// The first segment of every path. A cookie would be sent to all other servers on 127.0.0.1 too.
+    /// The first segment of every path. A cookie would be sent to all other servers on 127.0.0.1
+    /// too.
     pub(crate) token: String,
 }
 
@@ -37,8 +38,10 @@ pub(crate) fn secret() -> String {
 impl Guard {
     /// Returns the part of the path that follows the token.
     pub(crate) fn admit<'r, B>(&self, request: &'r Request<B>) -> Result<&'r str, Refusal> {
-        let header = |name| request.headers().get(name).map(|value| value.to_str().unwrap_or_default());
-        let forbidden = |text: &str| Err(Refusal { status: StatusCode::FORBIDDEN, text: text.to_owned() });
+        let header =
+            |name| request.headers().get(name).map(|value| value.to_str().unwrap_or_default());
+        let forbidden =
+            |text: &str| Err(Refusal { status: StatusCode::FORBIDDEN, text: text.to_owned() });
         let Some(host) = header("host").filter(|host| self.is_own(host)) else {
             let port = self.port;
             return forbidden(&format!(
@@ -46,10 +49,12 @@ impl Guard {
                  From another machine, use a tunnel with the same port: ssh -L {port}:127.0.0.1:{port} HOST"
             ));
         };
-        // The browser is opened through a local file, which counts as another site. So allow top-level navigation.
-        let is_navigation =
-            header("sec-fetch-mode") == Some("navigate") && header("sec-fetch-dest") == Some("document");
-        let is_other_site = !matches!(header("sec-fetch-site"), None | Some("same-origin" | "none"));
+        // The browser is opened through a local file, which counts as another site. So allow
+        // top-level navigation.
+        let is_navigation = header("sec-fetch-mode") == Some("navigate")
+            && header("sec-fetch-dest") == Some("document");
+        let is_other_site =
+            !matches!(header("sec-fetch-site"), None | Some("same-origin" | "none"));
         let is_other_origin =
             header("origin").is_some_and(|origin| origin.strip_prefix("http://") != Some(host));
         if is_other_origin || (is_other_site && !is_navigation) {

@@ -18,13 +18,15 @@ use tokio::{
 use crate::snapshot::{History, Snapshot};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The poll interval while no tab is open. Polling continues, to collect events before the agents drop them.
+/// The poll interval while no tab is open. Polling continues, to collect events before the agents
+/// drop them.
 const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 /// A request waits for the next poll if the snapshot is older than this.
 const MAX_AGE_MS: u64 = 3_000;
 /// How long a request waits for a poll. Must be below the request timeout in `page.js`.
 const MAX_WAIT: Duration = Duration::from_secs(3);
-/// How long fetching events and histories may delay a snapshot. The next poll resumes where this one stopped.
+/// How long fetching events and histories may delay a snapshot. The next poll resumes where this
+/// one stopped.
 const DETAILS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Enough for several rollouts to 1,000 hosts.
 const MAX_EVENTS: usize = 50_000;
@@ -92,7 +94,8 @@ async fn poll(client: &Client, snapshot: &mut Snapshot) {
         read_histories(client, snapshot).await.and(events)
     };
     let result = timeout(DETAILS_TIMEOUT, details).await;
-    snapshot.details_error = result.unwrap_or_else(|_| Err("the agents answer slowly".into())).err();
+    snapshot.details_error =
+        result.unwrap_or_else(|_| Err("the agents answer slowly".into())).err();
 }
 
 async fn read_events(client: &Client, snapshot: &mut Snapshot) -> Result<(), String> {
@@ -101,7 +104,8 @@ async fn read_events(client: &Client, snapshot: &mut Snapshot) -> Result<(), Str
     while let Some(step) = events.next().await.map_err(|error| error.to_string())? {
         match step {
             Step::Item(Item::Event(event)) => buffer.push_back(Arc::new(event)),
-            // Events were missed. Drop the earlier ones, or a timeline would show steps as longer than they were.
+            // Events were missed. Drop the earlier ones, or a timeline would show steps as longer
+            // than they were.
             Step::Item(Item::Gap(_)) => buffer.clear(),
             Step::Lost(_) => (),
             Step::Waiting(wait) => return Err(wait.reason),
@@ -116,10 +120,12 @@ async fn read_events(client: &Client, snapshot: &mut Snapshot) -> Result<(), Str
 async fn read_histories(client: &Client, snapshot: &mut Snapshot) -> Result<(), String> {
     for service in snapshot.status.with_system() {
         let version = snapshot.history_version(service);
-        if snapshot.histories.get(&service.service).is_some_and(|cached| cached.version == version) {
+        if snapshot.histories.get(&service.service).is_some_and(|cached| cached.version == version)
+        {
             continue;
         }
-        let name = service.service.parse::<model::ServiceName>().map_err(|error| error.to_string())?;
+        let name =
+            service.service.parse::<model::ServiceName>().map_err(|error| error.to_string())?;
         let rollouts = client.history(&name, 0).await.map_err(|error| error.to_string())?.rollouts;
         snapshot.histories.insert(service.service.clone(), Arc::new(History { version, rollouts }));
     }

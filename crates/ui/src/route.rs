@@ -12,7 +12,9 @@ impl<'a> Route<'a> {
         match path.split('/').collect::<Vec<_>>()[..] {
             [""] => Some(Self::Overview),
             ["services", name] => Some(Self::Service(name)),
-            ["services", name, id] => Some(Self::Rollout(name, id.strip_prefix('r')?.parse().ok()?)),
+            ["services", name, id] => {
+                Some(Self::Rollout(name, id.strip_prefix('r')?.parse().ok()?))
+            }
             _ => None,
         }
     }

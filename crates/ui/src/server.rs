@@ -54,7 +54,8 @@ impl Server {
         format!("http://127.0.0.1:{}/{}/", self.guard.port, self.guard.token)
     }
 
-    /// Serves until it is dropped, starting from `status`. Each command on the page gets `fleet_options` as arguments.
+    /// Serves until it is dropped, starting from `status`. Each command on the page gets
+    /// `fleet_options` as arguments.
     pub async fn serve(
         self,
         client: &Client,
@@ -91,7 +92,8 @@ async fn accept(listener: &TcpListener, app: &Arc<App>) -> Infallible {
 impl App {
     async fn serve_connection(self: Arc<Self>, stream: TcpStream) {
         let app = &*self;
-        let service = service_fn(|request| async move { Ok::<_, Infallible>(app.respond(request).await) });
+        let service =
+            service_fn(|request| async move { Ok::<_, Infallible>(app.respond(request).await) });
         let mut builder = http1::Builder::new();
         builder.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
         // The page reports a broken connection itself.
@@ -101,7 +103,9 @@ impl App {
     async fn respond(&self, request: Request<Incoming>) -> Response<String> {
         let path = match self.guard.admit(&request) {
             Ok(path) => path,
-            Err(refusal) => return response(refusal.status, "text/plain; charset=utf-8", refusal.text),
+            Err(refusal) => {
+                return response(refusal.status, "text/plain; charset=utf-8", refusal.text);
+            }
         };
         if let Some((media_type, content)) = route::asset(path) {
             return response(StatusCode::OK, media_type, content.to_owned());

@@ -56,11 +56,15 @@ impl Snapshot {
     }
 
     pub(crate) fn events_of(&self, service: &str) -> impl DoubleEndedIterator<Item = &Event> {
-        self.events.iter().map(Arc::as_ref).filter(move |event| event.service.as_deref() == Some(service))
+        self.events
+            .iter()
+            .map(Arc::as_ref)
+            .filter(move |event| event.service.as_deref() == Some(service))
     }
 
     pub(crate) fn history_version(&self, service: &ServiceStatus) -> HistoryVersion {
-        let last_event = self.events_of(&service.service).rfind(|event| event.kind.starts_with("rollout_"));
+        let last_event =
+            self.events_of(&service.service).rfind(|event| event.kind.starts_with("rollout_"));
         HistoryVersion {
             open: [&service.active, &service.next].map(|rollout| rollout.as_ref().map(|it| it.id)),
             last_event: last_event.and_then(|event| event.cursor),
@@ -68,7 +72,8 @@ impl Snapshot {
         }
     }
 
-    /// A service's rollouts, newest first. Those in the status replace their older copies in the history.
+    /// A service's rollouts, newest first. Those in the status replace their older copies in the
+    /// history.
     pub(crate) fn rollouts<'a>(&'a self, service: &'a ServiceStatus) -> Vec<&'a Rollout> {
         let history = self.histories.get(&service.service).into_iter().flat_map(|it| &it.rollouts);
         let by_id: BTreeMap<_, _> =
@@ -76,7 +81,8 @@ impl Snapshot {
         by_id.into_values().rev().collect()
     }
 
-    /// The active or last rollout. An automatic rollback is shown as the end of the rollout that caused it.
+    /// The active or last rollout. An automatic rollback is shown as the end of the rollout that
+    /// caused it.
     pub(crate) fn current_rollout<'a>(&'a self, service: &'a ServiceStatus) -> Option<&'a Rollout> {
         let rollouts = self.rollouts(service);
         let latest = service.active.as_ref().or(rollouts.first().copied())?;

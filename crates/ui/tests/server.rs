@@ -25,7 +25,9 @@ impl Fixture {
         let mut stream = TcpStream::connect(&self.host).await.unwrap();
         let headers = [headers, &["Connection: close"]].concat().join("\r\n");
         stream
-            .write_all(format!("{request} HTTP/1.1\r\nHost: {host}\r\n{headers}\r\n\r\n").as_bytes())
+            .write_all(
+                format!("{request} HTTP/1.1\r\nHost: {host}\r\n{headers}\r\n\r\n").as_bytes(),
+            )
             .await
             .unwrap();
         let mut response = String::new();
@@ -54,8 +56,10 @@ fn status_code(response: &str) -> &str {
 
 /// The shell commands that the page offers with a copy button.
 fn commands(page: &str) -> Vec<String> {
-    let markup =
-        page.split("<div class=\"command\">").skip(1).map(|rest| rest.split_once("<button").unwrap().0);
+    let markup = page
+        .split("<div class=\"command\">")
+        .skip(1)
+        .map(|rest| rest.split_once("<button").unwrap().0);
     markup.map(|it| it.split(['<', '>']).step_by(2).collect()).collect()
 }
 
@@ -71,7 +75,8 @@ async fn with_service(service: v1::ServiceStatus, test: impl AsyncFnOnce(&Fixtur
     let client = Client::new(vec![agent.address().clone()]);
     let server = Server::bind(0).await.unwrap();
     let url: http::Uri = server.url().parse().unwrap();
-    let fixture = Fixture { agent, host: url.authority().unwrap().to_string(), root: url.path().into() };
+    let fixture =
+        Fixture { agent, host: url.authority().unwrap().to_string(), root: url.path().into() };
     tokio::select! {
         never = server.serve(&client, status, vec!["--tls".into(), "/my keys".into()]) => match never {},
         result = timeout(Duration::from_secs(45), test(&fixture)) => result.expect("timed out waiting for the page"),
@@ -99,7 +104,8 @@ async fn requests_require_the_current_token() {
 #[tokio::test]
 async fn server_listens_only_on_loopback() {
     with_fixture(async |fixture| {
-        // Binding the same port on another address would fail if the server listened on all addresses.
+        // Binding the same port on another address would fail if the server listened on all
+        // addresses.
         std::net::TcpListener::bind(fixture.host.replace("127.0.0.1", "127.0.0.2")).unwrap();
     })
     .await;
@@ -110,7 +116,10 @@ async fn foreign_host_header_is_refused_despite_token() {
     with_fixture(async |fixture| {
         let request = format!("GET {}", fixture.root);
         let with_hostname = |name| fixture.host.replace("127.0.0.1", name);
-        assert_eq!(status_code(&fixture.send(&request, &with_hostname("localhost"), &[]).await), "200");
+        assert_eq!(
+            status_code(&fixture.send(&request, &with_hostname("localhost"), &[]).await),
+            "200"
+        );
         for host in [
             with_hostname("other.example"),
             with_hostname("localhost.example"),
@@ -119,7 +128,10 @@ async fn foreign_host_header_is_refused_despite_token() {
             String::new(),
         ] {
             let response = fixture.send(&request, &host, &[]).await;
-            assert!(status_code(&response) == "403" && response.contains("ssh -L"), "{host}: {response}");
+            assert!(
+                status_code(&response) == "403" && response.contains("ssh -L"),
+                "{host}: {response}"
+            );
         }
     })
     .await;
@@ -152,7 +164,9 @@ async fn only_get_is_allowed() {
     with_fixture(async |fixture| {
         for method in ["POST", "PUT", "DELETE", "OPTIONS"] {
             assert_eq!(
-                status_code(&fixture.send(&format!("{method} {}", fixture.root), &fixture.host, &[]).await),
+                status_code(
+                    &fixture.send(&format!("{method} {}", fixture.root), &fixture.host, &[]).await
+                ),
                 "405"
             );
         }
@@ -172,8 +186,13 @@ async fn every_response_forbids_frames_referrers_and_foreign_content() {
         ] {
             let response = fixture.get(path, &[]).await;
             assert_eq!(status_code(&response), expected, "{path}");
-            for rule in ["default-src 'none'", "frame-ancestors 'none'", "no-referrer", "nosniff", "no-store"]
-            {
+            for rule in [
+                "default-src 'none'",
+                "frame-ancestors 'none'",
+                "no-referrer",
+                "nosniff",
+                "no-store",
+            ] {
                 assert!(response.contains(rule), "{path} lacks {rule}");
             }
         }
@@ -219,7 +238,9 @@ async fn only_remedies_become_commands_and_they_are_quoted() {
     };
     with_service(v1::ServiceStatus { holds: vec![hold], ..Default::default() }, async |fixture| {
         let expected = ["succeeded", "failed", "retry"].map(|verdict| {
-            format!("deployinator migration resolve '$(id)' {verdict} --reason WHY --tls '/my keys'")
+            format!(
+                "deployinator migration resolve '$(id)' {verdict} --reason WHY --tls '/my keys'"
+            )
         });
         assert_eq!(commands(&fixture.get("", &[]).await), expected);
     })
@@ -231,7 +252,10 @@ async fn a_hold_of_an_older_agent_has_commands_too() {
     let ends_when = "you resume it: `deployinator resume web`".into();
     let holds = vec![v1::Hold { name: "paused".into(), ends_when, ..Default::default() }];
     with_service(v1::ServiceStatus { holds, ..Default::default() }, async |fixture| {
-        assert_eq!(commands(&fixture.get("", &[]).await), ["deployinator resume web --tls '/my keys'"]);
+        assert_eq!(
+            commands(&fixture.get("", &[]).await),
+            ["deployinator resume web --tls '/my keys'"]
+        );
     })
     .await;
 }
@@ -241,14 +265,19 @@ async fn system_change_hold_shows_its_command() {
     let ends_when = "it is back; see its slot: `deployinator locks list --service @system`".into();
     let holds = vec![v1::Hold { needs_person: Some(false), ends_when, ..Default::default() }];
     with_service(v1::ServiceStatus { holds, ..Default::default() }, async |fixture| {
-        assert!(commands(&fixture.get("services/web", &[]).await).iter().any(|it| it.contains("@system")));
+        assert!(
+            commands(&fixture.get("services/web", &[]).await)
+                .iter()
+                .any(|it| it.contains("@system"))
+        );
     })
     .await;
 }
 
 #[tokio::test]
 async fn abort_hint_lists_services_unless_irreversible() {
-    for (irreversible, floor, is_offered) in [(false, 0, true), (true, 0, false), (false, 1, false)] {
+    for (irreversible, floor, is_offered) in [(false, 0, true), (true, 0, false), (false, 1, false)]
+    {
         let active = Some(v1::Rollout {
             joint: vec!["web".into(), "worker".into()],
             downtime: Some(v1::Downtime { stopped: true, irreversible }),
@@ -256,11 +285,14 @@ async fn abort_hint_lists_services_unless_irreversible() {
             ..Default::default()
         });
         let database = Some(v1::Database { floor, ..Default::default() });
-        with_service(v1::ServiceStatus { active, database, ..Default::default() }, async |fixture| {
-            let page = fixture.get("services/web", &[]).await;
-            assert_eq!(page.contains("roll back web, worker"), is_offered);
-            assert_eq!(page.contains("deployinator abort"), is_offered);
-        })
+        with_service(
+            v1::ServiceStatus { active, database, ..Default::default() },
+            async |fixture| {
+                let page = fixture.get("services/web", &[]).await;
+                assert_eq!(page.contains("roll back web, worker"), is_offered);
+                assert_eq!(page.contains("deployinator abort"), is_offered);
+            },
+        )
         .await;
     }
 }
@@ -272,7 +304,9 @@ async fn many_tabs_share_one_poll() {
         for _ in 0..100 {
             fixture.get("", &[]).await;
         }
-        assert!(fixture.agent.script().events_requests.len() as u64 <= 1 + started.elapsed().as_secs());
+        assert!(
+            fixture.agent.script().events_requests.len() as u64 <= 1 + started.elapsed().as_secs()
+        );
     })
     .await;
 }
@@ -285,8 +319,11 @@ async fn unreachable_fleet_is_not_shown_as_healthy() {
         current: Some(Default::default()),
         ..Default::default()
     };
-    let deployed =
-        v1::ServiceStatus { completed: Some(Default::default()), hosts: vec![host], ..Default::default() };
+    let deployed = v1::ServiceStatus {
+        completed: Some(Default::default()),
+        hosts: vec![host],
+        ..Default::default()
+    };
     with_service(deployed, async |fixture| {
         let status = fixture.agent.script().status.take();
         assert!(!fixture.wait_for("", "The fleet does not answer").await.contains("Healthy"));
@@ -322,7 +359,11 @@ async fn timeline_reports_pruned_events() {
             };
             fixture.agent.script().events.push_front(vec![StreamStep::Send(Item::Event(began))]);
             assert!(!fixture.wait_for("services/web", "id=\"phases\"").await.contains("are gone"));
-            fixture.agent.script().events.push_front(vec![StreamStep::Send(Item::Gap(Default::default()))]);
+            fixture
+                .agent
+                .script()
+                .events
+                .push_front(vec![StreamStep::Send(Item::Gap(Default::default()))]);
             fixture.wait_for("services/web", "are gone").await;
         },
     )
@@ -343,13 +384,17 @@ async fn a_service_without_a_release_is_not_healthy() {
 async fn rollback_progress_counts_only_affected_hosts() {
     use v1::PartState::{Changed, Failed, Pending};
 
-    let part =
-        |host: &str, wave, state: v1::PartState| v1::Part { host: host.into(), wave, state: state.into() };
+    let part = |host: &str, wave, state: v1::PartState| v1::Part {
+        host: host.into(),
+        wave,
+        state: state.into(),
+    };
     let parts = vec![part("h1", Some(0), Failed), part("h2", None, Pending)];
     let failed = v1::Rollout { id: 7, parts, ..Default::default() };
     let parts = vec![part("h1", None, Changed), part("h2", None, Changed)];
     let kind = v1::RolloutKind::RollbackOf.into();
-    let active = Some(v1::Rollout { id: 9, kind, rollback_of: Some(7), parts, ..Default::default() });
+    let active =
+        Some(v1::Rollout { id: 9, kind, rollback_of: Some(7), parts, ..Default::default() });
     with_service(v1::ServiceStatus { active, ..Default::default() }, async |fixture| {
         fixture.agent.script().history.rollouts = vec![failed];
         for path in ["", "services/web"] {
@@ -368,7 +413,8 @@ async fn the_advice_names_all_failing_hosts() {
         silent_ms,
         ..Default::default()
     };
-    let hosts = [("h1", None), ("h2", None), ("h3", Some(9_000)), ("h4", Some(9_000))].map(host).into();
+    let hosts =
+        [("h1", None), ("h2", None), ("h3", Some(9_000)), ("h4", Some(9_000))].map(host).into();
     with_service(v1::ServiceStatus { hosts, ..Default::default() }, async |fixture| {
         let page = fixture.wait_for("", "web is failing on h1, h2.").await;
         assert!(page.contains("h3, h4 are unreachable"), "{page}");
@@ -379,7 +425,11 @@ async fn the_advice_names_all_failing_hosts() {
 
 #[tokio::test]
 async fn the_reason_of_a_push_has_its_own_column() {
-    let by = Some(v1::Operator { name: "ann".into(), reason: "fix the cart".into(), ..Default::default() });
+    let by = Some(v1::Operator {
+        name: "ann".into(),
+        reason: "fix the cart".into(),
+        ..Default::default()
+    });
     let active = Some(v1::Rollout { by, ..Default::default() });
     with_service(v1::ServiceStatus { active, ..Default::default() }, async |fixture| {
         let page = fixture.wait_for("services/web", "<th>Reason</th>").await;
@@ -391,7 +441,8 @@ async fn the_reason_of_a_push_has_its_own_column() {
 #[tokio::test]
 async fn pages_show_the_live_commit() {
     let git_rev = Some(format!("{}-dirty", "1a2b".repeat(10)));
-    let deployed = v1::ServiceStatus { completed: Some(Default::default()), git_rev, ..Default::default() };
+    let deployed =
+        v1::ServiceStatus { completed: Some(Default::default()), git_rev, ..Default::default() };
     with_service(deployed, async |fixture| {
         for page in ["", "services/web"] {
             fixture.wait_for(page, "commit 1a2b1a2b1a2b with uncommitted changes").await;
@@ -416,11 +467,17 @@ async fn failed_job_shows_its_next_time_and_output_command() {
         ..Default::default()
     };
     let hosts = vec![v1::HostStatus { host: "h1".into(), ..Default::default() }];
-    with_service(v1::ServiceStatus { jobs: vec![job], hosts, ..Default::default() }, async |fixture| {
-        let page = fixture.wait_for("services/web", "timed out on h1").await;
-        assert!(page.contains("due 1970-01-02 00:00:00 UTC"), "{page}");
-        assert!(commands(&page).iter().any(|it| it.contains("runs logs h1.mail-1 --service web")), "{page}");
-    })
+    with_service(
+        v1::ServiceStatus { jobs: vec![job], hosts, ..Default::default() },
+        async |fixture| {
+            let page = fixture.wait_for("services/web", "timed out on h1").await;
+            assert!(page.contains("due 1970-01-02 00:00:00 UTC"), "{page}");
+            assert!(
+                commands(&page).iter().any(|it| it.contains("runs logs h1.mail-1 --service web")),
+                "{page}"
+            );
+        },
+    )
     .await;
 }
 
@@ -433,11 +490,15 @@ async fn overview_shows_failed_and_stalled_jobs() {
         v1::JobStatus { job: "new".into(), ..Default::default() },
     ];
     let completed = Some(v1::Release { id: "dir-1111".into(), ..Default::default() });
-    let hosts = vec![v1::HostStatus { availability: v1::Availability::In.into(), ..Default::default() }];
-    with_service(v1::ServiceStatus { jobs, completed, hosts, ..Default::default() }, async |fixture| {
-        let page = fixture.wait_for("", "Job mail failed").await;
-        assert!(page.contains("Job sync cannot start"), "{page}");
-        assert!(page.contains("2 jobs need action"), "{page}");
-    })
+    let hosts =
+        vec![v1::HostStatus { availability: v1::Availability::In.into(), ..Default::default() }];
+    with_service(
+        v1::ServiceStatus { jobs, completed, hosts, ..Default::default() },
+        async |fixture| {
+            let page = fixture.wait_for("", "Job mail failed").await;
+            assert!(page.contains("Job sync cannot start"), "{page}");
+            assert!(page.contains("2 jobs need action"), "{page}");
+        },
+    )
     .await;
 }

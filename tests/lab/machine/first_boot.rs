@@ -1,5 +1,5 @@
-//! Hosts that install themselves from userdata. On Debian, the real cloud-init reads it from the fake metadata service.
-//! A unit of the lab stands in for NixOS's `amazon-init`.
+//! Hosts that install themselves from userdata. On Debian, the real cloud-init reads it from the
+//! fake metadata service. A unit of the lab stands in for NixOS's `amazon-init`.
 
 use std::{fs, os::unix::fs::symlink, path::Path};
 
@@ -28,9 +28,10 @@ network: {config: disabled}
 ssh_genkeytypes: [ed25519]
 "#;
 /// The units that cloud-init's package enables, except `cloud-init-local`, which uses DHCP.
-const CLOUD_UNITS: [&str; 3] = ["cloud-init.service", "cloud-config.service", "cloud-final.service"];
-/// A unit that runs the userdata at the end of the boot, as root, with bash. Like some NixOS images, it does not
-/// decompress the userdata.
+const CLOUD_UNITS: [&str; 3] =
+    ["cloud-init.service", "cloud-config.service", "cloud-final.service"];
+/// A unit that runs the userdata at the end of the boot, as root, with bash. Like some NixOS
+/// images, it does not decompress the userdata.
 const AMAZON_INIT_UNIT: &str = r#"[Unit]
 Description=Stand-in for NixOS's amazon-init
 After=multi-user.target
@@ -49,7 +50,8 @@ WantedBy=multi-user.target
 "#;
 
 impl FirstBoot {
-    /// Prepares the host's disk. Returns the `systemd-nspawn` arguments that keep installed files across reboots.
+    /// Prepares the host's disk. Returns the `systemd-nspawn` arguments that keep installed files
+    /// across reboots.
     pub(super) fn prepare(&self, disk: &Path) -> Result<Vec<String>> {
         let units = disk.join("units");
         let enable = |unit: &str, target: &str, from: &Path| -> Result<()> {
@@ -69,7 +71,8 @@ impl FirstBoot {
         let mut arguments = vec![format!("--bind={}:/usr/local", disk.join("local").display())];
         match self.runner {
             UserdataRunner::CloudInit => {
-                fs::write(disk.join("lab.cfg"), CLOUD_INIT_CONFIG).context("configure cloud-init")?;
+                fs::write(disk.join("lab.cfg"), CLOUD_INIT_CONFIG)
+                    .context("configure cloud-init")?;
                 for unit in CLOUD_UNITS {
                     enable(unit, "cloud-init.target", Path::new("/lib/systemd/system"))?;
                 }
@@ -80,9 +83,15 @@ impl FirstBoot {
                 ));
             }
             UserdataRunner::AmazonInit => {
-                fs::write(units.join("amazon-init.service"), AMAZON_INIT_UNIT).context("write a unit")?;
-                enable("amazon-init.service", "multi-user.target", Path::new("/etc/systemd/system"))?;
-                // For `metadata = false`, the agent adds a firewall rule in the host's network namespace.
+                fs::write(units.join("amazon-init.service"), AMAZON_INIT_UNIT)
+                    .context("write a unit")?;
+                enable(
+                    "amazon-init.service",
+                    "multi-user.target",
+                    Path::new("/etc/systemd/system"),
+                )?;
+                // For `metadata = false`, the agent adds a firewall rule in the host's network
+                // namespace.
                 arguments.push("--capability=CAP_NET_ADMIN".to_owned());
             }
         }

@@ -1,5 +1,6 @@
-//! Hosts that boot a real systemd under `systemd-nspawn`. Their root is this machine's, with an overlay that each boot
-//! discards. Units, configuration, state and the Nix store persist on the host's disk.
+//! Hosts that boot a real systemd under `systemd-nspawn`. Their root is this machine's, with an
+//! overlay that each boot discards. Units, configuration, state and the Nix store persist on the
+//! host's disk.
 
 use std::{
     env, fs,
@@ -21,14 +22,17 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The documented exit code of `systemd-nspawn` for a reboot.
 const REBOOT_EXIT_CODE: i32 = 133;
-/// The variable with the prefix for cgroup names. `cargo lab` removes these cgroups, which outlive all namespaces.
+/// The variable with the prefix for cgroup names. `cargo lab` removes these cgroups, which outlive
+/// all namespaces.
 const CGROUP_PREFIX_VAR: &str = "LAB_CGROUPS";
 
-/// The states of systemd after a finished boot. Units of this machine may fail in a container, which is harmless.
+/// The states of systemd after a finished boot. Units of this machine may fail in a container,
+/// which is harmless.
 const BOOTED_STATES: [&str; 2] = ["running", "degraded"];
 /// The states during or after a boot.
 const STARTED_STATES: [&str; 3] = ["starting", "running", "degraded"];
-/// Gives systemd its own cgroup to subdivide in each hierarchy, and `systemd-nspawn` a temporary `/run/systemd`.
+/// Gives systemd its own cgroup to subdivide in each hierarchy, and `systemd-nspawn` a temporary
+/// `/run/systemd`.
 const BOOT_SCRIPT: &str = r#"set -e
 base=$1 root=$2 cgroup=$3
 shift 3
@@ -71,8 +75,13 @@ impl Machine {
         for folder in [&root, &self.units(), &self.disk.join("conf")] {
             fs::create_dir_all(folder).context("create a disk")?;
         }
-        fs::write(self.disk.join("conf/lab.conf"), self.manager_config()).context("configure systemd")?;
-        let log = File::options().create(true).append(true).open(self.log()).context("open a host's log")?;
+        fs::write(self.disk.join("conf/lab.conf"), self.manager_config())
+            .context("configure systemd")?;
+        let log = File::options()
+            .create(true)
+            .append(true)
+            .open(self.log())
+            .context("open a host's log")?;
         let mut launcher = Command::new("unshare");
         cloud::clear_aws_env(&mut launcher);
         launcher.args(["--mount", "--propagation", "private", "bash", "-c", BOOT_SCRIPT, "boot"]);
@@ -84,15 +93,20 @@ impl Machine {
         launcher.arg(&root).arg(cgroup()?).args(self.nspawn_args(&root, programs)?);
         launcher.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         let mut launcher = launcher.spawn().context("switch a host on")?;
-        // The boot finishes only after the userdata has run, and the userdata may wait for a later step of the scenario.
-        // So for such a host, wait only until systemd has started.
-        let states = if self.options.first_boot.is_some() { &STARTED_STATES[..] } else { &BOOTED_STATES };
+        // The boot finishes only after the userdata has run, and the userdata may wait for a later
+        // step of the scenario. So for such a host, wait only until systemd has started.
+        let states =
+            if self.options.first_boot.is_some() { &STARTED_STATES[..] } else { &BOOTED_STATES };
         match wait_for_boot(&mut launcher, states) {
             Ok(init_pid) => Ok(Running { launcher, init_pid, agent: None }),
             Err(error) => {
                 let _ = launcher.kill();
                 let _ = launcher.wait();
-                Err(error.context(format!("h{} failed to start: see {}", self.number, self.log().display())))
+                Err(error.context(format!(
+                    "h{} failed to start: see {}",
+                    self.number,
+                    self.log().display()
+                )))
             }
         }
     }
@@ -126,8 +140,9 @@ impl Machine {
             ("units", "/etc/systemd/system"),
             ("conf", "/etc/systemd/system.conf.d"),
         ];
-        let mounts =
-            mounts.map(|(folder, target)| format!("--bind={}:{target}", self.disk.join(folder).display()));
+        let mounts = mounts.map(|(folder, target)| {
+            format!("--bind={}:{target}", self.disk.join(folder).display())
+        });
         arguments.extend(mounts);
         if self.options.root.is_none() {
             arguments.extend(foreign::mask_args()?);
@@ -135,8 +150,9 @@ impl Machine {
             // For ufw.
             arguments.push("--capability=CAP_NET_ADMIN".to_owned());
         }
-        // Releases refer to the demo service and the lab's files by path, so mount both at the same paths. `norbind`
-        // leaves out the host's own root file system, which is mounted inside the lab's directory.
+        // Releases refer to the demo service and the lab's files by path, so mount both at the same
+        // paths. `norbind` leaves out the host's own root file system, which is mounted
+        // inside the lab's directory.
         arguments.push(format!("--bind={lab}:{lab}:norbind", lab = lab.display()));
         arguments.push(format!("--bind-ro={}", bin_dir.display()));
         if let Some(first_boot) = &self.options.first_boot {
@@ -159,7 +175,8 @@ impl Machine {
 
     /// Sets the agent's environment as systemd's default, so that the unit files need no changes.
     fn manager_config(&self) -> String {
-        let variables = self.options.environment.iter().map(|(name, value)| format!("{name}={value}"));
+        let variables =
+            self.options.environment.iter().map(|(name, value)| format!("{name}={value}"));
         // `Debug` formatting produces quotes and escapes that systemd understands.
         let quoted: Vec<String> = variables.map(|variable| format!("{variable:?}")).collect();
         format!("[Manager]\nDefaultEnvironment={}\n", quoted.join(" "))
@@ -182,11 +199,16 @@ fn wait_for_boot(launcher: &mut Child, states: &[&str]) -> Result<i32> {
         if let Some(status) = launcher.try_wait().context("poll systemd-nspawn")? {
             bail!("systemd-nspawn exited: {status}");
         }
-        if let Some(init_pid) = children(launcher.id())?.into_iter().find(|child| is_in_state(*child, states))
+        if let Some(init_pid) =
+            children(launcher.id())?.into_iter().find(|child| is_in_state(*child, states))
         {
             return Ok(init_pid);
         }
-        ensure!(Instant::now() < deadline, "its units are not started after {} s", WAIT_TIMEOUT.as_secs());
+        ensure!(
+            Instant::now() < deadline,
+            "its units are not started after {} s",
+            WAIT_TIMEOUT.as_secs()
+        );
         thread::sleep(POLL_INTERVAL);
     }
 }
@@ -194,7 +216,9 @@ fn wait_for_boot(launcher: &mut Child, states: &[&str]) -> Result<i32> {
 /// Whether the process is a systemd in one of these states.
 fn is_in_state(init_pid: i32, states: &[&str]) -> bool {
     let output = nsenter(init_pid).args(["systemctl", "is-system-running"]).output();
-    output.is_ok_and(|output| states.iter().any(|state| state.as_bytes() == output.stdout.trim_ascii()))
+    output.is_ok_and(|output| {
+        states.iter().any(|state| state.as_bytes() == output.stdout.trim_ascii())
+    })
 }
 
 fn wait_for_exit(launcher: &mut Child) -> Result<ExitStatus> {

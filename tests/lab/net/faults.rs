@@ -1,11 +1,12 @@
-//! Partitions and frame loss between hosts. This process, which runs the cloud, the caches and the load, stays
-//! reachable.
+//! Partitions and frame loss between hosts. This process, which runs the cloud, the caches and the
+//! load, stays reachable.
 
 use anyhow::{Context, Result};
 
 use super::{Net, link_name, run};
 
-/// `cuts` drops all frames between the interface pairs in the set. `losses` drops a share of the rest.
+/// `cuts` drops all frames between the interface pairs in the set. `losses` drops a share of the
+/// rest.
 const TABLE: &str = r"table bridge lab {
   set cut {
     type ifname . ifname
@@ -46,8 +47,9 @@ impl Net {
     #[expect(clippy::unused_self, reason = "`self` proves that the bridge exists")]
     fn cut_all(&self, pairs: &[(u8, u8)]) -> Result<()> {
         let pairs = pairs.iter().filter(|(from, to)| from != to);
-        let pairs: Vec<String> =
-            pairs.map(|(from, to)| format!("\"{}\" . \"{}\"", link_name(*from), link_name(*to))).collect();
+        let pairs: Vec<String> = pairs
+            .map(|(from, to)| format!("\"{}\" . \"{}\"", link_name(*from), link_name(*to)))
+            .collect();
         nft(&format!("add element bridge lab cut {{ {} }}", pairs.join(", ")))
     }
 
@@ -61,7 +63,8 @@ impl Net {
     #[expect(clippy::unused_self, reason = "`self` proves that the bridge exists")]
     pub(crate) fn lost_frames(&self) -> Result<u64> {
         let rules = run(&["nft", "list chain bridge lab losses"])?;
-        let counted = rules.split_once("counter packets ").and_then(|(_, rest)| rest.split(' ').next());
+        let counted =
+            rules.split_once("counter packets ").and_then(|(_, rest)| rest.split(' ').next());
         counted
             .with_context(|| format!("missing counter in {rules}"))?
             .parse()

@@ -1,5 +1,5 @@
-//! Adds latency to a link. The lab's kernels cannot delay frames, so this process does: it splits the link, attaches
-//! a `macvtap` to each end, and copies frames between them after the delay.
+//! Adds latency to a link. The lab's kernels cannot delay frames, so this process does: it splits
+//! the link, attaches a `macvtap` to each end, and copies frames between them after the delay.
 
 use std::{
     fs::{self, File},
@@ -37,7 +37,8 @@ pub(crate) struct DelayedLink {
 }
 
 impl Net {
-    /// Delays each direction between this host and the bridge. [`super::Net::cut_off`] does not affect a delayed link.
+    /// Delays each direction between this host and the bridge. [`super::Net::cut_off`] does not
+    /// affect a delayed link.
     #[expect(clippy::unused_self, reason = "`self` proves that the bridge exists")]
     pub(crate) fn add_latency(&self, number: u8, delay: Duration) -> Result<DelayedLink> {
         let near = link_name(number);
@@ -88,8 +89,10 @@ fn tap(end: &str, name: &str, nodes: &Path) -> Result<File> {
     // /sys shows the network namespace in which it was mounted.
     let script = format!("mount -t sysfs sysfs /sys && cat /sys/class/net/{name}/tap*/dev");
     let numbers = run(&["unshare", "--mount", "--propagation", "private", "sh", "-c", &script])?;
-    let (major, minor) =
-        numbers.trim().split_once(':').with_context(|| format!("parse the device number of {name}"))?;
+    let (major, minor) = numbers
+        .trim()
+        .split_once(':')
+        .with_context(|| format!("parse the device number of {name}"))?;
     let node: PathBuf = nodes.join(name);
     let device = makedev(
         major.parse().context("parse the major number")?,
@@ -97,11 +100,20 @@ fn tap(end: &str, name: &str, nodes: &Path) -> Result<File> {
     );
     mknodat(CWD, &node, FileType::CharacterDevice, Mode::RUSR | Mode::WUSR, device)
         .context("create a node")?;
-    fs::OpenOptions::new().read(true).write(true).open(&node).with_context(|| format!("open the tap {name}"))
+    fs::OpenOptions::new()
+        .read(true)
+        .write(true)
+        .open(&node)
+        .with_context(|| format!("open the tap {name}"))
 }
 
 /// Reads frames, and queues each with its delivery time.
-fn read_frames(tap: &File, delay: Duration, frames: &Sender<(Instant, Vec<u8>)>, stop: &AtomicBool) {
+fn read_frames(
+    tap: &File,
+    delay: Duration,
+    frames: &Sender<(Instant, Vec<u8>)>,
+    stop: &AtomicBool,
+) {
     let mut frame = vec![0; MAX_FRAME_BYTES];
     while !stop.load(Ordering::SeqCst) {
         let mut ready = [PollFd::new(tap, PollFlags::IN)];

@@ -1,4 +1,5 @@
-//! The load balancer API fails in each step of a host's change. The rollout takes longer, but no request fails.
+//! The load balancer API fails in each step of a host's change. The rollout takes longer, but no
+//! request fails.
 
 use std::{
     collections::BTreeSet,
@@ -19,8 +20,8 @@ use crate::{
     traffic::Traffic,
 };
 
-/// With three slots, five hosts take two waves. The soak is long enough for polling to observe it. The deadlines allow
-/// for several one-minute faults in one step.
+/// With three slots, five hosts take two waves. The soak is long enough for polling to observe it.
+/// The deadlines allow for several one-minute faults in one step.
 const POLICY: &str = "max_unavailable = 3\ncanary = 2\nsoak = \"3s\"\n[deadlines]\nhealthy = \"10s\"\njoin = \"10m\"\ndrain = \"10m\"\n";
 const SLOTS: usize = 3;
 /// The steps of a change.
@@ -32,7 +33,8 @@ const STEPS: [&[HostPhase]; 4] = [
 ];
 /// Short enough to observe brief steps.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// On a busy machine, polling can still miss a step. It is then tried again, in up to this many rollouts.
+/// On a busy machine, polling can still miss a step. It is then tried again, in up to this many
+/// rollouts.
 const ROLLOUTS: usize = 3;
 
 /// Hosts in the order observed, each with the steps in which a fault was injected.
@@ -53,16 +55,25 @@ impl Outage {
     }
 
     /// Starts the outage for a host. `host_index` is the number of hosts affected earlier.
-    async fn start(self, lab: &Lab, host_index: usize, host: &str, duration: Duration) -> Result<()> {
+    async fn start(
+        self,
+        lab: &Lab,
+        host_index: usize,
+        host: &str,
+        duration: Duration,
+    ) -> Result<()> {
         match self {
             Self::PerHost(kinds) => {
                 let kind = kinds[host_index % kinds.len()];
-                let fault = Fault::new("elasticloadbalancing:*", kind).for_caller(host).lasting(duration);
+                let fault =
+                    Fault::new("elasticloadbalancing:*", kind).for_caller(host).lasting(duration);
                 lab.cloud.add_fault(&fault).await.context("inject a fault")
             }
-            Self::Credentials => {
-                lab.cloud.set_credentials(Credentials::Expired).await.context("expire the credentials")
-            }
+            Self::Credentials => lab
+                .cloud
+                .set_credentials(Credentials::Expired)
+                .await
+                .context("expire the credentials"),
         }
     }
 
@@ -77,9 +88,11 @@ impl Outage {
     }
 }
 
-/// A fleet whose drains are short, and whose targets take a while to be in service, so that no step is missed.
+/// A fleet whose drains are short, and whose targets take a while to be in service, so that no step
+/// is missed.
 fn layout() -> Layout {
-    let group = GroupOptions { deregistration_delay: Duration::from_secs(2), ..instance_target_group() };
+    let group =
+        GroupOptions { deregistration_delay: Duration::from_secs(2), ..instance_target_group() };
     Layout {
         services: vec![ServiceConfig::balanced(WEB, SERVICE_PORT, group)],
         cloud: Settings { registration: Duration::from_secs(2), ..Settings::default() },
@@ -99,13 +112,24 @@ async fn roll_out_during(name: &'static str, outage: Outage) -> Result<()> {
         let mut coverage = Coverage::new();
         for number in 1..=ROLLOUTS {
             let release = format!("{name}-{number}");
-            start_rollout_on(lab, WEB, &Recipe { start_ms: 2_000, ..Recipe::good(&release) }, POLICY).await?;
+            start_rollout_on(
+                lab,
+                WEB,
+                &Recipe { start_ms: 2_000, ..Recipe::good(&release) },
+                POLICY,
+            )
+            .await?;
             inject_in_each_step(lab, &release, outage, duration, &mut coverage).await?;
             wait_for_release(lab, &release).await?;
-            if coverage.iter().map(|(_, steps)| steps.len()).sum::<usize>() == lab.hosts.len() * STEPS.len() {
+            if coverage.iter().map(|(_, steps)| steps.len()).sum::<usize>()
+                == lab.hosts.len() * STEPS.len()
+            {
                 break;
             }
-            ensure!(number < ROLLOUTS, "{release} ended with only these steps covered: {coverage:?}");
+            ensure!(
+                number < ROLLOUTS,
+                "{release} ended with only these steps covered: {coverage:?}"
+            );
         }
         let affected = faulted_calls(lab, None).await? - before;
         println!("figures: {name}: {affected} calls hit a fault");
@@ -120,7 +144,8 @@ async fn roll_out_during(name: &'static str, outage: Outage) -> Result<()> {
     .await
 }
 
-/// Injects an outage in each step not yet covered. A global one starts when the first host reaches the step.
+/// Injects an outage in each step not yet covered. A global one starts when the first host reaches
+/// the step.
 async fn inject_in_each_step(
     lab: &Lab,
     name: &str,
@@ -138,15 +163,23 @@ async fn inject_in_each_step(
             outage.end(lab).await?;
             outage_end = None;
         }
-        let status = agent.status(StatusRequest::default()).await.context("ask an agent")?.into_inner();
-        let web = status.services.iter().find(|service| service.service == WEB).context("missing service")?;
+        let status =
+            agent.status(StatusRequest::default()).await.context("ask an agent")?.into_inner();
+        let web = status
+            .services
+            .iter()
+            .find(|service| service.service == WEB)
+            .context("missing service")?;
         for host in &web.hosts {
             let Some(change) = &host.change else { continue };
-            let Some(step) = STEPS.iter().position(|step| step.contains(&change.phase())) else { continue };
-            let number = coverage.iter().position(|(known, _)| *known == host.host).unwrap_or_else(|| {
-                coverage.push((host.host.clone(), BTreeSet::new()));
-                coverage.len() - 1
-            });
+            let Some(step) = STEPS.iter().position(|step| step.contains(&change.phase())) else {
+                continue;
+            };
+            let number =
+                coverage.iter().position(|(known, _)| *known == host.host).unwrap_or_else(|| {
+                    coverage.push((host.host.clone(), BTreeSet::new()));
+                    coverage.len() - 1
+                });
             let first = coverage.iter().all(|(_, steps)| !steps.contains(&step));
             if coverage[number].1.insert(step) && (first || !outage.is_global()) {
                 outage.start(lab, number, &host.host, duration).await?;

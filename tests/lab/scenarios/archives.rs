@@ -25,7 +25,8 @@ use crate::{
 };
 
 const BUCKET: &str = "releases";
-/// Incompressible padding. It exceeds the socket buffers, so an interrupted download has received some of it.
+/// Incompressible padding. It exceeds the socket buffers, so an interrupted download has received
+/// some of it.
 const NOISE_BYTES: u64 = 8 << 20;
 /// The number of interrupted downloads.
 const INTERRUPTIONS: usize = 2;
@@ -49,12 +50,16 @@ impl CiJob {
         let root = releases::write(self.dir.path(), &recipe, &self.programs.service, &log);
         let root = root.context("write a release")?;
         let mut noise = Vec::new();
-        File::open("/dev/urandom")?.take(NOISE_BYTES).read_to_end(&mut noise).context("read noise")?;
+        File::open("/dev/urandom")?
+            .take(NOISE_BYTES)
+            .read_to_end(&mut noise)
+            .context("read noise")?;
         fs::write(root.join("noise"), noise).context("write a release")?;
         Ok(root)
     }
 
-    /// Packs a release, and moves its directory so that hosts must use the archive. Returns both paths.
+    /// Packs a release, and moves its directory so that hosts must use the archive. Returns both
+    /// paths.
     async fn pack(&self, lab: &Lab, root: &Path) -> Result<(PathBuf, PathBuf)> {
         let [from, to] = [root, self.dir.path()].map(|path| path.display().to_string());
         let output = lab.run_cli(&["pack", &from, "-o", &to]).await?;
@@ -74,9 +79,15 @@ impl CiJob {
     }
 }
 
-/// Rolls an archive out under load, and then pushes its source directory. Both are the same release, so the migration
-/// must run only once.
-async fn roll_out_archive(lab: &Lab, job: &CiJob, name: &str, address: &str, directory: &Path) -> Result<()> {
+/// Rolls an archive out under load, and then pushes its source directory. Both are the same
+/// release, so the migration must run only once.
+async fn roll_out_archive(
+    lab: &Lab,
+    job: &CiJob,
+    name: &str,
+    address: &str,
+    directory: &Path,
+) -> Result<()> {
     let traffic = Traffic::start(lab).await?;
     let migrations = job.migration_count();
     let began = Instant::now();
@@ -97,13 +108,20 @@ async fn interrupted_downloads_resume_and_fail_no_request() -> Result<()> {
         push_expecting(lab, &job.release("release-1")?.display().to_string(), POLICY, 0).await?;
 
         let (archive, directory) = job.pack(lab, &job.release("release-2")?).await?;
-        let name = archive.file_name().and_then(|name| name.to_str()).context("missing file name")?;
+        let name =
+            archive.file_name().and_then(|name| name.to_str()).context("missing file name")?;
         let bytes = fs::read(&archive).context("read an archive")?;
         lab.cloud.put_object(BUCKET, name, bytes).await.context("upload an archive")?;
         let cut = Fault::new("s3:GetObject", FaultKind::CutAnswer).calls(INTERRUPTIONS as u32);
         lab.cloud.add_fault(&cut).await.context("inject a fault")?;
-        roll_out_archive(lab, &job, "archive in a bucket", &format!("s3://{BUCKET}/{name}"), &directory)
-            .await?;
+        roll_out_archive(
+            lab,
+            &job,
+            "archive in a bucket",
+            &format!("s3://{BUCKET}/{name}"),
+            &directory,
+        )
+        .await?;
         ensure!(lab.cloud.faults().await?.is_empty(), "no download was interrupted");
 
         let (archive, directory) = job.pack(lab, &job.release("release-3")?).await?;

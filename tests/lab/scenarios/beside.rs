@@ -1,4 +1,5 @@
-//! Blue-green updates on a single host, while its agent and keepers are killed and its power is cut.
+//! Blue-green updates on a single host, while its agent and keepers are killed and its power is
+//! cut.
 
 use std::{collections::BTreeSet, fs, time::Duration};
 
@@ -13,7 +14,8 @@ use rustix::process::Signal;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    power_loss::slow_recipe, run_ok, run_with_layout, scale_in, service, start_rollout_on, wait_for_release,
+    power_loss::slow_recipe, run_ok, run_with_layout, scale_in, service, start_rollout_on,
+    wait_for_release,
 };
 use crate::{
     fleet::{Lab, WAIT_TIMEOUT, WEB, instance_id},
@@ -27,8 +29,8 @@ const POLICY: &str = "soak = \"3s\"\n[deadlines]\nhealthy = \"10s\"\n";
 /// The step of the host's change, and the retirement step of the release on the other port.
 type State = (Option<Step>, Option<Retirement>);
 
-/// The states in which power is cut. A service's first blue-green update is a trial, which one setback would halt.
-/// The trial is over once the old release drains, so that state comes first.
+/// The states in which power is cut. A service's first blue-green update is a trial, which one
+/// setback would halt. The trial is over once the old release drains, so that state comes first.
 const POWER_CUT_STATES: [State; 8] = [
     (None, Some(Retirement::Draining)),
     (Some(Step::Starting), Some(Retirement::Serving)),
@@ -58,14 +60,16 @@ fn ledger(lab: &Lab) -> Result<Ledger> {
     Ok(serde_json::from_slice::<Stored>(&fs::read(file)?)?.into())
 }
 
-/// Waits for a matching state by polling the ledger file, which records each state before the host acts on it and is
-/// readable while the agent is dead.
+/// Waits for a matching state by polling the ledger file, which records each state before the host
+/// acts on it and is readable while the agent is dead.
 async fn wait_for_state(lab: &Lab, predicate: impl Fn(State) -> bool) -> Result<State> {
     let began = Instant::now();
     loop {
         let ledger = ledger(lab)?;
-        let state =
-            (ledger.change.as_ref().and_then(|change| change.phase.step()), ledger.other().map(|it| it.step));
+        let state = (
+            ledger.change.as_ref().and_then(|change| change.phase.step()),
+            ledger.other().map(|it| it.step),
+        );
         if predicate(state) {
             return Ok(state);
         }
@@ -84,7 +88,10 @@ async fn wait_until_settled(lab: &Lab, release: &str) -> Result<()> {
         let processes = lab.hosts[0].pids_of("--start-ms")?;
         let states = targets.iter().map(|target| &*target.state);
         let registered = states.filter(|state| !["draining", "unused"].contains(state));
-        ensure!(registered.eq(["healthy"]) && processes.len() == 1, "{processes:?} behind {targets:?}");
+        ensure!(
+            registered.eq(["healthy"]) && processes.len() == 1,
+            "{processes:?} behind {targets:?}"
+        );
         ensure!(!ledger(lab)?.returning, "the host is still returning to service");
         Ok(true)
     })
@@ -92,7 +99,8 @@ async fn wait_until_settled(lab: &Lab, release: &str) -> Result<()> {
     wait_for_release(lab, release).await
 }
 
-/// Kills the agent and the keepers once in each observed state, until the change has ended and only one release runs.
+/// Kills the agent and the keepers once in each observed state, until the change has ended and only
+/// one release runs.
 async fn kill_in_each_state(lab: &mut Lab) -> Result<BTreeSet<State>> {
     let mut killed_in = BTreeSet::new();
     loop {
@@ -123,10 +131,13 @@ async fn abort_during_drain(lab: &Lab, release: &str) -> Result<()> {
     start_rollout_on(lab, WEB, &Recipe::good(release), "soak = \"1h\"\n").await?;
     wait_for_state(lab, |(_, other)| other >= Some(Retirement::Draining)).await?;
     run_ok(lab, &["abort", "--service", WEB]).await?;
-    wait_for_state(lab, |(step, other)| step != Some(Step::Soaking) || other < Some(Retirement::Draining))
-        .await?;
+    wait_for_state(lab, |(step, other)| {
+        step != Some(Step::Soaking) || other < Some(Retirement::Draining)
+    })
+    .await?;
     // The old release soaks after the revert too, so replace the one-hour soak with a short one.
-    run_ok(lab, &["policy", "set", &lab.policy(POLICY)?.display().to_string(), "--service", WEB]).await
+    run_ok(lab, &["policy", "set", &lab.policy(POLICY)?.display().to_string(), "--service", WEB])
+        .await
 }
 
 async fn assert_single_host_survives_crashes(kind: BalancerKind) -> Result<()> {
@@ -138,7 +149,8 @@ async fn assert_single_host_survives_crashes(kind: BalancerKind) -> Result<()> {
             wait_for_state(lab, |(_, other)| other.is_some()).await?;
             // Polling may miss a short state on a busy machine. Power is then cut in a later state.
             let progress = |(step, other): State| (step.is_none(), step, other.is_none(), other);
-            let cut_state = wait_for_state(lab, |current| progress(state) <= progress(current)).await?;
+            let cut_state =
+                wait_for_state(lab, |current| progress(state) <= progress(current)).await?;
             eprintln!("power lost in {cut_state:?}");
             lab.hosts[0].power_off();
             lab.boot(0)?;
@@ -156,8 +168,13 @@ async fn assert_single_host_survives_crashes(kind: BalancerKind) -> Result<()> {
         kill_in_each_state(lab).await?;
         wait_until_settled(lab, &live_release).await?;
         ensure!(lab.hosts[0].pids_of("--start-ms")? == old, "the old release was restarted");
-        start_rollout_on(lab, WEB, &Recipe { bad: Some(Defect::Health), ..Recipe::good("bad") }, POLICY)
-            .await?;
+        start_rollout_on(
+            lab,
+            WEB,
+            &Recipe { bad: Some(Defect::Health), ..Recipe::good("bad") },
+            POLICY,
+        )
+        .await?;
         kill_in_each_state(lab).await?;
         wait_until_settled(lab, &live_release).await?;
         ensure!(
@@ -186,10 +203,14 @@ async fn single_host_behind_nlb_survives_crashes() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn second_port_needs_health_check_and_drains_on_scale_in() -> Result<()> {
     run_with_layout(layout(BalancerKind::Application), async |lab: &mut Lab| {
-        lab.cloud.put_group(WEB, &GroupOptions { health_port: Some(SERVICE_PORT), ..group() }).await?;
-        start_rollout_on(lab, WEB, &Recipe::good("second"), POLICY).await?;
-        lab.wait("a hold", async |lab: &Lab| Ok(lab.status().await?.to_string().contains("traffic-port")))
+        lab.cloud
+            .put_group(WEB, &GroupOptions { health_port: Some(SERVICE_PORT), ..group() })
             .await?;
+        start_rollout_on(lab, WEB, &Recipe::good("second"), POLICY).await?;
+        lab.wait("a hold", async |lab: &Lab| {
+            Ok(lab.status().await?.to_string().contains("traffic-port"))
+        })
+        .await?;
         lab.cloud.put_group(WEB, &group()).await?;
         wait_until_settled(lab, "second").await?;
 
@@ -201,9 +222,12 @@ async fn second_port_needs_health_check_and_drains_on_scale_in() -> Result<()> {
         lab.cloud.scale_in(&instance_id(lab.hosts[0].number)).await?;
         lab.wait("the drain of the second port", async |lab: &Lab| {
             let targets = lab.cloud.targets(WEB).await?;
-            let all_running = lab.cloud.instances().await?.iter().all(|instance| instance.state == "running");
+            let all_running =
+                lab.cloud.instances().await?.iter().all(|instance| instance.state == "running");
             Ok(all_running
-                && targets.iter().any(|target| target.port == BESIDE_PORT && target.state == "draining"))
+                && targets
+                    .iter()
+                    .any(|target| target.port == BESIDE_PORT && target.state == "draining"))
         })
         .await
     })

@@ -11,8 +11,9 @@ use crate::{
     workstation::{Workstation, run_scenario},
 };
 
-/// An `ssh` wrapper that kills the CLI after the first step that no earlier run has completed, so that each run gets one
-/// step further. A step is identified by the CLI's last line of output and the number of connections since that line.
+/// An `ssh` wrapper that kills the CLI after the first step that no earlier run has completed, so
+/// that each run gets one step further. A step is identified by the CLI's last line of output and
+/// the number of connections since that line.
 const INTERRUPTING_SSH: &str = r#"#!/bin/sh
 case " $* " in *" -G "*) exec /usr/bin/ssh "$@" ;; esac
 line=$(tail -n 1 output)
@@ -21,7 +22,8 @@ step="$line $(grep -cxF "$line" connections)"
 /usr/bin/ssh "$@" || exit
 grep -sqxF "$step" steps || { echo "$step" >> steps; kill -KILL "$PPID"; }
 "#;
-/// Simulates the package update of a first boot: locks apt's package lists until an `apt-get` call has failed.
+/// Simulates the package update of a first boot: locks apt's package lists until an `apt-get` call
+/// has failed.
 const FIRST_BOOT_UPDATE: &str = r#"
 mkdir -p /usr/local/sbin
 printf '#!/bin/sh\n/usr/bin/apt-get "$@" || { touch /run/refused; exit 100; }\n' > /usr/local/sbin/apt-get
@@ -48,7 +50,12 @@ async fn setup_finishes_after_an_interruption_at_every_step() -> Result<()> {
         .await?;
         assert_contains(
             &steps,
-            &["copying the programs", "installing caddy", "configuring Caddy", "starting the agent"],
+            &[
+                "copying the programs",
+                "installing caddy",
+                "configuring Caddy",
+                "starting the agent",
+            ],
         )?;
         assert_contains(&user.cli("policy show web", 0).await?, &["together"])?;
 
@@ -58,7 +65,10 @@ async fn setup_finishes_after_an_interruption_at_every_step() -> Result<()> {
         user.cli("push ./one --wait", 0).await?;
         assert_contains(&setup_with_interruptions(user, "h2").await?, &["h2: starting the agent"])?;
         let has_secret = async || {
-            user.cli("run --host h2 -- printenv KEY", 0).await.ok().filter(|it| it.contains("value"))
+            user.cli("run --host h2 -- printenv KEY", 0)
+                .await
+                .ok()
+                .filter(|it| it.contains("value"))
         };
         poll_until("h2 has the release and its secret", has_secret).await?;
         ensure!(internet.get(&format!("https://{DOMAIN}"))? == "one 200");
@@ -90,10 +100,14 @@ async fn setup_copes_with_a_private_network_and_a_first_boot() -> Result<()> {
     run_scenario(2, async |user: &mut Workstation| {
         let _internet = Internet::start(user, 0).await?;
         for host in 0..2 {
-            user.shell(host, &format!("ip address add 10.88.0.{}/24 dev eth0; {NO_PACKAGES}", host + 1))?;
+            user.shell(
+                host,
+                &format!("ip address add 10.88.0.{}/24 dev eth0; {NO_PACKAGES}", host + 1),
+            )?;
         }
-        let first =
-            format!("h1 --address 10.88.0.1 --service web --port 8080 --domain {DOMAIN} {ACME} --install");
+        let first = format!(
+            "h1 --address 10.88.0.1 --service web --port 8080 --domain {DOMAIN} {ACME} --install"
+        );
         assert_contains(
             &user.setup(&first, 5).await?,
             &["have no caddy", "caddy-stable.list", "no host was changed"],

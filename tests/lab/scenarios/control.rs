@@ -1,4 +1,5 @@
-//! The negative control: without a drain, requests must fail. It shows that the other scenarios can detect failures.
+//! The negative control: without a drain, requests must fail. It shows that the other scenarios can
+//! detect failures.
 
 use std::time::{Duration, Instant};
 
@@ -25,7 +26,10 @@ async fn requests_fail_without_a_drain() -> Result<()> {
         let TrafficReport { via_fakeaws: by_fakeaws, via_haproxy: by_haproxy, .. } =
             traffic.stop(lab, "no drain", began.elapsed()).await?;
         for (balancer, totals) in [("fakeaws", by_fakeaws), ("HAProxy", by_haproxy)] {
-            ensure!(totals.failed > 0, "nothing is drained, and no request by {balancer} failed: {totals:?}");
+            ensure!(
+                totals.failed > 0,
+                "nothing is drained, and no request by {balancer} failed: {totals:?}"
+            );
         }
         Ok(())
     })

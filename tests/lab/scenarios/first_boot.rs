@@ -19,8 +19,9 @@ const KEY: &str = "web/stable";
 /// Builds, signs and publishes a release, and updates the channel, as a CI job does.
 async fn publish(lab: &Lab, name: &str) -> Result<()> {
     let path = lab.release(&Recipe::good(name))?;
-    let pointer =
-        format!(r#"{{"path": "{path}", "git_rev": "{name}", "run": "https://ci.example.com/{name}"}}"#);
+    let pointer = format!(
+        r#"{{"path": "{path}", "git_rev": "{name}", "run": "https://ci.example.com/{name}"}}"#
+    );
     lab.cloud.put_object(BUCKET, KEY, pointer.into_bytes()).await.context("update the channel")?;
     Ok(())
 }
@@ -56,7 +57,8 @@ async fn boot_and_roll(lab: &mut Lab) -> Result<()> {
         "figures: first boot: {hosts} hosts, {:.1} s from switched on to in service",
         began.elapsed().as_secs_f64()
     );
-    let healthy = lab.cloud.targets(WEB).await?.iter().filter(|target| target.state == "healthy").count();
+    let healthy =
+        lab.cloud.targets(WEB).await?.iter().filter(|target| target.state == "healthy").count();
     ensure!(healthy == hosts, "{healthy} of {hosts} are healthy");
     ensure!(
         lab.builder.migration_count() == 1,
@@ -68,7 +70,8 @@ async fn boot_and_roll(lab: &mut Lab) -> Result<()> {
     let by = &rollouts[0]["by"]["name"];
     let ci_run = &rollouts[0]["provenance"]["ci_run"];
     ensure!(
-        *by == format!("channel s3://{BUCKET}/{KEY}") && ci_run == "https://ci.example.com/release-1",
+        *by == format!("channel s3://{BUCKET}/{KEY}")
+            && ci_run == "https://ci.example.com/release-1",
         "{rollouts:#?}"
     );
 

@@ -20,7 +20,10 @@ async fn rollouts_keep_capacity_and_fail_no_request() -> Result<()> {
             push_expecting(lab, &path, policy, 0).await?;
             let took = began.elapsed();
             if slots == 1 {
-                println!("{}", TimeBreakdown::measure(lab, pushed_at, SOAK).await?.summary(name, took));
+                println!(
+                    "{}",
+                    TimeBreakdown::measure(lab, pushed_at, SOAK).await?.summary(name, took)
+                );
             }
             let runs = lab.builder.migration_count() - migrations;
             ensure!(runs == 1, "{name}: bin/migrate was run {runs} times");

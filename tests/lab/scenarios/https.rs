@@ -10,7 +10,9 @@ use anyhow::{Context, Result, ensure};
 use tests::poll_until;
 
 use crate::{
-    https::{ACME, DOMAIN, Internet, MISDIRECTED_DOMAIN, leftovers, point_dns_to, write_site_release},
+    https::{
+        ACME, DOMAIN, Internet, MISDIRECTED_DOMAIN, leftovers, point_dns_to, write_site_release,
+    },
     system::assert_contains,
     workstation::{Workstation, run_scenario},
 };
@@ -91,7 +93,10 @@ async fn assert_setup_keeps_revocation(user: &Workstation) -> Result<()> {
 async fn assert_uninstall_keeps_data(user: &Workstation) -> Result<()> {
     const UPLOAD: &str = "/var/lib/deployinator/data/web/uploads/picture";
     user.shell(0, &format!("touch {UPLOAD}"))?;
-    assert_contains(&user.cli_over_ssh("hosts uninstall --all", 64).await?, &["all services stop", "--yes"])?;
+    assert_contains(
+        &user.cli_over_ssh("hosts uninstall --all", 64).await?,
+        &["all services stop", "--yes"],
+    )?;
     assert_contains(
         &user.cli_over_ssh("hosts uninstall --all --yes", 0).await?,
         &["h1 keeps /var/lib/deployinator/data"],
@@ -102,14 +107,20 @@ async fn assert_uninstall_keeps_data(user: &Workstation) -> Result<()> {
             .any(|it| line.starts_with(it))
     };
     let remaining = leftovers(user, 0)?;
-    ensure!(remaining.contains(UPLOAD) && remaining.lines().all(|line| is_data(&line)), "{remaining}");
+    ensure!(
+        remaining.contains(UPLOAD) && remaining.lines().all(|line| is_data(&line)),
+        "{remaining}"
+    );
 
     user.setup("h1 --service web", 0).await?;
     user.shell(0, &format!("test -e {UPLOAD}"))?;
     assert_setup_keeps_revocation(user).await?;
     const MOUNTS: &str = "'/var/lib/deployinator/data/web/disk 1' /var/lib/deployinator/backups";
     let mount = r#"mkdir "$folder" && mount --bind /tmp/disk "$folder""#;
-    user.shell(0, &format!("mkdir -p /tmp/disk/photos && for folder in {MOUNTS}; do {mount}; done"))?;
+    user.shell(
+        0,
+        &format!("mkdir -p /tmp/disk/photos && for folder in {MOUNTS}; do {mount}; done"),
+    )?;
     let output = user.cli_over_ssh("hosts uninstall h1 --yes --delete-data", 0).await?;
     assert_contains(&output, &["disk 1 (mounted)", "backups (mounted)"])?;
     user.shell(
@@ -123,8 +134,7 @@ async fn assert_uninstall_keeps_data(user: &Workstation) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn site_is_added_to_an_existing_caddy() -> Result<()> {
-    const EXISTING_CADDYFILE: &str =
-        "http://blog.example.com {\n\trespond blog\n}\nhttps://www.shop.example.com {\n\ttls internal\n}\n";
+    const EXISTING_CADDYFILE: &str = "http://blog.example.com {\n\trespond blog\n}\nhttps://www.shop.example.com {\n\ttls internal\n}\n";
     run_scenario(2, async |user: &mut Workstation| {
         let user = &*user;
         let internet = Internet::start(user, 1).await?;
@@ -164,7 +174,8 @@ async fn site_is_added_to_an_existing_caddy() -> Result<()> {
     .await
 }
 
-/// Installs Debian's Caddy package on a host for its systemd unit, and replaces the binary with Caddy 2.9 or later.
+/// Installs Debian's Caddy package on a host for its systemd unit, and replaces the binary with
+/// Caddy 2.9 or later.
 fn install_recent_caddy(user: &Workstation, host: usize, caddyfile: &str) -> Result<()> {
     let path = env::var_os("LAB_PATH_WITH_CADDY")
         .context("LAB_PATH_WITH_CADDY is not set: run this with `cargo lab`")?;

@@ -1,4 +1,5 @@
-//! Runs docs/examples/dockerfile.md. A script stands in for `docker`: it builds with buildah, and saves an archive.
+//! Runs docs/examples/dockerfile.md. A script stands in for `docker`: it builds with buildah, and
+//! saves an archive.
 
 mod applications;
 
@@ -40,9 +41,11 @@ async fn dockerfile_example_deploys_and_fails_no_request() -> Result<()> {
         let base = user.home.join("base").display().to_string();
         net::run(&[SMALL_ROOT, &base])?;
         user.run_script(&format!("docker import {base} base"), 0).await?;
-        let run_section = async |heading, code| user.run_script(code_block(PAGE, heading)?, code).await;
+        let run_section =
+            async |heading, code| user.run_script(code_block(PAGE, heading)?, code).await;
         let wait_for_title = async |title: &str| {
-            let has_shipped = |page: &String| page.starts_with(title) && !page.contains(": 0 shipped");
+            let has_shipped =
+                |page: &String| page.starts_with(title) && !page.contains(": 0 shipped");
             poll_until(&format!("the site says {title}"), async || {
                 internet.get(SITE).ok().filter(has_shipped)
             })
@@ -56,7 +59,10 @@ async fn dockerfile_example_deploys_and_fails_no_request() -> Result<()> {
         run_section("Deploy", 0).await?;
         wait_for_title("Shop").await?;
         let load = internet.start_load();
-        assert_contains(&run_section("Update with a migration", 0).await?, &["uploaded 1 of 3 layers"])?;
+        assert_contains(
+            &run_section("Update with a migration", 0).await?,
+            &["uploaded 1 of 3 layers"],
+        )?;
         wait_for_title("Better shop").await?;
         Database::query("SELECT note FROM orders")?;
         assert_contains(&run_section("Push a bad image", 1).await?, &["KeyError: 'PROT'"])?;
@@ -79,13 +85,17 @@ async fn dockerfile_example_deploys_and_fails_no_request() -> Result<()> {
     .await
 }
 
-/// Writes the example project from the page's code blocks. The first line of each block names its file.
+/// Writes the example project from the page's code blocks. The first line of each block names its
+/// file.
 fn write_project(user: &Workstation) -> Result<()> {
     let project = user.home.join("shop");
     fs::create_dir(&project)?;
     for text in code_blocks(PAGE, "The project") {
-        let name =
-            text.lines().next().and_then(|line| line.strip_prefix("# ")).context("missing file name")?;
+        let name = text
+            .lines()
+            .next()
+            .and_then(|line| line.strip_prefix("# "))
+            .context("missing file name")?;
         fs::write(project.join(name), text)?;
     }
     fs::write(user.home.join("prod.env"), format!("DATABASE_URL={}\n", Database::url()))?;

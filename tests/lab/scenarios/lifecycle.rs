@@ -55,8 +55,8 @@ async fn fleet_of_the_last_release_is_maintained_under_load() -> Result<()> {
         user.cli("push ./two --wait", 0).await?;
         load.assert_no_failures("a rollout on four hosts", 0)?;
 
-        // Shrink from four hosts to one. The voters go from three to one, and the last host switches to blue-green
-        // updates.
+        // Shrink from four hosts to one. The voters go from three to one, and the last host
+        // switches to blue-green updates.
         assert_contains(
             &user.cli_over_ssh("hosts uninstall h2 h3 h4 --dry-run", 0).await?,
             &["h3 is drained"],
@@ -100,8 +100,10 @@ async fn assert_configure_applies(user: &Workstation, load: &SiteLoad) -> Result
 
 async fn assert_upgrade_and_downgrade(user: &Workstation, load: &SiteLoad) -> Result<()> {
     assert_failed_upgrade_reverts(user).await?;
-    let downgrade =
-        format!("hosts upgrade --programs {}", Released::LAST.agent()?.with_file_name("").display());
+    let downgrade = format!(
+        "hosts upgrade --programs {}",
+        Released::LAST.agent()?.with_file_name("").display()
+    );
     user.cli_over_ssh("hosts upgrade --host h3", 0).await?;
     assert_contains(&user.cli_over_ssh(&downgrade, 5).await?, &["--downgrade"])?;
     assert_contains(
@@ -115,11 +117,15 @@ async fn assert_upgrade_and_downgrade(user: &Workstation, load: &SiteLoad) -> Re
     assert_contains(last, &[&format!("{leader} (the leader)")])?;
     ensure!(output.matches(concat!("runs deployinatord ", env!("CARGO_PKG_VERSION"))).count() == 3);
     poll_until("the fleet level rises", async || {
-        (cluster(user).await.ok()?["fleet_level"].as_u64()? > u64::from(Released::LAST.level)).then_some(())
+        (cluster(user).await.ok()?["fleet_level"].as_u64()? > u64::from(Released::LAST.level))
+            .then_some(())
     })
     .await?;
     let upgraded = user.snapshot()?;
-    assert_contains(&user.cli_over_ssh("hosts upgrade", 0).await?, &["h3 already has these programs"])?;
+    assert_contains(
+        &user.cli_over_ssh("hosts upgrade", 0).await?,
+        &["h3 already has these programs"],
+    )?;
     ensure!(user.snapshot()? == upgraded, "a repeated run made changes");
 
     let output = user.cli_over_ssh(&format!("{downgrade} --downgrade"), 5).await?;
@@ -131,18 +137,23 @@ async fn assert_upgrade_and_downgrade(user: &Workstation, load: &SiteLoad) -> Re
 /// Makes the new agent fail to start on h2, and asserts that the upgrade restores the old programs.
 async fn assert_failed_upgrade_reverts(user: &Workstation) -> Result<()> {
     const DROP_IN: &str = "/etc/systemd/system/deployinatord.service.d";
-    let start = "deployinatord --version | grep -qF 0.4.0 && exec deployinatord run; sleep 0.5; exit 1";
+    let start =
+        "deployinatord --version | grep -qF 0.4.0 && exec deployinatord run; sleep 0.5; exit 1";
     let unit = format!("[Service]\\nExecStart=\\nExecStart=/bin/sh -c \"{start}\"\\n");
     user.shell(
         1,
-        &format!("mkdir -p {DROP_IN}; printf '{unit}' > {DROP_IN}/fail.conf; systemctl daemon-reload"),
+        &format!(
+            "mkdir -p {DROP_IN}; printf '{unit}' > {DROP_IN}/fail.conf; systemctl daemon-reload"
+        ),
     )?;
     assert_contains(
         &user.cli_over_ssh("hosts upgrade --host h2", 1).await?,
         &["the agent exited", "its old programs again"],
     )?;
-    let state = user
-        .shell(1, "ls -A /usr/local/bin; /proc/$(systemctl show -P MainPID deployinatord)/exe --version")?;
+    let state = user.shell(
+        1,
+        "ls -A /usr/local/bin; /proc/$(systemctl show -P MainPID deployinatord)/exe --version",
+    )?;
     ensure!(state.lines().count() == 4 && state.contains("0.4.0"), "{state}");
     user.shell(1, &format!("rm {DROP_IN}/fail.conf; systemctl daemon-reload")).map(drop)
 }
@@ -158,8 +169,9 @@ async fn assert_certificates_renew(user: &Workstation, load: &SiteLoad) -> Resul
     ensure!(key()? != old && !stored.join("tls.key").exists());
 
     let on_host = user.hosts[0].disk.join("etc/tls/tls.crt");
-    let mismatch =
-        async || Some(user.shell(0, "deployinator status").ok()?.contains("does not match tls.crt"));
+    let mismatch = async || {
+        Some(user.shell(0, "deployinator status").ok()?.contains("does not match tls.crt"))
+    };
     fs::write(&on_host, stale)?;
     poll_until("status reports the mismatch", async || mismatch().await?.then_some(())).await?;
     // The command that the 0.3.0 docs give, which must also work without the host's key.
@@ -182,7 +194,8 @@ async fn failed_configure_restores_the_previous_file() -> Result<()> {
         user.setup(&format!("h1 h2 {WEB_ARGS}"), 0).await?;
         user.setup("h3 --only --service worker", 0).await?;
         let write = |text: &str| fs::write(user.home.join("mine.toml"), text);
-        // With its TLS key missing, h2 fails the configuration check on the host, although the file is valid.
+        // With its TLS key missing, h2 fails the configuration check on the host, although the file
+        // is valid.
         user.shell(1, "mv /etc/deployinator/tls/tls.key /root/")?;
         let before = user.snapshot()?;
         let file = |host| user.shell(host, "cat /etc/deployinator/mine.toml").ok();
@@ -204,7 +217,8 @@ async fn failed_configure_restores_the_previous_file() -> Result<()> {
         user.cli_over_ssh("hosts configure mine.toml --service web", 0).await?;
         ensure!(file(1).is_some() && file(2).is_none());
 
-        // Make h2's agent fail to start if `mine.toml` mentions metrics. The configuration check still passes.
+        // Make h2's agent fail to start if `mine.toml` mentions metrics. The configuration check
+        // still passes.
         let condition =
             "[Service]\\nExecStartPre=/bin/sh -c \"! grep -qs metrics /etc/deployinator/mine.toml\"\\n";
         let drop_in = "/etc/systemd/system/deployinatord.service.d";
@@ -231,7 +245,10 @@ async fn failed_configure_restores_the_previous_file() -> Result<()> {
 
 /// Adds bob, who takes over the fleet and removes ann.
 async fn assert_admin_handover(user: &Workstation) -> Result<()> {
-    assert_contains(&user.cli_over_ssh("people add bob --role admin", 64).await?, &["people join"])?;
+    assert_contains(
+        &user.cli_over_ssh("people add bob --role admin", 64).await?,
+        &["people join"],
+    )?;
     let request = user.cli_as("bob", "people join", 0).await?;
     let command = request
         .split('`')
@@ -264,7 +281,10 @@ async fn assert_admin_handover(user: &Workstation) -> Result<()> {
     user.cli_as("bob", &format!("people join {invitation}"), 0).await?;
     assert_contains(&user.cli_over_ssh("people remove ann", 5).await?, &["lock yourself out"])?;
     user.cli_as("bob", &format!("fleets add prod --from {SETUP_DIR} --dry-run"), 0).await?;
-    assert_contains(&user.cli_as("bob", &format!("people remove ann {SSH}"), 5).await?, &["--from FOLDER"])?;
+    assert_contains(
+        &user.cli_as("bob", &format!("people remove ann {SSH}"), 5).await?,
+        &["--from FOLDER"],
+    )?;
     let takeover = format!("fleets add prod --from {SETUP_DIR}");
     let folder = user.home.join("bob").join(SETUP_DIR);
     fs::create_dir_all(&folder)?;

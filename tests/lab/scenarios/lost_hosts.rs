@@ -18,13 +18,15 @@ async fn killed_agents_and_keepers_fail_no_request() -> Result<()> {
         let traffic = Traffic::start(lab).await?;
         let began = Instant::now();
         start_rollout(lab, "kills").await?;
-        // Kill the slot holder's agent, the leader's agent, and then a keeper. The services keep running.
+        // Kill the slot holder's agent, the leader's agent, and then a keeper. The services keep
+        // running.
         let first = wait_for_holder(lab).await?;
         lab.hosts[first].kill_agent()?;
         lab.start_agent(first)?;
         let status = lab.status().await?;
         let leader = status["leader"].as_str().context("missing leader")?;
-        let leader = (1..=5).find(|number| instance_id(*number) == leader).context("unknown leader")?;
+        let leader =
+            (1..=5).find(|number| instance_id(*number) == leader).context("unknown leader")?;
         let leader = usize::from(leader) - 1;
         lab.hosts[leader].kill_agent()?;
         lab.start_agent(leader)?;
@@ -52,7 +54,9 @@ async fn host_stalled_past_all_timeouts_resumes_its_change() -> Result<()> {
         let hold_result = lab.wait("a hold that names the silent holder", async |lab: &Lab| {
             let status = lab.status().await?;
             let holds = status["services"][0]["holds"].as_array().context("missing holds")?;
-            Ok(holds.iter().any(|hold| hold["name"] == "host_silent" && hold["host"] == silent.as_str()))
+            Ok(holds
+                .iter()
+                .any(|hold| hold["name"] == "host_silent" && hold["host"] == silent.as_str()))
         });
         let hold_result = hold_result.await;
         // Resume the host even after a failure, so that its logs can be read.

@@ -42,14 +42,18 @@ use crate::{
 };
 
 /// Short waits, one slot.
-const POLICY: &str = "max_unavailable = 1\ncanary = 1\nsoak = \"1s\"\n[deadlines]\nhealthy = \"10s\"\n";
+const POLICY: &str =
+    "max_unavailable = 1\ncanary = 1\nsoak = \"1s\"\n[deadlines]\nhealthy = \"10s\"\n";
 /// The soak time of [`POLICY`] and [`TWO_SLOTS`].
 const SOAK: Duration = Duration::from_secs(1);
 /// Short waits, two slots.
-const TWO_SLOTS: &str = "max_unavailable = 2\ncanary = 1\nsoak = \"1s\"\n[deadlines]\nhealthy = \"10s\"\n";
-/// Deploys a fixture's initial release to all hosts at once, to save time. Normal first rollouts are tested in
-/// `userdata` and `first_boot`. The soak gives the balancer time to see the new targets.
-const ALL_AT_ONCE: &str = "max_unavailable = 9\ncanary = 9\nsoak = \"2s\"\n[deadlines]\nhealthy = \"30s\"\n";
+const TWO_SLOTS: &str =
+    "max_unavailable = 2\ncanary = 1\nsoak = \"1s\"\n[deadlines]\nhealthy = \"10s\"\n";
+/// Deploys a fixture's initial release to all hosts at once, to save time. Normal first rollouts
+/// are tested in `userdata` and `first_boot`. The soak gives the balancer time to see the new
+/// targets.
+const ALL_AT_ONCE: &str =
+    "max_unavailable = 9\ncanary = 9\nsoak = \"2s\"\n[deadlines]\nhealthy = \"30s\"\n";
 
 /// Runs a scenario on five hosts that serve release 1. Prints the agents' logs if it fails.
 async fn run_scenario(scenario: impl AsyncFnOnce(&mut Lab) -> Result<()>) -> Result<()> {
@@ -57,25 +61,36 @@ async fn run_scenario(scenario: impl AsyncFnOnce(&mut Lab) -> Result<()>) -> Res
 }
 
 /// Like [`run_scenario`], with a custom layout whose first service serves release 1.
-async fn run_with_layout(layout: Layout, scenario: impl AsyncFnOnce(&mut Lab) -> Result<()>) -> Result<()> {
+async fn run_with_layout(
+    layout: Layout,
+    scenario: impl AsyncFnOnce(&mut Lab) -> Result<()>,
+) -> Result<()> {
     run_unbooted(layout, async |lab: &mut Lab| {
         lab.form_cluster().await?;
         let first = lab.release(&Recipe::good("release-1"))?;
         push_expecting(lab, &first, ALL_AT_ONCE, 0).await?;
-        run_ok(lab, &["policy", "set", &lab.policy(POLICY)?.display().to_string(), "--service", WEB]).await?;
+        run_ok(
+            lab,
+            &["policy", "set", &lab.policy(POLICY)?.display().to_string(), "--service", WEB],
+        )
+        .await?;
         scenario(lab).await
     })
     .await
 }
 
 /// Like [`run_with_layout`], but all hosts are still off.
-async fn run_unbooted(layout: Layout, scenario: impl AsyncFnOnce(&mut Lab) -> Result<()>) -> Result<()> {
+async fn run_unbooted(
+    layout: Layout,
+    scenario: impl AsyncFnOnce(&mut Lab) -> Result<()>,
+) -> Result<()> {
     let mut lab = Lab::new(layout).await?;
     let outcome = scenario(&mut lab).await;
     if outcome.is_err() {
         eprintln!("{}", lab.logs());
     }
-    let panics: Vec<_> = lab.hosts.iter().flat_map(|it| panics(&it.log(), &it.disk.join("state"))).collect();
+    let panics: Vec<_> =
+        lab.hosts.iter().flat_map(|it| panics(&it.log(), &it.disk.join("state"))).collect();
     ensure!(panics.is_empty(), "{}", panics.join("\n"));
     outcome
 }
@@ -104,7 +119,10 @@ async fn start_rollout_on(lab: &Lab, service: &str, recipe: &Recipe, policy: &st
 /// A service's entry in the status.
 fn service<'a>(status: &'a Value, name: &str) -> Result<&'a Value> {
     let services = status["services"].as_array().context("missing services")?;
-    services.iter().find(|service| service["service"] == name).with_context(|| format!("no service {name}"))
+    services
+        .iter()
+        .find(|service| service["service"] == name)
+        .with_context(|| format!("no service {name}"))
 }
 
 /// Whether the fleet counts this host as one of the service's.
@@ -120,8 +138,9 @@ async fn wait_for_phase(lab: &Lab, phases: &[&str]) -> Result<usize> {
     lab.wait(&format!("a host that is {}", phases.join(" or ")), async |lab: &Lab| {
         let status = lab.status().await?;
         let hosts = service(&status, WEB)?["hosts"].as_array().context("missing hosts")?;
-        let in_phase =
-            |host: &Value| host["change"]["phase"].as_str().is_some_and(|phase| phases.contains(&phase));
+        let in_phase = |host: &Value| {
+            host["change"]["phase"].as_str().is_some_and(|phase| phases.contains(&phase))
+        };
         index.set(hosts.iter().position(in_phase));
         Ok(index.get().is_some())
     })
@@ -131,7 +150,8 @@ async fn wait_for_phase(lab: &Lab, phases: &[&str]) -> Result<usize> {
 
 /// Waits for a host that holds a rollout slot, and returns its index.
 async fn wait_for_holder(lab: &Lab) -> Result<usize> {
-    wait_for_phase(lab, &["draining", "stopping", "starting", "probing", "joining", "soaking"]).await
+    wait_for_phase(lab, &["draining", "stopping", "starting", "probing", "joining", "soaking"])
+        .await
 }
 
 /// Waits until all hosts of the first service run a release and are in service.
@@ -144,11 +164,13 @@ async fn wait_for_release_on(lab: &Lab, name: &str, release: &str) -> Result<()>
     lab.wait(&format!("{release} everywhere"), async |lab: &Lab| {
         let status = lab.status().await?;
         let web = service(&status, name)?;
-        let done =
-            web["active"].is_null() && web["completed"].as_str().is_some_and(|id| id.contains(release));
+        let done = web["active"].is_null()
+            && web["completed"].as_str().is_some_and(|id| id.contains(release));
         let hosts = web["hosts"].as_array().context("missing hosts")?;
         Ok(done
-            && hosts.iter().all(|host| host["availability"] == "in" && host["current"] == web["completed"]))
+            && hosts
+                .iter()
+                .all(|host| host["availability"] == "in" && host["current"] == web["completed"]))
     })
     .await
 }

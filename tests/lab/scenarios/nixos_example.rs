@@ -1,11 +1,12 @@
-//! Follows the guide "NixOS on AWS" with `terraform/examples/nixos`, and then replaces every host under load.
+//! Follows the guide "NixOS on AWS" with `terraform/examples/nixos`, and then replaces every host
+//! under load.
 //!
-//! Taken from the example: its Terraform configuration, userdata, NixOS configuration, application, smoke test, and the
-//! workflow's last two steps.
+//! Taken from the example: its Terraform configuration, userdata, NixOS configuration, application,
+//! smoke test, and the workflow's last two steps.
 //!
-//! Stand-ins: fakeaws for AWS, a mock for Terraform's provider, and an HTTP cache for the S3 bucket. `nixos/tests`
-//! stands in for NixOS, and `tests/elixir/shop.nix` for the application's flake. The scenario plays GitHub's runner,
-//! and launches the Auto Scaling group's instances.
+//! Stand-ins: fakeaws for AWS, a mock for Terraform's provider, and an HTTP cache for the S3
+//! bucket. `nixos/tests` stands in for NixOS, and `tests/elixir/shop.nix` for the application's
+//! flake. The scenario plays GitHub's runner, and launches the Auto Scaling group's instances.
 
 mod commands;
 mod group;
@@ -64,7 +65,8 @@ async fn follow_the_guide(lab: &mut Lab) -> Result<()> {
     let group = Group::create(lab, &terraform).await?;
     group.wait_for_capacity(lab).await?;
     for host in 0..lab.hosts.len() {
-        userdata::wait_for_console(lab, host, "deployinator: this host has joined its cluster").await?;
+        userdata::wait_for_console(lab, host, "deployinator: this host has joined its cluster")
+            .await?;
     }
     commands::install(lab)?;
     let engineer = Engineer::sign_in(lab).await?;
@@ -95,11 +97,16 @@ async fn follow_the_guide(lab: &mut Lab) -> Result<()> {
 
     let began = Instant::now();
     group.refresh(lab).await?;
-    println!("figures: NixOS example: {:.1} s to replace every host", began.elapsed().as_secs_f64());
+    println!(
+        "figures: NixOS example: {:.1} s to replace every host",
+        began.elapsed().as_secs_f64()
+    );
     assert_version(lab, &engineer, &group, "1.2.0").await?;
 
     // No remaining host has ever run this release, and all hosts that received its upload are gone.
-    engineer.run(lab, "deployinator --fleet shop rollback --service web --service worker --wait").await?;
+    engineer
+        .run(lab, "deployinator --fleet shop rollback --service web --service worker --wait")
+        .await?;
     assert_version(lab, &engineer, &group, "1.1.0").await?;
 
     let totals = load.stop().await;
@@ -115,7 +122,8 @@ async fn publish_system(lab: &Lab) -> Result<()> {
     let modules = lab.dir().join("nixos-modules");
     fs::create_dir_all(modules.join("virtualisation"))?;
     fs::write(modules.join("virtualisation/amazon-image.nix"), "{ }")?;
-    // The NixOS stand-in creates no accounts when it activates a system, so add a unit that creates them.
+    // The NixOS stand-in creates no accounts when it activates a system, so add a unit that creates
+    // them.
     let module = format!(
         r#"{{ pkgs, ... }}: {{
           imports = [ (import {EXAMPLE}/system/configuration.nix {{ inherit pkgs; modulesPath = "{}"; }}) ];
@@ -136,7 +144,8 @@ async fn publish_system(lab: &Lab) -> Result<()> {
 /// Builds the application, and returns its unsigned store path.
 fn build(lab: &Lab, version: &str, is_broken: bool) -> Result<String> {
     let expression = format!("{ROOT}/tests/elixir/shop.nix");
-    lab.builder.nix_build(&format!("{expression} --argstr version {version} --arg broken {is_broken}"))
+    lab.builder
+        .nix_build(&format!("{expression} --argstr version {version} --arg broken {is_broken}"))
 }
 
 /// GET and POST requests. The application has no slow routes.
@@ -150,9 +159,14 @@ fn start_load(lab: &Lab) -> Load {
     })
 }
 
-/// Asserts that `status` shows both services running `version` on exactly the group's instances, and that every target
-/// has the secret.
-async fn assert_version(lab: &Lab, engineer: &Engineer, group: &Group, version: &str) -> Result<()> {
+/// Asserts that `status` shows both services running `version` on exactly the group's instances,
+/// and that every target has the secret.
+async fn assert_version(
+    lab: &Lab,
+    engineer: &Engineer,
+    group: &Group,
+    version: &str,
+) -> Result<()> {
     let instances = group.in_service(lab).await?;
     let status = engineer.run(lab, "deployinator --fleet shop status --output json").await?;
     let status: Value = serde_json::from_str(&status).context("parse the status")?;
@@ -165,10 +179,14 @@ async fn assert_version(lab: &Lab, engineer: &Engineer, group: &Group, version: 
             .filter_map(|host| host["host"].as_str().map(str::to_owned))
             .collect();
         let has_version = service["completed"].as_str().is_some_and(|id| id.ends_with(version));
-        ensure!(has_version && serving == instances, "expected {version} on {instances:?}: {service:#}");
+        ensure!(
+            has_version && serving == instances,
+            "expected {version} on {instances:?}: {service:#}"
+        );
     }
     let expected = format!("shop {version} secret=present\n");
-    // The load balancer uses round robin, but other requests interleave, so send enough to reach every target.
+    // The load balancer uses round robin, but other requests interleave, so send enough to reach
+    // every target.
     for _ in 0..instances.len() * 10 {
         let (_, body) = tests::http(lab.frontends[WEB], "GET /").await?;
         ensure!(body == expected, "expected {expected:?}, got {body:?}");

@@ -1,5 +1,5 @@
-//! Partitions, flapping, loss and latency between agents during a rollout. Services and the cloud stay reachable, so no
-//! request may fail.
+//! Partitions, flapping, loss and latency between agents during a rollout. Services and the cloud
+//! stay reachable, so no request may fail.
 
 use std::{
     cell::Cell,
@@ -26,8 +26,9 @@ async fn status_from(lab: &Lab, hosts: &[usize]) -> Result<Value> {
         hosts.iter().map(|host| format!("{}:{AGENT_PORT}", lab.hosts[*host].address)).collect();
     let mut command = lab.cli(&["status", "--output", "json"]);
     let running = command.env("DEPLOYINATOR_AGENTS", agents.join(",")).output();
-    let output =
-        tokio::time::timeout(Duration::from_secs(30), running).await.context("status timed out")??;
+    let output = tokio::time::timeout(Duration::from_secs(30), running)
+        .await
+        .context("status timed out")??;
     let stderr = || String::from_utf8_lossy(&output.stderr).into_owned();
     serde_json::from_slice(&output.stdout).with_context(stderr)
 }
@@ -50,7 +51,8 @@ async fn leader_among(lab: &Lab, hosts: &[usize]) -> Result<usize> {
     let found = Cell::new(None);
     lab.wait("a leader", async |lab: &Lab| {
         let status = status_from(lab, hosts).await?;
-        let is_leader = |host: &&usize| status["leader"] == instance_id(number(lab, **host)).as_str();
+        let is_leader =
+            |host: &&usize| status["leader"] == instance_id(number(lab, **host)).as_str();
         found.set(hosts.iter().find(is_leader).copied().filter(|_| status["stale"].is_null()));
         Ok(found.get().is_some())
     })
@@ -58,7 +60,8 @@ async fn leader_among(lab: &Lab, hosts: &[usize]) -> Result<usize> {
     found.get().context("missing leader")
 }
 
-/// Waits for a hold that names the silent host: `host_silent` if the host holds a slot, or else `budget_spent`.
+/// Waits for a hold that names the silent host: `host_silent` if the host holds a slot, or else
+/// `budget_spent`.
 async fn wait_for_hold_on(lab: &Lab, hosts: &[usize], silent: usize) -> Result<()> {
     let name = instance_id(number(lab, silent));
     lab.wait(&format!("a hold that names {name}"), async |lab: &Lab| {
@@ -96,8 +99,8 @@ async fn rollout_waits_for_isolated_leader_or_slot_holder() -> Result<()> {
         let began = Instant::now();
         start_rollout(lab, "cut-off").await?;
         wait_for_holder(lab).await?;
-        // Isolate the leader. The others elect a new one, and the rollout waits for the isolated host. The old leader
-        // marks its status as stale, and refuses pushes.
+        // Isolate the leader. The others elect a new one, and the rollout waits for the isolated
+        // host. The old leader marks its status as stale, and refuses pushes.
         let leader = leader_among(lab, &all_hosts).await?;
         let rest = all_but(lab, leader);
         lab.net.cut_off(number(lab, leader), &numbers(lab, &rest))?;
@@ -109,10 +112,14 @@ async fn rollout_waits_for_isolated_leader_or_slot_holder() -> Result<()> {
         let mut push = lab.cli(&["push", &refused, "--service", WEB, "--wait", "--timeout", "3s"]);
         push.env("DEPLOYINATOR_AGENTS", format!("{}:{AGENT_PORT}", lab.hosts[leader].address));
         let output = push.output().await.context("push to the isolated leader")?;
-        ensure!(output.status.code() == Some(69), "the isolated leader accepted a push: {output:?}");
+        ensure!(
+            output.status.code() == Some(69),
+            "the isolated leader accepted a push: {output:?}"
+        );
         wait_for_hold_on(lab, &rest, leader).await?;
         lab.net.heal()?;
-        // Isolate the slot holder. It finishes its granted change alone, and the rollout waits for it.
+        // Isolate the slot holder. It finishes its granted change alone, and the rollout waits for
+        // it.
         let leader = leader_among(lab, &all_hosts).await?;
         let holder = wait_for_holder_except(lab, leader).await?;
         let rest = all_but(lab, holder);
@@ -121,7 +128,14 @@ async fn rollout_waits_for_isolated_leader_or_slot_holder() -> Result<()> {
         wait_until_in_service(lab, holder).await?;
         lab.net.heal()?;
         wait_for_release(lab, "cut-off").await?;
-        traffic.assert_no_outage(lab, "leader and holder cut off", lab.hosts.len() - 1, began.elapsed()).await
+        traffic
+            .assert_no_outage(
+                lab,
+                "leader and holder cut off",
+                lab.hosts.len() - 1,
+                began.elapsed(),
+            )
+            .await
     })
     .await
 }
@@ -167,7 +181,9 @@ async fn one_way_and_flapping_links_fail_no_request() -> Result<()> {
             sleep(Duration::from_millis(700)).await;
         }
         wait_for_release(lab, "one-way").await?;
-        traffic.assert_no_outage(lab, "one way and flapping", lab.hosts.len() - 1, began.elapsed()).await
+        traffic
+            .assert_no_outage(lab, "one way and flapping", lab.hosts.len() - 1, began.elapsed())
+            .await
     })
     .await
 }
@@ -208,7 +224,8 @@ async fn high_latency_fails_no_request() -> Result<()> {
             Ok(true)
         })
         .await?;
-        // A restarted agent must reconnect despite the latency. Each connection needs a handshake and authentication.
+        // A restarted agent must reconnect despite the latency. Each connection needs a handshake
+        // and authentication.
         lab.hosts[follower].kill_agent()?;
         lab.start_agent(follower)?;
         lab.wait("a restarted agent reaches its leader", async |lab: &Lab| {
@@ -218,7 +235,9 @@ async fn high_latency_fails_no_request() -> Result<()> {
         let release = lab.release(&Recipe::good("slowly"))?;
         push_expecting(lab, &release, TWO_SLOTS, 0).await?;
         drop(delayed_links);
-        traffic.assert_no_outage(lab, "200 ms from host to host", lab.hosts.len() - 2, began.elapsed()).await
+        traffic
+            .assert_no_outage(lab, "200 ms from host to host", lab.hosts.len() - 2, began.elapsed())
+            .await
     })
     .await
 }

@@ -14,13 +14,16 @@ use crate::{
 };
 
 /// In these steps, the host has no requests in flight and receives none.
-const DRAINED_PHASES: [HostPhase; 3] = [HostPhase::Stopping, HostPhase::Starting, HostPhase::Probing];
+const DRAINED_PHASES: [HostPhase; 3] =
+    [HostPhase::Stopping, HostPhase::Starting, HostPhase::Probing];
 /// In these steps, the host may have requests in flight.
-const SERVING_PHASES: [HostPhase; 3] = [HostPhase::Draining, HostPhase::Joining, HostPhase::Soaking];
+const SERVING_PHASES: [HostPhase; 3] =
+    [HostPhase::Draining, HostPhase::Joining, HostPhase::Soaking];
 /// The maximum number of rollouts needed to observe every step, as some are short.
 const ROLLOUTS: usize = 3;
-/// The most requests that one power cut may fail: those of the 24 callers in flight, plus those sent until two health
-/// checks, 100 ms apart, have failed. A balancer that keeps sending, or a failure on another host, exceeds this.
+/// The most requests that one power cut may fail: those of the 24 callers in flight, plus those
+/// sent until two health checks, 100 ms apart, have failed. A balancer that keeps sending, or a
+/// failure on another host, exceeds this.
 const MAX_FAILED_REQUESTS: u64 = 60;
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -43,8 +46,9 @@ async fn status(lab: &Lab) -> Result<StatusResponse> {
     anyhow::bail!("no agent returned a fresh status")
 }
 
-/// Waits for a host in one of these steps, or returns `None` if the rollout ends first. Hosts in `rebooted` are skipped
-/// unless they are soaking: there are more steps than hosts, so one host must lose power twice.
+/// Waits for a host in one of these steps, or returns `None` if the rollout ends first. Hosts in
+/// `rebooted` are skipped unless they are soaking: there are more steps than hosts, so one host
+/// must lose power twice.
 async fn wait_for_next_step(
     lab: &Lab,
     steps: &BTreeSet<HostPhase>,
@@ -55,16 +59,20 @@ async fn wait_for_next_step(
         let status = status(lab).await;
         ensure!(Instant::now() < deadline, "waited for one of {steps:?}: {status:?}");
         if let Ok(status) = &status {
-            let web =
-                status.services.iter().find(|service| service.service == WEB).context("missing service")?;
+            let web = status
+                .services
+                .iter()
+                .find(|service| service.service == WEB)
+                .context("missing service")?;
             let step = |name: &str| {
                 let change = web.hosts.iter().find(|host| host.host == name)?.change.as_ref()?;
                 steps.contains(&change.phase()).then_some(change.phase())
             };
             let hosts = lab.hosts.iter().enumerate();
-            let mut found =
-                hosts.filter_map(|(host, machine)| Some((host, step(&instance_id(machine.number))?)));
-            let found = found.find(|(host, step)| *step == HostPhase::Soaking || !rebooted.contains(host));
+            let mut found = hosts
+                .filter_map(|(host, machine)| Some((host, step(&instance_id(machine.number))?)));
+            let found =
+                found.find(|(host, step)| *step == HostPhase::Soaking || !rebooted.contains(host));
             if found.is_some() || web.active.is_none() {
                 return Ok(found);
             }
@@ -73,9 +81,9 @@ async fn wait_for_next_step(
     }
 }
 
-/// Cuts a host's power, and returns how many requests failed until the balancer noticed. A drained host's link is taken
-/// down first, so that it sends no TCP resets. A serving host does reset its connections, so that its requests fail at
-/// once and can be counted.
+/// Cuts a host's power, and returns how many requests failed until the balancer noticed. A drained
+/// host's link is taken down first, so that it sends no TCP resets. A serving host does reset its
+/// connections, so that its requests fail at once and can be counted.
 async fn cut_power(lab: &mut Lab, host: usize, step: HostPhase, traffic: &Traffic) -> Result<u64> {
     let before = traffic.failed();
     if DRAINED_PHASES.contains(&step) {

@@ -1,5 +1,5 @@
-//! A host with a real systemd and the units of this repository, set up as the guide says. Its agent is restarted, and
-//! the host reboots.
+//! A host with a real systemd and the units of this repository, set up as the guide says. Its agent
+//! is restarted, and the host reboots.
 
 use std::{fs, path::Path, time::Instant};
 
@@ -51,17 +51,26 @@ impl Process {
 
 /// Runs a command on a host, and requires success.
 pub(super) fn run_on_host(lab: &Lab, host: usize, program: &str, arguments: &[&str]) -> Result<()> {
-    let output =
-        lab.hosts[host].command(Path::new(program))?.args(arguments).output().context("run a command")?;
+    let output = lab.hosts[host]
+        .command(Path::new(program))?
+        .args(arguments)
+        .output()
+        .context("run a command")?;
     let text = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{program} {}: {}: {text}", arguments.join(" "), output.status);
+    ensure!(
+        output.status.success(),
+        "{program} {}: {}: {text}",
+        arguments.join(" "),
+        output.status
+    );
     Ok(())
 }
 
 /// Sets one more host up, as docs/guide/manual-install.md says, and waits until it is in service.
 async fn install(lab: &mut Lab) -> Result<usize> {
-    let host =
-        lab.launch(MachineOptions { systemd: Some(Programs::find()?), ..MachineOptions::default() }).await?;
+    let host = lab
+        .launch(MachineOptions { systemd: Some(Programs::find()?), ..MachineOptions::default() })
+        .await?;
     lab.hosts[host].power_on()?;
     copy_system_units(&lab.hosts[host].units())?;
     run_on_host(lab, host, "systemctl", &["daemon-reload"])?;
@@ -80,7 +89,8 @@ async fn process_during_drain(lab: &Lab, host: usize) -> Result<Process> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn service_survives_agent_restart_and_host_reboot() -> Result<()> {
-    let extra_config = format!("limits = {{ open_files = {OPEN_FILES}, memory_bytes = {MEMORY_BYTES} }}\n");
+    let extra_config =
+        format!("limits = {{ open_files = {OPEN_FILES}, memory_bytes = {MEMORY_BYTES} }}\n");
     let services = vec![ServiceConfig {
         extra_config,
         ..ServiceConfig::balanced(WEB, SERVICE_PORT, instance_target_group())
@@ -91,12 +101,18 @@ async fn service_survives_agent_restart_and_host_reboot() -> Result<()> {
         let traffic = Traffic::start(lab).await?;
         let began = Instant::now();
         let before = Process::find(lab, host)?;
-        ensure!(before.limits.contains(&OPEN_FILES.to_string()), "the limits were not applied: {before:?}");
+        ensure!(
+            before.limits.contains(&OPEN_FILES.to_string()),
+            "the limits were not applied: {before:?}"
+        );
         run_on_host(lab, host, "systemctl", &["restart", "deployinatord"])?;
         // A planned reboot, with a drain first.
         let drain = ["hosts", "drain", &name, "--wait"];
         let ((), after) = tokio::try_join!(run_ok(lab, &drain), process_during_drain(lab, host))?;
-        ensure!(after == before, "the restart of the agent changed the service: {before:?}, now {after:?}");
+        ensure!(
+            after == before,
+            "the restart of the agent changed the service: {before:?}, now {after:?}"
+        );
         lab.hosts[host].reboot()?;
         run_ok(lab, &["hosts", "admit", &name, "--wait"]).await?;
         traffic.assert_no_outage(lab, "systemd", lab.hosts.len() - 1, began.elapsed()).await?;

@@ -21,7 +21,8 @@ use crate::{
 async fn wait_for_target(lab: &Lab, id: &str, state: Option<&str>) -> Result<()> {
     lab.wait(&format!("the target {id} to be {}", state.unwrap_or("gone")), async |lab: &Lab| {
         let targets = lab.cloud.targets(WEB).await?;
-        Ok(targets.iter().find(|target| target.id == id).map(|target| target.state.as_str()) == state)
+        Ok(targets.iter().find(|target| target.id == id).map(|target| target.state.as_str())
+            == state)
     })
     .await
 }
@@ -40,7 +41,9 @@ async fn terminated_holder_frees_its_slot_and_is_replaced() -> Result<()> {
         lab.wait("a hold that names the silent holder", async |lab: &Lab| {
             let status = lab.status().await?;
             let holds = service(&status, WEB)?["holds"].as_array().context("missing holds")?;
-            Ok(holds.iter().any(|hold| hold["name"] == "host_silent" && hold["host"] == lost_host.as_str()))
+            Ok(holds
+                .iter()
+                .any(|hold| hold["name"] == "host_silent" && hold["host"] == lost_host.as_str()))
         })
         .await?;
         let status = lab.status().await?;
@@ -50,14 +53,15 @@ async fn terminated_holder_frees_its_slot_and_is_replaced() -> Result<()> {
         let new = lab.launch(MachineOptions::default()).await?;
         lab.boot(new)?;
         let new = instance_id(lab.hosts[new].number);
-        lab.wait("the fleet without the terminated host, and with the new one", async |lab: &Lab| {
-            Ok(!has_host(lab, &lost_host).await? && has_host(lab, &new).await?)
-        })
+        lab.wait(
+            "the fleet without the terminated host, and with the new one",
+            async |lab: &Lab| Ok(!has_host(lab, &lost_host).await? && has_host(lab, &new).await?),
+        )
         .await?;
         wait_for_release(lab, "terminated").await?;
         wait_for_target(lab, &new, Some("healthy")).await?;
-        // Four hosts remain after the termination, and one of them changes at a time. The new host is counted only
-        // after it has been in service.
+        // Four hosts remain after the termination, and one of them changes at a time. The new host
+        // is counted only after it has been in service.
         traffic.assert_no_outage(lab, "terminated", host_count - 2, began.elapsed()).await
     })
     .await
@@ -70,17 +74,24 @@ async fn host_terminating_mid_change_is_not_registered_again() -> Result<()> {
         let began = Instant::now();
         let host_count = lab.hosts.len();
         // Start slowly, so that the phase can be observed.
-        start_rollout_on(lab, WEB, &Recipe { start_ms: 5_000, ..Recipe::good("taken") }, POLICY).await?;
+        start_rollout_on(lab, WEB, &Recipe { start_ms: 5_000, ..Recipe::good("taken") }, POLICY)
+            .await?;
         let holder = wait_for_phase(lab, &["starting", "probing"]).await?;
         let old = instance_id(lab.hosts[holder].number);
         lab.cloud.set_lifecycle(&old, Some("Terminated")).await?;
         let new = boot_replacement(lab).await?;
-        lab.wait("the status to explain why the terminating host is not registered", async |lab: &Lab| {
-            let status = lab.status().await?;
-            let hosts = service(&status, WEB)?["hosts"].as_array().context("missing hosts")?;
-            let host = hosts.iter().find(|host| host["host"] == old.as_str()).context("missing host")?;
-            Ok(host["trouble"].as_str().is_some_and(|text| text.contains("Auto Scaling group")))
-        })
+        lab.wait(
+            "the status to explain why the terminating host is not registered",
+            async |lab: &Lab| {
+                let status = lab.status().await?;
+                let hosts = service(&status, WEB)?["hosts"].as_array().context("missing hosts")?;
+                let host = hosts
+                    .iter()
+                    .find(|host| host["host"] == old.as_str())
+                    .context("missing host")?;
+                Ok(host["trouble"].as_str().is_some_and(|text| text.contains("Auto Scaling group")))
+            },
+        )
         .await?;
         wait_for_target(lab, &old, None).await?;
         lab.hosts[holder].power_off();
@@ -113,7 +124,8 @@ async fn terminate(lab: &mut Lab, host: usize) -> Result<()> {
     wait_for_target(lab, &old, None).await?;
     lab.hosts[host].power_off();
     lab.cloud.act(&old, InstanceAction::Terminate).await?;
-    lab.wait(&format!("the fleet without {old}"), async |lab: &Lab| Ok(!has_host(lab, &old).await?)).await
+    lab.wait(&format!("the fleet without {old}"), async |lab: &Lab| Ok(!has_host(lab, &old).await?))
+        .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -137,7 +149,10 @@ async fn all_hosts_are_replaced_one_by_one_during_two_rollouts() -> Result<()> {
         }
         wait_for_release(lab, "after").await?;
         let targets = lab.cloud.targets(WEB).await?;
-        ensure!(targets.len() == host_count, "the targets are not those of the new hosts: {targets:?}");
+        ensure!(
+            targets.len() == host_count,
+            "the targets are not those of the new hosts: {targets:?}"
+        );
         // Of six hosts, one is changing while another is being terminated.
         traffic.assert_no_outage(lab, "replaced", host_count - 1, began.elapsed()).await
     })

@@ -1,5 +1,5 @@
-//! A build host configured by `nixos/builder.nix`. Systemd, the units, Nix and the AWS CLI are real. GitHub, its runner
-//! and the NixOS module for runners are stand-ins.
+//! A build host configured by `nixos/builder.nix`. Systemd, the units, Nix and the AWS CLI are
+//! real. GitHub, its runner and the NixOS module for runners are stand-ins.
 
 use std::{fs, net::SocketAddr, path::Path, process::Command};
 
@@ -30,7 +30,8 @@ pub(super) const NIXOS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../nixos");
 const BUCKET: &str = "releases";
 const CHANNEL: &str = "s3://releases/web/stable";
 
-/// Provides the Nix daemon and the AWS CLI, which the module expects. Debian's CLI needs an explicit endpoint.
+/// Provides the Nix daemon and the AWS CLI, which the module expects. Debian's CLI needs an
+/// explicit endpoint.
 const SYSTEM: &str = r#"set -e
 cat > /etc/systemd/system/nix-daemon.socket <<'END'
 [Socket]
@@ -56,12 +57,18 @@ async fn install(lab: &mut Lab, github: SocketAddr) -> Result<usize> {
     for (package, program) in PACKAGES {
         ensure!(Path::new(program).exists(), "there is no {program}: apt-get install {package}");
     }
-    let copied =
-        Command::new("cp").args(["-r", NIXOS]).arg(lab.dir()).status().context("copy the modules")?;
+    let copied = Command::new("cp")
+        .args(["-r", NIXOS])
+        .arg(lab.dir())
+        .status()
+        .context("copy the modules")?;
     ensure!(copied.success(), "the modules cannot be copied: {copied}");
     let environment = vec![("GITHUB_API_URL".to_owned(), format!("http://{github}"))];
-    let options =
-        MachineOptions { systemd: Some(Programs::find()?), environment, ..MachineOptions::default() };
+    let options = MachineOptions {
+        systemd: Some(Programs::find()?),
+        environment,
+        ..MachineOptions::default()
+    };
     let host = lab.launch(options).await?;
     lab.cloud.set_tags(&instance_id(lab.hosts[host].number), &Default::default()).await?;
     lab.hosts[host].power_on()?;
@@ -101,12 +108,17 @@ async fn builder_retries_registration_and_publishes_a_release() -> Result<()> {
 async fn register_and_publish(lab: &mut Lab) -> Result<()> {
     let programs = Programs::find()?;
     let migration_log = lab.dir().join("migrations");
-    let folder = releases::write(lab.dir(), &Recipe::good("release-1"), &programs.service, &migration_log)?;
-    let job = format!("nix-build -E '{}'\ndeployinator-publish ./result\n", expression("release-1", &folder));
+    let folder =
+        releases::write(lab.dir(), &Recipe::good("release-1"), &programs.service, &migration_log)?;
+    let job = format!(
+        "nix-build -E '{}'\ndeployinator-publish ./result\n",
+        expression("release-1", &folder)
+    );
     let github = SocketAddr::from((LAB_ADDRESS, 8093));
     let fake_github = GitHub::start(github, job).await?;
 
-    let put_secret = async |name: &str, value: Vec<u8>| lab.cloud.put_object("ssm", name, value).await;
+    let put_secret =
+        async |name: &str, value: Vec<u8>| lab.cloud.put_object("ssm", name, value).await;
     put_secret("/builder/github-token", b"github_pat_expired".to_vec()).await?;
     put_secret("/builder/signing-key", lab.builder.secret_key()?).await?;
     lab.cloud.put_object(BUCKET, "another", Vec::new()).await.context("create a bucket")?;
@@ -119,7 +131,8 @@ async fn register_and_publish(lab: &mut Lab) -> Result<()> {
     lab.cloud.put_object("ssm", "/builder/github-token", TOKEN.into()).await?;
     wait_for_console(lab, builder, "published ").await?;
 
-    // The hosts accept only signed releases, so this also shows that the builder used its signing key.
+    // The hosts accept only signed releases, so this also shows that the builder used its signing
+    // key.
     wait_for_release(lab, "release-1").await?;
     let began = fake_github.job_taken_at().context("no runner took the job")?;
     println!(

@@ -16,9 +16,11 @@ const GROUP: &str = "fleet";
 /// The hook's heartbeat timeout, which is shorter than a drain.
 const HOOK_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Creates an empty Auto Scaling group. As in `terraform/fleet`, a hook delays termination until the host has drained.
+/// Creates an empty Auto Scaling group. As in `terraform/fleet`, a hook delays termination until
+/// the host has drained.
 pub(super) async fn make_group(lab: &Lab) -> Result<()> {
-    let hook = TerminationHook { name: "deployinator".to_owned(), timeout: HOOK_TIMEOUT, notifies: None };
+    let hook =
+        TerminationHook { name: "deployinator".to_owned(), timeout: HOOK_TIMEOUT, notifies: None };
     let options = ScalingOptions { hooks: vec![hook], ..ScalingOptions::default() };
     lab.cloud.put_scaling_group(GROUP, &options).await.context("create an Auto Scaling group")
 }
@@ -26,20 +28,25 @@ pub(super) async fn make_group(lab: &Lab) -> Result<()> {
 /// Adds a host to the Auto Scaling group, with the lifecycle state `InService`.
 pub(super) async fn add_to_group(lab: &Lab, host: usize) -> Result<()> {
     let name = instance_id(lab.hosts[host].number);
-    let tags = [TAG, (SCALING_TAG, GROUP)].map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+    let tags =
+        [TAG, (SCALING_TAG, GROUP)].map(|(name, value)| (name.to_owned(), value.to_owned())).into();
     lab.cloud.set_tags(&name, &tags).await.context("tag the instance")?;
     lab.cloud.set_lifecycle(&name, Some("InService")).await.context("put it in service")
 }
 
-/// Runs a scenario with all hosts in an Auto Scaling group. Requests are so long that each host always has some open.
+/// Runs a scenario with all hosts in an Auto Scaling group. Requests are so long that each host
+/// always has some open.
 async fn with_scaling_group(scenario: impl AsyncFnOnce(&mut Lab) -> Result<()>) -> Result<()> {
-    run_with_layout(Layout { long_ms: 2_000..=3_000, ..Layout::default() }, async |lab: &mut Lab| {
-        make_group(lab).await?;
-        for host in 0..lab.hosts.len() {
-            add_to_group(lab, host).await?;
-        }
-        scenario(lab).await
-    })
+    run_with_layout(
+        Layout { long_ms: 2_000..=3_000, ..Layout::default() },
+        async |lab: &mut Lab| {
+            make_group(lab).await?;
+            for host in 0..lab.hosts.len() {
+                add_to_group(lab, host).await?;
+            }
+            scenario(lab).await
+        },
+    )
     .await
 }
 
@@ -53,7 +60,10 @@ pub(super) async fn scale_in(lab: &mut Lab, host: usize) -> Result<()> {
     })
     .await?;
     lab.hosts[host].power_off();
-    lab.wait(&format!("the fleet without {name}"), async |lab: &Lab| Ok(!has_host(lab, &name).await?)).await
+    lab.wait(&format!("the fleet without {name}"), async |lab: &Lab| {
+        Ok(!has_host(lab, &name).await?)
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -63,7 +73,9 @@ async fn scale_in_fails_no_request_when_idle_or_rolling() -> Result<()> {
         let host_count = lab.hosts.len();
         let began = Instant::now();
         scale_in(lab, host_count - 1).await?;
-        traffic.assert_no_outage(lab, "scaled in while idle", host_count - 1, began.elapsed()).await?;
+        traffic
+            .assert_no_outage(lab, "scaled in while idle", host_count - 1, began.elapsed())
+            .await?;
 
         let traffic = Traffic::start(lab).await?;
         let began = Instant::now();
@@ -72,19 +84,24 @@ async fn scale_in_fails_no_request_when_idle_or_rolling() -> Result<()> {
         // Scale in a host that the rollout has not reached yet.
         scale_in(lab, host_count - 2).await?;
         wait_for_release(lab, "scaled").await?;
-        // One host is already gone. Two more may be out at once: one for the rollout, and one for the scale-in.
-        traffic.assert_no_outage(lab, "scaled in during a rollout", host_count - 3, began.elapsed()).await
+        // One host is already gone. Two more may be out at once: one for the rollout, and one for
+        // the scale-in.
+        traffic
+            .assert_no_outage(lab, "scaled in during a rollout", host_count - 3, began.elapsed())
+            .await
     })
     .await
 }
 
-/// Negative control: the host cannot read its lifecycle state, so it does not drain before it is terminated.
+/// Negative control: the host cannot read its lifecycle state, so it does not drain before it is
+/// terminated.
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_fail_if_host_misses_its_termination() -> Result<()> {
     with_scaling_group(async |lab: &mut Lab| {
         let last = lab.hosts.len() - 1;
         let name = instance_id(lab.hosts[last].number);
-        let denied = Fault::new("imds:meta-data/autoscaling/*", FaultKind::Denied).for_caller(&name);
+        let denied =
+            Fault::new("imds:meta-data/autoscaling/*", FaultKind::Denied).for_caller(&name);
         lab.cloud.add_fault(&denied).await.context("inject a fault")?;
         let traffic = Traffic::start(lab).await?;
         let began = Instant::now();

@@ -32,7 +32,8 @@ fn page(user: &Workstation, host: usize) -> Result<String> {
 
 /// The id of the cluster that a host is in.
 fn cluster_of(user: &Workstation, host: usize) -> Result<Value> {
-    let output: Value = serde_json::from_str(&user.shell(host, "deployinator cluster show --output json")?)?;
+    let output: Value =
+        serde_json::from_str(&user.shell(host, "deployinator cluster show --output json")?)?;
     Ok(output["cluster"].clone())
 }
 
@@ -41,7 +42,10 @@ async fn push(user: &Workstation) -> Result<()> {
     fs::create_dir_all(dist.join("bin"))?;
     fs::write(dist.join("healthz"), "ok")?;
     fs::write(dist.join("index.html"), PAGE)?;
-    fs::write(dist.join("bin/serve"), "#!/bin/sh\nexec /usr/bin/python3 -m http.server \"$PORT\"\n")?;
+    fs::write(
+        dist.join("bin/serve"),
+        "#!/bin/sh\nexec /usr/bin/python3 -m http.server \"$PORT\"\n",
+    )?;
     fs::set_permissions(dist.join("bin/serve"), fs::Permissions::from_mode(0o755))?;
     user.shell(0, &format!("test ! -e '{}'", dist.display()))?;
     user.cli("push ./dist --wait", 0).await?;
@@ -63,7 +67,10 @@ async fn bare_hosts_serve_a_local_folder_after_setup_and_push() -> Result<()> {
         let started = Instant::now();
         let output = user.setup(&command, 0).await?;
         println!("figures: setup of three hosts: {:.1} s", started.elapsed().as_secs_f64());
-        assert_contains(&output, &["deployinator push ./dist --wait", "balancer", "socket = \"held\""])?;
+        assert_contains(
+            &output,
+            &["deployinator push ./dist --wait", "balancer", "socket = \"held\""],
+        )?;
         ensure!(!output.contains("warning"), "the configuration has warnings");
         push(user).await?;
         for host in 0..3 {
@@ -109,9 +116,11 @@ async fn add_host_after_edits(user: &Workstation) -> Result<()> {
         assert_contains(&user.shell(host, "cat /etc/deployinator/*.toml")?, &[EDIT, "\"h4\""])?;
     }
     ensure!(cluster_of(user, 3)? == cluster_of(user, 0)?);
-    poll_until("the new host serves the release", async || page(user, 3).ok().filter(|page| page == PAGE))
-        .await
-        .map(drop)
+    poll_until("the new host serves the release", async || {
+        page(user, 3).ok().filter(|page| page == PAGE)
+    })
+    .await
+    .map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -155,18 +164,22 @@ async fn assert_jump_host_refused(user: &Workstation) -> Result<()> {
     let config = fs::read_to_string(user.home.join("ssh_config"))?;
     fs::write(user.home.join("jump_config"), format!("{config}Host h2\nProxyJump h1\n"))?;
     let command = format!("setup h2 {WEB_ARGS} --address 10.78.0.2 --ssh-config jump_config");
-    let advice =
-        ["jump host", "ssh -N -L 7100:10.78.0.2:7100 h2", "--agent 127.0.0.1:7100", "no host was changed"];
+    let advice = [
+        "jump host",
+        "ssh -N -L 7100:10.78.0.2:7100 h2",
+        "--agent 127.0.0.1:7100",
+        "no host was changed",
+    ];
     assert_contains(&user.cli(&command, 69).await?, &advice)?;
     user.cli(&format!("{command} --agent 127.0.0.1:7100 --dry-run"), 0).await.map(drop)
 }
 
-/// Asserts that `setup` shows ssh's messages while ssh is still running. The test's `ProxyCommand` prints a sign-in
-/// prompt, as an SSH gateway might, and blocks until the prompt appears on the terminal.
+/// Asserts that `setup` shows ssh's messages while ssh is still running. The test's `ProxyCommand`
+/// prints a sign-in prompt, as an SSH gateway might, and blocks until the prompt appears on the
+/// terminal.
 fn assert_ssh_prompts_shown(user: &Workstation) -> Result<()> {
     let home = user.home.display();
-    let gateway =
-        "echo SIGN-IN >&2; timeout 30 sh -c 'until grep -q SIGN-IN screen; do sleep 0.1; done' && touch seen";
+    let gateway = "echo SIGN-IN >&2; timeout 30 sh -c 'until grep -q SIGN-IN screen; do sleep 0.1; done' && touch seen";
     fs::write(user.home.join("gateway"), gateway)?;
     fs::write(user.home.join("gateway_config"), "ProxyCommand sh gateway\n")?;
     let setup = format!(
@@ -215,7 +228,10 @@ async fn setup_resumes_and_never_forms_a_second_cluster() -> Result<()> {
 
         // The new hosts are a majority, and reach only each other.
         user.net.cut_off(1, &[2, 3])?;
-        assert_contains(&user.setup("h2 h3 --timeout 5s", 75).await?, &["h2 has not joined", "port 7100"])?;
+        assert_contains(
+            &user.setup("h2 h3 --timeout 5s", 75).await?,
+            &["h2 has not joined", "port 7100"],
+        )?;
         user.net.heal()?;
         // All certificates are already issued, so `setup` must work without the CA's private key.
         fs::remove_file(user.home.join(LOCAL_STATE).join("ca/ca.key"))?;
@@ -224,7 +240,10 @@ async fn setup_resumes_and_never_forms_a_second_cluster() -> Result<()> {
         for host in 0..3 {
             ensure!(cluster_of(user, host)? == cluster, "there are two clusters");
         }
-        assert_contains(&user.setup("h1 h2 --service worker", 0).await?, &["--service worker --wait"])?;
+        assert_contains(
+            &user.setup("h1 h2 --service worker", 0).await?,
+            &["--service worker --wait"],
+        )?;
 
         poll_until("all hosts vote", async || {
             let output = user.cli("cluster show", 0).await.ok()?;

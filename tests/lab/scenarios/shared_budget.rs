@@ -48,13 +48,16 @@ impl Drop for Tool {
 
 async fn call_repeatedly(api: String) {
     let region = Settings::default().region;
-    let scope =
-        format!("AWS4-HMAC-SHA256 Credential={TOOL}/20260101/{region}/elasticloadbalancing/aws4_request");
+    let scope = format!(
+        "AWS4-HMAC-SHA256 Credential={TOOL}/20260101/{region}/elasticloadbalancing/aws4_request"
+    );
     loop {
         let request = Request::post("/").header("host", &api).header("authorization", &scope);
-        let request =
-            request.body(Full::new(Bytes::from(REQUEST_BODY))).expect("the request should be valid");
-        let accepted = send(&api, request).await.is_ok_and(|reply| reply.response.status().is_success());
+        let request = request
+            .body(Full::new(Bytes::from(REQUEST_BODY)))
+            .expect("the request should be valid");
+        let accepted =
+            send(&api, request).await.is_ok_and(|reply| reply.response.status().is_success());
         if !accepted {
             sleep(PAUSE).await;
         }
@@ -73,15 +76,16 @@ impl CallCounts {
         let calls = lab.cloud.calls().await.context("read the calls")?;
         let calls = calls.iter().filter(|call| call.action.starts_with("elasticloadbalancing:"));
         let calls = calls.filter(|call| matches_caller(&call.caller));
-        let (all, throttled) =
-            calls.fold((0, 0), |(all, throttled), call| (all + call.calls, throttled + call.throttled));
+        let (all, throttled) = calls
+            .fold((0, 0), |(all, throttled), call| (all + call.calls, throttled + call.throttled));
         Ok(Self { accepted: all - throttled, throttled })
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn exhausted_api_quota_fails_no_request() -> Result<()> {
-    let group = GroupOptions { deregistration_delay: Duration::from_secs(2), ..instance_target_group() };
+    let group =
+        GroupOptions { deregistration_delay: Duration::from_secs(2), ..instance_target_group() };
     let services = vec![ServiceConfig::balanced(WEB, SERVICE_PORT, group)];
     let layout = Layout { hosts: 3, services, long_ms: 300..=1_500, ..Layout::default() };
     run_unbooted(layout, async |lab: &mut Lab| {
@@ -90,7 +94,10 @@ async fn exhausted_api_quota_fails_no_request() -> Result<()> {
         push_expecting(lab, &first, POLICY, 0).await?;
         // The control: without the other tool, no call is throttled.
         let baseline = CallCounts::count(lab, |caller| caller != TOOL).await?;
-        ensure!(baseline.throttled == 0, "hosts were throttled without another caller: {baseline:?}");
+        ensure!(
+            baseline.throttled == 0,
+            "hosts were throttled without another caller: {baseline:?}"
+        );
 
         let traffic = Traffic::start(lab).await?;
         let _tool = Tool::start(lab).await?;

@@ -1,5 +1,5 @@
-//! Recovery of one- and two-host fleets after the admin's machine or a host is lost. The tests run the commands that the
-//! CLI's output suggests.
+//! Recovery of one- and two-host fleets after the admin's machine or a host is lost. The tests run
+//! the commands that the CLI's output suggests.
 
 use std::fs;
 
@@ -23,8 +23,12 @@ const UPLOAD: &str = "/var/lib/deployinator/data/web/storage/upload";
 fn write_release(user: &Workstation, name: &str) -> Result<()> {
     write_site_release(user, name, Some("version = 1\n[service.web]\npersistent = ['storage']\n"))?;
     let serve = user.home.join(name).join("bin/serve");
-    let body = r#"" ".join([open("name").read(), os.environ["TOKEN"], *os.listdir("storage")]).encode()"#;
-    Ok(fs::write(&serve, fs::read_to_string(&serve)?.replace(r#"open("name", "rb").read()"#, body))?)
+    let body =
+        r#"" ".join([open("name").read(), os.environ["TOKEN"], *os.listdir("storage")]).encode()"#;
+    Ok(fs::write(
+        &serve,
+        fs::read_to_string(&serve)?.replace(r#"open("name", "rb").read()"#, body),
+    )?)
 }
 
 /// Deploys the release `one` with a secret, and gives the first `hosts` hosts a persistent file.
@@ -62,8 +66,11 @@ fn service_pids(user: &Workstation) -> Result<Vec<Vec<i32>>> {
 
 /// Returns bob's command that accepts the invitation.
 async fn invite_bob(user: &Workstation) -> Result<String> {
-    user.cli_over_ssh(&suggested_command(&user.cli_as("bob", "people join", 0).await?, "people add")?, 0)
-        .await?;
+    user.cli_over_ssh(
+        &suggested_command(&user.cli_as("bob", "people join", 0).await?, "people add")?,
+        0,
+    )
+    .await?;
     Ok(format!("people join {SETUP_DIR}/people/bob/prod-bob.json"))
 }
 
@@ -79,13 +86,18 @@ async fn root_takes_over_a_fleet_after_the_laptop_is_lost() -> Result<()> {
 
         fs::rename(user.home.join(".config"), user.home.join("lost"))?;
         let before = user.snapshot()?;
-        let partial = suggested_command(&user.setup(&format!("root@h1 {WEB_ARGS}"), 5).await?, "ca replace")?;
+        let partial =
+            suggested_command(&user.setup(&format!("root@h1 {WEB_ARGS}"), 5).await?, "ca replace")?;
         let replace = suggested_command(&user.cli_over_ssh(&partial, 5).await?, "ca replace")?;
-        assert_contains(&user.cli_over_ssh(&format!("{replace} --dry-run"), 0).await?, &["bob (deployer)"])?;
+        assert_contains(
+            &user.cli_over_ssh(&format!("{replace} --dry-run"), 0).await?,
+            &["bob (deployer)"],
+        )?;
         assert_contains(&user.cli_over_ssh(&replace, 64).await?, &["--yes"])?;
         ensure!(user.snapshot()? == before, "a host was changed without confirmation");
 
-        // h2 cannot create a key, so the run ends while the hosts have certificates of different CAs.
+        // h2 cannot create a key, so the run ends while the hosts have certificates of different
+        // CAs.
         let replace = format!("{replace} --yes --admin carol");
         user.shell(1, "chmod -x /usr/local/bin/deployinator")?;
         assert_contains(&user.cli_over_ssh(&replace, 1).await?, &["may still be trusted"])?;
@@ -96,8 +108,12 @@ async fn root_takes_over_a_fleet_after_the_laptop_is_lost() -> Result<()> {
         ensure!(service_pids(user)? == pids, "a service was restarted");
 
         let join = invite_bob(user).await?;
-        user.cli_as("bob", &suggested_command(&user.cli_as("bob", &join, 5).await?, "fleets remove")?, 0)
-            .await?;
+        user.cli_as(
+            "bob",
+            &suggested_command(&user.cli_as("bob", &join, 5).await?, "fleets remove")?,
+            0,
+        )
+        .await?;
         user.cli_as("bob", &join, 0).await?;
         user.cli_as("bob", "push ./two --wait", 0).await?;
         wait_for_page(user, &internet, &format!("two {SECRET} upload")).await?;
@@ -133,14 +149,18 @@ async fn replace_ca_without_dead_host(user: &mut Workstation) -> Result<()> {
     assert_contains(&user.cli_over_ssh("ca replace --yes", 5).await?, &[&without])?;
     let replace = format!("ca replace --yes {without}");
     let remove = suggested_command(&user.cli_over_ssh(&replace, 1).await?, "hosts remove")?;
-    assert_contains(&user.cli_over_ssh("ca renew", 5).await?, &["replacement of the CA is unfinished"])?;
+    assert_contains(
+        &user.cli_over_ssh("ca renew", 5).await?,
+        &["replacement of the CA is unfinished"],
+    )?;
     user.cli(&format!("{remove} --yes"), 0).await?;
     user.cli_over_ssh(&replace, 0).await.map(drop)
 }
 
 /// The index of the only voter of two hosts.
 fn voter(user: &Workstation) -> Result<usize> {
-    let cluster: Value = serde_json::from_str(&user.shell(0, "deployinator cluster show --output json")?)?;
+    let cluster: Value =
+        serde_json::from_str(&user.shell(0, "deployinator cluster show --output json")?)?;
     Ok(usize::from(cluster["leader"] == "h2"))
 }
 
@@ -156,7 +176,8 @@ async fn setup_rebuilds_the_only_host_with_or_without_a_backup() -> Result<()> {
         let rebuild = format!("{setup} --rebuild");
         assert_contains(&user.setup(&rebuild, 5).await?, &["needs no rebuild"])?;
 
-        for (index, release, has_backup) in [(1, "one", true), (2, "two", true), (3, "one", false)] {
+        for (index, release, has_backup) in [(1, "one", true), (2, "two", true), (3, "one", false)]
+        {
             move_h1_to(user, index)?;
             assert_contains(&user.setup(&rebuild, 5).await?, &["still answers"])?;
             user.hosts[index - 1].power_off();
@@ -169,10 +190,18 @@ async fn setup_rebuilds_the_only_host_with_or_without_a_backup() -> Result<()> {
             let output = user.setup(&format!("{rebuild}{from}"), 0).await?;
             ensure!(output.contains("(TOKEN)") == has_backup, "the secrets are not listed");
             ensure!(user.cli("history", 0).await?.contains("completed") == has_backup);
-            ensure!(user.shell(index, "cat /etc/deployinator/tls/ca.crt")? == ca, "the CA has changed");
-            for step in suggestions(&output).filter(|it| it.starts_with("push") || it.starts_with("secrets"))
+            ensure!(
+                user.shell(index, "cat /etc/deployinator/tls/ca.crt")? == ca,
+                "the CA has changed"
+            );
+            for step in suggestions(&output)
+                .filter(|it| it.starts_with("push") || it.starts_with("secrets"))
             {
-                user.cli(&step.replace("FILE", "env").replace("FOLDER", &format!("./{release}")), 0).await?;
+                user.cli(
+                    &step.replace("FILE", "env").replace("FOLDER", &format!("./{release}")),
+                    0,
+                )
+                .await?;
             }
             wait_for_page(user, &internet, &format!("{release} {SECRET}")).await?;
         }
@@ -189,7 +218,8 @@ fn move_h1_to(user: &Workstation, index: usize) -> Result<()> {
     point_dns_to(user, &[index])
 }
 
-/// Starts a rebuild from a corrupt backup. It fails halfway, because only the new agent verifies the checksum.
+/// Starts a rebuild from a corrupt backup. It fails halfway, because only the new agent verifies
+/// the checksum.
 async fn fail_with_a_damaged_backup(user: &Workstation, rebuild: &str) -> Result<()> {
     let backup = fs::read_to_string(user.home.join("fleet.backup"))?;
     fs::write(user.home.join("damaged"), backup.replace("TOKEN", "TAKEN"))?;
@@ -209,8 +239,8 @@ async fn second_host_takes_over_from_a_lost_voter() -> Result<()> {
         persist_account(user, lost)?;
         let pids = user.hosts[survivor].pids_of("bin/serve")?;
 
-        // Start the load only once the host is fully down, because the power cut would fail requests in flight there.
-        // The host's processes take a moment to die.
+        // Start the load only once the host is fully down, because the power cut would fail
+        // requests in flight there. The host's processes take a moment to die.
         user.hosts[lost].power_off();
         poll_until("the lost host accepts no connection", async || {
             let address = (user.hosts[lost].address, 8080).into();
@@ -232,7 +262,8 @@ async fn second_host_takes_over_from_a_lost_voter() -> Result<()> {
         wait_for_page(user, &internet, &page).await?;
         load.assert_no_failures("a recovery and a push", 0)?;
 
-        // Removing the old voter revoked its access to the secrets, so it needs a new grant when it returns.
+        // Removing the old voter revoked its access to the secrets, so it needs a new grant when it
+        // returns.
         user.hosts[lost].power_on()?;
         let grant = poll_until("the old voter joins", async || {
             suggested_command(&user.cli("status", 0).await.ok()?, "secrets grant").ok()
@@ -242,17 +273,20 @@ async fn second_host_takes_over_from_a_lost_voter() -> Result<()> {
         poll_until("the old voter serves the new release", async || {
             [8080, 8180].into_iter().find(|port| {
                 let url = format!("http://{}:{port}/", user.hosts[lost].address);
-                net::run(&["curl", "-fsS", "--noproxy", "*", "-m", "5", &url]).is_ok_and(|it| it == page)
+                net::run(&["curl", "-fsS", "--noproxy", "*", "-m", "5", &url])
+                    .is_ok_and(|it| it == page)
             })
         })
         .await?;
-        poll_until("the fleet is healthy", async || user.cli("status --check", 0).await.ok()).await?;
+        poll_until("the fleet is healthy", async || user.cli("status --check", 0).await.ok())
+            .await?;
         load.assert_no_failures("the return of the old voter", 0)
     })
     .await
 }
 
-/// Makes the service's account survive a reboot. Unlike a real host, a lab host loses `/etc/passwd` at each boot.
+/// Makes the service's account survive a reboot. Unlike a real host, a lab host loses `/etc/passwd`
+/// at each boot.
 fn persist_account(user: &Workstation, host: usize) -> Result<()> {
     let script = r"
 tar -C / -cf /usr/local/accounts.tar etc/passwd etc/group var/lib/deployinator-homes

@@ -1,4 +1,5 @@
-//! Runs docs/tutorial.md on hosts with a typical cloud image, and compares the output that it shows with the real one.
+//! Runs docs/tutorial.md on hosts with a typical cloud image, and compares the output that it shows
+//! with the real one.
 
 use anyhow::{Result, ensure};
 
@@ -42,7 +43,11 @@ async fn tutorial_works_and_shows_real_output() -> Result<()> {
                 }
             }
         }
-        ensure!(missing_lines.is_empty(), "the commands did not print:\n{}", missing_lines.join("\n"));
+        ensure!(
+            missing_lines.is_empty(),
+            "the commands did not print:\n{}",
+            missing_lines.join("\n")
+        );
         ensure!(compared > 20, "only {compared} lines of output were found");
         let remaining = leftovers(user, 0)?;
         ensure!(remaining.is_empty(), "{remaining}");
@@ -56,8 +61,9 @@ async fn tutorial_works_and_shows_real_output() -> Result<()> {
 
 async fn assert_closed_ports_refused(user: &Workstation) -> Result<()> {
     let initial_snapshot = user.snapshot()?;
-    let output =
-        user.setup(&format!("h1 h2 h3 --service web --port 8080 --domain {DOMAIN} --install"), 5).await?;
+    let output = user
+        .setup(&format!("h1 h2 h3 --service web --port 8080 --domain {DOMAIN} --install"), 5)
+        .await?;
     ensure!(user.snapshot()? == initial_snapshot, "a host was changed");
     assert_contains(
         &output,
@@ -65,10 +71,13 @@ async fn assert_closed_ports_refused(user: &Workstation) -> Result<()> {
     )
 }
 
-/// Drops words with a digit, such as times, ids and host names, and the units of durations and sizes.
+/// Drops words with a digit, such as times, ids and host names, and the units of durations and
+/// sizes.
 fn without_variables(line: &str) -> String {
-    let is_unit =
-        |word: &str| ["ms", "s", "min", "B", "kB"].contains(&word.trim_end_matches([')', ',', ':', ';']));
-    let words = line.split_whitespace().filter(|word| !word.contains(char::is_numeric) && !is_unit(word));
+    let is_unit = |word: &str| {
+        ["ms", "s", "min", "B", "kB"].contains(&word.trim_end_matches([')', ',', ':', ';']))
+    };
+    let words =
+        line.split_whitespace().filter(|word| !word.contains(char::is_numeric) && !is_unit(word));
     words.collect::<Vec<_>>().join(" ")
 }

@@ -9,7 +9,8 @@ use serde_json::Value;
 use tokio::time::sleep;
 
 use super::{
-    POLICY, run_scenario, run_with_layout, service, start_rollout_on, wait_for_phase, wait_for_release_on,
+    POLICY, run_scenario, run_with_layout, service, start_rollout_on, wait_for_phase,
+    wait_for_release_on,
 };
 use crate::{
     fleet::{Lab, WEB},
@@ -70,11 +71,13 @@ async fn watch_rollouts(lab: &Lab, number: u32) -> Result<Observations> {
     }
 }
 
-/// Ends the agents one by one, each while its host is in the middle of its change, and starts each again.
+/// Ends the agents one by one, each while its host is in the middle of its change, and starts each
+/// again.
 async fn restart_agents(lab: &mut Lab) -> Result<()> {
     let mut remaining: Vec<usize> = (0..lab.hosts.len()).collect();
     while !remaining.is_empty() {
-        let host = wait_for_phase(lab, &["draining", "stopping", "starting", "probing", "joining"]).await?;
+        let host = wait_for_phase(lab, &["draining", "stopping", "starting", "probing", "joining"])
+            .await?;
         let Some(at) = remaining.iter().position(|it| *it == host) else { continue };
         remaining.remove(at);
         lab.hosts[host].signal_agent(Signal::TERM)?;
@@ -123,7 +126,9 @@ async fn agent_restarts_during_a_rollout_fail_no_request() -> Result<()> {
         start_rollout_on(lab, WEB, &release(WEB, 2), POLICY).await?;
         restart_agents(lab).await?;
         wait_for_release_on(lab, WEB, &format!("{WEB}-2")).await?;
-        traffic.assert_no_outage(lab, "agents restarted", lab.hosts.len() - 1, began.elapsed()).await
+        traffic
+            .assert_no_outage(lab, "agents restarted", lab.hosts.len() - 1, began.elapsed())
+            .await
     })
     .await
 }

@@ -27,7 +27,8 @@ fn guide_command(prefix: &str) -> Result<String> {
     found.with_context(|| format!("{GUIDE} does not contain: {prefix}"))
 }
 
-/// The only process of this program on a host, and a path to its executable that works after the file is replaced.
+/// The only process of this program on a host, and a path to its executable that works after the
+/// file is replaced.
 fn find_process(lab: &Lab, host: usize, program: &str) -> Result<(i32, PathBuf)> {
     let has_name = |pid: &i32| {
         let name = fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
@@ -51,7 +52,8 @@ fn service_pids(lab: &Lab, host: usize) -> Result<Vec<i32>> {
     Ok(pids)
 }
 
-/// Upgrades all running hosts under load, and then restarts the service so that the new keepers take over.
+/// Upgrades all running hosts under load, and then restarts the service so that the new keepers
+/// take over.
 pub(super) async fn upgrade_hosts(lab: &Lab) -> Result<()> {
     let version = "0.1.1";
     let folder = lab.dir().join("upgrade");
@@ -81,7 +83,10 @@ pub(super) async fn upgrade_hosts(lab: &Lab) -> Result<()> {
             next != agent && same_contents(&program, &new.join(AGENT))?,
             "the agent at {address} is the old one"
         );
-        ensure!(service_pids(lab, host)? == before, "the upgrade at {address} changed the service's process");
+        ensure!(
+            service_pids(lab, host)? == before,
+            "the upgrade at {address} changed the service's process"
+        );
     }
     // The old keepers run until the service restarts.
     run_ok(lab, &["restart", "--service", "web", "--wait"]).await?;

@@ -41,7 +41,8 @@ const ALREADY_SET_UP: &str = "deployinator: this host is set up already";
 fn pipe(command: &mut Command, input: &[u8]) -> Result<Vec<u8>> {
     let mut file = tempfile::tempfile().context("create a file")?;
     file.write_all(input).and_then(|()| file.rewind()).context("write a file")?;
-    let output = command.stdin(Stdio::from(file)).output().with_context(|| format!("run {command:?}"))?;
+    let output =
+        command.stdin(Stdio::from(file)).output().with_context(|| format!("run {command:?}"))?;
     ensure!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
     Ok(output.stdout)
 }
@@ -54,8 +55,10 @@ fn render(lab: &Lab, template: &str, encode: &str, variables: &Value) -> Result<
     fs::write(&file, variables.to_string()).context("write the variables")?;
     let template = tests::templates().join(template);
     let file = file.display();
-    let expression =
-        format!("{encode}(templatefile(\"{}\", jsondecode(file(\"{file}\"))))\n", template.display());
+    let expression = format!(
+        "{encode}(templatefile(\"{}\", jsondecode(file(\"{file}\"))))\n",
+        template.display()
+    );
     // Otherwise Terraform would read the current directory.
     let mut terraform = Command::new("terraform");
     terraform.arg("console").current_dir(lab.dir()).env("CHECKPOINT_DISABLE", "1");
@@ -71,7 +74,9 @@ fn create_package_dir(lab: &Lab, version: &str) -> Result<PathBuf> {
     let folder = lab.dir().join(format!("package-{version}"));
     let bin = folder.join("bin");
     let units = folder.join("lib/systemd/system");
-    fs::create_dir_all(&bin).and_then(|()| fs::create_dir_all(&units)).context("create a package")?;
+    fs::create_dir_all(&bin)
+        .and_then(|()| fs::create_dir_all(&units))
+        .context("create a package")?;
     let programs = Programs::find()?;
     let keeper = programs.agent.with_file_name("deployinatord-keeper");
     for program in [&programs.agent, &keeper, &programs.cli] {
@@ -98,7 +103,11 @@ pub(super) fn package(lab: &Lab, version: &str) -> Result<Vec<u8>> {
 async fn boot(lab: &mut Lab, runner: UserdataRunner, userdata: &[u8]) -> Result<usize> {
     let first_boot = Some(FirstBoot { runner, userdata: userdata.to_vec() });
     let host = lab
-        .launch(MachineOptions { systemd: Some(Programs::find()?), first_boot, ..MachineOptions::default() })
+        .launch(MachineOptions {
+            systemd: Some(Programs::find()?),
+            first_boot,
+            ..MachineOptions::default()
+        })
         .await?;
     add_to_group(lab, host).await?;
     lab.hosts[host].power_on()?;
@@ -140,10 +149,17 @@ async fn publish(lab: &Lab, name: &str) -> Result<()> {
     let packed = lab.run_cli(&["pack", &from, "-o", &to]).await?;
     ensure!(packed.status.success(), "pack: {packed:?}");
     let archive = String::from_utf8_lossy(&packed.stdout).trim().to_owned();
-    let file = Path::new(&archive).file_name().context("missing file name")?.to_string_lossy().into_owned();
+    let file = Path::new(&archive)
+        .file_name()
+        .context("missing file name")?
+        .to_string_lossy()
+        .into_owned();
     lab.cloud.put_object(BUCKET, &file, fs::read(&archive)?).await.context("upload an archive")?;
     let pointer = format!("s3://{BUCKET}/{file}\n");
-    lab.cloud.put_object(BUCKET, CHANNEL, pointer.into_bytes()).await.context("update the channel")?;
+    lab.cloud
+        .put_object(BUCKET, CHANNEL, pointer.into_bytes())
+        .await
+        .context("update the channel")?;
     Ok(())
 }
 
@@ -162,8 +178,8 @@ async fn bare_hosts_form_a_fleet_from_userdata() -> Result<()> {
 
 async fn cloud_init_scenario(lab: &mut Lab) -> Result<()> {
     let package = package(lab, "0.1.0")?;
-    let checksum =
-        String::from_utf8(pipe(&mut Command::new("sha256sum"), &package)?).context("decode the checksum")?;
+    let checksum = String::from_utf8(pipe(&mut Command::new("sha256sum"), &package)?)
+        .context("decode the checksum")?;
     let config = configuration(lab);
     let checksum = &checksum[..64];
     let url = format!("s3://{BUCKET}/deployinator-0.1.0-x86_64.tar.gz");
@@ -246,7 +262,9 @@ async fn nixos_hosts_switch_after_a_cache_outage() -> Result<()> {
 async fn amazon_init_scenario(lab: &mut Lab) -> Result<()> {
     let path = publish_default_system(lab)?;
     // An S3 object holds the system's store path, in the format that CI writes.
-    lab.cloud.put_object(BUCKET, "system", format!("[{{\"out\": \"{path}\"}}]").into_bytes()).await?;
+    lab.cloud
+        .put_object(BUCKET, "system", format!("[{{\"out\": \"{path}\"}}]").into_bytes())
+        .await?;
     let variables = json!({
         "config": configuration(lab),
         "system": format!("s3://{BUCKET}/system"),

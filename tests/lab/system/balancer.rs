@@ -1,4 +1,5 @@
-//! Runs HAProxy, and sends requests through it. HAProxy learns of drains only through its health checks.
+//! Runs HAProxy, and sends requests through it. HAProxy learns of drains only through its health
+//! checks.
 
 use std::{fmt::Write as _, fs, net::SocketAddr, process::Stdio, time::Duration};
 
@@ -52,7 +53,8 @@ impl Traffic {
         Ok(())
     }
 
-    /// The negative control for [`Self::assert_no_failures`]: shows that the load does detect an outage.
+    /// The negative control for [`Self::assert_no_failures`]: shows that the load does detect an
+    /// outage.
     pub(crate) async fn assert_some_failures(self) -> Result<()> {
         ensure!(self.0.stop().await.failed > 0, "a serving host died, but no request failed");
         Ok(())

@@ -18,11 +18,13 @@ use crate::{
 
 pub(crate) const SETTINGS: &str = "etc/deployinator/10-nixos.toml";
 pub(crate) const AUTHORIZED_KEYS: &str = "etc/ssh/authorized_keys";
-pub(crate) const AGENT_OVERRIDES: &str = "etc/systemd/system/deployinatord.service.d/overrides.conf";
+pub(crate) const AGENT_OVERRIDES: &str =
+    "etc/systemd/system/deployinatord.service.d/overrides.conf";
 const UNITS: &str = "etc/systemd/system";
 const PACKAGED_UNITS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging/systemd");
 
-/// The counterpart of a `configuration.nix`. In its files, `@package@` is the store path of our programs.
+/// The counterpart of a `configuration.nix`. In its files, `@package@` is the store path of our
+/// programs.
 #[derive(Clone)]
 pub(crate) struct Definition {
     pub(crate) settings: Value,
@@ -46,17 +48,20 @@ impl Definition {
             .file("etc/fstab", "")
             .file("etc/systemd/journald.conf", "[Journal]\nForwardToConsole=yes\n");
         for name in ["network", "sshd", "timeline"] {
-            system = system.unit(name, &fs::read_to_string(format!("{FILES}/units/{name}.service"))?);
+            system =
+                system.unit(name, &fs::read_to_string(format!("{FILES}/units/{name}.service"))?);
         }
         for name in ["deployinatord", "deployinator-services"] {
-            system = system.unit(name, &fs::read_to_string(format!("{PACKAGED_UNITS}/{name}.service"))?);
+            system =
+                system.unit(name, &fs::read_to_string(format!("{PACKAGED_UNITS}/{name}.service"))?);
         }
         Ok(system)
     }
 
     /// Adds the files of NixOS and of our module.
     pub(super) fn nixos(self, nix_conf: &str) -> Result<Self> {
-        let resume = fs::read_to_string(format!("{FILES}/units/deployinator-guard-resume.service"))?;
+        let resume =
+            fs::read_to_string(format!("{FILES}/units/deployinator-guard-resume.service"))?;
         Ok(self
             .set("system.kind", "nixos")
             .named("web")
@@ -84,8 +89,8 @@ impl Definition {
 
     /// Sets a field of the manifest that the NixOS module writes.
     pub(crate) fn manifest_field(self, field: &str, value: impl Into<Value>) -> Self {
-        let mut manifest: Value =
-            serde_json::from_str(&self.files["deployinator.json"]).expect("the manifest should be JSON");
+        let mut manifest: Value = serde_json::from_str(&self.files["deployinator.json"])
+            .expect("the manifest should be JSON");
         manifest[field] = value.into();
         self.file("deployinator.json", &manifest.to_string())
     }
@@ -99,7 +104,10 @@ impl Definition {
     /// Sets a static inventory of this many hosts.
     pub(crate) fn static_inventory(self, hosts: u8) -> Self {
         let host = |it| json!({ "host": net::namespace(it), "address": format!("{}:{AGENT_PORT}", net::address(it)) });
-        self.set("inventory", json!({ "kind": "static", "hosts": (1..=hosts).map(host).collect::<Value>() }))
+        self.set(
+            "inventory",
+            json!({ "kind": "static", "hosts": (1..=hosts).map(host).collect::<Value>() }),
+        )
     }
 
     /// Sets a dotted key of the agent's configuration. Null removes it.
@@ -140,8 +148,11 @@ impl Definition {
     pub(super) fn write(&self, root: &Path) -> Result<()> {
         let mut files = self.files.clone();
         files.insert(SETTINGS.to_owned(), self.toml());
-        // Like the NixOS module's restart trigger: new settings change the agent's unit, so a switch restarts it.
-        files.entry(AGENT_OVERRIDES.to_owned()).and_modify(|text| *text += &format!("# {}\n", self.settings));
+        // Like the NixOS module's restart trigger: new settings change the agent's unit, so a
+        // switch restarts it.
+        files
+            .entry(AGENT_OVERRIDES.to_owned())
+            .and_modify(|text| *text += &format!("# {}\n", self.settings));
         files.retain(|path, _| !self.omitted.iter().any(|part| path.contains(part)));
         let wants = root.join(UNITS).join("multi-user.target.wants");
         fs::create_dir_all(&wants)?;
@@ -193,7 +204,9 @@ fn toml_pairs(table: &Value) -> Vec<String> {
 fn inline_toml(value: &Value) -> String {
     match value {
         Value::Object(_) => format!("{{ {} }}", toml_pairs(value).join(", ")),
-        Value::Array(items) => format!("[{}]", items.iter().map(inline_toml).collect::<Vec<_>>().join(", ")),
+        Value::Array(items) => {
+            format!("[{}]", items.iter().map(inline_toml).collect::<Vec<_>>().join(", "))
+        }
         _ => value.to_string(),
     }
 }

@@ -23,7 +23,8 @@ use crate::{
 };
 
 const CONSOLE_LINES_SHOWN: usize = 80;
-/// Makes the service log the system that it starts on, and fail if that system has `/etc/breaks-web`.
+/// Makes the service log the system that it starts on, and fail if that system has
+/// `/etc/breaks-web`.
 const SERVICE_PRELUDE: &str =
     "readlink /run/current-system >>/var/log/lab-starts\n[ ! -e /etc/breaks-web ] || exit 1";
 
@@ -68,7 +69,8 @@ pub(crate) async fn run_scenario(
 }
 
 impl Fleet {
-    /// Starts the missing hosts with [`Self::base`], and releases the service. Returns that system's path.
+    /// Starts the missing hosts with [`Self::base`], and releases the service. Returns that
+    /// system's path.
     pub(crate) async fn start(&mut self) -> Result<String> {
         let image = self.user.build("image", &self.base)?;
         while self.hosts.len() < self.size.into() {
@@ -84,7 +86,10 @@ impl Fleet {
             let mut host = self.create_host().await?;
             self.base.write(&host.root)?;
             for program in ["deployinatord", "deployinatord-keeper"] {
-                fs::copy(self.user.programs.join(program), host.root.join("usr/local/bin").join(program))?;
+                fs::copy(
+                    self.user.programs.join(program),
+                    host.root.join("usr/local/bin").join(program),
+                )?;
             }
             host.power_on()?;
             self.hosts.push(host);
@@ -101,15 +106,20 @@ impl Fleet {
         Ok(())
     }
 
-    /// Creates a host with its name, address and certificate. These are not part of any system release.
+    /// Creates a host with its name, address and certificate. These are not part of any system
+    /// release.
     async fn create_host(&self) -> Result<Host> {
         let number = u8::try_from(self.hosts.len() + 1)?;
         let host = Host::new(&self.net, number, self.disk_dir.path(), &self.user.programs)?;
         let name = &host.name;
         let etc = host.root.join("etc/deployinator");
-        self.user.output(&format!("deployinator ca host {name}; mv {name} {}/tls", etc.display())).await?;
-        let identity =
-            format!("[agent]\nhost = \"{name}\"\nlisten = \"{}:{AGENT_PORT}\"\n", net::address(number));
+        self.user
+            .output(&format!("deployinator ca host {name}; mv {name} {}/tls", etc.display()))
+            .await?;
+        let identity = format!(
+            "[agent]\nhost = \"{name}\"\nlisten = \"{}:{AGENT_PORT}\"\n",
+            net::address(number)
+        );
         fs::write(etc.join("20-host.toml"), identity)?;
         Ok(host)
     }
@@ -117,7 +127,8 @@ impl Fleet {
     async fn first_release(&self) -> Result<()> {
         self.wait_for_output("cluster show", &format!("{} voter", self.size)).await?;
         for host in &self.hosts {
-            self.wait_for_output("system status --output json", &format!("\"{}\"", host.name)).await?;
+            self.wait_for_output("system status --output json", &format!("\"{}\"", host.name))
+                .await?;
         }
         self.set_policy("web", "soak = \"0s\"\ncanary = 9\nmax_unavailable = 9").await?;
         self.release_service("web-1").await?;
@@ -127,11 +138,15 @@ impl Fleet {
 
     pub(crate) async fn set_policy(&self, service: &str, policy: &str) -> Result<()> {
         self.user.write("policy.toml", policy)?;
-        self.user.output(&format!("deployinator policy set policy.toml --service {service}")).await.map(drop)
+        self.user
+            .output(&format!("deployinator policy set policy.toml --service {service}"))
+            .await
+            .map(drop)
     }
 
     pub(crate) async fn release_service(&self, name: &str) -> Result<()> {
-        let recipe = Recipe { migrates: false, prelude: SERVICE_PRELUDE.to_owned(), ..Recipe::good(name) };
+        let recipe =
+            Recipe { migrates: false, prelude: SERVICE_PRELUDE.to_owned(), ..Recipe::good(name) };
         let path = self.user.builder.build(&recipe)?;
         let release = if self.base.settings["store"]["kind"] == "nix" {
             format!("{path} --nix-key nix.secret")
@@ -175,7 +190,8 @@ impl Fleet {
             let status = self.user.output("deployinator status web --output json").await?;
             let status: Value = serde_json::from_str(&status)?;
             let hosts = status["services"][0]["hosts"].as_array().context("missing hosts")?;
-            let serving = hosts.iter().filter(|it| it["availability"] == "in" && it["change"].is_null());
+            let serving =
+                hosts.iter().filter(|it| it["availability"] == "in" && it["change"].is_null());
             ensure!(serving.count() == self.hosts.len(), "{status}");
             self.service_pids().map(drop)
         })
@@ -214,7 +230,8 @@ impl Fleet {
     }
 
     pub(crate) async fn events(&self, service: &str) -> Result<Vec<Value>> {
-        let lines = self.user.output(&format!("deployinator events {service} --output json")).await?;
+        let lines =
+            self.user.output(&format!("deployinator events {service} --output json")).await?;
         lines.lines().map(|line| Ok(serde_json::from_str(line)?)).collect()
     }
 }
@@ -225,7 +242,10 @@ pub(crate) async fn wait<T>(description: &str, attempt: impl AsyncFn() -> Result
     loop {
         match attempt().await {
             Err(_) if Instant::now() < deadline => sleep(Duration::from_millis(300)).await,
-            result => return result.with_context(|| format!("waited {WAIT_TIMEOUT:?} for: {description}")),
+            result => {
+                return result
+                    .with_context(|| format!("waited {WAIT_TIMEOUT:?} for: {description}"));
+            }
         }
     }
 }

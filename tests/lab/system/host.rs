@@ -61,7 +61,8 @@ impl Host {
         command.args(["--mount", &format!("{FILES}/firmware"), &self.name, &cgroup()?]);
         command.arg("--directory").arg(&self.root).arg("--bind-ro").arg(&self.programs);
         command.args(["--bind-ro", SHARED, "/boot-loader"]).env_clear().env("PATH", PATH);
-        self.firmware = Some(command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()?);
+        self.firmware =
+            Some(command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()?);
         Ok(())
     }
 
@@ -73,10 +74,12 @@ impl Host {
         Ok(())
     }
 
-    /// The pid of the host's init process. Fails until that process has switched to the host's root directory.
+    /// The pid of the host's init process. Fails until that process has switched to the host's root
+    /// directory.
     fn init_pid(&self) -> Result<i32> {
         let nspawn = children(self.firmware.as_ref().context("the host is off")?.id())?;
-        let mut inner = nspawn.into_iter().flat_map(|pid| children(pid.unsigned_abs()).unwrap_or_default());
+        let mut inner =
+            nspawn.into_iter().flat_map(|pid| children(pid.unsigned_abs()).unwrap_or_default());
         let init = inner.rfind(|pid| Path::new(&format!("/proc/{pid}/root/etc/lab-host")).exists());
         init.with_context(|| format!("{} is rebooting", self.name))
     }
@@ -85,7 +88,8 @@ impl Host {
     pub(crate) fn shell(&self, script: &str) -> Result<String> {
         let init = self.init_pid()?.to_string();
         let path = format!("PATH={PATH}");
-        let output = net::run(&["env", "-i", &path, "nsenter", "--all", "-t", &init, "sh", "-ec", script]);
+        let output =
+            net::run(&["env", "-i", &path, "nsenter", "--all", "-t", &init, "sh", "-ec", script]);
         Ok(output.with_context(|| self.name.clone())?.trim().to_owned())
     }
 
@@ -97,7 +101,11 @@ impl Host {
              sed -n '/^next_entry=./p' /boot/grub/grubenv",
         )?;
         let expected = format!("{system}\n{system}\ninit={system}/init");
-        ensure!(actual == expected, "{} should run and boot {system}, but has:\n{actual}", self.name);
+        ensure!(
+            actual == expected,
+            "{} should run and boot {system}, but has:\n{actual}",
+            self.name
+        );
         Ok(())
     }
 
@@ -135,7 +143,8 @@ impl Host {
 
 impl Drop for Host {
     fn drop(&mut self) {
-        // This fails for a host that is between two boots. Such a host ends with the scenario's namespaces.
+        // This fails for a host that is between two boots. Such a host ends with the scenario's
+        // namespaces.
         let _ = self.cut_power();
     }
 }

@@ -42,8 +42,15 @@ impl User {
             builder: Builder::new(tmpfs)?,
             cache: Cache::start(&tmpfs.join("cache"), (LAB_ADDRESS, 8092).into()).await?,
             home: tmpfs.join("home"),
-            programs: Programs::find()?.agent.parent().context("missing parent directory")?.to_owned(),
-            agents: (1..=hosts).map(|it| net::address(it).to_string()).collect::<Vec<_>>().join(","),
+            programs: Programs::find()?
+                .agent
+                .parent()
+                .context("missing parent directory")?
+                .to_owned(),
+            agents: (1..=hosts)
+                .map(|it| net::address(it).to_string())
+                .collect::<Vec<_>>()
+                .join(","),
         };
         fs::create_dir(&user.home)?;
         fs::write(user.home.join("nix.secret"), user.builder.secret_key()?)?;
@@ -95,10 +102,12 @@ impl User {
         self.shell(&format!("deployinator {arguments}"), code).await
     }
 
-    /// Like [`Self::cli`], for a shell script. Prints lines as they come, so that they are visible after a timeout too.
+    /// Like [`Self::cli`], for a shell script. Prints lines as they come, so that they are visible
+    /// after a timeout too.
     pub(crate) async fn shell(&self, script: &str, code: i32) -> Result<String> {
         println!("$ {script}");
-        let mut child = self.command(&format!("exec 2>&1\n{script}")).stdout(Stdio::piped()).spawn()?;
+        let mut child =
+            self.command(&format!("exec 2>&1\n{script}")).stdout(Stdio::piped()).spawn()?;
         let mut lines = BufReader::new(child.stdout.take().context("capture stdout")?).lines();
         let mut text = String::new();
         let started = Instant::now();
@@ -122,11 +131,18 @@ impl User {
     }
 
     fn command(&self, script: &str) -> Command {
-        let path = format!("{}/bin:{}:/usr/sbin:/usr/bin", self.home.display(), self.programs.display());
+        let path =
+            format!("{}/bin:{}:/usr/sbin:/usr/bin", self.home.display(), self.programs.display());
         let mut command = Command::new("sh");
-        command.args(["-ec", script]).current_dir(&self.home).stdin(Stdio::null()).kill_on_drop(true);
+        command
+            .args(["-ec", script])
+            .current_dir(&self.home)
+            .stdin(Stdio::null())
+            .kill_on_drop(true);
         command.env_clear().env("PATH", path).env("HOME", &self.home).env("USER", "ann");
-        command.env("DEPLOYINATOR_AGENTS", &self.agents).env("DEPLOYINATOR_TLS", self.home.join("ann"));
+        command
+            .env("DEPLOYINATOR_AGENTS", &self.agents)
+            .env("DEPLOYINATOR_TLS", self.home.join("ann"));
         command.env("NIX_CONFIG", NIX_CONFIG);
         command
     }

@@ -10,7 +10,8 @@ use tests::{TestFleet, hold, push_with_policy, wait_for_unknown_alarm};
 #[tokio::test(flavor = "multi_thread")]
 async fn missing_or_firing_alarm_holds_the_rollout() -> Result<()> {
     let cloud = Cloud::start(&fast_group_options()).await?;
-    let mut fixture = TestFleet::in_cloud(1, &cloud, "[alarms]\ncloudwatch = true\npoll = '250ms'\n").await?;
+    let mut fixture =
+        TestFleet::in_cloud(1, &cloud, "[alarms]\ncloudwatch = true\npoll = '250ms'\n").await?;
     fixture.fleet.start_all()?;
     fixture.fleet.wait_until_formed().await?;
     fixture.serve(&Recipe::good("release-1")).await?;

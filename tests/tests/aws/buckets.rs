@@ -23,12 +23,16 @@ async fn s3_archive_deploys_despite_a_truncated_response() -> Result<()> {
     cloud.control.put_object("releases", &format!("web/{name}"), fs::read(&archive)?).await?;
     cloud.control.add_fault(&Fault::new("s3:GetObject", FaultKind::Denied).calls(1)).await?;
     let (code, output) = run_cli(&fixture, &[0], &format!("push {address} --service web")).await?;
-    ensure!(code == 5 && output.contains("this host's role may not s3:GetObject"), "{code}: {output}");
+    ensure!(
+        code == 5 && output.contains("this host's role may not s3:GetObject"),
+        "{code}: {output}"
+    );
 
     cloud.control.add_fault(&Fault::new("s3:GetObject", FaultKind::CutAnswer).calls(1)).await?;
     // A response that is cut off before its first byte fails the push, so retry.
     let push =
-        poll_until("the bucket to answer", async || fixture.push(&address, policy()).await.ok()).await?;
+        poll_until("the bucket to answer", async || fixture.push(&address, policy()).await.ok())
+            .await?;
     let ended = fixture.watch(&push).wait_for_end().await?;
     assert_eq!(ended.exit_code, 0, "{ended:#?}");
     fixture.wait_until_all_serve(&push.release.context("missing release")?.id).await?;

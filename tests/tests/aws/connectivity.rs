@@ -37,7 +37,8 @@ async fn check_connect_reports_the_failing_step() -> Result<()> {
     let cloud = &setup.cloud;
     let fixture = &mut setup.fixture;
     let config = AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[0].config);
-    config.replace("[service.web]\n", "[service.web]\nchannel = { url = 's3://releases/web' }\n")?;
+    config
+        .replace("[service.web]\n", "[service.web]\nchannel = { url = 's3://releases/web' }\n")?;
     cloud.control.put_object("releases", "other", Vec::new()).await?;
 
     let (code, lines) = check(fixture, &fixture.fleet.agents[0]).await?;

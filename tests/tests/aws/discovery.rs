@@ -55,7 +55,8 @@ async fn failed_discovery_reports_its_cause() -> Result<()> {
     let cloud = Cloud::start(&fast_group_options()).await?;
     let fixture = TestFleet::in_cloud(1, &cloud, "").await?;
     let user = signed_in_environment(&cloud).await?;
-    let assert_fails = async |command, cause| expect_exit(&fixture, &user, 0, command, (69, cause)).await;
+    let assert_fails =
+        async |command, cause| expect_exit(&fixture, &user, 0, command, (69, cause)).await;
     assert_fails("status --agent ec2:other", "has the tag deployinator:cluster=other").await?;
     assert_fails("status --agent ec2-public:demo", "and a public address").await?;
     cloud.control.act(&fixture.fleet.agents[0].host, InstanceAction::Stop).await?;

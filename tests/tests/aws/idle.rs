@@ -11,7 +11,8 @@ use crate::serving_fleet;
 /// Each host's `DescribeTargetHealth` calls since the counters were reset.
 pub(crate) async fn health_calls(cloud: &Cloud) -> Result<BTreeMap<String, u64>> {
     let calls = cloud.control.calls().await?;
-    let health_calls = calls.into_iter().filter(|count| count.action.ends_with(":DescribeTargetHealth"));
+    let health_calls =
+        calls.into_iter().filter(|count| count.action.ends_with(":DescribeTargetHealth"));
     Ok(health_calls.map(|count| (count.caller, count.calls)).collect())
 }
 
@@ -21,15 +22,22 @@ async fn followers_poll_health_only_without_a_leader() -> Result<()> {
     let leader = fixture.fleet.status().await?.leader.context("missing leader")?;
     cloud.control.reset_calls().await?;
     let calls = poll_until("the leader to poll three times", async || {
-        health_calls(&cloud).await.ok().filter(|calls| calls.get(&leader).is_some_and(|calls| *calls >= 3))
+        health_calls(&cloud)
+            .await
+            .ok()
+            .filter(|calls| calls.get(&leader).is_some_and(|calls| *calls >= 3))
     })
     .await?;
     // Each follower may have polled once, just after its own deployment.
     let mut others = calls.iter().filter(|(host, _)| **host != leader);
     assert!(others.all(|(_, calls)| *calls <= 1), "{leader} leads: {calls:?}");
 
-    let survivor =
-        fixture.fleet.agents.iter().position(|agent| agent.host != leader).context("missing follower")?;
+    let survivor = fixture
+        .fleet
+        .agents
+        .iter()
+        .position(|agent| agent.host != leader)
+        .context("missing follower")?;
     for number in (0..3).filter(|number| *number != survivor) {
         fixture.fleet.kill(number)?;
     }

@@ -45,8 +45,10 @@ impl AwsFixture {
         }
         let key = cloud.control.make_key(&NewKey::user("engineer")).await?;
         let mut setup = Self { cloud, fixture, issuer, admin: Vec::new() };
-        setup.admin =
-            setup.user_environment(&[("AWS_ACCESS_KEY_ID", &key.id), ("AWS_SECRET_ACCESS_KEY", &key.secret)]);
+        setup.admin = setup.user_environment(&[
+            ("AWS_ACCESS_KEY_ID", &key.id),
+            ("AWS_SECRET_ACCESS_KEY", &key.secret),
+        ]);
         Ok(setup)
     }
 
@@ -74,7 +76,8 @@ impl AwsFixture {
         all.iter().chain(extra).map(|&(name, value)| (name.into(), value.into())).collect()
     }
 
-    /// Restarts an agent with the given `transport.tls`, in which `FOLDER` stands for the agent's TLS directory.
+    /// Restarts an agent with the given `transport.tls`, in which `FOLDER` stands for the agent's
+    /// TLS directory.
     async fn start(&mut self, number: usize, tls: &str) -> Result<()> {
         if self.fixture.fleet.agents[number].is_running() {
             self.fixture.fleet.stop(number).await?;
@@ -98,10 +101,15 @@ impl AwsFixture {
         let mut last = None;
         let output = poll_until(arguments, async || {
             last = run_cli_with(&self.fixture, user, &[at], arguments).await.ok();
-            last.clone().filter(|(code, output)| *code == 0 && accept(output)).map(|(_, output)| output)
+            last.clone()
+                .filter(|(code, output)| *code == 0 && accept(output))
+                .map(|(_, output)| output)
         });
         output.await.with_context(|| {
-            format!("{last:?}\n{}", self.fixture.fleet.log_tail(&self.fixture.fleet.agents[at].host))
+            format!(
+                "{last:?}\n{}",
+                self.fixture.fleet.log_tail(&self.fixture.fleet.agents[at].host)
+            )
         })
     }
 
@@ -111,7 +119,8 @@ impl AwsFixture {
             let cluster: serde_json::Value = serde_json::from_str(output).unwrap_or_default();
             cluster["hosts"].as_array().is_some_and(|all| all.len() == hosts)
         };
-        self.wait_for_output(&self.admin, at, "events", |output| output.contains("fleet level")).await?;
+        self.wait_for_output(&self.admin, at, "events", |output| output.contains("fleet level"))
+            .await?;
         self.wait_for_output(&self.admin, at, "cluster show --output json", has_all).await.map(drop)
     }
 
@@ -126,7 +135,8 @@ impl AwsFixture {
     /// The key that an agent presents.
     async fn key(&self, number: usize) -> Result<String> {
         let address = self.fixture.fleet.agents[number].address;
-        poll_until("the agent listens", async || tls::key_at(address).await.ok()?.map(String::from)).await
+        poll_until("the agent listens", async || tls::key_at(address).await.ok()?.map(String::from))
+            .await
     }
 
     /// Waits until no running agent has this key in `keys.json`.
@@ -153,11 +163,18 @@ async fn key_renewal_and_certificates_work_without_sts() -> Result<()> {
     // One host more than the maximum number of voters.
     let mut setup = AwsFixture::with_iam_auth(6).await?;
     let hosts = format!("aws:demo/arn:aws:iam::{ACCOUNT}:role/host");
-    let mut job = setup.user_environment(&[("DEPLOYINATOR_TLS", &hosts), ("DEPLOYINATOR_OIDC", "github")]);
+    let mut job =
+        setup.user_environment(&[("DEPLOYINATOR_TLS", &hosts), ("DEPLOYINATOR_OIDC", "github")]);
     job.extend(setup.issuer.github_environment(&[("repository_id", "7")]));
     expect_exit(&setup.fixture, &job, 1, "whoami", (0, "ci, deployer")).await?;
-    expect_exit(&setup.fixture, &job, 1, &format!("whoami --tls {hosts}2"), (5, "--tls names another role"))
-        .await?;
+    expect_exit(
+        &setup.fixture,
+        &job,
+        1,
+        &format!("whoami --tls {hosts}2"),
+        (5, "--tls names another role"),
+    )
+    .await?;
     let impostor = setup.cloud.control.make_key(&NewKey::session("host", "engineer")).await?;
     let token = impostor.token.unwrap_or_default();
     let impostor = setup.user_environment(&[
@@ -180,15 +197,17 @@ async fn key_renewal_and_certificates_work_without_sts() -> Result<()> {
     for key in &old {
         setup.wait_for_revocation(key).await?;
     }
-    // The hosts' new keys must work although STS has never verified them. A user's key that is in use must also keep
-    // working past its 30 days, so backdate the users' key files.
+    // The hosts' new keys must work although STS has never verified them. A user's key that is in
+    // use must also keep working past its 30 days, so backdate the users' key files.
     for file in fs::read_dir(setup.fixture.dir().join("deployinator/keys/demo"))? {
         let file = file?.path();
         if file.extension().is_some_and(|end| end == "key") {
             File::open(file)?.set_modified(SystemTime::UNIX_EPOCH)?;
         }
     }
-    setup.wait_for_output(&setup.admin, 0, "status", |output| !output.contains("unreachable")).await?;
+    setup
+        .wait_for_output(&setup.admin, 0, "status", |output| !output.contains("unreachable"))
+        .await?;
     setup.push(&setup.admin, 0, "release-2").await?;
 
     let key = setup.key(5).await?;
@@ -201,8 +220,12 @@ async fn key_renewal_and_certificates_work_without_sts() -> Result<()> {
     )
     .await?;
     expect_exit(&setup.fixture, &[], 0, "whoami", (0, "authenticated by certificate")).await?;
-    println!("{}", expect_exit(&setup.fixture, &[], 5, "whoami", (5, &format!("--agent-key {key}"))).await?);
-    expect_exit(&setup.fixture, &[], 5, &format!("cluster require-tls --agent-key {key}"), (0, "")).await?;
+    println!(
+        "{}",
+        expect_exit(&setup.fixture, &[], 5, "whoami", (5, &format!("--agent-key {key}"))).await?
+    );
+    expect_exit(&setup.fixture, &[], 5, &format!("cluster require-tls --agent-key {key}"), (0, ""))
+        .await?;
 
     let key = setup.key(1).await?;
     setup.fixture.fleet.destroy_host(1)?;
@@ -216,11 +239,14 @@ async fn second_key_needs_removal_and_restore_drops_keys() -> Result<()> {
     let host = setup.fixture.fleet.agents[2].host.clone();
     let first = setup.key(2).await?;
     let guest = setup.cloud.control.make_key(&NewKey::user("guest")).await?;
-    let guest =
-        setup.user_environment(&[("AWS_ACCESS_KEY_ID", &guest.id), ("AWS_SECRET_ACCESS_KEY", &guest.secret)]);
+    let guest = setup.user_environment(&[
+        ("AWS_ACCESS_KEY_ID", &guest.id),
+        ("AWS_SECRET_ACCESS_KEY", &guest.secret),
+    ]);
     expect_exit(&setup.fixture, &guest, 0, "whoami", (0, "aws.guest, viewer")).await?;
     let backup = setup.fixture.dir().join("backup").display().to_string();
-    expect_exit(&setup.fixture, &setup.admin, 0, &format!("cluster backup --to {backup}"), (0, "")).await?;
+    expect_exit(&setup.fixture, &setup.admin, 0, &format!("cluster backup --to {backup}"), (0, ""))
+        .await?;
     setup.fixture.fleet.destroy_host(2)?;
     setup.fixture.fleet.start(2)?;
     let second = setup.key(2).await?;
@@ -230,7 +256,12 @@ async fn second_key_needs_removal_and_restore_drops_keys() -> Result<()> {
         })
         .await?;
     setup
-        .wait_for_output(&setup.admin, 0, &format!("hosts remove {host} --reason disk --yes"), |_| true)
+        .wait_for_output(
+            &setup.admin,
+            0,
+            &format!("hosts remove {host} --reason disk --yes"),
+            |_| true,
+        )
         .await?;
     setup.wait_for_revocation(&first).await?;
     let events = setup.wait_for_output(&setup.admin, 2, "events", |_| true).await?;
@@ -239,14 +270,25 @@ async fn second_key_needs_removal_and_restore_drops_keys() -> Result<()> {
     (0..3).try_for_each(|number| setup.fixture.fleet.destroy_host(number))?;
     setup.fixture.fleet.start_all()?;
     setup.wait_for_hosts(0, 3).await?;
-    let all =
-        setup.fixture.fleet.agents.iter().map(|agent| agent.host.as_str()).collect::<Vec<_>>().join(" ");
+    let all = setup
+        .fixture
+        .fleet
+        .agents
+        .iter()
+        .map(|agent| agent.host.as_str())
+        .collect::<Vec<_>>()
+        .join(" ");
     let recover = format!("cluster recover --from {backup} --lost {all} --reason fire --yes");
     expect_exit(&setup.fixture, &setup.admin, 0, &recover, (0, "was rebuilt")).await?;
     for number in 0..3 {
-        setup.wait_for_output(&setup.admin, number, "status", |output| output.contains("cluster r")).await?;
+        setup
+            .wait_for_output(&setup.admin, number, "status", |output| output.contains("cluster r"))
+            .await?;
     }
-    assert!(fs::read_to_string(&backup)?.contains("guest"), "the backup should contain the guest's key");
+    assert!(
+        fs::read_to_string(&backup)?.contains("guest"),
+        "the backup should contain the guest's key"
+    );
     setup.wait_for_revocation("guest").await
 }
 
@@ -257,18 +299,25 @@ async fn fleet_switches_between_certificates_and_aws() -> Result<()> {
     setup.fixture.fleet.wait_until_formed().await?;
     let both = "['aws', 'FOLDER']";
     let aws_admin = setup.admin.clone();
-    let steps =
-        [(both, Vec::new()), ("'aws'", aws_admin.clone()), (both, aws_admin), ("'FOLDER'", Vec::new())];
+    let steps = [
+        (both, Vec::new()),
+        ("'aws'", aws_admin.clone()),
+        (both, aws_admin),
+        ("'FOLDER'", Vec::new()),
+    ];
     for (step, (tls, user)) in steps.into_iter().enumerate() {
         for number in 0..3 {
             setup.start(number, tls).await?;
-            setup.wait_for_output(&user, number, "status", |output| !output.contains("unreachable")).await?;
+            setup
+                .wait_for_output(&user, number, "status", |output| !output.contains("unreachable"))
+                .await?;
             if number == 1 {
                 setup.push(&user, number, &format!("release-{step}")).await?;
             }
         }
         if tls == "'aws'" {
-            expect_exit(&setup.fixture, &[], 0, "status", (5, "no CA that is trusted here")).await?;
+            expect_exit(&setup.fixture, &[], 0, "status", (5, "no CA that is trusted here"))
+                .await?;
         }
     }
     Ok(())
@@ -300,9 +349,12 @@ async fn viewer_signs_in_while_the_leader_cannot_use_sts() -> Result<()> {
     }
     let follower = setup.fixture.other_than(&[wait_for_leader(&setup, 2).await?])?;
     let guest = setup.cloud.control.make_key(&NewKey::user("guest")).await?;
-    let guest =
-        setup.user_environment(&[("AWS_ACCESS_KEY_ID", &guest.id), ("AWS_SECRET_ACCESS_KEY", &guest.secret)]);
-    expect_exit(&setup.fixture, &guest, follower, "whoami", (5, "does not accept the proof")).await?;
+    let guest = setup.user_environment(&[
+        ("AWS_ACCESS_KEY_ID", &guest.id),
+        ("AWS_SECRET_ACCESS_KEY", &guest.secret),
+    ]);
+    expect_exit(&setup.fixture, &guest, follower, "whoami", (5, "does not accept the proof"))
+        .await?;
 
     setup.fixture.fleet.agents[follower].environment.pop();
     setup.start(follower, "'aws'").await?;

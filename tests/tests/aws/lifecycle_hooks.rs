@@ -1,4 +1,5 @@
-//! The launch hook, and the termination hook of a host that has the last copy of a secret or upload.
+//! The launch hook, and the termination hook of a host that has the last copy of a secret or
+//! upload.
 
 use std::{fs, time::Duration};
 
@@ -24,7 +25,10 @@ const NEVER: Duration = Duration::from_secs(3600);
 
 fn hooks(launch_timeout: Duration) -> ScalingOptions {
     ScalingOptions {
-        launch_hooks: vec![LaunchHook { name: "deployinator-launch".into(), timeout: launch_timeout }],
+        launch_hooks: vec![LaunchHook {
+            name: "deployinator-launch".into(),
+            timeout: launch_timeout,
+        }],
         // The agent sends a heartbeat every 5 s.
         hooks: vec![TerminationHook {
             name: "deployinator".into(),
@@ -64,17 +68,28 @@ async fn state(cloud: &Cloud, host: &str) -> Option<LifecycleState> {
     cloud.control.lifecycle_states("web").await.ok()?.remove(host)
 }
 
-async fn wait_for_lifecycle_state(cloud: &Cloud, host: &str, expected: LifecycleState) -> Result<()> {
+async fn wait_for_lifecycle_state(
+    cloud: &Cloud,
+    host: &str,
+    expected: LifecycleState,
+) -> Result<()> {
     let has_reached = async || (state(cloud, host).await? == expected).then_some(());
     poll_until(&format!("{host} is {expected:?}"), has_reached).await
 }
 
 async fn calls(cloud: &Cloud, host: &str, action: &str) -> Option<u64> {
     let counts = cloud.control.calls().await.ok()?;
-    Some(counts.iter().filter(|it| it.caller == host && it.action == action).map(|it| it.calls).sum())
+    Some(
+        counts
+            .iter()
+            .filter(|it| it.caller == host && it.action == action)
+            .map(|it| it.calls)
+            .sum(),
+    )
 }
 
-/// Waits until the host is deregistered, then checks that it extends its termination hook instead of completing it.
+/// Waits until the host is deregistered, then checks that it extends its termination hook instead
+/// of completing it.
 async fn assert_delays_termination(cloud: &Cloud, host: &str) -> Result<()> {
     poll_until("the target is deregistered", async || {
         cloud.control.targets(SERVICE).await.ok()?.iter().all(|it| it.id != host).then_some(())
@@ -98,8 +113,9 @@ async fn wait_for_notification(listener: &TcpListener, text: &str) -> Result<()>
             let mut request = Vec::new();
             while !request.ends_with(b"}") && stream.read_buf(&mut request).await? > 0 {}
             // The agent may have given up on this attempt.
-            let _ =
-                stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n").await;
+            let _ = stream
+                .write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n")
+                .await;
             if String::from_utf8_lossy(&request).contains(text) {
                 return Ok(());
             }
@@ -116,8 +132,11 @@ async fn launch_hook_completes_only_once_the_service_serves() -> Result<()> {
     let mut fixture = start_fleet(&cloud, 1, "").await?;
     let gate = fixture.dir().join("closed");
     let waiting = fixture.dir().join("waiting");
-    let prelude =
-        format!("while [ -e {} ]; do echo >> {}; sleep 0.1; done", gate.display(), waiting.display());
+    let prelude = format!(
+        "while [ -e {} ]; do echo >> {}; sleep 0.1; done",
+        gate.display(),
+        waiting.display()
+    );
     let source = fixture.release(&Recipe { prelude, ..Recipe::good("release-1") })?;
     let push = fixture.push(&source, policy()).await?;
     assert_eq!(fixture.watch(&push).wait_for_end().await?.exit_code, 0);
@@ -167,7 +186,12 @@ async fn host_without_a_secrets_grant_is_abandoned() -> Result<()> {
     fixture.serve(&Recipe::good("release-1")).await?;
 
     let host = scale_out(&cloud, &mut fixture, Duration::from_secs(15)).await?;
-    wait_for_output(&fixture, "status", &format!("deployinator secrets grant {host} --service web")).await?;
+    wait_for_output(
+        &fixture,
+        "status",
+        &format!("deployinator secrets grant {host} --service web"),
+    )
+    .await?;
     wait_for_lifecycle_state(&cloud, &host, LifecycleState::Terminated).await?;
     fixture.fleet.destroy_host(1)?;
 
@@ -199,7 +223,8 @@ async fn last_secret_copy_delays_termination() -> Result<()> {
     run_ok(&fixture, &[0], &format!("secrets grant {new}")).await?;
     wait_for_lifecycle_state(&cloud, &old, LifecycleState::Terminated).await?;
     assert_eq!(calls(&cloud, &old, COMPLETE).await, Some(1));
-    let values = fs::read_to_string(fixture.fleet.agents[1].state.join("services/web/secrets/values.json"))?;
+    let values =
+        fs::read_to_string(fixture.fleet.agents[1].state.join("services/web/secrets/values.json"))?;
     assert!(values.contains("made-up"), "the new host lacks the secret");
     Ok(())
 }
@@ -207,7 +232,8 @@ async fn last_secret_copy_delays_termination() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn last_upload_copy_delays_termination() -> Result<()> {
     let cloud = Cloud::start(&fast_group_options()).await?;
-    // Allow only uploads. Otherwise the hosts would read the release's directory directly from this machine.
+    // Allow only uploads. Otherwise the hosts would read the release's directory directly from this
+    // machine.
     let mut fixture = start_fleet(&cloud, 1, "sources = ['upload']\n").await?;
     fixture.set_policy("").await?;
     let source = fixture.release(&Recipe::good("release-1"))?;
@@ -217,7 +243,8 @@ async fn last_upload_copy_delays_termination() -> Result<()> {
     add_to_scaling_group(&cloud, &old, &hooks(NEVER)).await?;
 
     cloud.control.scale_in(&old).await?;
-    wait_for_output(&fixture, "status", "is being terminated, and has the last copy of release").await?;
+    wait_for_output(&fixture, "status", "is being terminated, and has the last copy of release")
+        .await?;
     assert_delays_termination(&cloud, &old).await?;
 
     let new = scale_out(&cloud, &mut fixture, NEVER).await?;

@@ -23,7 +23,9 @@ use demo::{
     load::{Load, LoadOptions},
     releases::Recipe,
 };
-use fakeaws::{Credentials, Fault, FaultKind, GroupOptions, InstanceAction, ScalingOptions, TargetType};
+use fakeaws::{
+    Credentials, Fault, FaultKind, GroupOptions, InstanceAction, ScalingOptions, TargetType,
+};
 use tests::{AgentCommand, TestFleet, WAIT_TIMEOUT, hold, policy, poll_until};
 
 /// The documented rate limit that all AWS calls of one agent share.
@@ -90,8 +92,9 @@ async fn rollout_behind_an_alb_fails_no_request() -> Result<()> {
     let seconds = took.as_secs() + 1;
     let max_calls = u64::from(BURST) + u64::from(CALLS_PER_SECOND) * seconds;
     for host in &ids {
-        let host_calls =
-            calls.iter().filter(|count| count.caller == *host && !count.action.starts_with("imds:"));
+        let host_calls = calls
+            .iter()
+            .filter(|count| count.caller == *host && !count.action.starts_with("imds:"));
         let host_calls: u64 = host_calls.map(|count| count.calls).sum();
         println!("{host} made {host_calls} calls in {seconds} s");
         assert!(host_calls <= max_calls, "{host} made {host_calls} calls in {seconds} s");
@@ -104,7 +107,8 @@ async fn denied_balancer_call_holds_staging() -> Result<()> {
     let (cloud, mut fixture, first) = serving_fleet().await?;
     let before = fixture.pids().await?;
     let denied = &fixture.fleet.agents[1].host;
-    let fault = Fault::new("elasticloadbalancing:DescribeTargetGroups", FaultKind::Denied).for_caller(denied);
+    let fault = Fault::new("elasticloadbalancing:DescribeTargetGroups", FaultKind::Denied)
+        .for_caller(denied);
     cloud.control.add_fault(&fault).await?;
     let source = fixture.release(&Recipe::good("release-2"))?;
     let push = fixture.push(&source, policy()).await?;
@@ -185,7 +189,8 @@ async fn stale_target_health_fails_no_request() -> Result<()> {
     let (cloud, fixture, _) = serving_fleet().await?;
     cloud.reset_counters().await?;
     let load = load(&cloud);
-    let stale = Fault::new("elasticloadbalancing:DescribeTargetHealth", FaultKind::Stale { ms: 1500 });
+    let stale =
+        Fault::new("elasticloadbalancing:DescribeTargetHealth", FaultKind::Stale { ms: 1500 });
     cloud.control.add_fault(&stale).await?;
     fixture.serve(&Recipe::good("release-2")).await?;
     let totals = load.stop().await;
@@ -224,7 +229,8 @@ async fn killing_agents_mid_rollout_fails_no_request() -> Result<()> {
 /// Finds a host in this phase.
 fn host_in_phase(status: &v1::StatusResponse, phase: v1::HostPhase) -> Option<String> {
     let mut hosts = status.services.iter().flat_map(|service| &service.hosts);
-    let found = hosts.find(|host| host.change.as_ref().is_some_and(|change| change.phase() == phase));
+    let found =
+        hosts.find(|host| host.change.as_ref().is_some_and(|change| change.phase() == phase));
     found.map(|host| host.host.clone())
 }
 
@@ -265,8 +271,9 @@ async fn new_instance_replaces_a_terminated_one() -> Result<()> {
     fixture
         .wait_at(0, "the new host serves the release", |status| {
             let mut hosts = status.services[0].hosts.iter();
-            hosts
-                .any(|it| it.host == host && it.current.as_ref().is_some_and(|current| current.id == release))
+            hosts.any(|it| {
+                it.host == host && it.current.as_ref().is_some_and(|current| current.id == release)
+            })
         })
         .await?;
     Ok(())
@@ -284,12 +291,16 @@ async fn external_deregistration_is_reported_not_undone() -> Result<()> {
             hosts.any(|it| it.host == host && it.availability() == v1::Availability::Out)
         })
         .await?;
-    let reported = status.services[0].hosts.iter().find(|it| it.host == host).context("missing host")?;
+    let reported =
+        status.services[0].hosts.iter().find(|it| it.host == host).context("missing host")?;
     assert!(format!("{reported:?}").contains("the balancer says"), "{reported:#?}");
-    let health_calls = async || Some(idle::health_calls(&cloud).await.ok()?.into_values().sum::<u64>());
+    let health_calls =
+        async || Some(idle::health_calls(&cloud).await.ok()?.into_values().sum::<u64>());
     let before = health_calls().await;
-    poll_until("the balancer to be asked once more", async || (before < health_calls().await).then_some(()))
-        .await?;
+    poll_until("the balancer to be asked once more", async || {
+        (before < health_calls().await).then_some(())
+    })
+    .await?;
     let calls = cloud.control.calls().await?;
     assert!(calls.iter().all(|count| !count.action.ends_with("RegisterTargets")), "{calls:#?}");
     Ok(())
@@ -297,7 +308,8 @@ async fn external_deregistration_is_reported_not_undone() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn ip_targets_roll_out_and_leave_with_their_host() -> Result<()> {
-    let cloud = Cloud::start(&GroupOptions { target_type: TargetType::Ip, ..fast_group_options() }).await?;
+    let cloud =
+        Cloud::start(&GroupOptions { target_type: TargetType::Ip, ..fast_group_options() }).await?;
     let mut fixture = TestFleet::in_cloud(3, &cloud, "instances = 2\n").await?;
     fixture.fleet.start_all()?;
     fixture.fleet.wait_until_formed().await?;
@@ -318,7 +330,10 @@ async fn ip_targets_roll_out_and_leave_with_their_host() -> Result<()> {
     })
     .await?;
     let targets = cloud.control.targets(SERVICE).await?;
-    assert!(targets.len() == 4 && targets.iter().all(|target| target.state == "healthy"), "{targets:?}");
+    assert!(
+        targets.len() == 4 && targets.iter().all(|target| target.state == "healthy"),
+        "{targets:?}"
+    );
     Ok(())
 }
 
@@ -330,21 +345,31 @@ async fn check_prints_the_instance_identity() -> Result<()> {
     let mut daemon = AgentCommand::new(fixture.agent_program(), &agent.config);
     daemon.environment.clone_from(&agent.environment);
     let result = daemon.check().await?;
-    let expected = format!("ok: host {} of cluster demo, at {} in eu-central-1a", agent.host, agent.address);
+    let expected =
+        format!("ok: host {} of cluster demo, at {} in eu-central-1a", agent.host, agent.address);
     // The comments that follow the result depend on what this machine has installed.
     let ends_ok = |text: &str| text.lines().rfind(|line| !line.starts_with('#')) == Some(&expected);
     assert!(result.code == 0 && ends_ok(&result.output), "{result:?}");
     assert!(!result.output.contains("Auto Scaling"), "{result:?}");
     scaling::add_to_scaling_group(&cloud, &agent.host, &ScalingOptions::default()).await?;
     let result = daemon.check().await?;
-    assert!(result.code == 0 && ends_ok(&result.output), "a warning should not fail the command: {result:?}");
+    assert!(
+        result.code == 0 && ends_ok(&result.output),
+        "a warning should not fail the command: {result:?}"
+    );
     let warning = "warning: Auto Scaling group web has no termination hook";
     assert!(result.output.contains(warning), "{result:?}");
     cloud.control.add_fault(&Fault::new("imds:*", FaultKind::Denied)).await?;
     let result = daemon.check().await?;
     assert_eq!(result.code, 1, "{result:?}");
-    assert!(result.output.contains("modify-instance-metadata-options --http-endpoint enabled"), "{result:?}");
-    assert!(result.output.ends_with("; or set agent.host, agent.advertise, agent.zone\n"), "{result:?}");
+    assert!(
+        result.output.contains("modify-instance-metadata-options --http-endpoint enabled"),
+        "{result:?}"
+    );
+    assert!(
+        result.output.ends_with("; or set agent.host, agent.advertise, agent.zone\n"),
+        "{result:?}"
+    );
     Ok(())
 }
 
@@ -369,7 +394,8 @@ async fn s3_channel_deploys_and_reports_read_errors() -> Result<()> {
     fixture.fleet.start_all()?;
     let finished = async |count: usize| {
         let all = fixture.history_at(0).await.ok()?;
-        let newest = all.first().filter(|newest| all.len() == count && newest.ended_ms.is_some())?;
+        let newest =
+            all.first().filter(|newest| all.len() == count && newest.ended_ms.is_some())?;
         Some(newest.clone())
     };
     let rollout = poll_until("the first release is rolled out", async || finished(1).await).await?;
@@ -381,7 +407,10 @@ async fn s3_channel_deploys_and_reports_read_errors() -> Result<()> {
     let leader = status.leader.context("missing leader")?;
     cloud.control.reset_calls().await?;
     let enough_reads = async || {
-        channel_reads(&cloud).await.ok().filter(|readers| readers.iter().any(|(_, calls)| *calls > 2))
+        channel_reads(&cloud)
+            .await
+            .ok()
+            .filter(|readers| readers.iter().any(|(_, calls)| *calls > 2))
     };
     let readers = poll_until("a host reads the channel", enough_reads).await?;
     assert!(
@@ -399,8 +428,9 @@ async fn s3_channel_deploys_and_reports_read_errors() -> Result<()> {
     fixture.fleet.wait_for("the status names the permission", WAIT_TIMEOUT, denied).await?;
     cloud.control.clear_faults().await?;
     cloud.control.set_credentials(Credentials::Expired).await?;
-    let expired =
-        |status: &v1::StatusResponse| channel_error(status).contains("the credentials have expired");
+    let expired = |status: &v1::StatusResponse| {
+        channel_error(status).contains("the credentials have expired")
+    };
     fixture
         .fleet
         .wait_for("the status says that the credentials have expired", WAIT_TIMEOUT, expired)

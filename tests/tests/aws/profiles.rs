@@ -35,22 +35,31 @@ async fn sign_in_services(listener: TcpListener, key: AccessKey) {
     }
 }
 
-async fn respond(request: Request<Incoming>, key: AccessKey) -> Result<Response<Full<Bytes>>, Infallible> {
+async fn respond(
+    request: Request<Incoming>,
+    key: AccessKey,
+) -> Result<Response<Full<Bytes>>, Infallible> {
     let (head, body) = request.into_parts();
     let body = body.collect().await.map(|body| body.to_bytes()).unwrap_or_default();
-    let can_refresh =
-        serde_json::from_slice::<Value>(&body).is_ok_and(|body| body["refreshToken"] == VALID_TOKEN);
-    let is_signed_in = head.headers.get("x-amz-sso_bearer_token").is_some_and(|token| token == VALID_TOKEN);
-    let mut key = json!({ "accessKeyId": key.id, "secretAccessKey": key.secret, "sessionToken": key.token });
+    let can_refresh = serde_json::from_slice::<Value>(&body)
+        .is_ok_and(|body| body["refreshToken"] == VALID_TOKEN);
+    let is_signed_in =
+        head.headers.get("x-amz-sso_bearer_token").is_some_and(|token| token == VALID_TOKEN);
+    let mut key =
+        json!({ "accessKeyId": key.id, "secretAccessKey": key.secret, "sessionToken": key.token });
     let (status, error, body) = match head.uri.path() {
         "/federation/credentials" if is_signed_in => {
             key["expiration"] = json!(4_102_444_800_000_u64);
             (200, "", json!({ "roleCredentials": key }))
         }
-        "/federation/credentials" => {
-            (401, "UnauthorizedException", json!({ "message": "Session token not found or invalid" }))
+        "/federation/credentials" => (
+            401,
+            "UnauthorizedException",
+            json!({ "message": "Session token not found or invalid" }),
+        ),
+        "/token" if can_refresh => {
+            (200, "", json!({ "accessToken": VALID_TOKEN, "expiresIn": 3600 }))
         }
-        "/token" if can_refresh => (200, "", json!({ "accessToken": VALID_TOKEN, "expiresIn": 3600 })),
         "/token" => (400, "InvalidGrantException", json!({ "error": "invalid_grant" })),
         "/v1/token" if can_refresh && head.headers.contains_key("dpop") => (
             200,
@@ -85,7 +94,13 @@ impl User {
         let endpoint = format!("http://{}", listener.local_addr()?);
         let mut services = JoinSet::new();
         services.spawn(sign_in_services(listener, key.clone()));
-        let user = Self { home: setup.fixture.dir().join("home"), setup, key, endpoint, _services: services };
+        let user = Self {
+            home: setup.fixture.dir().join("home"),
+            setup,
+            key,
+            endpoint,
+            _services: services,
+        };
         user.write(".aws/config", &format!("[profile work]\n{profile}\n"))?;
         Ok(user)
     }
@@ -108,7 +123,8 @@ impl User {
             ("AWS_ENDPOINT_URL_SSO", &self.endpoint),
             ("AWS_ENDPOINT_URL_SSO_OIDC", &self.endpoint),
             ("AWS_ENDPOINT_URL_SIGNIN", &self.endpoint),
-            // The fake is also the proxy, so a request that ignores these endpoints still cannot reach the real AWS.
+            // The fake is also the proxy, so a request that ignores these endpoints still cannot
+            // reach the real AWS.
             ("HTTPS_PROXY", &self.endpoint),
             ("NO_PROXY", ""),
         ]);
@@ -178,7 +194,8 @@ async fn credential_process_runs_once_and_hides_stderr() -> Result<()> {
     assert_eq!(fs::read_to_string(user.home.join("runs"))?, "run\n");
 
     user.write("process", "echo confidential >&2\nexit 3\n")?;
-    let message = user.whoami((5, "run the credential_process of profile work to see its error")).await?;
+    let message =
+        user.whoami((5, "run the credential_process of profile work to see its error")).await?;
     ensure!(!message.contains("confidential"), "{message}");
     Ok(())
 }

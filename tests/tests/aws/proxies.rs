@@ -18,10 +18,17 @@ async fn metadata_requests_bypass_the_proxy() -> Result<()> {
     daemon.environment.push(("HTTP_PROXY".into(), format!("http://{}", proxy.local_addr()?)));
     daemon.environment.push(("NO_PROXY".into(), String::new()));
     let result = daemon.check().await?;
-    assert!(result.code == 0 && result.output.contains(&format!("ok: host {}", agent.host)), "{result:?}");
-    // The target group's settings are read with the role's credentials, which come from the metadata service too.
+    assert!(
+        result.code == 0 && result.output.contains(&format!("ok: host {}", agent.host)),
+        "{result:?}"
+    );
+    // The target group's settings are read with the role's credentials, which come from the
+    // metadata service too.
     let calls = cloud.control.calls().await?;
-    assert!(calls.iter().any(|count| count.action.starts_with("elasticloadbalancing:")), "{calls:#?}");
+    assert!(
+        calls.iter().any(|count| count.action.starts_with("elasticloadbalancing:")),
+        "{calls:#?}"
+    );
     assert_eq!(proxy.accept().err().map(|error| error.kind()), Some(ErrorKind::WouldBlock));
     Ok(())
 }

@@ -24,12 +24,12 @@ async fn register_by_hand(cloud: &Cloud, ip: &str) -> Result<()> {
          &Targets.member.1.Port={SERVICE_PORT}&Targets.member.1.AvailabilityZone=all",
         account.group
     );
-    let scope =
-        "AWS4-HMAC-SHA256 Credential=AKIDHAND/20260101/eu-central-1/elasticloadbalancing/aws4_request";
+    let scope = "AWS4-HMAC-SHA256 Credential=AKIDHAND/20260101/eu-central-1/elasticloadbalancing/aws4_request";
     let request = Request::post("/").header("host", authority).header("authorization", scope);
     let request = request.body(Full::new(Bytes::from(form)))?;
-    let answer =
-        localbalancer::http::send(authority, request).await.context("register the target manually")?;
+    let answer = localbalancer::http::send(authority, request)
+        .await
+        .context("register the target manually")?;
     ensure!(answer.response.status() == 200, "{:?}", answer.response);
     Ok(())
 }
@@ -58,6 +58,9 @@ async fn restarted_agent_reregisters_with_the_same_zone() -> Result<()> {
     let ended = fixture.watch(&push).wait_for_end().await?;
     ensure!(ended.exit_code == 0, "{ended:#?}");
     let targets = cloud.control.targets(SERVICE).await?;
-    ensure!(targets.len() == 3 && targets.iter().all(|target| target.state == "healthy"), "{targets:?}");
+    ensure!(
+        targets.len() == 3 && targets.iter().all(|target| target.state == "healthy"),
+        "{targets:?}"
+    );
     Ok(())
 }

@@ -15,18 +15,30 @@ use tests::{TestFleet, WAIT_TIMEOUT, host, phase_of, poll_until, query_release};
 use super::{serving_fleet, serving_fleet_with};
 
 /// Adds a host's instance to an Auto Scaling group.
-pub(super) async fn add_to_scaling_group(cloud: &Cloud, host: &str, options: &ScalingOptions) -> Result<()> {
+pub(super) async fn add_to_scaling_group(
+    cloud: &Cloud,
+    host: &str,
+    options: &ScalingOptions,
+) -> Result<()> {
     let tags = [TAG, (SCALING_TAG, "web")].map(|(name, value)| (name.to_owned(), value.to_owned()));
     cloud.control.put_scaling_group("web", options).await?;
     cloud.control.set_tags(host, &tags.into()).await?;
     Ok(cloud.control.set_lifecycle(host, Some("InService")).await?)
 }
 
-/// Scales a host in under load, and kills it once its instance is terminated. Returns the request totals.
-async fn scale_in_under_load(cloud: &Cloud, fixture: &mut TestFleet, number: usize) -> Result<Totals> {
+/// Scales a host in under load, and kills it once its instance is terminated. Returns the request
+/// totals.
+async fn scale_in_under_load(
+    cloud: &Cloud,
+    fixture: &mut TestFleet,
+    number: usize,
+) -> Result<Totals> {
     // Enough long requests that every host has some in flight when it is killed.
-    let options =
-        LoadOptions { long_workers: 24, long_ms: 2_000..=3_000, ..LoadOptions::new(cloud.listener_address) };
+    let options = LoadOptions {
+        long_workers: 24,
+        long_ms: 2_000..=3_000,
+        ..LoadOptions::new(cloud.listener_address)
+    };
     let load = Load::start_for_test(LoadOptions { think_time: tests::THINK_TIME, ..options });
     let victim = fixture.fleet.agents[number].host.clone();
     poll_until("the host has requests in flight", async || {
@@ -46,11 +58,16 @@ async fn scale_in_under_load(cloud: &Cloud, fixture: &mut TestFleet, number: usi
 
 #[tokio::test(flavor = "multi_thread")]
 async fn scale_in_drains_the_host_and_fails_no_request() -> Result<()> {
-    // The drain takes longer than the hook's timeout, so the agent has to extend the hook with heartbeats.
-    let drain = GroupOptions { deregistration_delay: Duration::from_secs(6), ..fast_group_options() };
+    // The drain takes longer than the hook's timeout, so the agent has to extend the hook with
+    // heartbeats.
+    let drain =
+        GroupOptions { deregistration_delay: Duration::from_secs(6), ..fast_group_options() };
     let (cloud, mut fixture, _) = serving_fleet_with(&drain).await?;
-    let hook =
-        TerminationHook { name: "deployinator".into(), timeout: Duration::from_secs(5), notifies: None };
+    let hook = TerminationHook {
+        name: "deployinator".into(),
+        timeout: Duration::from_secs(5),
+        notifies: None,
+    };
     let before_hooks = Duration::from_secs(1);
     let options = ScalingOptions { hooks: vec![hook], before_hooks, ..ScalingOptions::default() };
     for agent in &fixture.fleet.agents {
@@ -78,7 +95,9 @@ async fn spot_interruption_drains_even_without_quorum() -> Result<()> {
     cloud.control.interrupt(&victim, Some("terminate")).await?;
     let is_out = |status: &v1::StatusResponse| phase_of(status, &victim) == v1::HostPhase::Parked;
     let status = fixture.fleet.wait_for("the host is out of service", WAIT_TIMEOUT, is_out).await?;
-    let by = host(&status, &victim).and_then(|host| host.excluded.clone()).context("missing exclusion")?;
+    let by = host(&status, &victim)
+        .and_then(|host| host.excluded.clone())
+        .context("missing exclusion")?;
     assert_eq!(by.name, "a spot interruption");
     assert!(by.reason.starts_with("EC2 is to terminate the instance at 20"), "{by:?}");
     cloud.control.interrupt(&victim, None).await?;

@@ -62,7 +62,8 @@ async fn secrets_reload_on_start_and_survive_an_outage() -> Result<()> {
     let received = || fs::read_to_string(&output_file).unwrap_or_default();
     assert_eq!(received(), "ann one\n");
 
-    let restart = async || run_ok(&fixture, &[0], "restart --service web --wait --timeout 60s").await;
+    let restart =
+        async || run_ok(&fixture, &[0], "restart --service web --wait --timeout 60s").await;
     cloud.control.put_object("ssm", "/web/password", b"two".to_vec()).await?;
     cloud.control.add_fault(&Fault::new("ssm:GetParameter", FaultKind::Unavailable)).await?;
     fs::remove_file(&output_file)?;
@@ -71,7 +72,8 @@ async fn secrets_reload_on_start_and_survive_an_outage() -> Result<()> {
     cloud.control.clear_faults().await?;
     restart().await?;
     assert_eq!(received(), "ann two\n");
-    // A restart reads the secret only once: the many checks that precede the start make no SSM calls.
+    // A restart reads the secret only once: the many checks that precede the start make no SSM
+    // calls.
     cloud.control.reset_calls().await?;
     restart().await?;
     let calls = cloud.control.calls().await?;
@@ -107,7 +109,8 @@ async fn many_secrets_load_within_the_account_quota() -> Result<()> {
     let prelude = format!("env | grep -c '^SECRET_.*=x$' >> '{}'", output_file.display());
     let source = fixture.release(&Recipe { prelude, ..Recipe::good("release-1") })?;
     let push = fixture.push(&source, policy()).await?;
-    // Wait for a quarter of the reads at a time. All of them take a minute, which is longer than one wait's timeout.
+    // Wait for a quarter of the reads at a time. All of them take a minute, which is longer than
+    // one wait's timeout.
     for quarter in 1..=4 {
         poll_until("the hosts to read more secrets", async || {
             let calls = cloud.control.calls().await.ok()?;
@@ -118,8 +121,11 @@ async fn many_secrets_load_within_the_account_quota() -> Result<()> {
         .await?;
     }
     let calls = cloud.control.calls().await?;
-    let throttled: u64 =
-        calls.iter().filter(|count| count.action.starts_with("ssm:")).map(|count| count.throttled).sum();
+    let throttled: u64 = calls
+        .iter()
+        .filter(|count| count.action.starts_with("ssm:"))
+        .map(|count| count.throttled)
+        .sum();
     println!("{throttled} reads were throttled");
     ensure!(throttled < HOSTS * COUNT / 5, "{calls:#?}");
     let ended = fixture.watch(&push).wait_for_end().await?;

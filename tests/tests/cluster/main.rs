@@ -1,4 +1,5 @@
-//! Tests of clusters of real processes. All of them are in one test binary, so that only one has to be linked.
+//! Tests of clusters of real processes. All of them are in one test binary, so that only one has to
+//! be linked.
 
 mod access;
 mod applications;

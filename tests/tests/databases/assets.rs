@@ -1,4 +1,5 @@
-//! Runs the snippets in docs/guide/static-assets.md, which let a server serve files that are added after it starts.
+//! Runs the snippets in docs/guide/static-assets.md, which let a server serve files that are added
+//! after it starts.
 
 use std::{
     fs,
@@ -28,7 +29,8 @@ fn free_address() -> Result<SocketAddr> {
 
 async fn assert_finds_new_file(address: SocketAddr, url: &str, folder: &Path) -> Result<()> {
     let request = format!("GET {url}/new.js");
-    let (status, _) = poll_until("the server answers", async || http(address, &request).await.ok()).await?;
+    let (status, _) =
+        poll_until("the server answers", async || http(address, &request).await.ok()).await?;
     assert_eq!(status, 404);
     fs::write(folder.join("new.js"), "new")?;
     assert_eq!(http(address, &request).await?, (200, "new".into()));
@@ -46,7 +48,14 @@ async fn django_finds_new_assets() -> Result<()> {
     fs::write(root.join("urls.py"), format!("urlpatterns = []\n{}", code_block(GUIDE, "Django")?))?;
     let address = free_address()?;
     let _server = Command::new(venv()?.join("bin/python"))
-        .args(["-m", "django", "runserver", "--noreload", "--settings=settings", &address.to_string()])
+        .args([
+            "-m",
+            "django",
+            "runserver",
+            "--noreload",
+            "--settings=settings",
+            &address.to_string(),
+        ])
         .current_dir(root)
         .kill_on_drop(true)
         .spawn()?;
@@ -71,6 +80,7 @@ async fn next_finds_new_assets() -> Result<()> {
     let built = next().arg("build").output().await?;
     ensure!(built.status.success(), "{built:?}");
     let address = free_address()?;
-    let _server = next().args(["start", "-H", "127.0.0.1", "-p", &address.port().to_string()]).spawn()?;
+    let _server =
+        next().args(["start", "-H", "127.0.0.1", "-p", &address.port().to_string()]).spawn()?;
     assert_finds_new_file(address, "/_next/static", &root.join(".next/static")).await
 }

@@ -26,14 +26,16 @@ impl ColumnRename {
         ALL_STEPS.iter().try_for_each(|step| site.write(&format!("/gates/{step}"), ""))?;
         site.write("policy.toml", "soak = '300ms'\ncontract_after = '0s'\n")?;
         site.run("deployinator push ./renamed --policy policy.toml", 0).await?;
-        let release = site.fixture.history_at(0).await?.remove(0).target.context("missing release")?.id;
+        let release =
+            site.fixture.history_at(0).await?.remove(0).target.context("missing release")?.id;
         Ok(Self { load, site, release })
     }
 
     /// Waits until a step blocks on its gate file, and returns the index of the host that runs it.
     async fn wait_for_step(&self, step: &str) -> Result<usize> {
         let file = self.site.path(&format!("/gates/{step}.waiting"));
-        let host = async || self.site.fixture.fleet.index_of(fs::read_to_string(&file).ok()?.trim());
+        let host =
+            async || self.site.fixture.fleet.index_of(fs::read_to_string(&file).ok()?.trim());
         poll_until(&format!("{step} is at its gate"), host).await
     }
 
@@ -51,7 +53,8 @@ impl ColumnRename {
 
     async fn assert_completes_after(mut self, steps: &[&str]) -> Result<()> {
         self.site.fixture.wait_until_all_serve(&self.release).await?;
-        // Check that the contract step is recorded as succeeded: only then can a higher schema generation be deployed.
+        // Check that the contract step is recorded as succeeded: only then can a higher schema
+        // generation be deployed.
         self.site.write_server("third/bin/serve", "body")?;
         self.site.write("third/deployinator.toml", "[schema]\ngeneration = 3\ntolerates = 2\n")?;
         self.site.run("deployinator push ./third --wait --until canary", 0).await?;
@@ -67,7 +70,8 @@ async fn each_step_outlives_its_agent() -> Result<()> {
     let mut rename = ColumnRename::start().await?;
     for step in ALL_STEPS {
         let host = rename.wait_for_step(step).await?;
-        // Restart the agent twice: first while the step is still running, then after the step has finished.
+        // Restart the agent twice: first while the step is still running, then after the step has
+        // finished.
         rename.site.fixture.fleet.kill(host)?;
         rename.start_agent(host).await?;
         rename.site.fixture.fleet.kill(host)?;
@@ -94,7 +98,8 @@ async fn new_leader_does_not_repeat_steps() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn step_that_loses_its_keeper_waits_for_an_operator() -> Result<()> {
     let mut rename = ColumnRename::start().await?;
-    let resolve = |verdict| format!("migration resolve {} {verdict} --reason checked --yes", rename.release);
+    let resolve =
+        |verdict| format!("migration resolve {} {verdict} --reason checked --yes", rename.release);
     let remedies = [
         ("halted", "resume".to_owned()),
         ("migration_unknown", resolve("succeeded")),
@@ -114,7 +119,13 @@ async fn step_that_loses_its_keeper_waits_for_an_operator() -> Result<()> {
             .await?;
         rename.site.run(&format!("deployinator status; deployinator {remedy}"), 0).await?;
     }
-    let steps =
-        ["backup-migrate", "backup-migrate", "migrate", "backup-contract", "backup-contract", "contract"];
+    let steps = [
+        "backup-migrate",
+        "backup-migrate",
+        "migrate",
+        "backup-contract",
+        "backup-contract",
+        "contract",
+    ];
     rename.assert_completes_after(&steps).await
 }

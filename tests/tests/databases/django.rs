@@ -13,7 +13,8 @@ use crate::{
 
 const PAGE: Page = Page(include_str!("../../../docs/examples/django.md"));
 
-/// Waits until `web` shows a note from a worker of the current release. Returns whether the note has a `colour` field.
+/// Waits until `web` shows a note from a worker of the current release. Returns whether the note
+/// has a `colour` field.
 async fn serves_colour(site: &Site) -> Result<bool> {
     let release = site.release().await?;
     let note = async || query_release(site.ip()).await.ok().filter(|note| note.contains(&release));
@@ -23,7 +24,10 @@ async fn serves_colour(site: &Site) -> Result<bool> {
 #[tokio::test(flavor = "multi_thread")]
 async fn web_and_worker_go_from_build_to_rollback() -> Result<()> {
     let mut site = Site::new(TestFleet::headless(1, "")?).await?;
-    site.use_services(PAGE, if rustix::process::geteuid().is_root() { "user = 'nobody'" } else { "" })?;
+    site.use_services(
+        PAGE,
+        if rustix::process::geteuid().is_root() { "user = 'nobody'" } else { "" },
+    )?;
     site.start().await?;
     site.run_section(PAGE, "The project", 0).await?;
     // Accept the host names and the upload path that the test's clients use.
@@ -34,7 +38,9 @@ async fn web_and_worker_go_from_build_to_rollback() -> Result<()> {
     site.run("rm -r vendor/django/contrib", 0).await?;
     site.run_section(PAGE, "Deploy", 0).await?;
     assert!(serves_colour(&site).await?);
-    assert!(site.run_section(PAGE, "Run a management command", 0).await?.contains("[X] 0001_initial"));
+    assert!(
+        site.run_section(PAGE, "Run a management command", 0).await?.contains("[X] 0001_initial")
+    );
 
     let load = load(SocketAddr::new(site.ip(), SERVICE_PORT));
     site.run_section(PAGE, "Remove a field", 0).await?;

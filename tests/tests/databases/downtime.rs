@@ -34,19 +34,23 @@ impl Host {
         let mut site = Site::new(TestFleet::headless(1, "")?).await?;
         let ip = site.ip();
         let address = SocketAddr::new(site.ip(), CADDY_PORT);
-        // Drop the example's `user` setting, because that account may be unable to read the Python virtual environment.
+        // Drop the example's `user` setting, because that account may be unable to read the Python
+        // virtual environment.
         site.use_services(PAGE, &format!("environment.DEMO_BIND = '{ip}'"))?;
         site.record_steps().await?;
         site.start().await?;
 
-        let server = PAGE.file(CADDYFILE)?.replace("app.example.com", &format!("http://:{CADDY_PORT}"));
+        let server =
+            PAGE.file(CADDYFILE)?.replace("app.example.com", &format!("http://:{CADDY_PORT}"));
         let server = server.replace("127.0.0.1", &ip.to_string());
-        let options = format!("admin off\nauto_https off\ndefault_bind {ip}\nlog {{\nlevel error\n}}");
+        let options =
+            format!("admin off\nauto_https off\ndefault_bind {ip}\nlog {{\nlevel error\n}}");
         site.write(CADDYFILE, &format!("{{\n{options}\n}}\n{server}"))?;
         let mut caddy = Command::new("caddy");
         caddy.args(["run", "--config"]).arg(site.path(CADDYFILE)).kill_on_drop(true);
         caddy.envs(["XDG_DATA_HOME", "XDG_CONFIG_HOME"].map(|name| (name, site.fixture.dir())));
-        let caddy = caddy.spawn().context("start Caddy: `cargo verify --only databases` installs it")?;
+        let caddy =
+            caddy.spawn().context("start Caddy: `cargo verify --only databases` installs it")?;
         poll_until("Caddy listens", async || TcpStream::connect(address).await.ok()).await?;
 
         let host = Self { _caddy: caddy, address, site };
@@ -59,19 +63,28 @@ impl Host {
     fn build(&self, column: &str, migration: &str) -> Result<()> {
         self.site.write_server("dist/bin/serve", column)?;
         self.site.write_server("dist/bin/sync", column)?;
-        self.site.write_step("dist/bin/migrate", "migrate", &format!("#!/bin/sh\npsql -c '{migration}'\n"))
+        self.site.write_step(
+            "dist/bin/migrate",
+            "migrate",
+            &format!("#!/bin/sh\npsql -c '{migration}'\n"),
+        )
     }
 
-    /// Checks that exactly these steps have run, and that no service was connected to the database then.
+    /// Checks that exactly these steps have run, and that no service was connected to the database
+    /// then.
     async fn assert_ran_while_stopped(&self, steps: &[&str]) -> Result<()> {
-        assert_eq!(self.site.postgres.query("postgres", "SELECT max(clients) FROM steps").await?, ["0"]);
+        assert_eq!(
+            self.site.postgres.query("postgres", "SELECT max(clients) FROM steps").await?,
+            ["0"]
+        );
         assert_eq!(self.site.new_steps().await?, steps);
         Ok(())
     }
 
     async fn assert_both_serve(&self, release: &str) -> Result<()> {
         for (service, path) in [("web", "/"), ("sync", "/sync/")] {
-            let answer = self.site.run(&format!("curl -sS http://{}{path}", self.address), 0).await?;
+            let answer =
+                self.site.run(&format!("curl -sS http://{}{path}", self.address), 0).await?;
             assert_eq!(answer, format!("{service} {release}"));
         }
         Ok(())
@@ -114,7 +127,8 @@ async fn failed_and_restored_releases_have_separate_logs() -> Result<()> {
     host.build("text", "ALTER TABLE notes ADD IF NOT EXISTS title text")?;
     host.site.write("dist/bin/serve", BROKEN)?;
     host.site.run_section(PAGE, "Deploy", 3).await?;
-    let failed = host.site.fixture.history_at(0).await?.remove(0).target.context("missing release")?.id;
+    let failed =
+        host.site.fixture.history_at(0).await?.remove(0).target.context("missing release")?.id;
     host.site.run("deployinator status --check", 1).await?;
     host.site.run_section(PAGE, "If the release fails", 0).await?;
     host.assert_both_serve(&first).await?;
@@ -178,8 +192,11 @@ async fn advice_restores_the_database_after_failed_fixes() -> Result<()> {
 
     let advice = site.run("deployinator status web | grep 'restore the database'", 0).await?;
     follow_advice(site, &advice, &["stop"]).await?;
-    site.run(&format!("pg_restore --clean --create --dbname=postgres {}", site.backup_in(&advice)?), 0)
-        .await?;
+    site.run(
+        &format!("pg_restore --clean --create --dbname=postgres {}", site.backup_in(&advice)?),
+        0,
+    )
+    .await?;
     let advice = follow_advice(site, &advice, &["schema set"]).await?;
     follow_advice(site, &advice, &["start", "rollback"]).await?;
     host.assert_both_serve(&first).await?;

@@ -1,5 +1,5 @@
-//! Releases of the sample service, notes.py. Each run of a step (a backup, a migration or a contract) is recorded in
-//! the database table `steps`.
+//! Releases of the sample service, notes.py. Each run of a step (a backup, a migration or a
+//! contract) is recorded in the database table `steps`.
 
 use std::fs;
 
@@ -14,13 +14,15 @@ use crate::{
 
 const MIGRATIONS: Page = Page(include_str!("../../../docs/examples/rename-a-column.md"));
 pub(crate) const CREATE_TABLE: &str = "CREATE TABLE notes (id serial, text text)";
-pub(crate) const ALL_STEPS: [&str; 4] = ["backup-migrate", "migrate", "backup-contract", "contract"];
+pub(crate) const ALL_STEPS: [&str; 4] =
+    ["backup-migrate", "migrate", "backup-contract", "contract"];
 
 impl Site {
-    /// Starts three hosts behind a balancer, serving schema generation 1. Also writes a release with generation 2 to
-    /// the project's folder `renamed`.
+    /// Starts three hosts behind a balancer, serving schema generation 1. Also writes a release
+    /// with generation 2 to the project's folder `renamed`.
     pub(crate) async fn before_rename() -> Result<Self> {
-        let service = format!("environment_files = ['/etc/app.env']\nbefore_migrate = ['{BACKUP_SCRIPT}']\n");
+        let service =
+            format!("environment_files = ['/etc/app.env']\nbefore_migrate = ['{BACKUP_SCRIPT}']\n");
         let mut site = Self::new(TestFleet::with_service_config(3, &service).await?).await?;
         site.record_steps().await?;
         site.start().await?;
@@ -32,7 +34,11 @@ impl Site {
         site.write_server("renamed/bin/serve", "body")?;
         site.write("renamed/deployinator.toml", MIGRATIONS.file("deployinator.toml")?)?;
         for step in ["migrate", "contract"] {
-            site.write_step(&format!("renamed/bin/{step}"), step, MIGRATIONS.file(&format!("bin/{step}"))?)?;
+            site.write_step(
+                &format!("renamed/bin/{step}"),
+                step,
+                MIGRATIONS.file(&format!("bin/{step}"))?,
+            )?;
         }
         Ok(site)
     }
@@ -43,13 +49,16 @@ impl Site {
 
     /// Creates the table of steps, and makes the backup record itself there.
     pub(crate) async fn record_steps(&self) -> Result<()> {
-        self.postgres.query("postgres", "CREATE TABLE steps (id serial, name text, clients int)").await?;
+        self.postgres
+            .query("postgres", "CREATE TABLE steps (id serial, name text, clients int)")
+            .await?;
         fs::create_dir(self.path("/gates"))?;
         self.write("/step", include_str!("step.sh"))?;
         self.write_step(BACKUP_SCRIPT, "backup-$DEPLOYINATOR_BEFORE", GUIDE.file(BACKUP_SCRIPT)?)
     }
 
-    /// Writes a program that runs `script` under step.sh, which records the run as `name` and can block before exiting.
+    /// Writes a program that runs `script` under step.sh, which records the run as `name` and can
+    /// block before exiting.
     pub(crate) fn write_step(&self, path: &str, name: &str, script: &str) -> Result<()> {
         let gates = self.path("/gates");
         let step = self.path("/step");

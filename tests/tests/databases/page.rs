@@ -8,7 +8,8 @@ pub(crate) const GUIDE: Page = Page(include_str!("../../../docs/reference/databa
 pub(crate) struct Page(pub(crate) &'static str);
 
 pub(crate) struct Block {
-    /// The file that the block shows, from its leading `# PATH` comment. `None` for a block of shell commands.
+    /// The file that the block shows, from its leading `# PATH` comment. `None` for a block of
+    /// shell commands.
     pub(crate) file: Option<&'static str>,
     pub(crate) text: &'static str,
 }

@@ -32,26 +32,41 @@ impl Postgres {
         initdb.args(["--auth=trust", "--username=app", "--encoding=UTF8", "--no-sync"]);
         output_of(initdb).await?;
         let mut server = command("postgres", &dir)?;
-        server.args(["--listen_addresses=", "--fsync=off", "--shared_buffers=16MB", "-k"]).arg(&dir);
-        // Use `mmap`, because with the default type a killed server leaves its shared memory files in /dev/shm.
+        server
+            .args(["--listen_addresses=", "--fsync=off", "--shared_buffers=16MB", "-k"])
+            .arg(&dir);
+        // Use `mmap`, because with the default type a killed server leaves its shared memory files
+        // in /dev/shm.
         server.args(["--dynamic_shared_memory_type=mmap", "--log_min_messages=panic"]);
         let postgres = Self { server: server.spawn().context("start PostgreSQL")?, dir };
-        poll_until("PostgreSQL answers", async || postgres.query("postgres", "SELECT").await.ok()).await?;
+        poll_until("PostgreSQL answers", async || postgres.query("postgres", "SELECT").await.ok())
+            .await?;
         postgres.query("postgres", "CREATE DATABASE app").await?;
         Ok(postgres)
     }
 
     /// The variables that connect a client to the database `app`.
     pub(crate) fn environment(&self) -> [(&'static str, String); 3] {
-        [("PGHOST", self.dir.display().to_string()), ("PGUSER", "app".into()), ("PGDATABASE", "app".into())]
+        [
+            ("PGHOST", self.dir.display().to_string()),
+            ("PGUSER", "app".into()),
+            ("PGDATABASE", "app".into()),
+        ]
     }
 
     /// Adds an account that needs this password, and returns its variables as a `.env` file.
     pub(crate) async fn require_password(&self, password: &str) -> Result<String> {
-        fs::write(self.dir.join("data/pg_hba.conf"), "local all shop scram-sha-256\nlocal all all trust\n")?;
-        self.query("app", &format!("CREATE ROLE shop LOGIN SUPERUSER PASSWORD '{password}'")).await?;
+        fs::write(
+            self.dir.join("data/pg_hba.conf"),
+            "local all shop scram-sha-256\nlocal all all trust\n",
+        )?;
+        self.query("app", &format!("CREATE ROLE shop LOGIN SUPERUSER PASSWORD '{password}'"))
+            .await?;
         self.query("app", "SELECT pg_reload_conf()").await?;
-        Ok(format!("PGHOST={}\nPGDATABASE=app\nPGUSER=shop\nPGPASSWORD='{password}'\n", self.dir.display()))
+        Ok(format!(
+            "PGHOST={}\nPGDATABASE=app\nPGUSER=shop\nPGPASSWORD='{password}'\n",
+            self.dir.display()
+        ))
     }
 
     /// Returns one line per row, with `|` between the columns.
@@ -80,7 +95,8 @@ impl Drop for Postgres {
 
 /// Builds a command that runs `program` from the newest installed PostgreSQL version.
 fn command(program: &str, dir: &Path) -> Result<Command> {
-    let folders = fs::read_dir(VERSIONS_DIR).into_iter().flatten().flatten().map(|it| it.path().join("bin"));
+    let folders =
+        fs::read_dir(VERSIONS_DIR).into_iter().flatten().flatten().map(|it| it.path().join("bin"));
     let folder = folders.filter(|folder| folder.join("initdb").exists()).max();
     let folder = folder.context("find PostgreSQL: `cargo verify --only databases` installs it")?;
     let mut command = Command::new(folder.join(program));
@@ -94,6 +110,11 @@ fn command(program: &str, dir: &Path) -> Result<Command> {
 async fn output_of(command: Command) -> Result<String> {
     let mut command = tokio::process::Command::from(command);
     let output = command.output().await?;
-    ensure!(output.status.success(), "{:?}: {}", command.as_std(), String::from_utf8_lossy(&output.stderr));
+    ensure!(
+        output.status.success(),
+        "{:?}: {}",
+        command.as_std(),
+        String::from_utf8_lossy(&output.stderr)
+    );
     Ok(String::from_utf8(output.stdout)?)
 }

@@ -23,7 +23,8 @@ async fn start_haproxy(site: &Site) -> Result<Child> {
     let ip = site.ip();
     let mut backend = Vec::new();
     for agent in &site.fixture.fleet.agents {
-        let output = AgentCommand::new(site.fixture.agent_program(), &agent.config).check().await?.output;
+        let output =
+            AgentCommand::new(site.fixture.agent_program(), &agent.config).check().await?.output;
         let snippet = output.split_once("# HAProxy").context("missing snippet")?.1.lines().skip(1);
         let lines = snippet.take_while(|line| !line.is_empty()).map(str::to_owned);
         let new: Vec<_> = lines.filter(|line| !backend.contains(line)).collect();
@@ -42,15 +43,19 @@ async fn start_haproxy(site: &Site) -> Result<Child> {
 /// Waits until the proxy shows a note that `program` of the current release has written.
 async fn wait_for_note(site: &Site, program: &str) -> Result<()> {
     let expected = format!("{program} of {}", site.release().await?);
-    let find_note =
-        async || query_release_at(site.ip(), PROXY_PORT).await.ok().filter(|note| note.contains(&expected));
+    let find_note = async || {
+        query_release_at(site.ip(), PROXY_PORT).await.ok().filter(|note| note.contains(&expected))
+    };
     poll_until(&format!("a note from {expected}"), find_note).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rails_example_fails_no_request() -> Result<()> {
     let mut site = Site::new(TestFleet::headless(2, "")?).await?;
-    site.use_services(PAGE, if rustix::process::geteuid().is_root() { "user = 'nobody'" } else { "" })?;
+    site.use_services(
+        PAGE,
+        if rustix::process::geteuid().is_root() { "user = 'nobody'" } else { "" },
+    )?;
     let mut haproxy = start_haproxy(&site).await?;
     site.start().await?;
     let login = site.postgres.require_password("correct horse").await?;
@@ -59,8 +64,9 @@ async fn rails_example_fails_no_request() -> Result<()> {
         site.run_section(PAGE, heading, 0).await?;
     }
     // These hosts share a machine, so each listens only on its own address.
-    let address =
-        |agent: &demo::fleet::Agent| -> (String, IpAddr) { (agent.host.clone(), agent.address.ip()) };
+    let address = |agent: &demo::fleet::Agent| -> (String, IpAddr) {
+        (agent.host.clone(), agent.address.ip())
+    };
     let hosts: Vec<_> = site
         .fixture
         .fleet
@@ -69,10 +75,14 @@ async fn rails_example_fails_no_request() -> Result<()> {
         .map(address)
         .map(|(host, ip)| format!("'{host}' => '{ip}'"))
         .collect();
-    let bind = format!("ip = {{ {} }}[ENV['DEPLOYINATOR_HOST']]\nport ENV['PORT'], ip\n", hosts.join(", "));
+    let bind = format!(
+        "ip = {{ {} }}[ENV['DEPLOYINATOR_HOST']]\nport ENV['PORT'], ip\n",
+        hosts.join(", ")
+    );
     site.write("config/puma.rb", &bind)?;
     site.run(r#"sed -i '/root /a post "/upload", to: "notes#latest"' config/routes.rb"#, 0).await?;
-    site.run("sed -i '/^class /a skip_forgery_protection' app/controllers/notes_controller.rb", 0).await?;
+    site.run("sed -i '/^class /a skip_forgery_protection' app/controllers/notes_controller.rb", 0)
+        .await?;
     site.run_section(PAGE, "Deploy", 0).await?;
     wait_for_note(&site, "worker").await?;
     let log = site.fixture.fleet.agents[0].state.join("current/web/log/production.log");
@@ -86,11 +96,17 @@ async fn rails_example_fails_no_request() -> Result<()> {
     wait_for_note(&site, "jobs").await?;
     site.run_section(PAGE, "Roll back", 0).await?;
     wait_for_note(&site, "worker").await?;
-    site.run("printf 'soak = \"300ms\"\\ndeadlines.healthy = \"20s\"' | deployinator policy set - web", 0)
-        .await?;
+    site.run(
+        "printf 'soak = \"300ms\"\\ndeadlines.healthy = \"20s\"' | deployinator policy set - web",
+        0,
+    )
+    .await?;
     let pids = site.fixture.pids().await?;
     site.run_section(PAGE, "Try a wrong password", 1).await?;
-    assert_eq!(site.fixture.pids().await?.iter().filter(|(host, pid)| pids[*host] != **pid).count(), 1);
+    assert_eq!(
+        site.fixture.pids().await?.iter().filter(|(host, pid)| pids[*host] != **pid).count(),
+        1
+    );
     assert_no_failures(load).await?;
     Ok(haproxy.kill().await?)
 }

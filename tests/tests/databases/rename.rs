@@ -1,4 +1,5 @@
-//! Runs the rename of docs/examples/rename-a-column.md, and the restore of docs/reference/databases.md.
+//! Runs the rename of docs/examples/rename-a-column.md, and the restore of
+//! docs/reference/databases.md.
 
 use anyhow::Result;
 
@@ -30,12 +31,22 @@ async fn column_is_renamed_under_load_and_restored() -> Result<()> {
     let refusal = site.run(ROLLBACK, 5).await?;
     let backup = site.backup_in(&refusal)?;
     assert!(backup.contains("-contract-"), "{backup}");
-    assert_eq!(site.backup_in(&site.run("deployinator schema show | grep minimum", 0).await?)?, backup);
+    assert_eq!(
+        site.backup_in(&site.run("deployinator schema show | grep minimum", 0).await?)?,
+        backup
+    );
     assert_eq!(load.snapshot().releases.len(), 2);
     let requests = assert_no_failures(load).await?;
-    assert_eq!(site.postgres.query("app", "SELECT count(body) FROM notes").await?, [requests.to_string()]);
+    assert_eq!(
+        site.postgres.query("app", "SELECT count(body) FROM notes").await?,
+        [requests.to_string()]
+    );
 
-    let id = refusal.split_whitespace().skip_while(|word| *word != "--backup").nth(1).unwrap_or_default();
+    let id = refusal
+        .split_whitespace()
+        .skip_while(|word| *word != "--backup")
+        .nth(1)
+        .unwrap_or_default();
     site.variables.extend([("backup", backup), ("id", id.to_owned())]);
     site.run_section(GUIDE, "Restore a backup", 0).await?;
     site.fixture.wait_until_all_serve(&first).await?;

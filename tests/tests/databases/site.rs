@@ -59,9 +59,9 @@ impl Site {
     /// Rewrites the absolute paths that the documentation uses to paths in this test's directory.
     fn rewrite_paths(&self, text: &str) -> String {
         let paths = ["/etc/app.env", BACKUP_SCRIPT, BACKUPS];
-        paths
-            .iter()
-            .fold(text.to_owned(), |text, path| text.replace(path, &self.path(path).to_string_lossy()))
+        paths.iter().fold(text.to_owned(), |text, path| {
+            text.replace(path, &self.path(path).to_string_lossy())
+        })
     }
 
     pub(crate) fn write(&self, path: &str, text: &str) -> Result<()> {
@@ -72,22 +72,28 @@ impl Site {
         Ok(fs::set_permissions(file, Permissions::from_mode(mode))?)
     }
 
-    /// Replaces the fixture's service configuration with the `services.toml` in `page`. Each `user = "app"` line there
-    /// is replaced with the text `user`.
+    /// Replaces the fixture's service configuration with the `services.toml` in `page`. Each `user
+    /// = "app"` line there is replaced with the text `user`.
     pub(crate) fn use_services(&self, page: Page, user: &str) -> Result<()> {
         let services = page.file("/etc/deployinator/services.toml")?;
         let services = services.replace("user = \"app\"", &format!("{user}\nsources = ['upload']"));
         for agent in &self.fixture.fleet.agents {
             let mut config = fs::read_to_string(&agent.config)?;
-            let (start, end) =
-                config.find("[service.web]").zip(config.find("[timers]")).context("missing service")?;
-            config.replace_range(start..end, &services.replace("127.0.0.1", &agent.address.ip().to_string()));
+            let (start, end) = config
+                .find("[service.web]")
+                .zip(config.find("[timers]"))
+                .context("missing service")?;
+            config.replace_range(
+                start..end,
+                &services.replace("127.0.0.1", &agent.address.ip().to_string()),
+            );
             fs::write(&agent.config, config)?;
         }
         Ok(())
     }
 
-    /// Rewrites the documentation's paths in the agents' configuration, starts the agents, and sets a short soak.
+    /// Rewrites the documentation's paths in the agents' configuration, starts the agents, and sets
+    /// a short soak.
     pub(crate) async fn start(&mut self) -> Result<()> {
         for agent in &self.fixture.fleet.agents {
             fs::write(&agent.config, self.rewrite_paths(&fs::read_to_string(&agent.config)?))?;
@@ -101,8 +107,11 @@ impl Site {
         )
         .await?;
         for status in self.fixture.fleet.status().await?.services {
-            self.run(&format!("echo 'soak = \"300ms\"' | deployinator policy set - {}", status.service), 0)
-                .await?;
+            self.run(
+                &format!("echo 'soak = \"300ms\"' | deployinator policy set - {}", status.service),
+                0,
+            )
+            .await?;
         }
         Ok(())
     }
@@ -129,7 +138,10 @@ impl Site {
         shell.args(["-ec", &format!("exec 2>&1\n{script}")]).current_dir(self.path(""));
         shell.env_clear().envs(cli.get_envs().filter_map(|(name, value)| Some((name, value?))));
         shell.env("PATH", format!("{}:{}/bin:/usr/bin:/bin", programs.display(), venv.display()));
-        shell.env("HOME", self.fixture.dir()).envs(self.postgres.environment()).envs(self.variables.clone());
+        shell
+            .env("HOME", self.fixture.dir())
+            .envs(self.postgres.environment())
+            .envs(self.variables.clone());
         shell.env("PIP_NO_INDEX", "1").env("PIP_FIND_LINKS", venv.join("wheels"));
         let output = self.path("/output");
         shell.stdin(Stdio::null()).stdout(fs::File::create(&output)?).kill_on_drop(true);
@@ -144,20 +156,28 @@ impl Site {
     /// The last completed release of `web`.
     pub(crate) async fn release(&self) -> Result<String> {
         let status = self.fixture.fleet.status().await?;
-        Ok(web(&status).and_then(|web| web.completed.clone()).context("missing completed release")?.id)
+        Ok(web(&status)
+            .and_then(|web| web.completed.clone())
+            .context("missing completed release")?
+            .id)
     }
 
     /// The existing backup file that a message names.
     pub(crate) fn backup_in(&self, message: &str) -> Result<String> {
-        let mut files = fs::read_dir(self.path(BACKUPS))?.flatten().map(|it| it.path().display().to_string());
-        files.find(|file| message.contains(file)).with_context(|| format!("no backup is named in: {message}"))
+        let mut files =
+            fs::read_dir(self.path(BACKUPS))?.flatten().map(|it| it.path().display().to_string());
+        files
+            .find(|file| message.contains(file))
+            .with_context(|| format!("no backup is named in: {message}"))
     }
 }
 
-/// The Python virtual environment with the packages of requirements.txt. Its folder `wheels` has their wheel files.
+/// The Python virtual environment with the packages of requirements.txt. Its folder `wheels` has
+/// their wheel files.
 pub(crate) fn venv() -> Result<PathBuf> {
     let program = env::current_exe()?;
-    let found = program.ancestors().map(|dir| dir.join("databases/venv")).find(|venv| venv.is_dir());
+    let found =
+        program.ancestors().map(|dir| dir.join("databases/venv")).find(|venv| venv.is_dir());
     found.context("find the Python packages: `cargo verify --only databases` installs them")
 }
 
@@ -174,11 +194,14 @@ pub(crate) fn load(target: SocketAddr) -> Load {
     })
 }
 
-/// Stops the load after some more requests, and returns how many were sent. All must have succeeded.
+/// Stops the load after some more requests, and returns how many were sent. All must have
+/// succeeded.
 pub(crate) async fn assert_no_failures(load: Load) -> Result<u64> {
     let goal = load.snapshot().requests + 12;
-    tests::poll_until("more requests have ended", async || (load.snapshot().requests >= goal).then_some(()))
-        .await?;
+    tests::poll_until("more requests have ended", async || {
+        (load.snapshot().requests >= goal).then_some(())
+    })
+    .await?;
     let totals = load.stop().await;
     eprintln!("{totals:?}");
     ensure!(totals.failed == 0, "requests failed: {totals:#?}");

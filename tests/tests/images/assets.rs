@@ -1,6 +1,9 @@
-//! The manifest key `assets`, tested with BusyBox's web server in both directory releases and images.
+//! The manifest key `assets`, tested with BusyBox's web server in both directory releases and
+//! images.
 
-use std::{cell::Cell, collections::BTreeSet, fs, net::SocketAddr, os::unix::fs::symlink, time::Duration};
+use std::{
+    cell::Cell, collections::BTreeSet, fs, net::SocketAddr, os::unix::fs::symlink, time::Duration,
+};
 
 use anyhow::{Result, ensure};
 use demo::fleet::SERVICE_PORT;
@@ -23,7 +26,8 @@ enum Kind {
     Container,
 }
 
-/// Builds a release whose `index.html` contains only the URL path of its script. Returns the command that pushes it.
+/// Builds a release whose `index.html` contains only the URL path of its script. Returns the
+/// command that pushes it.
 fn push_command(fixture: &TestFleet, kind: Kind, name: &str, keys: &str) -> Result<String> {
     let container = if kind == Kind::Container { "container = {}" } else { "" };
     let files = [
@@ -48,10 +52,15 @@ fn push_command(fixture: &TestFleet, kind: Kind, name: &str, keys: &str) -> Resu
 }
 
 async fn get(fixture: &TestFleet, host: usize, path: &str) -> Result<(u16, String)> {
-    http(SocketAddr::new(fixture.fleet.agents[host].address.ip(), SERVICE_PORT), &format!("GET {path}")).await
+    http(
+        SocketAddr::new(fixture.fleet.agents[host].address.ip(), SERVICE_PORT),
+        &format!("GET {path}"),
+    )
+    .await
 }
 
-/// Runs a command. Meanwhile, it loads each host's page, and asks each host for the script of every page seen so far.
+/// Runs a command. Meanwhile, it loads each host's page, and asks each host for the script of every
+/// page seen so far.
 async fn browse_during(fixture: &TestFleet, command: &str) -> Result<()> {
     let is_done = Cell::new(false);
     let run = async { run_ok(fixture, &[0], command).await.map(|_| is_done.set(true)) };
@@ -63,12 +72,19 @@ async fn browse_during(fixture: &TestFleet, command: &str) -> Result<()> {
             for host in 0..2 {
                 // Without a balancer, requests to a restarting host fail, so errors are ignored.
                 pages.extend(
-                    get(fixture, host, "/").await.ok().map(|(_, page)| page).filter(|page| !page.is_empty()),
+                    get(fixture, host, "/")
+                        .await
+                        .ok()
+                        .map(|(_, page)| page)
+                        .filter(|page| !page.is_empty()),
                 );
                 scripts.extend(pages.clone());
                 for script in &scripts {
                     if let Ok((status, _)) = get(fixture, host, script).await {
-                        ensure!(status == 200, "{command}: host {host} answered {status} for {script}");
+                        ensure!(
+                            status == 200,
+                            "{command}: host {host} answered {status} for {script}"
+                        );
                     }
                 }
             }
@@ -91,7 +107,9 @@ async fn update_and_roll_back(kind: Kind) -> Result<()> {
     assert_eq!(get(&fixture, 0, "/assets/js/two.js").await?.1, "two");
     if kind != Kind::Folder {
         assert!(
-            run_in_image(&fixture, "touch public/assets/js/new 2>&1 || true").await?.contains("Read-only")
+            run_in_image(&fixture, "touch public/assets/js/new 2>&1 || true")
+                .await?
+                .contains("Read-only")
         );
     }
     Ok(())
@@ -123,8 +141,9 @@ async fn new_host_offers_the_previous_assets() -> Result<()> {
     daemon.replace(&format!("port = {SERVICE_PORT}\n"), "")?;
     daemon.replace("probe = { kind = \"http\", path = \"/healthz\" }", "")?;
     fixture.fleet.start(new)?;
-    let script =
-        async || get(&fixture, new, "/assets/js/one.js").await.ok().filter(|(status, _)| *status == 200);
+    let script = async || {
+        get(&fixture, new, "/assets/js/one.js").await.ok().filter(|(status, _)| *status == 200)
+    };
     poll_until("the new host offers the old script", script).await.map(drop)
 }
 
@@ -155,9 +174,14 @@ async fn unusable_folder_is_refused() -> Result<()> {
         (Kind::Folder, "assets = '/public'", "is not inside the release"),
         (Kind::Image, "assets = 'dist'", "has no folder dist"),
         (Kind::Image, "assets = '/tmp'", "is a system folder"),
-        (Kind::Image, "assets = 'public/assets'\npersistent = ['/app/public']", "overlaps /app/public"),
+        (
+            Kind::Image,
+            "assets = 'public/assets'\npersistent = ['/app/public']",
+            "overlaps /app/public",
+        ),
     ] {
-        expect_exit(&fixture, &[], 0, &push_command(&fixture, kind, "bad", keys)?, (5, refusal)).await?;
+        expect_exit(&fixture, &[], 0, &push_command(&fixture, kind, "bad", keys)?, (5, refusal))
+            .await?;
     }
     Ok(())
 }

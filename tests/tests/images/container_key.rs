@@ -22,7 +22,8 @@ async fn entry_point_wraps_commands_only_with_key() -> Result<()> {
         assert_eq!(output.contains("without the image's entry point"), key.is_empty(), "{output}");
         let expected = format!("migrate={database}\nserve={database}\nrun={database}\n");
         let script = "cat /data/migrate /data/serve; echo run=$DB";
-        let has_run = async || run_in_image(&fixture, script).await.ok().filter(|found| *found == expected);
+        let has_run =
+            async || run_in_image(&fixture, script).await.ok().filter(|found| *found == expected);
         poll_until("each command has written its database", has_run).await?;
     }
     Ok(())
@@ -45,7 +46,8 @@ async fn push_warnings_depend_on_manifest_keys() -> Result<()> {
     ] {
         let saved = save(&fixture, &image("one", &format!("{HEADLESS}{keys}"), &config))?;
         let output = run_ok(&fixture, &[0], &format!("push {saved} --dry-run")).await?;
-        let found: Vec<_> = warnings.into_iter().filter(|warning| output.contains(warning)).collect();
+        let found: Vec<_> =
+            warnings.into_iter().filter(|warning| output.contains(warning)).collect();
         assert_eq!(found, expected.as_slice(), "{keys}: {output}");
     }
     Ok(())
@@ -55,10 +57,13 @@ async fn push_warnings_depend_on_manifest_keys() -> Result<()> {
 async fn s6_overlay_gets_a_warning_without_key() -> Result<()> {
     let fixture = start(TestFleet::headless(1, "")?, "").await?;
     for key in ["", "container = {}"] {
-        let mut image = image("one", &format!("{HEADLESS}{key}"), &json!({ "Entrypoint": ["/init"] }));
-        let layer = Layer::default().file("init", 0o755, "#!/bin/sh\n").folder("etc/s6-overlay", 0o755);
+        let mut image =
+            image("one", &format!("{HEADLESS}{key}"), &json!({ "Entrypoint": ["/init"] }));
+        let layer =
+            Layer::default().file("init", 0o755, "#!/bin/sh\n").folder("etc/s6-overlay", 0o755);
         image.layers.push(layer.finish());
-        let output = run_ok(&fixture, &[0], &format!("push {} --dry-run", save(&fixture, &image)?)).await?;
+        let output =
+            run_ok(&fixture, &[0], &format!("push {} --dry-run", save(&fixture, &image)?)).await?;
         for text in ["s6-overlay is not process 1", "under persistent"] {
             assert_eq!(output.contains(text), key.is_empty(), "{output}");
         }

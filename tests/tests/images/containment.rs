@@ -9,8 +9,8 @@ use serde_json::json;
 use tests::{AgentCommand, TestFleet, expect_exit, poll_until, run_ok, wait_for_output};
 
 use crate::fixture::{
-    HEADLESS, WEB, configure, deploy, image, pids, run_in_image, save, sh, start, world_writable_dir,
-    write_script,
+    HEADLESS, WEB, configure, deploy, image, pids, run_in_image, save, sh, start,
+    world_writable_dir, write_script,
 };
 
 fn as_user(user: &str) -> serde_json::Value {
@@ -21,28 +21,39 @@ fn as_user(user: &str) -> serde_json::Value {
 async fn container_root_is_unprivileged_on_the_host() -> Result<()> {
     let fixture = TestFleet::headless(1, "[service.worker]")?;
     let shared = world_writable_dir(&fixture, "shared")?;
-    sh(&format!("cd {}; echo public > public; echo private > private; chmod 600 private", shared.display()))?;
+    sh(&format!(
+        "cd {}; echo public > public; echo private > private; chmod 600 private",
+        shared.display()
+    ))?;
     let mut fixture = start(fixture, &format!("mounts = ['{}:/shared']", shared.display())).await?;
-    run_ok(&fixture, &[0], &format!("policy set {} worker", fixture.dir().join("policy.toml").display()))
-        .await?;
+    run_ok(
+        &fixture,
+        &[0],
+        &format!("policy set {} worker", fixture.dir().join("policy.toml").display()),
+    )
+    .await?;
     deploy(&fixture, "one", &format!("{HEADLESS}[service.worker]"), &as_user("")).await?;
     let (_, program) = pids(&mut fixture).await?;
     let state = fixture.fleet.agents[0].state.display().to_string();
-    let [web, worker] = ["web", "worker"].map(|name| sh(&format!("cat {state}/images/{name}/first-id")));
+    let [web, worker] =
+        ["web", "worker"].map(|name| sh(&format!("cat {state}/images/{name}/first-id")));
     let web: u32 = web?.trim().parse()?;
     let worker: u32 = worker?.trim().parse()?;
     assert_eq!(fs::metadata(format!("/proc/{program}"))?.uid(), web);
     assert!(web.abs_diff(worker) >= 65_536 && sh(&format!("getent passwd {web}")).is_err());
 
     assert_eq!(
-        run_in_image(&fixture, "id -u; cat /shared/public; chown 7 /tmp; su app -c 'id -u'").await?,
+        run_in_image(&fixture, "id -u; cat /shared/public; chown 7 /tmp; su app -c 'id -u'")
+            .await?,
         "0\npublic\n1000\n"
     );
-    // Process 1 also runs in the container's uid range, and ignores signals. The container sees no process that runs
-    // as root on the host.
-    let signalled =
-        run_in_image(&fixture, "kill -9 1; kill 1; awk '/^Uid/ { print $2 }' /proc/1/status; echo $PPID")
-            .await?;
+    // Process 1 also runs in the container's uid range, and ignores signals. The container sees no
+    // process that runs as root on the host.
+    let signalled = run_in_image(
+        &fixture,
+        "kill -9 1; kill 1; awk '/^Uid/ { print $2 }' /proc/1/status; echo $PPID",
+    )
+    .await?;
     assert_eq!(signalled, "0\n0\n");
     for denied in [
         "touch /app/file",
@@ -67,8 +78,9 @@ async fn container_root_is_unprivileged_on_the_host() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn writable_folders_reset_and_persistent_ones_stay() -> Result<()> {
     let fixture = start(TestFleet::headless(1, "")?, "").await?;
-    let manifest =
-        format!("{HEADLESS}writable = ['cache', 'cache/pids', '/var/log/app']\npersistent = ['/data']");
+    let manifest = format!(
+        "{HEADLESS}writable = ['cache', 'cache/pids', '/var/log/app']\npersistent = ['/data']"
+    );
     let write = "cat cache/* /data/* /tmp/* 2> /dev/null; for dir in cache cache/pids /var/log/app /data /tmp; do echo $dir > $dir/file; done";
     deploy(&fixture, "one", &manifest, &as_user("app")).await?;
     assert_eq!(run_in_image(&fixture, write).await?, "seed\n");
@@ -83,7 +95,8 @@ async fn writable_folders_reset_and_persistent_ones_stay() -> Result<()> {
     three.layers.push(Layer::default().file("deployinator.toml", 0o644, renamed).finish());
     run_ok(&fixture, &[0], &format!("push {} --wait", save(&fixture, &three)?)).await?;
     assert_eq!(
-        run_in_image(&fixture, "stat -c %u /data/file; echo more >> /data/file; cat /data/file").await?,
+        run_in_image(&fixture, "stat -c %u /data/file; echo more >> /data/file; cat /data/file")
+            .await?,
         "1001\n/data\nmore\n"
     );
     Ok(())
@@ -99,8 +112,8 @@ async fn persistent_folder_survives_release_kind_changes() -> Result<()> {
     fs::write(folder.join("deployinator.toml"), format!("{manifest}command = ['./demo-service']"))?;
     fs::copy(Programs::find()?.service, folder.join("demo-service"))?;
     run_ok(&fixture, &[0], &format!("push {} --wait", folder.display())).await?;
-    // This file has the same owner as the persistent data. If the agent followed the link to it while changing the
-    // data's owner, the file's owner would change too.
+    // This file has the same owner as the persistent data. If the agent followed the link to it
+    // while changing the data's owner, the file's owner would change too.
     let outside = world_writable_dir(&fixture, "outside")?.join("file").display().to_string();
     let write = "mkdir -m 700 data/sub; echo one > data/sub/file";
     run_in_image(&fixture, &format!("{write}; touch {outside}; ln -s {outside} data/link")).await?;
@@ -114,9 +127,16 @@ async fn persistent_folder_survives_release_kind_changes() -> Result<()> {
     run_in_image(&fixture, "echo two >> data/sub/file").await?;
     assert_eq!(fs::metadata(&outside)?.uid(), owner);
 
-    let bad = image("bad", &manifest, &json!({ "User": "7", "Cmd": ["touch", "data/bad", "/app/log"] }));
-    expect_exit(&fixture, &[], 0, &format!("push {} --wait", save(&fixture, &bad)?), (1, "under persistent"))
-        .await?;
+    let bad =
+        image("bad", &manifest, &json!({ "User": "7", "Cmd": ["touch", "data/bad", "/app/log"] }));
+    expect_exit(
+        &fixture,
+        &[],
+        0,
+        &format!("push {} --wait", save(&fixture, &bad)?),
+        (1, "under persistent"),
+    )
+    .await?;
     run_ok(&fixture, &[0], "rollback --wait").await?;
     assert_eq!(
         run_in_image(&fixture, "echo three >> data/sub/file; cat data/sub/file").await?,
@@ -137,10 +157,14 @@ async fn persistent_data_survives_a_switch_to_writable() -> Result<()> {
     run_in_image(&fixture, "echo old > storage/photo").await?;
     assert!(push("two", "writable").await?.contains("data/web/+app+storage"));
     run_in_image(&fixture, "echo new > storage/photo").await?;
-    sh(&format!("grep -qr new {}/data/web/.deployinator-writable", fixture.fleet.agents[0].state.display()))?;
+    sh(&format!(
+        "grep -qr new {}/data/web/.deployinator-writable",
+        fixture.fleet.agents[0].state.display()
+    ))?;
 
     let folder = world_writable_dir(&fixture, "release")?;
-    let manifest = "version = 1\n[service.web]\ncommand = ['sleep', '1000']\npersistent = ['storage']";
+    let manifest =
+        "version = 1\n[service.web]\ncommand = ['sleep', '1000']\npersistent = ['storage']";
     fs::write(folder.join("deployinator.toml"), manifest)?;
     run_ok(&fixture, &[0], &format!("push {} --wait", folder.display())).await?;
     assert_eq!(run_in_image(&fixture, "cat storage/photo").await?, "old\n");
@@ -152,7 +176,9 @@ async fn symlinked_writable_folder_copies_no_host_files() -> Result<()> {
     let fixture = start(TestFleet::headless(1, "")?, "").await?;
     // This link has more path components than link resolution allows.
     let mut endless = image("one", HEADLESS, &as_user("app"));
-    endless.layers.push(Layer::default().link("tmp", &format!("{}/etc/ssl", "/..".repeat(1100))).finish());
+    endless
+        .layers
+        .push(Layer::default().link("tmp", &format!("{}/etc/ssl", "/..".repeat(1100))).finish());
     expect_exit(
         &fixture,
         &[],
@@ -173,20 +199,28 @@ async fn probe_start_failure_does_not_quarantine() -> Result<()> {
     let fixture = TestFleet::headless(1, "")?;
     let shared = world_writable_dir(&fixture, "shared")?;
     let fixture = start(fixture, &format!("mounts = ['{}:/shared']", shared.display())).await?;
-    let manifest = format!("{HEADLESS}soak = '10m'\nprobe = {{ kind = 'command', command = ['true'] }}");
-    run_ok(&fixture, &[0], &format!("push {}", save(&fixture, &image("one", &manifest, &as_user("app")))?))
-        .await?;
+    let manifest =
+        format!("{HEADLESS}soak = '10m'\nprobe = {{ kind = 'command', command = ['true'] }}");
+    run_ok(
+        &fixture,
+        &[0],
+        &format!("push {}", save(&fixture, &image("one", &manifest, &as_user("app")))?),
+    )
+    .await?;
     wait_for_output(&fixture, "status", "soaking").await?;
     fs::remove_dir(&shared)?;
     wait_for_output(&fixture, "status", &format!("run true: open {}", shared.display())).await?;
-    assert!(tests::web(&fixture.fleet.status().await?).is_some_and(|web| web.quarantine.is_empty()));
+    assert!(
+        tests::web(&fixture.fleet.status().await?).is_some_and(|web| web.quarantine.is_empty())
+    );
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn runc_is_checked_early_and_gets_no_image_variables() -> Result<()> {
     let mut fixture = TestFleet::headless(2, "")?;
-    let folders = [world_writable_dir(&fixture, "tools1")?, world_writable_dir(&fixture, "tools2")?];
+    let folders =
+        [world_writable_dir(&fixture, "tools1")?, world_writable_dir(&fixture, "tools2")?];
     let runc = sh("command -v runc")?;
     for (agent, folder) in fixture.fleet.agents.iter_mut().zip(&folders) {
         agent.environment.push(("PATH".into(), folder.display().to_string()));
@@ -199,7 +233,8 @@ async fn runc_is_checked_early_and_gets_no_image_variables() -> Result<()> {
     daemon.environment.clone_from(&other.environment);
     assert!(daemon.check().await?.output.contains("runc is not installed; "));
 
-    let config = json!({ "Cmd": ["sleep", "1000"], "Env": ["PATH=/bin", "LD_PRELOAD=/lib/evil.so"] });
+    let config =
+        json!({ "Cmd": ["sleep", "1000"], "Env": ["PATH=/bin", "LD_PRELOAD=/lib/evil.so"] });
     let push = format!("push {}", save(&fixture, &image("one", HEADLESS, &config))?);
     expect_exit(&fixture, &[], leader, &push, (5, "runc is not installed")).await?;
     std::os::unix::fs::symlink(runc.trim(), folders[leader].join("runc"))?;
@@ -236,7 +271,8 @@ async fn metadata_block_covers_every_image_user() -> Result<()> {
     let mut fixture = TestFleet::headless(1, "")?;
     sh(&format!("chmod 755 {}", fixture.dir().display()))?;
     configure(&fixture, "user = 'nobody'\nmetadata = false")?;
-    // Turn TLS off, so that root can deploy through the agent's Unix socket from outside the agent's network namespace.
+    // Turn TLS off, so that root can deploy through the agent's Unix socket from outside the
+    // agent's network namespace.
     sh(&format!(
         "sed -i '/^\\[transport]/,/^\\[inventory]/{{/inventory/!d}}' {}",
         fixture.fleet.agents[0].config.display()
@@ -254,7 +290,8 @@ async fn metadata_block_covers_every_image_user() -> Result<()> {
         .await
     };
     let metadata_script = "for user in root app; do su $user -c 'wget -qO- 169.254.169.254/group' 2>&1 | grep -o '^root\\|refused'; done | xargs echo got";
-    let config = json!({ "Cmd": ["sh", "-c", format!("{metadata_script}; exec sleep 1000")], "User": "" });
+    let config =
+        json!({ "Cmd": ["sh", "-c", format!("{metadata_script}; exec sleep 1000")], "User": "" });
     let policy = fixture.dir().join("policy.toml");
     fs::write(&policy, "soak = '100ms'")?;
     wait_for_cli(

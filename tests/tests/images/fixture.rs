@@ -38,26 +38,31 @@ fn build_base() -> Result<Vec<u8>> {
     for applet in sh("busybox --list")?.lines().filter(|applet| *applet != "busybox") {
         layer = layer.link(&format!("bin/{applet}"), "busybox");
     }
-    let libraries = sh(&format!("ldd {service} {} | grep -o '/[^ :]*\\.so[^ ]*' | sort -u", busybox.trim()))?;
+    let libraries =
+        sh(&format!("ldd {service} {} | grep -o '/[^ :]*\\.so[^ ]*' | sort -u", busybox.trim()))?;
     for library in libraries.lines() {
         layer = layer.file(library, 0o755, fs::read(library)?);
     }
     let passwd = "root:x:0:0::/root:/bin/sh\napp:x:1000:1000::/home/app:/bin/sh\n";
-    layer = layer.file("etc/passwd", 0o644, passwd).file("etc/group", 0o644, "app:x:1000:\nstaff:x:50:app\n");
+    layer = layer.file("etc/passwd", 0o644, passwd).file(
+        "etc/group",
+        0o644,
+        "app:x:1000:\nstaff:x:50:app\n",
+    );
     Ok(layer.file("bin/demo-service", 0o755, fs::read(stripped.path())?).finish())
 }
 
-/// Builds an image with `name` in the file `/app/name`, and with `manifest`, unless empty, as its `deployinator.toml`.
-/// `config` overrides keys of the image configuration.
+/// Builds an image with `name` in the file `/app/name`, and with `manifest`, unless empty, as its
+/// `deployinator.toml`. `config` overrides keys of the image configuration.
 pub(crate) fn image(name: &str, manifest: &str, config: &Value) -> Image {
     static BASE: OnceLock<Vec<u8>> = OnceLock::new();
     let base = BASE.get_or_init(|| build_base().expect("build the base layer")).clone();
-    let mut top = Layer::default().file("app/name", 0o644, name).file("app/cache/seed", 0o644, "seed\n");
+    let mut top =
+        Layer::default().file("app/name", 0o644, name).file("app/cache/seed", 0o644, "seed\n");
     if !manifest.is_empty() {
         top = top.file("app/deployinator.toml", 0o644, manifest);
     }
-    let mut merged =
-        json!({ "Cmd": ["demo-service"], "WorkingDir": "/app", "User": "app", "Env": ["PATH=/bin"] });
+    let mut merged = json!({ "Cmd": ["demo-service"], "WorkingDir": "/app", "User": "app", "Env": ["PATH=/bin"] });
     config.as_object().into_iter().flatten().for_each(|(key, value)| merged[key] = value.clone());
     Image::new(merged, vec![base, top.finish()])
 }
@@ -77,7 +82,12 @@ pub(crate) async fn deploy(
     manifest: &str,
     config: &Value,
 ) -> Result<String> {
-    run_ok(fixture, &[0], &format!("push {} --wait", save(fixture, &image(name, manifest, config))?)).await
+    run_ok(
+        fixture,
+        &[0],
+        &format!("push {} --wait", save(fixture, &image(name, manifest, config))?),
+    )
+    .await
 }
 
 /// Replaces the port and probe of `web` on every host with `keys`.
@@ -93,7 +103,8 @@ pub(crate) async fn start(mut fixture: TestFleet, keys: &str) -> Result<TestFlee
     configure(&fixture, keys)?;
     fixture.fleet.start_all()?;
     fixture.fleet.wait_until_formed().await?;
-    wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL)).await?;
+    wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL))
+        .await?;
     fixture.set_policy("deadlines.healthy = '8s'").await?;
     Ok(fixture)
 }

@@ -6,7 +6,9 @@ use anyhow::{Result, ensure};
 use ociimage::fake::Layer;
 use rustix::process::Signal;
 use serde_json::json;
-use tests::{AgentCommand, TestFleet, WAIT_TIMEOUT, expect_exit, poll_until, run_ok, wait_for_output};
+use tests::{
+    AgentCommand, TestFleet, WAIT_TIMEOUT, expect_exit, poll_until, run_ok, wait_for_output,
+};
 use tokio::time::timeout;
 
 use crate::fixture::{configure, image, run_in_image, save, sh, shell, start, world_writable_dir};
@@ -22,12 +24,14 @@ fn joint_manifest(keys: &str) -> String {
     format!("{}[service.worker]\n{keys}", web_manifest(keys))
 }
 
-/// Starts one host with the services `web` and `worker`. The arguments are extra configuration lines for each.
+/// Starts one host with the services `web` and `worker`. The arguments are extra configuration
+/// lines for each.
 async fn fleet(web_keys: &str, worker_keys: &str) -> Result<TestFleet> {
     let fixture = TestFleet::headless(1, &format!("[service.worker]\n{worker_keys}"))?;
     sh(&format!("chmod 755 {}", fixture.dir().display()))?;
     let fixture = start(fixture, web_keys).await?;
-    run_ok(&fixture, &[0], &format!("policy set {}/policy.toml worker", fixture.dir().display())).await?;
+    run_ok(&fixture, &[0], &format!("policy set {}/policy.toml worker", fixture.dir().display()))
+        .await?;
     Ok(fixture)
 }
 
@@ -73,10 +77,18 @@ async fn shared_folder_has_the_migration_and_survives_remove() -> Result<()> {
     assert!(!run_ok(&fixture, &[0], "status").await?.contains("separate"));
 
     let agent = &fixture.fleet.agents[0];
-    AgentCommand::new(fixture.agent_program(), &agent.config).replace("[service.web]", "[service.other]")?;
+    AgentCommand::new(fixture.agent_program(), &agent.config)
+        .replace("[service.web]", "[service.other]")?;
     fixture.fleet.signal(0, Signal::HUP)?;
     wait_for_output(&fixture, "status", "no longer needed").await?;
-    expect_exit(&fixture, &[], 0, "remove web --yes --delete-data", (0, "storage (used by worker)")).await?;
+    expect_exit(
+        &fixture,
+        &[],
+        0,
+        "remove web --yes --delete-data",
+        (0, "storage (used by worker)"),
+    )
+    .await?;
     assert!(!agent.state.join("images/web/roots").exists());
     push(&fixture, &format!("version = 1\n[service.worker]\n{SHARED}")).await?;
     assert_eq!(
@@ -101,7 +113,10 @@ async fn rollback_returns_to_the_shared_folder() -> Result<()> {
     run_in_worker(&fixture, "echo own > storage/db").await?;
     run_ok(&fixture, &[0], "rollback --service web --service worker --wait").await?;
     assert_eq!(run_in_worker(&fixture, "cat storage/db").await?, "shared\n");
-    assert_eq!(fs::read_to_string(fixture.fleet.agents[0].state.join("data/worker/storage/db"))?, "own\n");
+    assert_eq!(
+        fs::read_to_string(fixture.fleet.agents[0].state.join("data/worker/storage/db"))?,
+        "own\n"
+    );
     wait_for_output(&fixture, "status", "data/worker/storage").await.map(drop)
 }
 
@@ -110,9 +125,17 @@ async fn sharing_starts_only_with_a_joint_push() -> Result<()> {
     let fixture = fleet("", "").await?;
     push(&fixture, &web_manifest(SHARED)).await?;
     run_in_image(&fixture, "echo tables > storage/db").await?;
-    let worker = "command = ['sh', '-c', 'trap exit TERM; cp storage/db storage/seen; sleep 1000 & wait']";
+    let worker =
+        "command = ['sh', '-c', 'trap exit TERM; cp storage/db storage/seen; sleep 1000 & wait']";
     let command = push_command(&fixture, &format!("{}{worker}", joint_manifest(SHARED)), "app")?;
-    expect_exit(&fixture, &[], 0, &format!("{command} --service worker"), (5, "push them together")).await?;
+    expect_exit(
+        &fixture,
+        &[],
+        0,
+        &format!("{command} --service worker"),
+        (5, "push them together"),
+    )
+    .await?;
 
     run_ok(&fixture, &[0], &command).await?;
     poll_until("the running worker reads web's file", async || {
@@ -146,9 +169,13 @@ async fn folder_owner_must_update_first_when_user_changes() -> Result<()> {
     push(&fixture, &web_manifest(SEPARATE)).await?;
     expect_exit(&fixture, &[], 0, &worker_first(&command), (5, "list web first")).await?;
 
-    // The same user name has a different uid in this image, which is detected only when the service starts.
-    let mut renumbered = image("shop", &joint_manifest(SHARED), &json!({ "Cmd": ["sleep", "1000"] }));
-    renumbered.layers.push(Layer::default().file("etc/passwd", 0o644, "app:x:7:7::/:/bin/sh\n").finish());
+    // The same user name has a different uid in this image, which is detected only when the service
+    // starts.
+    let mut renumbered =
+        image("shop", &joint_manifest(SHARED), &json!({ "Cmd": ["sleep", "1000"] }));
+    renumbered
+        .layers
+        .push(Layer::default().file("etc/passwd", 0o644, "app:x:7:7::/:/bin/sh\n").finish());
     let failing = worker_first(&format!("push {} --wait", save(&fixture, &renumbered)?));
     expect_exit(&fixture, &[], 0, &failing, (3, "list web first")).await?;
     run_in_image(&fixture, "echo two >> storage/db").await?;
@@ -167,7 +194,8 @@ async fn another_application_shares_nothing() -> Result<()> {
     push(&fixture, &format!("name = 'shop'\n{}", joint_manifest(SHARED))).await?;
     run_in_image(&fixture, "echo shop > storage/db").await?;
     let wiki = format!("name = 'wiki'\n{}", joint_manifest(SHARED));
-    let command = format!("{} --service worker --rename-from shop", push_command(&fixture, &wiki, "app")?);
+    let command =
+        format!("{} --service worker --rename-from shop", push_command(&fixture, &wiki, "app")?);
     let link = "data/worker/.deployinator-shared/storage";
     expect_exit(&fixture, &[], 0, &command, (5, link)).await?;
 
@@ -177,15 +205,18 @@ async fn another_application_shares_nothing() -> Result<()> {
     let ids = "cat /proc/self/uid_map";
     assert_ne!(run_in_worker(&fixture, ids).await?, run_in_image(&fixture, ids).await?);
 
-    // Both services now have data in `storage`. That is not a conflict, because they belong to different applications.
-    let next = push_command(&fixture, &format!("{wiki}# next"), "app")?.replace("--wait", "--dry-run");
+    // Both services now have data in `storage`. That is not a conflict, because they belong to
+    // different applications.
+    let next =
+        push_command(&fixture, &format!("{wiki}# next"), "app")?.replace("--wait", "--dry-run");
     run_ok(&fixture, &[0], &format!("{next} --service worker")).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn adding_container_key_merges_no_data_and_is_reversible() -> Result<()> {
     let fixture = fleet("", "").await?;
-    // The worker has the data, so web switches to the worker's uid range, even for a folder that only web uses.
+    // The worker has the data, so web switches to the worker's uid range, even for a folder that
+    // only web uses.
     let manifest = |keys| joint_manifest(keys).replacen("'storage'", "'storage', 'uploads'", 1);
     push(&fixture, &manifest(SEPARATE)).await?;
     run_in_image(&fixture, "echo web > storage/db; echo one > uploads/file").await?;
@@ -197,11 +228,18 @@ async fn adding_container_key_merges_no_data_and_is_reversible() -> Result<()> {
     run_in_image(&fixture, "rm storage/db").await?;
     run_ok(&fixture, &[0], &command).await?;
     run_in_image(&fixture, "echo web >> storage/db && echo two >> uploads/file").await?;
-    let dropping = push_command(&fixture, &manifest(SEPARATE), "app")?.replace("--wait", "--dry-run");
+    let dropping =
+        push_command(&fixture, &manifest(SEPARATE), "app")?.replace("--wait", "--dry-run");
     let output = run_ok(&fixture, &[0], &format!("{dropping} --service web")).await?;
     assert_eq!(output.matches("shared data").count(), 1, "{output}");
-    expect_exit(&fixture, &[], 0, "rollback --service web --service worker --wait", (0, "shared data stays"))
-        .await?;
+    expect_exit(
+        &fixture,
+        &[],
+        0,
+        "rollback --service web --service worker --wait",
+        (0, "shared data stays"),
+    )
+    .await?;
     assert_eq!(run_in_worker(&fixture, "cat storage/db").await?, "worker\nweb\n");
     assert_eq!(
         run_in_image(&fixture, "ls storage; echo three >> uploads/file; cat uploads/file").await?,
@@ -215,7 +253,8 @@ async fn shared_folder_survives_switch_between_directory_and_image() -> Result<(
     let fixture = fleet("user = 'nobody'", "user = 'nobody'").await?;
     push_directory(&fixture, &joint_manifest(SEPARATE)).await?;
     run_in_image(&fixture, "echo one > storage/db").await?;
-    push(&fixture, &joint_manifest("container = {}\npersistent = ['/app/storage', 'uploads']\n")).await?;
+    push(&fixture, &joint_manifest("container = {}\npersistent = ['/app/storage', 'uploads']\n"))
+        .await?;
     run_in_worker(&fixture, "echo two >> storage/db").await?;
     run_ok(&fixture, &[0], "rollback --service worker --service web --wait").await?;
     run_in_worker(&fixture, "echo three >> storage/db").await?;
@@ -230,7 +269,8 @@ async fn push_warns_of_services_on_different_hosts() -> Result<()> {
         .replace("[service.web]", "[service.worker]\n[service.web]")?;
     let fixture = start(fixture, "").await?;
     wait_for_output(&fixture, "status", "worker").await?;
-    let command = push_command(&fixture, &joint_manifest(SHARED), "app")?.replace("--wait", "--dry-run");
+    let command =
+        push_command(&fixture, &joint_manifest(SHARED), "app")?.replace("--wait", "--dry-run");
     expect_exit(&fixture, &[], 0, &command, (0, "worker (h2) share files only on the same host"))
         .await
         .map(drop)
@@ -241,10 +281,16 @@ async fn new_folders_keep_their_modes_under_a_private_parent() -> Result<()> {
     let fixture = fleet("user = 'nobody'", "").await?;
     let manifest = web_manifest("persistent = ['uploads', 'database', '/data']\n");
     run_ok(&fixture, &[0], &push_command(&fixture, &manifest, "root")?).await?;
-    assert_eq!(run_in_image(&fixture, "stat -c '%a %u' uploads database").await?, "777 0\n700 1000\n");
-    run_in_image(&fixture, "chown app /data && su app -c 'touch uploads/a database/a /data/a'").await?;
+    assert_eq!(
+        run_in_image(&fixture, "stat -c '%a %u' uploads database").await?,
+        "777 0\n700 1000\n"
+    );
+    run_in_image(&fixture, "chown app /data && su app -c 'touch uploads/a database/a /data/a'")
+        .await?;
     let data = fixture.fleet.agents[0].state.join("data");
-    let list = |path| sh(&format!("setpriv --reuid 7 --regid 7 --clear-groups ls {}/{path}", data.display()));
+    let list = |path| {
+        sh(&format!("setpriv --reuid 7 --regid 7 --clear-groups ls {}/{path}", data.display()))
+    };
     list("")?;
     assert!(list("web/uploads").is_err());
 
@@ -260,14 +306,19 @@ async fn container_key_keeps_only_persistent_folders_and_reports_old_data() -> R
     push(&fixture, &web_manifest(SEPARATE)).await?;
     push(&fixture, &web_manifest("writable = ['storage']")).await?;
     run_in_image(&fixture, "echo precious > storage/db").await?;
-    let output =
-        push(&fixture, &web_manifest("container = {}\nwritable = ['storage']\npersistent = ['uploads']"))
-            .await?;
+    let output = push(
+        &fixture,
+        &web_manifest("container = {}\nwritable = ['storage']\npersistent = ['uploads']"),
+    )
+    .await?;
     assert!(output.contains("former persistent folder"), "{output}");
     sh(&format!("grep -qr precious {}/data/web", fixture.fleet.agents[0].state.display()))?;
 
     run_in_image(&fixture, "touch storage/new uploads/new && ! grep ' /tmp ' /proc/mounts").await?;
-    assert_eq!(run_in_image(&fixture, "ls */new; stat -c '%a %u' uploads").await?, "uploads/new\n777 0\n");
+    assert_eq!(
+        run_in_image(&fixture, "ls */new; stat -c '%a %u' uploads").await?,
+        "uploads/new\n777 0\n"
+    );
     Ok(())
 }
 
@@ -279,13 +330,16 @@ async fn services_sharing_a_uid_range_must_both_block_metadata() -> Result<()> {
     let config = fixture.fleet.agents[0].config.clone();
     let state = fixture.fleet.agents[0].state.display().to_string();
     configure(&fixture, "# keys of web")?;
-    // The firewall rules go into the agent's own network namespace. Without TLS, root may deploy through its socket.
+    // The firewall rules go into the agent's own network namespace. Without TLS, root may deploy
+    // through its socket.
     sh(&format!(
         "chmod 755 {dir}; sed -i '/^\\[transport]/,/^\\[inventory]/{{/inventory/!d}}' {}",
         config.display()
     ))?;
     fixture.fleet.agents[0].wrapper =
-        ["unshare", "--net", "sh", "-c", "ip link set lo up && exec \"$@\"", "sh"].map(String::from).into();
+        ["unshare", "--net", "sh", "-c", "ip link set lo up && exec \"$@\"", "sh"]
+            .map(String::from)
+            .into();
     fixture.fleet.start(0)?;
     fs::write(fixture.dir().join("policy.toml"), "soak = '100ms'")?;
     let command = format!(
@@ -303,6 +357,9 @@ async fn services_sharing_a_uid_range_must_both_block_metadata() -> Result<()> {
     expect_exit(&fixture, &no_tls, 0, &command, (0, "")).await?;
     let pid = tests::keeper_of(&fixture.fleet.agents[0])?.as_raw_nonzero();
     let rules = sh(&format!("nsenter -n -t {pid} nft list table inet deployinator-worker"))?;
-    assert!(rules.contains(fs::read_to_string(format!("{state}/images/web/first-id"))?.trim()), "{rules}");
+    assert!(
+        rules.contains(fs::read_to_string(format!("{state}/images/web/first-id"))?.trim()),
+        "{rules}"
+    );
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! Containers on unusual hosts. Each test starts the container's init process without an agent, in a mount namespace
-//! that imitates such a host.
+//! Containers on unusual hosts. Each test starts the container's init process without an agent, in
+//! a mount namespace that imitates such a host.
 
 use std::process::Command;
 
@@ -49,7 +49,8 @@ fn on_host(root: Root, script: &str) -> Result<String> {
 
 #[test]
 fn exit_leaves_all_output_and_no_files() -> Result<()> {
-    let script = "contained 'sleep 1000 & seq 200000' >> log 2>&1; wc -l < log; find disk -mindepth 2";
+    let script =
+        "contained 'sleep 1000 & seq 200000' >> log 2>&1; wc -l < log; find disk -mindepth 2";
     for root in [Root::ReadOnly, Root::Writable] {
         assert_eq!(on_host(root, script)?, "200000\n");
     }
@@ -66,7 +67,8 @@ fn full_disk_blocks_neither_start_nor_output() -> Result<()> {
 
 #[test]
 fn unsuitable_file_system_is_reported() -> Result<()> {
-    let script = "mkdir up work; mount -t overlay -o lowerdir=image,upperdir=up,workdir=work overlay disk
+    let script =
+        "mkdir up work; mount -t overlay -o lowerdir=image,upperdir=up,workdir=work overlay disk
         contained true 2>&1 || ls disk/roots | wc -l";
     let output = on_host(Root::Writable, script)?;
     assert!(
@@ -78,8 +80,8 @@ fn unsuitable_file_system_is_reported() -> Result<()> {
 
 #[test]
 fn container_sees_its_cgroup_as_root() -> Result<()> {
-    // The test reads `cgroup.max.depth` instead of `memory.max`, because the machine may have assigned the memory
-    // controller to cgroup v1.
+    // The test reads `cgroup.max.depth` instead of `memory.max`, because the machine may have
+    // assigned the memory controller to cgroup v1.
     let script = r#"
         mkdir v2; mount --bind "$(findmnt -nft cgroup2 -o TARGET)" v2; umount -l /sys/fs/cgroup; mount --move v2 /sys/fs/cgroup
         own=/sys/fs/cgroup$(sed -n 's/^0:://p' /proc/self/cgroup)/test-$$
@@ -88,7 +90,10 @@ fn container_sees_its_cgroup_as_root() -> Result<()> {
          contained 'cat /sys/fs/cgroup/cgroup.max.depth; grep ^0: /proc/self/cgroup; grep cgroup2 /proc/self/mountinfo')"#;
     for root in [Root::ReadOnly, Root::Writable] {
         let output = on_host(root, script)?;
-        assert!(output.starts_with("7\n0::/\n") && output.contains(" / /sys/fs/cgroup ro,"), "{output}");
+        assert!(
+            output.starts_with("7\n0::/\n") && output.contains(" / /sys/fs/cgroup ro,"),
+            "{output}"
+        );
         assert_eq!(output.lines().count(), 3, "{output}");
     }
     Ok(())
@@ -98,8 +103,10 @@ fn container_sees_its_cgroup_as_root() -> Result<()> {
 #[test]
 fn runc_gets_a_private_pid_namespace() -> Result<()> {
     let runc = sh("command -v runc")?;
-    let wrapper =
-        format!(r#"{} "$@" && grep -q type.:.pid config.json && ! grep "future runc" runc.log"#, runc.trim());
+    let wrapper = format!(
+        r#"{} "$@" && grep -q type.:.pid config.json && ! grep "future runc" runc.log"#,
+        runc.trim()
+    );
     let script = format!(
         "rm runc; printf '#!/bin/sh\n{wrapper}' > runc; chmod +x runc; contained 'echo $(($$ == 1))'"
     );

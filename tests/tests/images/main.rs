@@ -1,4 +1,5 @@
-//! Container images, run by runc. `cargo verify --only images` installs the tools, and runs these tests as root.
+//! Container images, run by runc. `cargo verify --only images` installs the tools, and runs these
+//! tests as root.
 
 mod assets;
 mod container_key;

@@ -19,8 +19,8 @@ fn exposing(port: u16) -> Value {
     json!({ "ExposedPorts": { "80/tcp": {}, format!("{port}/tcp"): {} } })
 }
 
-/// The configuration of an image with a back-end process that listens on `port`. As with php-fpm, the service's
-/// environment variables are not visible in that process.
+/// The configuration of an image with a back-end process that listens on `port`. As with php-fpm,
+/// the service's environment variables are not visible in that process.
 fn with_back_end(port: u16) -> Value {
     let mut config = exposing(port);
     let script = format!("env -i /bin/httpd -p $DEMO_BIND:{port}; exec demo-service");
@@ -42,7 +42,8 @@ async fn with_blog(hosts: usize, first: usize, keys: &str) -> Result<TestFleet> 
 
 /// The command for a dry run of `blog`, with an image that exposes `port`.
 fn preview_blog(fixture: &TestFleet, application: &str, keys: &str, port: u16) -> Result<String> {
-    let manifest = format!("version = 1\nname = '{application}'\n[service.blog]\nport = 8300\n{keys}");
+    let manifest =
+        format!("version = 1\nname = '{application}'\n[service.blog]\nport = 8300\n{keys}");
     Ok(format!("push {} --dry-run", save(fixture, &image("blog", &manifest, &exposing(port)))?))
 }
 
@@ -52,7 +53,10 @@ async fn inner_port_conflict_reports_the_owner() -> Result<()> {
     let port = listener(&fixture)?.1;
     let shop = format!("name = 'shop'\n{WEB}container = {{}}");
     let output = deploy(&fixture, "one", &shop, &with_back_end(port)).await?;
-    assert!(output.contains(&format!("exposed ports 80, {port}: web must listen on PORT")), "{output}");
+    assert!(
+        output.contains(&format!("exposed ports 80, {port}: web must listen on PORT")),
+        "{output}"
+    );
 
     let warning = format!("port {port} taken by the service web");
     for (application, keys, expected) in [
@@ -62,13 +66,15 @@ async fn inner_port_conflict_reports_the_owner() -> Result<()> {
         ("blog", "container = {}", (5, "which is taken by the service web")),
         ("blog", "container = { unused_ports = [0] }", (5, "unused_ports")),
     ] {
-        expect_exit(&fixture, &[], 0, &preview_blog(&fixture, application, keys, port)?, expected).await?;
+        expect_exit(&fixture, &[], 0, &preview_blog(&fixture, application, keys, port)?, expected)
+            .await?;
     }
     let unused = format!("container = {{ unused_ports = [80, {port}] }}");
     let output = run_ok(&fixture, &[0], &preview_blog(&fixture, "blog", &unused, port)?).await?;
     assert!(!output.contains("exposed"), "{output}");
 
-    let update = format!("push {} --dry-run", save(&fixture, &image("two", &shop, &with_back_end(port)))?);
+    let update =
+        format!("push {} --dry-run", save(&fixture, &image("two", &shop, &with_back_end(port)))?);
     expect_exit(&fixture, &[], 0, &update, (0, "beside its old release, which holds")).await?;
     fixture.set_policy("beside = false").await?;
     let output = deploy(&fixture, "two", &shop, &with_back_end(port)).await?;
@@ -80,9 +86,13 @@ async fn inner_port_conflict_reports_the_owner() -> Result<()> {
 async fn hosts_without_the_image_check_its_ports() -> Result<()> {
     let fixture = with_blog(3, 1, "").await?;
     let (_holder, port) = listener(&fixture)?;
-    wait_for_output(&fixture, &preview_blog(&fixture, "blog", "", port)?, "a free port. The same applies to")
-        .await
-        .map(drop)
+    wait_for_output(
+        &fixture,
+        &preview_blog(&fixture, "blog", "", port)?,
+        "a free port. The same applies to",
+    )
+    .await
+    .map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -94,8 +104,12 @@ async fn channel_waits_for_a_taken_inner_port() -> Result<()> {
     let (holder, port) = listener(&fixture)?;
     let saved = save(&fixture, &image("one", &format!("{WEB}container = {{}}"), &exposing(port)))?;
     channel.set_body(&files.put(saved.as_ref())?);
-    wait_for_output(&fixture, "status --output json", &format!("exposes port {port}, which is taken by"))
-        .await?;
+    wait_for_output(
+        &fixture,
+        "status --output json",
+        &format!("exposes port {port}, which is taken by"),
+    )
+    .await?;
     drop(holder);
     run_ok(&fixture, &[0], "watch").await.map(drop)
 }
@@ -103,9 +117,16 @@ async fn channel_waits_for_a_taken_inner_port() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn service_without_a_release_does_not_reserve_ports() -> Result<()> {
     let fixture = with_blog(1, 0, "").await?;
-    let push = format!("push {} --service web", save(&fixture, &image("one", "", &exposing(8250)))?);
-    expect_exit(&fixture, &[], 0, &format!("{push} --service blog"), (5, "8250 is taken by the service"))
-        .await?;
+    let push =
+        format!("push {} --service web", save(&fixture, &image("one", "", &exposing(8250)))?);
+    expect_exit(
+        &fixture,
+        &[],
+        0,
+        &format!("{push} --service blog"),
+        (5, "8250 is taken by the service"),
+    )
+    .await?;
     run_ok(&fixture, &[0], &format!("{push} --wait")).await.map(drop)
 }
 
@@ -115,7 +136,8 @@ async fn status_reports_ports_open_to_the_network() -> Result<()> {
     let port = TcpListener::bind("0.0.0.0:0")?.local_addr()?.port();
     let script = format!("httpd -p $DEMO_BIND:8260; httpd -h /tmp -p {port}; exec demo-service");
     deploy(&fixture, "one", WEB, &json!({ "Cmd": ["sh", "-c", script] })).await?;
-    wait_for_output(&fixture, "status", &format!("has port {port} of web open to the network")).await?;
+    wait_for_output(&fixture, "status", &format!("has port {port} of web open to the network"))
+        .await?;
     run_ok(&fixture, &[0], "status --check").await?;
     deploy(&fixture, "two", WEB, &json!({})).await?;
     fixture
@@ -129,13 +151,23 @@ async fn status_reports_ports_open_to_the_network() -> Result<()> {
 async fn port_advice_matches_the_cause() -> Result<()> {
     let fixture = start(TestFleet::new(1).await?, "").await?;
     for (script, cause, remedy) in [
-        ("httpd -f -p $DEMO_BIND:8270", "listens on port 8270, but PORT is 8100", "image listen on PORT"),
-        // Some machines let every user bind port 80, so this script fakes the error instead of binding the port.
-        ("echo 'httpd: bind: Permission denied'; exit 1", "cannot listen on port 80", "image listen on PORT"),
+        (
+            "httpd -f -p $DEMO_BIND:8270",
+            "listens on port 8270, but PORT is 8100",
+            "image listen on PORT",
+        ),
+        // Some machines let every user bind port 80, so this script fakes the error instead of
+        // binding the port.
+        (
+            "echo 'httpd: bind: Permission denied'; exit 1",
+            "cannot listen on port 80",
+            "image listen on PORT",
+        ),
         ("touch /app/database", "add container = {}", "data under persistent"),
     ] {
         let saved = save(&fixture, &image("bad", WEB, &json!({ "Cmd": ["sh", "-c", script] })))?;
-        let output = expect_exit(&fixture, &[], 0, &format!("push {saved} --wait"), (1, cause)).await?;
+        let output =
+            expect_exit(&fixture, &[], 0, &format!("push {saved} --wait"), (1, cause)).await?;
         assert!(output.contains(remedy) && !output.contains("under writable"), "{output}");
     }
     Ok(())

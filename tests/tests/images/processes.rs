@@ -28,8 +28,9 @@ async fn process_gets_user_variables_secrets_and_limits() -> Result<()> {
         "Entrypoint": ["env", "WRAPPED=yes"], "Cmd": ["sleep", "1000"],
         "Env": ["PATH=/bin", "OWN=image", "BOTH=image", "FROM_SECRET=image", "DEPLOYINATOR_TASK=forged"],
     });
-    let manifest =
-        format!("{HEADLESS}environment.BOTH = 'manifest'\nlimits = {{ open_files = 300, processes = 50 }}");
+    let manifest = format!(
+        "{HEADLESS}environment.BOTH = 'manifest'\nlimits = {{ open_files = 300, processes = 50 }}"
+    );
     deploy(&fixture, "one", &manifest, &config).await?;
     let report = run_in_image(
         &fixture,
@@ -42,13 +43,16 @@ async fn process_gets_user_variables_secrets_and_limits() -> Result<()> {
     );
     let (_, program) = pids(&mut fixture).await?;
     assert!(
-        fs::read_to_string(format!("/proc/{program}/environ"))?.contains("FROM_SECRET=a-long-secret-value")
+        fs::read_to_string(format!("/proc/{program}/environ"))?
+            .contains("FROM_SECRET=a-long-secret-value")
     );
     let forked = run_in_image(&fixture, "for n in $(seq 60); do sleep 5 & done").await;
     assert!(forked.is_err_and(|error| error.to_string().contains("fork")));
 
-    let mut piped =
-        shell(&fixture, "web", "tr a-z A-Z; exit 7").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+    let mut piped = shell(&fixture, "web", "tr a-z A-Z; exit 7")
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()?;
     piped.stdin.take().context("missing stdin pipe")?.write_all(b"input").await?;
     let output = timeout(WAIT_TIMEOUT, piped.wait_with_output()).await??;
     assert_eq!((output.status.code(), &output.stdout[..]), (Some(7), &b"INPUT"[..]));
@@ -61,14 +65,16 @@ async fn stop_signal_reaches_the_main_process_first() -> Result<()> {
     fixture.set_policy("stop_grace = '10m'").await?;
     let traps = "sh -c 'trap \"echo child stops; exit\" USR1; echo ready; while :; do sleep 0.1; done' & \
                  trap 'echo main stops; n=1' USR1; until [ $n ]; do sleep 0.1; done; sleep 0.5; echo main ends";
-    deploy(&fixture, "one", HEADLESS, &json!({ "Cmd": ["sh", "-c", traps], "StopSignal": "USR1" })).await?;
+    deploy(&fixture, "one", HEADLESS, &json!({ "Cmd": ["sh", "-c", traps], "StopSignal": "USR1" }))
+        .await?;
     wait_for_output(&fixture, "logs", "ready").await?;
     // As process 1, this program would ignore SIGTERM.
     deploy(&fixture, "two", HEADLESS, &json!({ "Cmd": ["sleep", "1000"] })).await?;
     run_ok(&fixture, &[0], "restart --wait").await?;
     let logs = run_ok(&fixture, &[0], "logs --since 1h").await?;
     let lines = logs.lines().filter_map(|line| line.rsplit_once("│ ")).map(|(_, text)| text);
-    let steps: Vec<_> = lines.filter(|text| text.starts_with("main") || text.starts_with("child")).collect();
+    let steps: Vec<_> =
+        lines.filter(|text| text.starts_with("main") || text.starts_with("child")).collect();
     assert_eq!(steps, ["main stops", "main ends", "child stops"], "{logs}");
     Ok(())
 }
@@ -90,8 +96,11 @@ async fn check_readiness_and_socket(manifest: &str) -> Result<()> {
     let report = "echo socket $LISTEN_FDS $(($LISTEN_PID - $$)) $(readlink /proc/self/fd/3); exec demo-service --port 8101";
     deploy(&fixture, "one", &manifest, &json!({ "Cmd": ["sh", "-c", report] })).await?;
     wait_for_output(&fixture, "logs", "socket 1 0 socket:[").await?;
-    let never_ready = save(&fixture, &image("two", &manifest, &json!({ "Cmd": ["sleep", "1000"] })))?;
-    expect_exit(&fixture, &[], 0, &format!("push {never_ready} --wait"), (1, "READY=1")).await.map(drop)
+    let never_ready =
+        save(&fixture, &image("two", &manifest, &json!({ "Cmd": ["sleep", "1000"] })))?;
+    expect_exit(&fixture, &[], 0, &format!("push {never_ready} --wait"), (1, "READY=1"))
+        .await
+        .map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]

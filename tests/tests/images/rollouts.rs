@@ -6,12 +6,13 @@ use anyhow::{Context, Result};
 use rustix::process::{Pid, Signal};
 use serde_json::json;
 use tests::{
-    AgentCommand, FileServer, TestFleet, WebServer, expect_exit, keeper_of, poll_until, query_release_at,
-    run_ok, signal, wait_for_output,
+    AgentCommand, FileServer, TestFleet, WebServer, expect_exit, keeper_of, poll_until,
+    query_release_at, run_ok, signal, wait_for_output,
 };
 
 use crate::fixture::{
-    HEADLESS, WEB, completed_release, deploy, image, pids, save, sh, shell, start, world_writable_dir,
+    HEADLESS, WEB, completed_release, deploy, image, pids, save, sh, shell, start,
+    world_writable_dir,
 };
 
 async fn wait_until_serving(fixture: &TestFleet, port: u16, release: &str) -> Result<()> {
@@ -31,8 +32,12 @@ async fn two_services_migrate_once_and_roll_back() -> Result<()> {
         .replace("[service.web]", "[service.worker]\n[service.web]")?;
     let fixture = start(fixture, &format!("mounts = ['{}:/shared:rw']", shared.display())).await?;
     wait_for_output(&fixture, "status", "worker").await?;
-    run_ok(&fixture, &[0], &format!("policy set {} worker", fixture.dir().join("policy.toml").display()))
-        .await?;
+    run_ok(
+        &fixture,
+        &[0],
+        &format!("policy set {} worker", fixture.dir().join("policy.toml").display()),
+    )
+    .await?;
     let manifest = format!(
         "migrate = ['sh', '-c', 'cat name >> /shared/migrations']\n{WEB}[service.worker]\ncommand = ['sleep', '1000']"
     );
@@ -43,9 +48,12 @@ async fn two_services_migrate_once_and_roll_back() -> Result<()> {
     assert!(output.contains("uploaded 1 of 2 layers"), "{output}");
     assert_eq!(shell(&fixture, "worker", "cat name").output().await?.stdout, b"two");
 
-    let bad =
-        save(&fixture, &image("bad", &manifest, &json!({ "Cmd": ["sh", "-c", "echo no config; exit 3"] })))?;
-    let output = expect_exit(&fixture, &[], 0, &format!("push {bad} --wait"), (1, "rolled back")).await?;
+    let bad = save(
+        &fixture,
+        &image("bad", &manifest, &json!({ "Cmd": ["sh", "-c", "echo no config; exit 3"] })),
+    )?;
+    let output =
+        expect_exit(&fixture, &[], 0, &format!("push {bad} --wait"), (1, "rolled back")).await?;
     assert!(output.contains("no config") && output.contains("code 3"), "{output}");
     run_ok(&fixture, &[0], "rollback --wait").await?;
     wait_until_serving(&fixture, 8100, &first).await?;
@@ -57,7 +65,8 @@ async fn two_services_migrate_once_and_roll_back() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn container_outlives_its_agent_and_keeper() -> Result<()> {
     let mut fixture = start(TestFleet::new(1).await?, "").await?;
-    deploy(&fixture, "one", "", &json!({ "ExposedPorts": { "80/tcp": {}, "8250/tcp": {} } })).await?;
+    deploy(&fixture, "one", "", &json!({ "ExposedPorts": { "80/tcp": {}, "8250/tcp": {} } }))
+        .await?;
     let release = completed_release(&fixture).await?;
     let before = pids(&mut fixture).await?;
     let keeper = keeper_of(&fixture.fleet.agents[0])?;
@@ -68,15 +77,22 @@ async fn container_outlives_its_agent_and_keeper() -> Result<()> {
     fixture.wait_until_all_serve(&release).await?;
     assert_eq!(pids(&mut fixture).await?, before);
 
-    // Killing the container's init process ends the whole container, and the keeper starts a new container.
+    // Killing the container's init process ends the whole container, and the keeper starts a new
+    // container.
     signal(Pid::from_raw(before.0.cast_signed()).context("missing pid")?, Signal::KILL)?;
-    poll_until("the program has exited", async || fs::metadata(format!("/proc/{}", before.1)).err()).await?;
+    poll_until("the program has exited", async || {
+        fs::metadata(format!("/proc/{}", before.1)).err()
+    })
+    .await?;
     wait_until_serving(&fixture, 8250, &release).await?;
     fixture.reboot(0)?;
     wait_until_serving(&fixture, 8250, &release).await?;
     let state = fixture.fleet.agents[0].state.display().to_string();
     assert!(!fs::read_to_string("/proc/self/mountinfo")?.contains(&state));
-    assert_eq!(sh("runc list --quiet | grep deployinator || find /sys/fs/cgroup -name deployinator")?, "");
+    assert_eq!(
+        sh("runc list --quiet | grep deployinator || find /sys/fs/cgroup -name deployinator")?,
+        ""
+    );
     Ok(())
 }
 
@@ -103,7 +119,9 @@ async fn archive_in_a_channel_rolls_out_once_it_is_signed() -> Result<()> {
     let channel = WebServer::start().await?;
     let files = FileServer::start().await?;
     let dir = fixture.dir().display().to_string();
-    sh(&format!("cd {dir}; ssh-keygen -q -t ed25519 -N '' -f ann; echo \"ann $(cat ann.pub)\" > signers"))?;
+    sh(&format!(
+        "cd {dir}; ssh-keygen -q -t ed25519 -N '' -f ann; echo \"ann $(cat ann.pub)\" > signers"
+    ))?;
     let keys = format!(
         "channel = {{ url = '{}', poll = '200ms' }}\nsignatures = {{ people = 1, signers = '{dir}/signers' }}",
         channel.url()

@@ -1,4 +1,5 @@
-//! A container's root file system, process 1 and output, with and without the manifest key `container`.
+//! A container's root file system, process 1 and output, with and without the manifest key
+//! `container`.
 
 use std::fs;
 
@@ -30,10 +31,12 @@ fn send_signal(pid: u32, kind: Signal) -> Result<()> {
 async fn each_start_gets_a_fresh_root() -> Result<()> {
     let mut fixture = start_host().await?;
     fixture.set_policy("stop_grace = '200ms'").await?;
-    let modify_root = "test $$ = 1 && grep -qx one name && mkdir /new /tmp/new && echo changed > name";
+    let modify_root =
+        "test $$ = 1 && grep -qx one name && mkdir /new /tmp/new && echo changed > name";
     let command = format!("['sh', '-c', '{modify_root}']");
-    let manifest =
-        format!("migrate = {command}\n{CONTAINER}probe = {{ kind = 'command', command = {command} }}");
+    let manifest = format!(
+        "migrate = {command}\n{CONTAINER}probe = {{ kind = 'command', command = {command} }}"
+    );
     deploy(
         &fixture,
         "one",
@@ -56,18 +59,21 @@ async fn each_start_gets_a_fresh_root() -> Result<()> {
     let second = wait_for_new_root(&first).await?;
     fixture.reboot(0)?;
     wait_for_new_root(&second).await?;
-    poll_until("the service is healthy", async || run_ok(&fixture, &[0], "status --check").await.ok())
-        .await?;
-    // As process 1, `sleep` ignores the stop signal, so the container's init process is killed after the grace period.
+    poll_until("the service is healthy", async || {
+        run_ok(&fixture, &[0], "status --check").await.ok()
+    })
+    .await?;
+    // As process 1, `sleep` ignores the stop signal, so the container's init process is killed
+    // after the grace period.
     run_ok(&fixture, &[0], "stop web --reason test --yes --wait").await?;
-    poll_until("no root is left", async || (fs::read_dir(&roots).ok()?.count() == 0).then_some(())).await
+    poll_until("no root is left", async || (fs::read_dir(&roots).ok()?.count() == 0).then_some(()))
+        .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn container_key_grants_docker_permissions() -> Result<()> {
     let fixture = start_host().await?;
-    let script =
-        "for it in 'chroot / true' 'unshare -U true' 'touch /etc/hosts'; do $it && echo yes || echo no; done";
+    let script = "for it in 'chroot / true' 'unshare -U true' 'touch /etc/hosts'; do $it && echo yes || echo no; done";
     deploy(&fixture, "one", HEADLESS, &as_root(IDLE)).await?;
     assert_eq!(run_in_image(&fixture, script).await?, "no\nyes\nno\n");
     deploy(&fixture, "two", CONTAINER, &as_root(IDLE)).await?;
@@ -80,7 +86,8 @@ async fn container_key_grants_docker_permissions() -> Result<()> {
 async fn process_1_stops_in_both_kill_modes() -> Result<()> {
     let fixture = start_host().await?;
     fixture.set_policy("stop_grace = '10m'").await?;
-    // The child gets the stop signal only with `control-group`. With `mixed`, the handler has to kill the child itself.
+    // The child gets the stop signal only with `control-group`. With `mixed`, the handler has to
+    // kill the child itself.
     for (mode, handler) in [("mixed", "kill $!"), ("control-group", "wait")] {
         let script = format!(
             "trap '{handler} && echo {mode} stops > /proc/1/fd/1; exit' USR1; sh -c 'echo {mode} runs; exec sleep 1000' & {IDLE}"
@@ -99,8 +106,11 @@ async fn run_folder_keeps_files_and_links() -> Result<()> {
     let fixture = start_host().await?;
     for manifest in [HEADLESS, CONTAINER] {
         let mut image = image("one", manifest, &json!({ "Cmd": ["sleep", "1000"] }));
-        let layer =
-            Layer::default().link("run/name", "/app/name").owner(1000).file("run/app.pid", 0o640, "old\n");
+        let layer = Layer::default().link("run/name", "/app/name").owner(1000).file(
+            "run/app.pid",
+            0o640,
+            "old\n",
+        );
         image.layers.push(layer.finish());
         run_ok(&fixture, &[0], &format!("push {} --wait", save(&fixture, &image)?)).await?;
         let script = "cd /run; echo new >> app.pid; stat -c '%u %a' app.pid; cat app.pid name";
@@ -122,10 +132,14 @@ async fn reopened_output_is_logged_without_a_keeper() -> Result<()> {
     fixture.fleet.kill(0)?;
     signal(keeper, Signal::KILL)?;
     send_signal(program, Signal::USR1)?;
-    let read =
-        format!("find {} -name 'serve-*.log' -exec cat {{}} +", fixture.fleet.agents[0].state.display());
-    let log = poll_until("the line is logged", async || sh(&read).ok().filter(|log| log.contains("second")))
-        .await?;
+    let read = format!(
+        "find {} -name 'serve-*.log' -exec cat {{}} +",
+        fixture.fleet.agents[0].state.display()
+    );
+    let log = poll_until("the line is logged", async || {
+        sh(&read).ok().filter(|log| log.contains("second"))
+    })
+    .await?;
     assert_eq!(log, "first\nsecond\n");
     Ok(())
 }

@@ -1,7 +1,8 @@
-//! Images in the style of the official nginx, PHP, Redis and PostgreSQL images, with Debian's programs.
+//! Images in the style of the official nginx, PHP, Redis and PostgreSQL images, with Debian's
+//! programs.
 //!
-//! Like the official images, they start as root, write to their own files, log through symlinks to standard output,
-//! and switch to another user.
+//! Like the official images, they start as root, write to their own files, log through symlinks to
+//! standard output, and switch to another user.
 
 use std::{collections::BTreeSet, fs};
 
@@ -16,13 +17,15 @@ use crate::fixture::{image, save, sh, start};
 /// The id of the user `app`.
 const APP_UID: u64 = 1000;
 
-/// Builds a layer with the local files that match `patterns`, and the shared libraries that they need.
+/// Builds a layer with the local files that match `patterns`, and the shared libraries that they
+/// need.
 fn layer_with_programs(patterns: &str) -> Result<Layer> {
     let list = sh(&format!(
         "find -L {patterns} -type f; find -L {patterns} -type f '(' -executable -o -name '*.so' ')' \
          -exec ldd {{}} + | grep -oP '/\\S+(?= \\(0x)'"
     ))?;
-    let mut layer = Layer::default().folder("tmp", 0o1777).folder("run", 0o755).link("var/run", "/run");
+    let mut layer =
+        Layer::default().folder("tmp", 0o1777).folder("run", 0o755).link("var/run", "/run");
     for path in list.lines().collect::<BTreeSet<_>>() {
         layer = layer.file(path, 0o755, fs::read(path)?);
     }
@@ -55,9 +58,12 @@ impl Server {
         );
         config["User"] = json!("");
         config["Entrypoint"] = json!(["/entrypoint"]);
-        config["Env"] = json!(["PATH=/usr/sbin:/usr/bin:/bin", format!("ADDRESS={}", self.address)]);
+        config["Env"] =
+            json!(["PATH=/usr/sbin:/usr/bin:/bin", format!("ADDRESS={}", self.address)]);
         let mut image = image("server", &manifest, &config);
-        image.layers.push(layer.file("entrypoint", 0o755, format!("#!/bin/sh -e\n{script}\n")).finish());
+        image
+            .layers
+            .push(layer.file("entrypoint", 0o755, format!("#!/bin/sh -e\n{script}\n")).finish());
         Ok(format!("push {} --wait", save(&self.fixture, &image)?))
     }
 
@@ -70,15 +76,17 @@ impl Server {
     }
 
     fn nginx(&self, port: &str) -> Result<String> {
-        let config = "user app; pid /var/run/nginx.pid; error_log /var/log/nginx/error.log notice; events {}
+        let config =
+            "user app; pid /var/run/nginx.pid; error_log /var/log/nginx/error.log notice; events {}
             http { access_log /var/log/nginx/access.log; server { listen LISTEN; root /app; } }";
         let layer = layer_with_programs("/usr/sbin/nginx")?
             .file("etc/nginx/nginx.conf", 0o644, config)
             .folder("var/lib/nginx", 0o755)
             .link("var/log/nginx/access.log", "/dev/stdout")
             .link("var/log/nginx/error.log", "/dev/stderr");
-        let script =
-            format!("echo configuring; sed -i s/LISTEN/$ADDRESS:{port}/ /etc/nginx/nginx.conf; exec \"$@\"");
+        let script = format!(
+            "echo configuring; sed -i s/LISTEN/$ADDRESS:{port}/ /etc/nginx/nginx.conf; exec \"$@\""
+        );
         let config = json!({ "Cmd": ["nginx", "-g", "daemon off;"], "StopSignal": "SIGQUIT", "ExposedPorts": { "80/tcp": {} } });
         self.push_command(layer, &script, config, &[])
     }
@@ -101,14 +109,16 @@ impl Server {
             SetHandler application/x-httpd-php"
         );
         let page = "<?php file_put_contents('uploads/visits', 'x', FILE_APPEND); readfile('uploads/visits');";
-        let files = format!("{modules}/mod_mpm_prefork.so {modules}/mod_authz_core.so {}", php.trim());
-        let layer = layer_with_programs(&format!("/usr/sbin/apache2 /usr/share/zoneinfo/UTC {files}"))?
-            .file("etc/apache2/apache2.conf", 0o644, config)
-            .folder("run/apache2", 0o1777)
-            .link("var/log/apache2/access.log", "/dev/stdout")
-            .link("var/log/apache2/error.log", "/dev/stderr")
-            .file("var/www/html/index.php", 0o644, page)
-            .folder("var/www/html/uploads", 0o777);
+        let files =
+            format!("{modules}/mod_mpm_prefork.so {modules}/mod_authz_core.so {}", php.trim());
+        let layer =
+            layer_with_programs(&format!("/usr/sbin/apache2 /usr/share/zoneinfo/UTC {files}"))?
+                .file("etc/apache2/apache2.conf", 0o644, config)
+                .folder("run/apache2", 0o1777)
+                .link("var/log/apache2/access.log", "/dev/stdout")
+                .link("var/log/apache2/error.log", "/dev/stderr")
+                .file("var/www/html/index.php", 0o644, page)
+                .folder("var/www/html/uploads", 0o777);
         let config = json!({ "Cmd": ["apache2", "-DFOREGROUND"], "StopSignal": "SIGWINCH", "ExposedPorts": { "80/tcp": {} } });
         self.push_command(layer, "exec \"$@\"", config, &["/var/www/html/uploads"])
     }
@@ -119,7 +129,9 @@ async fn nginx_serves_logs_and_stops_gracefully() -> Result<()> {
     let server = Server::new().await?;
     server.run(&server.nginx("$PORT")?).await?;
     assert_eq!(server.get("/name")?, "server");
-    assert!(wait_for_output(&server.fixture, "logs web", "GET /name").await?.contains("configuring"));
+    assert!(
+        wait_for_output(&server.fixture, "logs web", "GET /name").await?.contains("configuring")
+    );
     server.run("restart --wait").await?;
     wait_for_output(&server.fixture, "logs web --grep SIGQUIT", "shutting down").await.map(drop)
 }
@@ -152,10 +164,8 @@ async fn redis_saves_its_data_when_it_stops() -> Result<()> {
         .link("usr/bin/redis-server", "redis-check-rdb")
         .owner(APP_UID)
         .folder("data", 0o755);
-    let script =
-        "cd /data; chown -R app .; exec gosu app \"$@\" --bind $ADDRESS --port $PORT --protected-mode no";
-    let config =
-        json!({ "Cmd": ["redis-server"], "Volumes": { "/data": {} }, "ExposedPorts": { "6379/tcp": {} } });
+    let script = "cd /data; chown -R app .; exec gosu app \"$@\" --bind $ADDRESS --port $PORT --protected-mode no";
+    let config = json!({ "Cmd": ["redis-server"], "Volumes": { "/data": {} }, "ExposedPorts": { "6379/tcp": {} } });
     server.run(&server.push_command(layer, script, config, &["/data"])?).await?;
     let client = format!("redis-cli -h {} -p {SERVICE_PORT}", server.address);
     sh(&format!("{client} set key kept"))?;
@@ -174,8 +184,10 @@ async fn postgresql_creates_its_database_once() -> Result<()> {
         "{home}/bin/postgres {home}/bin/initdb {home}/lib/plpgsql.so {home}/lib/dict_snowball.so \
          /usr/share/postgresql/{version} /usr/share/zoneinfo/UTC /usr/sbin/gosu"
     );
-    let layer =
-        layer_with_programs(&files)?.owner(APP_UID).folder("run/postgresql", 0o3777).folder(DATA, 0o1777);
+    let layer = layer_with_programs(&files)?
+        .owner(APP_UID)
+        .folder("run/postgresql", 0o3777)
+        .folder(DATA, 0o1777);
     let script = format!(
         "export PGDATA={DATA} PATH={home}/bin:$PATH
         chown -R app $PGDATA; chmod 700 $PGDATA

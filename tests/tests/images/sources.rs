@@ -1,4 +1,5 @@
-//! The sources of an image, with real skopeo and a real registry. A script stands in for `docker` and `podman`.
+//! The sources of an image, with real skopeo and a real registry. A script stands in for `docker`
+//! and `podman`.
 
 use std::{
     env, fs,
@@ -16,15 +17,16 @@ use tokio::{
 };
 
 use crate::fixture::{
-    HEADLESS, completed_release, image, run_in_image, save, sh, start, world_writable_dir, write_script,
+    HEADLESS, completed_release, image, run_in_image, save, sh, start, world_writable_dir,
+    write_script,
 };
 
 fn sleeper(name: &str, manifest: &str) -> fake::Image {
     image(name, manifest, &json!({ "Cmd": ["sleep", "1000"], "Labels": { "a": "b" } }))
 }
 
-/// Starts a registry on the first host's IP address. Returns its process, its address, and an environment variable
-/// that makes skopeo accept plain HTTP from it.
+/// Starts a registry on the first host's IP address. Returns its process, its address, and an
+/// environment variable that makes skopeo accept plain HTTP from it.
 async fn registry(fixture: &TestFleet) -> Result<(Child, SocketAddr, (String, String))> {
     let address = TcpListener::bind((fixture.fleet.agents[0].address.ip(), 0))?.local_addr()?;
     let dir = fixture.dir().display();
@@ -58,7 +60,9 @@ async fn every_source_gives_the_same_release() -> Result<()> {
          copy docker-archive:skopeo.tar; gzip -1 skopeo.tar"
     ))?;
     // Since Docker 25, `docker save` writes an OCI layout with a `manifest.json`.
-    sh(&format!("cd {dir}; cp -r layout new; echo '[]' > new/manifest.json; tar -cf new.tar -C new ."))?;
+    sh(&format!(
+        "cd {dir}; cp -r layout new; echo '[]' > new/manifest.json; tar -cf new.tar -C new ."
+    ))?;
     for program in ["docker", "podman"] {
         write_script(
             &tools.join(program),
@@ -67,9 +71,11 @@ async fn every_source_gives_the_same_release() -> Result<()> {
             ),
         )?;
     }
-    let variables = [home_variable, ("PATH".into(), format!("{}:{}", tools.display(), env::var("PATH")?))];
+    let variables =
+        [home_variable, ("PATH".into(), format!("{}:{}", tools.display(), env::var("PATH")?))];
     run_ok(&fixture, &[0], &format!("push {saved} --wait")).await?;
-    let files = ["layout", "zstd.tar", "skopeo.tar.gz", "new.tar"].map(|name| format!("{dir}/{name}"));
+    let files =
+        ["layout", "zstd.tar", "skopeo.tar.gz", "new.tar"].map(|name| format!("{dir}/{name}"));
     let references = [
         format!("oci:{dir}/layout:v1"),
         format!("docker://{address}/shop:v1"),
@@ -77,7 +83,14 @@ async fn every_source_gives_the_same_release() -> Result<()> {
         "podman:shop".into(),
     ];
     for source in files.iter().chain(&references) {
-        expect_exit(&fixture, &variables, 0, &format!("push {source} --wait"), (0, "nothing to do")).await?;
+        expect_exit(
+            &fixture,
+            &variables,
+            0,
+            &format!("push {source} --wait"),
+            (0, "nothing to do"),
+        )
+        .await?;
     }
 
     let without_tools = [("PATH".to_owned(), dir.clone())];
@@ -103,12 +116,14 @@ async fn host_platform_is_selected_and_others_refused() -> Result<()> {
     wait_for_output(&fixture, "status", &format!("build it with --platform {native}")).await?;
 
     let layout = fixture.dir().join("layout");
-    let platforms = fake::index(&[foreign.add_to(&layout), sleeper("own", HEADLESS).add_to(&layout)]);
+    let platforms =
+        fake::index(&[foreign.add_to(&layout), sleeper("own", HEADLESS).add_to(&layout)]);
     fake::write_index(&layout, &[fake::add_blob(&layout, "index.v1+json", &platforms)]);
     run_ok(&fixture, &[0], &format!("push {} --wait", layout.display())).await?;
     assert_eq!(run_in_image(&fixture, "cat name").await?, "own");
-    let is_cleared =
-        async || run_ok(&fixture, &[0], "status").await.ok().filter(|it| !it.contains("--platform"));
+    let is_cleared = async || {
+        run_ok(&fixture, &[0], "status").await.ok().filter(|it| !it.contains("--platform"))
+    };
     poll_until("status forgets the refused image", is_cleared).await?;
     Ok(())
 }
@@ -124,7 +139,8 @@ async fn external_manifest_is_part_of_the_release() -> Result<()> {
     let first = completed_release(&fixture).await?;
     fs::write(&file, format!("{HEADLESS}persistent = ['/data']"))?;
     let output =
-        run_ok(&fixture, &[0], &format!("push {saved} --manifest {} --wait", file.display())).await?;
+        run_ok(&fixture, &[0], &format!("push {saved} --manifest {} --wait", file.display()))
+            .await?;
     assert!(
         !output.contains("VOLUME")
             && output.contains("uploaded 0 of 2 layers")
@@ -134,7 +150,14 @@ async fn external_manifest_is_part_of_the_release() -> Result<()> {
     run_in_image(&fixture, "touch /data/file").await?;
 
     let bare = save(&fixture, &image("two", "", &config))?;
-    expect_exit(&fixture, &[], 0, &format!("push {bare} --dry-run"), (0, "but this image does not")).await?;
+    expect_exit(
+        &fixture,
+        &[],
+        0,
+        &format!("push {bare} --dry-run"),
+        (0, "but this image does not"),
+    )
+    .await?;
 
     let folder = fixture.release(&demo::releases::Recipe::good("folder"))?;
     expect_exit(
@@ -146,31 +169,40 @@ async fn external_manifest_is_part_of_the_release() -> Result<()> {
     )
     .await?;
     fs::copy(&file, format!("{folder}/deployinator.toml"))?;
-    expect_exit(&fixture, &[], 0, &format!("push {folder}"), (5, "/data is not inside the release")).await?;
+    expect_exit(
+        &fixture,
+        &[],
+        0,
+        &format!("push {folder}"),
+        (5, "/data is not inside the release"),
+    )
+    .await?;
     sh(&format!("cd {folder}; rm -r bin deployinator.toml; touch Dockerfile"))?;
     expect_exit(&fixture, &[], 0, &format!("push {folder}"), (5, "push its image")).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn low_port_of_the_host_is_refused() -> Result<()> {
-    let lowest: u16 = fs::read_to_string("/proc/sys/net/ipv4/ip_unprivileged_port_start")?.trim().parse()?;
+    let lowest: u16 =
+        fs::read_to_string("/proc/sys/net/ipv4/ip_unprivileged_port_start")?.trim().parse()?;
     let Some(port) = lowest.checked_sub(1).filter(|port| *port > 0) else {
         tests::report_skip("every account may use every port here");
         return Ok(());
     };
     let fixture = start(TestFleet::headless(1, "")?, &format!("port = {port}")).await?;
     let push = format!("push {}", save(&fixture, &sleeper("one", HEADLESS))?);
-    expect_exit(&fixture, &[], 0, &push, (5, &format!("cannot listen on port {port}"))).await.map(drop)
+    expect_exit(&fixture, &[], 0, &push, (5, &format!("cannot listen on port {port}")))
+        .await
+        .map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn status_shows_the_commit_in_the_label() -> Result<()> {
     let fixture = start(TestFleet::headless(1, "")?, "").await?;
-    let outside_ci =
-        ["GITHUB_SHA", "CI_COMMIT_SHA", "BUILDKITE_COMMIT"].map(|name| (name.into(), String::new()));
+    let outside_ci = ["GITHUB_SHA", "CI_COMMIT_SHA", "BUILDKITE_COMMIT"]
+        .map(|name| (name.into(), String::new()));
     for commit in ["1a2b3c4", "5d6e7f8"] {
-        let config =
-            json!({ "Cmd": ["sleep", "1000"], "Labels": { "org.opencontainers.image.revision": commit } });
+        let config = json!({ "Cmd": ["sleep", "1000"], "Labels": { "org.opencontainers.image.revision": commit } });
         let saved = save(&fixture, &image("one", HEADLESS, &config))?;
         expect_exit(&fixture, &outside_ci, 0, &format!("push {saved} --wait"), (0, "")).await?;
         wait_for_output(&fixture, "status", &format!("commit: {commit}")).await?;

@@ -38,9 +38,11 @@ fn unusual_layers(outside: &str) -> [Vec<u8>; 2] {
     [lower.finish(), upper.finish()]
 }
 
-/// Lists the tree at `root`: one line for each entry and for each file's hash. Owner ids are relative to `first_id`.
+/// Lists the tree at `root`: one line for each entry and for each file's hash. Owner ids are
+/// relative to `first_id`.
 fn describe(root: &str, first_id: &str) -> Result<String> {
-    // Skip the expected differences from umoci: runc adds mount points, and the agent does not unpack device files.
+    // Skip the expected differences from umoci: runc adds mount points, and the agent does not
+    // unpack device files.
     sh(&format!(
         "cd {root}; find . -mindepth 1 -regextype egrep -regex './(dev|proc|sys|run|etc/(hosts|hostname|resolv.conf)|t/device)' -prune \
          -o -path ./tmp -o -type d -printf '%U %G %y %m %p\\n' -o -printf '%U %G %y %m %s %T@ %p %l\\n' \
@@ -62,7 +64,10 @@ async fn unpacked_tree_matches_umoci() -> Result<()> {
     let ours = describe(&root, sh(&format!("cat {state}/images/web/first-id"))?.trim())?;
     let theirs = describe(&format!("{dir}/bundle/rootfs"), "0")?;
     let only_in = |one: &str, other: &str| {
-        one.lines().filter(|line| !other.lines().any(|it| it == *line)).collect::<Vec<_>>().join("\n")
+        one.lines()
+            .filter(|line| !other.lines().any(|it| it == *line))
+            .collect::<Vec<_>>()
+            .join("\n")
     };
     assert!(
         ours == theirs,
@@ -75,9 +80,11 @@ async fn unpacked_tree_matches_umoci() -> Result<()> {
             && ours.contains("./climbed")
             && !fixture.dir().join("escaped").exists()
     );
-    let inodes =
-        run_in_image(&fixture, "ls /t/device 2> /dev/null; stat -c %i /t/original /t/second | uniq | wc -l")
-            .await?;
+    let inodes = run_in_image(
+        &fixture,
+        "ls /t/device 2> /dev/null; stat -c %i /t/original /t/second | uniq | wc -l",
+    )
+    .await?;
     assert_eq!(inodes, "1\n");
     Ok(())
 }
@@ -99,8 +106,12 @@ async fn releases_share_layers_and_unused_ones_are_removed() -> Result<()> {
     assert_eq!(inodes.len(), 1);
     let count = |folder: &str| fs::read_dir(state.join(folder)).map_or(0, Iterator::count);
     let counts = || ["images/web/releases", "images/web/layers"].map(count);
-    // `keep_releases` is 2, and the last garbage collection also kept the rollback target of that time.
-    poll_until("three releases and four layers remain", async || (counts() == [3, 4]).then_some(())).await?;
+    // `keep_releases` is 2, and the last garbage collection also kept the rollback target of that
+    // time.
+    poll_until("three releases and four layers remain", async || {
+        (counts() == [3, 4]).then_some(())
+    })
+    .await?;
 
     // An unpacked release that is lost is unpacked again.
     run_ok(&fixture, &[0], "stop web --reason test --yes --wait").await?;

@@ -36,9 +36,14 @@ impl Browser {
         let home = tempfile::tempdir()?;
         let log = home.path().join("driver.log");
         let mut command = Command::new("chromedriver");
-        command.arg("--port=0").env("HOME", home.path()).env("TMPDIR", home.path()).process_group(0);
+        command
+            .arg("--port=0")
+            .env("HOME", home.path())
+            .env("TMPDIR", home.path())
+            .process_group(0);
         command.stdout(fs::File::create(&log)?).stderr(Stdio::null());
-        let driver = command.spawn().context("run chromedriver: install chromium and chromium-driver")?;
+        let driver =
+            command.spawn().context("run chromedriver: install chromium and chromium-driver")?;
         let mut browser = Self { driver, session: String::new(), home };
         browser.session = poll_until("chromedriver listens", async || {
             let log = fs::read_to_string(&log).ok()?;
@@ -46,17 +51,19 @@ impl Browser {
             Some(format!("http://127.0.0.1:{port}/session"))
         })
         .await?;
-        let capabilities =
-            json!({ "goog:chromeOptions": { "args": FLAGS }, "goog:loggingPrefs": { "browser": "SEVERE" } });
-        let session = browser.call("", json!({ "capabilities": { "alwaysMatch": capabilities } })).await?;
-        browser.session += &format!("/{}", session["sessionId"].as_str().context("missing session id")?);
+        let capabilities = json!({ "goog:chromeOptions": { "args": FLAGS }, "goog:loggingPrefs": { "browser": "SEVERE" } });
+        let session =
+            browser.call("", json!({ "capabilities": { "alwaysMatch": capabilities } })).await?;
+        browser.session +=
+            &format!("/{}", session["sessionId"].as_str().context("missing session id")?);
         browser.visit(url).await?;
         Ok(browser)
     }
 
     async fn call(&self, path: &str, body: Value) -> Result<Value> {
-        let request = httpclient::Request::new(httpclient::Method::POST, &format!("{}{path}", self.session))
-            .body(body.to_string());
+        let request =
+            httpclient::Request::new(httpclient::Method::POST, &format!("{}{path}", self.session))
+                .body(body.to_string());
         let limits = httpclient::Limits { total: Some(WAIT_TIMEOUT * 2), ..Default::default() };
         let mut response = httpclient::Client::new().direct().send(request, limits).await?;
         let mut answer: Value = serde_json::from_slice(&response.bytes().await?)?;
@@ -81,10 +88,14 @@ impl Browser {
     }
 
     pub(crate) async fn wait_until(&self, condition: &str) -> Result<()> {
-        let result =
-            poll_until(condition, async || self.eval(condition).await.ok().filter(|it| *it == true)).await;
+        let result = poll_until(condition, async || {
+            self.eval(condition).await.ok().filter(|it| *it == true)
+        })
+        .await;
         let text = self.eval("document.body.innerText").await?;
-        result.map(drop).with_context(|| format!("the page shows: {}", text.as_str().unwrap_or_default()))
+        result
+            .map(drop)
+            .with_context(|| format!("the page shows: {}", text.as_str().unwrap_or_default()))
     }
 
     /// Waits until an element is visible and has the text.
@@ -99,25 +110,33 @@ impl Browser {
         let strokes = keys
             .iter()
             .flat_map(|key| ["keyDown", "keyUp"].map(|kind| json!({ "type": kind, "value": key })));
-        let keyboard = json!({ "type": "key", "id": "keyboard", "actions": strokes.collect::<Vec<_>>() });
+        let keyboard =
+            json!({ "type": "key", "id": "keyboard", "actions": strokes.collect::<Vec<_>>() });
         self.call("/actions", json!({ "actions": [keyboard] })).await.map(drop)
     }
 
     pub(crate) async fn clipboard(&self) -> Result<String> {
-        self.call("/permissions", json!({ "descriptor": { "name": "clipboard-read" }, "state": "granted" }))
-            .await?;
+        self.call(
+            "/permissions",
+            json!({ "descriptor": { "name": "clipboard-read" }, "state": "granted" }),
+        )
+        .await?;
         Ok(serde_json::from_value(self.eval("navigator.clipboard.readText()").await?)?)
     }
 
-    /// Checks for script errors and CSP violations, and that the page fits at phone width and in both themes.
-    /// Saves screenshots if `UI_SCREENSHOTS` names a directory.
+    /// Checks for script errors and CSP violations, and that the page fits at phone width and in
+    /// both themes. Saves screenshots if `UI_SCREENSHOTS` names a directory.
     pub(crate) async fn assert_renders(&self, name: &str) -> Result<()> {
         let log = self.call("/se/log", json!({ "type": "browser" })).await?;
-        ensure!(log.as_array().context("missing log")?.iter().all(|it| it["source"] == "network"), "{log}");
+        ensure!(
+            log.as_array().context("missing log")?.iter().all(|it| it["source"] == "network"),
+            "{log}"
+        );
         for (variant, width, theme) in
             [("phone", 375, "light"), ("dark", 1200, "dark"), ("light", 1200, "light")]
         {
-            let screen = json!({ "width": width, "height": 700, "deviceScaleFactor": 1, "mobile": false });
+            let screen =
+                json!({ "width": width, "height": 700, "deviceScaleFactor": 1, "mobile": false });
             self.devtools("Emulation.setDeviceMetricsOverride", screen).await?;
             let media = json!({ "features": [{ "name": "prefers-color-scheme", "value": theme }] });
             self.devtools("Emulation.setEmulatedMedia", media).await?;
@@ -133,14 +152,21 @@ impl Browser {
         Ok(())
     }
 
-    /// Saves a screenshot to `file`. Also saves the page's HTML next to it, which helps when editing the stylesheet.
+    /// Saves a screenshot to `file`. Also saves the page's HTML next to it, which helps when
+    /// editing the stylesheet.
     async fn save(&self, file: &Path, width: u32) -> Result<()> {
         let height = self.eval("$('html').scrollHeight").await?;
         let clip = json!({ "x": 0, "y": 0, "width": width, "height": height, "scale": 1 });
         let picture = self
-            .devtools("Page.captureScreenshot", json!({ "clip": clip, "captureBeyondViewport": true }))
+            .devtools(
+                "Page.captureScreenshot",
+                json!({ "clip": clip, "captureBeyondViewport": true }),
+            )
             .await?;
-        fs::write(file, BASE64_STANDARD.decode(picture["data"].as_str().context("missing screenshot")?)?)?;
+        fs::write(
+            file,
+            BASE64_STANDARD.decode(picture["data"].as_str().context("missing screenshot")?)?,
+        )?;
         let html = self.eval("'<!DOCTYPE html>' + $('html').outerHTML").await?;
         Ok(fs::write(file.with_extension("html"), html.as_str().context("missing HTML")?)?)
     }

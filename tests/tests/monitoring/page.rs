@@ -38,8 +38,11 @@ async fn run_pasted(fixture: &TestFleet, command: &str) -> Result<()> {
 }
 
 fn signal_ui_server(page: &Page, signal: Signal) -> Result<()> {
-    let pid =
-        page.process.id().and_then(|id| Pid::from_raw(id.cast_signed())).context("invalid process id")?;
+    let pid = page
+        .process
+        .id()
+        .and_then(|id| Pid::from_raw(id.cast_signed()))
+        .context("invalid process id")?;
     Ok(kill_process(pid, signal)?)
 }
 
@@ -52,18 +55,27 @@ async fn page_supports_keyboard_and_shows_rollout_progress() -> Result<()> {
     browser.press(&[TAB, TAB, ENTER]).await?;
     browser.wait_for_text("h1", "web is healthy").await?;
 
-    let release =
-        fixture.release(&Recipe { start_ms: 1_500, migrate_ms: 1_500, ..Recipe::good("second") })?;
+    let release = fixture.release(&Recipe {
+        start_ms: 1_500,
+        migrate_ms: 1_500,
+        ..Recipe::good("second")
+    })?;
     let file = fixture.dir().join("policy.toml");
     fs::write(&file, "max_unavailable = 2\nsoak = '3s'")?;
-    tests::run_ok(&fixture, &[0], &format!("push {release} web --by engineer --policy {}", file.display()))
-        .await?;
+    tests::run_ok(
+        &fixture,
+        &[0],
+        &format!("push {release} web --by engineer --policy {}", file.display()),
+    )
+    .await?;
     browser.wait_for_text("h1", "web is being updated").await?;
     browser.wait_for_text("#waits", "No action needed").await?;
     browser.wait_until("3 < $$('.bar.probing').length").await?;
     browser.assert_renders("rolling").await?;
     browser.wait_for_text("#history tbody tr:first-child", "Completed").await?;
-    browser.wait_until("$$('.bar.soaking').length == 5 && $$('.bar.migrating').length == 1").await?;
+    browser
+        .wait_until("$$('.bar.soaking').length == 5 && $$('.bar.migrating').length == 1")
+        .await?;
     browser.assert_renders("completed").await
 }
 
@@ -82,7 +94,8 @@ async fn first_push_shows_reason_backup_and_step_colours() -> Result<()> {
     let release = fixture.release(&Recipe { migrate_ms: 1_000, ..Recipe::good("first") })?;
     fs::write(format!("{release}/deployinator.toml"), "[schema]\ngeneration = 2\ntolerates = 1\n")?;
     let reason = "Add the orders table, for the new checkout";
-    let pushed = fixture.fleet.cli().args(["push", &release, "web", "--reason", reason]).output()?;
+    let pushed =
+        fixture.fleet.cli().args(["push", &release, "web", "--reason", reason]).output()?;
     assert!(pushed.status.success(), "{pushed:?}");
     browser.wait_for_text("#history", "Completed").await?;
     browser.wait_for_text("#history .wide", reason).await?;
@@ -150,7 +163,8 @@ async fn lost_majority_and_disconnection_are_shown() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deployer_of_another_service_can_view_a_crash_loop() -> Result<()> {
-    let mut fixture = TestFleet::headless(3, "[people.bob]\nrole = 'deployer'\nservices = ['api']\n")?;
+    let mut fixture =
+        TestFleet::headless(3, "[people.bob]\nrole = 'deployer'\nservices = ['api']\n")?;
     fixture.fleet.start_all()?;
     fixture.fleet.wait_until_formed().await?;
     let broken = fixture.dir().join("broken");
@@ -158,13 +172,17 @@ async fn deployer_of_another_service_can_view_a_crash_loop() -> Result<()> {
     let prelude = format!("if [ -e '{}' ]; then echo 'disk is full'; exit 3; fi", broken.display());
     fixture.serve(&Recipe { prelude, ..Recipe::good("first") }).await?;
     demo::trust::person("bob", &bob)?;
-    let page = Page::start(fixture.fleet.cli(), &["--no-open", "--tls", &bob.to_string_lossy()]).await?;
+    let page =
+        Page::start(fixture.fleet.cli(), &["--no-open", "--tls", &bob.to_string_lossy()]).await?;
     let browser = Browser::open(&format!("{}services/web", page.url)).await?;
     browser.wait_for_text("footer", "bob, deployer of api").await?;
 
     fs::write(broken, "")?;
     for pid in fixture.pids().await?.into_values() {
-        kill_process(Pid::from_raw(pid.cast_signed()).context("invalid process id")?, Signal::KILL)?;
+        kill_process(
+            Pid::from_raw(pid.cast_signed()).context("invalid process id")?,
+            Signal::KILL,
+        )?;
     }
     browser.wait_for_text("h1", "web is down").await?;
     browser.wait_for_text("#attention-web", "You can only view web").await?;
@@ -183,15 +201,23 @@ async fn browser_gets_a_private_file_instead_of_the_token() -> Result<()> {
     let mut cli = fixture.fleet.cli();
     cli.env("BROWSER", &opener).env("TMPDIR", fixture.dir());
     let mut page = Page::start(cli, &[]).await?;
-    let arguments =
-        async || fs::read_to_string(opener.with_extension("arguments")).ok().filter(|it| !it.is_empty());
+    let arguments = async || {
+        fs::read_to_string(opener.with_extension("arguments")).ok().filter(|it| !it.is_empty())
+    };
     let file = poll_until("the browser is started", arguments).await?;
     assert_eq!(fs::metadata(&file)?.permissions().mode() & 0o777, 0o600);
     let browser = Browser::open(&format!("file://{file}")).await?;
     browser.wait_for_text("#services", "web").await?;
 
     let port = page.url.parse::<hyper::Uri>()?.port_u16().context("missing port")?;
-    tests::expect_exit(&fixture, &[], 0, &format!("ui --port {port}"), (64, "choose another --port")).await?;
+    tests::expect_exit(
+        &fixture,
+        &[],
+        0,
+        &format!("ui --port {port}"),
+        (64, "choose another --port"),
+    )
+    .await?;
     // Simulate another program on the same port: the page's script sees a different instance id.
     browser.eval("$('html').dataset.instance = 'other'").await?;
     browser.wait_for_text("#disconnected", "out of date").await?;

@@ -10,7 +10,8 @@ use demo::{
 use localbalancer::{GroupOptions, TargetState};
 use rustix::process::{Pid, Signal};
 use tests::{
-    AgentCommand, THINK_TIME, TestFleet, expect_exit, http, poll_until, run_ok, signal, wait_for_output,
+    AgentCommand, THINK_TIME, TestFleet, expect_exit, http, poll_until, run_ok, signal,
+    wait_for_output,
 };
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -24,13 +25,15 @@ const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/elixir");
 /// Builds and signs a release, and returns its store path.
 fn build(nix: &TestNix, version: &str, options: &[&str]) -> String {
     let expression = format!("{FIXTURES}/shop.nix");
-    let arguments = [&[expression.as_str(), "--no-out-link", "--argstr", "version", version], options];
+    let arguments =
+        [&[expression.as_str(), "--no-out-link", "--argstr", "version", version], options];
     let path = nix.run("nix-build", &arguments.concat());
     nix.sign(&path, "cache-1");
     path
 }
 
-/// One host with a worker, and two blue-green instances of `web`. The release sets the commands and the probe.
+/// One host with a worker, and two blue-green instances of `web`. The release sets the commands and
+/// the probe.
 async fn start_host(nix: &TestNix) -> Result<TestFleet> {
     let user = if rustix::process::geteuid().is_root() { "user = 'nobody'\n" } else { "" };
     let services = format!("instances = 2\nbeside = {BESIDE_PORT}\n{user}[service.worker]\n{user}");
@@ -49,7 +52,8 @@ async fn start_host(nix: &TestNix) -> Result<TestFleet> {
     config.replace("DEMO_BIND", "BIND")?;
     fixture.fleet.start_all()?;
     fixture.fleet.wait_until_formed().await?;
-    wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL)).await?;
+    wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL))
+        .await?;
     wait_for_output(&fixture, "status", "worker").await?;
 
     let policy = fixture.dir().join("policy.toml");
@@ -57,7 +61,8 @@ async fn start_host(nix: &TestNix) -> Result<TestFleet> {
     let secrets = fixture.dir().join("secrets.env");
     fs::write(&secrets, "SECRET_KEY_BASE=made-up-for-this-test\n")?;
     for service in ["web", "worker"] {
-        run_ok(&fixture, &[0], &format!("policy set {} --service {service}", policy.display())).await?;
+        run_ok(&fixture, &[0], &format!("policy set {} --service {service}", policy.display()))
+            .await?;
     }
     run_ok(&fixture, &[0], &format!("secrets import {} --service web", secrets.display())).await?;
     Ok(fixture)
@@ -73,16 +78,19 @@ async fn rpc(fixture: &TestFleet, service: &str, expression: &str) -> Result<Str
 fn listen_addresses(pid: &str) -> Result<Vec<SocketAddr>> {
     let sockets = String::from_utf8(Command::new("ss").args(["-Hltnp"]).output()?.stdout)?;
     let own = sockets.lines().filter(|line| line.contains(&format!("pid={pid},")));
-    own.map(|line| Ok(line.split_whitespace().nth(3).context("missing address")?.parse()?)).collect()
+    own.map(|line| Ok(line.split_whitespace().nth(3).context("missing address")?.parse()?))
+        .collect()
 }
 
 async fn assert_finishes_request_after_sigterm(fixture: &TestFleet) -> Result<()> {
     let port = rpc(fixture, "web", "Application.get_env(:shop,:port)").await?.parse()?;
     let address = SocketAddr::new(fixture.fleet.agents[0].address.ip(), port);
-    let pid = Pid::from_raw(rpc(fixture, "web", "System.pid()").await?.parse()?).context("missing pid")?;
+    let pid = Pid::from_raw(rpc(fixture, "web", "System.pid()").await?.parse()?)
+        .context("missing pid")?;
     let mut in_flight = TcpStream::connect(address).await?;
     in_flight.write_all(b"POST / HTTP/1.1\r\ncontent-length: 2\r\n\r\na").await?;
-    // Connections are accepted in order, so a response to this request proves that `in_flight` has been accepted.
+    // Connections are accepted in order, so a response to this request proves that `in_flight` has
+    // been accepted.
     http(address, "GET /").await?;
     signal(pid, Signal::TERM)?;
     poll_until("the port is closed", async || TcpStream::connect(address).await.err()).await?;
@@ -115,18 +123,26 @@ async fn elixir_example_fails_no_request() -> Result<()> {
     };
     let load = Load::start_for_test(options);
     let pushed = run_ok(&fixture, &[0], &format!("push {good} --wait")).await?;
-    // The test host's configuration overrides the release's port, which causes the only expected warning.
-    let is_expected = |line: &str| line.contains("h1 overrides the release's settings of web: port.");
+    // The test host's configuration overrides the release's port, which causes the only expected
+    // warning.
+    let is_expected =
+        |line: &str| line.contains("h1 overrides the release's settings of web: port.");
     assert!(pushed.lines().filter(|line| line.contains("warning")).all(is_expected), "{pushed}");
-    let serving = balancer.targets(SERVICE).into_iter().filter(|it| it.state == TargetState::InService);
+    let serving =
+        balancer.targets(SERVICE).into_iter().filter(|it| it.state == TargetState::InService);
     assert_eq!(serving.filter(|it| it.address.port() >= BESIDE_PORT).count(), 2);
-    assert_eq!(run_ok(&fixture, &[0], "run --service web -- cat tmp/migrated").await?.trim(), "1.0.1");
+    assert_eq!(
+        run_ok(&fixture, &[0], "run --service web -- cat tmp/migrated").await?.trim(),
+        "1.0.1"
+    );
 
-    // During a blue-green restart, the same release runs on both ports, and both copies share its writable folder.
+    // During a blue-green restart, the same release runs on both ports, and both copies share its
+    // writable folder.
     run_ok(&fixture, &[0], "restart --service web --wait").await?;
     let port = SERVICE_PORT.to_string();
-    let is_new =
-        async || rpc(&fixture, "web", "System.get_env(\"PORT\")").await.ok().filter(|it| *it == port);
+    let is_new = async || {
+        rpc(&fixture, "web", "System.get_env(\"PORT\")").await.ok().filter(|it| *it == port)
+    };
     poll_until("rpc reaches the new process", is_new).await?;
 
     expect_exit(&fixture, &[], 0, &format!("push {broken} --wait"), (1, "503")).await?;
@@ -138,7 +154,11 @@ async fn elixir_example_fails_no_request() -> Result<()> {
         assert_eq!(rpc(&fixture, service, "Application.get_env(:shop,:role)").await?, service);
         assert_eq!(rpc(&fixture, service, "Shop.version()").await?, "1.0.1");
         assert_eq!(rpc(&fixture, service, ":file.native_name_encoding()").await?, "utf8");
-        assert_eq!(rpc(&fixture, service, "Node.get_cookie()").await?.len(), 48, "the cookie is not random");
+        assert_eq!(
+            rpc(&fixture, service, "Node.get_cookie()").await?.len(),
+            48,
+            "the cookie is not random"
+        );
         let addresses = listen_addresses(&rpc(&fixture, service, "System.pid()").await?)?;
         assert!(
             addresses.len() == sockets && addresses.iter().all(|it| it.ip().is_loopback()),
@@ -153,6 +173,10 @@ async fn elixir_example_fails_no_request() -> Result<()> {
 fn example_passes_its_format_and_type_checks() -> Result<()> {
     let scratch = tempfile::tempdir()?;
     let output = Command::new(format!("{FIXTURES}/check.sh")).arg(scratch.path()).output()?;
-    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&[output.stdout, output.stderr].concat()));
+    ensure!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat())
+    );
     Ok(())
 }

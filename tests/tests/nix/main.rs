@@ -1,4 +1,5 @@
-//! Nix store paths as releases, with real agents and Nix. Run `cargo xtask setup nix`, then `cargo xtask nix`.
+//! Nix store paths as releases, with real agents and Nix. Run `cargo xtask setup nix`, then `cargo
+//! xtask nix`.
 
 #[path = "../../../crates/adapters/nixstore/tests/real/caches.rs"]
 #[allow(dead_code)]
@@ -18,8 +19,8 @@ use demo::{fleet::Programs, reaper};
 use test_nix::{Recipe, TestNix};
 use tests::{TestFleet, WAIT_TIMEOUT, exit_code_of, next_step_of, policy, web, with_own_mounts};
 
-/// On drop, kills the processes that run from this Nix store, which the fleet fixture does not know about.
-/// Create it before the fixture, so that agents and keepers are stopped first.
+/// On drop, kills the processes that run from this Nix store, which the fleet fixture does not know
+/// about. Create it before the fixture, so that agents and keepers are stopped first.
 struct NixGuard(TestNix);
 
 impl Deref for NixGuard {
@@ -140,12 +141,18 @@ async fn push_accepts_result_links_and_build_json() -> Result<()> {
 async fn unfetchable_source_is_rejected_at_push() -> Result<()> {
     let nix = NixGuard(TestNix::new());
     let fixture = start_fleet(&nix, 1).await?;
-    let missing_path = format!("{}/00000000000000000000000000000000-none", nix.store_dir().display());
+    let missing_path =
+        format!("{}/00000000000000000000000000000000-none", nix.store_dir().display());
     for (source, expected, next) in [
         ("/srv/web", "is not a store path", "./result"),
-        (missing_path.as_str(), "is not in any cache that this host uses (file:///", "nix copy --to"),
+        (
+            missing_path.as_str(),
+            "is not in any cache that this host uses (file:///",
+            "nix copy --to",
+        ),
     ] {
-        let refused = fixture.push_at(0, source, None).await?.expect_err("the push should be refused");
+        let refused =
+            fixture.push_at(0, source, None).await?.expect_err("the push should be refused");
         assert_eq!(exit_code_of(&refused), Some(5), "{refused:?}");
         assert!(refused.message().contains(expected), "{refused:?}");
         assert!(next_step_of(&refused).is_some_and(|text| text.contains(next)), "{refused:?}");
@@ -162,17 +169,21 @@ async fn status_shows_staging_progress() -> Result<()> {
     let path = nix.build_into_cache(&Recipe { pad: 16, ..recipe(&nix.path("runs"))? });
     let push = fixture.push(&path, policy()).await?;
     let release = push.release.clone().context("missing release")?.id;
-    let progress =
-        |status: &v1::StatusResponse| web(status).and_then(|web| web.hosts.first()?.staging.clone());
-    let has_begun =
-        |status: &v1::StatusResponse| progress(status).is_some_and(|staging| staging.bytes_done > 0);
-    let first = fixture.fleet.wait_for("the host reports progress", WAIT_TIMEOUT, has_begun).await?;
+    let progress = |status: &v1::StatusResponse| {
+        web(status).and_then(|web| web.hosts.first()?.staging.clone())
+    };
+    let has_begun = |status: &v1::StatusResponse| {
+        progress(status).is_some_and(|staging| staging.bytes_done > 0)
+    };
+    let first =
+        fixture.fleet.wait_for("the host reports progress", WAIT_TIMEOUT, has_begun).await?;
     let first = progress(&first).context("missing staging progress")?;
     ensure!(first.release == release && first.paths == 1 && first.bytes >= 16 << 20, "{first:?}");
     let has_advanced = |status: &v1::StatusResponse| {
         progress(status).is_some_and(|staging| staging.bytes_done > first.bytes_done)
     };
-    let later_status = fixture.fleet.wait_for("staging advances", WAIT_TIMEOUT, has_advanced).await?;
+    let later_status =
+        fixture.fleet.wait_for("staging advances", WAIT_TIMEOUT, has_advanced).await?;
     let text = tokio::process::Command::from(fixture.fleet.cli()).arg("status").output().await?;
     let text = String::from_utf8_lossy(&text.stdout).into_owned();
     ensure!(text.contains("staging 0 of 1 paths, "), "{text}\n{later_status:?}");
@@ -198,7 +209,8 @@ async fn full_disk_holds_staging_until_space_is_freed() -> Result<()> {
         let nix = NixGuard(TestNix::new());
         let disk = nix.path("nix");
         let mut mount = std::process::Command::new("mount");
-        let mounted = mount.args(["-t", "tmpfs", "-o", "size=200m", "tmpfs"]).arg(&disk).status()?;
+        let mounted =
+            mount.args(["-t", "tmpfs", "-o", "size=200m", "tmpfs"]).arg(&disk).status()?;
         ensure!(mounted.success(), "mount exited with {mounted}");
         fs::create_dir_all(nix.store_dir())?;
         let folder = nix.path("cache");
@@ -220,7 +232,10 @@ async fn full_disk_holds_staging_until_space_is_freed() -> Result<()> {
         };
         let reports_full_disk =
             |status: &v1::StatusResponse| reports(status, "ran out of space during the fetch");
-        fixture.fleet.wait_for("the host reports a full disk", WAIT_TIMEOUT, reports_full_disk).await?;
+        fixture
+            .fleet
+            .wait_for("the host reports a full disk", WAIT_TIMEOUT, reports_full_disk)
+            .await?;
         let reports_needed_space = |status: &v1::StatusResponse| reports(status, "of free space");
         fixture
             .fleet
@@ -238,8 +253,12 @@ async fn full_disk_holds_staging_until_space_is_freed() -> Result<()> {
 async fn store_paths_share_their_assets() -> Result<()> {
     let nix = NixGuard(TestNix::new());
     let fixture = start_fleet(&nix, 1).await?;
-    tests::wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL))
-        .await?;
+    tests::wait_for_output(
+        &fixture,
+        "cluster show",
+        &format!("level {}", model::fleet::SUPPORTED_LEVEL),
+    )
+    .await?;
     let mut folders = Vec::new();
     for name in ["one", "two"] {
         let script = format!(
@@ -260,11 +279,15 @@ async fn store_paths_share_their_assets() -> Result<()> {
 async fn job_runs_from_store_path() -> Result<()> {
     let nix = NixGuard(TestNix::new());
     let fixture = start_fleet(&nix, 1).await?;
-    tests::wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL))
-        .await?;
-    let manifest =
-        "version = 1\n[service.web]\n[job.report]\ncommand = [\"cat\", \"text\"]\nschedule = \"0 0 29 2 *\"";
-    let script = format!("echo from the store > $out/text; echo '{manifest}' > $out/deployinator.toml");
+    tests::wait_for_output(
+        &fixture,
+        "cluster show",
+        &format!("level {}", model::fleet::SUPPORTED_LEVEL),
+    )
+    .await?;
+    let manifest = "version = 1\n[service.web]\n[job.report]\ncommand = [\"cat\", \"text\"]\nschedule = \"0 0 29 2 *\"";
+    let script =
+        format!("echo from the store > $out/text; echo '{manifest}' > $out/deployinator.toml");
     let path = nix.build_into_cache(&Recipe { script, ..recipe(&nix.path("runs"))? });
     let push = fixture.push(&path, policy()).await?;
     assert_eq!(fixture.watch(&push).wait_for_end().await?.exit_code, 0);

@@ -1,5 +1,5 @@
-//! Evaluates and builds the NixOS modules with real Nix. `nixos/tests` has fakes of nixpkgs' library, packages and
-//! options. If `NIXPKGS_LIB` is set, the tests also use the real library.
+//! Evaluates and builds the NixOS modules with real Nix. `nixos/tests` has fakes of nixpkgs'
+//! library, packages and options. If `NIXPKGS_LIB` is set, the tests also use the real library.
 
 mod builder;
 mod settings;
@@ -19,7 +19,8 @@ use crate::test_nix::{TestNix, path_str};
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 const CONFIG_ATTR: &str = "environment.etc.\"deployinator/10-nixos.toml\".source";
 
-/// A host's module. `settings` goes into `services.deployinator.settings`, and `extra` at the top level.
+/// A host's module. `settings` goes into `services.deployinator.settings`, and `extra` at the top
+/// level.
 fn host(settings: &str, extra: &str) -> String {
     format!(
         r#"{{
@@ -53,7 +54,10 @@ impl NixosFixture {
         let nix = TestNix::new();
         let agent = Programs::find()?.agent;
         fs::create_dir(nix.path("programs"))?;
-        std::os::unix::fs::symlink(agent.parent().context("missing folder")?, nix.path("programs/bin"))?;
+        std::os::unix::fs::symlink(
+            agent.parent().context("missing folder")?,
+            nix.path("programs/bin"),
+        )?;
         let units = nix.path("programs/lib/systemd/system");
         fs::create_dir_all(&units)?;
         tests::copy_system_units(Path::new(&units))?;
@@ -67,7 +71,14 @@ impl NixosFixture {
     }
 
     /// Runs a Nix command on a file in `nixos/tests`.
-    fn run_on(&self, file: &str, program: &str, library: &str, module: &str, extra_args: &[&str]) -> Output {
+    fn run_on(
+        &self,
+        file: &str,
+        program: &str,
+        library: &str,
+        module: &str,
+        extra_args: &[&str],
+    ) -> Output {
         let host = format!("{ROOT}/nixos/tests/{file}");
         let library = format!("import {library}");
         let programs = self.nix.path("programs");
@@ -83,8 +94,12 @@ impl NixosFixture {
         let mut found = None;
         for library in &self.libraries {
             let args = ["--eval", "--strict", "--json", "--read-write-mode", "-A", attribute];
-            let value =
-                serde_json::from_str(&stdout_of(self.run("nix-instantiate", library, module, &args))?)?;
+            let value = serde_json::from_str(&stdout_of(self.run(
+                "nix-instantiate",
+                library,
+                module,
+                &args,
+            ))?)?;
             ensure!(
                 found.is_none() || found.as_ref() == Some(&value),
                 "{library}: {value:#} is not {found:#?}"
@@ -103,14 +118,17 @@ impl NixosFixture {
 
     /// Builds the whole fake system.
     fn system(&self, module: &str) -> Result<String> {
-        let built = self.run_on("system.nix", "nix-build", &self.libraries[0], module, &["--no-out-link"]);
+        let built =
+            self.run_on("system.nix", "nix-build", &self.libraries[0], module, &["--no-out-link"]);
         Ok(stdout_of(built)?.trim().to_owned())
     }
 
-    /// Checks that the configuration file fails to build with every library, and that the error has all of `expected`.
+    /// Checks that the configuration file fails to build with every library, and that the error has
+    /// all of `expected`.
     fn assert_refused(&self, module: &str, expected: &[&str]) -> Result<()> {
         for library in &self.libraries {
-            let output = self.run("nix-build", library, module, &["--no-out-link", "-A", CONFIG_ATTR]);
+            let output =
+                self.run("nix-build", library, module, &["--no-out-link", "-A", CONFIG_ATTR]);
             let stderr = String::from_utf8_lossy(&output.stderr);
             ensure!(!output.status.success(), "{library} accepted {module}");
             for needle in expected {
@@ -157,7 +175,11 @@ fn module_writes_valid_config_and_uses_packaged_units() -> Result<()> {
     let names: Vec<_> =
         path.iter().filter_map(|package| package.as_str()?.rsplit(['-', '/']).next()).collect();
     assert_eq!(names, ["programs", "nix", "openssh", "nftables"]);
-    assert_eq!(agent["restartTriggers"], json!([file]), "a configuration change should restart the agent");
+    assert_eq!(
+        agent["restartTriggers"],
+        json!([file]),
+        "a configuration change should restart the agent"
+    );
     assert_eq!(agent["stopIfChanged"], false);
     let services_unit = &units["deployinator-services"];
     assert_eq!(
@@ -165,7 +187,11 @@ fn module_writes_valid_config_and_uses_packaged_units() -> Result<()> {
         (&json!(false), &json!(false))
     );
     for unit in [agent, services_unit] {
-        assert_eq!(unit["serviceConfig"], json!({}), "service settings belong in packaging/systemd");
+        assert_eq!(
+            unit["serviceConfig"],
+            json!({}),
+            "service settings belong in packaging/systemd"
+        );
     }
     Ok(())
 }
@@ -185,7 +211,8 @@ fn extra_packages_reach_the_agent_and_the_services() -> Result<()> {
 #[test]
 fn terraform_example_has_aws_support_and_accounts() -> Result<()> {
     let mut fixture = NixosFixture::new()?;
-    // Use only the fake nixpkgs library. It lists the package's sources, whereas the real one would copy them.
+    // Use only the fake nixpkgs library. It lists the package's sources, whereas the real one would
+    // copy them.
     fixture.libraries.truncate(1);
     fs::create_dir(fixture.nix.path("virtualisation"))?;
     fs::write(fixture.nix.path("virtualisation/amazon-image.nix"), "{ }")?;
@@ -193,10 +220,12 @@ fn terraform_example_has_aws_support_and_accounts() -> Result<()> {
         r#"{{ pkgs, ... }}: import {ROOT}/terraform/examples/nixos/system/configuration.nix {{ inherit pkgs; modulesPath = "{}"; }}"#,
         path_str(&fixture.nix.path(""))
     );
-    // In the fake nixpkgs, a package's attribute `made` has the arguments that it passes to `buildRustPackage`.
+    // In the fake nixpkgs, a package's attribute `made` has the arguments that it passes to
+    // `buildRustPackage`.
     let features = fixture.eval(&module, "services.deployinator.package.made.buildFeatures")?;
     assert_eq!(features, json!(["agent/aws", "cli/aws"]));
-    let accounts = fs::read_to_string(format!("{}/etc/sysusers.d/nixos.conf", fixture.system(&module)?))?;
+    let accounts =
+        fs::read_to_string(format!("{}/etc/sysusers.d/nixos.conf", fixture.system(&module)?))?;
     assert_eq!(accounts, "u web\nu worker\n");
     Ok(())
 }
@@ -204,7 +233,8 @@ fn terraform_example_has_aws_support_and_accounts() -> Result<()> {
 #[test]
 fn package_installs_units_and_its_sources_exist() -> Result<()> {
     let mut fixture = NixosFixture::new()?;
-    // Use only the fake nixpkgs library. It lists the package's sources, whereas the real one would copy them.
+    // Use only the fake nixpkgs library. It lists the package's sources, whereas the real one would
+    // copy them.
     fixture.libraries.truncate(1);
     let package = fixture.eval(&host(WEB, ""), "services.deployinator.package.made")?;
     let out = fixture.nix.path("out");
@@ -233,7 +263,12 @@ fn package_installs_units_and_its_sources_exist() -> Result<()> {
 }
 
 /// Runs `deployinatord check` on a host's configuration, with and without an additional file.
-fn check_config(fixture: &NixosFixture, module: &str, name: &str, contents: &str) -> Result<[Output; 2]> {
+fn check_config(
+    fixture: &NixosFixture,
+    module: &str,
+    name: &str,
+    contents: &str,
+) -> Result<[Output; 2]> {
     let folder = fixture.nix.path("etc/deployinator");
     fs::create_dir_all(&folder)?;
     fs::copy(
@@ -241,7 +276,8 @@ fn check_config(fixture: &NixosFixture, module: &str, name: &str, contents: &str
         folder.join("10-nixos.toml"),
     )?;
     let agent = Programs::find()?.agent;
-    let check = || std::process::Command::new(&agent).args(["check", "--config"]).arg(&folder).output();
+    let check =
+        || std::process::Command::new(&agent).args(["check", "--config"]).arg(&folder).output();
     let without_file = check()?;
     fs::write(folder.join(name), contents)?;
     Ok([check()?, without_file])
@@ -250,13 +286,19 @@ fn check_config(fixture: &NixosFixture, module: &str, name: &str, contents: &str
 #[test]
 fn agent_unit_waits_for_required_files() -> Result<()> {
     let fixture = NixosFixture::new()?;
-    let module = host("service.web = { };", "services.deployinator.requiredFiles = [ \"20-fleet.toml\" ];");
+    let module =
+        host("service.web = { };", "services.deployinator.requiredFiles = [ \"20-fleet.toml\" ];");
     let unit = fixture.eval(&module, "systemd.services.deployinatord.unitConfig")?;
     assert_eq!(unit, json!({ "ConditionPathExists": ["/etc/deployinator/20-fleet.toml"] }));
-    let other = "agent.listen = \"127.0.0.1:7100\"\nstore.kind = \"directory\"\nservice.web.port = 8080\n";
+    let other =
+        "agent.listen = \"127.0.0.1:7100\"\nstore.kind = \"directory\"\nservice.web.port = 8080\n";
     let [with_file, without_file] = check_config(&fixture, &module, "20-fleet.toml", other)?;
     stdout_of(with_file)?;
-    assert_eq!(without_file.status.code(), Some(64), "the check should fail without the required file");
+    assert_eq!(
+        without_file.status.code(),
+        Some(64),
+        "the check should fail without the required file"
+    );
     Ok(())
 }
 
@@ -277,11 +319,14 @@ fn hosts_on_ec2_use_tls_by_default_and_need_an_admin() -> Result<()> {
         (r#"ca = "/ca.crt";"#, r#""ca" = "/ca.crt", "tls" = "aws""#),
         (r#"tls = [ "aws" "/tls" ];"#, r#""tls" = ["aws", "/tls"]"#),
     ] {
-        // With `requiredFiles`, the module does not demand an admin, because a required file may declare one.
-        let more =
-            format!("requiredFiles = [ \"20-fleet.toml\" ]; settings.transport = {{ {module_args} }};");
-        let written =
-            fs::read_to_string(fixture.eval(&module(&more), CONFIG_ATTR)?.as_str().context("missing path")?)?;
+        // With `requiredFiles`, the module does not demand an admin, because a required file may
+        // declare one.
+        let more = format!(
+            "requiredFiles = [ \"20-fleet.toml\" ]; settings.transport = {{ {module_args} }};"
+        );
+        let written = fs::read_to_string(
+            fixture.eval(&module(&more), CONFIG_ATTR)?.as_str().context("missing path")?,
+        )?;
         assert!(written.contains(&format!("\"transport\" = {{ {expected} }}")), "{written}");
     }
     Ok(())
@@ -311,7 +356,10 @@ fn vm_test_hosts_have_valid_configuration() -> Result<()> {
 #[test]
 fn vm_test_signs_its_system_pushes() -> Result<()> {
     let test = fs::read_to_string(Path::new(ROOT).join("nixos/test-releases.sh"))?;
-    let push = test.lines().find(|line| line.contains("deployinator system push")).context("missing push")?;
+    let push = test
+        .lines()
+        .find(|line| line.contains("deployinator system push"))
+        .context("missing push")?;
     assert!(push.contains("--nix-key"), "{push}");
     Ok(())
 }
@@ -322,17 +370,22 @@ fn documented_examples_evaluate() -> Result<()> {
     let page = fs::read_to_string(Path::new(ROOT).join("docs/reference/nixos.md"))?;
     let example = |needle: &str| {
         let mut blocks = page.split("```nix\n").skip(1).filter_map(|rest| rest.split("```").next());
-        blocks.find(|block| block.contains(needle)).with_context(|| format!("missing example with {needle}"))
+        blocks
+            .find(|block| block.contains(needle))
+            .with_context(|| format!("missing example with {needle}"))
     };
     let fleet = format!("{{ imports = [ {ROOT}/nixos ({}) ]; }}", example("settings = {")?);
     fixture.build(&fleet, CONFIG_ATTR)?;
-    let flake =
-        format!("deployinator = (import {ROOT}/flake.nix).outputs {{ nixpkgs.lib.genAttrs = _: _: {{ }}; }}");
+    let flake = format!(
+        "deployinator = (import {ROOT}/flake.nix).outputs {{ nixpkgs.lib.genAttrs = _: _: {{ }}; }}"
+    );
     // Terraform opens ports in the security group only, so the host's firewall must not close them.
     fs::create_dir(fixture.nix.path("virtualisation"))?;
     fs::write(fixture.nix.path("virtualisation/amazon-image.nix"), "{ }")?;
-    let module_args = format!("inherit deployinator; modulesPath = \"{}\";", path_str(&fixture.nix.path("")));
-    let for_terraform = format!("let {flake}; in ({}) {{ {module_args} }}", example("amazon-image.nix")?);
+    let module_args =
+        format!("inherit deployinator; modulesPath = \"{}\";", path_str(&fixture.nix.path("")));
+    let for_terraform =
+        format!("let {flake}; in ({}) {{ {module_args} }}", example("amazon-image.nix")?);
     assert_eq!(fixture.eval(&for_terraform, "networking.firewall.enable")?, json!(false));
 
     let example = example("services.deployinator.builder")?;
@@ -347,9 +400,12 @@ fn invalid_settings_fail_the_build_with_advice() -> Result<()> {
     let good = [LISTEN, STORE, WEB].concat();
     let with_settings = |more: &str| host(&[&good, more].concat(), "");
     let extra = |more: &str| host(&good, more);
-    let caches =
-        [LISTEN, WEB, "store = { kind = \"nix\"; substituters = [ \"https://cache.example.com\" ]; };"]
-            .concat();
+    let caches = [
+        LISTEN,
+        WEB,
+        "store = { kind = \"nix\"; substituters = [ \"https://cache.example.com\" ]; };",
+    ]
+    .concat();
     let other_user = "systemd.services.deployinatord.serviceConfig.User = \"web\";";
     for (module, expected) in [
         (
@@ -379,7 +435,10 @@ fn invalid_settings_fail_the_build_with_advice() -> Result<()> {
             ["service.web.port", "8080 is already used by service.api.port"],
         ),
         (with_settings("service.web.prot = 1;"), ["service.web.prot", "unknown key"]),
-        (with_settings("service.api.port = \"8081\";"), ["service.api.port", "must be a whole number"]),
+        (
+            with_settings("service.api.port = \"8081\";"),
+            ["service.api.port", "must be a whole number"],
+        ),
     ] {
         fixture.assert_refused(&module, &expected)?;
     }
@@ -403,7 +462,8 @@ fn flake_offers_the_modules_and_the_packages() -> Result<()> {
           modules = lib.mapAttrs (_: module: builtins.pathExists module) outputs.nixosModules;
         }}"#
     );
-    let found = nix.run("nix-instantiate", &["--eval", "--strict", "--json", "--expr", &expression]);
+    let found =
+        nix.run("nix-instantiate", &["--eval", "--strict", "--json", "--expr", &expression]);
     let packages = json!({ "default": [], "aws": ["agent/aws", "cli/aws"] });
     let expected = json!({
         "features": { "x86_64-linux": packages, "aarch64-linux": packages },

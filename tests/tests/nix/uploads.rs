@@ -5,7 +5,8 @@ use std::{fs, os::unix::fs::PermissionsExt as _, path::Path, process::Command};
 use anyhow::{Context, Result, ensure};
 use demo::fleet::Programs;
 use tests::{
-    AgentCommand, TestFleet, expect_exit, poll_until, query_release, run_ok, wait_for_output, with_own_mounts,
+    AgentCommand, TestFleet, expect_exit, poll_until, query_release, run_ok, wait_for_output,
+    with_own_mounts,
 };
 
 use crate::{
@@ -16,7 +17,8 @@ use crate::{
 const PAGE: &str = include_str!("../../../docs/examples/nix-without-ci.md");
 
 fn block(language: &str) -> Result<&'static str> {
-    let (_, rest) = PAGE.split_once(&format!("```{language}\n")).context("missing start of a block")?;
+    let (_, rest) =
+        PAGE.split_once(&format!("```{language}\n")).context("missing start of a block")?;
     Ok(rest.split_once("```").context("missing end of the block")?.0)
 }
 
@@ -28,8 +30,10 @@ fn start_host(fixture: &mut TestFleet, nix: &TestNix, number: usize) -> Result<(
         .replace("/etc/deployinator/allowed_signers", &signers);
     let (store, service) = settings.split_once("\n\n").context("expected two tables")?;
     let config = AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[number].config);
-    config
-        .replace("[store]\nkind = \"directory\"", &format!("{store}\nstore_dir = {:?}", nix.store_dir()))?;
+    config.replace(
+        "[store]\nkind = \"directory\"",
+        &format!("{store}\nstore_dir = {:?}", nix.store_dir()),
+    )?;
     config.replace("[service.web]", service)?;
     let script = format!("mount -t tmpfs tmpfs {:?} && exec \"$@\"", nix.path("nix"));
     fixture.fleet.agents[number].wrapper =
@@ -91,7 +95,8 @@ async fn git_hook_upload_deploys_after_two_signatures() -> Result<()> {
             served.push(answers[0].clone());
         }
 
-        // Empty the builder's store, so that the new host has to get the releases from the other hosts.
+        // Empty the builder's store, so that the new host has to get the releases from the other
+        // hosts.
         nix.collect_garbage();
         let new_host = fixture.fleet.add()?;
         start_host(&mut fixture, &nix, new_host)?;

@@ -1,5 +1,5 @@
-//! The proxy on a front host (a host that accepts a site's public traffic) dies and returns. HAProxy stands in for
-//! Caddy where health checks must come from the front host's own address.
+//! The proxy on a front host (a host that accepts a site's public traffic) dies and returns.
+//! HAProxy stands in for Caddy where health checks must come from the front host's own address.
 
 use std::fs;
 
@@ -10,7 +10,9 @@ use tests::{TestFleet, poll_until, run_ok, wait_for_output};
 use crate::{
     proxy::{Kind, Proxy},
     receiver::Receiver,
-    site::{CHECK_PORT, PROXY_PORT, Setup, Site, abrupt_exit_recipe, assert_exit_code, proxy_address},
+    site::{
+        CHECK_PORT, PROXY_PORT, Setup, Site, abrupt_exit_recipe, assert_exit_code, proxy_address,
+    },
     traffic::Traffic,
     upstreams,
 };
@@ -22,8 +24,8 @@ const FAST_CHECKS: &str = "interval = '200ms', fall = 1, rise = 1";
 /// The check settings of release 0.4.
 const SLOW_CHECKS: &str = "interval = '2s', fall = 2, rise = 2";
 
-/// Starts a serving fleet whose balancer settings are in the configuration file `file`. The first `fronts` hosts run
-/// a proxy.
+/// Starts a serving fleet whose balancer settings are in the configuration file `file`. The first
+/// `fronts` hosts run a proxy.
 async fn start_fleet(
     hosts: usize,
     fronts: usize,
@@ -61,7 +63,8 @@ async fn start_fleet(
 async fn start_front(fixture: &TestFleet, number: usize) -> Result<Proxy> {
     let address = (fixture.fleet.agents[number].address.ip(), PROXY_PORT).into();
     let upstreams = upstreams::from_snippets(Kind::Haproxy, fixture).await?;
-    Proxy::start(Kind::Haproxy, &fixture.dir().join(format!("front-{number}")), address, &upstreams).await
+    Proxy::start(Kind::Haproxy, &fixture.dir().join(format!("front-{number}")), address, &upstreams)
+        .await
 }
 
 fn dead_front_alerts(receiver: &Receiver) -> usize {
@@ -70,8 +73,9 @@ fn dead_front_alerts(receiver: &Receiver) -> usize {
 }
 
 async fn wait_for_recovery(fixture: &TestFleet) -> Result<()> {
-    let is_healthy =
-        async || run_ok(fixture, &[0], "status --check").await.ok().filter(|it| !it.contains(NO_CHECKS));
+    let is_healthy = async || {
+        run_ok(fixture, &[0], "status --check").await.ok().filter(|it| !it.contains(NO_CHECKS))
+    };
     poll_until("the notice is gone", is_healthy).await.map(drop)
 }
 
@@ -86,8 +90,9 @@ async fn restart_agents(fixture: &mut TestFleet) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dead_sole_front_is_reported_instead_of_the_service() -> Result<()> {
-    // With slow checks, a host can be out of service before the notice about missing checks appears. The default
-    // notification delay (`after`) is long enough that the notification still names the cause.
+    // With slow checks, a host can be out of service before the notice about missing checks
+    // appears. The default notification delay (`after`) is long enough that the notification
+    // still names the cause.
     let (fixture, fronts, receiver) = start_fleet(1, 1, SITE_FILE, SLOW_CHECKS, "15s").await?;
     drop(fronts);
     let cause = format!("Caddy on h1 {NO_CHECKS} to web on h1");
@@ -97,7 +102,10 @@ async fn dead_sole_front_is_reported_instead_of_the_service() -> Result<()> {
     eprintln!("{status}");
     for text in [down, status] {
         ensure!(text.contains(&cause) && text.contains(START_CADDY), "{text}");
-        ensure!(!text.contains("deployinator logs") && !text.contains("deployinatord check"), "{text}");
+        ensure!(
+            !text.contains("deployinator logs") && !text.contains("deployinatord check"),
+            "{text}"
+        );
     }
     let _front = start_front(&fixture, 0).await?;
     wait_for_recovery(&fixture).await?;
@@ -108,7 +116,8 @@ async fn dead_sole_front_is_reported_instead_of_the_service() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dead_second_front_is_reported_once_per_outage() -> Result<()> {
-    let (mut fixture, mut fronts, receiver) = start_fleet(3, 2, SITE_FILE, FAST_CHECKS, "1s").await?;
+    let (mut fixture, mut fronts, receiver) =
+        start_fleet(3, 2, SITE_FILE, FAST_CHECKS, "1s").await?;
     let traffic = Traffic::start(fronts[0].address);
     // Waits longer than the leader takes to send a notification, or to consider a problem resolved.
     let settle = async || {
@@ -121,8 +130,12 @@ async fn dead_second_front_is_reported_once_per_outage() -> Result<()> {
     assert_eq!(dead_front_alerts(&receiver), 0);
 
     fronts.pop();
-    let status =
-        wait_for_output(&fixture, "status", &format!("Caddy on h2 {NO_CHECKS} to web on h1, h2, h3")).await?;
+    let status = wait_for_output(
+        &fixture,
+        "status",
+        &format!("Caddy on h2 {NO_CHECKS} to web on h1, h2, h3"),
+    )
+    .await?;
     ensure!(status.contains(START_CADDY) && !status.contains("Caddy on h1"), "{status}");
     ensure!(receiver.wait_for_message("Caddy on h2").await?.text.contains(START_CADDY));
     restart_agents(&mut fixture).await?;
@@ -144,9 +157,10 @@ async fn user_managed_balancer_is_reported_by_address() -> Result<()> {
     let (fixture, fronts, receiver) = start_fleet(1, 1, "50-own.toml", FAST_CHECKS, "1s").await?;
     let cause = format!("the balancer at {} {NO_CHECKS}", fronts[0].address.ip());
     drop(fronts);
-    for text in
-        [receiver.wait_for_message(&cause).await?.text, wait_for_output(&fixture, "status", &cause).await?]
-    {
+    for text in [
+        receiver.wait_for_message(&cause).await?.text,
+        wait_for_output(&fixture, "status", &cause).await?,
+    ] {
         ensure!(text.contains("balancer.from") && !text.to_lowercase().contains("caddy"), "{text}");
     }
     Ok(())
@@ -164,10 +178,13 @@ async fn rollouts_survive_a_dead_front(setup: Setup) -> Result<()> {
     site.roll_out("without-it").await?;
 
     let mut rollout = site.push("it-returns", None).await?;
-    rollout.wait_for_phase(if setup.beside { HostPhase::Joining } else { HostPhase::Draining }).await?;
+    rollout
+        .wait_for_phase(if setup.beside { HostPhase::Joining } else { HostPhase::Draining })
+        .await?;
     let address = proxy_address(&site.fixture, 1)?;
     let _returned =
-        Proxy::start(setup.proxy, &site.fixture.dir().join("returned"), address, &upstreams).await?;
+        Proxy::start(setup.proxy, &site.fixture.dir().join("returned"), address, &upstreams)
+            .await?;
     let returned_traffic = Traffic::start(address);
     assert_exit_code(rollout, 0).await?;
     returned_traffic.wait_for_requests().await?;

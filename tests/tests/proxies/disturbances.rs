@@ -1,4 +1,5 @@
-//! Agents, check responders and proxies are killed, upgraded or reloaded: between rollouts, and during them.
+//! Agents, check responders and proxies are killed, upgraded or reloaded: between rollouts, and
+//! during them.
 
 use std::fs;
 
@@ -14,8 +15,8 @@ use crate::{
     traffic::Traffic,
 };
 
-/// Calls `disturb` with a host's number: once between rollouts, then during a good and a bad rollout.
-/// Returns the reasons of all failed requests.
+/// Calls `disturb` with a host's number: once between rollouts, then during a good and a bad
+/// rollout. Returns the reasons of all failed requests.
 async fn run_with_disturbance(
     mut site: Site,
     setup: Setup,
@@ -59,11 +60,12 @@ async fn start_agent(fixture: &mut TestFleet, number: usize) -> Result<()> {
 
 for_setups!(agent_is_killed: haproxy_fleet, caddy_beside, nginx_beside);
 async fn agent_is_killed(setup: Setup) -> Result<()> {
-    let failures = run_with_disturbance(Site::start(setup).await?, setup, async |site, traffic, number| {
-        site.fixture.fleet.kill(number)?;
-        traffic.wait_for_requests().await?;
-        start_agent(&mut site.fixture, number).await
-    });
+    let failures =
+        run_with_disturbance(Site::start(setup).await?, setup, async |site, traffic, number| {
+            site.fixture.fleet.kill(number)?;
+            traffic.wait_for_requests().await?;
+            start_agent(&mut site.fixture, number).await
+        });
     assert_no_failures(&failures.await?)
 }
 
@@ -75,24 +77,28 @@ async fn agent_is_upgraded(setup: Setup) -> Result<()> {
     for agent in &mut fixture.fleet.agents {
         agent.program = Some(bin.join("deployinatord"));
     }
-    let failures =
-        run_with_disturbance(Site::start_on(fixture, setup).await?, setup, async |site, _, number| {
+    let failures = run_with_disturbance(
+        Site::start_on(fixture, setup).await?,
+        setup,
+        async |site, _, number| {
             install_programs(&bin)?;
             site.fixture.fleet.stop(number).await?;
             start_agent(&mut site.fixture, number).await
-        });
+        },
+    );
     assert_no_failures(&failures.await?)
 }
 
 for_setups!(responder_is_killed: haproxy_beside, caddy_fleet);
 async fn responder_is_killed(setup: Setup) -> Result<()> {
-    let failures = run_with_disturbance(Site::start(setup).await?, setup, async |site, _, number| {
-        let agent = &site.fixture.fleet.agents[number];
-        let killed = responder_of(agent).context("no check responder runs")?;
-        signal(killed, Signal::KILL)?;
-        let is_replaced = async || responder_of(agent).filter(|pid| *pid != killed).map(drop);
-        poll_until("the agent has started another check responder", is_replaced).await
-    });
+    let failures =
+        run_with_disturbance(Site::start(setup).await?, setup, async |site, _, number| {
+            let agent = &site.fixture.fleet.agents[number];
+            let killed = responder_of(agent).context("no check responder runs")?;
+            signal(killed, Signal::KILL)?;
+            let is_replaced = async || responder_of(agent).filter(|pid| *pid != killed).map(drop);
+            poll_until("the agent has started another check responder", is_replaced).await
+        });
     assert_no_failures(&failures.await?)
 }
 
@@ -102,8 +108,9 @@ async fn proxy_reloads(setup: Setup) -> Result<()> {
     let mut failures =
         run_with_disturbance(site, setup, async |site, _, _| site.proxy.reload().await).await?;
     if setup.proxy == Kind::Caddy {
-        // Ignore connect and send errors: Caddy closes connections that arrive during its reload, even with no upstream
-        // configured. An upstream failure is still detected, as status 502 or 503 or as a truncated response.
+        // Ignore connect and send errors: Caddy closes connections that arrive during its reload,
+        // even with no upstream configured. An upstream failure is still detected, as
+        // status 502 or 503 or as a truncated response.
         failures.retain(|reason| !reason.contains(": send: ") && !reason.contains(": connect: "));
     }
     assert_no_failures(&failures)
@@ -111,8 +118,12 @@ async fn proxy_reloads(setup: Setup) -> Result<()> {
 
 fn responder_of(agent: &Agent) -> Option<Pid> {
     let is_responder = |pid: &Pid| {
-        let arguments = fs::read(format!("/proc/{}/cmdline", pid.as_raw_nonzero())).unwrap_or_default();
+        let arguments =
+            fs::read(format!("/proc/{}/cmdline", pid.as_raw_nonzero())).unwrap_or_default();
         arguments.split(|byte| *byte == 0).nth(1) == Some(b"responder")
     };
-    reaper::descendants().into_iter().filter(is_responder).find(|pid| reaper::uses_dir(*pid, &agent.state))
+    reaper::descendants()
+        .into_iter()
+        .filter(is_responder)
+        .find(|pid| reaper::uses_dir(*pid, &agent.state))
 }

@@ -33,7 +33,8 @@ struct Host {
     user: User,
     programs: FileServer,
     channel: WebServer,
-    /// Provides the test's folder and IP address, and kills all processes on drop. The fixture's agent is not started.
+    /// Provides the test's folder and IP address, and kills all processes on drop. The fixture's
+    /// agent is not started.
     fixture: TestFleet,
 }
 
@@ -45,12 +46,16 @@ struct User {
 impl User {
     /// Writes the page's block that begins with the comment `# ~/PATH`, with the test's addresses.
     fn copy_from_page(&self, path: &str, channel: &str) -> Result<()> {
-        let start = PAGE.find(&format!("# ~/{path}\n")).with_context(|| format!("the page has no {path}"))?;
+        let start = PAGE
+            .find(&format!("# ~/{path}\n"))
+            .with_context(|| format!("the page has no {path}"))?;
         let text = PAGE[start..].split("```").next().unwrap_or_default();
         let text = text.replace("127.0.0.1", &self.ip.to_string()).replace(PAGE_CHANNEL, channel);
         // The example's nginx listens on all addresses. Restrict it to this test's address.
-        let text =
-            text.replace(&format!("listen {PROXY_PORT};"), &format!("listen {}:{PROXY_PORT};", self.ip));
+        let text = text.replace(
+            &format!("listen {PROXY_PORT};"),
+            &format!("listen {}:{PROXY_PORT};", self.ip),
+        );
         let file = self.home.join(path);
         fs::create_dir_all(file.parent().context("missing folder")?)?;
         Ok(fs::write(file, text)?)
@@ -62,8 +67,12 @@ impl User {
         if rustix::process::geteuid().is_root() {
             command.args(["--reuid", UNPRIVILEGED, "--regid", UNPRIVILEGED, "--clear-groups"]);
         }
-        command.args(["sh", "-c", &format!("exec {line}")]).current_dir(&self.home).stdin(Stdio::null());
-        let path = format!("{}/.local/bin:/usr/local/bin:/usr/bin:/bin:/usr/sbin", self.home.display());
+        command
+            .args(["sh", "-c", &format!("exec {line}")])
+            .current_dir(&self.home)
+            .stdin(Stdio::null());
+        let path =
+            format!("{}/.local/bin:/usr/local/bin:/usr/bin:/bin:/usr/sbin", self.home.display());
         command.env_clear().env("HOME", &self.home).env("PATH", path);
         command.env("DEPLOYINATOR_AGENTS", self.home.join(".local/state/deployinator/agent.sock"));
         command
@@ -83,7 +92,8 @@ impl User {
 impl Host {
     async fn start() -> Result<Self> {
         let fixture = TestFleet::headless(1, "")?;
-        let user = User { home: fixture.dir().join("home"), ip: fixture.fleet.agents[0].address.ip() };
+        let user =
+            User { home: fixture.dir().join("home"), ip: fixture.fleet.agents[0].address.ip() };
         let home = &user.home;
         let channel = WebServer::start().await?;
         install_programs(&home.join(".local/bin"))?;
@@ -94,22 +104,36 @@ impl Host {
         }
         if rustix::process::geteuid().is_root() {
             let owner = format!("{UNPRIVILEGED}:{UNPRIVILEGED}");
-            ensure!(Command::new("chown").args(["-R", &owner]).arg(fixture.dir()).status()?.success());
+            ensure!(
+                Command::new("chown").args(["-R", &owner]).arg(fixture.dir()).status()?.success()
+            );
         }
 
         let nginx = user.shell("nginx -p ~/nginx -c nginx.conf -g 'daemon off;'");
-        let nginx = Proxy::spawn(Kind::Nginx, nginx, home, SocketAddr::new(user.ip, PROXY_PORT)).await?;
+        let nginx =
+            Proxy::spawn(Kind::Nginx, nginx, home, SocketAddr::new(user.ip, PROXY_PORT)).await?;
         // The fixture shows this log, and looks for panics in it.
         let log = File::create(&fixture.fleet.agents[0].log)?;
-        let mut agent =
-            tokio::process::Command::from(user.shell("deployinatord run --config ~/.config/deployinator"));
+        let mut agent = tokio::process::Command::from(
+            user.shell("deployinatord run --config ~/.config/deployinator"),
+        );
         let agent = agent.stdout(log.try_clone()?).stderr(log).kill_on_drop(true).spawn()?;
-        let host =
-            Self { _agent: agent, nginx, user, programs: FileServer::start().await?, channel, fixture };
+        let host = Self {
+            _agent: agent,
+            nginx,
+            user,
+            programs: FileServer::start().await?,
+            channel,
+            fixture,
+        };
 
         fs::write(host.user.home.join("policy.toml"), "soak = \"500ms\"\n")?;
         let is_set = async || {
-            host.user.run("deployinator policy set policy.toml web").await.ok().filter(|it| it.0 == 0)
+            host.user
+                .run("deployinator policy set policy.toml web")
+                .await
+                .ok()
+                .filter(|it| it.0 == 0)
         };
         poll_until("the agent has accepted a policy", is_set).await?;
         Ok(host)
@@ -126,7 +150,8 @@ impl Host {
             recipe.prelude += &format!("\n[ $DEPLOYINATOR_INSTANCE != {instance} ] || exit 1");
         }
         let release = self.fixture.release(&recipe)?;
-        // Run the installed copy of the demo service, because the user may be unable to read Cargo's target directory.
+        // Run the installed copy of the demo service, because the user may be unable to read
+        // Cargo's target directory.
         let serve = Path::new(&release).join("bin/serve");
         let program = self.fixture.dir().join(format!("web-{name}"));
         let built = Programs::find()?.service.display().to_string();
@@ -139,7 +164,8 @@ impl Host {
         let sha256 = String::from_utf8_lossy(sum.get(..64).context("missing SHA-256")?);
         let before = self.rollout_count().await.context("read the history")?;
         let url = format!("{}#sha256={sha256}", self.programs.put(&program)?);
-        self.channel.set_body(&serde_json::json!({ "path": url, "git_rev": commit_of(name) }).to_string());
+        self.channel
+            .set_body(&serde_json::json!({ "path": url, "git_rev": commit_of(name) }).to_string());
         poll_until("the rollout has begun", async || {
             self.rollout_count().await.filter(|count| before < *count)
         })
@@ -172,18 +198,26 @@ async fn serving_releases(servers: &Path, ip: IpAddr) -> Result<Vec<String>> {
         let listed = fs::read_to_string(servers)?;
         let mut releases = Vec::new();
         for port in PORTS {
-            if listed.lines().any(|line| line.contains(&format!(":{port} ")) && !line.contains(" down")) {
+            if listed
+                .lines()
+                .any(|line| line.contains(&format!(":{port} ")) && !line.contains(" down"))
+            {
                 releases.extend(query_release_at(ip, port).await.ok());
             }
         }
-        // The instances are asked in turn, so the result is only valid if the list did not change meanwhile.
+        // The instances are asked in turn, so the result is only valid if the list did not change
+        // meanwhile.
         if fs::read_to_string(servers)? == listed {
             return Ok(releases);
         }
     }
 }
 
-async fn fewest_serving(servers: PathBuf, ip: IpAddr, mut stop: oneshot::Receiver<()>) -> Result<usize> {
+async fn fewest_serving(
+    servers: PathBuf,
+    ip: IpAddr,
+    mut stop: oneshot::Receiver<()>,
+) -> Result<usize> {
     let mut fewest = PORTS.len();
     while timeout(Duration::from_millis(20), &mut stop).await.is_err() {
         fewest = fewest.min(serving_releases(&servers, ip).await?.len());
@@ -206,7 +240,8 @@ async fn rootless_host_keeps_two_instances_serving() -> Result<()> {
     let good = serving_releases(&servers, ip).await?;
     assert!(good == vec![good[0].clone(); 3] && good[0] != first[0], "{first:?}, then {good:?}");
     for (name, expected) in [("first", &first), ("good", &good)] {
-        let command = format!("deployinator rollback web --to {} --wait --agent {ip}:7100", commit_of(name));
+        let command =
+            format!("deployinator rollback web --to {} --wait --agent {ip}:7100", commit_of(name));
         let (code, output) = host.user.run(&command).await?;
         assert_eq!((code, &serving_releases(&servers, ip).await?), (0, expected), "{output}");
     }

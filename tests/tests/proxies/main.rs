@@ -1,7 +1,8 @@
 //! Rollouts under load behind real HAProxy, Caddy and nginx.
 //! `cargo verify --only proxies` installs them and runs these tests.
 //!
-//! The service exits immediately on SIGTERM, and the clients never retry, so any incomplete drain fails a request.
+//! The service exits immediately on SIGTERM, and the clients never retry, so any incomplete drain
+//! fails a request.
 
 /// Declares the test `SCENARIO::SETUP` for each named constructor of [`site::Setup`].
 macro_rules! for_setups {

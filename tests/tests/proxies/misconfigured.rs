@@ -1,5 +1,5 @@
-//! A host cannot be drained from a balancer that does not poll its check responder. With such a balancer, a rollout
-//! must halt without stopping the service on any host.
+//! A host cannot be drained from a balancer that does not poll its check responder. With such a
+//! balancer, a rollout must halt without stopping the service on any host.
 
 use std::fs;
 
@@ -36,7 +36,8 @@ async fn assert_halts_until_corrected(
     let traffic = site.traffic();
     let cause = format!("no balancer checks {}:{CHECK_PORT}", fixture.fleet.agents[0].address.ip());
     traffic.wait_for_requests().await?;
-    // Missing checks are reported only after a few seconds, because the balancer might just have stalled briefly.
+    // Missing checks are reported only after a few seconds, because the balancer might just have
+    // stalled briefly.
     wait_for_output(fixture, "status", &cause).await?;
 
     let policy = fixture.dir().join("policy.toml");
@@ -51,12 +52,14 @@ async fn assert_halts_until_corrected(
     wait_for_output(fixture, "status", &cause).await?;
     ensure!(pids() == before, "a host was stopped");
 
-    // Stop the traffic before reconfiguring, because Caddy drops connections that arrive during its reload.
+    // Stop the traffic before reconfiguring, because Caddy drops connections that arrive during its
+    // reload.
     traffic.assert_no_failures(1).await?;
     site.proxy.reconfigure(&upstreams::from_snippets(setup.proxy, fixture).await?).await?;
     let traffic = site.traffic();
     traffic.wait_for_requests().await?;
-    // Remove the short staging deadline, because hosts wait longer than that before they retry a failed staging.
+    // Remove the short staging deadline, because hosts wait longer than that before they retry a
+    // failed staging.
     fs::write(&policy, SOAK)?;
     run_ok(fixture, &[0], &format!("policy set {} web", policy.display())).await?;
     run_ok(fixture, &[0], "resume web").await?;

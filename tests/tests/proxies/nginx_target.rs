@@ -30,7 +30,8 @@ impl Nginx {
         let servers = fixture.dir().join("web.servers");
         fs::write(&servers, format!("server {} weight=2 down; # first\n", target.local_addr()?))?;
         let proxy =
-            Proxy::start(Kind::Nginx, fixture.dir(), address, &format!("include {servers:?};")).await?;
+            Proxy::start(Kind::Nginx, fixture.dir(), address, &format!("include {servers:?};"))
+                .await?;
         let nginx = Self { proxy, target, fixture };
         poll_until("nginx has started", async || {
             nginx.call("check").await.ok().filter(|(code, _)| *code == 0)
@@ -54,10 +55,15 @@ impl Nginx {
         let mut command = Command::new(SCRIPT);
         command.args(["~/web.servers", "~/nginx.pid", "nginx", "-c"]);
         command.arg(Proxy::configuration_in(self.fixture.dir())).arg(action);
-        let output =
-            command.env("HOME", self.fixture.dir()).env("DEPLOYINATOR_TARGET", target.to_string()).output();
+        let output = command
+            .env("HOME", self.fixture.dir())
+            .env("DEPLOYINATOR_TARGET", target.to_string())
+            .output();
         let output = output.await?;
-        Ok((output.status.code().unwrap_or(-1), String::from_utf8([output.stdout, output.stderr].concat())?))
+        Ok((
+            output.status.code().unwrap_or(-1),
+            String::from_utf8([output.stdout, output.stderr].concat())?,
+        ))
     }
 
     async fn call(&self, action: &str) -> Result<(i32, String)> {
@@ -75,7 +81,8 @@ impl Nginx {
 
     /// Waits until nginx passes a request on to the target.
     async fn accept(&self) -> Result<TcpStream> {
-        let (mut connection, _) = tokio::time::timeout(tests::WAIT_TIMEOUT, self.target.accept()).await??;
+        let (mut connection, _) =
+            tokio::time::timeout(tests::WAIT_TIMEOUT, self.target.accept()).await??;
         ensure!(connection.read(&mut [0; 4096]).await? > 0, "no request");
         Ok(connection)
     }
@@ -87,7 +94,9 @@ async fn target_drains_until_old_workers_finish() -> Result<()> {
     // nginx connects to the target only when it has the whole body.
     let mut client = TcpStream::connect(nginx.proxy.address).await?;
     client
-        .write_all(b"POST / HTTP/1.1\r\nHost: web\r\nContent-Length: 4\r\nExpect: 100-continue\r\n\r\n")
+        .write_all(
+            b"POST / HTTP/1.1\r\nHost: web\r\nContent-Length: 4\r\nExpect: 100-continue\r\n\r\n",
+        )
         .await?;
     ensure!(client.read(&mut [0; 4096]).await? > 0, "no 100 Continue");
     nginx.assert_exit("leave", 0, "").await?;
@@ -109,8 +118,11 @@ async fn concurrent_calls_do_not_lose_updates() -> Result<()> {
     let nginx = Nginx::start().await?;
     let first = nginx.target.local_addr()?;
     let [one, two] = [1, 2].map(|port| SocketAddr::new(first.ip(), port));
-    let result =
-        tokio::try_join!(nginx.call_for("join", one), nginx.call("leave"), nginx.call_for("join", two))?;
+    let result = tokio::try_join!(
+        nginx.call_for("join", one),
+        nginx.call("leave"),
+        nginx.call_for("join", two)
+    )?;
     assert_eq!([result.0.0, result.1.0, result.2.0], [0; 3], "{result:?}");
     let text = fs::read_to_string(nginx.servers())?;
     let mut lines: Vec<&str> = text.lines().collect();
@@ -126,7 +138,8 @@ async fn failed_reload_restores_the_file() -> Result<()> {
     let nginx = Nginx::start().await?;
     let before = fs::read_to_string(nginx.servers())?;
     let include = format!("include {:?};", nginx.servers());
-    // A port that is in use passes the `nginx -T` check, but makes the master process reject the reload.
+    // A port that is in use passes the `nginx -T` check, but makes the master process reject the
+    // reload.
     let port_in_use = format!("{include} }} server {{ listen {};", nginx.target.local_addr()?);
     for (upstream, code, cause) in [
         ("nonsense;", 78, "unknown directive \"nonsense\""),
@@ -147,7 +160,10 @@ async fn check_detects_wrong_address_and_missing_pid_file() -> Result<()> {
     let nginx = Nginx::start().await?;
     let wrong_address = SocketAddr::new([127, 0, 0, 1].into(), nginx.target.local_addr()?.port());
     let (code, output) = nginx.call_for("check", wrong_address).await?;
-    assert!(code == 78 && output.contains("change that line, or the service's address"), "{output}");
+    assert!(
+        code == 78 && output.contains("change that line, or the service's address"),
+        "{output}"
+    );
     fs::remove_file(nginx.fixture.dir().join("nginx.pid"))?;
     nginx.assert_exit("check", 78, "start nginx, or correct the path").await?;
     nginx.assert_exit("leave", 1, "nginx is not running").await?;

@@ -25,7 +25,8 @@ pub(crate) enum Kind {
     Nginx,
 }
 
-/// A running proxy. Its folder must be inside a test fleet's folder, so that dropping the fleet kills its workers.
+/// A running proxy. Its folder must be inside a test fleet's folder, so that dropping the fleet
+/// kills its workers.
 pub(crate) struct Proxy {
     kind: Kind,
     dir: PathBuf,
@@ -46,13 +47,15 @@ impl Kind {
         command
     }
 
-    /// Builds a complete proxy configuration that includes `upstreams`. Any retry settings must be in `upstreams`.
+    /// Builds a complete proxy configuration that includes `upstreams`. Any retry settings must be
+    /// in `upstreams`.
     fn configuration(self, dir: &Path, address: SocketAddr, upstreams: &str) -> String {
         let dir = dir.display();
         let ip = address.ip();
         let port = address.port();
         match self {
-            // `source` gives this proxy its own address, so that hosts can tell it from other proxies on this machine.
+            // `source` gives this proxy its own address, so that hosts can tell it from other
+            // proxies on this machine.
             Self::Haproxy => format!(
                 "global\n maxconn 200\n nbthread 1\n\
                  defaults\n mode http\n source {ip}\n\
@@ -64,7 +67,8 @@ impl Kind {
                 "{{\n admin unix/{dir}/admin.sock\n auto_https off\n}}\n\
                  http://:{port} {{\n bind {ip}\n{upstreams}\n}}\n"
             ),
-            // Use HTTP/1.1 to the upstream, because with HTTP/1.0 a truncated response would look complete.
+            // Use HTTP/1.1 to the upstream, because with HTTP/1.0 a truncated response would look
+            // complete.
             Self::Nginx => format!(
                 "pid {dir}/nginx.pid;\nerror_log stderr notice;\nevents {{}}\n\
                  http {{\n access_log off;\n\
@@ -79,7 +83,12 @@ impl Kind {
 
 impl Proxy {
     /// Writes a configuration into `dir`, and starts the proxy with it.
-    pub(crate) async fn start(kind: Kind, dir: &Path, address: SocketAddr, upstreams: &str) -> Result<Self> {
+    pub(crate) async fn start(
+        kind: Kind,
+        dir: &Path,
+        address: SocketAddr,
+        upstreams: &str,
+    ) -> Result<Self> {
         fs::create_dir_all(dir)?;
         fs::write(Self::configuration_in(dir), kind.configuration(dir, address, upstreams))?;
         Self::spawn(kind, kind.command(dir), dir, address).await
@@ -124,9 +133,20 @@ impl Proxy {
             Kind::Nginx => self.signal_until_logged(Signal::HUP, "gracefully shutting down").await,
             Kind::Caddy => {
                 let mut command = tokio::process::Command::new("caddy");
-                command.args(["reload", "--force", "--adapter", "caddyfile", "--config", CONFIGURATION]);
+                command.args([
+                    "reload",
+                    "--force",
+                    "--adapter",
+                    "caddyfile",
+                    "--config",
+                    CONFIGURATION,
+                ]);
                 let output = command.current_dir(&self.dir).output().await?;
-                ensure!(output.status.success(), "caddy reload: {}", String::from_utf8_lossy(&output.stderr));
+                ensure!(
+                    output.status.success(),
+                    "caddy reload: {}",
+                    String::from_utf8_lossy(&output.stderr)
+                );
                 Ok(())
             }
         }

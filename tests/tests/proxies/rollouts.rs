@@ -1,4 +1,5 @@
-//! Good and bad releases behind each proxy. Control tests show that requests do fail without a `balancer`.
+//! Good and bad releases behind each proxy. Control tests show that requests do fail without a
+//! `balancer`.
 
 use anyhow::{Result, ensure};
 
@@ -32,8 +33,8 @@ async fn control_loses_requests_without_a_balancer(setup: Setup) -> Result<()> {
     Ok(())
 }
 
-/// The agent is configured with the faster balancer's interval. That balancer's checks alone could end the drain
-/// while the slower one still sends requests.
+/// The agent is configured with the faster balancer's interval. That balancer's checks alone could
+/// end the drain while the slower one still sends requests.
 #[tokio::test(flavor = "multi_thread")]
 async fn drain_waits_for_the_slower_of_two_balancers() -> Result<()> {
     let site = Site::start(Setup::haproxy_beside()).await?;
@@ -42,8 +43,13 @@ async fn drain_waits_for_the_slower_of_two_balancers() -> Result<()> {
     let snippet = upstreams::from_snippets(Kind::Caddy, fixture).await?;
     ensure!(snippet.contains(&usual), "{snippet}");
     let slower = snippet.replace(&usual, "health_interval 2500ms");
-    let second =
-        Proxy::start(Kind::Caddy, &fixture.dir().join("second"), proxy_address(fixture, 2)?, &slower).await?;
+    let second = Proxy::start(
+        Kind::Caddy,
+        &fixture.dir().join("second"),
+        proxy_address(fixture, 2)?,
+        &slower,
+    )
+    .await?;
 
     let fast = site.traffic();
     let slow = Traffic::start(second.address);

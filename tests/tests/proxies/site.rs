@@ -24,7 +24,8 @@ use crate::{
 pub(crate) const CHECK_PORT: u16 = 8079;
 pub(crate) const PROXY_PORT: u16 = 8000;
 pub(crate) const INTERVAL_MS: u64 = 400;
-pub(crate) const NGINX_TARGET: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging/nginx/nginx-target");
+pub(crate) const NGINX_TARGET: &str =
+    concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging/nginx/nginx-target");
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Setup {
@@ -60,13 +61,15 @@ impl Setup {
 }
 
 pub(crate) struct Site {
-    // Declared first, because the proxy prints its log on drop, and dropping the fixture deletes that log.
+    // Declared first, because the proxy prints its log on drop, and dropping the fixture deletes
+    // that log.
     pub(crate) proxy: Proxy,
     pub(crate) fixture: TestFleet,
 }
 
 impl Site {
-    /// Starts a fleet and its proxy. `balancer.kind` is `"program"` for nginx, and `"check"` for the other proxies.
+    /// Starts a fleet and its proxy. `balancer.kind` is `"program"` for nginx, and `"check"` for
+    /// the other proxies.
     pub(crate) async fn start(setup: Setup) -> Result<Self> {
         Self::start_on(TestFleet::headless(setup.hosts, "")?, setup).await
     }
@@ -86,7 +89,8 @@ impl Site {
         Self::launch(fixture, setup.proxy, &upstreams).await
     }
 
-    /// Starts a fleet without a `balancer` setting, so the proxy has to notice a service's restart by itself.
+    /// Starts a fleet without a `balancer` setting, so the proxy has to notice a service's restart
+    /// by itself.
     pub(crate) async fn without_balancer(setup: Setup) -> Result<Self> {
         let fixture = TestFleet::headless(setup.hosts, "")?;
         let upstreams = upstreams::with_service_port_checks(setup.proxy, &fixture);
@@ -94,14 +98,19 @@ impl Site {
     }
 
     async fn launch(fixture: TestFleet, kind: Kind, upstreams: &str) -> Result<Self> {
-        let proxy = Proxy::start(kind, &proxy_dir(&fixture), proxy_address(&fixture, 1)?, upstreams).await?;
+        let proxy =
+            Proxy::start(kind, &proxy_dir(&fixture), proxy_address(&fixture, 1)?, upstreams)
+                .await?;
         let mut site = Self { proxy, fixture };
         site.fixture.fleet.start_all()?;
         site.fixture.fleet.wait_until_formed().await?;
         site.roll_out("first").await?;
         let address = site.proxy.address;
         let is_served = async || {
-            query_release_at(address.ip(), address.port()).await.ok().filter(|it| it.contains("dir-"))
+            query_release_at(address.ip(), address.port())
+                .await
+                .ok()
+                .filter(|it| it.contains("dir-"))
         };
         poll_until("the proxy reaches the service", is_served).await?;
         Ok(site)
@@ -115,7 +124,10 @@ impl Site {
         // A release that stays unhealthy takes this long to fail.
         let healthy_deadline_ms = Some(if bad.is_some() { 6_000 } else { 30_000 });
         let policy = v1::Policy { healthy_deadline_ms, ..policy() };
-        let push = self.fixture.push(&self.fixture.release(&abrupt_exit_recipe(name, bad))?, policy).await?;
+        let push = self
+            .fixture
+            .push(&self.fixture.release(&abrupt_exit_recipe(name, bad))?, policy)
+            .await?;
         Ok(self.fixture.watch(&push))
     }
 
@@ -131,16 +143,26 @@ impl Site {
 
 pub(crate) async fn assert_exit_code(mut rollout: RolloutWatcher, code: u32) -> Result<()> {
     let ended = rollout.wait_for_end().await?;
-    ensure!(ended.exit_code == code, "expected exit code {code}: {ended:#?}\n{}", rollout.event_log());
+    ensure!(
+        ended.exit_code == code,
+        "expected exit code {code}: {ended:#?}\n{}",
+        rollout.event_log()
+    );
     Ok(())
 }
 
 /// A release that dies at once on SIGTERM.
 pub(crate) fn abrupt_exit_recipe(name: &str, bad: Option<Defect>) -> Recipe {
-    Recipe { bad, migrates: false, prelude: "export DEMO_DIE_ON_TERM=1".to_owned(), ..Recipe::good(name) }
+    Recipe {
+        bad,
+        migrates: false,
+        prelude: "export DEMO_DIE_ON_TERM=1".to_owned(),
+        ..Recipe::good(name)
+    }
 }
 
-/// An address for a proxy in the fixture's loopback network. `number` is the last octet; hosts use 11 and above.
+/// An address for a proxy in the fixture's loopback network. `number` is the last octet; hosts use
+/// 11 and above.
 pub(crate) fn proxy_address(fixture: &TestFleet, number: u8) -> Result<SocketAddr> {
     let IpAddr::V4(host) = fixture.fleet.agents[0].address.ip() else {
         anyhow::bail!("a test fleet uses IPv4")
@@ -156,8 +178,12 @@ pub(crate) fn install_programs(folder: &Path) -> Result<()> {
 }
 
 pub(crate) fn install(programs: &[&Path], folder: &Path) -> Result<()> {
-    let status =
-        Command::new("install").arg("-Dt").arg(folder).args(programs).status().context("run install")?;
+    let status = Command::new("install")
+        .arg("-Dt")
+        .arg(folder)
+        .args(programs)
+        .status()
+        .context("run install")?;
     ensure!(status.success(), "install exited with {status}");
     Ok(())
 }
@@ -167,12 +193,14 @@ fn proxy_dir(fixture: &TestFleet) -> PathBuf {
 }
 
 fn use_check(fixture: &TestFleet) -> Result<()> {
-    let settings =
-        format!("port = {CHECK_PORT}, interval = \"{INTERVAL_MS}ms\", fall = 2, rise = 2, drain = \"3s\"");
+    let settings = format!(
+        "port = {CHECK_PORT}, interval = \"{INTERVAL_MS}ms\", fall = 2, rise = 2, drain = \"3s\""
+    );
     add_to_service(fixture, &format!("balancer = {{ kind = \"check\", {settings} }}"))
 }
 
-/// Makes `nginx-target` the balancer program of the fixture's only host. Returns the body of nginx's `upstream` block.
+/// Makes `nginx-target` the balancer program of the fixture's only host. Returns the body of
+/// nginx's `upstream` block.
 fn use_nginx_target(fixture: &TestFleet) -> Result<String> {
     let dir = proxy_dir(fixture);
     let servers = dir.join("web.servers");

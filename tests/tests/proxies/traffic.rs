@@ -7,8 +7,8 @@ use demo::load::{Load, LoadOptions, Totals};
 use tests::{THINK_TIME, poll_until};
 
 const LONG_WORKERS: usize = 6;
-/// The number of long requests per worker that `wait_for_requests` waits for. They take at least 2 s, which is longer
-/// than any proxy here takes to mark a server down.
+/// The number of long requests per worker that `wait_for_requests` waits for. They take at least 2
+/// s, which is longer than any proxy here takes to mark a server down.
 const LONG_REQUESTS_PER_WAIT: usize = 5;
 
 pub(crate) struct Traffic {
@@ -17,8 +17,8 @@ pub(crate) struct Traffic {
 }
 
 impl Traffic {
-    /// Starts the traffic, with a new connection for each request. A proxy closes idle connections when it reloads, so
-    /// a client that reused connections would have to retry.
+    /// Starts the traffic, with a new connection for each request. A proxy closes idle connections
+    /// when it reloads, so a client that reused connections would have to retry.
     pub(crate) fn start(target: SocketAddr) -> Self {
         let options = LoadOptions {
             short_workers: 0,
@@ -26,9 +26,14 @@ impl Traffic {
             max_connection_age: Some(Duration::ZERO),
             ..LoadOptions::new(target)
         };
-        let short = LoadOptions { long_workers: 0, upload_workers: 3, long_ms: 0..=0, ..options.clone() };
-        let long =
-            LoadOptions { long_workers: LONG_WORKERS, upload_workers: 2, long_ms: 500..=1000, ..options };
+        let short =
+            LoadOptions { long_workers: 0, upload_workers: 3, long_ms: 0..=0, ..options.clone() };
+        let long = LoadOptions {
+            long_workers: LONG_WORKERS,
+            upload_workers: 2,
+            long_ms: 500..=1000,
+            ..options
+        };
         Self { short: Load::start_for_test(short), long: Load::start_for_test(long) }
     }
 
@@ -50,7 +55,8 @@ impl Traffic {
         [short, long]
     }
 
-    /// Stops, and fails unless all requests succeeded, and exactly this number of releases answered them.
+    /// Stops, and fails unless all requests succeeded, and exactly this number of releases answered
+    /// them.
     pub(crate) async fn assert_no_failures(self, releases: usize) -> Result<()> {
         for totals in self.stop().await {
             ensure!(totals.failed == 0, "requests failed: {totals:#?}");

@@ -13,7 +13,8 @@ pub(crate) async fn from_snippets(kind: Kind, fixture: &TestFleet) -> Result<Str
         let checked = AgentCommand::new(fixture.agent_program(), &agent.config).check().await?;
         ensure!(checked.code == 0, "{}", checked.output);
         snippets.push(
-            snippet(kind, &checked.output).with_context(|| format!("no snippet in:\n{}", checked.output))?,
+            snippet(kind, &checked.output)
+                .with_context(|| format!("no snippet in:\n{}", checked.output))?,
         );
     }
     let mut merged = snippets.remove(0);
@@ -27,21 +28,26 @@ pub(crate) async fn from_snippets(kind: Kind, fixture: &TestFleet) -> Result<Str
     Ok(merged.join("\n"))
 }
 
-/// Extracts a proxy's snippet from the output of `deployinatord check`: the lines below the comment that names it.
+/// Extracts a proxy's snippet from the output of `deployinatord check`: the lines below the comment
+/// that names it.
 fn snippet(kind: Kind, output: &str) -> Option<Vec<String>> {
     let heading = format!("# {kind:?}").to_lowercase();
-    let lines = output.lines().map(str::trim).skip_while(|line| !line.to_lowercase().starts_with(&heading));
+    let lines =
+        output.lines().map(str::trim).skip_while(|line| !line.to_lowercase().starts_with(&heading));
     let lines = lines.skip(1).take_while(|line| !line.is_empty() && !line.starts_with('#'));
     Some(lines.map(str::to_owned).collect::<Vec<_>>()).filter(|lines| !lines.is_empty())
 }
 
-/// The usual set-up without a `balancer`: checks on the service's own port, and retries of failed connections.
+/// The usual set-up without a `balancer`: checks on the service's own port, and retries of failed
+/// connections.
 pub(crate) fn with_service_port_checks(kind: Kind, fixture: &TestFleet) -> String {
     let options = match kind {
         Kind::Haproxy => format!(
             "option redispatch 1\noption httpchk GET /healthz\ntimeout check 3s\ndefault-server check inter {INTERVAL_MS}ms"
         ),
-        Kind::Caddy => format!("health_uri /healthz\nhealth_interval {INTERVAL_MS}ms\nlb_try_duration 5s"),
+        Kind::Caddy => {
+            format!("health_uri /healthz\nhealth_interval {INTERVAL_MS}ms\nlb_try_duration 5s")
+        }
         Kind::Nginx => String::new(),
     };
     listing(kind, fixture, &options)

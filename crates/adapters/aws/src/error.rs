@@ -53,8 +53,13 @@ const THROTTLED: [&str; 14] = [
     "TransactionInProgressException",
 ];
 /// Error codes for missing permissions.
-const DENIED: [&str; 5] =
-    ["AccessDenied", "AccessDeniedException", "UnauthorizedOperation", "UnauthorizedAccess", "OptInRequired"];
+const DENIED: [&str; 5] = [
+    "AccessDenied",
+    "AccessDeniedException",
+    "UnauthorizedOperation",
+    "UnauthorizedAccess",
+    "OptInRequired",
+];
 /// Error codes for expired credentials. Role credentials are renewed automatically.
 const EXPIRED: [&str; 3] = ["ExpiredToken", "ExpiredTokenException", "RequestExpired"];
 /// Error codes for invalid credentials or signatures.
@@ -102,8 +107,11 @@ impl CallError {
             if let Some(code) = json["__type"].as_str().or(json["Code"].as_str()) {
                 // Some codes have a namespace prefix.
                 let code = code.rsplit('#').next().unwrap_or(code).to_owned();
-                let message =
-                    json["message"].as_str().or(json["Message"].as_str()).unwrap_or_default().to_owned();
+                let message = json["message"]
+                    .as_str()
+                    .or(json["Message"].as_str())
+                    .unwrap_or_default()
+                    .to_owned();
                 return Self::Refused { code, message, status };
             }
         }
@@ -112,12 +120,15 @@ impl CallError {
             Some(rest.split_once(&format!("</{name}>"))?.0.to_owned())
         };
         match xml_element("Code") {
-            Some(code) => Self::Refused { code, message: xml_element("Message").unwrap_or_default(), status },
+            Some(code) => {
+                Self::Refused { code, message: xml_element("Message").unwrap_or_default(), status }
+            }
             None => Self::Unreadable { status },
         }
     }
 
-    /// Classifies the error as throttled, permanent or transient. Unrecognized errors are transient.
+    /// Classifies the error as throttled, permanent or transient. Unrecognized errors are
+    /// transient.
     #[must_use]
     pub fn kind(&self) -> FaultKind {
         match self {
@@ -125,16 +136,20 @@ impl CallError {
                 let has_code = |codes: &[&str]| codes.contains(&code.as_str());
                 if has_code(&THROTTLED) || *status == 429 {
                     FaultKind::Throttled
-                } else if has_code(&DENIED) || has_code(&INVALID_CREDENTIALS) || has_code(&INVALID_REQUEST) {
+                } else if has_code(&DENIED)
+                    || has_code(&INVALID_CREDENTIALS)
+                    || has_code(&INVALID_REQUEST)
+                {
                     FaultKind::Permanent
                 } else {
                     FaultKind::Transient
                 }
             }
             Self::Unreadable { status: 429 } | Self::RateLimited => FaultKind::Throttled,
-            Self::Unreadable { .. } | Self::Timeout | Self::Transport { .. } | Self::NoCredentials { .. } => {
-                FaultKind::Transient
-            }
+            Self::Unreadable { .. }
+            | Self::Timeout
+            | Self::Transport { .. }
+            | Self::NoCredentials { .. } => FaultKind::Transient,
         }
     }
 
@@ -152,11 +167,13 @@ impl CallError {
                  renewed; or this host's clock is wrong, which `timedatectl set-ntp true` fixes ({code}: {})",
                 single_line(message)
             ),
-            Self::Refused { code, message, .. } if INVALID_CREDENTIALS.contains(&code.as_str()) => format!(
-                "the credentials are invalid: check the instance's role, AWS_* in the agent's environment, \
+            Self::Refused { code, message, .. } if INVALID_CREDENTIALS.contains(&code.as_str()) => {
+                format!(
+                    "the credentials are invalid: check the instance's role, AWS_* in the agent's environment, \
                  and this host's clock ({code}: {})",
-                single_line(message)
-            ),
+                    single_line(message)
+                )
+            }
             error => error.summary(),
         }
     }
@@ -167,7 +184,9 @@ impl CallError {
         match self {
             Self::Refused { code, message, .. } if message.is_empty() => code.clone(),
             Self::Refused { code, message, .. } => format!("{code}: {}", single_line(message)),
-            Self::Unreadable { status } => format!("answered {status}, which is not an AWS response"),
+            Self::Unreadable { status } => {
+                format!("answered {status}, which is not an AWS response")
+            }
             Self::Timeout => "no answer in time".to_owned(),
             Self::Transport { message } => message.clone(),
             Self::NoCredentials { message: reason } => format!(
@@ -185,10 +204,13 @@ impl CallError {
         Fault::new(self.kind(), attempted, self.message(action))
     }
 
-    /// Whether this is a server-side failure, such as EC2 returns for region-wide queries during a zone outage.
+    /// Whether this is a server-side failure, such as EC2 returns for region-wide queries during a
+    /// zone outage.
     #[must_use]
     pub fn is_outage(&self) -> bool {
-        let (Self::Refused { status, .. } | Self::Unreadable { status }) = self else { return false };
+        let (Self::Refused { status, .. } | Self::Unreadable { status }) = self else {
+            return false;
+        };
         *status >= 500 && self.kind() == FaultKind::Transient
     }
 
@@ -224,7 +246,8 @@ impl Renewal {
         if error.is_one_of(&EXPIRED) {
             return true;
         }
-        // A reload helps if the role was deleted and recreated, because the instance then has new credentials.
+        // A reload helps if the role was deleted and recreated, because the instance then has new
+        // credentials.
         let due = error.is_one_of(&INVALID_CREDENTIALS)
             && self.last.is_none_or(|last| now.saturating_sub(last) >= MIN_RENEWAL_INTERVAL);
         if due {
@@ -309,7 +332,9 @@ mod tests {
         ] {
             assert_eq!(refused(code, status).is_outage(), is_outage, "{code}");
         }
-        assert!(CallError::Unreadable { status: 502 }.is_outage() && !CallError::Timeout.is_outage());
+        assert!(
+            CallError::Unreadable { status: 502 }.is_outage() && !CallError::Timeout.is_outage()
+        );
     }
 
     #[test]
@@ -345,12 +370,16 @@ mod tests {
         assert!(message.ends_with("(AccessDenied: Because)"), "{message}");
         let message = refused("ExpiredToken", 403).message(Action::DescribeInstances);
         assert!(message.starts_with("the credentials have expired"), "{message}");
-        assert_eq!(refused("InvalidTarget", 400).message(Action::RegisterTargets), "InvalidTarget: Because");
+        assert_eq!(
+            refused("InvalidTarget", 400).message(Action::RegisterTargets),
+            "InvalidTarget: Because"
+        );
     }
 
     #[test]
     fn fault_names_attempted_action() {
-        let fault = CallError::Timeout.into_fault(Action::DescribeTargetHealth, "ask web about i-1");
+        let fault =
+            CallError::Timeout.into_fault(Action::DescribeTargetHealth, "ask web about i-1");
         assert_eq!(ports::fault::Chain(&fault).to_string(), "ask web about i-1: no answer in time");
     }
 }

@@ -35,15 +35,18 @@ impl Health<'_> {
         Ok(match (self.state, self.reason) {
             // An unregistered target is absent in any state.
             (_, Some("Target.NotRegistered")) => TargetHealth::Absent,
-            // An NLB takes minutes to register a target and then run its checks, regardless of the release's health.
-            // Report the target as unused, so that this delay is not attributed to the release.
+            // An NLB takes minutes to register a target and then run its checks, regardless of the
+            // release's health. Report the target as unused, so that this delay is not
+            // attributed to the release.
             ("initial", _) if self.is_network => unused(),
             ("initial", _) => TargetHealth::Initial,
             // A target also receives requests when health checks are disabled.
-            ("healthy", _) | ("unavailable", Some("Target.HealthCheckDisabled")) => match self.is_shifted() {
-                true => unused(),
-                false => TargetHealth::InService,
-            },
+            ("healthy", _) | ("unavailable", Some("Target.HealthCheckDisabled")) => {
+                match self.is_shifted() {
+                    true => unused(),
+                    false => TargetHealth::InService,
+                }
+            }
             ("draining", _) => TargetHealth::Draining,
             // The group has no listener, the zone is not enabled, or the instance is stopped.
             ("unused", _) => unused(),
@@ -51,7 +54,9 @@ impl Health<'_> {
             ("unhealthy", Some(reason)) if reason.starts_with("Elb.") => {
                 return Err(UnknownHealth(self.message()));
             }
-            ("unhealthy" | "unhealthy.draining", _) => TargetHealth::Unhealthy { reason: self.message() },
+            ("unhealthy" | "unhealthy.draining", _) => {
+                TargetHealth::Unhealthy { reason: self.message() }
+            }
             _ => return Err(UnknownHealth(self.message())),
         })
     }
@@ -102,7 +107,11 @@ mod tests {
                 "Target.FailedHealthChecks",
                 unhealthy("unhealthy.draining: Target.FailedHealthChecks"),
             ),
-            ("unhealthy", "Elb.InternalError", Err(UnknownHealth("unhealthy: Elb.InternalError".into()))),
+            (
+                "unhealthy",
+                "Elb.InternalError",
+                Err(UnknownHealth("unhealthy: Elb.InternalError".into())),
+            ),
             ("draining", "Target.DeregistrationInProgress", Ok(TargetHealth::Draining)),
             ("unused", "Target.NotRegistered", Ok(TargetHealth::Absent)),
             ("unused", "Target.NotInUse", unused("unused: Target.NotInUse")),
@@ -110,7 +119,11 @@ mod tests {
             ("unused", "Target.IpUnusable", unused("unused: Target.IpUnusable")),
             ("unavailable", "Target.HealthCheckDisabled", Ok(TargetHealth::InService)),
             ("unavailable", "Target.NotRegistered", Ok(TargetHealth::Absent)),
-            ("unavailable", "Elb.InternalError", Err(UnknownHealth("unavailable: Elb.InternalError".into()))),
+            (
+                "unavailable",
+                "Elb.InternalError",
+                Err(UnknownHealth("unavailable: Elb.InternalError".into())),
+            ),
             ("resting", "", Err(UnknownHealth("resting".into()))),
         ];
         for (state, reason, expected) in table {
@@ -121,19 +134,30 @@ mod tests {
     #[test]
     fn zonal_shift_marks_only_healthy_targets_unused() {
         let health_of = |state, administrative_override| {
-            Health { state, administrative_override: Some(administrative_override), ..Health::default() }
-                .target_health()
+            Health {
+                state,
+                administrative_override: Some(administrative_override),
+                ..Health::default()
+            }
+            .target_health()
         };
-        assert_eq!(health_of("healthy", "zonal_shift_active"), unused("healthy: zonal_shift_active"));
+        assert_eq!(
+            health_of("healthy", "zonal_shift_active"),
+            unused("healthy: zonal_shift_active")
+        );
         for other in ["no_override", "zonal_shift_delegated_to_dns", "unknown"] {
             assert_eq!(health_of("healthy", other), Ok(TargetHealth::InService), "{other}");
         }
-        assert_eq!(health_of("unhealthy", "zonal_shift_active"), unhealthy("unhealthy: zonal_shift_active"));
+        assert_eq!(
+            health_of("unhealthy", "zonal_shift_active"),
+            unhealthy("unhealthy: zonal_shift_active")
+        );
     }
 
     #[test]
     fn initial_nlb_target_is_unused() {
-        let health_of = |state| Health { state, is_network: true, ..Health::default() }.target_health();
+        let health_of =
+            |state| Health { state, is_network: true, ..Health::default() }.target_health();
         assert_eq!(health_of("initial"), unused("initial"));
         assert_eq!(health_of("healthy"), Ok(TargetHealth::InService));
         assert_eq!(health_of("unhealthy"), unhealthy("unhealthy"));
@@ -149,7 +173,9 @@ mod tests {
         };
         assert_eq!(
             health.target_health(),
-            unhealthy("unhealthy: Target.ResponseCodeMismatch: Health checks failed with these codes: [503]")
+            unhealthy(
+                "unhealthy: Target.ResponseCodeMismatch: Health checks failed with these codes: [503]"
+            )
         );
     }
 }

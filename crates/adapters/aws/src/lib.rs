@@ -1,37 +1,44 @@
-//! AWS adapters: EC2 inventory by tags, ELB target groups, S3 channels, alarms, instance identity and Auto Scaling
-//! hooks. With `sdk`, the `proof` module also authenticates callers through signed STS requests.
+//! AWS adapters: EC2 inventory by tags, ELB target groups, S3 channels, alarms, instance identity
+//! and Auto Scaling hooks. With `sdk`, the `proof` module also authenticates callers through signed
+//! STS requests.
 //!
-//! The decision logic needs no client and is always compiled: target states ([`health`]), error classification
-//! ([`error`]), instance listings ([`listing`]), S3 URLs and errors ([`object`]), rate limits ([`rate_limit`]) and the
-//! IAM policy ([`permissions`]). The SDK clients are behind the `sdk` feature, because compiling them takes minutes and
-//! up to 9 GB of memory.
+//! The decision logic needs no client and is always compiled: target states ([`health`]), error
+//! classification ([`error`]), instance listings ([`listing`]), S3 URLs and errors ([`object`]),
+//! rate limits ([`rate_limit`]) and the IAM policy ([`permissions`]). The SDK clients are behind
+//! the `sdk` feature, because compiling them takes minutes and up to 9 GB of memory.
 //!
-//! Guarantees: a missing, late or partial response never removes a host. A terminated instance stays terminated. Every
-//! call has a timeout, a known permission and a rate limit.
+//! Guarantees: a missing, late or partial response never removes a host. A terminated instance
+//! stays terminated. Every call has a timeout, a known permission and a rate limit.
 //!
-//! Out of scope: retries, which the host state machine makes and `status` reports; creating or deleting AWS resources.
+//! Out of scope: retries, which the host state machine makes and `status` reports; creating or
+//! deleting AWS resources.
 //!
 //! # Building
 //!
-//! Use `cargo build-aws` and `cargo test-aws`. They include the workspace crate named `features`, which unifies the
-//! dependencies' Cargo features. A build without that crate compiles the SDK clients a second time.
+//! Use `cargo build-aws` and `cargo test-aws`. They include the workspace crate named `features`,
+//! which unifies the dependencies' Cargo features. A build without that crate compiles the SDK
+//! clients a second time.
 //!
 //! # Limits
 //!
-//! - The leader polls whole target groups on behalf of all steady hosts. Its separate rate limit of 5 calls per second
-//!   covers 50 groups. Beyond that, some requests are rejected and retried, which `status` reports.
+//! - The leader polls whole target groups on behalf of all steady hosts. Its separate rate limit of
+//!   5 calls per second covers 50 groups. Beyond that, some requests are rejected and retried,
+//!   which `status` reports.
 //! - Identity proofs support only the regions that are listed in this version.
-//! - ELBv2 has no dry run, so a missing `RegisterTargets` permission is only detected when the first host is updated.
+//! - ELBv2 has no dry run, so a missing `RegisterTargets` permission is only detected when the
+//!   first host is updated.
 //!
 //! # Why it is built this way
 //!
-//! - **EC2 uses the SDK client.** A custom client would build with a tenth of the memory, but would have to handle
-//!   every partition's endpoints, dual stack and the XML responses. It is an option if the build becomes too costly.
-//! - **The Auto Scaling lifecycle state is read from instance metadata**, every few seconds and around each
-//!   registration. This needs no permission and uses no shared quota. During termination, the Auto Scaling API is only
-//!   used for the lifecycle hook.
-//! - **A target that another program deregistered is not registered again.** The two programs would otherwise undo each
-//!   other's changes forever. The host counts as out of service, which `status` reports.
+//! - **EC2 uses the SDK client.** A custom client would build with a tenth of the memory, but would
+//!   have to handle every partition's endpoints, dual stack and the XML responses. It is an option
+//!   if the build becomes too costly.
+//! - **The Auto Scaling lifecycle state is read from instance metadata**, every few seconds and
+//!   around each registration. This needs no permission and uses no shared quota. During
+//!   termination, the Auto Scaling API is only used for the lifecycle hook.
+//! - **A target that another program deregistered is not registered again.** The two programs would
+//!   otherwise undo each other's changes forever. The host counts as out of service, which `status`
+//!   reports.
 
 pub mod error;
 pub mod health;
@@ -47,8 +54,8 @@ mod sdk;
 
 #[cfg(feature = "sdk")]
 pub use sdk::{
-    Alarms, Ec2Inventory, HealthCache, Identity, IdentityError, Object, ScalingGroup, Secrets, Session,
-    SweepReport, TargetGroups, identity, proof,
+    Alarms, Ec2Inventory, HealthCache, Identity, IdentityError, Object, ScalingGroup, Secrets,
+    Session, SweepReport, TargetGroups, identity, proof,
 };
 
 use std::{collections::BTreeMap, time::Duration};
@@ -93,11 +100,13 @@ impl AddressKind {
 /// Whether `host` looks like an EC2 instance id.
 #[must_use]
 pub fn is_instance_id(host: &str) -> bool {
-    host.strip_prefix("i-")
-        .is_some_and(|rest| !rest.is_empty() && rest.bytes().all(|byte| byte.is_ascii_alphanumeric()))
+    host.strip_prefix("i-").is_some_and(|rest| {
+        !rest.is_empty() && rest.bytes().all(|byte| byte.is_ascii_alphanumeric())
+    })
 }
 
-/// Target state that must survive an agent restart, because target groups discard it on deregistration.
+/// Target state that must survive an agent restart, because target groups discard it on
+/// deregistration.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SavedState {
     /// Time since the targets were deregistered. `None` if they have been registered since.

@@ -1,13 +1,14 @@
-//! Termination notices in an instance's metadata: the target lifecycle state, and spot interruptions.
+//! Termination notices in an instance's metadata: the target lifecycle state, and spot
+//! interruptions.
 //!
-//! The values are documented in "Retrieve the target lifecycle state through instance metadata" (EC2 Auto Scaling user
-//! guide) and "Spot Instance interruption notices" (EC2 user guide).
+//! The values are documented in "Retrieve the target lifecycle state through instance metadata"
+//! (EC2 Auto Scaling user guide) and "Spot Instance interruption notices" (EC2 user guide).
 
 use model::termination::{Initiator, Notice};
 use serde_json::Value;
 
-/// Returns why an instance in this target lifecycle state must not be registered. Unknown states allow registration,
-/// so that a new AWS state does not block the agent.
+/// Returns why an instance in this target lifecycle state must not be registered. Unknown states
+/// allow registration, so that a new AWS state does not block the agent.
 #[must_use]
 pub fn registration_blocker(state: &str) -> Option<&'static str> {
     match state {
@@ -18,8 +19,8 @@ pub fn registration_blocker(state: &str) -> Option<&'static str> {
     }
 }
 
-/// Derives a termination notice from the target lifecycle state and the spot instance action. The Auto Scaling notice
-/// takes precedence, because a lifecycle hook may be waiting for the host.
+/// Derives a termination notice from the target lifecycle state and the spot instance action. The
+/// Auto Scaling notice takes precedence, because a lifecycle hook may be waiting for the host.
 #[must_use]
 pub fn notice(state: Option<&str>, spot: Option<&str>) -> Option<Notice> {
     if let Some("Terminated" | "Warmed:Terminated") = state {
@@ -29,7 +30,8 @@ pub fn notice(state: Option<&str>, spot: Option<&str>) -> Option<Notice> {
     let json: Value = serde_json::from_str(spot?).unwrap_or_default();
     let reason = match (json["action"].as_str(), json["time"].as_str()) {
         (Some(action), Some(time)) => format!("EC2 is to {action} the instance at {time}"),
-        // The metadata path exists only during an interruption, so an unparsable value still counts.
+        // The metadata path exists only during an interruption, so an unparsable value still
+        // counts.
         _ => "EC2 is to take the instance back".to_owned(),
     };
     Some(Notice { initiator: Initiator::Spot, reason })
@@ -41,7 +43,9 @@ mod tests {
 
     #[test]
     fn only_termination_and_spot_produce_notices() {
-        for state in [None, Some("InService"), Some("Detached"), Some("Standby"), Some("Warmed:Stopped")] {
+        for state in
+            [None, Some("InService"), Some("Detached"), Some("Standby"), Some("Warmed:Stopped")]
+        {
             assert_eq!(notice(state, None), None, "{state:?}");
         }
         let spot = r#"{"action": "stop", "time": "2026-09-18T08:22:00Z"}"#;
@@ -71,7 +75,10 @@ mod tests {
             ("Warmed:Running", "warm pool"),
             ("Warmed:Hibernated", "warm pool"),
         ] {
-            assert!(registration_blocker(state).is_some_and(|message| message.contains(why)), "{state:?}");
+            assert!(
+                registration_blocker(state).is_some_and(|message| message.contains(why)),
+                "{state:?}"
+            );
         }
     }
 }

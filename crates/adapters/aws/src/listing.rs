@@ -1,7 +1,7 @@
 //! Builds the host list from EC2 responses.
 //!
-//! Guarantees: a host that is missing from a response stays in the fleet. A terminated host stays terminated, although EC2
-//! forgets it within an hour.
+//! Guarantees: a host that is missing from a response stays in the fleet. A terminated host stays
+//! terminated, although EC2 forgets it within an hour.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,7 +13,8 @@ use ports::{ListedHost, ListedState};
 
 use crate::AddressKind;
 
-/// Maximum number of terminated hosts to track. The replicated state holds the durable record of hosts.
+/// Maximum number of terminated hosts to track. The replicated state holds the durable record of
+/// hosts.
 const MAX_TERMINATED: usize = 4096;
 
 /// An instance in a `DescribeInstances` response.
@@ -48,9 +49,11 @@ impl Addresses {
     }
 }
 
-/// Picks the value for device index 0 from `(index, value)` pairs. EC2 lists interfaces in any order, and instance
-/// metadata gives the agent the address of interface 0.
-pub fn of_first_interface<T>(interfaces: impl IntoIterator<Item = (Option<i32>, Option<T>)>) -> Option<T> {
+/// Picks the value for device index 0 from `(index, value)` pairs. EC2 lists interfaces in any
+/// order, and instance metadata gives the agent the address of interface 0.
+pub fn of_first_interface<T>(
+    interfaces: impl IntoIterator<Item = (Option<i32>, Option<T>)>,
+) -> Option<T> {
     interfaces.into_iter().find(|(index, _)| *index == Some(0))?.1
 }
 
@@ -105,7 +108,10 @@ impl Listing {
     pub fn by_zone(&self) -> BTreeMap<String, Vec<String>> {
         let mut zones: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for listed in &self.hosts {
-            zones.entry(listed.zone.clone().unwrap_or_default()).or_default().push(listed.host.to_string());
+            zones
+                .entry(listed.zone.clone().unwrap_or_default())
+                .or_default()
+                .push(listed.host.to_string());
         }
         zones
     }
@@ -137,7 +143,8 @@ impl Listing {
                         unreachable.insert(host);
                     }
                 },
-                // The instance is down but may return. Omitting it does not remove it from the fleet.
+                // The instance is down but may return. Omitting it does not remove it from the
+                // fleet.
                 _ => {}
             }
         }
@@ -150,8 +157,8 @@ impl Listing {
         update
     }
 
-    /// Applies a response to a query by instance id, recording only terminations. The tag query can miss these, because
-    /// EC2 may drop a terminated instance's tags first.
+    /// Applies a response to a query by instance id, recording only terminations. The tag query can
+    /// miss these, because EC2 may drop a terminated instance's tags first.
     pub fn apply_terminations(&mut self, response: &[InstanceInfo]) -> ListingUpdate {
         let mut update = ListingUpdate::default();
         for info in response.iter().filter(|info| info.state == "terminated") {
@@ -178,7 +185,8 @@ impl Listing {
             return false;
         }
         // A terminated instance has no address, so keep the last known one.
-        let last = self.hosts.iter().find(|listed| listed.host == host).map(|listed| listed.address);
+        let last =
+            self.hosts.iter().find(|listed| listed.host == host).map(|listed| listed.address);
         let unspecified = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), self.port);
         let listed = ListedHost {
             host: host.clone(),
@@ -200,7 +208,13 @@ mod tests {
     fn instance(id: &str, state: &str, ip: &str, launched_secs: u64) -> InstanceInfo {
         let private_ipv4 = ip.parse().ok();
         let addresses = Addresses { private_ipv4, ..Addresses::default() };
-        InstanceInfo { id: id.into(), state: state.into(), addresses, zone: Some("a".into()), launched_secs }
+        InstanceInfo {
+            id: id.into(),
+            state: state.into(),
+            addresses,
+            zone: Some("a".into()),
+            launched_secs,
+        }
     }
 
     fn listing() -> Listing {
@@ -221,7 +235,11 @@ mod tests {
         let first = (Some(0), ip("fd00::1"));
         let second = (Some(1), ip("fd00::2"));
         assert_eq!(of_first_interface([second, first]), ip("fd00::1"));
-        assert_eq!(of_first_interface([second, (Some(0), None)]), None, "other interfaces are ignored");
+        assert_eq!(
+            of_first_interface([second, (Some(0), None)]),
+            None,
+            "other interfaces are ignored"
+        );
         assert_eq!(of_first_interface([(None, ip("fd00::3"))]), None);
     }
 
@@ -244,8 +262,10 @@ mod tests {
     #[test]
     fn stopped_and_stopping_instances_are_omitted() {
         let mut listing = listing();
-        let states = ["running", "stopping", "stopped", "shutting-down", "terminated", "hibernated"];
-        let response = states.iter().map(|state| instance(&format!("i-{state}"), state, "10.0.0.1", 1));
+        let states =
+            ["running", "stopping", "stopped", "shutting-down", "terminated", "hibernated"];
+        let response =
+            states.iter().map(|state| instance(&format!("i-{state}"), state, "10.0.0.1", 1));
         listing.apply(response.collect());
         let expected = [
             ("i-running".to_owned(), ListedState::Present),
@@ -261,10 +281,17 @@ mod tests {
         assert!(listing.apply(vec![instance("i-a", "terminated", "", 1)]).changed);
         let gone = [("i-a".to_owned(), ListedState::Terminated)];
         assert_eq!(names(&listing), gone);
-        assert_eq!(listing.all()[0].address, "10.0.0.1:7100".parse().unwrap(), "last known address");
+        assert_eq!(
+            listing.all()[0].address,
+            "10.0.0.1:7100".parse().unwrap(),
+            "last known address"
+        );
         assert!(!listing.apply(vec![]).changed, "empty response");
         assert_eq!(names(&listing), gone);
-        assert!(!listing.apply(vec![instance("i-a", "running", "10.0.0.1", 1)]).changed, "stale response");
+        assert!(
+            !listing.apply(vec![instance("i-a", "running", "10.0.0.1", 1)]).changed,
+            "stale response"
+        );
         assert_eq!(names(&listing), gone);
     }
 
@@ -279,7 +306,8 @@ mod tests {
         assert_eq!(names(&listing), [], "not listed, and not terminated either");
         let wanted = BTreeSet::from([host("i-a"), host("i-b")]);
         assert_eq!(listing.terminated_of(&wanted), BTreeSet::new());
-        let states = [instance("i-a", "terminated", "", 1), instance("i-b", "running", "10.0.0.2", 2)];
+        let states =
+            [instance("i-a", "terminated", "", 1), instance("i-b", "running", "10.0.0.2", 2)];
         assert!(listing.apply_terminations(&states).changed);
         assert!(!listing.apply_terminations(&states).changed, "only once");
         assert_eq!(listing.terminated_of(&wanted), BTreeSet::from([host("i-a")]));
@@ -290,7 +318,8 @@ mod tests {
         let mut listing = Listing::new(AddressKind::Ipv6, 7100);
         let response = || vec![instance("i-a", "running", "10.0.0.1", 1)];
         let update = listing.apply(response());
-        let warning = "i-a has no IPv6 address, so it is not listed: give it one, or set inventory.address";
+        let warning =
+            "i-a has no IPv6 address, so it is not listed: give it one, or set inventory.address";
         assert_eq!(update.warnings, [warning]);
         assert_eq!(listing.apply(response()), ListingUpdate::default());
         listing.apply(vec![]);

@@ -73,7 +73,8 @@ fn encode_key(key: &str) -> String {
     path
 }
 
-/// Whether S3 returned `NoSuchKey`. A role without `s3:ListBucket` gets `AccessDenied` for a missing object instead.
+/// Whether S3 returned `NoSuchKey`. A role without `s3:ListBucket` gets `AccessDenied` for a
+/// missing object instead.
 #[must_use]
 pub fn is_not_found(error: &CallError) -> bool {
     matches!(error, CallError::Refused { code, .. } if code == "NoSuchKey")
@@ -98,7 +99,9 @@ const OTHER_REGION: [&str; 3] =
 #[must_use]
 pub fn message(error: &CallError, region: Option<&str>) -> String {
     match (error, region) {
-        (CallError::Refused { code, .. }, Some(region)) if OTHER_REGION.contains(&code.as_str()) => {
+        (CallError::Refused { code, .. }, Some(region))
+            if OTHER_REGION.contains(&code.as_str()) =>
+        {
             format!("the bucket is in {region}: add ?region={region} to its address")
         }
         (CallError::Refused { code, message, .. }, _)
@@ -131,14 +134,21 @@ mod tests {
     #[test]
     fn url_supports_partitions_and_custom_endpoints() {
         let location = |bucket: &str| Location { bucket: bucket.into(), key: "web/a b+c".into() };
-        let url = |bucket: &str, region: &str| location(bucket).url(region, EndpointVariant::default(), None);
-        assert_eq!(url("releases", "eu-west-1"), "https://releases.s3.eu-west-1.amazonaws.com/web/a%20b%2Bc");
+        let url = |bucket: &str, region: &str| {
+            location(bucket).url(region, EndpointVariant::default(), None)
+        };
+        assert_eq!(
+            url("releases", "eu-west-1"),
+            "https://releases.s3.eu-west-1.amazonaws.com/web/a%20b%2Bc"
+        );
         assert_eq!(url("a.b", "eu-west-1"), "https://s3.eu-west-1.amazonaws.com/a.b/web/a%20b%2Bc");
         assert_eq!(
             url("releases", "cn-north-1"),
             "https://releases.s3.cn-north-1.amazonaws.com.cn/web/a%20b%2Bc"
         );
-        for (region, domain) in [("eusc-de-east-1", "amazonaws.eu"), ("us-gov-west-1", "amazonaws.com")] {
+        for (region, domain) in
+            [("eusc-de-east-1", "amazonaws.eu"), ("us-gov-west-1", "amazonaws.com")]
+        {
             let expected = format!("https://releases.s3.{region}.{domain}/web/a%20b%2Bc");
             assert_eq!(url("releases", region), expected);
         }
@@ -162,14 +172,23 @@ mod tests {
     #[test]
     fn s3_errors_suggest_a_fix() {
         let error_with = |code: &str| {
-            CallError::read(403, &format!("<Error><Code>{code}</Code><Message>It is so.</Message></Error>"))
+            CallError::read(
+                403,
+                &format!("<Error><Code>{code}</Code><Message>It is so.</Message></Error>"),
+            )
         };
-        assert!(is_not_found(&error_with("NoSuchKey")) && !is_not_found(&error_with("NoSuchBucket")));
+        assert!(
+            is_not_found(&error_with("NoSuchKey")) && !is_not_found(&error_with("NoSuchBucket"))
+        );
         assert_eq!(CallError::read(502, "<html>"), CallError::Unreadable { status: 502 });
         for (code, region, expected) in [
             ("AccessDenied", None, "this host's role may not s3:GetObject: allow it"),
             ("AccessDenied", None, "or there is no such object"),
-            ("AccessDenied", None, "or it is encrypted with a KMS key, for which the role needs kms:Decrypt"),
+            (
+                "AccessDenied",
+                None,
+                "or it is encrypted with a KMS key, for which the role needs kms:Decrypt",
+            ),
             ("ExpiredToken", None, "the credentials have expired"),
             ("InvalidAccessKeyId", None, "the credentials are invalid"),
             ("NoSuchBucket", None, "there is no such bucket"),

@@ -64,7 +64,8 @@ impl Statement {
         Self::ReadSecrets,
     ];
 
-    /// The statement's `Resource`. Most `Describe*` actions do not support resource-level permissions.
+    /// The statement's `Resource`. Most `Describe*` actions do not support resource-level
+    /// permissions.
     fn resource(self) -> &'static str {
         match self {
             Self::FindTheFleet | Self::LookAtTargetGroups | Self::LookAtTheScalingGroup => "*",
@@ -107,7 +108,9 @@ impl Action {
         match self {
             Self::DescribeInstances => "ec2:DescribeInstances",
             Self::DescribeTargetGroups => "elasticloadbalancing:DescribeTargetGroups",
-            Self::DescribeTargetGroupAttributes => "elasticloadbalancing:DescribeTargetGroupAttributes",
+            Self::DescribeTargetGroupAttributes => {
+                "elasticloadbalancing:DescribeTargetGroupAttributes"
+            }
             Self::DescribeLoadBalancers => "elasticloadbalancing:DescribeLoadBalancers",
             Self::DescribeTargetHealth => "elasticloadbalancing:DescribeTargetHealth",
             Self::RegisterTargets => "elasticloadbalancing:RegisterTargets",
@@ -151,12 +154,13 @@ impl Action {
     }
 }
 
-/// The IAM policy for a host's role, as JSON, with upper-case placeholders for resource names. `arn:*` matches every
-/// partition, including China and GovCloud.
+/// The IAM policy for a host's role, as JSON, with upper-case placeholders for resource names.
+/// `arn:*` matches every partition, including China and GovCloud.
 #[must_use]
 pub fn policy() -> String {
     let text = |sid: &str, permissions: &[&str], resource: &str| {
-        let names: Vec<String> = permissions.iter().map(|name| format!("        \"{name}\"")).collect();
+        let names: Vec<String> =
+            permissions.iter().map(|name| format!("        \"{name}\"")).collect();
         format!(
             "    {{\n      \"Sid\": \"{sid}\",\n      \"Effect\": \"Allow\",\n      \"Action\": [\n{}\n      ],\n      \
              \"Resource\": \"{resource}\"\n    }}",
@@ -170,8 +174,12 @@ pub fn policy() -> String {
     };
     // S3 calls KMS on behalf of the role.
     let decrypt = text("Decrypt", &[DECRYPT], "arn:*:kms:REGION:ACCOUNT:key/ID");
-    let statements: Vec<String> = Statement::ALL.into_iter().map(statement).chain([decrypt]).collect();
-    format!("{{\n  \"Version\": \"2012-10-17\",\n  \"Statement\": [\n{}\n  ]\n}}\n", statements.join(",\n"))
+    let statements: Vec<String> =
+        Statement::ALL.into_iter().map(statement).chain([decrypt]).collect();
+    format!(
+        "{{\n  \"Version\": \"2012-10-17\",\n  \"Statement\": [\n{}\n  ]\n}}\n",
+        statements.join(",\n")
+    )
 }
 
 #[cfg(test)]
@@ -194,7 +202,8 @@ mod tests {
             "secretsmanager:Get",
             "cloudwatch:",
         ];
-        let mentions: usize = services.into_iter().map(|prefix| policy.matches(prefix).count()).sum();
+        let mentions: usize =
+            services.into_iter().map(|prefix| policy.matches(prefix).count()).sum();
         // Two resource ARNs also contain a service prefix.
         assert_eq!(mentions, Action::ALL.len() + 2);
     }
@@ -213,10 +222,10 @@ mod tests {
 
     #[test]
     fn guide_contains_current_policy() {
-        let file = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs/guide/aws.md");
+        let file =
+            std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs/guide/aws.md");
         let page = std::fs::read_to_string(&file).expect("read the guide");
-        let begin =
-            "<!-- The policy is generated. To write it again: UPDATE_DOCS=1 cargo test -p aws -->\n```json\n";
+        let begin = "<!-- The policy is generated. To write it again: UPDATE_DOCS=1 cargo test -p aws -->\n```json\n";
         let end = "```\n";
         let at = page.find(begin).expect("start marker") + begin.len();
         let to = at + page[at..].find(end).expect("end marker");

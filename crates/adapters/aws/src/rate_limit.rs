@@ -1,7 +1,8 @@
 //! Rate limits and poll intervals.
 //!
-//! [`Bucket`] limits an agent's calls, except reads of [`secrets`]. AWS quotas are per account, so a rollout must leave
-//! capacity for other programs. [`PollSchedule`] sets the delay between inventory polls.
+//! [`Bucket`] limits an agent's calls, except reads of [`secrets`]. AWS quotas are per account, so
+//! a rollout must leave capacity for other programs. [`PollSchedule`] sets the delay between
+//! inventory polls.
 
 pub mod secrets;
 
@@ -36,11 +37,15 @@ impl Bucket {
     #[must_use]
     pub fn new(calls_per_second: u32, burst: u32) -> Self {
         let refill_interval = Duration::from_secs(1) / calls_per_second.max(1);
-        Self { full_at: Duration::ZERO, refill_interval, burst_window: refill_interval * burst.max(1) }
+        Self {
+            full_at: Duration::ZERO,
+            refill_interval,
+            burst_window: refill_interval * burst.max(1),
+        }
     }
 
-    /// Reserves a token and returns how long to wait for it. Returns `None` and reserves nothing if the wait would exceed
-    /// [`MAX_WAIT`]. `now` must be monotonic.
+    /// Reserves a token and returns how long to wait for it. Returns `None` and reserves nothing if
+    /// the wait would exceed [`MAX_WAIT`]. `now` must be monotonic.
     pub fn take(&mut self, now: Duration) -> Option<Duration> {
         let wait = self.wait(now);
         if wait > MAX_WAIT {
@@ -52,7 +57,8 @@ impl Bucket {
 
     /// The time until the next token is available.
     fn wait(&self, now: Duration) -> Duration {
-        // Add the burst window to `now`, because subtracting it from the refill time could underflow.
+        // Add the burst window to `now`, because subtracting it from the refill time could
+        // underflow.
         (self.full_at.max(now) + self.refill_interval).saturating_sub(now + self.burst_window)
     }
 
@@ -65,8 +71,8 @@ impl Bucket {
 /// The poll interval right after a change, for example while a fleet is starting.
 const MIN_POLL_INTERVAL: Duration = Duration::from_secs(2);
 const MAX_BACKOFF: Duration = Duration::from_secs(300);
-/// Extra delay per listed host when each agent polls on its own. It keeps the combined rate below one call per second
-/// at any fleet size.
+/// Extra delay per listed host when each agent polls on its own. It keeps the combined rate below
+/// one call per second at any fleet size.
 const DELAY_PER_POLLER: Duration = Duration::from_millis(1250);
 
 /// Computes the delay between inventory polls.
@@ -91,17 +97,24 @@ impl PollSchedule {
         Self { poll, pause: MIN_POLL_INTERVAL.min(poll), failures: 0 }
     }
 
-    /// The delay until the next poll: short after a change, then increasing. `pollers` is the number of hosts that poll on
-    /// their own. `jitter`, from 0 to 1, varies the delay by ±20% to spread out hosts that started together.
+    /// The delay until the next poll: short after a change, then increasing. `pollers` is the
+    /// number of hosts that poll on their own. `jitter`, from 0 to 1, varies the delay by ±20%
+    /// to spread out hosts that started together.
     pub fn next(&mut self, outcome: PollOutcome, pollers: usize, jitter: f64) -> Duration {
         match outcome {
             PollOutcome::Failed => self.failures = self.failures.saturating_add(1),
-            PollOutcome::Changed => (self.failures, self.pause) = (0, MIN_POLL_INTERVAL.min(self.poll)),
-            PollOutcome::Same => (self.failures, self.pause) = (0, (self.pause * 3 / 2).min(self.poll)),
+            PollOutcome::Changed => {
+                (self.failures, self.pause) = (0, MIN_POLL_INTERVAL.min(self.poll))
+            }
+            PollOutcome::Same => {
+                (self.failures, self.pause) = (0, (self.pause * 3 / 2).min(self.poll))
+            }
         }
         let backoff = match self.failures {
             0 => self.pause,
-            failures => (MIN_POLL_INTERVAL * 2_u32.saturating_pow(failures.min(16))).min(MAX_BACKOFF),
+            failures => {
+                (MIN_POLL_INTERVAL * 2_u32.saturating_pow(failures.min(16))).min(MAX_BACKOFF)
+            }
         };
         let fleet_delay = DELAY_PER_POLLER * u32::try_from(pollers).unwrap_or(u32::MAX);
         (backoff + fleet_delay).mul_f64(0.8 + 0.4 * jitter.clamp(0.0, 1.0))
@@ -117,7 +130,10 @@ mod tests {
     }
 
     /// Returns the earliest times at which the bucket allows calls requested at the `wanted` times.
-    fn call_times(bucket: &mut Bucket, wanted: impl IntoIterator<Item = Duration>) -> Vec<Duration> {
+    fn call_times(
+        bucket: &mut Bucket,
+        wanted: impl IntoIterator<Item = Duration>,
+    ) -> Vec<Duration> {
         let mut next_free = Duration::ZERO;
         let call = |at: Duration| {
             let now = at.max(next_free);
@@ -169,14 +185,17 @@ mod tests {
     #[test]
     fn failures_back_off_until_success() {
         let mut schedule = PollSchedule::new(Duration::from_secs(30));
-        let pauses: Vec<u64> = (0..9).map(|_| schedule.next(PollOutcome::Failed, 0, 0.5).as_secs()).collect();
+        let pauses: Vec<u64> =
+            (0..9).map(|_| schedule.next(PollOutcome::Failed, 0, 0.5).as_secs()).collect();
         assert_eq!(pauses, [4, 8, 16, 32, 64, 128, 256, 300, 300]);
         assert_eq!(schedule.next(PollOutcome::Same, 0, 0.5), Duration::from_secs(3));
     }
 
     #[test]
     fn jitter_spreads_polls() {
-        let pause = |jitter| PollSchedule::new(Duration::from_secs(10)).next(PollOutcome::Changed, 0, jitter);
+        let pause = |jitter| {
+            PollSchedule::new(Duration::from_secs(10)).next(PollOutcome::Changed, 0, jitter)
+        };
         assert_eq!((pause(0.0), pause(1.0)), (ms(1600), ms(2400)));
     }
 

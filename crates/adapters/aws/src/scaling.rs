@@ -31,8 +31,8 @@ impl Hook {
     }
 }
 
-/// Finds the agent's termination hook by name. Completing another program's hook would interrupt that program's work
-/// on the instance.
+/// Finds the agent's termination hook by name. Completing another program's hook would interrupt
+/// that program's work on the instance.
 #[must_use]
 pub fn agent_hook(hooks: &[Hook]) -> Option<&Hook> {
     hooks.iter().find(|hook| hook.transition == TERMINATING && hook.name.contains(HOOK_NAME_MARKER))
@@ -44,8 +44,8 @@ pub fn launch_hook(hooks: &[Hook]) -> Option<&Hook> {
     hooks.iter().find(|hook| hook.transition == LAUNCHING && hook.name.contains(HOOK_NAME_MARKER))
 }
 
-/// Whether the error means that no lifecycle action is active. Either the action has completed or timed out, or it has
-/// not started because the group is still draining its own targets.
+/// Whether the error means that no lifecycle action is active. Either the action has completed or
+/// timed out, or it has not started because the group is still draining its own targets.
 #[must_use]
 pub fn is_no_active_action(error: &CallError) -> bool {
     matches!(error, CallError::Refused { code, message, .. }
@@ -100,8 +100,10 @@ mod tests {
 
     #[test]
     fn agent_hook_is_selected_by_name() {
-        let launch =
-            Hook { transition: "autoscaling:EC2_INSTANCE_LAUNCHING".into(), ..hook("deployinator-launch") };
+        let launch = Hook {
+            transition: "autoscaling:EC2_INSTANCE_LAUNCHING".into(),
+            ..hook("deployinator-launch")
+        };
         let hooks = [launch.clone(), hook("logs"), hook("my-deployinator")];
         assert_eq!(agent_hook(&hooks).map(|hook| hook.name.as_str()), Some("my-deployinator"));
         assert_eq!(hook_warning("web", &hooks), None);
@@ -126,7 +128,10 @@ mod tests {
                 status: 400,
             })
         };
-        assert!(is_match("ValidationError", "No active Lifecycle Action found with instance ID i-1"));
+        assert!(is_match(
+            "ValidationError",
+            "No active Lifecycle Action found with instance ID i-1"
+        ));
         assert!(!is_match("ValidationError", "AutoScalingGroup name not found"));
         assert!(!is_match("AccessDenied", "No active Lifecycle Action"));
     }
@@ -146,7 +151,9 @@ mod tests {
 
     #[test]
     fn only_elb_health_check_type_warns() {
-        for (kind, warns) in [("EC2", false), ("ELB", true), ("EC2,ELB", true), ("VPC_LATTICE", false)] {
+        for (kind, warns) in
+            [("EC2", false), ("ELB", true), ("EC2,ELB", true), ("VPC_LATTICE", false)]
+        {
             assert_eq!(health_check_warning("web", kind).is_some(), warns, "{kind}");
         }
     }

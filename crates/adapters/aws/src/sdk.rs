@@ -43,7 +43,9 @@ use model::termination::Notice;
 use ports::channel::Address;
 use tokio::time::timeout;
 
-use self::{credentials::ResettableCache, identity::MetadataClient, proxy::SdkClient, secrets::Queues};
+use self::{
+    credentials::ResettableCache, identity::MetadataClient, proxy::SdkClient, secrets::Queues,
+};
 use crate::{
     Fleet, Group,
     error::{CallError, Renewal},
@@ -68,10 +70,12 @@ pub struct Session {
 }
 
 impl Session {
-    /// Loads the region, endpoints and credentials from the standard sources: environment, profile and instance role.
+    /// Loads the region, endpoints and credentials from the standard sources: environment, profile
+    /// and instance role.
     pub async fn open(region: Option<&str>) -> Self {
-        let limits =
-            TimeoutConfig::builder().connect_timeout(CONNECT_TIMEOUT).operation_timeout(CALL_TIMEOUT);
+        let limits = TimeoutConfig::builder()
+            .connect_timeout(CONNECT_TIMEOUT)
+            .operation_timeout(CALL_TIMEOUT);
         let mut loader = aws_config::defaults(BehaviorVersion::v2026_01_12())
             // Callers decide on retries, because they know the cost of waiting.
             .retry_config(RetryConfig::disabled())
@@ -86,8 +90,9 @@ impl Session {
     /// Creates a session from a loaded configuration.
     #[must_use]
     pub fn new(config: SdkConfig) -> Self {
-        let limits =
-            TimeoutConfig::builder().connect_timeout(CONNECT_TIMEOUT).operation_timeout(CALL_TIMEOUT);
+        let limits = TimeoutConfig::builder()
+            .connect_timeout(CONNECT_TIMEOUT)
+            .operation_timeout(CALL_TIMEOUT);
         let identity_cache = ResettableCache::new();
         let config = config
             .into_builder()
@@ -105,7 +110,8 @@ impl Session {
         }
     }
 
-    /// Enables the instance metadata service, so that an instance that is about to be terminated is not registered.
+    /// Enables the instance metadata service, so that an instance that is about to be terminated is
+    /// not registered.
     #[must_use]
     pub fn on_instance(self) -> Self {
         Self { instance: Some(MetadataClient::from_env()), ..self }
@@ -147,7 +153,8 @@ impl Session {
         Ec2Inventory::new(aws_sdk_ec2::Client::new(&self.config), self.api.clone(), fleet)
     }
 
-    /// The balancer for a service whose first instance listens on `first_port`. All `groups` must be in `region`.
+    /// The balancer for a service whose first instance listens on `first_port`. All `groups` must
+    /// be in `region`.
     #[must_use]
     pub fn target_groups(&self, region: &str, groups: Vec<Group>, first_port: u16) -> TargetGroups {
         let config = aws_sdk_elasticloadbalancingv2::config::Builder::from(&self.config)
@@ -157,7 +164,8 @@ impl Session {
         TargetGroups::new(client, self.api.clone(), self.instance.clone(), groups, first_port)
     }
 
-    /// A channel or an archive in S3. `None` if the address is not in S3, or if its region is unknown.
+    /// A channel or an archive in S3. `None` if the address is not in S3, or if its region is
+    /// unknown.
     #[must_use]
     pub fn object(&self, address: &Address) -> Option<Object> {
         Object::new(&self.config, self.api.clone(), address)
@@ -199,21 +207,24 @@ impl Api {
     {
         // Boxed: the SDK's futures are large, and each layer would copy one on the stack.
         let call = Box::pin(call);
-        let response =
-            self.rate_limited(action, async { call.await.map_err(|error| convert_error(&error)) }).await;
+        let response = self
+            .rate_limited(action, async { call.await.map_err(|error| convert_error(&error)) })
+            .await;
         if response.as_ref().is_err_and(|failure| self.is_renewal_due(&self.renewal, failure)) {
             self.identity_cache.clear();
         }
         response
     }
 
-    /// Like [`Self::call`], for a future that converts its own errors. Does not refresh credentials.
+    /// Like [`Self::call`], for a future that converts its own errors. Does not refresh
+    /// credentials.
     async fn rate_limited<T>(
         &self,
         action: Action,
         call: impl Future<Output = Result<T, CallError>>,
     ) -> Result<T, CallError> {
-        let delay = self.bucket.lock().unwrap_or_else(PoisonError::into_inner).take(self.started.elapsed());
+        let delay =
+            self.bucket.lock().unwrap_or_else(PoisonError::into_inner).take(self.started.elapsed());
         tokio::time::sleep(delay.ok_or(CallError::RateLimited)?).await;
         with_timeout(action, call).await
     }

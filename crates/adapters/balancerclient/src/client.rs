@@ -55,20 +55,24 @@ impl CallError {
 }
 
 impl Client {
-    /// Creates a client for one target group, without connecting. `url` is the admin API's `http://HOST:PORT`. The first
-    /// registration creates the group with the balancer's default options.
+    /// Creates a client for one target group, without connecting. `url` is the admin API's
+    /// `http://HOST:PORT`. The first registration creates the group with the balancer's default
+    /// options.
     pub fn new(url: &str, group: &str) -> Result<Self, InvalidConfig> {
         let authority = url
             .strip_prefix("http://")
             .map(|rest| rest.strip_suffix('/').unwrap_or(rest))
-            .filter(|rest| rest.parse::<http::uri::Authority>().is_ok_and(|a| a.port_u16().is_some()))
+            .filter(|rest| {
+                rest.parse::<http::uri::Authority>().is_ok_and(|a| a.port_u16().is_some())
+            })
             .filter(|rest| !rest.contains('@'))
             .ok_or_else(|| InvalidConfig::Url(url.to_owned()))?;
         if !is_group_name(group) {
             return Err(InvalidConfig::Group(group.to_owned()));
         }
-        // Use no proxy, because the balancer is on the fleet's network. Close connections with a TCP reset, because
-        // frequent polling would otherwise leave many sockets in TIME_WAIT.
+        // Use no proxy, because the balancer is on the fleet's network. Close connections with a
+        // TCP reset, because frequent polling would otherwise leave many sockets in
+        // TIME_WAIT.
         let http = httpclient::Client::new().direct().reset_on_close();
         Ok(Self { authority: authority.to_owned(), group: group.to_owned(), http })
     }
@@ -116,7 +120,9 @@ impl Client {
         body: &impl Serialize,
     ) -> Result<T, Fault> {
         let result = self.exchange(method, path, body).await;
-        result.map_err(|error| Fault::new(error.kind(), format!("{verb} target group {}", self.group), error))
+        result.map_err(|error| {
+            Fault::new(error.kind(), format!("{verb} target group {}", self.group), error)
+        })
     }
 
     async fn exchange<T: DeserializeOwned>(
@@ -157,7 +163,8 @@ impl Balancer for Client {
     /// Returns no drain time, because a drain ends with the last request.
     async fn leave(&self, target: &Target) -> Result<Option<Duration>, Fault> {
         let verb = format!("deregister {} from", target.host);
-        self.call::<()>(&verb, Method::POST, &self.group_path("/deregister"), &name(target)).await?;
+        self.call::<()>(&verb, Method::POST, &self.group_path("/deregister"), &name(target))
+            .await?;
         Ok(None)
     }
 
@@ -167,7 +174,9 @@ impl Balancer for Client {
             TargetState::Absent => TargetHealth::Absent,
             TargetState::Initial => TargetHealth::Initial,
             TargetState::InService => TargetHealth::InService,
-            TargetState::Unhealthy => TargetHealth::Unhealthy { reason: view.reason.unwrap_or_default() },
+            TargetState::Unhealthy => {
+                TargetHealth::Unhealthy { reason: view.reason.unwrap_or_default() }
+            }
             TargetState::Draining => TargetHealth::Draining,
         })
     }
@@ -186,11 +195,16 @@ mod tests {
     fn invalid_url_or_group_is_rejected() {
         assert!(Client::new("http://127.0.0.1:80", "web").is_ok());
         assert!(Client::new("http://[::1]:80/", "web-1.a_b").is_ok());
-        for url in ["127.0.0.1:80", "https://h:1", "http://h", "http://h:1/x", "http://a@h:1", "http://"] {
+        for url in
+            ["127.0.0.1:80", "https://h:1", "http://h", "http://h:1/x", "http://a@h:1", "http://"]
+        {
             assert_eq!(Client::new(url, "web").unwrap_err(), InvalidConfig::Url(url.to_owned()));
         }
         for group in ["", "a/b", "a b"] {
-            assert_eq!(Client::new("http://h:1", group).unwrap_err(), InvalidConfig::Group(group.to_owned()));
+            assert_eq!(
+                Client::new("http://h:1", group).unwrap_err(),
+                InvalidConfig::Group(group.to_owned())
+            );
         }
     }
 

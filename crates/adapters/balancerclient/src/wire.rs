@@ -121,7 +121,8 @@ impl Counters {
     }
 }
 
-/// Faults to inject into the admin API's target calls. Each call consumes at most one counted fault, in field order.
+/// Faults to inject into the admin API's target calls. Each call consumes at most one counted
+/// fault, in field order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Faults {
@@ -135,7 +136,8 @@ pub struct Faults {
     pub lose_answers: u32,
     /// A delay before every call.
     pub slow_ms: u64,
-    /// Skips draining and aborts in-flight requests. Load tests use this as a control, to show that they detect failures.
+    /// Skips draining and aborts in-flight requests. Load tests use this as a control, to show
+    /// that they detect failures.
     pub drain_off: bool,
 }
 

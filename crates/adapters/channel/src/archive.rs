@@ -1,4 +1,5 @@
-//! Downloads an archive from a web server. The digest is known in advance, so tampering is detected even without TLS.
+//! Downloads an archive from a web server. The digest is known in advance, so tampering is detected
+//! even without TLS.
 
 use std::time::Duration;
 
@@ -21,15 +22,16 @@ pub struct ArchiveBody {
 }
 
 impl Http {
-    /// Starts or resumes the archive's download. The caller must limit the body's size and the download time.
+    /// Starts or resumes the archive's download. The caller must limit the body's size and the
+    /// download time.
     ///
     /// # Errors
     /// The server does not answer in time, or does not return the archive.
     pub async fn open(&self, resume: Option<&Resume>) -> Result<OpenArchive<ArchiveBody>, Fault> {
         let mut request = self.request();
         if let Some(resume) = resume {
-            // No `If-Range`: a mirror with a different ETag would restart the download. The length and digest checks
-            // detect a replaced archive.
+            // No `If-Range`: a mirror with a different ETag would restart the download. The length
+            // and digest checks detect a replaced archive.
             request = request.header("range", &resume.range());
         }
         let limits = Limits {
@@ -37,7 +39,8 @@ impl Http {
             first_byte: Some(FIRST_BYTE_TIMEOUT),
             ..Limits::default()
         };
-        let response = self.client.send(request, limits).await.map_err(|error| self.request_fault(error))?;
+        let response =
+            self.client.send(request, limits).await.map_err(|error| self.request_fault(error))?;
         let head = Head::read(response.status().as_u16(), |name| response.header(name));
         let head = head.map_err(|(kind, cause)| self.fault(kind, cause))?;
         Ok(OpenArchive {
@@ -92,19 +95,34 @@ mod tests {
 
     #[tokio::test]
     async fn resume_sends_range_without_if_range() {
-        let (http, server) = serve("HTTP/1.1 200 OK\r\netag: \"1\"\r\ncontent-length: 4\r\n\r\nab").await;
+        let (http, server) =
+            serve("HTTP/1.1 200 OK\r\netag: \"1\"\r\ncontent-length: 4\r\n\r\nab").await;
         let opened = http.open(None).await.unwrap();
-        assert_eq!(opened.head, Head { from: 0, length: Some(4), tag: Some("\"1\"".into()), encoding: None });
-        assert_eq!(read(opened.body).await.unwrap_err().kind, FaultKind::Transient, "truncated body");
+        assert_eq!(
+            opened.head,
+            Head { from: 0, length: Some(4), tag: Some("\"1\"".into()), encoding: None }
+        );
+        assert_eq!(
+            read(opened.body).await.unwrap_err().kind,
+            FaultKind::Transient,
+            "truncated body"
+        );
         let request = server.await.unwrap();
-        assert!(!request.contains("range") && request.contains("accept-encoding: identity\r\n"), "{request}");
-        let rest = "HTTP/1.1 206 Partial\r\ncontent-range: bytes 2-3/4\r\ncontent-length: 2\r\n\r\ncd";
+        assert!(
+            !request.contains("range") && request.contains("accept-encoding: identity\r\n"),
+            "{request}"
+        );
+        let rest =
+            "HTTP/1.1 206 Partial\r\ncontent-range: bytes 2-3/4\r\ncontent-length: 2\r\n\r\ncd";
         let (http, server) = serve(rest).await;
         let opened = http.open(Some(&Resume { from: 2, tag: Some("\"1\"".into()) })).await.unwrap();
         assert_eq!((opened.head.from, opened.head.length), (2, Some(4)));
         assert_eq!(read(opened.body).await.unwrap(), b"cd");
         let request = server.await.unwrap();
-        assert!(request.contains("range: bytes=2-\r\n") && !request.contains("if-range"), "{request}");
+        assert!(
+            request.contains("range: bytes=2-\r\n") && !request.contains("if-range"),
+            "{request}"
+        );
     }
 
     #[tokio::test]
@@ -132,7 +150,9 @@ mod tests {
         assert_eq!(fault.kind, FaultKind::Permanent);
         let message = Chain(&fault).to_string();
         assert!(
-            message.ends_with("/a.tar.zst: it answered 404: upload the archive, or correct the address"),
+            message.ends_with(
+                "/a.tar.zst: it answered 404: upload the archive, or correct the address"
+            ),
             "{message}"
         );
     }

@@ -11,8 +11,8 @@ use ports::{
 
 use crate::redirects::{Redirects, is_plaintext};
 
-/// Timeout for reading a channel's whole content, which is a pointer to a release. A serverless function or a proxy may
-/// need many seconds for a cold start.
+/// Timeout for reading a channel's whole content, which is a pointer to a release. A serverless
+/// function or a proxy may need many seconds for a cold start.
 pub const POINTER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for connecting to download an archive.
 const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -20,8 +20,8 @@ const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
 const HTTPS_TIMEOUT: Duration = Duration::from_secs(6);
 const MAX_REDIRECTS: u8 = 5;
 
-/// A channel or an archive at an `http://` or `https://` address. Each request starts at that address, because the
-/// target of a redirect may expire.
+/// A channel or an archive at an `http://` or `https://` address. Each request starts at that
+/// address, because the target of a redirect may expire.
 #[derive(Debug, Clone)]
 pub struct Http {
     pub(crate) client: Client,
@@ -75,7 +75,11 @@ impl Http {
         format!("read {}", redact(&self.url))
     }
 
-    pub(crate) fn fault(&self, kind: FaultKind, cause: impl Into<Box<dyn Error + Send + Sync>>) -> Fault {
+    pub(crate) fn fault(
+        &self,
+        kind: FaultKind,
+        cause: impl Into<Box<dyn Error + Send + Sync>>,
+    ) -> Fault {
         Fault::new(kind, self.attempted(), cause)
     }
 
@@ -99,9 +103,14 @@ impl Channel for Http {
         let status = response.status().as_u16();
         let kind = match status {
             200 => {
-                let bytes =
-                    response.prefix(LIMIT_BYTES + 1).await.map_err(|error| self.request_fault(error))?;
-                return Ok(Poll::Content(Content { bytes, tag: response.header("etag").map(str::to_owned) }));
+                let bytes = response
+                    .prefix(LIMIT_BYTES + 1)
+                    .await
+                    .map_err(|error| self.request_fault(error))?;
+                return Ok(Poll::Content(Content {
+                    bytes,
+                    tag: response.header("etag").map(str::to_owned),
+                }));
             }
             304 => return Ok(Poll::NotModified),
             404 | 410 => return Ok(Poll::NotFound),
@@ -186,7 +195,10 @@ mod tests {
         );
         let requests = server.await.unwrap();
         assert!(requests[0].starts_with("GET /web?a=b HTTP/1.1\r\n"), "{}", requests[0]);
-        assert!(!requests[0].contains("if-none-match") && requests[1].contains("if-none-match: \"1\"\r\n"));
+        assert!(
+            !requests[0].contains("if-none-match")
+                && requests[1].contains("if-none-match: \"1\"\r\n")
+        );
     }
 
     #[tokio::test]
@@ -215,7 +227,8 @@ mod tests {
     #[tokio::test]
     async fn each_poll_follows_up_to_five_redirects() {
         let moved = response("302 Found", "location: /next\r\n", "");
-        let responses = [vec![moved.clone(); 5], vec![response("200 OK", "", "/a")], vec![moved; 6]];
+        let responses =
+            [vec![moved.clone(); 5], vec![response("200 OK", "", "/a")], vec![moved; 6]];
         let (channel, server) = serve(responses.concat()).await;
         let content = Content { bytes: b"/a".to_vec(), tag: None };
         assert_eq!(channel.poll(None).await.unwrap(), Poll::Content(content));
@@ -229,7 +242,9 @@ mod tests {
     async fn oversized_response_is_truncated() {
         let long = "a".repeat(LIMIT_BYTES * 3);
         let (channel, _server) = serve(vec![response("200 OK", "", &long)]).await;
-        let Poll::Content(content) = channel.poll(None).await.unwrap() else { panic!("expected content") };
+        let Poll::Content(content) = channel.poll(None).await.unwrap() else {
+            panic!("expected content")
+        };
         assert_eq!(content.bytes.len(), LIMIT_BYTES + 1);
     }
 
@@ -238,8 +253,10 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let authority = listener.local_addr().unwrap().to_string();
         drop(listener);
-        let fault =
-            Http::plain(&HttpUrl { authority, path: "/?token=secret".into() }).poll(None).await.unwrap_err();
+        let fault = Http::plain(&HttpUrl { authority, path: "/?token=secret".into() })
+            .poll(None)
+            .await
+            .unwrap_err();
         assert_eq!(fault.kind, FaultKind::Transient);
         let text = Chain(&fault).to_string();
         assert!(text.contains("/?redacted: connect to ") && !text.contains("secret"), "{text}");

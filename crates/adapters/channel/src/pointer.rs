@@ -30,7 +30,9 @@ pub enum InvalidPointer {
     /// The text encoding is not recognised.
     #[error("it {0}")]
     Encoding(DecodeError),
-    #[error("it has more than one line and is not JSON; put one store path in it, or JSON with \"path\"")]
+    #[error(
+        "it has more than one line and is not JSON; put one store path in it, or JSON with \"path\""
+    )]
     MultipleLines,
     /// The JSON is malformed or has the wrong shape.
     #[error("its JSON cannot be read: {0}")]
@@ -43,7 +45,8 @@ pub enum InvalidPointer {
     Path,
 }
 
-/// The JSON form. Only `path` is validated. The other fields are labels, and unknown keys are ignored.
+/// The JSON form. Only `path` is validated. The other fields are labels, and unknown keys are
+/// ignored.
 #[derive(Deserialize)]
 struct JsonPointer {
     path: String,
@@ -55,7 +58,8 @@ struct JsonPointer {
     author: String,
 }
 
-/// Converts any JSON value to one truncated line. Scripts write `null` for unknown values, and numbers for run ids.
+/// Converts any JSON value to one truncated line. Scripts write `null` for unknown values, and
+/// numbers for run ids.
 fn label<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
     let mut text = match Value::deserialize(from)? {
         Value::Null => String::new(),
@@ -134,8 +138,10 @@ mod tests {
 
     #[test]
     fn fuzzed_pointers_are_rejected_or_within_limits() {
-        let json = r#"{"path": "/nix/store/a-b", "git_rev": "ü\u001b", "run": [7], "author": null}"#;
-        let utf16: Vec<u8> = "\u{feff}/srv/1\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let json =
+            r#"{"path": "/nix/store/a-b", "git_rev": "ü\u001b", "run": [7], "author": null}"#;
+        let utf16: Vec<u8> =
+            "\u{feff}/srv/1\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
         let seeds = [
             json.as_bytes(),
             b"s3://b/k.tar.zst\n",
@@ -145,7 +151,9 @@ mod tests {
         ];
         ports::fuzz::Fuzzer::run(5000, |fuzzer| {
             let seed = fuzzer.pick(&seeds);
-            let Ok(Pointer { source, provenance }) = Pointer::read(&fuzzer.mutate(seed)) else { return };
+            let Ok(Pointer { source, provenance }) = Pointer::read(&fuzzer.mutate(seed)) else {
+                return;
+            };
             assert!((1..=SOURCE_LIMIT_BYTES).contains(&source.len()), "{source:?}");
             let labels = [provenance.git_rev, provenance.ci_run, provenance.author];
             assert!(labels.iter().all(|label| label.len() <= PROVENANCE_LIMIT_BYTES));
@@ -159,14 +167,19 @@ mod tests {
     fn parses_plain_path() {
         for content in [PATH.to_owned(), format!("{PATH}\n"), format!("  {PATH}\r\n\n")] {
             let pointer = Pointer::read(content.as_bytes()).unwrap();
-            assert_eq!((pointer.source.as_str(), pointer.provenance.is_empty()), (PATH, true), "{content:?}");
+            assert_eq!(
+                (pointer.source.as_str(), pointer.provenance.is_empty()),
+                (PATH, true),
+                "{content:?}"
+            );
         }
     }
 
     #[test]
     fn parses_json_with_provenance() {
-        let content =
-            format!(r#"{{"path": "{PATH}", "git_rev": "1a2b", "run": "https://ci/7", "author": "ann"}}"#);
+        let content = format!(
+            r#"{{"path": "{PATH}", "git_rev": "1a2b", "run": "https://ci/7", "author": "ann"}}"#
+        );
         let Pointer { source, provenance } = Pointer::read(content.as_bytes()).unwrap();
         assert_eq!(
             (source.as_str(), provenance.to_string().as_str()),
@@ -181,9 +194,12 @@ mod tests {
         let content = format!("{{\"path\": \"{PATH}\",\r\n \"author\": null, \"run\": null}}\r\n");
         let with_bom = format!("\u{feff}{content}");
         let utf16: Vec<u8> = with_bom.encode_utf16().flat_map(u16::to_be_bytes).collect();
-        for content in
-            [content.as_bytes(), with_bom.as_bytes(), &utf16, format!("\u{feff}{PATH}\n").as_bytes()]
-        {
+        for content in [
+            content.as_bytes(),
+            with_bom.as_bytes(),
+            &utf16,
+            format!("\u{feff}{PATH}\n").as_bytes(),
+        ] {
             let Pointer { source, provenance } = Pointer::read(content).unwrap();
             assert_eq!((source.as_str(), provenance.is_empty()), (PATH, true), "{content:x?}");
         }
@@ -191,8 +207,9 @@ mod tests {
 
     #[test]
     fn parses_nix_build_json() {
-        let content =
-            format!(r#"[{{"drvPath": "/nix/store/x.drv", "outputs": {{"lib": "/l", "out": "{PATH}"}}}}]"#);
+        let content = format!(
+            r#"[{{"drvPath": "/nix/store/x.drv", "outputs": {{"lib": "/l", "out": "{PATH}"}}}}]"#
+        );
         assert_eq!(Pointer::read(content.as_bytes()).unwrap().source, PATH);
     }
 
@@ -227,7 +244,8 @@ mod tests {
         let content = format!(
             r#"{{"path": "/a", "branch": "main", "author": "ann\tb\n", "run": 7, "git_rev": "{long}"}}"#
         );
-        let Provenance { git_rev, ci_run, author } = Pointer::read(content.as_bytes()).unwrap().provenance;
+        let Provenance { git_rev, ci_run, author } =
+            Pointer::read(content.as_bytes()).unwrap().provenance;
         assert_eq!((git_rev.len(), &*ci_run, &*author), (512, "7", "ann b"));
     }
 

@@ -4,15 +4,16 @@ use httpclient::{RedirectPolicy, Url};
 use model::ServiceName;
 use ports::channel::is_below;
 
-/// The allowed redirect targets. The default allows https and loopback, and forwards no configured headers.
+/// The allowed redirect targets. The default allows https and loopback, and forwards no configured
+/// headers.
 #[derive(Debug, Clone, Default)]
 pub struct Redirects {
     /// Whether the target may be `http://` outside loopback.
     pub allows_plaintext: bool,
     /// The target must be within the `sources` of each of these services.
     pub sources: Vec<(ServiceName, Vec<String>)>,
-    /// The URL prefix for which the request's headers are configured in `store.headers`. The headers are only forwarded
-    /// to redirect targets under this prefix.
+    /// The URL prefix for which the request's headers are configured in `store.headers`. The
+    /// headers are only forwarded to redirect targets under this prefix.
     pub headers_url: Option<String>,
 }
 
@@ -24,7 +25,10 @@ impl RedirectPolicy for Redirects {
                     .into(),
             );
         }
-        match self.sources.iter().find(|(_, allowed)| !allowed.iter().any(|prefix| is_within(target, prefix)))
+        match self
+            .sources
+            .iter()
+            .find(|(_, allowed)| !allowed.iter().any(|prefix| is_within(target, prefix)))
         {
             Some((service, _)) => Err(format!(
                 "the target is outside service.{service}.sources; add its location there, on the hosts"
@@ -44,7 +48,8 @@ pub(crate) fn is_plaintext(url: &Url) -> bool {
 }
 
 fn is_within(target: &Url, prefix: &str) -> bool {
-    Url::parse(prefix).is_ok_and(|prefix| is_below(&target.without_query(), &prefix.without_query()))
+    Url::parse(prefix)
+        .is_ok_and(|prefix| is_below(&target.without_query(), &prefix.without_query()))
 }
 
 #[cfg(test)]
@@ -57,12 +62,20 @@ mod tests {
 
     #[test]
     fn remote_plaintext_redirect_requires_opt_in() {
-        for target in ["https://files.test/", "http://127.0.0.2/", "http://[::1]/", "http://LOCALHOST/"] {
+        for target in
+            ["https://files.test/", "http://127.0.0.2/", "http://[::1]/", "http://LOCALHOST/"]
+        {
             assert_eq!(Redirects::default().check(&url(target)), Ok(()), "{target}");
         }
-        for target in ["http://files.test/", "http://192.0.2.1/", "http://localhost.test/"].map(url) {
-            assert!(Redirects::default().check(&target).unwrap_err().contains("transport.insecure"));
-            assert_eq!(Redirects { allows_plaintext: true, ..Redirects::default() }.check(&target), Ok(()));
+        for target in ["http://files.test/", "http://192.0.2.1/", "http://localhost.test/"].map(url)
+        {
+            assert!(
+                Redirects::default().check(&target).unwrap_err().contains("transport.insecure")
+            );
+            assert_eq!(
+                Redirects { allows_plaintext: true, ..Redirects::default() }.check(&target),
+                Ok(())
+            );
         }
     }
 
@@ -77,7 +90,8 @@ mod tests {
             ("https://files.test/web/%2e%2e/api/1", false),
             ("https://other.test/web/1", false),
         ] {
-            let found = (redirects.check(&url(target)).is_ok(), redirects.keeps_headers(&url(target)));
+            let found =
+                (redirects.check(&url(target)).is_ok(), redirects.keeps_headers(&url(target)));
             assert_eq!(found, (is_within, is_within), "{target}");
         }
     }

@@ -19,7 +19,8 @@ const GROUP: (u16, u32) = (4, NO_ID);
 const MASK: (u16, u32) = (16, NO_ID);
 const OTHERS: (u16, u32) = (32, NO_ID);
 
-/// Permission bits, keyed by entry tag and user or group id. The kernel requires the entries in this key order.
+/// Permission bits, keyed by entry tag and user or group id. The kernel requires the entries in
+/// this key order.
 pub(crate) struct Acl(BTreeMap<(u16, u32), u8>);
 
 impl Acl {
@@ -35,7 +36,9 @@ impl Acl {
             Err(Errno::NODATA | Errno::OPNOTSUPP) => {
                 let mode = path.metadata()?.mode();
                 let classes = [(OWNER, 6), (GROUP, 3), (MASK, 3), (OTHERS, 0)];
-                return Ok(Self(classes.map(|(class, shift)| (class, (mode >> shift & 7) as u8)).into()));
+                return Ok(Self(
+                    classes.map(|(class, shift)| (class, (mode >> shift & 7) as u8)).into(),
+                ));
             }
             length => length?,
         };
@@ -64,7 +67,8 @@ pub(crate) fn denied(path: &Path) -> io::Result<BTreeSet<u32>> {
         .collect())
 }
 
-/// Replaces the set of users that are denied access to a directory. Keeps any access that an operator has granted.
+/// Replaces the set of users that are denied access to a directory. Keeps any access that an
+/// operator has granted.
 ///
 /// # Errors
 /// The ACL cannot be changed, or the file system does not support ACLs.

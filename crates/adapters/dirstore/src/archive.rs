@@ -1,7 +1,8 @@
-//! Releases that come as one file from a bucket or a web server: a `.tar.zst`, a `.tar.gz`, a `.tar` or a single executable.
+//! Releases that come as one file from a bucket or a web server: a `.tar.zst`, a `.tar.gz`, a
+//! `.tar` or a single executable.
 //!
-//! The SHA-256 in the file name or URL fragment verifies the download. The release id is a hash of the unpacked content,
-//! as for a directory, so it does not depend on how the release was packed.
+//! The SHA-256 in the file name or URL fragment verifies the download. The release id is a hash of
+//! the unpacked content, as for a directory, so it does not depend on how the release was packed.
 
 mod chunk_reader;
 mod download;
@@ -32,7 +33,8 @@ type Digest = [u8; 32];
 /// Separates an address from an explicit digest.
 const DIGEST_SEPARATOR: &str = "#sha256=";
 /// Query parameters that carry credentials.
-const CREDENTIAL_PARAMETERS: [&str; 5] = ["x-amz-signature", "x-goog-signature", "signature", "sig", "token"];
+const CREDENTIAL_PARAMETERS: [&str; 5] =
+    ["x-amz-signature", "x-goog-signature", "signature", "sig", "token"];
 
 /// An archive's address and expected digest.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -98,5 +100,8 @@ fn is_signed(address: &str) -> bool {
 /// Extracts the digest from the address's file name.
 fn digest_in_name(address: &str) -> Option<Digest> {
     let path = address.split('?').next()?;
-    path.rsplit('/').next()?.rsplit(|letter: char| !letter.is_ascii_hexdigit()).find_map(parse_digest)
+    path.rsplit('/')
+        .next()?
+        .rsplit(|letter: char| !letter.is_ascii_hexdigit())
+        .find_map(parse_digest)
 }

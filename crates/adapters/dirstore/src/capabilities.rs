@@ -1,7 +1,7 @@
 //! File capabilities (`setcap`), which for example let a program bind port 80 without root.
 //!
-//! They are preserved if the agent runs as root. They are not part of the release id, whose definition must stay stable,
-//! so releases that differ only in capabilities have the same id.
+//! They are preserved if the agent runs as root. They are not part of the release id, whose
+//! definition must stay stable, so releases that differ only in capabilities have the same id.
 
 use std::path::Path;
 
@@ -17,7 +17,8 @@ const NAME: &str = "security.capability";
 const MAX_VALUE_BYTES: usize = 64;
 
 fn read(path: &Path) -> Result<Option<Vec<u8>>, StoreError> {
-    // Only Linux has file capabilities. macOS would also report a missing attribute with another error, ENOATTR.
+    // Only Linux has file capabilities. macOS would also report a missing attribute with another
+    // error, ENOATTR.
     if !cfg!(target_os = "linux") {
         return Ok(None);
     }
@@ -45,14 +46,15 @@ pub(crate) fn check(root: &Path, entries: &[Entry]) -> Result<(), StoreError> {
     if rustix::process::geteuid().is_root() {
         return Ok(());
     }
-    let advice =
-        "which only an agent that runs as root can keep; remove them (setcap -r), or run the agent as root";
+    let advice = "which only an agent that runs as root can keep; remove them (setcap -r), or run the agent as root";
     reject_any(root, entries, advice)
 }
 
 /// Fails if any executable has capabilities. `advice` is appended to the error message.
 pub(crate) fn reject_any(root: &Path, entries: &[Entry], advice: &str) -> Result<(), StoreError> {
-    for entry in entries.iter().filter(|entry| matches!(entry.kind, Kind::File { executable: true, .. })) {
+    for entry in
+        entries.iter().filter(|entry| matches!(entry.kind, Kind::File { executable: true, .. }))
+    {
         reject_if_set(&root.join(&entry.path), &entry.path, advice)?;
     }
     Ok(())
@@ -61,9 +63,10 @@ pub(crate) fn reject_any(root: &Path, entries: &[Entry], advice: &str) -> Result
 /// Fails if `file` has capabilities. `name` is its path in the release.
 pub(crate) fn reject_if_set(file: &Path, name: &Path, advice: &str) -> Result<(), StoreError> {
     match read(file)? {
-        Some(_) => {
-            Err(StoreError::InvalidRelease(format!("{} has file capabilities, {advice}", name.display())))
-        }
+        Some(_) => Err(StoreError::InvalidRelease(format!(
+            "{} has file capabilities, {advice}",
+            name.display()
+        ))),
         None => Ok(()),
     }
 }

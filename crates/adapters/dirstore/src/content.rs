@@ -52,8 +52,9 @@ pub(crate) fn bytes(entries: &[Entry]) -> u64 {
     })
 }
 
-/// Validates the entry points, and returns whether the release has `bin/migrate`. The `defines_services` callback
-/// reports whether the release's manifest defines services, in which case `bin/serve` is optional.
+/// Validates the entry points, and returns whether the release has `bin/migrate`. The
+/// `defines_services` callback reports whether the release's manifest defines services, in which
+/// case `bin/serve` is optional.
 pub(crate) fn check_entry_points(
     entries: &[Entry],
     target: Target,
@@ -74,7 +75,9 @@ pub(crate) fn check_entry_points(
         Target::Service if has("oci-layout") => {
             "is an OCI layout, which cannot be packed, or read in place; push it from a machine that has it, or put it in a bucket as a .tar"
         }
-        Target::Service if [".dockerenv", "etc/passwd", "etc/os-release", "bin/sh"].into_iter().any(has) => {
+        Target::Service
+            if [".dockerenv", "etc/passwd", "etc/os-release", "bin/sh"].into_iter().any(has) =>
+        {
             "looks like a root file system, as from `docker export`; push the output of `docker save` instead"
         }
         Target::Service if has(manifest::FILE) => {
@@ -103,12 +106,18 @@ pub(crate) fn entry_point(target: Target) -> &'static str {
 
 /// Whether `path` exists. Fails if it exists but is not an executable file.
 fn has_program(entries: &[Entry], path: &str) -> Result<bool, String> {
-    let Some(entry) = entries.iter().find(|entry| entry.path == Path::new(path)) else { return Ok(false) };
+    let Some(entry) = entries.iter().find(|entry| entry.path == Path::new(path)) else {
+        return Ok(false);
+    };
     match entry.kind {
         Kind::File { executable: true, .. } => Ok(true),
-        Kind::File { executable: false, .. } => Err(format!("{path} is not executable; chmod +x it")),
+        Kind::File { executable: false, .. } => {
+            Err(format!("{path} is not executable; chmod +x it"))
+        }
         Kind::Directory => Err(format!("{path} is a directory; it must be an executable file")),
-        Kind::Link { .. } => Err(format!("{path} is a symbolic link; it must be an executable file")),
+        Kind::Link { .. } => {
+            Err(format!("{path} is a symbolic link; it must be an executable file"))
+        }
     }
 }
 
@@ -143,7 +152,8 @@ mod tests {
             (vec![link("bin/serve", "run")], "bin/serve is a symbolic link"),
             (vec![link("bin", "sbin"), file("sbin/serve", true)], "has no bin/serve"),
         ] {
-            let error = check_entry_points(&entries, Target::Service, || Ok(false)).expect_err(problem);
+            let error =
+                check_entry_points(&entries, Target::Service, || Ok(false)).expect_err(problem);
             assert!(error.starts_with(problem), "{error}, expected {problem}");
         }
     }

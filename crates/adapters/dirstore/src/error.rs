@@ -56,7 +56,10 @@ impl From<ociimage::Error> for StoreError {
 
 impl StoreError {
     /// Returns a `map_err` closure that adds the operation and the path.
-    pub(crate) fn io(action: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
+    pub(crate) fn io(
+        action: &'static str,
+        path: impl Into<PathBuf>,
+    ) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
         move |source| Self::Io { action, path, source }
     }
@@ -72,7 +75,9 @@ impl StoreError {
             | Self::NotStaged(_)
             | Self::AclUnsupported { .. } => FaultKind::Permanent,
             Self::Io { source, .. } => match source.kind() {
-                io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => FaultKind::Permanent,
+                io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => {
+                    FaultKind::Permanent
+                }
                 _ => FaultKind::Transient,
             },
         }

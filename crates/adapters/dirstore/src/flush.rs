@@ -18,8 +18,8 @@ pub(crate) fn flush(folder: &File) -> std::io::Result<()> {
     folder.sync_all()
 }
 
-/// Flushes in the background while a tree is written, so that the final flush is short. It syncs the whole file system,
-/// because an fsync per file would take minutes for many small files.
+/// Flushes in the background while a tree is written, so that the final flush is short. It syncs
+/// the whole file system, because an fsync per file would take minutes for many small files.
 pub(crate) struct Flusher {
     requests: SyncSender<()>,
     thread: JoinHandle<std::io::Result<()>>,
@@ -29,13 +29,14 @@ impl Flusher {
     pub(crate) fn begin(root: &Path) -> Result<Self, StoreError> {
         let folder = File::open(root).map_err(StoreError::io("open", root))?;
         let (requests, receiver) = sync_channel(1);
-        let thread =
-            std::thread::Builder::new().name("flush".into()).spawn(move || -> std::io::Result<()> {
+        let thread = std::thread::Builder::new().name("flush".into()).spawn(
+            move || -> std::io::Result<()> {
                 for () in receiver {
                     flush(&folder)?;
                 }
                 flush(&folder)
-            });
+            },
+        );
         Ok(Self { requests, thread: thread.map_err(StoreError::io("flush", root))? })
     }
 

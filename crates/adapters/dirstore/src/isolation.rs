@@ -1,6 +1,8 @@
-//! Denies a service's account access to the releases that it does not run, with an ACL on each release root.
+//! Denies a service's account access to the releases that it does not run, with an ACL on each
+//! release root.
 //!
-//! A new release denies all services before its first file is written. Staging then allows each service that uses it.
+//! A new release denies all services before its first file is written. Staging then allows each
+//! service that uses it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,7 +19,8 @@ use crate::{acl, originals::Originals, usage::ReleaseUsage};
 /// An empty directory in the store. Its ACL is copied to the root of each new release.
 const TEMPLATE: &str = ".acl";
 
-/// Serializes ACL changes, so that a pass over all releases cannot overwrite the access that `allow` is granting.
+/// Serializes ACL changes, so that a pass over all releases cannot overwrite the access that
+/// `allow` is granting.
 static LOCK: Mutex<()> = Mutex::new(());
 
 /// Exclusive access to the ACLs of a store's releases.
@@ -52,7 +55,8 @@ impl<'a> Isolation<'a> {
     }
 }
 
-/// Applies the default ACL to the empty root of a new release, which is a temporary directory in the store.
+/// Applies the default ACL to the empty root of a new release, which is a temporary directory in
+/// the store.
 pub(crate) fn restrict(releases: &Path, root: &Path) -> io::Result<()> {
     match acl::denied(&releases.join(TEMPLATE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

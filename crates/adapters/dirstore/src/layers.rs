@@ -1,7 +1,9 @@
-//! Shares the layers of images between releases, as hard links to one file among the [originals](crate::originals).
+//! Shares the layers of images between releases, as hard links to one file among the
+//! [originals](crate::originals).
 //!
-//! Services run from an unpacked copy of the image, and cannot write to the layer files. A layer therefore needs no
-//! separate repair copy, and its hash is cached for as long as the file's metadata is unchanged.
+//! Services run from an unpacked copy of the image, and cannot write to the layer files. A layer
+//! therefore needs no separate repair copy, and its hash is cached for as long as the file's
+//! metadata is unchanged.
 
 use std::{
     collections::HashMap,
@@ -47,7 +49,8 @@ impl LayerHashes {
         }
     }
 
-    /// Clears the cache. Call this after finding a damaged file, because damage need not change the size or the mtime.
+    /// Clears the cache. Call this after finding a damaged file, because damage need not change the
+    /// size or the mtime.
     pub(crate) fn clear(&self) {
         self.lock().clear();
     }
@@ -73,8 +76,9 @@ fn layers(listing: &Listing) -> impl Iterator<Item = &ListingEntry> {
     listing.0.iter().filter(|entry| listing.is_layer(entry))
 }
 
-/// Checks that an image release contains all its layers, each named by its hash, and no unexpected files. Hosts cache
-/// unpacked layers by name, so a misnamed layer would corrupt other releases that use that name.
+/// Checks that an image release contains all its layers, each named by its hash, and no unexpected
+/// files. Hosts cache unpacked layers by name, so a misnamed layer would corrupt other releases
+/// that use that name.
 pub(crate) fn check(root: &Path, listing: &Listing) -> Result<(), StoreError> {
     if !listing.is_image() {
         return Ok(());
@@ -93,23 +97,32 @@ pub(crate) fn check(root: &Path, listing: &Listing) -> Result<(), StoreError> {
     if listing.0.iter().all(is_expected) && ociimage::Config::read(root)?.layers.iter().all(has) {
         return Ok(());
     }
-    let problem = format!("it has a {}, but its files are not those of an image", ociimage::CONFIG_FILE);
+    let problem =
+        format!("it has a {}, but its files are not those of an image", ociimage::CONFIG_FILE);
     Err(StoreError::InvalidRelease(problem))
 }
 
-/// Deduplicates the layers of the release in `root`, by hard-linking each with the file of the same hash in `originals`.
-pub(crate) fn share(originals: &Originals, root: &Path, listing: &Listing) -> Result<(), StoreError> {
+/// Deduplicates the layers of the release in `root`, by hard-linking each with the file of the same
+/// hash in `originals`.
+pub(crate) fn share(
+    originals: &Originals,
+    root: &Path,
+    listing: &Listing,
+) -> Result<(), StoreError> {
     for layer in layers(listing) {
         let staged = root.join(&layer.path);
         let shared = originals.file(&layer.content);
-        let is_intact = |path: &Path| Ok::<_, StoreError>(originals.layers.get(path)? == Some(layer.content));
-        let inode =
-            |path: &Path| path.symlink_metadata().ok().map(|metadata| (metadata.ino(), metadata.mode()));
+        let is_intact =
+            |path: &Path| Ok::<_, StoreError>(originals.layers.get(path)? == Some(layer.content));
+        let inode = |path: &Path| {
+            path.symlink_metadata().ok().map(|metadata| (metadata.ino(), metadata.mode()))
+        };
         if inode(&staged) == inode(&shared) {
             continue;
         }
-        // Layers must be private. A file with this hash may instead be the repair copy of a directory release's file,
-        // which other accounts may be able to read, so check its mode before linking to it.
+        // Layers must be private. A file with this hash may instead be the repair copy of a
+        // directory release's file, which other accounts may be able to read, so check its
+        // mode before linking to it.
         if inode(&shared).is_some_and(|(_, mode)| mode & 0o077 == 0) && is_intact(&shared)? {
             let folder = staged.parent().unwrap_or(root);
             repair::while_writable(folder, || link_over(&shared, &staged, &originals.temp_path()))?;

@@ -1,24 +1,30 @@
 //! A release store for directories and archives.
 //!
-//! A release is a directory with `bin/serve`, or with a manifest that defines services. Its id is a hash of its content, independent of its location and packaging
-//! (see `archive`). Staging makes a read-only copy in a temporary directory, hashes and flushes it, and renames it to
-//! `ID`, so a staged release is always complete. The release is hashed again before every use, at a cost proportional
-//! to its size.
+//! A release is a directory with `bin/serve`, or with a manifest that defines services. Its id is a
+//! hash of its content, independent of its location and packaging (see `archive`). Staging makes a
+//! read-only copy in a temporary directory, hashes and flushes it, and renames it to `ID`, so a
+//! staged release is always complete. The release is hashed again before every use, at a cost
+//! proportional to its size.
 //!
-//! A service that runs as root can write to its release. Added files are left alone, and modified files are restored
-//! before the next start (`repair`, `originals`). A file is never removed until its replacement is available.
+//! A service that runs as root can write to its release. Added files are left alone, and modified
+//! files are restored before the next start (`repair`, `originals`). A file is never removed until
+//! its replacement is available.
 //!
-//! A release shares its unchanged files with the previous release where that is safe (`sharing`). A container image is
-//! also stored as a directory (see the crate `ociimage`), and images share identical layers (`layers`).
+//! A release shares its unchanged files with the previous release where that is safe (`sharing`). A
+//! container image is also stored as a directory (see the crate `ociimage`), and images share
+//! identical layers (`layers`).
 //!
-//! A release is limited to 100,000 entries and 8 GiB, and must leave 64 MiB of disk space free. `bin/serve` must be a
-//! regular file. See `links` for the symlink rules, and `usage` for private files and modification times.
+//! A release is limited to 100,000 entries and 8 GiB, and must leave 64 MiB of disk space free.
+//! `bin/serve` must be a regular file. See `links` for the symlink rules, and `usage` for private
+//! files and modification times.
 //!
 //! Out of scope:
-//! - Owners, times, extended attributes and permissions other than the executable bit are not part of the id.
+//! - Owners, times, extended attributes and permissions other than the executable bit are not part
+//!   of the id.
 //! - Hashes are not cached, except those of layers, because a cache could miss a modified file.
 //! - Files are not hard-linked to their source, because they would change with it.
-//! - Immutable flags and read-only mounts would get in the way of older agents, and of deleting the state directory.
+//! - Immutable flags and read-only mounts would get in the way of older agents, and of deleting the
+//!   state directory.
 
 mod acl;
 mod archive;
@@ -68,15 +74,17 @@ pub struct Store {
     release_dir: Arc<ReleaseDir>,
     /// Serializes staging and garbage collection.
     write_lock: Arc<Mutex<()>>,
-    /// The service that uses this handle. A new release may share files with the release that this service last started.
+    /// The service that uses this handle. A new release may share files with the release that this
+    /// service last started.
     service: Option<ServiceName>,
-    /// Whether `service` runs as an account that cannot modify releases. If so, staging does not wait for repair copies.
+    /// Whether `service` runs as an account that cannot modify releases. If so, staging does not
+    /// wait for repair copies.
     is_read_only: bool,
 }
 
 impl Store {
-    /// Opens or creates the store in `folder`, and removes leftovers of interrupted operations. The store retains
-    /// `keep_releases` releases and uses the default [`Limits`]. Blocking.
+    /// Opens or creates the store in `folder`, and removes leftovers of interrupted operations. The
+    /// store retains `keep_releases` releases and uses the default [`Limits`]. Blocking.
     ///
     /// # Errors
     /// The directory cannot be created, read or cleaned.
@@ -88,12 +96,16 @@ impl Store {
     ///
     /// # Errors
     /// As [`Self::open`].
-    pub fn with_limits(folder: PathBuf, keep_releases: usize, limits: Limits) -> Result<Self, Fault> {
+    pub fn with_limits(
+        folder: PathBuf,
+        keep_releases: usize,
+        limits: Limits,
+    ) -> Result<Self, Fault> {
         Self::open_for_target(folder, keep_releases, limits, Target::Service)
     }
 
-    /// Opens a store of system releases, which have `bin/apply`. Only the agent can read these releases, because they
-    /// may contain the agent's configuration.
+    /// Opens a store of system releases, which have `bin/apply`. Only the agent can read these
+    /// releases, because they may contain the agent's configuration.
     ///
     /// # Errors
     /// As [`Self::open`].
@@ -118,16 +130,16 @@ impl Store {
         })
     }
 
-    /// Returns a handle to the same store for `service`. Set `is_read_only` if the service's account cannot write to
-    /// releases.
+    /// Returns a handle to the same store for `service`. Set `is_read_only` if the service's
+    /// account cannot write to releases.
     #[must_use]
     pub fn used_by(&self, service: &ServiceName, is_read_only: bool) -> Self {
         Self { service: Some(service.clone()), is_read_only, ..self.clone() }
     }
 
-    /// Gives the uid `user` read access to the release's private files, replacing the previous grant for `service`.
-    /// `None` means the agent's own user. If that user can write to the release, files that are hard-linked to other
-    /// releases are replaced with copies.
+    /// Gives the uid `user` read access to the release's private files, replacing the previous
+    /// grant for `service`. `None` means the agent's own user. If that user can write to the
+    /// release, files that are hard-linked to other releases are replaced with copies.
     ///
     /// # Errors
     /// The ACLs cannot be set, or there is no room for copies of the shared files.
@@ -144,8 +156,9 @@ impl Store {
         blocking(&attempted, move || release_dir.grant_access(&id, &service, user, Err)).await
     }
 
-    /// Prepares a verified release for `service`: restores modified files, grants `user` access, and updates modification
-    /// times if the service last ran a different release (see `usage`).
+    /// Prepares a verified release for `service`: restores modified files, grants `user` access,
+    /// and updates modification times if the service last ran a different release (see
+    /// `usage`).
     ///
     /// # Errors
     /// A file cannot be restored, or access cannot be granted.
@@ -164,11 +177,14 @@ impl Store {
 
     /// Deletes these releases and their repair copies, regardless of `keep_releases`.
     pub async fn discard(&self, releases: BTreeSet<ReleaseId>) -> Result<(), Fault> {
-        self.with_write_lock("delete releases".into(), move |release_dir| release_dir.discard(&releases))
-            .await
+        self.with_write_lock("delete releases".into(), move |release_dir| {
+            release_dir.discard(&releases)
+        })
+        .await
     }
 
-    /// Verifies `release.migrates` against the staged files, so that a wrong value in a push cannot skip a migration.
+    /// Verifies `release.migrates` against the staged files, so that a wrong value in a push cannot
+    /// skip a migration.
     ///
     /// # Errors
     /// The staged release has an undeclared `bin/migrate`.
@@ -188,7 +204,9 @@ impl Store {
     /// # Errors
     /// It does not fit.
     pub fn make_room(&self, entries: usize, bytes: u64) -> Result<(), Fault> {
-        self.release_dir.make_room(entries, bytes).map_err(|error| error.into_fault("make room on the disk"))
+        self.release_dir
+            .make_room(entries, bytes)
+            .map_err(|error| error.into_fault("make room on the disk"))
     }
 
     async fn make_repair_copies(self, id: ReleaseId, listing: Listing) -> Result<(), Fault> {
@@ -235,7 +253,9 @@ impl ReleaseStore for Store {
             source_name: source.to_owned(),
             next: match problem.contains(manifest::FILE) && !problem.contains(program) {
                 true => "correct it, and push again".to_owned(),
-                false => format!("push a directory that every host can read, with an executable {program}"),
+                false => format!(
+                    "push a directory that every host can read, with an executable {program}"
+                ),
             },
             problem,
         };
@@ -250,7 +270,9 @@ impl ReleaseStore for Store {
             Ok(Ok((id, summary))) => summary.release(id, source),
             Ok(Err(StoreError::InvalidRelease(problem))) => Err(invalid(problem)),
             Ok(Err(error)) => Err(error.into_fault(&attempted()).into()),
-            Err(join_error) => Err(Fault::new(FaultKind::Transient, attempted(), join_error).into()),
+            Err(join_error) => {
+                Err(Fault::new(FaultKind::Transient, attempted(), join_error).into())
+            }
         }
     }
 
@@ -260,7 +282,9 @@ impl ReleaseStore for Store {
         let release = release.clone();
         let progress = progress.clone();
         let service = self.service.clone();
-        let stage = move |release_dir: &ReleaseDir| release_dir.stage(&release, service.as_ref(), &progress);
+        let stage = move |release_dir: &ReleaseDir| {
+            release_dir.stage(&release, service.as_ref(), &progress)
+        };
         let Some(listing) = self.with_write_lock(attempted, stage).await? else { return Ok(()) };
         let copying = self.clone().make_repair_copies(id, listing);
         if self.is_read_only {
@@ -273,7 +297,8 @@ impl ReleaseStore for Store {
     async fn verify(&self, release: &ReleaseId) -> Result<PathBuf, Fault> {
         let release_dir = Arc::clone(&self.release_dir);
         let release = release.clone();
-        blocking(&format!("verify the staged {release}"), move || release_dir.verify(&release)).await
+        blocking(&format!("verify the staged {release}"), move || release_dir.verify(&release))
+            .await
     }
 
     async fn staged(&self) -> Result<BTreeSet<ReleaseId>, Fault> {
@@ -283,8 +308,10 @@ impl ReleaseStore for Store {
 
     async fn collect(&self, keep: &BTreeSet<ReleaseId>) -> Result<Vec<ReleaseId>, Fault> {
         let keep = keep.clone();
-        self.with_write_lock("collect old releases".into(), move |release_dir| release_dir.collect(&keep))
-            .await
+        self.with_write_lock("collect old releases".into(), move |release_dir| {
+            release_dir.collect(&keep)
+        })
+        .await
     }
 }
 

@@ -44,8 +44,9 @@ impl Limits {
         const BLOCK_BYTES: u64 = 4096;
         let blocks = BLOCK_BYTES.saturating_mul(entries as u64);
         let needed = bytes.saturating_add(blocks).saturating_add(self.reserve_bytes);
-        (needed > free)
-            .then(|| format!("needs {} of free space, {} is left", format_bytes(needed), format_bytes(free)))
+        (needed > free).then(|| {
+            format!("needs {} of free space, {} is left", format_bytes(needed), format_bytes(free))
+        })
     }
 }
 
@@ -84,7 +85,8 @@ pub(crate) fn format_bytes(bytes: u64) -> String {
 mod tests {
     use super::*;
 
-    const SMALL: Limits = Limits { entries: 2, bytes: 2048, reserve_bytes: 1024, copies_leave_percent: 10 };
+    const SMALL: Limits =
+        Limits { entries: 2, bytes: 2048, reserve_bytes: 1024, copies_leave_percent: 10 };
 
     #[test]
     fn limits_are_inclusive() {

@@ -1,9 +1,9 @@
 //! Validates the symlinks in a release.
 //!
-//! - Relative links must stay inside the release. Hosts run a copy in another location, where an escaping link would
-//!   resolve differently.
-//! - Absolute links may point to host files, as a Python virtual environment does for its interpreter. The target must
-//!   exist on each host before staging.
+//! - Relative links must stay inside the release. Hosts run a copy in another location, where an
+//!   escaping link would resolve differently.
+//! - Absolute links may point to host files, as a Python virtual environment does for its
+//!   interpreter. The target must exist on each host before staging.
 //! - Absolute links must not point into the pushed directory, which may be deleted later.
 
 use std::{
@@ -39,7 +39,11 @@ fn check_with(
             escapes_release(&entry.path, target)
         };
         if let Some(why) = problem {
-            return Err(format!("{} is a link to {}, {why}", entry.path.display(), target.display()));
+            return Err(format!(
+                "{} is a link to {}, {why}",
+                entry.path.display(),
+                target.display()
+            ));
         }
     }
     Ok(())
@@ -48,8 +52,10 @@ fn check_with(
 /// Rejects an absolute link into the pushed directory.
 fn points_into_source(root: &Path, canonical_root: &Path, target: &Path) -> Option<&'static str> {
     let is_inside = |target: &Path| target.starts_with(root) || target.starts_with(canonical_root);
-    let points_inside = is_inside(target) || fs::canonicalize(target).is_ok_and(|target| is_inside(&target));
-    points_inside.then_some("inside the pushed directory; hosts run a copy of it, so make the link relative")
+    let points_inside =
+        is_inside(target) || fs::canonicalize(target).is_ok_and(|target| is_inside(&target));
+    points_inside
+        .then_some("inside the pushed directory; hosts run a copy of it, so make the link relative")
 }
 
 /// Rejects an absolute link whose target does not exist.
@@ -64,8 +70,9 @@ fn missing(target: &Path) -> Option<&'static str> {
 
 /// Rejects a relative link that could escape the release.
 ///
-/// `..` is allowed only at the start of a target, so it is enough to compare the number of `..` with the link's depth:
-/// the link's parent is a real directory, and any relative link on the rest of the path follows the same rule.
+/// `..` is allowed only at the start of a target, so it is enough to compare the number of `..`
+/// with the link's depth: the link's parent is a real directory, and any relative link on the rest
+/// of the path follows the same rule.
 fn escapes_release(path: &Path, target: &Path) -> Option<&'static str> {
     let depth = path.components().count() - 1;
     let mut up = 0;
@@ -99,7 +106,11 @@ mod tests {
         for (path, target) in
             [("a", "b"), ("a", "./b"), ("x/a", "../b"), ("x/y/a", "../../b/c"), ("x/a", "..")]
         {
-            assert_eq!(check(root, &[link_entry(path, Path::new(target))]), Ok(()), "{path} to {target}");
+            assert_eq!(
+                check(root, &[link_entry(path, Path::new(target))]),
+                Ok(()),
+                "{path} to {target}"
+            );
         }
         for (path, target, why) in [
             ("a", "..", "points outside"),
@@ -122,7 +133,10 @@ mod tests {
         fs::create_dir_all(root.join("lib")).unwrap();
         std::os::unix::fs::symlink(&root, folder.path().join("current")).unwrap();
         assert_eq!(check(&root, &[link_entry("uploads", folder.path())]), Ok(()));
-        assert_eq!(check_for_upload(&root, &[link_entry("uploads", &folder.path().join("gone"))]), Ok(()));
+        assert_eq!(
+            check_for_upload(&root, &[link_entry("uploads", &folder.path().join("gone"))]),
+            Ok(())
+        );
         assert!(check_for_upload(&root, &[link_entry("a", &root.join("lib"))]).is_err());
         for (target, why) in [
             (folder.path().join("gone"), "is not on this host"),

@@ -1,7 +1,7 @@
 //! The list of a release's entries, from which its id is derived.
 //!
-//! The listing is stored with a staged release. The id is the hash of its encoding, so a wrong listing is detected, and
-//! any unlisted file is known to have been added after staging.
+//! The listing is stored with a staged release. The id is the hash of its encoding, so a wrong
+//! listing is detected, and any unlisted file is known to have been added after staging.
 
 use std::{
     ffi::OsStr,
@@ -66,7 +66,9 @@ impl ListingEntry {
 
     /// The mode after staging.
     pub(crate) fn mode(&self) -> u32 {
-        u32::from(self.owner_bits()) << 6 | u32::from(self.other_bits) << 3 | u32::from(self.other_bits)
+        u32::from(self.owner_bits()) << 6
+            | u32::from(self.other_bits) << 3
+            | u32::from(self.other_bits)
     }
 
     /// Whether the entry is not world-readable.
@@ -112,7 +114,8 @@ impl Listing {
     }
 
     fn id_of(&self, text: &[u8]) -> ReleaseId {
-        let prefix = if self.is_image() { ReleaseId::IMAGE_PREFIX } else { ReleaseId::DIRECTORY_PREFIX };
+        let prefix =
+            if self.is_image() { ReleaseId::IMAGE_PREFIX } else { ReleaseId::DIRECTORY_PREFIX };
         format!("{prefix}{}", &digest(text)[..40]).parse().expect("hexadecimal digits make an id")
     }
 
@@ -122,17 +125,21 @@ impl Listing {
         has(ociimage::CONFIG_FILE) && !has("bin/serve") && !has("bin/apply")
     }
 
-    /// Whether a file is included in the file counts that an upload reports. For an image, only layers are.
+    /// Whether a file is included in the file counts that an upload reports. For an image, only
+    /// layers are.
     pub(crate) fn is_counted(&self, file: &ListingEntry) -> bool {
         self.is_layer(file) || !self.is_image()
     }
 
     /// Whether an entry of this listing is a layer of an image.
     pub(crate) fn is_layer(&self, entry: &ListingEntry) -> bool {
-        entry.tag == EntryTag::File && entry.path.starts_with(ociimage::LAYERS_DIR) && self.is_image()
+        entry.tag == EntryTag::File
+            && entry.path.starts_with(ociimage::LAYERS_DIR)
+            && self.is_image()
     }
 
-    /// The on-disk format: the length of the hashed encoding, that encoding, and one `other_bits` byte per entry.
+    /// The on-disk format: the length of the hashed encoding, that encoding, and one `other_bits`
+    /// byte per entry.
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
         let text = self.text();
         let mut bytes = (text.len() as u64).to_le_bytes().to_vec();
@@ -141,16 +148,19 @@ impl Listing {
         bytes
     }
 
-    /// Parses the output of [`Self::to_bytes`]. Returns `None` if it is corrupt or belongs to another release.
+    /// Parses the output of [`Self::to_bytes`]. Returns `None` if it is corrupt or belongs to
+    /// another release.
     pub(crate) fn read(bytes: &[u8], release: &ReleaseId) -> Option<Self> {
         let (length, rest) = bytes.split_first_chunk()?;
-        let (text, other_bits) = rest.split_at_checked(usize::try_from(u64::from_le_bytes(*length)).ok()?)?;
+        let (text, other_bits) =
+            rest.split_at_checked(usize::try_from(u64::from_le_bytes(*length)).ok()?)?;
         let mut entries = Vec::with_capacity(other_bits.len());
         let mut remaining = text.strip_prefix(HEADER)?;
         for other_bits in other_bits.iter().copied().filter(|other_bits| *other_bits <= 7) {
             let (letter, rest) = remaining.split_first()?;
             let (length, rest) = rest.split_first_chunk()?;
-            let (path, rest) = rest.split_at_checked(usize::try_from(u64::from_le_bytes(*length)).ok()?)?;
+            let (path, rest) =
+                rest.split_at_checked(usize::try_from(u64::from_le_bytes(*length)).ok()?)?;
             let (content, rest) = rest.split_first_chunk()?;
             let tag = EntryTag::ALL.into_iter().find(|tag| tag.letter() == *letter)?;
             entries.push(ListingEntry {
@@ -161,7 +171,8 @@ impl Listing {
             });
             remaining = rest;
         }
-        Some(Self(entries)).filter(|listing| remaining.is_empty() && listing.id_of(text) == *release)
+        Some(Self(entries))
+            .filter(|listing| remaining.is_empty() && listing.id_of(text) == *release)
     }
 }
 

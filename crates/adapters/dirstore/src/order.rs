@@ -1,4 +1,5 @@
-//! Records the staging order in a file, so that clock jumps cannot affect which releases are removed.
+//! Records the staging order in a file, so that clock jumps cannot affect which releases are
+//! removed.
 
 use std::{collections::BTreeSet, fs, io::ErrorKind, path::PathBuf};
 
@@ -15,16 +16,21 @@ impl Order {
     pub(crate) fn read(&self) -> Result<Vec<ReleaseId>, StoreError> {
         let path = self.0.join(".order");
         match fs::read(&path) {
-            Ok(text) => {
-                Ok(String::from_utf8_lossy(&text).lines().filter_map(|line| line.parse().ok()).collect())
-            }
+            Ok(text) => Ok(String::from_utf8_lossy(&text)
+                .lines()
+                .filter_map(|line| line.parse().ok())
+                .collect()),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
             Err(error) => Err(StoreError::io("read", path)(error)),
         }
     }
 
     /// Marks `id` as the most recently staged, and drops releases that are no longer on disk.
-    pub(crate) fn record(&self, id: &ReleaseId, on_disk: &BTreeSet<ReleaseId>) -> Result<(), StoreError> {
+    pub(crate) fn record(
+        &self,
+        id: &ReleaseId,
+        on_disk: &BTreeSet<ReleaseId>,
+    ) -> Result<(), StoreError> {
         let mut order = self.read()?;
         if order.last() == Some(id) {
             return Ok(());
@@ -36,8 +42,8 @@ impl Order {
     }
 }
 
-/// Selects releases to remove so that `limit` remain: least recently staged first, and never those in `keep`. Releases
-/// missing from `order` count as the oldest.
+/// Selects releases to remove so that `limit` remain: least recently staged first, and never those
+/// in `keep`. Releases missing from `order` count as the oldest.
 pub(crate) fn surplus(
     order: &[ReleaseId],
     staged: &BTreeSet<ReleaseId>,
@@ -71,7 +77,11 @@ mod tests {
         ] {
             let set = |names| ids(names).into_iter().collect();
             let found = surplus(&ids(order), &set(staged), &set(keep), limit);
-            assert_eq!(found, ids(expected), "order {order}, staged {staged}, keep {keep}, limit {limit}");
+            assert_eq!(
+                found,
+                ids(expected),
+                "order {order}, staged {staged}, keep {keep}, limit {limit}"
+            );
         }
     }
 }

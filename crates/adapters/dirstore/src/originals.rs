@@ -1,9 +1,11 @@
-//! Repair data for staged releases: `lists/ID` holds a release's listing, and `files/HASH` a copy of each file.
+//! Repair data for staged releases: `lists/ID` holds a release's listing, and `files/HASH` a copy
+//! of each file.
 //!
-//! A service that runs as root or as the agent's user can modify its release, and the source may be gone by then. The
-//! listing distinguishes added files from staged ones, and the copies restore modified files. Copies are deduplicated
-//! across releases, and take no extra space on file systems with reflinks. If the disk is too full, a release is staged
-//! without copies and can only be repaired from its source.
+//! A service that runs as root or as the agent's user can modify its release, and the source may be
+//! gone by then. The listing distinguishes added files from staged ones, and the copies restore
+//! modified files. Copies are deduplicated across releases, and take no extra space on file systems
+//! with reflinks. If the disk is too full, a release is staged without copies and can only be
+//! repaired from its source.
 
 use std::{
     collections::{BTreeSet, HashSet},
@@ -37,8 +39,8 @@ pub(crate) struct Originals {
 }
 
 impl Originals {
-    /// Opens or creates the repair data directory inside `releases`. Its name cannot be mistaken for a release id. Its
-    /// mode is 0700, because it holds copies of private files.
+    /// Opens or creates the repair data directory inside `releases`. Its name cannot be mistaken
+    /// for a release id. Its mode is 0700, because it holds copies of private files.
     pub(crate) fn open(releases: &Path) -> Result<Self, StoreError> {
         let folder = releases.join(FOLDER);
         for subfolder in ["lists", "files", "changed"] {
@@ -84,8 +86,12 @@ impl Originals {
         write::replace(&path, &listing.to_bytes())
     }
 
-    /// The files and links that have no repair copy yet. Entries with identical content are returned only once.
-    pub(crate) fn without_copy<'a>(&self, listing: &'a Listing) -> Result<Vec<&'a ListingEntry>, StoreError> {
+    /// The files and links that have no repair copy yet. Entries with identical content are
+    /// returned only once.
+    pub(crate) fn without_copy<'a>(
+        &self,
+        listing: &'a Listing,
+    ) -> Result<Vec<&'a ListingEntry>, StoreError> {
         let mut known: HashSet<OsString> = names(&self.folder.join("files"))?.into_iter().collect();
         let is_missing = |entry: &&ListingEntry| {
             entry.tag != EntryTag::Directory && known.insert(hex(&entry.content).into())
@@ -93,7 +99,8 @@ impl Originals {
         Ok(listing.0.iter().filter(is_missing).collect())
     }
 
-    /// Copies entries from below `root`. The copies are not flushed, because each is verified before use.
+    /// Copies entries from below `root`. The copies are not flushed, because each is verified
+    /// before use.
     pub(crate) fn copy(&self, root: &Path, entries: &[&ListingEntry]) -> Result<(), StoreError> {
         let temp_path = self.temp_path();
         for entry in entries {
@@ -128,13 +135,15 @@ impl Originals {
         if entry.tag == EntryTag::Directory || read::content(&copy)? == Some(entry.content) {
             return Ok(true);
         }
-        // Remove a corrupt copy, for example one truncated by a crash, so that it can be made again.
+        // Remove a corrupt copy, for example one truncated by a crash, so that it can be made
+        // again.
         write::remove(&copy)?;
         self.layers.clear();
         Ok(false)
     }
 
-    /// Deletes the damaged copies of a release's files, so that they are not read and can be made again.
+    /// Deletes the damaged copies of a release's files, so that they are not read and can be made
+    /// again.
     pub(crate) fn discard_damaged(&self, listing: &Listing) -> Result<(), StoreError> {
         listing.0.iter().try_for_each(|entry| self.has(entry).map(drop))
     }
@@ -146,7 +155,8 @@ impl Originals {
             EntryTag::Directory => fs::create_dir(to).map_err(StoreError::io("create", to)),
             EntryTag::Link => {
                 let target = fs::read(&copy).map_err(StoreError::io("read", copy))?;
-                symlink(OsString::from_vec(target), to).map_err(StoreError::io("create the link", to))
+                symlink(OsString::from_vec(target), to)
+                    .map_err(StoreError::io("create the link", to))
             }
             EntryTag::File | EntryTag::Program => write::put_file(&copy, entry, to),
         }
@@ -174,13 +184,17 @@ impl Originals {
             match release.filter(|release| on_disk.contains(release)) {
                 Some(release) => {
                     let listing = self.listing(&release)?.unwrap_or_default();
-                    needed.extend(listing.0.iter().map(|entry| OsString::from(hex(&entry.content))));
+                    needed
+                        .extend(listing.0.iter().map(|entry| OsString::from(hex(&entry.content))));
                 }
                 None => write::remove(&self.folder.join("lists").join(name))?,
             }
         }
         for name in names(&self.folder.join("changed"))? {
-            if !name.to_str().is_some_and(|name| on_disk.iter().any(|release| release.as_str() == name)) {
+            if !name
+                .to_str()
+                .is_some_and(|name| on_disk.iter().any(|release| release.as_str() == name))
+            {
                 write::remove(&self.folder.join("changed").join(name))?;
             }
         }

@@ -29,11 +29,12 @@ pub(crate) fn release(
     limits: &Limits,
     target: Target,
 ) -> Result<(Vec<Entry>, bool), StoreError> {
-    // Check this first, because a NixOS system's links into the store would give a less useful error.
-    if root.join("bin/switch-to-configuration").exists() && !root.join(content::entry_point(target)).exists()
+    // Check this first, because a NixOS system's links into the store would give a less useful
+    // error.
+    if root.join("bin/switch-to-configuration").exists()
+        && !root.join(content::entry_point(target)).exists()
     {
-        let problem =
-            "is a NixOS system, for `deployinator system push PATH` to hosts with system.kind = \"nixos\"";
+        let problem = "is a NixOS system, for `deployinator system push PATH` to hosts with system.kind = \"nixos\"";
         return Err(StoreError::InvalidRelease(problem.into()));
     }
     let entries = scan(root, limits)?;
@@ -43,15 +44,21 @@ pub(crate) fn release(
 }
 
 /// Validates the entry points of the release in `root`, and returns whether it has `bin/migrate`.
-pub(crate) fn check_entry_points(root: &Path, entries: &[Entry], target: Target) -> Result<bool, StoreError> {
+pub(crate) fn check_entry_points(
+    root: &Path,
+    entries: &[Entry],
+    target: Target,
+) -> Result<bool, StoreError> {
     let defines_services = || match manifest::definition_of(root, None) {
         Ok(definition) => Ok(definition.is_some()),
         Err(error) => Err(format!("{}: {}", manifest::FILE, error.problem)),
     };
-    content::check_entry_points(entries, target, defines_services).map_err(StoreError::InvalidRelease)
+    content::check_entry_points(entries, target, defines_services)
+        .map_err(StoreError::InvalidRelease)
 }
 
-/// Decides whether an entry belongs to a release, by its path below the root. A rejected directory is not entered.
+/// Decides whether an entry belongs to a release, by its path below the root. A rejected directory
+/// is not entered.
 pub type Filter<'a> = &'a (dyn Fn(&Path, &Metadata) -> bool + Sync);
 
 /// Like [`release`], but absolute link targets need not exist on this machine.
@@ -79,7 +86,12 @@ pub(crate) fn scan_filtered(
 ) -> Result<Vec<Entry>, StoreError> {
     match fs::metadata(root) {
         Ok(metadata) if metadata.is_dir() => (),
-        Ok(_) => return Err(StoreError::InvalidRelease(format!("{} is not a directory", root.display()))),
+        Ok(_) => {
+            return Err(StoreError::InvalidRelease(format!(
+                "{} is not a directory",
+                root.display()
+            )));
+        }
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
             return Err(StoreError::InvalidRelease(format!(
                 "there is no directory {} on this host",
@@ -95,7 +107,8 @@ pub(crate) fn scan_filtered(
         let path = root.join(&folder);
         for dir_entry in fs::read_dir(&path).map_err(StoreError::io("list", &path))? {
             let dir_entry = dir_entry.map_err(StoreError::io("list", &path))?;
-            let Some(entry) = read_entry(&dir_entry, folder.join(dir_entry.file_name()), include)? else {
+            let Some(entry) = read_entry(&dir_entry, folder.join(dir_entry.file_name()), include)?
+            else {
                 continue;
             };
             match entry.kind {
@@ -113,7 +126,11 @@ pub(crate) fn scan_filtered(
     Ok(entries)
 }
 
-fn read_entry(dir_entry: &DirEntry, path: PathBuf, include: Filter<'_>) -> Result<Option<Entry>, StoreError> {
+fn read_entry(
+    dir_entry: &DirEntry,
+    path: PathBuf,
+    include: Filter<'_>,
+) -> Result<Option<Entry>, StoreError> {
     let full_path = dir_entry.path();
     let metadata = match dir_entry.metadata() {
         // A temporary file can vanish after the listing, and may have been excluded anyway.
@@ -129,7 +146,10 @@ fn read_entry(dir_entry: &DirEntry, path: PathBuf, include: Filter<'_>) -> Resul
     } else if kind.is_file() {
         Kind::File { executable: is_executable(&metadata), bytes: metadata.len() }
     } else if kind.is_symlink() {
-        Kind::Link { target: fs::read_link(&full_path).map_err(StoreError::io("read the link", &full_path))? }
+        Kind::Link {
+            target: fs::read_link(&full_path)
+                .map_err(StoreError::io("read the link", &full_path))?,
+        }
     } else {
         let description = if kind.is_fifo() {
             "a pipe"
@@ -147,8 +167,8 @@ fn read_entry(dir_entry: &DirEntry, path: PathBuf, include: Filter<'_>) -> Resul
     Ok(Some(Entry { path, kind, other_bits }))
 }
 
-/// The staged permission bits for other users. Read access is preserved, and write access is removed. A readable file is
-/// executable if the owner's execute bit is set.
+/// The staged permission bits for other users. Read access is preserved, and write access is
+/// removed. A readable file is executable if the owner's execute bit is set.
 pub(crate) fn other_bits(kind: &Kind, mode: u32) -> u8 {
     match kind {
         Kind::Link { .. } => 7,
@@ -217,13 +237,14 @@ pub(crate) fn hash(file: &File, length: u64) -> io::Result<FileHash> {
     }
 }
 
-/// Allocates a read buffer to fit the file. Most files are small, and zeroing a large buffer would cost more than
-/// hashing them.
+/// Allocates a read buffer to fit the file. Most files are small, and zeroing a large buffer would
+/// cost more than hashing them.
 fn buffer_for(length: u64) -> Vec<u8> {
     vec![0; length.clamp(1, BUFFER_BYTES) as usize]
 }
 
-/// Streams the file to `sink` and returns its hash. Fails if its type, size or executable bit changed since the scan.
+/// Streams the file to `sink` and returns its hash. Fails if its type, size or executable bit
+/// changed since the scan.
 pub(crate) fn file(
     root: &Path,
     entry: &Entry,
@@ -256,14 +277,17 @@ pub(crate) fn file(
     }
 }
 
-/// Opens without following symlinks or blocking on FIFOs, because the file may have been replaced since the scan.
+/// Opens without following symlinks or blocking on FIFOs, because the file may have been replaced
+/// since the scan.
 pub(crate) fn open(path: &Path) -> Result<(File, Metadata), StoreError> {
     let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK;
     let opened = OpenOptions::new().read(true).custom_flags(flags.bits().cast_signed()).open(path);
     let file = opened.map_err(|error| {
         let changed_codes = [Errno::NOENT, Errno::NOTDIR, Errno::LOOP, Errno::NXIO];
         match error.raw_os_error().map(Errno::from_raw_os_error) {
-            Some(code) if changed_codes.contains(&code) => StoreError::ChangedDuringRead(path.to_owned()),
+            Some(code) if changed_codes.contains(&code) => {
+                StoreError::ChangedDuringRead(path.to_owned())
+            }
             _ => StoreError::io("open", path)(error),
         }
     })?;

@@ -45,7 +45,8 @@ pub(crate) struct ReleaseDir {
     pub(crate) target: Target,
     order: Order,
     pub(crate) originals: Originals,
-    /// Modified releases that cannot be repaired locally. They count as missing until they are staged again.
+    /// Modified releases that cannot be repaired locally. They count as missing until they are
+    /// staged again.
     corrupt: Mutex<BTreeSet<ReleaseId>>,
     /// Modified releases to repair before their next start.
     modified: Mutex<BTreeSet<ReleaseId>>,
@@ -64,14 +65,18 @@ impl ReleaseDir {
         fs::create_dir_all(&folder).map_err(StoreError::io("create", &folder))?;
         if target == Target::System {
             let private = fs::Permissions::from_mode(0o700);
-            fs::set_permissions(&folder, private).map_err(StoreError::io("restrict access to", &folder))?;
+            fs::set_permissions(&folder, private)
+                .map_err(StoreError::io("restrict access to", &folder))?;
         }
         for entry in fs::read_dir(&folder).map_err(StoreError::io("list", &folder))? {
             let entry = entry.map_err(StoreError::io("list", &folder))?;
             if entry.file_name().as_encoded_bytes().starts_with(TEMP_PREFIX.as_bytes())
                 && let Err(error) = write::remove(&entry.path())
             {
-                tracing::warn!("failed to clean up after old releases: {}", ports::fault::Chain(&error));
+                tracing::warn!(
+                    "failed to clean up after old releases: {}",
+                    ports::fault::Chain(&error)
+                );
             }
         }
         let originals = Originals::open(&folder)?;
@@ -103,7 +108,8 @@ impl ReleaseDir {
         Ok((entries, migrates))
     }
 
-    /// Returns the release's root if it is intact or repairable. Does not repair it, because it may be running.
+    /// Returns the release's root if it is intact or repairable. Does not repair it, because it may
+    /// be running.
     pub(crate) fn verify(&self, id: &ReleaseId) -> Result<PathBuf, StoreError> {
         let verified = self.check_contents(id);
         match &verified {
@@ -132,8 +138,15 @@ impl ReleaseDir {
         let root = self.root_of(id);
         match fs::symlink_metadata(&root) {
             Ok(_) if self.is_folder(id) => (),
-            Ok(_) => return Err(StoreError::Tampered { path: root, why: "it is not a directory".into() }),
-            Err(error) if error.kind() == ErrorKind::NotFound => return Err(StoreError::NotStaged(root)),
+            Ok(_) => {
+                return Err(StoreError::Tampered {
+                    path: root,
+                    why: "it is not a directory".into(),
+                });
+            }
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                return Err(StoreError::NotStaged(root));
+            }
             Err(error) => return Err(StoreError::io("inspect", root)(error)),
         }
         let Some(listing) = self.originals.listing(id)? else {
@@ -153,21 +166,23 @@ impl ReleaseDir {
         self.originals.listing(id)?.map_or_else(|| self.rebuild_listing(id), Ok)
     }
 
-    /// Reconstructs the listing of a release that an older agent staged without one. If the whole directory does not
-    /// match the release id, tries again without the writable entries: staged entries are read-only, so writable ones
-    /// may have been added by the service.
+    /// Reconstructs the listing of a release that an older agent staged without one. If the whole
+    /// directory does not match the release id, tries again without the writable entries:
+    /// staged entries are read-only, so writable ones may have been added by the service.
     fn rebuild_listing(&self, id: &ReleaseId) -> Result<Listing, StoreError> {
         let root = self.root_of(id);
-        let list =
-            |entries: Result<Vec<Entry>, StoreError>| entries.and_then(|entries| read::list(&root, &entries));
+        let list = |entries: Result<Vec<Entry>, StoreError>| {
+            entries.and_then(|entries| read::list(&root, &entries))
+        };
         let all = list(read::scan(&root, &self.limits));
         if let Ok(listing) = all
             && listing.id() == *id
         {
             return Ok(listing);
         }
-        let staged =
-            |_: &Path, metadata: &fs::Metadata| metadata.is_symlink() || metadata.permissions().readonly();
+        let staged = |_: &Path, metadata: &fs::Metadata| {
+            metadata.is_symlink() || metadata.permissions().readonly()
+        };
         let reason = match list(read::scan_filtered(&root, &self.limits, &staged)) {
             Ok(listing) if listing.id() == *id => return Ok(listing),
             Ok(listing) => format!("its content hash is {}", listing.id()),
@@ -220,7 +235,8 @@ impl ReleaseDir {
     /// Deletes the repair data of removed releases, and creates missing listings and repair copies.
     fn maintain_originals(&self, on_disk: &BTreeSet<ReleaseId>) -> Result<(), StoreError> {
         let disk = Disk::of(&self.folder)?;
-        // Use half the reserve as hysteresis, so that copies are not repeatedly created and deleted.
+        // Use half the reserve as hysteresis, so that copies are not repeatedly created and
+        // deleted.
         if disk.free < self.limits.for_repair_copies(disk.total).reserve_bytes / 2 {
             self.originals.delete_copies()?;
         }
@@ -268,7 +284,8 @@ impl ReleaseDir {
         self.folder.join(format!("{TEMP_PREFIX}{name}"))
     }
 
-    /// The temporary directory for an archive whose release id is not yet known. `number` must be unique.
+    /// The temporary directory for an archive whose release id is not yet known. `number` must be
+    /// unique.
     pub(crate) fn unpack_dir(&self, number: u64) -> PathBuf {
         self.temp_path(&format!("archive-{number}"))
     }

@@ -1,7 +1,7 @@
 //! Compares a staged release with its listing, and restores modified entries.
 //!
-//! Added files are left alone, so a service keeps its caches, pid files and uploads. Modified files are moved aside
-//! rather than deleted, because they may hold the only copy of user data.
+//! Added files are left alone, so a service keeps its caches, pid files and uploads. Modified files
+//! are moved aside rather than deleted, because they may hold the only copy of user data.
 
 use std::{
     fs::{self, Permissions},
@@ -22,8 +22,8 @@ use crate::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Condition {
     Intact,
-    /// A hard-linked file has the wrong mode or owner. The change may have been made through another release that
-    /// shares the file.
+    /// A hard-linked file has the wrong mode or owner. The change may have been made through
+    /// another release that shares the file.
     WrongAccess,
     Modified,
 }
@@ -35,7 +35,8 @@ pub(crate) fn needs_repair(
     originals: &Originals,
 ) -> Result<bool, StoreError> {
     let mut modified = false;
-    // Entries below a replaced directory count as modified, even if they look intact through a symlink.
+    // Entries below a replaced directory count as modified, even if they look intact through a
+    // symlink.
     let mut replaced_dirs: Vec<&Path> = Vec::new();
     let conditions = parallel::map(&listing.0, |entry| match listing.is_layer(entry) {
         true if originals.layers.get(&root.join(&entry.path))? == Some(entry.content) => {
@@ -91,7 +92,8 @@ fn inspect(root: &Path, entry: &ListingEntry) -> Result<Condition, StoreError> {
     };
     // The mode of a private file depends on its ACL, and no other release shares it.
     let is_shared = metadata.is_file() && metadata.nlink() > 1 && !entry.is_private();
-    let has_access = || (metadata.mode() & 0o7777, metadata.uid()) == (entry.mode(), geteuid().as_raw());
+    let has_access =
+        || (metadata.mode() & 0o7777, metadata.uid()) == (entry.mode(), geteuid().as_raw());
     Ok(match is_intact {
         false => Condition::Modified,
         true if is_shared && !has_access() => Condition::WrongAccess,
@@ -99,8 +101,8 @@ fn inspect(root: &Path, entry: &ListingEntry) -> Result<Condition, StoreError> {
     })
 }
 
-/// Restores all modified entries of the release, and returns their paths. The modified versions are moved to
-/// `modified_dir`. `temp_path` is an unused path on the same file system.
+/// Restores all modified entries of the release, and returns their paths. The modified versions are
+/// moved to `modified_dir`. `temp_path` is an unused path on the same file system.
 pub(crate) fn repair(
     root: &Path,
     listing: &Listing,
@@ -133,7 +135,8 @@ pub(crate) fn repair(
         })?;
         if entry.tag != EntryTag::Link {
             let mode = Permissions::from_mode(entry.mode());
-            fs::set_permissions(&target, mode).map_err(StoreError::io("make read-only", &target))?;
+            fs::set_permissions(&target, mode)
+                .map_err(StoreError::io("make read-only", &target))?;
         }
         write::flush_folder(folder)?;
         repaired.push(entry.path.clone());
@@ -145,23 +148,27 @@ fn restore_access(path: &Path, entry: &ListingEntry) -> Result<(), StoreError> {
     let (file, metadata) = read::open(path)?;
     let owner = geteuid().as_raw();
     // Even a change to the same owner would clear the file's capabilities.
-    let chown_result = if metadata.uid() == owner { Ok(()) } else { fchown(&file, Some(owner), None) };
+    let chown_result =
+        if metadata.uid() == owner { Ok(()) } else { fchown(&file, Some(owner), None) };
     chown_result
         .and_then(|()| file.set_permissions(Permissions::from_mode(entry.mode())))
         .map_err(StoreError::io("restore the permissions of", path))
 }
 
-/// Moves a modified entry into `modified_dir`. Keeps only the latest version of each path, so that a file modified on
-/// every start does not fill the disk.
+/// Moves a modified entry into `modified_dir`. Keeps only the latest version of each path, so that
+/// a file modified on every start does not fill the disk.
 fn move_aside(target: &Path, modified_dir: &Path, entry: &ListingEntry) -> Result<(), StoreError> {
     match fs::symlink_metadata(target) {
         // Only root can move a read-only directory.
-        Ok(metadata) if metadata.is_dir() => fs::set_permissions(target, Permissions::from_mode(0o700))
-            .map_err(StoreError::io("make writable", target))?,
+        Ok(metadata) if metadata.is_dir() => {
+            fs::set_permissions(target, Permissions::from_mode(0o700))
+                .map_err(StoreError::io("make writable", target))?
+        }
         Ok(_) => (),
         Err(_) => return Ok(()),
     }
-    let path_hash: String = hash_of(&entry.path)[..8].iter().map(|byte| format!("{byte:02x}")).collect();
+    let path_hash: String =
+        hash_of(&entry.path)[..8].iter().map(|byte| format!("{byte:02x}")).collect();
     let folder = modified_dir.join(path_hash);
     write::remove(&folder)?;
     fs::create_dir_all(&folder).map_err(StoreError::io("create", &folder))?;

@@ -8,7 +8,8 @@ use ports::store::{ResolveSourceError, Target};
 #[derive(Debug, Clone)]
 pub(crate) struct Summary {
     has_migrate_script: bool,
-    /// An invalid manifest fails a push. It does not fail staging, because an older agent may have accepted the release.
+    /// An invalid manifest fails a push. It does not fail staging, because an older agent may have
+    /// accepted the release.
     manifest: Result<(Option<Schema>, Option<Arc<Definition>>), manifest::Error>,
 }
 
@@ -21,12 +22,23 @@ impl Summary {
         }
     }
 
-    pub(crate) fn release(&self, id: ReleaseId, source: &str) -> Result<Release, ResolveSourceError> {
+    pub(crate) fn release(
+        &self,
+        id: ReleaseId,
+        source: &str,
+    ) -> Result<Release, ResolveSourceError> {
         match self.manifest.clone() {
             Ok((schema, definition)) => {
-                let migrates =
-                    self.has_migrate_script || definition.as_deref().is_some_and(Definition::migrates);
-                Ok(Release { id, source: source.to_owned(), migrates, schema, definition, secrets: None })
+                let migrates = self.has_migrate_script
+                    || definition.as_deref().is_some_and(Definition::migrates);
+                Ok(Release {
+                    id,
+                    source: source.to_owned(),
+                    migrates,
+                    schema,
+                    definition,
+                    secrets: None,
+                })
             }
             Err(error) => Err(ResolveSourceError::Invalid {
                 source_name: source.to_owned(),

@@ -33,7 +33,8 @@ impl Drop for TestStore {
 
 impl TestStore {
     async fn new() -> Self {
-        Self::with_limits(Limits { reserve_bytes: 0, copies_leave_percent: 0, ..Limits::default() }).await
+        Self::with_limits(Limits { reserve_bytes: 0, copies_leave_percent: 0, ..Limits::default() })
+            .await
     }
 
     async fn with_limits(limits: Limits) -> Self {
@@ -105,7 +106,8 @@ impl TestStore {
     }
 
     async fn stage_fault(&self, release: &Release) -> (FaultKind, String) {
-        let fault = self.store.stage(release, &Progress::ignored()).await.expect_err("staging should fail");
+        let fault =
+            self.store.stage(release, &Progress::ignored()).await.expect_err("staging should fail");
         assert_eq!(fault.attempted, format!("stage {} from {}", release.id, release.source));
         assert!(!self.names().contains(release.id.as_str()), "a failed attempt left a release");
         assert!(
@@ -154,7 +156,8 @@ impl Fixture for TestStore {
     }
     async fn tamper(&self, release: &ReleaseId) {
         let serve = self.releases().join(release.as_str()).join("bin/serve");
-        fs::set_permissions(&serve, Permissions::from_mode(0o755)).expect("release should be staged");
+        fs::set_permissions(&serve, Permissions::from_mode(0o755))
+            .expect("release should be staged");
         fs::write(&serve, "something else").expect("release should be staged");
         self.delete_copies();
     }
@@ -242,7 +245,8 @@ async fn escaping_links_and_special_files_are_rejected() {
     fs::remove_file(root.join("socket")).unwrap();
 
     let fifo = rustix::fs::FileType::Fifo;
-    rustix::fs::mknodat(rustix::fs::CWD, root.join("pipe"), fifo, rustix::fs::Mode::RUSR, 0).unwrap();
+    rustix::fs::mknodat(rustix::fs::CWD, root.join("pipe"), fifo, rustix::fs::Mode::RUSR, 0)
+        .unwrap();
     let error = fixture.resolve_error(&root).await;
     assert_eq!(error, "pipe is a pipe; only files, directories and links are allowed");
 }
@@ -271,7 +275,8 @@ async fn release_exceeding_limits_is_rejected() {
 
 #[tokio::test]
 async fn full_disk_is_detected_before_writing() {
-    let fixture = TestStore::with_limits(Limits { reserve_bytes: u64::MAX, ..Limits::default() }).await;
+    let fixture =
+        TestStore::with_limits(Limits { reserve_bytes: u64::MAX, ..Limits::default() }).await;
     let release = fixture.resolve(&fixture.release()).await;
     let (kind, message) = fixture.stage_fault(&release).await;
     assert_eq!(kind, FaultKind::Transient);
@@ -354,10 +359,18 @@ async fn staging_order_survives_restart() {
     let mut releases = Vec::new();
     for _ in 0..KEEP {
         let release = fixture.resolve(&fixture.release()).await;
-        fixture.store.stage(&release, &Progress::ignored()).await.expect("release should be staged");
+        fixture
+            .store
+            .stage(&release, &Progress::ignored())
+            .await
+            .expect("release should be staged");
         releases.push(release);
     }
-    fixture.store.stage(&releases[0], &Progress::ignored()).await.expect("restaging should succeed");
+    fixture
+        .store
+        .stage(&releases[0], &Progress::ignored())
+        .await
+        .expect("restaging should succeed");
     let store = Store::open(fixture.releases(), 2).expect("reopen the store");
     let removed = store.collect(&BTreeSet::new()).await.expect("collect");
     assert_eq!(removed, [releases[1].id.clone()]);

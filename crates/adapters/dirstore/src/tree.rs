@@ -1,7 +1,7 @@
 //! Writes a release's entries to a new directory.
 //!
-//! Guarantees: nothing is written outside the root, because every parent directory is created here. The size limits are
-//! never exceeded.
+//! Guarantees: nothing is written outside the root, because every parent directory is created here.
+//! The size limits are never exceeded.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -40,9 +40,11 @@ pub(crate) const PRIVATE: u32 = 0o400;
 
 /// Limits on an unpacked tree.
 pub(crate) trait Bounds {
-    /// The limit that a tree of this size exceeds, if any. `name_bytes` counts paths and the targets of links.
+    /// The limit that a tree of this size exceeds, if any. `name_bytes` counts paths and the
+    /// targets of links.
     fn problem(&self, entries: usize, bytes: u64, name_bytes: u64) -> Option<String>;
-    /// The store that receives the tree. `None` on a client, which unpacks a release only to upload it.
+    /// The store that receives the tree. `None` on a client, which unpacks a release only to upload
+    /// it.
     fn release_dir(&self) -> Option<&ReleaseDir>;
     /// The target of the release: a service or the system.
     fn target(&self) -> Target {
@@ -90,7 +92,16 @@ impl<'a> Tree<'a> {
         let flusher = bounds.release_dir().map(|_| Flusher::begin(root)).transpose()?;
         let entries = HashMap::new();
         let buffer = vec![0; BUFFER_BYTES];
-        Ok(Self { root, bounds, entries, bytes: 0, written_bytes: 0, name_bytes: 0, flusher, buffer })
+        Ok(Self {
+            root,
+            bounds,
+            entries,
+            bytes: 0,
+            written_bytes: 0,
+            name_bytes: 0,
+            flusher,
+            buffer,
+        })
     }
 
     pub(crate) fn folder(&mut self, path: &Path, mode: u32) -> Result<(), StoreError> {
@@ -137,7 +148,10 @@ impl<'a> Tree<'a> {
             file.write_all(&self.buffer[..count]).map_err(StoreError::io("write", &target))?;
         }
         if length.is_some_and(|length| length != bytes) {
-            return Err(StoreError::InvalidRelease(format!("it is truncated in {}", path.display())));
+            return Err(StoreError::InvalidRelease(format!(
+                "it is truncated in {}",
+                path.display()
+            )));
         }
         let hash = hash.finalize().into();
         self.finish_file(path, &file, mode, bytes, hash).map(|()| hash)
@@ -164,7 +178,8 @@ impl<'a> Tree<'a> {
         capabilities::copy(&source.join(&entry.path), &target)
     }
 
-    /// Adds files that share their disk space with the donor's. Returns those that must be copied instead.
+    /// Adds files that share their disk space with the donor's. Returns those that must be copied
+    /// instead.
     pub(crate) fn share<'w, 'l>(
         &mut self,
         donor: &Donor,
@@ -177,11 +192,13 @@ impl<'a> Tree<'a> {
                 return Err(appears_twice(&file.path));
             }
         }
-        // Check again: the loop above may have created a parent directory at the path of another file in the batch.
+        // Check again: the loop above may have created a parent directory at the path of another
+        // file in the batch.
         if let Some(file) = files.iter().find(|file| self.has(&file.path)) {
             return Err(appears_twice(&file.path));
         }
-        let kind = |file: &Unchanged<'_>, bytes| Kind::File { executable: file.mode & 0o100 != 0, bytes };
+        let kind =
+            |file: &Unchanged<'_>, bytes| Kind::File { executable: file.mode & 0o100 != 0, bytes };
         let root = self.root;
         let sizes = parallel::map(files, |file| {
             let other_bits = read::other_bits(&kind(file, 0), file.mode);
@@ -218,16 +235,22 @@ impl<'a> Tree<'a> {
         self.create_parents(path)?;
         self.grow(bytes)?;
         let target = self.root.join(path);
-        // On a case-insensitive file system, as on macOS, `target` may name an earlier symlink, which `fs::copy` would
-        // write through.
+        // On a case-insensitive file system, as on macOS, `target` may name an earlier symlink,
+        // which `fs::copy` would write through.
         let mut file = write::create(&target, 0o600)?;
-        let copied = File::open(self.root.join(first)).and_then(|mut from| io::copy(&mut from, &mut file));
+        let copied =
+            File::open(self.root.join(first)).and_then(|mut from| io::copy(&mut from, &mut file));
         copied.map_err(StoreError::io("write", &target))?;
         self.finish_file(path, &file, mode, bytes, hash)
     }
 
     /// Adds a layer as a hard link to `file`, whose hash is known.
-    pub(crate) fn layer(&mut self, path: &Path, file: &Path, hash: FileHash) -> Result<(), StoreError> {
+    pub(crate) fn layer(
+        &mut self,
+        path: &Path,
+        file: &Path,
+        hash: FileHash,
+    ) -> Result<(), StoreError> {
         self.create_parents(path)?;
         let target = self.root.join(path);
         fs::hard_link(file, &target).map_err(StoreError::io("link", &target))?;
@@ -242,8 +265,10 @@ impl<'a> Tree<'a> {
 
     /// The hash of each regular file.
     pub(crate) fn into_hashes(self) -> HashMap<PathBuf, FileHash> {
-        let files =
-            self.entries.into_iter().filter(|(_, (entry, _))| matches!(entry.kind, Kind::File { .. }));
+        let files = self
+            .entries
+            .into_iter()
+            .filter(|(_, (entry, _))| matches!(entry.kind, Kind::File { .. }));
         files.map(|(path, (_, hash))| (path, hash)).collect()
     }
 
@@ -263,16 +288,26 @@ impl<'a> Tree<'a> {
         hash: FileHash,
     ) -> Result<(), StoreError> {
         self.record(path, Kind::File { executable: mode & 0o100 != 0, bytes }, mode, hash)?;
-        let mode = self.entries.get(path).map_or(0, |(entry, hash)| ListingEntry::new(entry, *hash).mode());
+        let mode = self
+            .entries
+            .get(path)
+            .map_or(0, |(entry, hash)| ListingEntry::new(entry, *hash).mode());
         let result = file.set_permissions(Permissions::from_mode(mode));
         result.map_err(StoreError::io("make read-only", self.root.join(path)))
     }
 
-    fn record(&mut self, path: &Path, kind: Kind, mode: u32, hash: FileHash) -> Result<(), StoreError> {
+    fn record(
+        &mut self,
+        path: &Path,
+        kind: Kind,
+        mode: u32,
+        hash: FileHash,
+    ) -> Result<(), StoreError> {
         let other_bits = read::other_bits(&kind, mode);
         let target = if let Kind::Link { target } = &kind { target.as_os_str().len() } else { 0 };
         self.name_bytes += (path.as_os_str().len() + target) as u64;
-        self.entries.insert(path.to_owned(), (Entry { path: path.to_owned(), kind, other_bits }, hash));
+        self.entries
+            .insert(path.to_owned(), (Entry { path: path.to_owned(), kind, other_bits }, hash));
         self.check()
     }
 
@@ -294,13 +329,15 @@ impl<'a> Tree<'a> {
             .map_or(Ok(()), |problem| Err(StoreError::InvalidRelease(problem)))
     }
 
-    /// Creates the missing parents of a new entry. Rejects duplicates, and parents that are symlinks or files.
+    /// Creates the missing parents of a new entry. Rejects duplicates, and parents that are
+    /// symlinks or files.
     fn create_parents(&mut self, path: &Path) -> Result<(), StoreError> {
         if self.has(path) {
             return Err(appears_twice(path));
         }
         let mut missing = Vec::new();
-        for ancestor in path.ancestors().skip(1).filter(|ancestor| !ancestor.as_os_str().is_empty()) {
+        for ancestor in path.ancestors().skip(1).filter(|ancestor| !ancestor.as_os_str().is_empty())
+        {
             match self.entries.get(ancestor) {
                 Some((Entry { kind: Kind::Directory, .. }, _)) => break,
                 Some(_) => {
@@ -320,14 +357,19 @@ impl<'a> Tree<'a> {
         Ok(())
     }
 
-    /// Validates the tree, makes it read-only and flushes it. Returns the listing, and whether the release has a migration.
+    /// Validates the tree, makes it read-only and flushes it. Returns the listing, and whether the
+    /// release has a migration.
     pub(crate) fn end(self) -> Result<(Listing, bool), StoreError> {
         let mut sorted: Vec<(Entry, FileHash)> = self.entries.into_values().collect();
         sorted.sort_unstable_by(|(one, _), (other, _)| content::order(&one.path, &other.path));
-        let listing = Listing(sorted.iter().map(|(entry, hash)| ListingEntry::new(entry, *hash)).collect());
+        let listing =
+            Listing(sorted.iter().map(|(entry, hash)| ListingEntry::new(entry, *hash)).collect());
         let entries: Vec<Entry> = sorted.into_iter().map(|(entry, _)| entry).collect();
-        let check_links =
-            if self.bounds.release_dir().is_some() { links::check } else { links::check_for_upload };
+        let check_links = if self.bounds.release_dir().is_some() {
+            links::check
+        } else {
+            links::check_for_upload
+        };
         check_links(self.root, &entries).map_err(StoreError::InvalidRelease)?;
         layers::check(self.root, &listing)?;
         let migrates = crate::read::check_entry_points(self.root, &entries, self.bounds.target())?;
@@ -344,10 +386,13 @@ fn appears_twice(path: &Path) -> StoreError {
     StoreError::InvalidRelease(format!("{} appears twice", path.display()))
 }
 
-/// Normalizes an entry's path, and rejects paths that escape the root. An empty result is the root itself.
+/// Normalizes an entry's path, and rejects paths that escape the root. An empty result is the root
+/// itself.
 pub(crate) fn relative_path(path: &Path) -> Result<PathBuf, StoreError> {
     if path.as_os_str().len() > MAX_PATH_BYTES {
-        return Err(StoreError::InvalidRelease(format!("it has a path of more than {MAX_PATH_BYTES} bytes")));
+        return Err(StoreError::InvalidRelease(format!(
+            "it has a path of more than {MAX_PATH_BYTES} bytes"
+        )));
     }
     if path.components().count() > MAX_DEPTH {
         return Err(StoreError::InvalidRelease(format!(
@@ -374,6 +419,8 @@ pub(crate) fn relative_path(path: &Path) -> Result<PathBuf, StoreError> {
 pub(crate) fn read_error(error: &std::io::Error) -> StoreError {
     StoreError::InvalidRelease(match error.kind() {
         ErrorKind::UnexpectedEof => "it is truncated".to_owned(),
-        _ => format!("it is damaged or not a .tar.zst, a .tar.gz, a .tar or a Linux executable ({error})"),
+        _ => format!(
+            "it is damaged or not a .tar.zst, a .tar.gz, a .tar or a Linux executable ({error})"
+        ),
     })
 }

@@ -1,14 +1,16 @@
 //! Tracks which accounts use each release, and which release each service last started.
 //!
-//! **Private files.** A file that was not world-readable in the source is owned by the agent after staging. An ACL
-//! (`acl(5)`) grants read access to the user of each service that runs the release. Those users cannot modify the file,
-//! and services with different users can share a release.
+//! **Private files.** A file that was not world-readable in the source is owned by the agent after
+//! staging. An ACL (`acl(5)`) grants read access to the user of each service that runs the release.
+//! Those users cannot modify the file, and services with different users can share a release.
 //!
-//! **Modification times.** Web servers send a file's mtime as `Last-Modified`, and many return 304 to a client that has
-//! a later one. With preserved or fixed mtimes, caches would keep serving the bad page after a rollback. So when a
-//! service switches to a release, its files get the current time, at least one second later than any previous switch.
-//! Even unchanged files that are hard-linked to other releases get the new time, because the release may serve such a
-//! file at a URL that had different content before. Restarting the same release keeps the mtimes, so caches stay valid.
+//! **Modification times.** Web servers send a file's mtime as `Last-Modified`, and many return 304
+//! to a client that has a later one. With preserved or fixed mtimes, caches would keep serving the
+//! bad page after a rollback. So when a service switches to a release, its files get the current
+//! time, at least one second later than any previous switch. Even unchanged files that are
+//! hard-linked to other releases get the new time, because the release may serve such a
+//! file at a URL that had different content before. Restarting the same release keeps the mtimes,
+//! so caches stay valid.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -58,9 +60,9 @@ impl ReleaseUsage {
         }
     }
 
-    /// Skips fsync to keep starts fast. Starting the service syncs the keeper's record right afterwards, which on a
-    /// journaling file system also flushes this file. On other file systems, a rollback right after a power loss may
-    /// keep the old mtimes.
+    /// Skips fsync to keep starts fast. Starting the service syncs the keeper's record right
+    /// afterwards, which on a journaling file system also flushes this file. On other file
+    /// systems, a rollback right after a power loss may keep the old mtimes.
     pub(crate) fn write(&self, path: &Path) -> Result<(), StoreError> {
         let text = serde_json::to_vec(self).expect("names and numbers are JSON");
         let temp_path = path.with_extension("new");
@@ -69,7 +71,8 @@ impl ReleaseUsage {
         fs::rename(temp_path, path).map_err(StoreError::io("replace", path))
     }
 
-    /// Records that `service` runs the release as `user` (`None` for the agent's user). Returns all uids that may read it.
+    /// Records that `service` runs the release as `user` (`None` for the agent's user). Returns all
+    /// uids that may read it.
     pub(crate) fn grant_access(
         &mut self,
         release: &ReleaseId,
@@ -77,7 +80,8 @@ impl ReleaseUsage {
         user: Option<u32>,
     ) -> BTreeSet<u32> {
         let readers = self.readers.entry(release.clone()).or_default();
-        readers.insert(service.clone(), user.unwrap_or_else(|| rustix::process::geteuid().as_raw()));
+        readers
+            .insert(service.clone(), user.unwrap_or_else(|| rustix::process::geteuid().as_raw()));
         readers.values().copied().collect()
     }
 
@@ -104,7 +108,8 @@ impl ReleaseUsage {
         self.last_starts.get(service).map(|last| &last.release)
     }
 
-    /// Records a start. Returns the new mtime in Unix seconds, or `None` if the service last ran the same release.
+    /// Records a start. Returns the new mtime in Unix seconds, or `None` if the service last ran
+    /// the same release.
     pub(crate) fn record_start(
         &mut self,
         release: &ReleaseId,
@@ -128,13 +133,18 @@ impl ReleaseUsage {
     }
 }
 
-/// Whether this uid can modify staged releases: root can, and so can the agent's user, which owns the files.
+/// Whether this uid can modify staged releases: root can, and so can the agent's user, which owns
+/// the files.
 fn can_write(user: u32) -> bool {
     user == 0 || user == rustix::process::geteuid().as_raw()
 }
 
 /// Restricts the release's private entries to `users`, root and the agent.
-pub(crate) fn grant(root: &Path, listing: &Listing, users: &BTreeSet<u32>) -> Result<(), StoreError> {
+pub(crate) fn grant(
+    root: &Path,
+    listing: &Listing,
+    users: &BTreeSet<u32>,
+) -> Result<(), StoreError> {
     let users: Vec<u32> = users.iter().copied().filter(|user| !can_write(*user)).collect();
     listing.0.iter().filter(|entry| entry.is_private()).try_for_each(|entry| {
         let path = root.join(&entry.path);
@@ -147,12 +157,14 @@ fn clear_acl(path: &Path, entry: &ListingEntry) -> Result<(), StoreError> {
         Ok(()) | Err(Errno::NODATA | Errno::OPNOTSUPP) => (),
         Err(error) => return Err(StoreError::io("close", path)(error.into())),
     }
-    fs::set_permissions(path, Permissions::from_mode(entry.mode())).map_err(StoreError::io("close", path))
+    fs::set_permissions(path, Permissions::from_mode(entry.mode()))
+        .map_err(StoreError::io("close", path))
 }
 
 fn set_acl(path: &Path, entry: &ListingEntry, users: &[u32]) -> Result<(), StoreError> {
     let list = Acl::shared(entry.owner_bits(), entry.other_bits, users).encode();
-    rustix::fs::lsetxattr(path, acl::XATTR, &list, XattrFlags::empty()).map_err(|error| match error {
+    rustix::fs::lsetxattr(path, acl::XATTR, &list, XattrFlags::empty()).map_err(|error| match error
+    {
         Errno::OPNOTSUPP => StoreError::AclUnsupported { path: path.to_owned(), user: users[0] },
         error => StoreError::io("let the service read", path)(error.into()),
     })

@@ -1,5 +1,5 @@
-//! Measures the overhead of staging over plain Nix, with 200 MB in 4 paths. Run it on an idle machine:
-//! `cargo run --release -p nixstore --example cost`.
+//! Measures the overhead of staging over plain Nix, with 200 MB in 4 paths. Run it on an idle
+//! machine: `cargo run --release -p nixstore --example cost`.
 
 #[path = "../tests/real/test_nix.rs"]
 #[allow(dead_code)]
@@ -46,7 +46,8 @@ async fn main() {
         let began = Instant::now();
         store.verify(&release.id).await.expect("verify");
         verified.push(began.elapsed());
-        std::fs::remove_file(nix.path("state/nix/roots").join(release.id.as_str())).expect("remove GC root");
+        std::fs::remove_file(nix.path("state/nix/roots").join(release.id.as_str()))
+            .expect("remove GC root");
         nix.collect_garbage();
     }
     let median = |mut times: Vec<Duration>| {

@@ -1,4 +1,5 @@
-//! Inspects a release in a cache without adding it to the store. The results are unverified, so staging checks them again.
+//! Inspects a release in a cache without adding it to the store. The results are unverified, so
+//! staging checks them again.
 
 use std::{
     fs,
@@ -54,7 +55,11 @@ impl CachedRelease<'_> {
         self.follow(Location::new(self.path, name), name).await
     }
 
-    async fn follow(&self, mut location: Location, name: &str) -> Result<(Location, Node), StoreError> {
+    async fn follow(
+        &self,
+        mut location: Location,
+        name: &str,
+    ) -> Result<(Location, Node), StoreError> {
         for _ in 0..MAX_LINKS {
             let entry = if location.path() == self.path {
                 listing::node_at(&location, &self.listing)
@@ -63,19 +68,25 @@ impl CachedRelease<'_> {
             };
             let entry = entry.map_err(|why| unreadable("list the contents of a path", why))?;
             let Node::Symlink(target) = entry else { return Ok((location, entry)) };
-            location = location.follow(&self.store.options.store_dir, &target).ok_or_else(|| {
-                self.invalid(format!("{location} is a link to {target}, which is outside the store"))
-            })?;
+            location =
+                location.follow(&self.store.options.store_dir, &target).ok_or_else(|| {
+                    self.invalid(format!(
+                        "{location} is a link to {target}, which is outside the store"
+                    ))
+                })?;
         }
         Err(self.invalid(format!("{name} is behind more than {MAX_LINKS} symbolic links")))
     }
 
-    /// Hashes `bin/contract`. Errors give an unknown digest instead of failing, because it is only used for a warning.
+    /// Hashes `bin/contract`. Errors give an unknown digest instead of failing, because it is only
+    /// used for a warning.
     async fn contract_digest(&self, bin: &Location) -> ContractDigest {
-        let Ok((location, Node::File)) = self.follow(bin.join("contract"), "bin/contract").await else {
+        let Ok((location, Node::File)) = self.follow(bin.join("contract"), "bin/contract").await
+        else {
             return ContractDigest(None);
         };
-        let invocation = download_command(["store", "cat", "--store", self.cache, &location.to_string()]);
+        let invocation =
+            download_command(["store", "cat", "--store", self.cache, &location.to_string()]);
         manifest::contract_digest(&self.store.nix.output(invocation).await.unwrap_or_default())
     }
 
@@ -87,8 +98,10 @@ impl CachedRelease<'_> {
             (location, Node::File) => location,
             (location, _) => return Err(self.invalid(format!("{location} is not a regular file"))),
         };
-        let invocation = download_command(["store", "cat", "--store", self.cache, &location.to_string()]);
-        manifest::parse(self.store.nix.output(invocation).await?.as_bytes()).map_err(StoreError::Manifest)
+        let invocation =
+            download_command(["store", "cat", "--store", self.cache, &location.to_string()]);
+        manifest::parse(self.store.nix.output(invocation).await?.as_bytes())
+            .map_err(StoreError::Manifest)
     }
 }
 
@@ -99,27 +112,40 @@ fn download_command<const N: usize>(args: [&str; N]) -> Invocation {
 }
 
 impl Inner {
-    pub(crate) async fn cached_release(&self, cache: &str, path: &StorePath) -> Result<Release, StoreError> {
+    pub(crate) async fn cached_release(
+        &self,
+        cache: &str,
+        path: &StorePath,
+    ) -> Result<Release, StoreError> {
         let target = self.options.target;
         if Index::is_index(&path.release()) {
             if target == Target::Service {
-                return Err(StoreError::WrongTarget { path: path.to_string(), actual: Target::System });
+                return Err(StoreError::WrongTarget {
+                    path: path.to_string(),
+                    actual: Target::System,
+                });
             }
-            let json =
-                self.nix.output(download_command(["store", "cat", "--store", cache, path.as_str()])).await?;
+            let json = self
+                .nix
+                .output(download_command(["store", "cat", "--store", cache, path.as_str()]))
+                .await?;
             return Index::parse(path, json.as_bytes()).map(|_| content::system(path));
         }
         let listing = self.listing(cache, &Location::new(path, "bin")).await?;
         let cached = CachedRelease { store: self, cache, path, listing };
         let (bin, node) = cached.find("bin").await?;
         let (serve, migrate, contract, switch) = match node {
-            Node::Directory { serve, migrate, contract, switch } => (serve, migrate, contract, switch),
+            Node::Directory { serve, migrate, contract, switch } => {
+                (serve, migrate, contract, switch)
+            }
             _ => Default::default(),
         };
         let is_service = target == Target::Service && (serve || !switch);
         let manifest = if is_service { cached.manifest().await? } else { Manifest::default() };
-        let definition =
-            manifest.application().map_err(StoreError::Manifest)?.map(|it| Arc::new(it.record.clone()));
+        let definition = manifest
+            .application()
+            .map_err(StoreError::Manifest)?
+            .map(|it| Arc::new(it.record.clone()));
         let problem = |program: &str| match node {
             Node::Directory { .. } => format!("there is no executable {bin}/{program}"),
             Node::Missing => format!("there is no {bin}"),
@@ -149,24 +175,37 @@ impl Inner {
         if let Some(listing) = self.published_listing(cache, location).await {
             return Ok(listing);
         }
-        let invocation =
-            download_command(["store", "ls", "--json", "-R", "--store", cache, location.path().as_str()]);
+        let invocation = download_command([
+            "store",
+            "ls",
+            "--json",
+            "-R",
+            "--store",
+            cache,
+            location.path().as_str(),
+        ]);
         match self.nix.output(invocation).await {
             Err(StoreError::Nix { source, .. }) if location.listing_url(cache).is_some() => {
-                Err(StoreError::NotListed { place: location.to_string(), cache: cache.to_owned(), source })
+                Err(StoreError::NotListed {
+                    place: location.to_string(),
+                    cache: cache.to_owned(),
+                    source,
+                })
             }
             root => Ok(format!("{{\"root\":{}}}", root?)),
         }
     }
 
-    /// Fetches the listing that `write-nar-listing` publishes for a store path, if the cache has one.
+    /// Fetches the listing that `write-nar-listing` publishes for a store path, if the cache has
+    /// one.
     ///
-    /// Nix downloads and decompresses the file, so that its credentials, certificates and proxies apply. Nix needs a
-    /// temporary store for the download.
+    /// Nix downloads and decompresses the file, so that its credentials, certificates and proxies
+    /// apply. Nix needs a temporary store for the download.
     async fn published_listing(&self, cache: &str, place: &Location) -> Option<String> {
         let address = place.listing_url(cache)?;
         let number = self.listings.fetch_add(1, Ordering::Relaxed);
-        let temp_store = self.options.cache_dir.canonicalize().ok()?.join(format!("listing-{number}"));
+        let temp_store =
+            self.options.cache_dir.canonicalize().ok()?.join(format!("listing-{number}"));
         let _ = atomicfile::remove_tree(&temp_store);
         let invocation = Invocation::nix(QUERY_TIMEOUT).args([
             "store",
@@ -176,8 +215,10 @@ impl Inner {
             "listing",
             &address,
         ]);
-        let invocation = invocation.args(["--store"]).args([&temp_store]).option("gc-reserved-space", "0");
-        let invocation = invocation.option("connect-timeout", "5").option("stalled-download-timeout", "10");
+        let invocation =
+            invocation.args(["--store"]).args([&temp_store]).option("gc-reserved-space", "0");
+        let invocation =
+            invocation.option("connect-timeout", "5").option("stalled-download-timeout", "10");
         let fetched = self.nix.output(invocation.option("download-attempts", "1")).await;
         let read = match fetched {
             Ok(output) => {
@@ -189,17 +230,20 @@ impl Inner {
             Err(failure) => Err(ports::fault::Chain(&failure).to_string()),
         };
         let _ = atomicfile::remove_tree(&temp_store);
-        read.inspect_err(|why| tracing::debug!(%place, why, "no listing: the whole path is read")).ok()
+        read.inspect_err(|why| tracing::debug!(%place, why, "no listing: the whole path is read"))
+            .ok()
     }
 }
 
 /// Reads and validates the file that `nix store prefetch-file` put into `temp_store`.
 fn read_listing(output: &str, temp_store: &Path, location: &Location) -> Result<String, String> {
     let output: Value = serde_json::from_str(output).map_err(|error| error.to_string())?;
-    let path = output.get("storePath").and_then(Value::as_str).and_then(|path| path.rsplit('/').next());
+    let path =
+        output.get("storePath").and_then(Value::as_str).and_then(|path| path.rsplit('/').next());
     let file = temp_store.join("nix/store").join(path.ok_or("it names no storePath")?);
     let mut bytes = Vec::new();
-    let read = fs::File::open(file).and_then(|file| file.take(MAX_LISTING_BYTES).read_to_end(&mut bytes));
+    let read =
+        fs::File::open(file).and_then(|file| file.take(MAX_LISTING_BYTES).read_to_end(&mut bytes));
     read.map_err(|error| error.to_string())?;
     let text = String::from_utf8_lossy(&bytes).into_owned();
     listing::node_at(location, &text).map(|_| text)

@@ -1,5 +1,5 @@
-//! Queries caches for a path and its signatures. The answers improve error messages and refuse a push early; Nix itself
-//! verifies staged paths.
+//! Queries caches for a path and its signatures. The answers improve error messages and refuse a
+//! push early; Nix itself verifies staged paths.
 
 use std::time::Duration;
 
@@ -26,7 +26,8 @@ impl Inner {
         let old = self.with_caches(Invocation::nix(QUERY_TIMEOUT).args(["show-config", "--json"]));
         let json = match self.nix.output(old).await {
             Err(StoreError::Nix { .. }) => {
-                let new = self.with_caches(Invocation::nix(QUERY_TIMEOUT).args(["config", "show", "--json"]));
+                let new = self
+                    .with_caches(Invocation::nix(QUERY_TIMEOUT).args(["config", "show", "--json"]));
                 self.nix.output(new).await?
             }
             result => result?,
@@ -37,8 +38,13 @@ impl Inner {
     /// Finds the first cache that has the path with a trusted signature.
     ///
     /// # Errors
-    /// Returns the most specific cause: an untrusted signature, an unreachable cache, or a missing path.
-    pub(crate) async fn find(&self, path: &StorePath, settings: &Settings) -> Result<CacheHit, StoreError> {
+    /// Returns the most specific cause: an untrusted signature, an unreachable cache, or a missing
+    /// path.
+    pub(crate) async fn find(
+        &self,
+        path: &StorePath,
+        settings: &Settings,
+    ) -> Result<CacheHit, StoreError> {
         let path_text = path.as_str().to_owned();
         if settings.caches.is_empty() {
             return Err(StoreError::NoCaches { path: path_text });
@@ -57,7 +63,8 @@ impl Inner {
                 }
                 Ok(None) => (),
                 Err(StoreError::Nix { source, .. }) => {
-                    unreachable.push(CacheFailure { cache: cache.clone(), why: source.to_string() });
+                    unreachable
+                        .push(CacheFailure { cache: cache.clone(), why: source.to_string() });
                 }
                 Err(error) => return Err(error),
             }
@@ -87,7 +94,9 @@ impl Inner {
         let output = output.await;
         let json = match output {
             // Newer Nix versions exit with an error if the only requested path is missing.
-            Err(StoreError::Nix { source, .. }) if is_path_missing(&source, path) => return Ok(None),
+            Err(StoreError::Nix { source, .. }) if is_path_missing(&source, path) => {
+                return Ok(None);
+            }
             result => result?,
         };
         let infos = info::path_infos(&json);

@@ -19,8 +19,12 @@ use crate::{Options, error::StoreError};
 /// The oldest supported Nix version.
 const MIN_VERSION: (u32, u32) = (2, 8);
 /// Directories searched for Nix after `PATH`.
-const FALLBACK_DIRS: [&str; 4] =
-    ["/run/current-system/sw/bin", "/nix/var/nix/profiles/default/bin", "/usr/local/bin", "/usr/bin"];
+const FALLBACK_DIRS: [&str; 4] = [
+    "/run/current-system/sw/bin",
+    "/nix/var/nix/profiles/default/bin",
+    "/usr/local/bin",
+    "/usr/bin",
+];
 /// The number of trailing stderr lines to keep.
 const MAX_STDERR_LINES: usize = 40;
 /// Longer stderr lines are truncated.
@@ -60,7 +64,8 @@ impl CommandError {
         self.stderr().iter().any(|line| line.contains(text))
     }
 
-    /// The most informative line: the last error, preferably not a generic "build of" one, or else the last line.
+    /// The most informative line: the last error, preferably not a generic "build of" one, or else
+    /// the last line.
     fn summary(&self) -> String {
         let Self::Exited { status, stderr } = self else { return String::new() };
         let mut errors = stderr.iter().rev().filter_map(|line| line.strip_prefix("error: "));
@@ -114,8 +119,8 @@ impl Nix {
         Self { options, bin_dir: OnceCell::new() }
     }
 
-    /// Runs the command and returns its stdout. `on_stderr` receives each stderr line, and returns the text to keep for
-    /// error messages.
+    /// Runs the command and returns its stdout. `on_stderr` receives each stderr line, and returns
+    /// the text to keep for error messages.
     pub(crate) async fn run(
         &self,
         invocation: Invocation,
@@ -131,12 +136,16 @@ impl Nix {
         self.run(invocation, |line| Some(line.to_owned())).await
     }
 
-    /// Returns a function that builds the blocking `nix-store --dump` command for a store path, which prints its NAR.
-    pub(crate) async fn dumper(&self) -> Result<impl Fn(&str) -> std::process::Command + use<>, StoreError> {
+    /// Returns a function that builds the blocking `nix-store --dump` command for a store path,
+    /// which prints its NAR.
+    pub(crate) async fn dumper(
+        &self,
+    ) -> Result<impl Fn(&str) -> std::process::Command + use<>, StoreError> {
         let program = self.bin_dir.get_or_try_init(|| self.find()).await?.join("nix-store");
         let nix = Self::new(self.options.clone());
         Ok(move |path: &str| {
-            nix.command(&program, &Invocation::store(Duration::MAX).args(["--dump", path])).into_std()
+            nix.command(&program, &Invocation::store(Duration::MAX).args(["--dump", path]))
+                .into_std()
         })
     }
 
@@ -192,8 +201,15 @@ impl Nix {
 
     fn command(&self, program: &Path, invocation: &Invocation) -> Command {
         let mut command = Command::new(program);
-        command.args(&invocation.args).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        command.kill_on_drop(true).env("NO_COLOR", "1").env("XDG_CACHE_HOME", &self.options.cache_dir);
+        command
+            .args(&invocation.args)
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
+        command
+            .kill_on_drop(true)
+            .env("NO_COLOR", "1")
+            .env("XDG_CACHE_HOME", &self.options.cache_dir);
         // This variable would take precedence over `XDG_CACHE_HOME`.
         command.env_remove("NIX_CACHE_HOME");
         if let Some(prefix) = custom_prefix(&self.options.store_dir) {
@@ -242,13 +258,14 @@ fn check_version(dir: &Path, output: &str) -> Result<(), StoreError> {
     }
 }
 
-/// Returns an error message if Nix is missing, broken or too old. Uses the same search as the agent, and blocks on
-/// `nix-store --version`.
+/// Returns an error message if Nix is missing, broken or too old. Uses the same search as the
+/// agent, and blocks on `nix-store --version`.
 #[must_use]
 pub fn installation_problem(nix_bin: Option<&Path>) -> Option<String> {
     let checked = find_bin_dir(nix_bin).and_then(|dir| {
         let program = dir.join("nix-store");
-        let output = std::process::Command::new(&program).arg("--version").stdin(Stdio::null()).output();
+        let output =
+            std::process::Command::new(&program).arg("--version").stdin(Stdio::null()).output();
         let output = output.map_err(|source| CommandError::Run { program, source });
         let output = output.map_err(StoreError::nix("ask Nix for its version"))?;
         check_version(&dir, &String::from_utf8_lossy(&output.stdout))
@@ -274,7 +291,8 @@ fn describe(invocation: &Invocation) -> String {
 /// Parses the major and minor version from output such as `nix-store (Nix) 2.8.0`.
 fn version(output: &str) -> Option<(u32, u32)> {
     let mut numbers = output.split_whitespace().last()?.split('.');
-    let number = |text: &str| text.chars().take_while(char::is_ascii_digit).collect::<String>().parse().ok();
+    let number =
+        |text: &str| text.chars().take_while(char::is_ascii_digit).collect::<String>().parse().ok();
     Some((number(numbers.next()?)?, number(numbers.next()?)?))
 }
 
@@ -333,7 +351,10 @@ mod tests {
         assert_eq!(exited(&[]).to_string(), "exit status: 1");
         assert_eq!(exited(&["error: why", "error: build of 'x' failed"]).to_string(), "why");
         assert_eq!(exited(&["error: build of 'x' failed"]).to_string(), "build of 'x' failed");
-        assert_eq!(exited(&["warning: x", "error: one", "error: two", "       more"]).to_string(), "two");
+        assert_eq!(
+            exited(&["warning: x", "error: one", "error: two", "       more"]).to_string(),
+            "two"
+        );
         assert_eq!(
             exited(&["don't know how to build these paths:", "  /nix/store/x"]).to_string(),
             "  /nix/store/x"
@@ -345,7 +366,10 @@ mod tests {
         let nix = Nix::new(Options::in_folder(Path::new("/state")));
         let command = nix.command(Path::new("nix"), &Invocation::nix(Duration::ZERO));
         let set = |name: &str| command.as_std().get_envs().find(|(key, _)| *key == name);
-        assert_eq!(set("XDG_CACHE_HOME").and_then(|(_, value)| value), Some("/state/cache".as_ref()));
+        assert_eq!(
+            set("XDG_CACHE_HOME").and_then(|(_, value)| value),
+            Some("/state/cache".as_ref())
+        );
         assert_eq!(set("NIX_CACHE_HOME"), Some(("NIX_CACHE_HOME".as_ref(), None)));
     }
 

@@ -19,7 +19,14 @@ pub(crate) fn release(path: &StorePath, target: Target) -> Result<Release, Store
     }
     let schema = manifest::schema_of(&root, root.parent()).map_err(StoreError::Manifest)?;
     let definition = manifest::definition_of(&root, root.parent()).map_err(StoreError::Manifest)?;
-    Ok(Release { id: path.release(), source: path.to_string(), migrates, schema, definition, secrets: None })
+    Ok(Release {
+        id: path.release(),
+        source: path.to_string(),
+        migrates,
+        schema,
+        definition,
+        secrets: None,
+    })
 }
 
 pub(crate) fn system(path: &StorePath) -> Release {
@@ -44,7 +51,8 @@ pub(crate) fn migrates(path: &StorePath, target: Target) -> Result<bool, StoreEr
     let root = path.to_path();
     let definition = match manifest::definition_of(&root, root.parent()) {
         Err(error) if !has("serve")? && !is_system => return Err(StoreError::Manifest(error)),
-        // Ignore an invalid manifest here, because an older agent may already have accepted the release.
+        // Ignore an invalid manifest here, because an older agent may already have accepted the
+        // release.
         definition => definition.unwrap_or_default(),
     };
     check_target(path, target, has("serve")? || definition.is_some(), is_system, problem)?;
@@ -73,7 +81,9 @@ pub(crate) fn check_target(
 fn is_executable(program: &Path) -> Result<bool, StoreError> {
     match fs::metadata(program) {
         Ok(metadata) => Ok(metadata.is_file() && metadata.permissions().mode() & 0o111 != 0),
-        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(false),
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+            Ok(false)
+        }
         Err(error) => Err(StoreError::io("inspect", program)(error)),
     }
 }

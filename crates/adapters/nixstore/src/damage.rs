@@ -13,7 +13,8 @@ impl Inner {
     /// Hashes `paths`, and returns those that are modified or missing.
     ///
     /// # Errors
-    /// Verification did not finish, for example because the Nix daemon is down. This does not imply damage.
+    /// Verification did not finish, for example because the Nix daemon is down. This does not imply
+    /// damage.
     pub(crate) async fn damaged(&self, paths: &[String]) -> Result<Vec<String>, StoreError> {
         // Nix reports every modified path, but aborts at the first missing one.
         let is_gone = |path: &&String| {
@@ -33,7 +34,9 @@ impl Inner {
             },
         );
         match result.await {
-            Err(StoreError::Nix { source, .. }) if !changed.is_empty() && verified_all(&source) => (),
+            Err(StoreError::Nix { source, .. }) if !changed.is_empty() && verified_all(&source) => {
+                ()
+            }
             result => drop(result?),
         }
         damaged.append(&mut changed);
@@ -41,25 +44,32 @@ impl Inner {
     }
 
     /// Refetches the damaged paths, from `caches` if given.
-    pub(crate) async fn repair(&self, paths: &[String], caches: Option<&[String]>) -> Result<(), StoreError> {
+    pub(crate) async fn repair(
+        &self,
+        paths: &[String],
+        caches: Option<&[String]>,
+    ) -> Result<(), StoreError> {
         let damaged = self.damaged(paths).await?;
         for path in &damaged {
             tracing::warn!(%path, "a store path was modified outside Nix; fetching it again");
-            let invocation = Invocation::store(FETCH_TIMEOUT).args(["--realise", "--repair", path.as_str()]);
+            let invocation =
+                Invocation::store(FETCH_TIMEOUT).args(["--realise", "--repair", path.as_str()]);
             if let Err(StoreError::Nix { source, .. }) =
                 self.nix.output(self.with_fetch_options_from(invocation, caches)).await
             {
                 if source.stderr().iter().any(|line| line.contains("repairing is not allowed")) {
                     return Err(StoreError::MayNotRepair { path: path.clone() });
                 }
-                let why = format!("it was modified outside Nix and cannot be fetched again: {source}");
+                let why =
+                    format!("it was modified outside Nix and cannot be fetched again: {source}");
                 return Err(StoreError::Damaged { path: path.clone(), why });
             }
         }
         match self.damaged(&damaged).await?.first() {
             None => Ok(()),
             Some(path) => {
-                let why = "it was modified outside Nix, and fetching it again did not repair it".into();
+                let why =
+                    "it was modified outside Nix, and fetching it again did not repair it".into();
                 Err(StoreError::Damaged { path: path.clone(), why })
             }
         }
@@ -72,7 +82,8 @@ fn changed_path(line: &str) -> Option<String> {
     before.split_once("path '").map(|(_, path)| path.to_owned())
 }
 
-/// Whether Nix verified all paths. It exits with 1 for modified paths too, but prints `error:` only if it aborted.
+/// Whether Nix verified all paths. It exits with 1 for modified paths too, but prints `error:` only
+/// if it aborted.
 fn verified_all(error: &CommandError) -> bool {
     let CommandError::Exited { status, stderr } = error else { return false };
     status == "exit status: 1" && !stderr.iter().any(|line| line.starts_with("error:"))

@@ -132,7 +132,10 @@ fn trusted(keys: &[String]) -> String {
 
 impl StoreError {
     /// Returns a `map_err` closure that adds the operation and the path.
-    pub(crate) fn io(action: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
+    pub(crate) fn io(
+        action: &'static str,
+        path: impl Into<PathBuf>,
+    ) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
         move |source| Self::Io { action, path, source }
     }
@@ -149,7 +152,8 @@ impl StoreError {
 
     pub(crate) fn kind(&self) -> FaultKind {
         match self {
-            // A retry can succeed once the path is published, space is freed, or the cache recovers.
+            // A retry can succeed once the path is published, space is freed, or the cache
+            // recovers.
             Self::NotInCache { .. }
             | Self::Unreachable { .. }
             | Self::DownloadInterrupted { .. }
@@ -158,7 +162,9 @@ impl StoreError {
             | Self::NoSpace { .. }
             | Self::Nix { .. } => FaultKind::Transient,
             Self::Io { source, .. } => match source.kind() {
-                io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => FaultKind::Permanent,
+                io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => {
+                    FaultKind::Permanent
+                }
                 _ => FaultKind::Transient,
             },
             Self::NotAPath(_)
@@ -179,7 +185,8 @@ impl StoreError {
         }
     }
 
-    /// Advice for the user if the push itself is invalid. `None` for host and infrastructure failures.
+    /// Advice for the user if the push itself is invalid. `None` for host and infrastructure
+    /// failures.
     pub(crate) fn push_advice(&self) -> Option<&'static str> {
         match self {
             Self::NotAPath(_) => Some("push a store path, or a link to one such as ./result"),
@@ -187,7 +194,9 @@ impl StoreError {
             Self::NotASystem { .. } => Some(
                 "push a NixOS configuration's system.build.toplevel, or an index from `deployinator system pack NAME=PATH`",
             ),
-            Self::WrongTarget { actual: Target::Service, .. } => Some("push it with `deployinator push`"),
+            Self::WrongTarget { actual: Target::Service, .. } => {
+                Some("push it with `deployinator push`")
+            }
             Self::WrongTarget { actual: Target::System, .. } => {
                 Some("push it with `deployinator system push PATH`")
             }
@@ -195,9 +204,9 @@ impl StoreError {
             Self::NotInCache { .. } => {
                 Some("publish it, such as with `nix copy --to CACHE PATH`, and push it again")
             }
-            Self::NoCaches { .. } => {
-                Some("set store.substituters on the hosts, start their agents again, and push it again")
-            }
+            Self::NoCaches { .. } => Some(
+                "set store.substituters on the hosts, start their agents again, and push it again",
+            ),
             Self::NotSigned { .. } => Some(
                 "sign it with a trusted key, such as with `nix store sign -r -k FILE PATH`, publish it again, and push it again",
             ),

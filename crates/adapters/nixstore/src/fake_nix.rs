@@ -7,8 +7,8 @@ use crate::{Options, Store};
 /// A release id for tests.
 pub(crate) const NAME: &str = "00000000000000000000000000000000-web-1";
 
-/// Installs fake `nix-store` and `nix` scripts, and returns options that use them. `nix_store` and `nix` are shell `case`
-/// arms that match on the command line.
+/// Installs fake `nix-store` and `nix` scripts, and returns options that use them. `nix_store` and
+/// `nix` are shell `case` arms that match on the command line.
 pub(crate) fn options(folder: &Path, nix_store: &str, nix: &str) -> Options {
     let bin = folder.join("bin");
     fs::create_dir_all(&bin).expect("create the directory");
@@ -17,8 +17,9 @@ pub(crate) fn options(folder: &Path, nix_store: &str, nix: &str) -> Options {
             "#!/bin/sh\necho \"$*\" >> {}/asked\ncase \"$*\" in\n--version) echo 'nix-store (Nix) 2.31.5' ;;\n{arms}\nesac\n",
             folder.display(),
         );
-        // Write the script from a subprocess. If this process opened it for writing, another test's child could inherit
-        // the descriptor, and running the script would fail with ETXTBSY.
+        // Write the script from a subprocess. If this process opened it for writing, another test's
+        // child could inherit the descriptor, and running the script would fail with
+        // ETXTBSY.
         let mut write = std::process::Command::new("sh");
         write.args(["-c", r#"printf %s "$1" >"$0""#]).arg(bin.join(program)).arg(script);
         assert!(write.status().unwrap().success());

@@ -6,8 +6,8 @@ use ports::Fault;
 use crate::{LOCAL_TIMEOUT, Store, command::Invocation, error::StoreError, path::StorePath};
 
 impl Store {
-    /// Returns a sorted `PATH HASH` line for each path in the closure. The files are verified against these hashes
-    /// before each start.
+    /// Returns a sorted `PATH HASH` line for each path in the closure. The files are verified
+    /// against these hashes before each start.
     ///
     /// # Errors
     /// The release is not on this host, or the Nix query failed.
@@ -28,7 +28,11 @@ impl Store {
                 "Nix did not return a hash for every path",
             ));
         }
-        Ok(paths.iter().zip(hashes.lines()).map(|(path, hash)| format!("{path} {hash}\n")).collect())
+        Ok(paths
+            .iter()
+            .zip(hashes.lines())
+            .map(|(path, hash)| format!("{path} {hash}\n"))
+            .collect())
     }
 }
 
@@ -38,11 +42,18 @@ mod tests {
 
     #[tokio::test]
     async fn closure_hashes_are_complete_and_sorted() {
-        for (script, expected) in [("echo h1; echo h2", Some("/s/a h1\n/s/b h2\n")), ("echo h1", None)] {
+        for (script, expected) in
+            [("echo h1; echo h2", Some("/s/a h1\n/s/b h2\n")), ("echo h1", None)]
+        {
             let folder = tempfile::tempdir().unwrap();
-            let arms = format!("*--requisites*) echo /s/b; echo /s/a ;;\n*'--hash /s/a /s/b'*) {script} ;;");
+            let arms = format!(
+                "*--requisites*) echo /s/b; echo /s/a ;;\n*'--hash /s/a /s/b'*) {script} ;;"
+            );
             let store = fake_nix::open(fake_nix::options(folder.path(), &arms, ""));
-            assert_eq!(store.hashes(&fake_nix::NAME.parse().unwrap()).await.ok().as_deref(), expected);
+            assert_eq!(
+                store.hashes(&fake_nix::NAME.parse().unwrap()).await.ok().as_deref(),
+                expected
+            );
         }
     }
 }

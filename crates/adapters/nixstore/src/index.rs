@@ -1,7 +1,7 @@
 //! An index names a NixOS system for each kind of host.
 //!
-//! An index is a JSON file in the store. It has no store references, so a host fetches only its own system. Each member
-//! records the digest of its closure, so signing the index covers every system.
+//! An index is a JSON file in the store. It has no store references, so a host fetches only its own
+//! system. Each member records the digest of its closure, so signing the index covers every system.
 
 use std::{collections::BTreeMap, fs, io::Read as _, path::Path};
 
@@ -49,13 +49,15 @@ impl Index {
             return Err(invalid(path, "it is not a regular file"));
         }
         let mut json = Vec::new();
-        let read = fs::File::open(&file).and_then(|file| file.take(MAX_BYTES).read_to_end(&mut json));
+        let read =
+            fs::File::open(&file).and_then(|file| file.take(MAX_BYTES).read_to_end(&mut json));
         read.map_err(StoreError::io("read", file))?;
         Self::parse(path, &json).map(Some)
     }
 
     pub(crate) fn parse(path: &StorePath, json: &[u8]) -> Result<Self, StoreError> {
-        let index: Self = serde_json::from_slice(json).map_err(|error| invalid(path, &error.to_string()))?;
+        let index: Self =
+            serde_json::from_slice(json).map_err(|error| invalid(path, &error.to_string()))?;
         let file = path.to_path();
         for (name, member) in &index.systems {
             let member = StorePath::parse(file.parent().unwrap_or(Path::new("/")), &member.path);
@@ -69,7 +71,10 @@ impl Index {
 }
 
 fn invalid(path: &StorePath, why: &str) -> StoreError {
-    StoreError::NotASystem { path: path.to_string(), problem: format!("the index is invalid: {why}") }
+    StoreError::NotASystem {
+        path: path.to_string(),
+        problem: format!("the index is invalid: {why}"),
+    }
 }
 
 impl Store {
@@ -93,8 +98,11 @@ impl Store {
         json.and_then(|json| fs::write(&file, json))
             .map_err(StoreError::io("write", &file))
             .map_err(fault)?;
-        let added =
-            self.inner.nix.output(Invocation::store(LOCAL_TIMEOUT).args(["--add"]).args([file])).await;
+        let added = self
+            .inner
+            .nix
+            .output(Invocation::store(LOCAL_TIMEOUT).args(["--add"]).args([file]))
+            .await;
         Ok(added.map_err(fault)?.trim().to_owned())
     }
 }

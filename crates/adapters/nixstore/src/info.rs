@@ -14,8 +14,8 @@ pub(crate) struct Info {
     pub(crate) content_addressed: bool,
 }
 
-/// Parses format 1 of `nix path-info --json`: a list up to Nix 2.18, and a map in later versions. Missing paths map
-/// to `None`.
+/// Parses format 1 of `nix path-info --json`: a list up to Nix 2.18, and a map in later versions.
+/// Missing paths map to `None`.
 pub(crate) fn path_infos(json: &str) -> Result<BTreeMap<String, Option<Info>>, String> {
     by_path(json, info)
 }
@@ -30,13 +30,15 @@ pub(crate) fn by_path<T>(
         Value::Array(items) => items
             .into_iter()
             .map(|item| {
-                let path = item.get("path").and_then(Value::as_str).ok_or("a path without a name")?;
+                let path =
+                    item.get("path").and_then(Value::as_str).ok_or("a path without a name")?;
                 Ok((path.to_owned(), info(&item)?))
             })
             .collect(),
-        Value::Object(items) => {
-            items.into_iter().map(|(path, item)| Ok((path, info(&item)?))).collect::<Result<_, String>>()
-        }
+        Value::Object(items) => items
+            .into_iter()
+            .map(|(path, item)| Ok((path, info(&item)?)))
+            .collect::<Result<_, String>>(),
         _ => Err("neither a list nor a map".into()),
     }
 }
@@ -99,13 +101,17 @@ impl Settings {
         })
     }
 
-    /// Predicts whether Nix will accept the path from `cache`. Compares only key names, without verifying signatures.
+    /// Predicts whether Nix will accept the path from `cache`. Compares only key names, without
+    /// verifying signatures.
     pub(crate) fn trusts(&self, cache: &str, info: &Info) -> bool {
         let names: Vec<&str> = self.keys.iter().map(|key| name_of(key)).collect();
         let is_trusted_cache = cache.split_once('?').is_some_and(|(_, query)| {
-            query.split('&').any(|pair| matches!(pair, "trusted=1" | "trusted=true" | "trusted=yes"))
+            query
+                .split('&')
+                .any(|pair| matches!(pair, "trusted=1" | "trusted=true" | "trusted=yes"))
         });
-        let has_trusted_signer = info.signed_by.iter().any(|signer| names.contains(&signer.as_str()));
+        let has_trusted_signer =
+            info.signed_by.iter().any(|signer| names.contains(&signer.as_str()));
         self.accepts_unsigned || info.content_addressed || is_trusted_cache || has_trusted_signer
     }
 
@@ -135,8 +141,9 @@ pub(crate) struct Plan {
 impl Plan {
     /// The subset of `caches` without failed downloads.
     pub(crate) fn reachable_caches(&self, caches: &[String]) -> Vec<String> {
-        let is_reachable =
-            |cache: &&String| !self.unreachable.iter().any(|unreachable| belongs_to(cache, unreachable));
+        let is_reachable = |cache: &&String| {
+            !self.unreachable.iter().any(|unreachable| belongs_to(cache, unreachable))
+        };
         caches.iter().filter(is_reachable).cloned().collect()
     }
 
@@ -178,7 +185,8 @@ fn belongs_to(cache: &str, address: &str) -> bool {
     let base = host_and_path(cache);
     let address = host_and_path(address);
     match cache.strip_prefix("s3://") {
-        // Nix may report the resolved https:// URL, with the bucket in the host name or the first path segment.
+        // Nix may report the resolved https:// URL, with the bucket in the host name or the first
+        // path segment.
         Some(bucket) => {
             address.starts_with(&format!("{bucket}."))
                 || address.split('/').take(2).any(|part| part == bucket)
@@ -201,7 +209,8 @@ fn failed_url(line: &str) -> Option<&str> {
     (!rest.contains("retrying")).then_some(address)
 }
 
-/// The second size of `these 2 paths will be fetched (8.00 MiB download, 9.00 MiB unpacked):`, in bytes.
+/// The second size of `these 2 paths will be fetched (8.00 MiB download, 9.00 MiB unpacked):`, in
+/// bytes.
 fn unpacked(line: &str) -> Option<u64> {
     let inner = line.split_once('(')?.1.split_once(')')?.0;
     let size = inner.split(", ").find_map(|part| part.strip_suffix(" unpacked"))?;

@@ -1,28 +1,30 @@
 //! A release store for Nix store paths.
 //!
-//! A release is a store path with `bin/serve`, and its id is the path's base name. To stage it, Nix fetches the closure
-//! from the host's caches, checks the signatures against the host's trusted keys, and adds a GC root. The whole closure
-//! is verified again before every use, at about 0.5 GB/s.
+//! A release is a store path with `bin/serve`, and its id is the path's base name. To stage it, Nix
+//! fetches the closure from the host's caches, checks the signatures against the host's trusted
+//! keys, and adds a GC root. The whole closure is verified again before every use, at about 0.5
+//! GB/s.
 //!
-//! Guarantees: a staged release has been completely fetched or verified, and has a GC root. Each failure mode has its own
-//! variant in `error`, with a suggested fix.
+//! Guarantees: a staged release has been completely fetched or verified, and has a GC root. Each
+//! failure mode has its own variant in `error`, with a suggested fix.
 //!
 //! Out of scope: building, evaluating, and bypassing Nix's own checks.
 //!
 //! # Release ids
 //!
-//! An id is not a content hash: two builds of an input-addressed path may differ. Users therefore sign
-//! [`Store::hashes`], not just the id.
+//! An id is not a content hash: two builds of an input-addressed path may differ. Users therefore
+//! sign [`Store::hashes`], not just the id.
 //!
 //! # Why it is built this way
 //!
-//! - **It runs Nix's commands instead of linking its libraries.** The libraries are tied to one Nix version and bypass
-//!   the daemon's checks. `nix-store` modifies the store, `nix` provides JSON output, and both work since 2.8.
-//! - **Failures are diagnosed by querying the caches**, because Nix always exits with 1 and its messages vary between
-//!   versions.
-//! - **A push is validated before the release is fetched.** The agent asks the caches whether the path has a
-//!   `bin/migrate`. Every host checks this again when staging, so a wrong cache can delay a rollout but cannot cause a
-//!   skipped migration.
+//! - **It runs Nix's commands instead of linking its libraries.** The libraries are tied to one Nix
+//!   version and bypass the daemon's checks. `nix-store` modifies the store, `nix` provides JSON
+//!   output, and both work since 2.8.
+//! - **Failures are diagnosed by querying the caches**, because Nix always exits with 1 and its
+//!   messages vary between versions.
+//! - **A push is validated before the release is fetched.** The agent asks the caches whether the
+//!   path has a `bin/migrate`. Every host checks this again when staging, so a wrong cache can
+//!   delay a rollout but cannot cause a skipped migration.
 
 mod cached_content;
 mod caches;
@@ -82,8 +84,8 @@ const READ_CLOSURE_TIMEOUT: Duration = Duration::from_secs(1200);
 /// Configuration of a [`Store`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Options {
-    /// The store directory. A non-default store keeps its state in the sibling `var/nix`. This is for tests, and for Nix
-    /// builds with a custom prefix.
+    /// The store directory. A non-default store keeps its state in the sibling `var/nix`. This is
+    /// for tests, and for Nix builds with a custom prefix.
     pub store_dir: PathBuf,
     /// The directory for the GC roots of staged releases.
     pub roots_dir: PathBuf,
@@ -99,7 +101,8 @@ pub struct Options {
     pub nix_bin: Option<PathBuf>,
     /// Bytes that must stay free in the store once a release is staged.
     pub reserve_bytes: u64,
-    /// Whether the store holds service or system releases. A system release is a NixOS system or an [`Index`].
+    /// Whether the store holds service or system releases. A system release is a NixOS system or
+    /// an [`Index`].
     pub target: Target,
 }
 
@@ -132,12 +135,13 @@ struct Inner {
     options: Options,
     nix: Nix,
     roots: Roots,
-    /// Serializes staging, collection and cache queries. Concurrent Nix processes race to create a new narinfo cache.
+    /// Serializes staging, collection and cache queries. Concurrent Nix processes race to create a
+    /// new narinfo cache.
     nix_lock: Mutex<()>,
     /// Counts fetched listings, to give each a unique directory.
     listings: AtomicU64,
-    /// Serializes the pinning of system releases. Separate from `nix_lock`, so that trying out a system does not wait
-    /// for the download of a later release.
+    /// Serializes the pinning of system releases. Separate from `nix_lock`, so that trying out a
+    /// system does not wait for the download of a later release.
     pin_lock: Mutex<()>,
     imports: system::Imports,
 }
@@ -145,7 +149,8 @@ struct Inner {
 impl Store {
     /// Deletes these releases, regardless of `keep_releases`.
     pub async fn discard(&self, releases: BTreeSet<ReleaseId>) -> Result<(), Fault> {
-        let select = |staged: &[ReleaseId]| releases.into_iter().filter(|id| staged.contains(id)).collect();
+        let select =
+            |staged: &[ReleaseId]| releases.into_iter().filter(|id| staged.contains(id)).collect();
         let removed = self.inner.remove_selected(select).await;
         removed.map(drop).map_err(|error| error.into_fault("delete releases"))
     }
@@ -164,7 +169,9 @@ impl Store {
         let roots = open().map_err(|error| error.into_fault(&attempted))?;
         let nix = Nix::new(options.clone());
         let (nix_lock, listings, pin_lock, imports) = Default::default();
-        Ok(Self { inner: Arc::new(Inner { options, nix, roots, nix_lock, listings, pin_lock, imports }) })
+        Ok(Self {
+            inner: Arc::new(Inner { options, nix, roots, nix_lock, listings, pin_lock, imports }),
+        })
     }
 }
 
@@ -216,8 +223,13 @@ impl ReleaseStore for Store {
         let refused = |error: StoreError| match error.push_advice() {
             Some(next) => {
                 let text = error.to_string();
-                let problem = text.strip_prefix(source).map_or(text.as_str(), str::trim_start).to_owned();
-                ResolveSourceError::Invalid { source_name: source.to_owned(), problem, next: next.to_owned() }
+                let problem =
+                    text.strip_prefix(source).map_or(text.as_str(), str::trim_start).to_owned();
+                ResolveSourceError::Invalid {
+                    source_name: source.to_owned(),
+                    problem,
+                    next: next.to_owned(),
+                }
             }
             None => error.into_fault(&attempted()).into(),
         };

@@ -16,7 +16,8 @@ use crate::path::StorePath;
 /// One entry of a listing, usually `bin`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Node {
-    /// A directory. Each flag is set if the program of that name is an executable file or a symlink.
+    /// A directory. Each flag is set if the program of that name is an executable file or a
+    /// symlink.
     Directory {
         serve: bool,
         migrate: bool,
@@ -33,7 +34,8 @@ pub(crate) enum Node {
 
 /// Reads one entry of a listing.
 fn parse_node(bin: &Value) -> Result<Node, String> {
-    let kind = |value: &Value| value.get("type").and_then(Value::as_str).unwrap_or_default().to_owned();
+    let kind =
+        |value: &Value| value.get("type").and_then(Value::as_str).unwrap_or_default().to_owned();
     match kind(bin).as_str() {
         "directory" => {
             let is_executable = |name: &str| {
@@ -73,7 +75,11 @@ impl<'de> DeserializeSeed<'de> for KeyPath<'_> {
     type Value = Option<Value>;
 
     fn deserialize<D: Deserializer<'de>>(self, json: D) -> Result<Self::Value, D::Error> {
-        if self.0.is_empty() { Value::deserialize(json).map(Some) } else { json.deserialize_map(self) }
+        if self.0.is_empty() {
+            Value::deserialize(json).map(Some)
+        } else {
+            json.deserialize_map(self)
+        }
     }
 }
 
@@ -140,7 +146,10 @@ impl Location {
         }
         let mut names = resolved.strip_prefix(store_dir).ok()?.iter().map(|name| name.to_str());
         let path = StorePath::parse(store_dir, store_dir.join(names.next()??).to_str()?).ok()?;
-        Some(Self { path, components: names.map(|name| name.map(str::to_owned)).collect::<Option<_>>()? })
+        Some(Self {
+            path,
+            components: names.map(|name| name.map(str::to_owned)).collect::<Option<_>>()?,
+        })
     }
 
     /// The URL of the store path's listing in `cache`. `None` for cache types without listings.

@@ -59,7 +59,9 @@ impl StorePath {
 
     /// The release id, which is the path's base name.
     pub(crate) fn release(&self) -> ReleaseId {
-        self.path[self.base_name_start..].parse().expect("a release's id may be all that a store path may be")
+        self.path[self.base_name_start..]
+            .parse()
+            .expect("a release's id may be all that a store path may be")
     }
 }
 
@@ -74,7 +76,10 @@ fn check_base(base: &str) -> Result<(), String> {
         return Err(format!("is not a store path: {base:?} is not HASH-NAME"));
     };
     if hash.len() != HASH_LEN {
-        return Err(format!("is not a store path: its hash has {} characters, not {HASH_LEN}", hash.len()));
+        return Err(format!(
+            "is not a store path: its hash has {} characters, not {HASH_LEN}",
+            hash.len()
+        ));
     }
     if let Some(other) =
         hash.chars().find(|letter| !letter.is_ascii() || !ALPHABET.contains(&(*letter as u8)))
@@ -114,7 +119,10 @@ mod tests {
         assert_eq!(StorePath::of(Path::new("/nix/store"), &path.release()), Ok(path));
         let long = format!("/nix/store/{HASH}-{}", "n".repeat(211));
         assert_eq!(parse(&long).unwrap().release().as_str().len(), 244);
-        assert!(StorePath::parse(Path::new("/other/store/"), &format!("/other/store/{HASH}-web")).is_ok());
+        assert!(
+            StorePath::parse(Path::new("/other/store/"), &format!("/other/store/{HASH}-web"))
+                .is_ok()
+        );
     }
 
     #[test]

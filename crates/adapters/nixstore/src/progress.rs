@@ -1,4 +1,5 @@
-//! Parses download progress from Nix's `--log-format internal-json`, which prints one object per line.
+//! Parses download progress from Nix's `--log-format internal-json`, which prints one object per
+//! line.
 
 use std::collections::BTreeMap;
 
@@ -34,7 +35,10 @@ pub(crate) struct ProgressTracker {
 impl ProgressTracker {
     /// Starts with the totals from the dry run.
     pub(crate) fn new(paths: u64, bytes: u64) -> Self {
-        Self { current: StageProgress { paths, bytes, ..StageProgress::default() }, ..Self::default() }
+        Self {
+            current: StageProgress { paths, bytes, ..StageProgress::default() },
+            ..Self::default()
+        }
     }
 
     pub(crate) fn current(&self) -> StageProgress {
@@ -44,13 +48,18 @@ impl ProgressTracker {
     /// Parses one stderr line and updates the progress.
     pub(crate) fn parse_line(&mut self, line: &str) -> LogLine {
         let Some(json) = line.strip_prefix("@nix ") else { return LogLine::Text(line.to_owned()) };
-        let Ok(value) = serde_json::from_str::<Value>(json) else { return LogLine::Text(line.to_owned()) };
+        let Ok(value) = serde_json::from_str::<Value>(json) else {
+            return LogLine::Text(line.to_owned());
+        };
         let number = |name: &str| value.get(name).and_then(Value::as_u64).unwrap_or(u64::MAX);
-        let fields = value.get("fields").and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
+        let fields =
+            value.get("fields").and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
         let before = self.current;
         match value.get("action").and_then(Value::as_str) {
             Some("msg") => return text(&value).map_or(LogLine::Ignored, LogLine::Text),
-            Some("start") if number("type") == COPY_PATH => drop(self.copied.insert(number("id"), 0)),
+            Some("start") if number("type") == COPY_PATH => {
+                drop(self.copied.insert(number("id"), 0))
+            }
             Some("start") if number("type") == COPY_PATHS => self.counters.push(number("id")),
             Some("result") => self.result(number("id"), number("type"), fields),
             _ => (),
@@ -89,7 +98,9 @@ fn without_colours(text: &str) -> String {
     let mut rest = text;
     while let Some((before, after)) = rest.split_once('\u{1b}') {
         plain.push_str(before);
-        rest = after.split_once(|letter: char| letter.is_ascii_alphabetic()).map_or("", |(_, rest)| rest);
+        rest = after
+            .split_once(|letter: char| letter.is_ascii_alphabetic())
+            .map_or("", |(_, rest)| rest);
     }
     plain.push_str(rest);
     plain
@@ -157,7 +168,8 @@ mod tests {
         let mut tracker = ProgressTracker::default();
         let error = r#"@nix {"action":"msg","level":0,"msg":"\u001b[31;1merror:\u001b[0m it broke","raw_msg":"it \u001b[1mbroke\u001b[0m"}"#;
         assert_eq!(tracker.parse_line(error), LogLine::Text("error: it broke".into()));
-        let warning = r#"@nix {"action":"msg","level":1,"msg":"\u001b[35;1mwarning:\u001b[0m not signed"}"#;
+        let warning =
+            r#"@nix {"action":"msg","level":1,"msg":"\u001b[35;1mwarning:\u001b[0m not signed"}"#;
         assert_eq!(tracker.parse_line(warning), LogLine::Text("warning: not signed".into()));
         assert_eq!(tracker.parse_line("plain"), LogLine::Text("plain".into()));
         assert_eq!(tracker.parse_line("@nix {cut"), LogLine::Text("@nix {cut".into()));

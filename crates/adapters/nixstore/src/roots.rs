@@ -1,5 +1,5 @@
-//! The GC roots of staged releases. The directory has one symlink `ID` per release, and a `.order` file that lists the
-//! completely staged releases, least recent first.
+//! The GC roots of staged releases. The directory has one symlink `ID` per release, and a `.order`
+//! file that lists the completely staged releases, least recent first.
 
 use std::{
     collections::BTreeSet,
@@ -85,9 +85,10 @@ impl Roots {
     pub(crate) fn order(&self) -> Result<Vec<ReleaseId>, StoreError> {
         let path = self.folder.join(".order");
         match fs::read(&path) {
-            Ok(text) => {
-                Ok(String::from_utf8_lossy(&text).lines().filter_map(|line| line.parse().ok()).collect())
-            }
+            Ok(text) => Ok(String::from_utf8_lossy(&text)
+                .lines()
+                .filter_map(|line| line.parse().ok())
+                .collect()),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
             Err(error) => Err(StoreError::io("read", path)(error)),
         }

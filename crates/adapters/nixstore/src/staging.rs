@@ -19,7 +19,8 @@ use crate::{
     progress::{LogLine, ProgressTracker},
 };
 
-/// A backstop for fetching a closure. The caller's timeout and Nix's stall detection normally apply first.
+/// A backstop for fetching a closure. The caller's timeout and Nix's stall detection normally apply
+/// first.
 pub(crate) const FETCH_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 /// Timeout for querying all caches about a closure.
 const DRY_RUN_TIMEOUT: Duration = Duration::from_secs(300);
@@ -27,8 +28,13 @@ const DRY_RUN_TIMEOUT: Duration = Duration::from_secs(300);
 const GC_TIMEOUT: Duration = Duration::from_secs(900);
 
 impl Inner {
-    pub(crate) async fn stage(&self, release: &Release, progress: &Progress) -> Result<(), StoreError> {
-        let path = StorePath::of(&self.options.store_dir, &release.id).map_err(StoreError::NotAPath)?;
+    pub(crate) async fn stage(
+        &self,
+        release: &Release,
+        progress: &Progress,
+    ) -> Result<(), StoreError> {
+        let path =
+            StorePath::of(&self.options.store_dir, &release.id).map_err(StoreError::NotAPath)?;
         // The user signed the source, but an agent supplied the id, so check that they match.
         if release.source.rsplit('/').next() != Some(release.id.as_str()) {
             return Err(StoreError::NotAPath(format!("is not the path of {}", release.id)));
@@ -41,10 +47,12 @@ impl Inner {
         if let Err(error) = self.fetch(&release.id, &path, &plan, progress).await {
             return Err(self.diagnose(&path, &plan, error).await);
         }
-        // Nix verified the paths that it just fetched. Paths that were already present may have been damaged.
+        // Nix verified the paths that it just fetched. Paths that were already present may have
+        // been damaged.
         let fetched: BTreeSet<&str> = plan.fetched.iter().map(String::as_str).collect();
         let closure = self.closure(std::slice::from_ref(&path)).await?;
-        let old: Vec<String> = closure.into_iter().filter(|path| !fetched.contains(path.as_str())).collect();
+        let old: Vec<String> =
+            closure.into_iter().filter(|path| !fetched.contains(path.as_str())).collect();
         self.repair(&old, None).await?;
         let migrates = content::migrates(&path, self.options.target)?;
         if migrates != release.migrates {
@@ -53,9 +61,11 @@ impl Inner {
         self.roots.mark_staged(&release.id)
     }
 
-    /// Runs `nix-store --realise --dry-run` with these arguments. It may print a plan even if it fails.
+    /// Runs `nix-store --realise --dry-run` with these arguments. It may print a plan even if it
+    /// fails.
     pub(crate) async fn dry_run(&self, args: &[&str]) -> (Plan, Result<String, StoreError>) {
-        let invocation = Invocation::store(DRY_RUN_TIMEOUT).args(["--realise", "--dry-run"]).args(args);
+        let invocation =
+            Invocation::store(DRY_RUN_TIMEOUT).args(["--realise", "--dry-run"]).args(args);
         let mut stderr = Vec::new();
         let result = self.nix.run(
             self.with_fetch_options(invocation).option("stalled-download-timeout", "10"),
@@ -73,10 +83,12 @@ impl Inner {
         let (plan, result) = self.dry_run(&[path.as_str()]).await;
         match (plan.unknown.first(), result) {
             (Some(missing), _) => {
-                let missing = StorePath::parse(&self.options.store_dir, missing).unwrap_or(path.clone());
+                let missing =
+                    StorePath::parse(&self.options.store_dir, missing).unwrap_or(path.clone());
                 let settings = self.settings().await?;
                 match self.find(&missing, &settings).await {
-                    // The path may have been published since the dry run. The fetch will report any remaining problem.
+                    // The path may have been published since the dry run. The fetch will report any
+                    // remaining problem.
                     Ok(_) => Ok(plan),
                     Err(error) => Err(error),
                 }
@@ -100,8 +112,8 @@ impl Inner {
         Err(StoreError::no_space(dir, format!("needs {needed} of free space, {free} is left")))
     }
 
-    /// Fetches the closure and adds its GC root in one command, so that no garbage collection can run in between. Retries
-    /// once after a Nix crash or database error.
+    /// Fetches the closure and adds its GC root in one command, so that no garbage collection can
+    /// run in between. Retries once after a Nix crash or database error.
     async fn fetch(
         &self,
         id: &ReleaseId,
@@ -136,9 +148,15 @@ impl Inner {
                 }
                 Err(error) => return Err(error),
                 Ok(_) => {
-                    // Report completion explicitly, because another process may have fetched some of the paths.
+                    // Report completion explicitly, because another process may have fetched some
+                    // of the paths.
                     let StageProgress { paths, bytes, .. } = tracker.current();
-                    progress.report(StageProgress { paths_done: paths, paths, bytes_done: bytes, bytes });
+                    progress.report(StageProgress {
+                        paths_done: paths,
+                        paths,
+                        bytes_done: bytes,
+                        bytes,
+                    });
                     return Ok(());
                 }
             }
@@ -146,7 +164,8 @@ impl Inner {
         unreachable!("the last try returns")
     }
 
-    /// The caches that responded in the dry run, so that the fetch does not wait for the others again. `None` means all.
+    /// The caches that responded in the dry run, so that the fetch does not wait for the others
+    /// again. `None` means all.
     async fn reachable_caches(&self, plan: &Plan) -> Result<Option<Vec<String>>, StoreError> {
         if plan.unreachable.is_empty() || plan.fetched.is_empty() {
             return Ok(None);
@@ -159,20 +178,27 @@ impl Inner {
     pub(crate) fn with_fetch_options(&self, invocation: Invocation) -> Invocation {
         // Do not cache misses, because a push often follows right after publishing.
         let invocation = self.with_caches(invocation).option("narinfo-cache-negative-ttl", "0");
-        let invocation = invocation.option("connect-timeout", "5").option("stalled-download-timeout", "20");
-        // Without `fallback`, one unreachable cache aborts the search. It also allows local builds, which `max-jobs = 0`
-        // prevents.
-        invocation.option("download-attempts", "2").option("fallback", "true").option("max-jobs", "0")
+        let invocation =
+            invocation.option("connect-timeout", "5").option("stalled-download-timeout", "20");
+        // Without `fallback`, one unreachable cache aborts the search. It also allows local builds,
+        // which `max-jobs = 0` prevents.
+        invocation
+            .option("download-attempts", "2")
+            .option("fallback", "true")
+            .option("max-jobs", "0")
     }
 
-    /// Like [`Self::with_fetch_options`], with `caches` instead of the configured ones if they are given.
+    /// Like [`Self::with_fetch_options`], with `caches` instead of the configured ones if they are
+    /// given.
     pub(crate) fn with_fetch_options_from(
         &self,
         invocation: Invocation,
         caches: Option<&[String]>,
     ) -> Invocation {
         match caches {
-            Some(caches) => self.with_fetch_options(invocation).option("substituters", caches.join(" ")),
+            Some(caches) => {
+                self.with_fetch_options(invocation).option("substituters", caches.join(" "))
+            }
             None => self.with_fetch_options(invocation),
         }
     }
@@ -181,7 +207,10 @@ impl Inner {
     async fn diagnose(&self, path: &StorePath, plan: &Plan, error: StoreError) -> StoreError {
         let StoreError::Nix { source, .. } = &error else { return error };
         if source.stderr().iter().any(|line| line.contains("No space left on device")) {
-            return StoreError::no_space(&self.options.store_dir, "ran out of space during the fetch".into());
+            return StoreError::no_space(
+                &self.options.store_dir,
+                "ran out of space during the fetch".into(),
+            );
         }
         if let Some(stderr) = source.stderr().iter().find(|line| self.is_override_ignored(line)) {
             return StoreError::NotATrustedUser { message: stderr.clone() };
@@ -189,37 +218,47 @@ impl Inner {
         let Ok(settings) = self.settings().await else { return error };
         // Query the path that Nix complained about, or else the release's own path.
         let stderr = source.stderr();
-        let mentioned =
-            plan.fetched.iter().find(|fetched| stderr.iter().any(|line| line.contains(fetched.as_str())));
+        let mentioned = plan
+            .fetched
+            .iter()
+            .find(|fetched| stderr.iter().any(|line| line.contains(fetched.as_str())));
         let suspect = plan.unknown.first().or(mentioned);
         let suspect = suspect.and_then(|text| StorePath::parse(&self.options.store_dir, text).ok());
         match self.find(suspect.as_ref().unwrap_or(path), &settings).await {
             // The key's name is trusted, but the signature was made with a different key.
             Ok(_) if stderr.iter().any(|line| line.contains("not signed by any of the keys")) => {
                 let path = suspect.as_ref().unwrap_or(path).as_str().to_owned();
-                let signatures = vec!["a different key with the same name as a trusted key".to_owned()];
+                let signatures =
+                    vec!["a different key with the same name as a trusted key".to_owned()];
                 StoreError::NotSigned { path, signatures, keys: settings.key_names() }
             }
-            // Prefer the download error, because newer Nix versions finish with a less specific one.
+            // Prefer the download error, because newer Nix versions finish with a less specific
+            // one.
             Ok(_) if let Some(why) = stderr.iter().rev().find_map(|line| download_error(line)) => {
-                StoreError::DownloadInterrupted { path: path.as_str().to_owned(), why: why.to_owned() }
+                StoreError::DownloadInterrupted {
+                    path: path.as_str().to_owned(),
+                    why: why.to_owned(),
+                }
             }
-            Ok(_) if !plan.unknown.is_empty() => {
-                StoreError::CachedMiss { path: suspect.as_ref().unwrap_or(path).as_str().to_owned() }
-            }
+            Ok(_) if !plan.unknown.is_empty() => StoreError::CachedMiss {
+                path: suspect.as_ref().unwrap_or(path).as_str().to_owned(),
+            },
             Ok(_) => error,
             Err(cause) => cause,
         }
     }
 
-    /// Whether `line` says that the daemon ignored the agent's caches or keys. The same warning for other settings is
-    /// harmless.
+    /// Whether `line` says that the daemon ignored the agent's caches or keys. The same warning for
+    /// other settings is harmless.
     fn is_override_ignored(&self, line: &str) -> bool {
-        let restricted = |setting: &str| line.contains("not a trusted user") && line.contains(setting);
+        let restricted =
+            |setting: &str| line.contains("not a trusted user") && line.contains(setting);
         let Options { substituters, trusted_public_keys, .. } = &self.options;
-        let ignores_caches = restricted("'substituters'") || line.contains("ignoring untrusted substituter");
+        let ignores_caches =
+            restricted("'substituters'") || line.contains("ignoring untrusted substituter");
         let ignores_keys = restricted("'trusted-public-keys'");
-        (substituters.is_some() && ignores_caches) || (trusted_public_keys.is_some() && ignores_keys)
+        (substituters.is_some() && ignores_caches)
+            || (trusted_public_keys.is_some() && ignores_keys)
     }
 
     /// The given paths and their transitive dependencies.
@@ -240,7 +279,8 @@ impl Inner {
         if !self.roots.has(id)? {
             return Err(StoreError::NotStaged(path.as_str().to_owned()));
         }
-        let damage_error = |why: String| StoreError::Damaged { path: path.as_str().to_owned(), why };
+        let damage_error =
+            |why: String| StoreError::Damaged { path: path.as_str().to_owned(), why };
         let verified = match self.closure(std::slice::from_ref(&path)).await {
             Ok(closure) => match self.damaged(&closure).await?.first() {
                 None => Ok(path.to_path()),
@@ -264,7 +304,10 @@ impl Inner {
         verified
     }
 
-    pub(crate) async fn collect(&self, keep: &BTreeSet<ReleaseId>) -> Result<Vec<ReleaseId>, StoreError> {
+    pub(crate) async fn collect(
+        &self,
+        keep: &BTreeSet<ReleaseId>,
+    ) -> Result<Vec<ReleaseId>, StoreError> {
         self.remove_selected(|order| self.surplus(order, keep)).await
     }
 
@@ -279,12 +322,14 @@ impl Inner {
         if removed.is_empty() {
             return Ok(removed);
         }
-        let remaining: Vec<ReleaseId> = order.into_iter().filter(|id| !removed.contains(id)).collect();
+        let remaining: Vec<ReleaseId> =
+            order.into_iter().filter(|id| !removed.contains(id)).collect();
         let freed = self.exclusive_paths(&removed, &remaining).await;
         for id in &removed {
             self.roots.remove(id)?;
         }
-        // Deletion is best-effort. The roots are gone, so Nix's next garbage collection frees any leftovers.
+        // Deletion is best-effort. The roots are gone, so Nix's next garbage collection frees any
+        // leftovers.
         match freed {
             Ok(paths) => {
                 if let Err(failure) = self.delete(&paths).await {
@@ -300,7 +345,8 @@ impl Inner {
         Ok(removed)
     }
 
-    /// The releases to remove. Members of an index do not count towards the limit, and are removed with their index.
+    /// The releases to remove. Members of an index do not count towards the limit, and are removed
+    /// with their index.
     fn surplus(&self, order: &[ReleaseId], keep: &BTreeSet<ReleaseId>) -> Vec<ReleaseId> {
         let members_without = |removed: &[ReleaseId]| -> BTreeSet<ReleaseId> {
             let remaining = order.iter().chain(keep).filter(|id| !removed.contains(id));
@@ -308,7 +354,8 @@ impl Inner {
         };
         let members = members_without(&[]);
         let kept_members = keep.iter().flat_map(|id| self.members(id));
-        let waiting = self.imports.in_grace_period(&kept_members.chain(keep.iter().cloned()).collect());
+        let waiting =
+            self.imports.in_grace_period(&kept_members.chain(keep.iter().cloned()).collect());
         let counted = order.iter().filter(|id| !members.contains(id) && !waiting.contains(id));
         let count = counted.clone().count().saturating_sub(self.options.keep_releases);
         let mut removed: Vec<ReleaseId> =
@@ -331,16 +378,21 @@ impl Inner {
         Ok(exclusive)
     }
 
-    pub(crate) async fn closure_of(&self, ids: &[ReleaseId]) -> Result<BTreeSet<String>, StoreError> {
+    pub(crate) async fn closure_of(
+        &self,
+        ids: &[ReleaseId],
+    ) -> Result<BTreeSet<String>, StoreError> {
         let paths = ids.iter().filter(|id| self.roots.link(id).exists());
         let paths: Vec<StorePath> =
             paths.filter_map(|id| StorePath::of(&self.options.store_dir, id).ok()).collect();
         Ok(self.closure(&paths).await?.into_iter().collect())
     }
 
-    /// Deletes only the dead `paths`. A profile, another service or a running process may still use the others.
+    /// Deletes only the dead `paths`. A profile, another service or a running process may still use
+    /// the others.
     async fn delete(&self, paths: &BTreeSet<String>) -> Result<(), StoreError> {
-        let dead = self.nix.output(Invocation::store(GC_TIMEOUT).args(["--gc", "--print-dead"])).await?;
+        let dead =
+            self.nix.output(Invocation::store(GC_TIMEOUT).args(["--gc", "--print-dead"])).await?;
         let dead: Vec<&str> = dead.lines().filter(|path| paths.contains(*path)).collect();
         if dead.is_empty() {
             return Ok(());
@@ -350,7 +402,8 @@ impl Inner {
     }
 }
 
-/// Whether Nix aborted or hit a database error, as happens when two processes initialize the database at once.
+/// Whether Nix aborted or hit a database error, as happens when two processes initialize the
+/// database at once.
 fn is_crash_or_database_error(error: &CommandError) -> bool {
     let CommandError::Exited { status, stderr } = error else { return false };
     status.contains("signal: 6")

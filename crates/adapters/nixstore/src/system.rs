@@ -12,8 +12,8 @@ use model::{Release, ReleaseId};
 use ports::Fault;
 
 use crate::{
-    Index, Inner, LOCAL_TIMEOUT, Store, command::Invocation, content, error::StoreError, parcel::blocking,
-    path::StorePath, roots::Roots,
+    Index, Inner, LOCAL_TIMEOUT, Store, command::Invocation, content, error::StoreError,
+    parcel::blocking, path::StorePath, roots::Roots,
 };
 
 /// How long an imported system is kept while no index refers to it.
@@ -28,8 +28,8 @@ impl Imports {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(release, Instant::now());
     }
 
-    /// Returns the imports that are still within their grace period. Stops tracking those in `claimed`, which the
-    /// caller keeps anyway, directly or as members of an index.
+    /// Returns the imports that are still within their grace period. Stops tracking those in
+    /// `claimed`, which the caller keeps anyway, directly or as members of an index.
     pub(crate) fn in_grace_period(&self, claimed: &BTreeSet<ReleaseId>) -> BTreeSet<ReleaseId> {
         let mut imports = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         imports.retain(|release, at| at.elapsed() < IMPORT_GRACE && !claimed.contains(release));
@@ -51,17 +51,20 @@ impl Inner {
         members.filter_map(|member| Some(system_release(&member.path)?.id)).collect()
     }
 
-    /// Stages an imported system immediately, to protect it from garbage collection. It may be meant for other hosts,
-    /// in which case this host would never add a GC root for it.
+    /// Stages an imported system immediately, to protect it from garbage collection. It may be
+    /// meant for other hosts, in which case this host would never add a GC root for it.
     pub(crate) async fn keep_import(&self, path: &StorePath) -> Result<(), StoreError> {
         self.add_root(&self.roots, path).await?;
         self.imports.add(path.release());
         self.roots.mark_staged(&path.release())
     }
 
-    /// The store paths that a host with `base` probably has. For an index, returns the paths common to all members in
-    /// the local store.
-    pub(crate) async fn paths_of_base(&self, base: &ReleaseId) -> Result<BTreeSet<String>, StoreError> {
+    /// The store paths that a host with `base` probably has. For an index, returns the paths common
+    /// to all members in the local store.
+    pub(crate) async fn paths_of_base(
+        &self,
+        base: &ReleaseId,
+    ) -> Result<BTreeSet<String>, StoreError> {
         let releases = if Index::is_index(base) { self.members(base) } else { vec![base.clone()] };
         let mut closures = Vec::new();
         for release in releases {
@@ -72,7 +75,8 @@ impl Inner {
     }
 
     async fn add_root(&self, roots: &Roots, path: &StorePath) -> Result<(), StoreError> {
-        let invocation = Invocation::store(LOCAL_TIMEOUT).args(["--realise", path.as_str(), "--add-root"]);
+        let invocation =
+            Invocation::store(LOCAL_TIMEOUT).args(["--realise", path.as_str(), "--add-root"]);
         self.nix.output(invocation.args([roots.link(&path.release())])).await.map(drop)
     }
 
@@ -83,7 +87,8 @@ impl Inner {
         let mut added = Vec::new();
         for system in systems {
             let path = StorePath::parse(&self.options.store_dir, system);
-            let path = path.map_err(|problem| StoreError::NotAPath(format!("{system} {problem}")))?;
+            let path =
+                path.map_err(|problem| StoreError::NotAPath(format!("{system} {problem}")))?;
             wanted.insert(path.release());
             if pins.has(&path.release())? {
                 continue;
@@ -102,7 +107,8 @@ impl Inner {
         pins.order()?.iter().filter(|id| !wanted.contains(id)).try_for_each(|id| pins.remove(id))
     }
 
-    /// Syncs the store to disk, so that a system survives a power loss. Nix flushes neither fetched files nor GC roots.
+    /// Syncs the store to disk, so that a system survives a power loss. Nix flushes neither fetched
+    /// files nor GC roots.
     async fn flush_store(&self) -> Result<(), StoreError> {
         // On NixOS the store is a read-only mount, but `syncfs` acts on the whole file system.
         let dir = self.options.store_dir.clone();
@@ -125,8 +131,8 @@ impl Store {
         self.inner.members(release)
     }
 
-    /// Replaces the set of pinned store paths, which get durable GC roots. The roots of staged releases are unaffected.
-    /// Skips paths that no longer exist.
+    /// Replaces the set of pinned store paths, which get durable GC roots. The roots of staged
+    /// releases are unaffected. Skips paths that no longer exist.
     ///
     /// # Errors
     /// An entry is not a store path, or a root cannot be written.

@@ -1,6 +1,7 @@
 //! Errors from verifying or requesting a token.
 
-/// A failure to verify or obtain a token. The message is self-contained, so that it can be sent to a client.
+/// A failure to verify or obtain a token. The message is self-contained, so that it can be sent to
+/// a client.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The token is not a signed JWT.
@@ -9,15 +10,21 @@ pub enum Error {
     #[error("the token's algorithm is {0:?}; have the issuer sign with RS256 or ES256")]
     Algorithm(String),
     /// A required claim is missing or unusable.
-    #[error("the token's claim `{0}` is missing or invalid; use an issuer that sets it as RFC 7519 says")]
+    #[error(
+        "the token's claim `{0}` is missing or invalid; use an issuer that sets it as RFC 7519 says"
+    )]
     Claim(&'static str),
     /// The token's issuer is not configured.
-    #[error("the token's issuer {0:?} is not trusted; name it as people.NAME.oidc.issuer on the hosts")]
+    #[error(
+        "the token's issuer {0:?} is not trusted; name it as people.NAME.oidc.issuer on the hosts"
+    )]
     Issuer(String),
     /// The signing key is not in the issuer's key set.
     #[error("the issuer lists no usable key {0:?}; if the key is new, try again in 10 s")]
     UnknownKey(String),
-    #[error("the token's signature does not match its issuer's key; get a new token, and pass it unchanged")]
+    #[error(
+        "the token's signature does not match its issuer's key; get a new token, and pass it unchanged"
+    )]
     Signature,
     /// The token was issued for another audience.
     #[error("the token's audience is {found:?}; get a token for {expected}")]
@@ -34,16 +41,22 @@ pub enum Error {
     )]
     Lifetime(u64),
     /// The issuer's keys could not be fetched.
-    #[error("fetch the keys of {issuer}: {cause}; check that the host reaches this URL, and try again")]
+    #[error(
+        "fetch the keys of {issuer}: {cause}; check that the host reaches this URL, and try again"
+    )]
     Unavailable { issuer: String, cause: String },
     /// The named GitHub Actions environment variable is not set.
-    #[error("{0} is not set; run in GitHub Actions, and give the job the permission `id-token: write`")]
+    #[error(
+        "{0} is not set; run in GitHub Actions, and give the job the permission `id-token: write`"
+    )]
     Environment(&'static str),
     /// The token request to GitHub Actions failed permanently.
     #[error("ask GitHub Actions for a token: {0}; run the job again")]
     Github(String),
     /// Every token request to GitHub Actions failed with a transient error.
-    #[error("ask GitHub Actions for a token: {attempts} attempts failed, the last one with: {cause}")]
+    #[error(
+        "ask GitHub Actions for a token: {attempts} attempts failed, the last one with: {cause}"
+    )]
     GithubUnavailable {
         attempts: usize,
         /// The error of the last attempt.

@@ -1,4 +1,5 @@
-//! A fake OIDC issuer on loopback, for tests. It also emulates the token endpoint of GitHub Actions.
+//! A fake OIDC issuer on loopback, for tests. It also emulates the token endpoint of GitHub
+//! Actions.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -44,8 +45,10 @@ impl Issuer {
     pub async fn start() -> io::Result<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let url = format!("http://{}", listener.local_addr()?);
-        let key = EcdsaKeyPair::generate(&ECDSA_P256_SHA256_FIXED_SIGNING).map_err(io::Error::other)?;
-        let state = Arc::new(State { url, key, jobs: Mutex::default(), failures: Mutex::default() });
+        let key =
+            EcdsaKeyPair::generate(&ECDSA_P256_SHA256_FIXED_SIGNING).map_err(io::Error::other)?;
+        let state =
+            Arc::new(State { url, key, jobs: Mutex::default(), failures: Mutex::default() });
         Ok(Self { server: tokio::spawn(serve(listener, state.clone())), state })
     }
 
@@ -104,21 +107,30 @@ impl State {
 
     fn body(&self, request: &Request<Incoming>) -> Option<Value> {
         match request.uri().path() {
-            "/.well-known/openid-configuration" => {
-                Some(json!({ "issuer": self.url, "jwks_uri": format!("{}/.well-known/jwks", self.url) }))
-            }
+            "/.well-known/openid-configuration" => Some(
+                json!({ "issuer": self.url, "jwks_uri": format!("{}/.well-known/jwks", self.url) }),
+            ),
             "/.well-known/jwks" => {
                 let (x, y) = self.key.public_key().as_ref()[1..].split_at(32);
                 let x = BASE64.encode(x);
                 let y = BASE64.encode(y);
-                Some(json!({ "keys": [{ "kid": "fake", "kty": "EC", "crv": "P-256", "x": x, "y": y }] }))
+                Some(
+                    json!({ "keys": [{ "kid": "fake", "kty": "EC", "crv": "P-256", "x": x, "y": y }] }),
+                )
             }
             "/token" => {
-                let secret =
-                    request.headers().get(header::AUTHORIZATION)?.to_str().ok()?.strip_prefix("Bearer ")?;
+                let secret = request
+                    .headers()
+                    .get(header::AUTHORIZATION)?
+                    .to_str()
+                    .ok()?
+                    .strip_prefix("Bearer ")?;
                 let claims = self.jobs.lock().expect("no holder panics").get(secret)?.clone();
-                let audience =
-                    request.uri().query()?.split('&').find_map(|pair| pair.strip_prefix("audience="))?;
+                let audience = request
+                    .uri()
+                    .query()?
+                    .split('&')
+                    .find_map(|pair| pair.strip_prefix("audience="))?;
                 Some(json!({ "value": self.token(&unescape(audience)?, claims) }))
             }
             _ => None,
@@ -133,7 +145,8 @@ impl State {
         claims.extend(extra_claims);
         let header = json!({ "alg": "ES256", "kid": "fake", "typ": "JWT" });
         let signed = [header, claims.into()].map(|part| BASE64.encode(part.to_string())).join(".");
-        let signature = self.key.sign(&SystemRandom::new(), signed.as_bytes()).expect("the key is valid");
+        let signature =
+            self.key.sign(&SystemRandom::new(), signed.as_bytes()).expect("the key is valid");
         format!("{signed}.{}", BASE64.encode(signature))
     }
 }

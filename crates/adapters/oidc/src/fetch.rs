@@ -9,7 +9,9 @@ pub(crate) const TIMEOUT_MESSAGE: &str = "no answer within 5 s";
 const MAX_BYTES: u64 = 256 * 1024;
 
 /// Applies a single timeout to all requests in `work`.
-pub(crate) async fn with_timeout<T>(work: impl Future<Output = Result<T, String>>) -> Result<T, String> {
+pub(crate) async fn with_timeout<T>(
+    work: impl Future<Output = Result<T, String>>,
+) -> Result<T, String> {
     tokio::time::timeout(TIMEOUT, work).await.map_err(|_| TIMEOUT_MESSAGE)?
 }
 
@@ -22,7 +24,8 @@ pub(crate) struct Url {
 impl Url {
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let parsed = httpclient::Url::parse(text).map_err(|error| error.to_string())?;
-        // Plain http requires an IP address, because even `localhost` could resolve to another host.
+        // Plain http requires an IP address, because even `localhost` could resolve to another
+        // host.
         if !parsed.is_https() && !parsed.ip().is_some_and(|ip| ip.is_loopback()) {
             return Err("the URL must be https, or http with a loopback address".to_owned());
         }
@@ -39,7 +42,8 @@ impl Url {
             request = request.header("authorization", &format!("Bearer {bearer}"));
         }
         let limits = Limits { body_bytes: Some(MAX_BYTES), ..Limits::default() };
-        // Create a client per fetch: fetches are rare, and an idle agent should not keep root certificates in memory.
+        // Create a client per fetch: fetches are rare, and an idle agent should not keep root
+        // certificates in memory.
         let mut response = Client::new().send(request, limits).await?;
         if response.status() != StatusCode::OK {
             return Err(Failure::Status(response.status()));

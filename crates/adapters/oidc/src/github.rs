@@ -24,15 +24,21 @@ const fn seconds(count: u64) -> Duration {
 
 /// Requests a token for `audience` on behalf of the current GitHub Actions job.
 ///
-/// Retries temporary failures, and calls `on_retry` with the cause and the pause before each retry. It gives up with
-/// [`Error::GithubUnavailable`] after 23 s at the earliest, and 143 s at the latest.
-pub async fn github_token(audience: &str, on_retry: impl Fn(&str, Duration)) -> Result<String, Error> {
-    let variable =
-        |name| std::env::var(name).ok().filter(|value| !value.is_empty()).ok_or(Error::Environment(name));
+/// Retries temporary failures, and calls `on_retry` with the cause and the pause before each retry.
+/// It gives up with [`Error::GithubUnavailable`] after 23 s at the earliest, and 143 s at the
+/// latest.
+pub async fn github_token(
+    audience: &str,
+    on_retry: impl Fn(&str, Duration),
+) -> Result<String, Error> {
+    let variable = |name| {
+        std::env::var(name).ok().filter(|value| !value.is_empty()).ok_or(Error::Environment(name))
+    };
     let url = variable(URL_VARIABLE)?;
     let bearer = variable(TOKEN_VARIABLE)?;
     let separator = if url.contains('?') { '&' } else { '?' };
-    let url = Url::parse(&format!("{url}{separator}audience={}", escape(audience))).map_err(Error::Github)?;
+    let url = Url::parse(&format!("{url}{separator}audience={}", escape(audience)))
+        .map_err(Error::Github)?;
     let mut pauses = RETRY_DELAYS.into_iter();
     let body = loop {
         let cause = match timeout(TIMEOUT, url.get(Some(&bearer))).await {
@@ -57,7 +63,9 @@ fn is_temporary(failure: &Failure) -> bool {
         Failure::Status(status) => matches!(status.as_u16(), 403 | 408 | 429 | 500..),
         Failure::Request(error) => !matches!(
             error,
-            httpclient::Error::Invalid(_) | httpclient::Error::NoRoots | httpclient::Error::TooLarge(_)
+            httpclient::Error::Invalid(_)
+                | httpclient::Error::NoRoots
+                | httpclient::Error::TooLarge(_)
         ),
     }
 }
@@ -65,6 +73,10 @@ fn is_temporary(failure: &Failure) -> bool {
 fn escape(text: &str) -> String {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
     text.bytes()
-        .map(|byte| if is_plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") })
+        .map(
+            |byte| {
+                if is_plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") }
+            },
+        )
         .collect()
 }

@@ -56,7 +56,8 @@ impl Issuer {
         } else {
             fetch::TIMEOUT
         };
-        let _ = timeout(wait, self.cache.subscribe().wait_for(|cache| cache.outcome.is_some())).await;
+        let _ =
+            timeout(wait, self.cache.subscribe().wait_for(|cache| cache.outcome.is_some())).await;
         let cache = self.cache.borrow();
         let unavailable =
             |cause: &str| Error::Unavailable { issuer: self.url.clone(), cause: cause.to_owned() };
@@ -67,7 +68,8 @@ impl Issuer {
         })
     }
 
-    /// Fetches in a separate task, so that a client's disconnect cannot cancel the rate-limited attempt.
+    /// Fetches in a separate task, so that a client's disconnect cannot cancel the rate-limited
+    /// attempt.
     fn refresh(&self, now: SystemTime) {
         let is_due = self.cache.send_if_modified(|cache| {
             let is_due = !is_within(cache.last_attempt, MIN_FETCH_INTERVAL, now);
@@ -87,26 +89,32 @@ impl Issuer {
                 tracing::warn!(issuer, cause, "fetch the keys of an OIDC issuer");
             }
             cache.send_modify(|cache| {
-                cache.outcome = Some(result.map(|keys| (cache.keys, cache.fetched) = (keys, Some(now))));
+                cache.outcome =
+                    Some(result.map(|keys| (cache.keys, cache.fetched) = (keys, Some(now))));
             });
         });
     }
 }
 
-/// Compares the absolute difference, so that setting the clock back neither extends the cache nor blocks fetches.
+/// Compares the absolute difference, so that setting the clock back neither extends the cache nor
+/// blocks fetches.
 fn is_within(then: Option<SystemTime>, span: Duration, now: SystemTime) -> bool {
-    then.is_some_and(|then| now.duration_since(then).unwrap_or_else(|ahead| ahead.duration()) < span)
+    then.is_some_and(|then| {
+        now.duration_since(then).unwrap_or_else(|ahead| ahead.duration()) < span
+    })
 }
 
 async fn discover(issuer: &str) -> Result<Keys, String> {
     let discovery =
         Url::parse(&format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/')))?;
-    let document = Object::parse(&discovery.get(None).await?).ok_or("its discovery document is malformed")?;
+    let document =
+        Object::parse(&discovery.get(None).await?).ok_or("its discovery document is malformed")?;
     let declared_issuer = document.text("issuer").unwrap_or_default();
     if declared_issuer != issuer {
         return Err(format!("its discovery document is for {:?}", excerpt(declared_issuer)));
     }
-    let jwks = Url::parse(document.text("jwks_uri").ok_or("its discovery document has no jwks_uri")?)?;
+    let jwks =
+        Url::parse(document.text("jwks_uri").ok_or("its discovery document has no jwks_uri")?)?;
     if !jwks.is_same_origin(&discovery) {
         return Err("its jwks_uri is on another server, which is not supported".to_owned());
     }

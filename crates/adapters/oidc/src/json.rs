@@ -1,4 +1,5 @@
-//! Parses JSON objects and rejects duplicate keys, which different parsers could resolve differently.
+//! Parses JSON objects and rejects duplicate keys, which different parsers could resolve
+//! differently.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -8,7 +9,8 @@ use serde::{
 };
 use serde_json::Value;
 
-/// A JSON object. Only top-level keys are checked for duplicates, so callers must not trust nested objects.
+/// A JSON object. Only top-level keys are checked for duplicates, so callers must not trust nested
+/// objects.
 #[derive(Default)]
 pub(crate) struct Object(pub(crate) BTreeMap<String, Value>);
 

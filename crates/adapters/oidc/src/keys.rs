@@ -22,14 +22,20 @@ pub(crate) enum Key {
     P256 { point: Vec<u8> },
 }
 
-/// Parses a JWKS, skipping keys with an unsupported type or use (RFC 7517). An empty set is valid, and revokes all keys.
+/// Parses a JWKS, skipping keys with an unsupported type or use (RFC 7517). An empty set is valid,
+/// and revokes all keys.
 pub(crate) fn parse(jwks: &[u8]) -> Option<Keys> {
     #[derive(Deserialize)]
     struct Set {
         keys: Vec<Object>,
     }
     let set: Set = serde_json::from_slice(jwks).ok()?;
-    Some(set.keys.iter().filter_map(|key| Some((key.text("kid")?.to_owned(), Key::read(key)?))).collect())
+    Some(
+        set.keys
+            .iter()
+            .filter_map(|key| Some((key.text("kid")?.to_owned(), Key::read(key)?)))
+            .collect(),
+    )
 }
 
 impl Key {
@@ -37,9 +43,12 @@ impl Key {
         let allows = |name, wanted: &str| key.get(name).is_none_or(|value| value == wanted);
         let bytes = |name| URL_SAFE_NO_PAD.decode(key.text(name)?).ok();
         // Strip leading zeros: some issuers include a sign byte, which aws-lc rejects.
-        let number = |name| Some(bytes(name)?.into_iter().skip_while(|byte| *byte == 0).collect::<Vec<_>>());
+        let number =
+            |name| Some(bytes(name)?.into_iter().skip_while(|byte| *byte == 0).collect::<Vec<_>>());
         let verifies = match key.get("key_ops") {
-            Some(operations) => operations.as_array()?.iter().any(|operation| operation == "verify"),
+            Some(operations) => {
+                operations.as_array()?.iter().any(|operation| operation == "verify")
+            }
             None => true,
         };
         if !verifies || !allows("use", "sig") {
@@ -49,7 +58,9 @@ impl Key {
             "RSA" if allows("alg", "RS256") => {
                 let modulus = number("n")?;
                 let exponent = number("e")?;
-                (2048..=8192).contains(&(modulus.len() * 8)).then_some(Self::Rsa { modulus, exponent })
+                (2048..=8192)
+                    .contains(&(modulus.len() * 8))
+                    .then_some(Self::Rsa { modulus, exponent })
             }
             "EC" if allows("alg", "ES256") && key.text("crv")? == "P-256" => {
                 const UNCOMPRESSED: &[u8] = &[4];

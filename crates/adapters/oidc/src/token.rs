@@ -1,6 +1,7 @@
 //! Parses a token and validates its claims. No I/O.
 //!
-//! Out of scope: the headers `jwk`, `jku`, `x5u` and `x5c`, by which a token would choose its own key.
+//! Out of scope: the headers `jwk`, `jku`, `x5u` and `x5c`, by which a token would choose its own
+//! key.
 
 use std::{
     collections::BTreeMap,
@@ -16,7 +17,8 @@ use crate::{
 };
 
 const MAX_BYTES: usize = 16 * 1024;
-/// The caller stores each token id until the token expires, so the id's length and the token's lifetime are limited.
+/// The caller stores each token id until the token expires, so the id's length and the token's
+/// lifetime are limited.
 const MAX_ID_BYTES: usize = 256;
 const MAX_LIFETIME_SECS: u64 = 24 * 3600;
 /// How far our clock may be behind the issuer's.
@@ -27,7 +29,8 @@ const SKEW_SECS: u64 = 300;
 pub struct VerifiedToken {
     /// The issuer's URL, as configured.
     pub issuer: String,
-    /// The claim `jti`. Detect replays by id and issuer, not by the token's text: an ES256 signature has two valid forms.
+    /// The claim `jti`. Detect replays by id and issuer, not by the token's text: an ES256
+    /// signature has two valid forms.
     pub id: String,
     /// The claim `exp`. The token is refused from this moment on, without leeway.
     pub expires_at: SystemTime,
@@ -59,7 +62,9 @@ impl<'a> Token<'a> {
             return Err(Error::Malformed("it does not have three parts"));
         };
         let signed = &text.as_bytes()[..header.len() + 1 + claims.len()];
-        let decode = |part| URL_SAFE_NO_PAD.decode(part).map_err(|_| Error::Malformed("it is not base64url"));
+        let decode = |part| {
+            URL_SAFE_NO_PAD.decode(part).map_err(|_| Error::Malformed("it is not base64url"))
+        };
         let header = Object::parse(&decode(header)?)
             .ok_or(Error::Malformed("its header is not a JSON object with unique names"))?;
         let claims = Object::parse(&decode(claims)?)
@@ -72,8 +77,10 @@ impl<'a> Token<'a> {
         if header.get("crit").is_some() {
             return Err(Error::Malformed("its header requires extensions (`crit`)"));
         }
-        let key_id =
-            header.text("kid").ok_or(Error::Malformed("its header names no key (`kid`)"))?.to_owned();
+        let key_id = header
+            .text("kid")
+            .ok_or(Error::Malformed("its header names no key (`kid`)"))?
+            .to_owned();
         Ok(Self { algorithm, key_id, signed, signature: decode(signature)?, claims })
     }
 
@@ -82,10 +89,18 @@ impl<'a> Token<'a> {
     }
 
     /// Checks the claims. The caller has checked the signature.
-    pub(crate) fn accept(self, audiences: &[String], now: SystemTime) -> Result<VerifiedToken, Error> {
+    pub(crate) fn accept(
+        self,
+        audiences: &[String],
+        now: SystemTime,
+    ) -> Result<VerifiedToken, Error> {
         self.check_audience(audiences)?;
         let expires_at = self.check_times(now)?;
-        let id = self.claims.text("jti").filter(|id| id.len() <= MAX_ID_BYTES).ok_or(Error::Claim("jti"))?;
+        let id = self
+            .claims
+            .text("jti")
+            .filter(|id| id.len() <= MAX_ID_BYTES)
+            .ok_or(Error::Claim("jti"))?;
         let issuer = self.issuer()?.to_owned();
         let id = id.to_owned();
         let claims = self.claims.0.into_iter().filter_map(|(name, value)| match value {
@@ -114,8 +129,11 @@ impl<'a> Token<'a> {
         let now = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let issued = self.seconds("iat")?;
         let expires_at = self.seconds("exp")?;
-        let valid_from =
-            if self.claims.get("nbf").is_some() { self.seconds("nbf")?.max(issued) } else { issued };
+        let valid_from = if self.claims.get("nbf").is_some() {
+            self.seconds("nbf")?.max(issued)
+        } else {
+            issued
+        };
         if expires_at <= now {
             return Err(Error::Expired(now - expires_at));
         }

@@ -1,9 +1,11 @@
 //! Probes a service by running a command. The probe passes if the command exits with 0.
 //!
-//! Guarantees: only one probe runs at a time. [`process`] kills any processes that a probe leaves running.
-//! Out of scope: shell syntax. A command that needs a shell must invoke one explicitly.
+//! Guarantees: only one probe runs at a time. [`process`] kills any processes that a probe leaves
+//! running. Out of scope: shell syntax. A command that needs a shell must invoke one explicitly.
 
-use std::{os::unix::process::CommandExt as _, path::Path, process::Command, sync::Arc, time::Duration};
+use std::{
+    os::unix::process::CommandExt as _, path::Path, process::Command, sync::Arc, time::Duration,
+};
 
 use ports::prober::ProbeFailure;
 use subprocess::process::{self, Stdout};
@@ -30,14 +32,17 @@ impl Runner {
         let _guard = self.lock.lock().await;
         let failed = |why: String| ProbeFailure::NotRun(format!("run {program}: {why}"));
         let resolve = self.context.clone();
-        let resolved =
-            task::spawn_blocking(move || resolve()).await.map_err(|error| failed(error.to_string()))?;
+        let resolved = task::spawn_blocking(move || resolve())
+            .await
+            .map_err(|error| failed(error.to_string()))?;
         let context = resolved.map_err(failed)?;
-        let finished = process::run(command(program, arguments, &context), Stdout::Messages, timeout).await;
+        let finished =
+            process::run(command(program, arguments, &context), Stdout::Messages, timeout).await;
         let finished = finished.map_err(|error| failed(process::reason(&error)))?;
         if let Some(Launcher { start_failure: (code, prefix), .. }) = context.launcher
             && finished.status.and_then(|status| status.code()) == Some(code.into())
-            && let Some(why) = finished.message.as_deref().and_then(|line| line.strip_prefix(prefix))
+            && let Some(why) =
+                finished.message.as_deref().and_then(|line| line.strip_prefix(prefix))
         {
             return Err(failed(why.to_owned()));
         }
@@ -51,7 +56,8 @@ impl Runner {
 }
 
 fn command(program: &str, arguments: &[String], context: &CommandContext) -> Command {
-    let mut command = Command::new(context.launcher.as_ref().map_or(Path::new(program), |it| &it.program));
+    let mut command =
+        Command::new(context.launcher.as_ref().map_or(Path::new(program), |it| &it.program));
     if let Some(launcher) = &context.launcher {
         command.args([launcher.argument, program]);
     }

@@ -18,8 +18,11 @@ pub(crate) fn reason(error: &io::Error) -> String {
 /// Whether the probing host has run out of file descriptors, memory or local ports.
 pub(crate) fn is_resource_exhaustion(error: &io::Error) -> bool {
     use rustix::io::Errno;
-    let exhaustion_codes = [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::NOBUFS, Errno::ADDRNOTAVAIL];
-    error.raw_os_error().is_some_and(|error| exhaustion_codes.contains(&Errno::from_raw_os_error(error)))
+    let exhaustion_codes =
+        [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::NOBUFS, Errno::ADDRNOTAVAIL];
+    error
+        .raw_os_error()
+        .is_some_and(|error| exhaustion_codes.contains(&Errno::from_raw_os_error(error)))
 }
 
 #[cfg(test)]
@@ -29,7 +32,8 @@ mod tests {
     #[test]
     fn resource_exhaustion_excludes_network_errors() {
         use rustix::io::Errno;
-        for errno in [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::NOBUFS, Errno::ADDRNOTAVAIL] {
+        for errno in [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::NOBUFS, Errno::ADDRNOTAVAIL]
+        {
             assert!(is_resource_exhaustion(&errno.into()), "{errno}");
         }
         for errno in [Errno::CONNREFUSED, Errno::CONNRESET, Errno::TIMEDOUT, Errno::HOSTUNREACH] {

@@ -25,21 +25,24 @@ pub(crate) async fn check(
     let endpoint =
         endpoint.map_err(|error| ProbeFailure::Failed(format!("connect to {address}: {error}")))?;
     let connected = time::timeout_at(deadline, endpoint.connect()).await;
-    let channel = connected
-        .map_err(|_| no_connection(timeout, address))?
-        .map_err(|error| ProbeFailure::Failed(format!("connect to {address}: {}", cause(&error))))?;
+    let channel = connected.map_err(|_| no_connection(timeout, address))?.map_err(|error| {
+        ProbeFailure::Failed(format!("connect to {address}: {}", cause(&error)))
+    })?;
 
     let request = HealthCheckRequest { service: service.unwrap_or_default().to_owned() };
     let mut client = HealthClient::new(channel);
     let result = time::timeout_at(deadline, client.check(request)).await;
-    let no_answer = || ProbeFailure::Failed(format!("no answer within {}", format_timeout(timeout)));
-    let label =
-        service.map_or_else(|| "gRPC health".to_owned(), |service| format!("gRPC health of {service}"));
+    let no_answer =
+        || ProbeFailure::Failed(format!("no answer within {}", format_timeout(timeout)));
+    let label = service
+        .map_or_else(|| "gRPC health".to_owned(), |service| format!("gRPC health of {service}"));
     match result.map_err(|_| no_answer())? {
         Ok(response) => match response.into_inner().status() {
             ServingStatus::Serving => Ok(()),
             ServingStatus::NotServing => Err(ProbeFailure::Failed(format!("{label}: not serving"))),
-            ServingStatus::ServiceUnknown => Err(ProbeFailure::Failed(format!("{label}: no such service"))),
+            ServingStatus::ServiceUnknown => {
+                Err(ProbeFailure::Failed(format!("{label}: no such service")))
+            }
             ServingStatus::Unknown => Err(ProbeFailure::Failed(format!("{label}: unknown"))),
         },
         Err(status) => Err(ProbeFailure::Failed(format!("{label}: {}", describe_status(&status)))),

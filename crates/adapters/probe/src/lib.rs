@@ -1,10 +1,11 @@
 //! Probes a service once: over HTTP, TCP or gRPC, or with a program.
 //!
-//! Each probe opens a new connection, so that it reaches the process that is currently listening, and finishes within
-//! its timeout. Error messages are written for operators. They may quote the service's output, so callers must first
-//! mask secrets in them and then truncate them.
+//! Each probe opens a new connection, so that it reaches the process that is currently listening,
+//! and finishes within its timeout. Error messages are written for operators. They may quote the
+//! service's output, so callers must first mask secrets in them and then truncate them.
 //!
-//! Out of scope: retries, redirects and TLS. `model` decides how many failures make a host unhealthy.
+//! Out of scope: retries, redirects and TLS. `model` decides how many failures make a host
+//! unhealthy.
 
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, sync::Arc};
 
@@ -35,8 +36,8 @@ pub struct Launcher {
     pub program: PathBuf,
     /// The launcher's first argument, which the probe's command follows.
     pub argument: &'static str,
-    /// How the launcher signals that it could not start the command: its exit code, and the prefix of its last line of
-    /// output.
+    /// How the launcher signals that it could not start the command: its exit code, and the prefix
+    /// of its last line of output.
     pub start_failure: (u8, &'static str),
 }
 
@@ -50,7 +51,9 @@ pub struct ServiceProber {
 
 impl ServiceProber {
     /// Creates a prober that calls `context` on a blocking thread before each command probe.
-    pub fn new(context: impl Fn() -> Result<CommandContext, String> + Send + Sync + 'static) -> Self {
+    pub fn new(
+        context: impl Fn() -> Result<CommandContext, String> + Send + Sync + 'static,
+    ) -> Self {
         Self { command: command::Runner::new(Arc::new(context)) }
     }
 }
@@ -63,7 +66,9 @@ impl Prober for ServiceProber {
             ProbeSpec::Http { path, status, headers, timeout } => {
                 network::http(path, *status, headers, *timeout, address).await
             }
-            ProbeSpec::Grpc { service, timeout } => grpc::check(service.as_deref(), *timeout, address).await,
+            ProbeSpec::Grpc { service, timeout } => {
+                grpc::check(service.as_deref(), *timeout, address).await
+            }
             ProbeSpec::Command { argv, timeout } => self.command.run(argv, *timeout).await,
         }
     }

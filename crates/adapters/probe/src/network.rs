@@ -16,7 +16,8 @@ use crate::errors::{format_timeout, is_resource_exhaustion, reason};
 
 /// Maximum number of response headers; the same as curl's.
 const HEADERS_LIMIT: usize = 5000;
-/// Timeout for reading the body once the status is known. Servers log an error if a client disconnects mid-response.
+/// Timeout for reading the body once the status is known. Servers log an error if a client
+/// disconnects mid-response.
 const BODY_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Probes by connecting.
@@ -57,8 +58,9 @@ async fn fetch_status(
     let connected = time::timeout_at(deadline, connect(address)).await;
     let stream = connected.unwrap_or_else(|_| Err(no_connection(timeout, address)))?;
     let result = send(stream, request, deadline).await;
-    result
-        .unwrap_or_else(|| Err(ProbeFailure::Failed(format!("no answer within {}", format_timeout(timeout)))))
+    result.unwrap_or_else(|| {
+        Err(ProbeFailure::Failed(format!("no answer within {}", format_timeout(timeout))))
+    })
 }
 
 async fn connect(address: SocketAddr) -> Result<TcpStream, ProbeFailure> {
@@ -72,14 +74,16 @@ async fn connect(address: SocketAddr) -> Result<TcpStream, ProbeFailure> {
     })
 }
 
-/// Returns the response status, or `None` at the deadline. The body is read for a short time and discarded.
+/// Returns the response status, or `None` at the deadline. The body is read for a short time and
+/// discarded.
 async fn send(
     stream: TcpStream,
     request: Request<Empty<Bytes>>,
     deadline: time::Instant,
 ) -> Option<Result<u16, ProbeFailure>> {
     let label = format!("GET {}", request.uri());
-    let failed = |error: hyper::Error| ProbeFailure::Failed(format!("{label}: {}", describe(&error)));
+    let failed =
+        |error: hyper::Error| ProbeFailure::Failed(format!("{label}: {}", describe(&error)));
     let (mut sender, mut connection) = match client().handshake(TokioIo::new(stream)).await {
         Ok(ready) => ready,
         Err(error) => return Some(Err(failed(error))),
@@ -93,7 +97,8 @@ async fn send(
         let server_closes = server_closes(&response);
         let mut body = response.into_body();
         let until = deadline.min(time::Instant::now() + BODY_TIMEOUT);
-        let _ = time::timeout_at(until, async { while let Some(Ok(_)) = body.frame().await {} }).await;
+        let _ =
+            time::timeout_at(until, async { while let Some(Ok(_)) = body.frame().await {} }).await;
         Some((Ok(status), server_closes))
     };
     let result = {
@@ -133,7 +138,8 @@ fn client() -> http1::Builder {
 fn server_closes<B>(response: &Response<B>) -> bool {
     let has_option = |name: &str| {
         let lines = response.headers().get_all(header::CONNECTION).into_iter();
-        let mut options = lines.filter_map(|line| line.to_str().ok()).flat_map(|line| line.split(','));
+        let mut options =
+            lines.filter_map(|line| line.to_str().ok()).flat_map(|line| line.split(','));
         options.any(|option| option.trim().eq_ignore_ascii_case(name))
     };
     has_option("close") || (response.version() == Version::HTTP_10 && !has_option("keep-alive"))
@@ -153,11 +159,13 @@ async fn closed(stream: &TcpStream) {
 
 /// Closes a connection without leaving the server's port in TIME_WAIT.
 ///
-/// The side that closes first stays in TIME_WAIT for a minute, during which a server without SO_REUSEADDR cannot bind
-/// the port again. The prober therefore closes first, or resets the connection if the server has already closed.
+/// The side that closes first stays in TIME_WAIT for a minute, during which a server without
+/// SO_REUSEADDR cannot bind the port again. The prober therefore closes first, or resets the
+/// connection if the server has already closed.
 fn close(stream: TcpStream) {
     for _ in 0..64 {
-        // Read directly from the socket, because the runtime may not have seen the readiness event yet.
+        // Read directly from the socket, because the runtime may not have seen the readiness event
+        // yet.
         match rustix::io::read(&stream, &mut [0; 4096]) {
             Ok(0) => {
                 let _ = stream.set_zero_linger();
@@ -176,7 +184,8 @@ fn request(
     headers: &BTreeMap<String, String>,
     address: SocketAddr,
 ) -> Result<Request<Empty<Bytes>>, ProbeFailure> {
-    let invalid = |error: &dyn std::fmt::Display| ProbeFailure::Failed(format!("GET {path}: {error}"));
+    let invalid =
+        |error: &dyn std::fmt::Display| ProbeFailure::Failed(format!("GET {path}: {error}"));
     if !path.starts_with('/') {
         return Err(invalid(&"the path must start with `/`"));
     }
@@ -194,7 +203,10 @@ fn request(
 }
 
 pub(crate) fn no_connection(timeout: Duration, address: SocketAddr) -> ProbeFailure {
-    ProbeFailure::Failed(format!("connect to {address}: no connection within {}", format_timeout(timeout)))
+    ProbeFailure::Failed(format!(
+        "connect to {address}: no connection within {}",
+        format_timeout(timeout)
+    ))
 }
 
 fn describe(error: &hyper::Error) -> String {
@@ -207,6 +219,7 @@ fn describe(error: &hyper::Error) -> String {
     if error.is_parse() {
         return "the response is not HTTP".into();
     }
-    let source = std::error::Error::source(error).and_then(|source| source.downcast_ref::<io::Error>());
+    let source =
+        std::error::Error::source(error).and_then(|source| source.downcast_ref::<io::Error>());
     source.map_or_else(|| error.to_string(), reason)
 }

@@ -17,7 +17,8 @@ mod shutdown;
 /// Timeout for events that a test expects.
 const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A server that reads one request per connection and sends a fixed response. It stops with the test.
+/// A server that reads one request per connection and sends a fixed response. It stops with the
+/// test.
 struct Service {
     address: SocketAddr,
     requests: mpsc::UnboundedReceiver<String>,
@@ -98,7 +99,10 @@ async fn http_probe_uses_configured_request_and_status() {
     let spec = ProbeSpec::Http {
         path: "/healthz?deep=1".into(),
         status: 204,
-        headers: BTreeMap::from([("Host".into(), "www.example.org".into()), ("X-Probe".into(), "1".into())]),
+        headers: BTreeMap::from([
+            ("Host".into(), "www.example.org".into()),
+            ("X-Probe".into(), "1".into()),
+        ]),
         timeout: TEST_TIMEOUT,
     };
     assert_eq!(probe(&spec, service.address).await, Ok(()));
@@ -170,7 +174,8 @@ async fn trickling_headers_time_out() {
     let address = listener.local_addr().expect("get the local address");
     let dripping = tokio::spawn(async move {
         let (mut stream, _) = listener.accept().await.expect("accept a connection");
-        let head = std::iter::once(&b"HTTP/1.1 200 OK\r\nx: "[..]).chain(std::iter::repeat(&b"x"[..]));
+        let head =
+            std::iter::once(&b"HTTP/1.1 200 OK\r\nx: "[..]).chain(std::iter::repeat(&b"x"[..]));
         let mut pace = time::interval(Duration::from_millis(5));
         // Keep sending bytes without ever completing the headers.
         for part in head {
@@ -202,9 +207,12 @@ async fn closed_port_reports_connection_refused() {
 
 #[tokio::test]
 async fn hanging_connect_times_out() {
-    // The listener never accepts. Once its backlog of one is full, further connection attempts hang.
+    // The listener never accepts. Once its backlog of one is full, further connection attempts
+    // hang.
     let socket = tokio::net::TcpSocket::new_v4().expect("create a socket");
-    socket.bind("127.0.0.1:0".parse().expect("address should be valid")).expect("bind a loopback port");
+    socket
+        .bind("127.0.0.1:0".parse().expect("address should be valid"))
+        .expect("bind a loopback port");
     let listener = socket.listen(1).expect("listen on the socket");
     let address = listener.local_addr().expect("get the local address");
     let timeout = Duration::from_millis(100);
@@ -222,7 +230,8 @@ async fn hanging_connect_times_out() {
 async fn invalid_request_fails_without_panic() {
     let address = unused_address().await;
     for path in ["no slash", "noslash", "", "/a b"] {
-        let failure = probe(&http(path, TEST_TIMEOUT), address).await.expect_err("request should be invalid");
+        let failure =
+            probe(&http(path, TEST_TIMEOUT), address).await.expect_err("request should be invalid");
         assert!(failure.starts_with(&format!("GET {path}: ")), "{failure}");
     }
     let headers = BTreeMap::from([("bad name".to_owned(), "x".to_owned())]);

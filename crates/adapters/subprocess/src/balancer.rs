@@ -1,6 +1,7 @@
 //! A balancer that a user's program controls.
 //!
-//! Guarantees: the calls of one service run one at a time and in order, so a late `leave` cannot overtake a `join`.
+//! Guarantees: the calls of one service run one at a time and in order, so a late `leave` cannot
+//! overtake a `join`.
 
 use std::{collections::BTreeMap, net::SocketAddr, process::Command, sync::Arc, time::Duration};
 
@@ -13,7 +14,8 @@ use crate::{
     process::printable,
 };
 
-/// How long an idle host caches an `in-service` result, because each call may count against an API rate limit.
+/// How long an idle host caches an `in-service` result, because each call may count against an API
+/// rate limit.
 const HEALTH_CACHE_TTL: Duration = Duration::from_secs(29);
 /// The maximum age of a cached result that a host accepts during a change.
 const MAX_AGE_DURING_CHANGE: Duration = Duration::from_secs(1);
@@ -25,7 +27,8 @@ pub struct CallQueue(Arc<Mutex<RecentResults>>);
 /// The results of earlier calls.
 #[derive(Debug, Default)]
 struct RecentResults {
-    /// When each target was last reported in service. Any later call for a target removes its entry.
+    /// When each target was last reported in service. Any later call for a target removes its
+    /// entry.
     in_service: BTreeMap<SocketAddr, Instant>,
     /// The last call that timed out, and when.
     timeout: Option<(Action, Instant, Failure)>,
@@ -70,7 +73,8 @@ impl ProgramBalancer {
         Self { program, service, queue }
     }
 
-    /// Waits for earlier calls, runs the program, and passes its output to `read` before the next call starts.
+    /// Waits for earlier calls, runs the program, and passes its output to `read` before the next
+    /// call starts.
     async fn call<T>(
         &self,
         action: Action,
@@ -80,7 +84,8 @@ impl ProgramBalancer {
         let queued = Instant::now();
         let mut recent = self.queue.0.lock().await;
         recent.in_service.remove(&target.address);
-        // Fail fast after a timeout. Otherwise a hung program would time out once per instance before the error is reported.
+        // Fail fast after a timeout. Otherwise a hung program would time out once per instance
+        // before the error is reported.
         if let Some((hung, at, failure)) = &recent.timeout
             && *hung == action
             && queued < *at
@@ -128,9 +133,14 @@ impl Balancer for ProgramBalancer {
         .await
     }
 
-    /// Uses the cache only if `age` exceeds `MAX_AGE_DURING_CHANGE`, which means that the host is idle. A cached result
-    /// is reported with an age of zero, because the host would otherwise poll again immediately.
-    async fn health_within(&self, target: &Target, age: Duration) -> Result<(TargetHealth, Duration), Fault> {
+    /// Uses the cache only if `age` exceeds `MAX_AGE_DURING_CHANGE`, which means that the host is
+    /// idle. A cached result is reported with an age of zero, because the host would otherwise
+    /// poll again immediately.
+    async fn health_within(
+        &self,
+        target: &Target,
+        age: Duration,
+    ) -> Result<(TargetHealth, Duration), Fault> {
         let is_recent = |at: &Instant| at.elapsed() < HEALTH_CACHE_TTL;
         if age > MAX_AGE_DURING_CHANGE
             && self.queue.0.lock().await.in_service.get(&target.address).is_some_and(is_recent)
@@ -140,7 +150,8 @@ impl Balancer for ProgramBalancer {
         Ok((self.health(target).await?, Duration::ZERO))
     }
 
-    /// Also tests the `health` action, which is needed to detect that a deregistered target has drained.
+    /// Also tests the `health` action, which is needed to detect that a deregistered target has
+    /// drained.
     async fn check(&self, target: &Target) -> Result<(), Fault> {
         self.call(Action::Check, target, |_, _| Ok(())).await?;
         self.health(target).await.map(drop)

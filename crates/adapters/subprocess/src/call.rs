@@ -14,7 +14,8 @@ const EXIT_PERMANENT: i32 = 78;
 /// Enough for an inventory of 10,000 hosts.
 const OUTPUT_LIMIT_BYTES: usize = 4 << 20;
 
-/// A program from the configuration. It runs in `/`, as the agent's user, and inherits the agent's environment.
+/// A program from the configuration. It runs in `/`, as the agent's user, and inherits the agent's
+/// environment.
 #[derive(Debug, Clone)]
 pub struct Program {
     /// The program and its first arguments.
@@ -37,19 +38,25 @@ pub(crate) struct Failure {
 }
 
 impl Program {
-    /// Returns an error message with a suggested fix if the program cannot be started. Does not run the program.
+    /// Returns an error message with a suggested fix if the program cannot be started. Does not run
+    /// the program.
     #[must_use]
     pub fn start_problem(&self) -> Option<String> {
         let is_runnable = |path: &Path| {
             access(path, Access::EXEC_OK)?;
-            if path.is_file() { Ok(()) } else { Err(io::Error::from(io::ErrorKind::PermissionDenied)) }
+            if path.is_file() {
+                Ok(())
+            } else {
+                Err(io::Error::from(io::ErrorKind::PermissionDenied))
+            }
         };
         let name = self.name();
         let result = if name.contains('/') {
             is_runnable(&Path::new("/").join(name))
         } else {
             let search = env::var_os("PATH").unwrap_or_else(|| "/bin:/usr/bin".into());
-            let is_found = env::split_paths(&search).any(|dir| is_runnable(&dir.join(name)).is_ok());
+            let is_found =
+                env::split_paths(&search).any(|dir| is_runnable(&dir.join(name)).is_ok());
             if is_found { Ok(()) } else { Err(io::ErrorKind::NotFound.into()) }
         };
         result.err().map(|error| self.not_started(&error).text)
@@ -60,7 +67,8 @@ impl Program {
         let mut command = Command::new(self.name());
         command.args(self.command.iter().skip(1)).current_dir("/");
         prepare(&mut command);
-        let finished = process::run(command, Stdout::Data { limit_bytes: OUTPUT_LIMIT_BYTES }, self.timeout);
+        let finished =
+            process::run(command, Stdout::Data { limit_bytes: OUTPUT_LIMIT_BYTES }, self.timeout);
         let finished = finished.await.map_err(|error| self.not_started(&error))?;
         let Some(failure) = finished.failure() else {
             let data = finished.data.ok_or_else(|| self.invalid("printed more than 4 MiB"))?;
@@ -75,20 +83,27 @@ impl Program {
         let name = self.name();
         let table = &self.table;
         let timed_out = finished.status.is_none();
-        let message =
-            finished.message.as_deref().map(|line| process::printable(&model::output::redact(line)));
+        let message = finished
+            .message
+            .as_deref()
+            .map(|line| process::printable(&model::output::redact(line)));
         let text = match message {
             Some(message) if !timed_out => format!("{name} {failure}: {message}"),
-            None if !timed_out => format!("{name} {failure}, without a message; run {table}.command by hand"),
+            None if !timed_out => {
+                format!("{name} {failure}, without a message; run {table}.command by hand")
+            }
             _ => {
                 let message = message.map(|message| format!(" ({message})")).unwrap_or_default();
-                format!("{name} {failure}{message}; find out where it hangs, or raise {table}.timeout")
+                format!(
+                    "{name} {failure}{message}; find out where it hangs, or raise {table}.timeout"
+                )
             }
         };
         Err(Failure { kind, text, timed_out, exit_code })
     }
 
-    /// The failure for a program that exited with 0 but printed invalid output. `problem` is appended to its name.
+    /// The failure for a program that exited with 0 but printed invalid output. `problem` is
+    /// appended to its name.
     pub(crate) fn invalid(&self, problem: &str) -> Failure {
         let name = self.name();
         let problem = model::output::redact(problem);

@@ -1,9 +1,10 @@
 //! An inventory that reads the host list from the output of a user's program.
 //!
-//! Guarantees: a host counts as terminated only if a successful run prints valid output that lists the host with
-//! `"state": "terminated"`.
+//! Guarantees: a host counts as terminated only if a successful run prints valid output that lists
+//! the host with `"state": "terminated"`.
 //!
-//! The program runs on demand, once per poll interval. It runs in the background, so frequent callers do not wait.
+//! The program runs on demand, once per poll interval. It runs in the background, so frequent
+//! callers do not wait.
 
 mod lines;
 
@@ -53,7 +54,8 @@ struct State {
     last: Option<Run>,
     /// This host's zone, from the last run that listed it.
     own_zone: Option<String>,
-    /// The fleet's hosts that are missing from the list, with the time when each was first missed. Used only on the leader.
+    /// The fleet's hosts that are missing from the list, with the time when each was first missed.
+    /// Used only on the leader.
     unlisted: BTreeMap<HostId, Instant>,
 }
 
@@ -86,12 +88,16 @@ impl ProgramInventory {
             lines::parse(&output, options).map_err(|problem| options.program.invalid(&problem))
         });
         self.state.send_modify(|state| {
-            if let Some(own_entry) = result.iter().flatten().find(|listed| listed.host == options.host) {
+            if let Some(own_entry) =
+                result.iter().flatten().find(|listed| listed.host == options.host)
+            {
                 state.own_zone.clone_from(&own_entry.zone);
             }
-            // Ignore hosts that were first missed after this run began: they may have joined too late to be listed.
+            // Ignore hosts that were first missed after this run began: they may have joined too
+            // late to be listed.
             let unlisted = state.unlisted.iter().filter(|(_, since)| **since <= started);
-            let notice = notice(&result, unlisted.map(|(host, _)| host).chain([&options.host]).collect());
+            let notice =
+                notice(&result, unlisted.map(|(host, _)| host).chain([&options.host]).collect());
             match (&notice, state.last.as_ref().and_then(|last| last.notice.as_ref())) {
                 (Some(new), old) if Some(new) != old => warn!("this host {new}"),
                 (None, Some(_)) => info!("the inventory is complete again"),
@@ -106,11 +112,13 @@ impl ProgramInventory {
     async fn list_if(&self, is_recent: impl Fn(&Run) -> bool) -> Result<Vec<ListedHost>, Fault> {
         let mut changes = self.state.subscribe();
         loop {
-            let recent =
-                |state: &State| Some(state.last.as_ref().filter(|run| is_recent(run))?.result.clone());
+            let recent = |state: &State| {
+                Some(state.last.as_ref().filter(|run| is_recent(run))?.result.clone())
+            };
             let result = recent(&changes.borrow_and_update());
             if let Some(result) = result {
-                return result.map_err(|it| Fault::new(it.kind, "run the inventory program", it.text));
+                return result
+                    .map_err(|it| Fault::new(it.kind, "run the inventory program", it.text));
             }
             self.start();
             changes.changed().await.expect("`self` holds the sender");
@@ -122,12 +130,13 @@ impl ProgramInventory {
 impl Inventory for ProgramInventory {
     async fn list(&self) -> Result<Vec<ListedHost>, Fault> {
         let InventoryOptions { poll, program, .. } = &*self.options;
-        let is_due = self.state.borrow().last.as_ref().is_some_and(|run| *poll <= run.ended.elapsed());
+        let is_due =
+            self.state.borrow().last.as_ref().is_some_and(|run| *poll <= run.ended.elapsed());
         if is_due {
             self.start();
         }
-        // The cached result exceeds this age only if `list` is rarely called. In that case, wait for a new run instead
-        // of returning stale data.
+        // The cached result exceeds this age only if `list` is rarely called. In that case, wait
+        // for a new run instead of returning stale data.
         self.list_if(|run| run.ended.elapsed() < *poll * 2 + program.timeout).await
     }
 
@@ -155,7 +164,8 @@ impl Inventory for ProgramInventory {
     async fn confirm_terminated(&self, hosts: BTreeSet<HostId>) -> Result<BTreeSet<HostId>, Fault> {
         let requested_at = Instant::now();
         let listed = self.list_if(|run| requested_at <= run.started).await?;
-        let terminated = listed.into_iter().filter(|listed| listed.state == ListedState::Terminated);
+        let terminated =
+            listed.into_iter().filter(|listed| listed.state == ListedState::Terminated);
         Ok(terminated.map(|listed| listed.host).filter(|host| hosts.contains(host)).collect())
     }
 
@@ -165,11 +175,17 @@ impl Inventory for ProgramInventory {
 }
 
 /// Describes a failed run, or the `expected` hosts that are missing from the output.
-fn notice(result: &Result<Vec<ListedHost>, Failure>, mut expected: BTreeSet<&HostId>) -> Option<String> {
+fn notice(
+    result: &Result<Vec<ListedHost>, Failure>,
+    mut expected: BTreeSet<&HostId>,
+) -> Option<String> {
     let listed = match result {
         Ok(listed) => listed,
         Err(failure) => {
-            return Some(format!("cannot list the inventory, and keeps all hosts: {}", failure.text));
+            return Some(format!(
+                "cannot list the inventory, and keeps all hosts: {}",
+                failure.text
+            ));
         }
     };
     for listed in listed {

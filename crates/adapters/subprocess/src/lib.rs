@@ -1,7 +1,8 @@
-//! Implements [`ports::Balancer`], [`ports::Inventory`] and alarms by running a user's program with a timeout.
+//! Implements [`ports::Balancer`], [`ports::Inventory`] and alarms by running a user's program with
+//! a timeout.
 //!
-//! Guarantees: a program that hangs, fails or prints invalid output always yields an error with the cause and the fix.
-//! Out of scope: a shell, and retries of balancer calls.
+//! Guarantees: a program that hangs, fails or prints invalid output always yields an error with the
+//! cause and the fix. Out of scope: a shell, and retries of balancer calls.
 
 mod alarm;
 mod balancer;

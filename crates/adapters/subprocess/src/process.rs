@@ -1,7 +1,7 @@
 //! Runs one process in its own process group, and collects its output.
 //!
-//! Guarantees: when a run ends or is cancelled, every process still in its process group is killed. If the agent itself
-//! is killed, the program keeps running.
+//! Guarantees: when a run ends or is cancelled, every process still in its process group is killed.
+//! If the agent itself is killed, the program keeps running.
 
 use std::{
     convert::Infallible,
@@ -16,7 +16,8 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, wa
 use tokio::{net::unix::pipe, task, time};
 
 const CHUNK_BYTES: usize = 4096;
-/// Maximum captured length of a line. The longest secret must fit, because a truncated secret could not be masked.
+/// Maximum captured length of a line. The longest secret must fit, because a truncated secret could
+/// not be masked.
 const LINE_BYTES: usize = 128 << 10;
 /// Maximum number of characters of output to quote in an error.
 const MESSAGE_LIMIT: usize = 500;
@@ -39,13 +40,15 @@ pub struct RunOutput {
     pub status: Option<ExitStatus>,
     /// The standard output captured with [`Stdout::Data`]. `None` if it exceeded the size limit.
     pub data: Option<Vec<u8>>,
-    /// The last non-blank line of diagnostic output. It may be long, and contain control characters.
+    /// The last non-blank line of diagnostic output. It may be long, and contain control
+    /// characters.
     pub message: Option<String>,
     timeout: Duration,
 }
 
 impl RunOutput {
-    /// Describes the failure as a phrase to append to the program's name, such as "exited with code 3". `None` on success.
+    /// Describes the failure as a phrase to append to the program's name, such as "exited with code
+    /// 3". `None` on success.
     #[must_use]
     pub fn failure(&self) -> Option<String> {
         let Some(status) = self.status else {
@@ -70,8 +73,12 @@ pub async fn run(mut command: Command, stdout: Stdout, timeout: Duration) -> io:
         Stdout::Messages => (None, messages_end.try_clone()?),
         Stdout::Data { .. } => Output::open(stdout).map(|(data, end)| (Some(data), end))?,
     };
-    let child =
-        command.stdin(Stdio::null()).stdout(data_end).stderr(messages_end).process_group(0).spawn()?;
+    let child = command
+        .stdin(Stdio::null())
+        .stdout(data_end)
+        .stderr(messages_end)
+        .process_group(0)
+        .spawn()?;
     // Close this process's copies of the pipes' write ends, which `command` owns.
     drop(command);
     let mut group = Group::new(child)?;
@@ -125,7 +132,12 @@ pub(crate) fn printable(line: &str) -> String {
 }
 
 fn last_line(bytes: &[u8]) -> Option<String> {
-    String::from_utf8_lossy(bytes).lines().rev().map(str::trim).find(|line| !line.is_empty()).map(Into::into)
+    String::from_utf8_lossy(bytes)
+        .lines()
+        .rev()
+        .map(str::trim)
+        .find(|line| !line.is_empty())
+        .map(Into::into)
 }
 
 /// The process group of a program. Dropping it kills the group.
@@ -162,8 +174,10 @@ impl Group {
 
     /// Takes the exit status of a program that has exited.
     fn reap(&mut self) -> io::Result<ExitStatus> {
-        let mut child =
-            self.child.take().ok_or_else(|| io::Error::other("its exit status was already collected"))?;
+        let mut child = self
+            .child
+            .take()
+            .ok_or_else(|| io::Error::other("its exit status was already collected"))?;
         child.wait()
     }
 }
@@ -180,8 +194,8 @@ impl Drop for Group {
     }
 }
 
-/// Buffers the output of one pipe. With [`Stdout::Messages`], it keeps only the last non-blank line and the unfinished
-/// line after it, each truncated to `LINE_BYTES`.
+/// Buffers the output of one pipe. With [`Stdout::Messages`], it keeps only the last non-blank line
+/// and the unfinished line after it, each truncated to `LINE_BYTES`.
 struct Output {
     pipe: pipe::Receiver,
     captured: Vec<u8>,
@@ -215,7 +229,9 @@ impl Output {
     fn capture(&mut self, bytes: &[u8]) {
         match self.usage {
             Stdout::Messages => {
-                bytes.split_inclusive(|byte| *byte == b'\n').for_each(|part| self.add_to_line(part));
+                bytes
+                    .split_inclusive(|byte| *byte == b'\n')
+                    .for_each(|part| self.add_to_line(part));
             }
             Stdout::Data { limit_bytes } if self.captured.len() + bytes.len() > limit_bytes => {
                 self.overflowed = true;
@@ -239,8 +255,9 @@ impl Output {
         }
     }
 
-    /// Drains the pipe with direct reads, because the runtime may not have seen the data yet. Does not wait for EOF,
-    /// because a process that has left the group can keep the pipe open indefinitely.
+    /// Drains the pipe with direct reads, because the runtime may not have seen the data yet. Does
+    /// not wait for EOF, because a process that has left the group can keep the pipe open
+    /// indefinitely.
     fn finish(mut self) -> Self {
         let mut buffer = [0; CHUNK_BYTES];
         // Read at most 1 MiB, the default maximum capacity of a pipe.

@@ -18,7 +18,8 @@ impl Script {
         self.write("script", &format!("cd \"${{0%/*}}\"\n{text}\n"));
     }
 
-    /// Runs the script through `sh`. Executing a new file directly fails if another test forked while it was open.
+    /// Runs the script through `sh`. Executing a new file directly fails if another test forked
+    /// while it was open.
     pub(crate) fn program(&self, table: &str) -> Program {
         let command = vec!["sh".to_owned(), self.path("script").display().to_string()];
         Program { command, timeout: Duration::from_secs(30), table: table.to_owned() }

@@ -32,8 +32,8 @@ const HANDSHAKE_RECORD: u8 = 0x16;
 /// Applies separately to the first byte and to the handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a certificate check is cached. A connection can last weeks, during which the certificate may expire or its CA
-/// may be removed.
+/// How long a certificate check is cached. A connection can last weeks, during which the
+/// certificate may expire or its CA may be removed.
 const VERIFICATION_TTL: Duration = Duration::from_secs(60);
 
 /// An authenticated caller.
@@ -97,7 +97,8 @@ impl ClientCertificate {
         self.credentials.check_bans(self.key, identity.host()).map(|()| identity)
     }
 
-    /// Whether this ban is in effect. [`Self::identity`] checks only key and host bans; the agent checks bans on people.
+    /// Whether this ban is in effect. [`Self::identity`] checks only key and host bans; the agent
+    /// checks bans on people.
     #[must_use]
     pub fn has_ban(&self, ban: &Ban) -> bool {
         self.credentials.sources.notary.as_ref().is_some_and(|notary| notary.book().has_ban(ban))
@@ -155,7 +156,8 @@ pub async fn accept(
     }
     let peer_ip = stream.peer_addr()?.ip().to_canonical();
     let loaded = credentials.snapshot();
-    let accepted = timeout(HANDSHAKE_TIMEOUT, TlsAcceptor::from(loaded.server.clone()).accept(stream)).await;
+    let accepted =
+        timeout(HANDSHAKE_TIMEOUT, TlsAcceptor::from(loaded.server.clone()).accept(stream)).await;
     let mut stream = accepted.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
     let key = chain.first().and_then(key_of);
@@ -164,7 +166,8 @@ pub async fn accept(
     {
         // A client without a key only wanted to read this agent's key (see `key_at`).
         key.ok_or(io::ErrorKind::ConnectionAborted)?;
-        let own_key = loaded.self_signed.as_ref().map(|own_key| own_key.id).filter(|_| protocol == BY_KEY);
+        let own_key =
+            loaded.self_signed.as_ref().map(|own_key| own_key.id).filter(|_| protocol == BY_KEY);
         let introduction = Introduction {
             notary,
             side: Side::Server,
@@ -175,7 +178,12 @@ pub async fn accept(
         };
         introduction.introduce(&mut stream).await.map_err(io::Error::other)?;
     }
-    let certificate =
-        ClientCertificate { chain, key, peer_ip, credentials: credentials.clone(), cached: Mutex::default() };
+    let certificate = ClientCertificate {
+        chain,
+        key,
+        peer_ip,
+        credentials: credentials.clone(),
+        cached: Mutex::default(),
+    };
     Ok((Wire::Tls(Box::new(TlsStream::from(stream))), Some(certificate)))
 }

@@ -10,8 +10,8 @@ use std::{
 
 use model::HostId;
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
-    KeyPair, KeyUsagePurpose, PublicKeyData, SanType,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
+    Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, SanType,
 };
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, pem::PemObject as _};
 use webpki::EndEntityCert;
@@ -45,7 +45,8 @@ pub enum AuthorityError {
     Generate(#[from] rcgen::Error),
 }
 
-/// A CA, stored as `ca.crt` and `ca.key` in one directory. The key's holder can impersonate any host or person in the fleet.
+/// A CA, stored as `ca.crt` and `ca.key` in one directory. The key's holder can impersonate any
+/// host or person in the fleet.
 pub struct Authority {
     fleet: String,
     certificate: String,
@@ -53,7 +54,8 @@ pub struct Authority {
     addresses: Vec<Address>,
 }
 
-/// A DNS name or IP address of a host. Agents ignore it; stock TLS clients compare it with the address that they call.
+/// A DNS name or IP address of a host. Agents ignore it; stock TLS clients compare it with the
+/// address that they call.
 #[derive(Debug, Clone)]
 pub struct Address(SanType);
 
@@ -64,9 +66,9 @@ impl std::str::FromStr for Address {
         const INVALID: &str = "must be a DNS name or an IP address, without a port";
         match ServerName::try_from(text) {
             Ok(ServerName::IpAddress(ip)) => Ok(Self(SanType::IpAddress(ip.into()))),
-            Ok(_) if Name::from_dns(text).is_some() => {
-                Err("must not contain `.host.` or `.person.`: agents would read it as a second identity")
-            }
+            Ok(_) if Name::from_dns(text).is_some() => Err(
+                "must not contain `.host.` or `.person.`: agents would read it as a second identity",
+            ),
             Ok(_) => text.try_into().map(|name| Self(SanType::DnsName(name))).map_err(|_| INVALID),
             Err(_) => Err(INVALID),
         }
@@ -113,12 +115,15 @@ impl Authority {
     /// # Errors
     /// See [`AuthorityError`].
     pub fn open(folder: &Path) -> Result<Self, AuthorityError> {
-        let malformed = |problem: String| AuthorityError::Malformed { folder: folder.to_owned(), problem };
+        let malformed =
+            |problem: String| AuthorityError::Malformed { folder: folder.to_owned(), problem };
         let certificate = read(&folder.join("ca.crt"))?;
         let der = CertificateDer::from_pem_slice(certificate.as_bytes());
         let der = der.map_err(|error| malformed(format!("ca.crt: {error}")))?;
-        let parsed = EndEntityCert::try_from(&der).map_err(|error| malformed(format!("ca.crt: {error}")))?;
-        let fleet = parsed.valid_uri_names().find(|name| name.starts_with("spiffe://")).map(str::to_owned);
+        let parsed =
+            EndEntityCert::try_from(&der).map_err(|error| malformed(format!("ca.crt: {error}")))?;
+        let fleet =
+            parsed.valid_uri_names().find(|name| name.starts_with("spiffe://")).map(str::to_owned);
         let fleet = fleet.ok_or_else(|| malformed("ca.crt does not name a fleet".into()))?;
         let key = KeyPair::from_pem(&read(&folder.join("ca.key"))?);
         let key = key.map_err(|error| malformed(format!("ca.key: {error}")))?;
@@ -137,7 +142,8 @@ impl Authority {
         Expiry::of_pem(&self.certificate)
     }
 
-    /// Issues a certificate, and writes `tls.crt`, `tls.key` and `ca.crt` to `folder`. Reuses an existing key.
+    /// Issues a certificate, and writes `tls.crt`, `tls.key` and `ca.crt` to `folder`. Reuses an
+    /// existing key.
     ///
     /// # Errors
     /// See [`AuthorityError`].
@@ -150,7 +156,8 @@ impl Authority {
     ) -> Result<IssuedCertificate, AuthorityError> {
         let key_file = folder.join("tls.key");
         let renewed = key_file.exists();
-        let key = if renewed { KeyPair::from_pem(&read(&key_file)?)? } else { KeyPair::generate()? };
+        let key =
+            if renewed { KeyPair::from_pem(&read(&key_file)?)? } else { KeyPair::generate()? };
         let certificate = self.certify(kind, id, days, &key)?;
         if !renewed {
             create_dir(folder)?;
@@ -233,25 +240,33 @@ fn read(path: &Path) -> Result<String, AuthorityError> {
 }
 
 fn create_dir(folder: &Path) -> Result<(), AuthorityError> {
-    let failed = |source| AuthorityError::File { action: "create", path: folder.to_owned(), source };
+    let failed =
+        |source| AuthorityError::File { action: "create", path: folder.to_owned(), source };
     fs::create_dir_all(folder).map_err(failed)
 }
 
 /// Fails if the file exists, because an overwritten key cannot be recovered.
 pub(crate) fn write_new(path: &Path, text: &str, mode: u32) -> Result<(), AuthorityError> {
     let opened = OpenOptions::new().write(true).create_new(true).mode(mode).open(path);
-    match opened.and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all())) {
+    match opened.and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()))
+    {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
             Err(AuthorityError::Exists(path.to_owned()))
         }
-        written => {
-            written.map_err(|source| AuthorityError::File { action: "write", path: path.to_owned(), source })
-        }
+        written => written.map_err(|source| AuthorityError::File {
+            action: "write",
+            path: path.to_owned(),
+            source,
+        }),
     }
 }
 
 /// Replaces the file atomically, because an agent may be reading it.
 fn replace(path: &Path, text: &str) -> Result<(), AuthorityError> {
     let written = atomicfile::replace(path, text.as_bytes(), atomicfile::PUBLIC);
-    written.map_err(|source| AuthorityError::File { action: "write", path: path.to_owned(), source })
+    written.map_err(|source| AuthorityError::File {
+        action: "write",
+        path: path.to_owned(),
+        source,
+    })
 }

@@ -1,4 +1,5 @@
-//! The local record of key owners. It is persisted, so that a restart needs neither STS nor a leader.
+//! The local record of key owners. It is persisted, so that a restart needs neither STS nor a
+//! leader.
 //!
 //! Entries come from the fleet's keyring, or from local verification when no leader was available.
 
@@ -54,7 +55,8 @@ pub struct Entry {
 pub struct Book {
     file: PathBuf,
     state: Mutex<BookState>,
-    /// Serializes file writes. It is a separate lock, so that connections do not wait for the disk.
+    /// Serializes file writes. It is a separate lock, so that connections do not wait for the
+    /// disk.
     writing: Mutex<()>,
 }
 
@@ -68,7 +70,8 @@ struct BookState {
     tls_only: bool,
     #[serde(default)]
     bans: BTreeSet<Ban>,
-    /// Bans carried over from the previous cluster, because the current one may be empty and awaiting recovery.
+    /// Bans carried over from the previous cluster, because the current one may be empty and
+    /// awaiting recovery.
     #[serde(default)]
     #[serde(rename = "former_bans")]
     previous_bans: BTreeSet<Ban>,
@@ -78,9 +81,11 @@ impl Book {
     /// Loads the book. Starts empty if the file is unreadable or belongs to another fleet.
     #[must_use]
     pub fn open(file: &Path, fleet: &str) -> Self {
-        let stored = fs::read(file).ok().and_then(|text| serde_json::from_slice::<BookState>(&text).ok());
+        let stored =
+            fs::read(file).ok().and_then(|text| serde_json::from_slice::<BookState>(&text).ok());
         let state = stored.filter(|state| state.fleet == fleet);
-        let state = state.unwrap_or_else(|| BookState { fleet: fleet.into(), ..BookState::default() });
+        let state =
+            state.unwrap_or_else(|| BookState { fleet: fleet.into(), ..BookState::default() });
         Self { file: file.to_owned(), state: Mutex::new(state), writing: Mutex::default() }
     }
 
@@ -113,7 +118,8 @@ impl Book {
         self.lock().bans.clone()
     }
 
-    /// The bans of the current and the previous cluster, which a recovery from a backup must preserve.
+    /// The bans of the current and the previous cluster, which a recovery from a backup must
+    /// preserve.
     #[must_use]
     pub fn remembered_bans(&self) -> BTreeSet<Ban> {
         let state = self.lock();
@@ -138,8 +144,9 @@ impl Book {
             state.tokens.mark_used(token.clone());
         }
         state.entries.retain(|_, entry| entry.verified.is_valid(at));
-        let is_unconfirmed_sibling =
-            |entry: &Entry| entry.confirmed.is_none() && entry.verified.owner.origin() == owner.origin();
+        let is_unconfirmed_sibling = |entry: &Entry| {
+            entry.confirmed.is_none() && entry.verified.owner.origin() == owner.origin()
+        };
         let siblings = state.entries.iter().filter(|(_, entry)| is_unconfirmed_sibling(entry));
         let limit = if owner.host().is_some() { 1 } else { MAX_UNCONFIRMED };
         if limit <= siblings.clone().count()
@@ -147,7 +154,9 @@ impl Book {
         {
             state.entries.remove(&oldest);
         }
-        state.entries.insert(key, Entry { verified: Verified { owner, at }, token, confirmed: None });
+        state
+            .entries
+            .insert(key, Entry { verified: Verified { owner, at }, token, confirmed: None });
         drop(state);
         self.save();
         Ok(())
@@ -161,8 +170,8 @@ impl Book {
         }
     }
 
-    /// Applies an excerpt of the keyring. `was_requested` tells which keys the excerpt was meant to cover. Such a key
-    /// counts as revoked if the excerpt lacks it.
+    /// Applies an excerpt of the keyring. `was_requested` tells which keys the excerpt was meant to
+    /// cover. Such a key counts as revoked if the excerpt lacks it.
     pub fn merge(&self, excerpt: &KeyringExcerpt, was_requested: impl Fn(&KeyId) -> bool) {
         let has_changed = self.lock().merge(excerpt, was_requested, now());
         if has_changed {
@@ -173,8 +182,11 @@ impl Book {
     fn save(&self) {
         let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
         let text = serde_json::to_vec(&*self.lock()).map_err(io::Error::from);
-        // The keyring is fetched again after a restart, so a failed write need not reject the caller.
-        if let Err(error) = text.and_then(|text| atomicfile::replace(&self.file, &text, atomicfile::PUBLIC)) {
+        // The keyring is fetched again after a restart, so a failed write need not reject the
+        // caller.
+        if let Err(error) =
+            text.and_then(|text| atomicfile::replace(&self.file, &text, atomicfile::PUBLIC))
+        {
             tracing::warn!(%error, file = %self.file.display(), "failed to save known keys and bans");
         }
     }
@@ -206,10 +218,14 @@ impl BookState {
         let is_revoked = |entry: &Entry| match entry.confirmed {
             Some(at) => at <= excerpt.revision,
             None if entry.verified.owner.host().is_none() => !entry.verified.is_valid(now),
-            None => !excerpt.keys.is_empty() && now.0.abs_diff(entry.verified.at.0) > CONFIRMATION_GRACE_MS,
+            None => {
+                !excerpt.keys.is_empty()
+                    && now.0.abs_diff(entry.verified.at.0) > CONFIRMATION_GRACE_MS
+            }
         };
-        self.entries
-            .retain(|key, entry| excerpt.keys.contains_key(key) || !was_requested(key) || !is_revoked(entry));
+        self.entries.retain(|key, entry| {
+            excerpt.keys.contains_key(key) || !was_requested(key) || !is_revoked(entry)
+        });
         let mut has_changed = false;
         if self.revision <= excerpt.revision {
             (self.revision, self.tls_only) = (excerpt.revision, excerpt.tls_only);
@@ -219,11 +235,14 @@ impl BookState {
         has_changed |= before != (self.entries.len(), self.tls_only);
         for (key, verified) in excerpt.keys.iter().filter(|(_, verified)| verified.is_valid(now)) {
             let is_outdated = |entry: &Entry| {
-                entry.confirmed.is_none_or(|at| at < excerpt.revision && entry.verified != *verified)
+                entry
+                    .confirmed
+                    .is_none_or(|at| at < excerpt.revision && entry.verified != *verified)
             };
             if self.entries.get(key).is_none_or(is_outdated) {
                 let confirmed = Some(excerpt.revision);
-                self.entries.insert(*key, Entry { verified: verified.clone(), token: None, confirmed });
+                self.entries
+                    .insert(*key, Entry { verified: verified.clone(), token: None, confirmed });
                 has_changed = true;
             }
         }
@@ -260,7 +279,8 @@ mod tests {
     }
 
     fn excerpt(cluster: &str, revision: u64, keys: &[KeyId]) -> KeyringExcerpt {
-        let keys = keys.iter().map(|key| (*key, Verified { owner: host(), at: WallTime(1) })).collect();
+        let keys =
+            keys.iter().map(|key| (*key, Verified { owner: host(), at: WallTime(1) })).collect();
         KeyringExcerpt {
             cluster: cluster.parse().unwrap(),
             revision: Revision(revision),
@@ -295,13 +315,18 @@ mod tests {
         let file = dir.path().join("keys.json");
         let ban = Ban::Key(ONE);
         Book::open(&file, "prod")
-            .merge(&KeyringExcerpt { bans: [ban.clone()].into(), ..excerpt("c1", 9, &[]) }, |_| true);
+            .merge(&KeyringExcerpt { bans: [ban.clone()].into(), ..excerpt("c1", 9, &[]) }, |_| {
+                true
+            });
         let book = Book::open(&file, "prod");
         book.merge(&excerpt("c1", 8, &[]), |_| true);
         assert!(book.has_ban(&ban));
         book.merge(&excerpt("c1", 10, &[]), |_| true);
         assert!(!book.has_ban(&ban));
-        book.merge(&KeyringExcerpt { bans: [ban.clone()].into(), ..excerpt("c1", 11, &[]) }, |_| true);
+        book.merge(
+            &KeyringExcerpt { bans: [ban.clone()].into(), ..excerpt("c1", 11, &[]) },
+            |_| true,
+        );
         book.merge(&excerpt("c2", 1, &[]), |_| true);
         assert_eq!(
             Book::open(&file, "prod").remembered_bans(),

@@ -92,7 +92,8 @@ impl Connector {
         Self { or_plaintext, ..self }
     }
 
-    /// Sets the timeout for the TCP connect and, separately, for the handshake. It does not cover proof verification.
+    /// Sets the timeout for the TCP connect and, separately, for the handshake. It does not cover
+    /// proof verification.
     #[must_use]
     pub fn connect_timeout(self, connect_timeout: Duration) -> Self {
         Self { connect_timeout, ..self }
@@ -100,7 +101,9 @@ impl Connector {
 
     async fn connect(self, uri: Uri) -> Result<TokioIo<Wire>, ConnectError> {
         let wire = match self.authenticate(&uri).await {
-            Err(ConnectError::Plaintext) if self.or_plaintext && !self.credentials.is_tls_only() => {
+            Err(ConnectError::Plaintext)
+                if self.or_plaintext && !self.credentials.is_tls_only() =>
+            {
                 Wire::Plain(self.with_timeout(self.dial(&uri)).await?)
             }
             result => self.unless_banned(result?)?,
@@ -123,8 +126,8 @@ impl Connector {
                 .host()
                 .cloned()
         };
-        let host =
-            proven().or_else(|| trust::name(&[], chain(&stream), None, "", UnixTime::now()).ok()?.host());
+        let host = proven()
+            .or_else(|| trust::name(&[], chain(&stream), None, "", UnixTime::now()).ok()?.host());
         let peer = Peer { credentials: self.credentials.clone(), key, host };
         peer.check().map_err(ConnectError::TrustError)?;
         Ok(Wire::Dialed(Box::new(stream), Box::new(peer)))
@@ -149,15 +152,21 @@ impl Connector {
         loaded: &LoadedCredentials,
     ) -> Result<Stream, ConnectError> {
         let unproven = || ConnectError::TrustError(TrustError::Unproven);
-        let (own, notary) =
-            loaded.self_signed.as_ref().zip(self.credentials.sources.notary.clone()).ok_or_else(unproven)?;
-        let side = if loaded.name.kind == Kind::Host { Side::HostClient } else { Side::PersonClient };
+        let (own, notary) = loaded
+            .self_signed
+            .as_ref()
+            .zip(self.credentials.sources.notary.clone())
+            .ok_or_else(unproven)?;
+        let side =
+            if loaded.name.kind == Kind::Host { Side::HostClient } else { Side::PersonClient };
         let ca = loaded.peer_ca.as_ref().filter(|_| side == Side::PersonClient);
-        let mut stream = self.tls_connect(uri, own, if ca.is_some() { BY_CA } else { BY_KEY }).await?;
+        let mut stream =
+            self.tls_connect(uri, own, if ca.is_some() { BY_CA } else { BY_KEY }).await?;
         let peer_key = match ca {
-            Some(ca) => {
-                self.check_certificate(ca, chain(&stream)).map(|()| None).map_err(ConnectError::TrustError)?
-            }
+            Some(ca) => self
+                .check_certificate(ca, chain(&stream))
+                .map(|()| None)
+                .map_err(ConnectError::TrustError)?,
             None => Some(chain(&stream).first().and_then(key_of).ok_or_else(unproven)?)
                 .filter(|key| !self.credentials.pinned.contains(key)),
         };
@@ -165,7 +174,8 @@ impl Connector {
         let own_key = Some(own.id);
         let task_notary = notary.clone();
         let renewal = loaded.renewal.clone();
-        // Spawn the introduction so that it finishes even if the caller times out. The next connection reuses its result.
+        // Spawn the introduction so that it finishes even if the caller times out. The next
+        // connection reuses its result.
         let introduced = tokio::spawn(async move {
             Introduction { notary: &*task_notary, side, own_key, renewal, peer_key, peer_ip }
                 .introduce(&mut stream)
@@ -181,7 +191,8 @@ impl Connector {
             let host = owner.host().ok_or_else(|| {
                 ConnectError::Unproven(format!("its key is that of {owner}, not of a host"))
             })?;
-            let name = Name { fleet: loaded.name.fleet.clone(), kind: Kind::Host, id: host.to_string() };
+            let name =
+                Name { fleet: loaded.name.fleet.clone(), kind: Kind::Host, id: host.to_string() };
             self.check_expected_host(name).map_err(ConnectError::TrustError)?;
         }
         Ok(stream)
@@ -197,10 +208,14 @@ impl Connector {
         let now = UnixTime::now();
         match trust::name(&[], chain, None, "", now) {
             _ if self.credentials.pinned.contains(&key) => Ok(()),
-            Err(TrustError::NoUniqueName(names)) if names.is_empty() => Err(TrustError::OnlyKey(key)),
+            Err(TrustError::NoUniqueName(names)) if names.is_empty() => {
+                Err(TrustError::OnlyKey(key))
+            }
             _ => {
                 let name = trust_store.verify_server(chain, now)?;
-                if let Some((expiry, host)) = chain.iter().filter_map(Expiry::of).min().zip(name.host()) {
+                if let Some((expiry, host)) =
+                    chain.iter().filter_map(Expiry::of).min().zip(name.host())
+                {
                     self.credentials.record_agent_expiry(expiry, host);
                 }
                 self.check_expected_host(name)
@@ -241,9 +256,16 @@ impl Connector {
         socket.connect(address).await
     }
 
-    async fn tls_connect(&self, uri: &Uri, key: &Key, protocol: &[u8]) -> Result<Stream, ConnectError> {
+    async fn tls_connect(
+        &self,
+        uri: &Uri,
+        key: &Key,
+        protocol: &[u8],
+    ) -> Result<Stream, ConnectError> {
         let stream = self.with_timeout(self.dial(uri)).await?;
-        self.with_timeout(tls_connect(stream, Some(key), protocol)).await.map_err(classify_handshake_error)
+        self.with_timeout(tls_connect(stream, Some(key), protocol))
+            .await
+            .map_err(classify_handshake_error)
     }
 
     async fn with_timeout<T>(&self, step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
@@ -265,7 +287,8 @@ fn chain(stream: &Stream) -> &[CertificateDer<'static>] {
     stream.get_ref().1.peer_certificates().unwrap_or_default()
 }
 
-/// Reads the key that the agent at `address` presents for introductions, without verifying its owner.
+/// Reads the key that the agent at `address` presents for introductions, without verifying its
+/// owner.
 ///
 /// # Errors
 /// The connection or the handshake failed.
@@ -288,7 +311,11 @@ fn classify_handshake_error(error: io::Error) -> ConnectError {
     match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
         Some(Error::InvalidMessage(_)) => ConnectError::Plaintext,
         // A plaintext HTTP/2 server closes the connection when it receives a ClientHello.
-        None if matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset) => {
+        None if matches!(
+            error.kind(),
+            io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset
+        ) =>
+        {
             ConnectError::Plaintext
         }
         _ => ConnectError::Network(error),

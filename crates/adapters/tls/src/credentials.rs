@@ -27,8 +27,8 @@ use crate::{
 /// The extension of the file, next to the key, that holds the last renewal.
 const RENEWAL_EXTENSION: &str = "renewal";
 
-/// The inputs for [`Credentials`]. At least one of `folder` and `self_signed` is required. A host has both while its
-/// fleet migrates between them.
+/// The inputs for [`Credentials`]. At least one of `folder` and `self_signed` is required. A host
+/// has both while its fleet migrates between them.
 #[derive(Clone, Default)]
 pub struct Sources {
     /// A folder with `ca.crt`, `tls.crt` and `tls.key`.
@@ -46,12 +46,13 @@ pub struct SelfSignedKey {
     pub file: PathBuf,
     /// The key's owner.
     pub name: Name,
-    /// An optional CA file. A host uses it to verify people's certificates, and a person to verify hosts' certificates.
+    /// An optional CA file. A host uses it to verify people's certificates, and a person to verify
+    /// hosts' certificates.
     pub ca: Option<PathBuf>,
 }
 
-/// A key rotation, signed by both the old and the new key. A host can therefore transfer only its own identity, and only
-/// to a key that it holds.
+/// A key rotation, signed by both the old and the new key. A host can therefore transfer only its
+/// own identity, and only to a key that it holds.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Renewal {
     pub(crate) keys: [KeyId; 2],
@@ -62,8 +63,9 @@ pub struct Renewal {
 impl Renewal {
     fn new(old: &Key, new: &Key) -> Option<Self> {
         let text = [old.id.0, new.id.0].concat();
-        let sign =
-            |key: &Key| Some((key.certified.cert.first()?.to_vec(), key.sign(Purpose::Renewal, &text)?));
+        let sign = |key: &Key| {
+            Some((key.certified.cert.first()?.to_vec(), key.sign(Purpose::Renewal, &text)?))
+        };
         Some(Self { keys: [old.id, new.id], signed: [sign(old)?, sign(new)?] })
     }
 
@@ -138,7 +140,8 @@ impl Credentials {
         Self { pinned: agents.into(), ..self }
     }
 
-    /// Reloads the files and returns whether they changed. On error, the previous credentials stay in use.
+    /// Reloads the files and returns whether they changed. On error, the previous credentials stay
+    /// in use.
     ///
     /// # Errors
     /// See [`FilesError`].
@@ -157,7 +160,8 @@ impl Credentials {
         self.snapshot().name.clone()
     }
 
-    /// The fleet names for signed calls and tokens, from the certificate and from the self-signed key.
+    /// The fleet names for signed calls and tokens, from the certificate and from the self-signed
+    /// key.
     #[must_use]
     pub fn fleets(&self) -> Vec<String> {
         let mut fleets = vec![without_scheme(&self.snapshot().name.fleet).to_owned()];
@@ -177,8 +181,8 @@ impl Credentials {
         self.snapshot().expiries.near()
     }
 
-    /// The earliest certificate expiry among the agents called with these credentials, and that agent's host. `None`
-    /// if no expiry is within the warning period.
+    /// The earliest certificate expiry among the agents called with these credentials, and that
+    /// agent's host. `None` if no expiry is within the warning period.
     #[must_use]
     pub fn expiring_agent(&self) -> Option<(Expiry, HostId)> {
         self.expiring_agent.read().unwrap_or_else(PoisonError::into_inner).clone()
@@ -201,14 +205,26 @@ impl Credentials {
     #[must_use]
     pub fn keys(&self) -> Vec<KeyId> {
         let loaded = self.snapshot();
-        loaded.certified.iter().map(|(key, _)| key).chain(&loaded.self_signed).map(|key| key.id).collect()
+        loaded
+            .certified
+            .iter()
+            .map(|(key, _)| key)
+            .chain(&loaded.self_signed)
+            .map(|key| key.id)
+            .collect()
     }
 
     /// Refuses a banned key or host.
-    pub(crate) fn check_bans(&self, key: Option<KeyId>, host: Option<HostId>) -> Result<(), TrustError> {
+    pub(crate) fn check_bans(
+        &self,
+        key: Option<KeyId>,
+        host: Option<HostId>,
+    ) -> Result<(), TrustError> {
         let Some(notary) = &self.sources.notary else { return Ok(()) };
         let mut subjects = key.map(Ban::Key).into_iter().chain(host.map(Ban::Host));
-        subjects.find(|ban| notary.book().has_ban(ban)).map_or(Ok(()), |ban| Err(TrustError::Banned(ban)))
+        subjects
+            .find(|ban| notary.book().has_ban(ban))
+            .map_or(Ok(()), |ban| Err(TrustError::Banned(ban)))
     }
 
     /// Signs a call with the CA-signed key, or else with the self-signed key.
@@ -233,8 +249,9 @@ impl Credentials {
     /// # Errors
     /// See [`TrustError`].
     pub fn verify_client(&self, chain: &[Vec<u8>]) -> Result<Name, TrustError> {
-        self.snapshot()
-            .verify_client(&chain.iter().map(|der| CertificateDer::from(&der[..])).collect::<Vec<_>>())
+        self.snapshot().verify_client(
+            &chain.iter().map(|der| CertificateDer::from(&der[..])).collect::<Vec<_>>(),
+        )
     }
 
     /// The id of the self-signed key.
@@ -252,10 +269,14 @@ impl Credentials {
     /// A renewal from the current key to itself, which retires the previous key.
     #[must_use]
     pub fn confirmation(&self) -> Option<Renewal> {
-        self.snapshot().self_signed.as_ref().and_then(|self_signed| Renewal::new(self_signed, self_signed))
+        self.snapshot()
+            .self_signed
+            .as_ref()
+            .and_then(|self_signed| Renewal::new(self_signed, self_signed))
     }
 
-    /// Generates the next key, and switches to it if `announce` returns true. Otherwise the key stays on disk for a retry.
+    /// Generates the next key, and switches to it if `announce` returns true. Otherwise the key
+    /// stays on disk for a retry.
     ///
     /// # Errors
     /// See [`FilesError`].
@@ -266,8 +287,11 @@ impl Credentials {
         let Some(SelfSignedKey { file, .. }) = &self.sources.self_signed else { return Ok(false) };
         let next_file = file.with_extension("next");
         let next = Key::load_or_generate(&next_file)?;
-        let Some(renewal) =
-            self.snapshot().self_signed.as_ref().and_then(|self_signed| Renewal::new(self_signed, &next))
+        let Some(renewal) = self
+            .snapshot()
+            .self_signed
+            .as_ref()
+            .and_then(|self_signed| Renewal::new(self_signed, &next))
         else {
             return Ok(false);
         };
@@ -335,7 +359,10 @@ impl Sources {
             self.notary.is_some(),
         );
         let renewal = self.self_signed.as_ref().and_then(|self_signed| {
-            serde_json::from_slice(&fs::read(self_signed.file.with_extension(RENEWAL_EXTENSION)).ok()?).ok()
+            serde_json::from_slice(
+                &fs::read(self_signed.file.with_extension(RENEWAL_EXTENSION)).ok()?,
+            )
+            .ok()
         });
         let cas = self
             .folder
@@ -371,7 +398,8 @@ impl LoadedCredentials {
     /// Verifies a client's chain against the trusted CAs, and returns its name.
     pub(crate) fn verify_client(&self, chain: &[CertificateDer<'_>]) -> Result<Name, TrustError> {
         let now = UnixTime::now();
-        let result = self.certified.as_ref().map(|(_, trust_store)| trust_store.verify_client(chain, now));
+        let result =
+            self.certified.as_ref().map(|(_, trust_store)| trust_store.verify_client(chain, now));
         match (result, &self.peer_ca) {
             (None | Some(Err(TrustError::UnknownCa)), Some(people_ca)) => {
                 people_ca.verify_client(chain, now)?.of_kind(Kind::Person)

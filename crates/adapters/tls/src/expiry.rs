@@ -10,7 +10,8 @@ use webpki::{ALL_VERIFICATION_ALGS, EndEntityCert, Error, KeyUsage};
 
 /// How long before an expiry the warnings begin.
 pub const WARNING_PERIOD: Duration = Duration::from_secs(30 * 24 * 60 * 60);
-/// The warning period for a CA. It is longer, because replacing a CA requires reissuing every certificate.
+/// The warning period for a CA. It is longer, because replacing a CA requires reissuing every
+/// certificate.
 pub const CA_WARNING_PERIOD: Duration = Duration::from_secs(180 * 24 * 60 * 60);
 
 /// The end of a certificate's validity.
@@ -64,7 +65,8 @@ impl Expiry {
         }
     }
 
-    /// The earliest expiry among `cas`. Expired CAs are assumed to be replaced, and are ignored if a valid one remains.
+    /// The earliest expiry among `cas`. Expired CAs are assumed to be replaced, and are ignored if
+    /// a valid one remains.
     pub(crate) fn of_cas(cas: &[CertificateDer<'_>]) -> Option<Self> {
         let all = || cas.iter().filter_map(Self::of);
         all().filter(|expiry| !expiry.has_passed()).min().or_else(|| all().max())
@@ -79,7 +81,11 @@ impl Expiry {
     /// The expiry date in UTC.
     #[must_use]
     pub fn date(self) -> String {
-        humantime::format_rfc3339_seconds(self.0).to_string().chars().take_while(|c| *c != 'T').collect()
+        humantime::format_rfc3339_seconds(self.0)
+            .to_string()
+            .chars()
+            .take_while(|c| *c != 'T')
+            .collect()
     }
 
     /// Whether the expiry has passed or is within the warning period.

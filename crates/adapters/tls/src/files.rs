@@ -67,12 +67,15 @@ pub(crate) fn ca(path: &Path, fleet: &str) -> Result<TrustStore, FilesError> {
 /// Like [`ca`], but expired CAs give an empty trust store instead of an error.
 pub(crate) fn optional_ca(path: &Path, fleet: &str) -> Result<TrustStore, FilesError> {
     match ca(path, fleet) {
-        Err(error) if error.is_expired_ca() => Ok(TrustStore { anchors: Vec::new(), fleet: fleet.into() }),
+        Err(error) if error.is_expired_ca() => {
+            Ok(TrustStore { anchors: Vec::new(), fleet: fleet.into() })
+        }
         read => read,
     }
 }
 
-/// Returns a warning if all CAs in the file have expired, will expire within `after`, or belong to another fleet.
+/// Returns a warning if all CAs in the file have expired, will expire within `after`, or belong to
+/// another fleet.
 ///
 /// # Errors
 /// The file is unreadable or contains no CA.
@@ -81,7 +84,8 @@ pub fn ca_warning(path: &Path, fleet: &str, after: Duration) -> Result<Option<St
         return Ok(Some("has expired".into()));
     }
     let all = certificates(path)?;
-    let deadline = UnixTime::since_unix_epoch(Duration::from_secs(UnixTime::now().as_secs()) + after);
+    let deadline =
+        UnixTime::since_unix_epoch(Duration::from_secs(UnixTime::now().as_secs()) + after);
     if trust::anchors(&all, deadline).is_err() {
         return Ok(Some(format!("expires within {} days", after.as_secs() / (24 * 60 * 60))));
     }
@@ -92,7 +96,8 @@ pub fn ca_warning(path: &Path, fleet: &str, after: Duration) -> Result<Option<St
         (!ca_fleet.eq_ignore_ascii_case(fleet)).then(|| ca_fleet.to_owned())
     };
     let others: Option<Vec<_>> = all.iter().map(other_fleet).collect();
-    Ok(others.map(|others| format!("belongs to the fleet {}, not to {fleet}", others.join(" and "))))
+    Ok(others
+        .map(|others| format!("belongs to the fleet {}, not to {fleet}", others.join(" and "))))
 }
 
 /// Checks that the file contains a usable CA.
@@ -103,8 +108,8 @@ pub fn check_ca(path: &Path) -> Result<(), FilesError> {
     ca(path, "").map(drop)
 }
 
-/// Loads a credentials directory. A certificate outside its validity period is not an error here: the clock may be wrong,
-/// peers check it anyway, and a renewed one is picked up on reload.
+/// Loads a credentials directory. A certificate outside its validity period is not an error here:
+/// the clock may be wrong, peers check it anyway, and a renewed one is picked up on reload.
 pub(crate) fn load_folder(folder: &Path) -> Result<(Name, Key, TrustStore), FilesError> {
     let [cas, certificate, key] = in_folder(folder);
     let anchors = ca(&cas, "")?.anchors;
@@ -127,8 +132,9 @@ pub(crate) fn load_folder(folder: &Path) -> Result<(Name, Key, TrustStore), File
             "is encrypted with a passphrase: decrypt it with `openssl pkey -in FILE`",
         ));
     }
-    let private = PrivateKeyDer::from_pem_slice(&text)
-        .map_err(|error| FilesError::malformed(&key, format!("contains no PEM private key: {error}")))?;
+    let private = PrivateKeyDer::from_pem_slice(&text).map_err(|error| {
+        FilesError::malformed(&key, format!("contains no PEM private key: {error}"))
+    })?;
     let key = Key::new(chain, private)
         .map_err(|error| FilesError::malformed(&key, format!("does not match tls.crt: {error}")))?;
     Ok((name, key, trust_store))

@@ -1,7 +1,7 @@
 //! The TLS handshake, which only proves that each side holds the key of its certificate.
 //!
-//! Trust is checked afterwards, before any request is sent or served. A TLS alert cannot carry an explanation, and a key's
-//! owner may have to be proven first.
+//! Trust is checked afterwards, before any request is sent or served. A TLS alert cannot carry an
+//! explanation, and a key's owner may have to be proven first.
 
 use std::sync::Arc;
 
@@ -26,7 +26,8 @@ use crate::key::Key;
 
 /// ALPN id for plain HTTP/2. The agent presents its CA-signed certificate, if it has one.
 pub(crate) const HTTP2: &[u8] = b"h2";
-/// ALPN id for an introduction followed by HTTP/2. The agent presents its self-signed key, if it has one.
+/// ALPN id for an introduction followed by HTTP/2. The agent presents its self-signed key, if it
+/// has one.
 pub(crate) const BY_KEY: &[u8] = b"deployinator/1";
 /// Like [`BY_KEY`], for a client that verifies agents with a CA.
 pub(crate) const BY_CA: &[u8] = b"deployinator/1+ca";
@@ -37,9 +38,10 @@ pub(crate) fn server(
     allows_introduction: bool,
 ) -> Arc<ServerConfig> {
     let provider = aws_lc_rs::default_provider();
-    let verifier = Arc::new(SignatureOnlyVerifier { algorithms: provider.signature_verification_algorithms });
-    let [certified, self_signed] =
-        [certified.or(self_signed), self_signed.or(certified)].map(|key| Some(key?.certified.clone()));
+    let verifier =
+        Arc::new(SignatureOnlyVerifier { algorithms: provider.signature_verification_algorithms });
+    let [certified, self_signed] = [certified.or(self_signed), self_signed.or(certified)]
+        .map(|key| Some(key?.certified.clone()));
     let mut config = ServerConfig::builder_with_provider(provider.into())
         .with_protocol_versions(&[&TLS13])
         .expect("the provider knows TLS 1.3")
@@ -54,16 +56,16 @@ pub(crate) fn server(
 
 pub(crate) fn client(key: Option<&Key>, protocol: &[u8]) -> Arc<ClientConfig> {
     let provider = aws_lc_rs::default_provider();
-    let verifier = Arc::new(SignatureOnlyVerifier { algorithms: provider.signature_verification_algorithms });
+    let verifier =
+        Arc::new(SignatureOnlyVerifier { algorithms: provider.signature_verification_algorithms });
     let config = ClientConfig::builder_with_provider(provider.into())
         .with_protocol_versions(&[&TLS13])
         .expect("the provider knows TLS 1.3")
         .dangerous()
         .with_custom_certificate_verifier(verifier);
     let mut config = match key {
-        Some(key) => {
-            config.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key.certified.clone())))
-        }
+        Some(key) => config
+            .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key.certified.clone()))),
         None => config.with_no_client_auth(),
     };
     config.alpn_protocols = vec![protocol.to_vec()];
@@ -80,7 +82,8 @@ struct CertificateResolver {
 
 impl ResolvesServerCert for CertificateResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let by_key = hello.alpn().is_some_and(|mut offered| offered.any(|protocol| protocol == BY_KEY));
+        let by_key =
+            hello.alpn().is_some_and(|mut offered| offered.any(|protocol| protocol == BY_KEY));
         if by_key { self.self_signed.clone() } else { self.certified.clone() }
     }
 }

@@ -1,10 +1,11 @@
 //! Mutual authentication of self-signed keys, between the TLS handshake and the first request.
 //!
-//! Each side states whether it knows the peer's key. An unknown side sends a proof of identity, which the peer's
-//! [`Notary`] verifies. The proof is bound to the connection's key and to the peer's nonce. The client proves first, so
-//! that unauthenticated clients learn nothing.
+//! Each side states whether it knows the peer's key. An unknown side sends a proof of identity,
+//! which the peer's [`Notary`] verifies. The proof is bound to the connection's key and to the
+//! peer's nonce. The client proves first, so that unauthenticated clients learn nothing.
 //!
-//! A token is not bound to a nonce, so its recipient could replay it. With tokens, the agent therefore proves first.
+//! A token is not bound to a nonce, so its recipient could replay it. With tokens, the agent
+//! therefore proves first.
 
 use std::{future::Future, io, net::IpAddr, pin::Pin, time::Duration};
 
@@ -57,14 +58,18 @@ pub trait Notary: Send + Sync {
     fn has_tokens(&self) -> bool;
     /// Creates a proof of the local identity.
     fn prove(&self, binding: Binding) -> NotaryFuture<'_, Result<Proof, String>>;
-    /// Whether `key` is already trusted for connections from `peer_ip`, so that the peer need not send a proof. If so,
-    /// the key is in the book when this returns.
+    /// Whether `key` is already trusted for connections from `peer_ip`, so that the peer need not
+    /// send a proof. If so, the key is in the book when this returns.
     fn knows(&self, key: KeyId, peer_ip: IpAddr) -> NotaryFuture<'_, bool> {
         Box::pin(async move { self.book().get(key, peer_ip).is_some() })
     }
     /// Verifies a proof received from `peer_ip`, and adds its key to the book.
-    fn verify(&self, proof: Proof, binding: Binding, peer_ip: IpAddr)
-    -> NotaryFuture<'_, Result<(), String>>;
+    fn verify(
+        &self,
+        proof: Proof,
+        binding: Binding,
+        peer_ip: IpAddr,
+    ) -> NotaryFuture<'_, Result<(), String>>;
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -124,7 +129,9 @@ impl Introduction<'_> {
     ) -> Result<(), IntroductionError> {
         let nonce = rand::random();
         let challenge = match self.peer_key {
-            Some(key) if !self.notary.knows(key, self.peer_ip).await => Some(Binding { nonce, key }),
+            Some(key) if !self.notary.knows(key, self.peer_ip).await => {
+                Some(Binding { nonce, key })
+            }
             _ => None,
         };
         let tokens = self.side != Side::HostClient && self.notary.has_tokens();
@@ -163,8 +170,9 @@ impl Introduction<'_> {
         verdict.map_err(IntroductionError::Rejected)
     }
 
-    /// Accepts a host's new key based on its renewal, without calling STS. The old key must be known. If this side is
-    /// an agent, the fleet's keyring must also have confirmed the old key.
+    /// Accepts a host's new key based on its renewal, without calling STS. The old key must be
+    /// known. If this side is an agent, the fleet's keyring must also have confirmed the old
+    /// key.
     fn accept_renewal(&self, renewal: &Renewal, key: KeyId) -> Option<()> {
         let [old, _] = renewal
             .keys()
@@ -183,13 +191,19 @@ impl Introduction<'_> {
         let Some(binding) = challenge else { return Ok(()) };
         let (proof, renewal): (Result<Proof, String>, Option<Renewal>) = read(stream).await?;
         let verdict = match proof {
-            _ if renewal.and_then(|renewal| self.accept_renewal(&renewal, binding.key)).is_some() => Ok(()),
+            _ if renewal
+                .and_then(|renewal| self.accept_renewal(&renewal, binding.key))
+                .is_some() =>
+            {
+                Ok(())
+            }
             Ok(proof) => self.notary.verify(proof, binding, self.peer_ip).await,
             Err(why) => Err(format!("it cannot prove who it is: {why}")),
         };
-        // A locally known key may be verified again so that the fleet can confirm it. It stays valid if that fails.
-        let verdict =
-            verdict.or_else(|why| self.notary.book().get(binding.key, self.peer_ip).map(drop).ok_or(why));
+        // A locally known key may be verified again so that the fleet can confirm it. It stays
+        // valid if that fails.
+        let verdict = verdict
+            .or_else(|why| self.notary.book().get(binding.key, self.peer_ip).map(drop).ok_or(why));
         write(stream, &verdict).await?;
         verdict.map_err(IntroductionError::Unproven)
     }

@@ -67,22 +67,29 @@ impl Key {
         let id = chain.first().and_then(key_of).ok_or(rustls::Error::NoCertificatesPresented)?;
         Ok(Self {
             id,
-            certified: Arc::new(CertifiedKey::from_der(chain, key, &aws_lc_rs::default_provider())?),
+            certified: Arc::new(CertifiedKey::from_der(
+                chain,
+                key,
+                &aws_lc_rs::default_provider(),
+            )?),
         })
     }
 
-    /// Loads the key from `path`, generating it if missing. Adds a self-signed certificate, because TLS requires one.
+    /// Loads the key from `path`, generating it if missing. Adds a self-signed certificate, because
+    /// TLS requires one.
     pub(crate) fn load_or_generate(path: &Path) -> Result<Self, FilesError> {
         let unusable = |error: &dyn fmt::Display| {
             FilesError::malformed(path, format!("contains no usable key: {error}"))
         };
         if !path.exists() {
-            // A hard link publishes the key atomically, and concurrent commands end up with the same key.
+            // A hard link publishes the key atomically, and concurrent commands end up with the
+            // same key.
             let draft = path.with_extension(format!("{:x}.new", rand::random::<u64>()));
             let key = KeyPair::generate().map_err(|error| unusable(&error))?;
-            let written =
-                authority::write_new(&draft, &key.serialize_pem(), 0o600).map_err(std::io::Error::other);
-            // Sync the directory, because a host that lost its key in a power failure would be rejected.
+            let written = authority::write_new(&draft, &key.serialize_pem(), 0o600)
+                .map_err(std::io::Error::other);
+            // Sync the directory, because a host that lost its key in a power failure would be
+            // rejected.
             let linked = written
                 .and_then(|()| fs::hard_link(&draft, path))
                 .and_then(|()| atomicfile::sync_parent(path));
@@ -91,16 +98,18 @@ impl Key {
                 linked.map_err(|source| FilesError::Write { path: path.into(), source })?;
             }
         }
-        let text =
-            fs::read_to_string(path).map_err(|source| FilesError::Read { path: path.into(), source })?;
+        let text = fs::read_to_string(path)
+            .map_err(|source| FilesError::Read { path: path.into(), source })?;
         let key = KeyPair::from_pem(&text).map_err(|error| unusable(&error))?;
-        let certificate = CertificateParams::default().self_signed(&key).map_err(|error| unusable(&error))?;
+        let certificate =
+            CertificateParams::default().self_signed(&key).map_err(|error| unusable(&error))?;
         Self::new(vec![certificate.der().clone()], PrivateKeyDer::Pkcs8(key.serialize_der().into()))
             .map_err(|error| unusable(&error))
     }
 
     pub(crate) fn sign(&self, purpose: Purpose, text: &[u8]) -> Option<Vec<u8>> {
-        let schemes = aws_lc_rs::default_provider().signature_verification_algorithms.supported_schemes();
+        let schemes =
+            aws_lc_rs::default_provider().signature_verification_algorithms.supported_schemes();
         self.certified.key.choose_scheme(&schemes)?.sign(&purpose.prefixed(text)).ok()
     }
 }

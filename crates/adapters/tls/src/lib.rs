@@ -7,8 +7,9 @@
 //!
 //! Servers use [`accept`], and clients use a [`Connector`].
 //!
-//! Guarantees: no request is sent to a server with an untrusted certificate. A client with an untrusted certificate can
-//! still receive an error response, with the reason from [`ClientCertificate::identity`].
+//! Guarantees: no request is sent to a server with an untrusted certificate. A client with an
+//! untrusted certificate can still receive an error response, with the reason from
+//! [`ClientCertificate::identity`].
 //!
 //! Out of scope: authorization, which the agent handles.
 

@@ -24,10 +24,11 @@ impl Kind {
     }
 }
 
-/// A name in a certificate: `spiffe://FLEET/host/h1` or `spiffe://FLEET/person/ann`, or the DNS form `h1.host.FLEET` or
-/// `ann.person.FLEET`.
+/// A name in a certificate: `spiffe://FLEET/host/h1` or `spiffe://FLEET/person/ann`, or the DNS
+/// form `h1.host.FLEET` or `ann.person.FLEET`.
 ///
-/// Each side compares the peer's `FLEET` with its own, so no list of the fleet's certificates is needed.
+/// Each side compares the peer's `FLEET` with its own, so no list of the fleet's certificates is
+/// needed.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Name {
     /// The `FLEET` part. Includes `spiffe://` in the URI form.
@@ -44,7 +45,8 @@ impl Name {
         if self.kind == Kind::Host { self.id.parse().ok() } else { None }
     }
 
-    /// Parses a SPIFFE URI. The fleet is everything before the kind, so it may be a path in a shared trust domain.
+    /// Parses a SPIFFE URI. The fleet is everything before the kind, so it may be a path in a
+    /// shared trust domain.
     pub(crate) fn from_uri(text: &str) -> Option<Self> {
         let (before, id) = text.strip_prefix("spiffe://")?.rsplit_once('/')?;
         Kind::ALL.into_iter().find_map(|kind| {
@@ -94,7 +96,9 @@ impl FromStr for Name {
     type Err = InvalidName;
 
     fn from_str(text: &str) -> Result<Self, InvalidName> {
-        Self::from_uri(text).or_else(|| Self::from_dns(text)).ok_or_else(|| InvalidName(text.to_owned()))
+        Self::from_uri(text)
+            .or_else(|| Self::from_dns(text))
+            .ok_or_else(|| InvalidName(text.to_owned()))
     }
 }
 
@@ -117,7 +121,11 @@ mod tests {
             ("ann.smith.person.prod", "prod", Kind::Person, "ann.smith"),
         ] {
             let name: Name = text.parse().unwrap();
-            assert_eq!((name.fleet.as_str(), name.kind, name.id.as_str()), (fleet, kind, id), "{text}");
+            assert_eq!(
+                (name.fleet.as_str(), name.kind, name.id.as_str()),
+                (fleet, kind, id),
+                "{text}"
+            );
             assert_eq!(name.to_string(), text);
         }
     }

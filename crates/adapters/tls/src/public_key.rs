@@ -14,12 +14,14 @@ const POINT_BYTES: usize = 65;
 /// The first byte of an uncompressed point.
 const UNCOMPRESSED: u8 = 4;
 
-/// An ECDSA P-256 public key, the only kind that the built-in CA creates. Its text form is hexadecimal.
+/// An ECDSA P-256 public key, the only kind that the built-in CA creates. Its text form is
+/// hexadecimal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PublicKey([u8; POINT_BYTES]);
 
 impl PublicKey {
-    /// The key of the first certificate in `pem`, or `None` if there is none or its key is of another kind.
+    /// The key of the first certificate in `pem`, or `None` if there is none or its key is of
+    /// another kind.
     #[must_use]
     pub fn of_certificate(pem: &str) -> Option<Self> {
         Self::of_der(&CertificateDer::from_pem_slice(pem.as_bytes()).ok()?)
@@ -70,9 +72,12 @@ impl FromStr for PublicKey {
         let digits: String = text.split_whitespace().collect();
         let byte = |at| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok();
         let bytes: Option<Vec<u8>> = (0..digits.len()).step_by(2).map(byte).collect();
-        let point =
-            bytes.filter(|bytes| bytes.first() == Some(&UNCOMPRESSED)).and_then(|it| it.try_into().ok());
-        point.map(Self).ok_or("must be the 130 hexadecimal digits that `deployinator people join` prints")
+        let point = bytes
+            .filter(|bytes| bytes.first() == Some(&UNCOMPRESSED))
+            .and_then(|it| it.try_into().ok());
+        point
+            .map(Self)
+            .ok_or("must be the 130 hexadecimal digits that `deployinator people join` prints")
     }
 }
 

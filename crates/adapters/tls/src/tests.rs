@@ -30,7 +30,9 @@ fn issue(ca: &Authority, kind: Kind, name: &str, dir: &Path) -> Credentials {
 }
 
 /// Accepts one connection and writes "hello". The task returns the caller's identity.
-async fn serve(credentials: Credentials) -> (SocketAddr, JoinHandle<Option<Result<Identity, TrustError>>>) {
+async fn serve(
+    credentials: Credentials,
+) -> (SocketAddr, JoinHandle<Option<Result<Identity, TrustError>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let served = tokio::spawn(async move {
@@ -45,7 +47,10 @@ async fn serve(credentials: Credentials) -> (SocketAddr, JoinHandle<Option<Resul
     (address, served)
 }
 
-async fn read_greeting(mut connector: Connector, address: SocketAddr) -> Result<(String, Wire), String> {
+async fn read_greeting(
+    mut connector: Connector,
+    address: SocketAddr,
+) -> Result<(String, Wire), String> {
     let uri: Uri = format!("http://{address}").parse().unwrap();
     let wire = connector.call(uri).await.map_err(|error| error.to_string())?;
     let mut wire = wire.into_inner();
@@ -67,7 +72,10 @@ async fn handshake_authenticates_both_peers() {
         let (text, wire) = read_greeting(connector, address).await.unwrap();
         assert_eq!(text, "hello");
         assert!(matches!(wire, Wire::Dialed(..)));
-        assert_eq!(served.await.unwrap().unwrap().unwrap(), Identity::Certified(name.parse().unwrap()));
+        assert_eq!(
+            served.await.unwrap().unwrap().unwrap(),
+            Identity::Certified(name.parse().unwrap())
+        );
     }
 }
 
@@ -86,7 +94,8 @@ async fn client_rejects_wrong_server_identity() {
         (h2, Some(host("h1")), "that of spiffe://prod/host/h2, not of h1"),
     ] {
         let (address, served) = serve(server).await;
-        let refused = read_greeting(Connector::new(ann.clone()).to_host(wanted), address).await.unwrap_err();
+        let refused =
+            read_greeting(Connector::new(ann.clone()).to_host(wanted), address).await.unwrap_err();
         assert!(refused.contains(expected), "{refused}");
         served.abort();
     }
@@ -105,7 +114,8 @@ async fn plaintext_fallback_must_be_enabled() {
         loop {
             let (mut stream, _) = listener.accept().await.unwrap();
             let mut first = [0];
-            let first_read = tokio::time::timeout(Duration::from_millis(300), stream.read_exact(&mut first));
+            let first_read =
+                tokio::time::timeout(Duration::from_millis(300), stream.read_exact(&mut first));
             if first_read.await.is_err() {
                 stream.write_all(b"plain").await.unwrap();
             }
@@ -113,7 +123,8 @@ async fn plaintext_fallback_must_be_enabled() {
     });
     let refused = read_greeting(Connector::new(h1.clone()), address).await.unwrap_err();
     assert!(refused.contains("does not answer in TLS"), "{refused}");
-    let (text, wire) = read_greeting(Connector::new(h1.clone()).or_plaintext(true), address).await.unwrap();
+    let (text, wire) =
+        read_greeting(Connector::new(h1.clone()).or_plaintext(true), address).await.unwrap();
     assert_eq!(text, "plain");
     assert!(matches!(wire, Wire::Plain(_)));
     plain_server.abort();
@@ -154,15 +165,22 @@ fn certificate_errors_name_the_cause() {
         (trust.verify_server(&ann, now), "not for servers"),
         (trust.verify_client(&root, now), "of no use"),
         (
-            TrustStore { fleet: "spiffe://staging".into(), ..trust.clone() }.verify_client(&h1, now),
+            TrustStore { fleet: "spiffe://staging".into(), ..trust.clone() }
+                .verify_client(&h1, now),
             "not for the fleet spiffe://staging",
         ),
-        (TrustStore { anchors: Vec::new(), ..trust.clone() }.verify_client(&h1, now), "not signed by the CA"),
+        (
+            TrustStore { anchors: Vec::new(), ..trust.clone() }.verify_client(&h1, now),
+            "not signed by the CA",
+        ),
     ] {
         let message = result.unwrap_err().to_string();
         assert!(message.contains(expected), "{message:?} does not contain {expected:?}");
     }
-    assert!(anchors(&h1, now).unwrap_err().contains("not a CA"), "a host's key cannot issue certificates");
+    assert!(
+        anchors(&h1, now).unwrap_err().contains("not a CA"),
+        "a host's key cannot issue certificates"
+    );
 }
 
 #[test]

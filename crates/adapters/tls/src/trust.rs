@@ -71,7 +71,8 @@ pub enum TrustError {
 }
 
 impl TrustError {
-    /// Whether the message reports [`Self::Expired`]. Agents send the reason for a refusal only as text.
+    /// Whether the message reports [`Self::Expired`]. Agents send the reason for a refusal only as
+    /// text.
     #[must_use]
     pub fn is_expiry(message: &str) -> bool {
         message.contains(EXPIRED)
@@ -126,7 +127,13 @@ impl TrustStore {
         self.check_fleet(&name)?;
         // A client-only certificate cannot identify a host, regardless of its name.
         if name.kind == Kind::Host {
-            verify(&self.anchors, chain, KeyUsage::server_auth(), "hosts, which are servers too", now)?;
+            verify(
+                &self.anchors,
+                chain,
+                KeyUsage::server_auth(),
+                "hosts, which are servers too",
+                now,
+            )?;
         }
         Ok(name)
     }
@@ -165,11 +172,14 @@ pub(crate) fn name(
     }
     let leaf = EndEntityCert::try_from(leaf).map_err(|error| malformed(&error))?;
     let uris = leaf.valid_uri_names().map(|text| (text, Name::from_uri(text)));
-    let names: Vec<_> = uris.chain(leaf.valid_dns_names().map(|text| (text, Name::from_dns(text)))).collect();
+    let names: Vec<_> =
+        uris.chain(leaf.valid_dns_names().map(|text| (text, Name::from_dns(text)))).collect();
     let mut identities = names.iter().filter_map(|(_, name)| name.clone());
     match (identities.next(), identities.next()) {
         (Some(name), None) => Ok(name),
-        _ => Err(TrustError::NoUniqueName(names.iter().map(|(text, _)| (*text).to_owned()).collect())),
+        _ => Err(TrustError::NoUniqueName(
+            names.iter().map(|(text, _)| (*text).to_owned()).collect(),
+        )),
     }
 }
 
@@ -182,13 +192,26 @@ fn verify(
 ) -> Result<(), TrustError> {
     let Some((leaf, intermediates)) = chain.split_first() else { return Err(TrustError::Missing) };
     let leaf = EndEntityCert::try_from(leaf).map_err(|error| malformed(&error))?;
-    match leaf.verify_for_usage(ALL_VERIFICATION_ALGS, anchors, intermediates, now, usage, None, None) {
+    match leaf.verify_for_usage(
+        ALL_VERIFICATION_ALGS,
+        anchors,
+        intermediates,
+        now,
+        usage,
+        None,
+        None,
+    ) {
         Ok(_) => Ok(()),
-        Err(Error::CertExpired { not_after, .. }) => Err(TrustError::Expired(CertificateTime(not_after))),
-        Err(Error::CertNotValidYet { not_before, .. }) => {
-            Err(TrustError::NotYetValid { begins: CertificateTime(not_before), now: CertificateTime(now) })
+        Err(Error::CertExpired { not_after, .. }) => {
+            Err(TrustError::Expired(CertificateTime(not_after)))
         }
-        Err(Error::UnknownIssuer | Error::InvalidSignatureForPublicKey) => Err(TrustError::UnknownCa),
+        Err(Error::CertNotValidYet { not_before, .. }) => Err(TrustError::NotYetValid {
+            begins: CertificateTime(not_before),
+            now: CertificateTime(now),
+        }),
+        Err(Error::UnknownIssuer | Error::InvalidSignatureForPublicKey) => {
+            Err(TrustError::UnknownCa)
+        }
         Err(Error::RequiredEkuNotFoundContext(_)) => Err(TrustError::Purpose(purpose)),
         Err(error) => Err(malformed(&error)),
     }
@@ -208,8 +231,9 @@ fn malformed(error: &Error) -> TrustError {
     })
 }
 
-/// Converts CA certificates to trust anchors. Rejects non-CA certificates, whose keys could otherwise sign any name.
-/// Skips expired CAs as long as a valid one remains, which allows CA rotation.
+/// Converts CA certificates to trust anchors. Rejects non-CA certificates, whose keys could
+/// otherwise sign any name. Skips expired CAs as long as a valid one remains, which allows CA
+/// rotation.
 pub(crate) fn anchors(
     certificates: &[CertificateDer<'static>],
     now: UnixTime,
@@ -218,14 +242,23 @@ pub(crate) fn anchors(
     let mut why = "contains no certificate";
     for certificate in certificates {
         let leaf = EndEntityCert::try_from(certificate).map_err(|error| unreadable_ca(&error))?;
-        match leaf.verify_for_usage(ALL_VERIFICATION_ALGS, &[], &[], now, KeyUsage::client_auth(), None, None)
-        {
+        match leaf.verify_for_usage(
+            ALL_VERIFICATION_ALGS,
+            &[],
+            &[],
+            now,
+            KeyUsage::client_auth(),
+            None,
+            None,
+        ) {
             Err(Error::CaUsedAsEndEntity) => {
-                let anchor = anchor_from_trusted_cert(certificate).map_err(|error| unreadable_ca(&error))?;
+                let anchor =
+                    anchor_from_trusted_cert(certificate).map_err(|error| unreadable_ca(&error))?;
                 anchors.push(anchor.to_owned());
             }
             Err(Error::CertExpired { .. }) => why = CA_EXPIRED,
-            // A host may boot before its clock is set. The leaf certificates' own dates are still checked.
+            // A host may boot before its clock is set. The leaf certificates' own dates are still
+            // checked.
             Err(Error::CertNotValidYet { not_before, .. }) => {
                 anchors.extend(self::anchors(std::slice::from_ref(certificate), not_before)?);
             }

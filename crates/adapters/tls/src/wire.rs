@@ -47,7 +47,9 @@ macro_rules! delegate {
             Wire::Tls($stream) => $call,
             Wire::Dialed($stream, peer) => match peer.check() {
                 Ok(()) => $call,
-                Err(banned) => Poll::Ready(Err(io::Error::new(io::ErrorKind::PermissionDenied, banned))),
+                Err(banned) => {
+                    Poll::Ready(Err(io::Error::new(io::ErrorKind::PermissionDenied, banned)))
+                }
             },
         }
     };
@@ -64,7 +66,11 @@ impl AsyncRead for Wire {
 }
 
 impl AsyncWrite for Wire {
-    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &[u8],
+    ) -> Poll<io::Result<usize>> {
         delegate!(self, stream => Pin::new(stream).poll_write(context, buffer))
     }
 

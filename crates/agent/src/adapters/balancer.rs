@@ -12,8 +12,9 @@ use super::Adapters;
 /// Reads target health through the leader, which queries the balancer's API once for all hosts.
 #[ports::async_trait]
 pub(crate) trait LeaderHealth: Send + Sync {
-    /// This host's health in a target group, at most `age` old, and the result's actual age. `target` has the port that
-    /// is registered in the group. Returns `None` if no leader can answer.
+    /// This host's health in a target group, at most `age` old, and the result's actual age.
+    /// `target` has the port that is registered in the group. Returns `None` if no leader can
+    /// answer.
     ///
     /// Fails if AWS is throttling. This host must then not call AWS itself.
     #[cfg_attr(
@@ -29,7 +30,8 @@ pub(crate) trait LeaderHealth: Send + Sync {
 }
 
 impl Adapters {
-    /// The balancer of a service whose first instance listens on `port`. The adapter may keep files in `dir`.
+    /// The balancer of a service whose first instance listens on `port`. The adapter may keep files
+    /// in `dir`.
     pub(crate) fn balancer(
         &self,
         service: &ServiceName,
@@ -39,9 +41,9 @@ impl Adapters {
         (leader, responder): (Arc<dyn LeaderHealth>, Option<&Arc<ResponderClient>>),
     ) -> Arc<dyn Balancer> {
         match settings {
-            BalancerSettings::Local { url, group } => {
-                Arc::new(balancerclient::Client::new(url, group).expect("the configuration was checked"))
-            }
+            BalancerSettings::Local { url, group } => Arc::new(
+                balancerclient::Client::new(url, group).expect("the configuration was checked"),
+            ),
             BalancerSettings::Aws { groups } => self.aws().balancer(groups, port, dir, leader),
             BalancerSettings::Check(_) => responder.expect("this kind has a responder").clone(),
             BalancerSettings::Program(program) => Arc::new(self.program_balancer(service, program)),
@@ -58,12 +60,14 @@ pub(crate) fn target_groups_in(declaration: &str) -> Vec<(String, u16)> {
     declaration.split(", ").filter_map(group).collect()
 }
 
-/// Describes the balancer for the host's declaration to the fleet. All hosts behind the same balancer produce the same
-/// text. The text is stored in the replicated state, so its format must not change.
+/// Describes the balancer for the host's declaration to the fleet. All hosts behind the same
+/// balancer produce the same text. The text is stored in the replicated state, so its format must
+/// not change.
 pub(crate) fn declared(balancer: &BalancerSettings) -> String {
     match balancer {
-        // Each host may have its own proxy, with its own addresses, timing and commands, and one host may use `check`
-        // where another uses `program`. All of them therefore declare the same constant.
+        // Each host may have its own proxy, with its own addresses, timing and commands, and one
+        // host may use `check` where another uses `program`. All of them therefore declare
+        // the same constant.
         BalancerSettings::Check(_) | BalancerSettings::Program(_) => {
             model::fleet::Declaration::OWN_BALANCER.to_owned()
         }
@@ -94,7 +98,8 @@ mod tests {
         ];
         let expected: Vec<_> = groups.iter().map(|group| (group.arn.clone(), group.port)).collect();
         assert_eq!(target_groups_in(&declared(&BalancerSettings::Aws { groups })), expected);
-        let local = BalancerSettings::Local { url: "http://127.0.0.1:7500".into(), group: "web".into() };
+        let local =
+            BalancerSettings::Local { url: "http://127.0.0.1:7500".into(), group: "web".into() };
         assert_eq!(target_groups_in(&declared(&local)), []);
     }
 }

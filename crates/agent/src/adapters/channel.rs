@@ -16,7 +16,11 @@ impl Adapters {
         configuration: &Configuration,
     ) -> Result<Box<dyn Channel>, AdapterError> {
         let web_channel = |http| {
-            Box::new(WebChannel { address: address.clone(), http, configuration: configuration.clone() })
+            Box::new(WebChannel {
+                address: address.clone(),
+                http,
+                configuration: configuration.clone(),
+            })
         };
         match address {
             Address::File(path) => Ok(Box::new(channel::File::new(path))),
@@ -27,7 +31,8 @@ impl Adapters {
     }
 }
 
-/// A channel on a web server. Its headers are read for each request, so that a token can be rotated.
+/// A channel on a web server. Its headers are read for each request, so that a token can be
+/// rotated.
 struct WebChannel {
     address: Address,
     http: channel::Http,

@@ -14,24 +14,35 @@ pub(super) fn entry_for<'a>(files: &'a [HeaderFile], address: &str) -> Option<&'
     files.iter().filter(|entry| is_below(address, &entry.url)).max_by_key(|entry| entry.url.len())
 }
 
-/// The headers for a request to this address. The file is read each time, so that a token can be rotated.
-/// `key` is the configuration key that lists `files`, for error messages.
-pub(crate) fn headers_for(key: &str, files: &[HeaderFile], address: &str) -> Result<Headers, Fault> {
+/// The headers for a request to this address. The file is read each time, so that a token can be
+/// rotated. `key` is the configuration key that lists `files`, for error messages.
+pub(crate) fn headers_for(
+    key: &str,
+    files: &[HeaderFile],
+    address: &str,
+) -> Result<Headers, Fault> {
     let Some(HeaderFile { file, .. }) = entry_for(files, address) else {
         return Ok(Headers::default());
     };
     let text = fs::read(file).map_err(|error| error.to_string());
-    let text = text.and_then(|bytes| model::text::decode(&bytes).map_err(|error| format!("it {error}")));
+    let text =
+        text.and_then(|bytes| model::text::decode(&bytes).map_err(|error| format!("it {error}")));
     text.and_then(|text| parse(&text)).map_err(|why| {
-        Fault::new(FaultKind::Permanent, "read headers", format!("{} of {key}: {why}", file.display()))
+        Fault::new(
+            FaultKind::Permanent,
+            "read headers",
+            format!("{} of {key}: {why}", file.display()),
+        )
     })
 }
 
 fn parse(text: &str) -> Result<Headers, String> {
-    let lines =
-        (1..).zip(text.lines().map(str::trim)).filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
+    let lines = (1..)
+        .zip(text.lines().map(str::trim))
+        .filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
     let header = |(number, line): (usize, &str)| {
-        let parts = line.split_once(':').map(|(name, value)| (name.to_owned(), value.trim().to_owned()));
+        let parts =
+            line.split_once(':').map(|(name, value)| (name.to_owned(), value.trim().to_owned()));
         let is_valid = |(name, value): &(String, String)| {
             name.parse::<HeaderName>().is_ok() && value.parse::<HeaderValue>().is_ok()
         };
@@ -61,8 +72,10 @@ mod tests {
             [("PRIVATE-TOKEN".into(), "a:b".into())]
         );
         assert!(headers_for("store.headers", &files, "https://other/web/1").unwrap().0.is_empty());
-        let error = ports::fault::Chain(&headers_for("store.headers", &files, "https://h/api").unwrap_err())
-            .to_string();
+        let error = ports::fault::Chain(
+            &headers_for("store.headers", &files, "https://h/api").unwrap_err(),
+        )
+        .to_string();
         assert!(error.contains("line 1") && !error.contains("bare-token"), "{error}");
     }
 }

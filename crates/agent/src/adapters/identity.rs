@@ -15,5 +15,6 @@ pub(crate) trait CloudIdentity: Send + Sync {
     async fn check(&self) -> Result<String, String>;
 
     /// Verifies a proof that came from `peer_ip`, and returns its owner.
-    async fn verify(&self, proof: &str, binding: Binding, peer_ip: IpAddr) -> Result<Owner, String>;
+    async fn verify(&self, proof: &str, binding: Binding, peer_ip: IpAddr)
+    -> Result<Owner, String>;
 }

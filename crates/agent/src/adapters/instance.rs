@@ -16,7 +16,10 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Why the instance's identity is unknown.
 #[derive(Debug, thiserror::Error)]
-#[cfg_attr(not(feature = "aws"), allow(dead_code, reason = "only a build with AWS queries metadata"))]
+#[cfg_attr(
+    not(feature = "aws"),
+    allow(dead_code, reason = "only a build with AWS queries metadata")
+)]
 pub(crate) enum MetadataError {
     /// The metadata service cannot be queried at all, so retrying is pointless.
     #[error(transparent)]
@@ -49,7 +52,10 @@ pub(crate) enum SettingsError {
 }
 
 /// Reads the instance's identity, retrying for at most `limit`, and completes the settings with it.
-pub(crate) async fn resolve_settings(partial: &Partial, limit: Duration) -> Result<Settings, SettingsError> {
+pub(crate) async fn resolve_settings(
+    partial: &Partial,
+    limit: Duration,
+) -> Result<Settings, SettingsError> {
     let deadline = Instant::now() + limit;
     let instance: Instance = loop {
         match Aws::instance(partial).await {

@@ -1,7 +1,7 @@
 //! Builds the adapters behind the traits of `ports`, according to the configuration.
 //!
-//! The rest of the agent holds trait objects, and is vendor-neutral. A new balancer is one file that implements [`ports::Balancer`], and one
-//! arm in [`Adapters::balancer`].
+//! The rest of the agent holds trait objects, and is vendor-neutral. A new balancer is one file
+//! that implements [`ports::Balancer`], and one arm in [`Adapters::balancer`].
 
 mod alarms;
 #[cfg(feature = "aws")]
@@ -57,13 +57,19 @@ pub(crate) enum AdapterError {
     #[error(
         "find the AWS region: set inventory.region or AWS_REGION; on an EC2 instance it comes from the metadata service"
     )]
-    #[cfg_attr(not(feature = "aws"), allow(dead_code, reason = "only a build with AWS asks for a region"))]
+    #[cfg_attr(
+        not(feature = "aws"),
+        allow(dead_code, reason = "only a build with AWS asks for a region")
+    )]
     NoRegion,
     /// The region of a bucket is unknown.
     #[error(
         "find the region of the bucket: add ?region=REGION to its address, or set AWS_REGION; on an EC2 instance it comes from the metadata service"
     )]
-    #[cfg_attr(not(feature = "aws"), allow(dead_code, reason = "only a build with AWS asks for a region"))]
+    #[cfg_attr(
+        not(feature = "aws"),
+        allow(dead_code, reason = "only a build with AWS asks for a region")
+    )]
     BucketRegion,
 }
 
@@ -125,23 +131,31 @@ impl Adapters {
         inventory: &Arc<dyn Inventory>,
     ) -> Option<Box<dyn CloudIdentity>> {
         let is_wanted = settings.transport.tls.as_ref().is_some_and(|tls| tls.aws);
-        self.aws.as_ref().filter(|_| is_wanted).map(|aws| aws.identity(settings.clone(), inventory.clone()))
+        self.aws
+            .as_ref()
+            .filter(|_| is_wanted)
+            .map(|aws| aws.identity(settings.clone(), inventory.clone()))
     }
 
-    /// Adds warnings about the cloud setup to `warnings`, so that partial results survive a timeout in the caller.
+    /// Adds warnings about the cloud setup to `warnings`, so that partial results survive a timeout
+    /// in the caller.
     pub(crate) async fn warnings(&self, settings: &Settings, warnings: &mut Vec<String>) {
         if let Some(aws) = &self.aws {
             aws.warnings(settings, warnings).await;
         }
     }
 
-    /// The AWS session. Call this only for a setting that needs AWS: `open` connects if there is any such setting, and
-    /// a configuration reload cannot introduce one if the agent started without AWS.
+    /// The AWS session. Call this only for a setting that needs AWS: `open` connects if there is
+    /// any such setting, and a configuration reload cannot introduce one if the agent started
+    /// without AWS.
     fn aws(&self) -> &Aws {
-        self.aws.as_ref().expect("`open` connects to AWS for this setting, and no reload adds the first one")
+        self.aws
+            .as_ref()
+            .expect("`open` connects to AWS for this setting, and no reload adds the first one")
     }
 
-    /// The AWS session for an `s3://` address. A push or another host may name one even if this host is not configured for AWS.
+    /// The AWS session for an `s3://` address. A push or another host may name one even if this
+    /// host is not configured for AWS.
     async fn aws_for_buckets(&self, purpose: &'static str) -> Result<Aws, AdapterError> {
         match &self.aws {
             Some(aws) => Ok(aws.clone()),
@@ -164,17 +178,26 @@ mod tests {
                 ("10.toml".to_owned(), config::EXAMPLE.to_owned()),
                 ("20.toml".to_owned(), format!("[service.web]\n{line}\n")),
             ];
-            let settings = config::parse("/etc/d", &sources).expect("the configuration should be valid");
-            let message =
-                Adapters::open(&settings).await.err().expect("AWS keys should be rejected").to_string();
+            let settings =
+                config::parse("/etc/d", &sources).expect("the configuration should be valid");
+            let message = Adapters::open(&settings)
+                .await
+                .err()
+                .expect("AWS keys should be rejected")
+                .to_string();
             assert_eq!(
                 message,
-                format!("{key} needs AWS, but this build has no AWS support; build with --features aws")
+                format!(
+                    "{key} needs AWS, but this build has no AWS support; build with --features aws"
+                )
             );
         }
         let plain = [
             ("10.toml".to_owned(), config::EXAMPLE.to_owned()),
-            ("20.toml".to_owned(), "service.web.channel.url = \"https://releases.example/web\"".to_owned()),
+            (
+                "20.toml".to_owned(),
+                "service.web.channel.url = \"https://releases.example/web\"".to_owned(),
+            ),
         ];
         let settings = config::parse("/etc/d", &plain).expect("the configuration should be valid");
         assert!(Adapters::open(&settings).await.expect("AWS should not be needed").aws.is_none());

@@ -68,7 +68,11 @@ impl Aws {
         match *self {}
     }
 
-    pub(super) fn identity(&self, _: Arc<Settings>, _: Arc<dyn Inventory>) -> Box<dyn CloudIdentity> {
+    pub(super) fn identity(
+        &self,
+        _: Arc<Settings>,
+        _: Arc<dyn Inventory>,
+    ) -> Box<dyn CloudIdentity> {
         match *self {}
     }
 
@@ -76,7 +80,11 @@ impl Aws {
         match *self {}
     }
 
-    pub(super) async fn archive(&self, _: &Address, _: Option<&Resume>) -> Result<OpenArchive, Fault> {
+    pub(super) async fn archive(
+        &self,
+        _: &Address,
+        _: Option<&Resume>,
+    ) -> Result<OpenArchive, Fault> {
         match *self {}
     }
 

@@ -32,7 +32,8 @@ impl Origins {
     ) -> Result<OpenArchive, Fault> {
         let settings = self.configuration.settings();
         let address = address.to_string();
-        // Services share downloads, so a redirect must be allowed by every service whose `sources` allow this address.
+        // Services share downloads, so a redirect must be allowed by every service whose `sources`
+        // allow this address.
         let sources = settings
             .services
             .iter()

@@ -12,8 +12,8 @@ use subprocess::{CallQueue, InventoryOptions, Program, ProgramBalancer, ProgramI
 
 use super::Adapters;
 
-/// One call queue per service. The queues are kept here because a service can have several balancer adapters: one for
-/// each port of a blue-green update, and new ones after a configuration reload.
+/// One call queue per service. The queues are kept here because a service can have several balancer
+/// adapters: one for each port of a blue-green update, and new ones after a configuration reload.
 pub(super) type CallQueues = Arc<Mutex<BTreeMap<ServiceName, CallQueue>>>;
 
 impl Adapters {
@@ -44,7 +44,8 @@ pub(crate) fn program_inventory(
     })
 }
 
-/// Warnings about balancer programs that cannot be started. The check does not run them, because they may change files.
+/// Warnings about balancer programs that cannot be started. The check does not run them, because
+/// they may change files.
 pub(crate) fn balancer_program_warnings(settings: &Settings) -> impl Iterator<Item = String> {
     settings.services.iter().filter_map(|(name, service)| {
         let Some(config::Balancer::Program(program)) = &service.balancer else { return None };

@@ -1,5 +1,5 @@
-//! Persists how this host's targets are registered. A target group forgets that on deregistration, and the agent may restart
-//! before the targets are registered again.
+//! Persists how this host's targets are registered. A target group forgets that on deregistration,
+//! and the agent may restart before the targets are registered again.
 
 use std::{
     path::{Path, PathBuf},
@@ -13,7 +13,8 @@ use serde::{Deserialize, Serialize};
 
 use host::state_file;
 
-/// The file name in the service's directory. The file is only written for targets that have a zone or are behind an NLB.
+/// The file name in the service's directory. The file is only written for targets that have a zone
+/// or are behind an NLB.
 const FILE: &str = "targets.json";
 
 #[derive(Debug)]
@@ -37,7 +38,8 @@ enum Stored {
 }
 
 impl Registrations {
-    /// Loads the record from the service's directory. If there is none, targets are registered by id and port alone.
+    /// Loads the record from the service's directory. If there is none, targets are registered by
+    /// id and port alone.
     pub(super) fn open(service: &Path) -> Self {
         let file = service.join(FILE);
         let record = state_file::read::<Stored>(&file).unwrap_or_else(|error| {
@@ -54,24 +56,28 @@ impl Registrations {
         SavedState { deregistered_ago: deregistered_at.map(|time| now.since(time)), targets }
     }
 
-    /// Durably records targets that are about to be deregistered. If this fails, they must stay registered.
+    /// Durably records targets that are about to be deregistered. If this fails, they must stay
+    /// registered.
     pub(super) fn prepare_leave(&self, targets: Vec<Registration>) -> Result<(), Fault> {
         self.update(|record| {
-            let key = |target: &Registration| (target.group.clone(), target.id.clone(), target.port);
+            let key =
+                |target: &Registration| (target.group.clone(), target.id.clone(), target.port);
             record.targets.retain(|old| targets.iter().all(|new| key(old) != key(new)));
             record.targets.extend(targets);
         })
     }
 
-    /// Records the time of deregistration. An earlier time is kept, because a restarted agent deregisters again.
+    /// Records the time of deregistration. An earlier time is kept, because a restarted agent
+    /// deregisters again.
     pub(super) fn mark_deregistered(&self, now: Timestamp) -> Result<(), Fault> {
         self.update(|record| {
-            record.deregistered_at = record.deregistered_at.or((!record.targets.is_empty()).then_some(now));
+            record.deregistered_at =
+                record.deregistered_at.or((!record.targets.is_empty()).then_some(now));
         })
     }
 
-    /// Durably records that the targets are about to be registered, which ends their drains. If this fails, they must not be
-    /// registered.
+    /// Durably records that the targets are about to be registered, which ends their drains. If
+    /// this fails, they must not be registered.
     pub(super) fn prepare_join(&self) -> Result<(), Fault> {
         self.update(|record| record.deregistered_at = None)
     }
@@ -122,7 +128,11 @@ mod tests {
         let second = Registrations::open(dir.path());
         second.mark_deregistered(Timestamp(9_000)).unwrap();
         let SavedState { deregistered_ago, targets } = second.saved_state(Timestamp(61_000));
-        assert_eq!(deregistered_ago, Some(Duration::from_secs(60)), "the first deregistration counts");
+        assert_eq!(
+            deregistered_ago,
+            Some(Duration::from_secs(60)),
+            "the first deregistration counts"
+        );
         assert_eq!(targets, [target(81, "all"), target(80, "all")]);
         second.prepare_join().unwrap();
         let third = Registrations::open(dir.path()).saved_state(Timestamp(62_000));
@@ -138,7 +148,10 @@ mod tests {
         registrations.prepare_join().unwrap();
         assert!(!dir.path().join(FILE).exists());
         std::fs::write(dir.path().join(FILE), r#"{"version":"v1","le"#).unwrap();
-        assert_eq!(Registrations::open(dir.path()).saved_state(Timestamp(1)), SavedState::default());
+        assert_eq!(
+            Registrations::open(dir.path()).saved_state(Timestamp(1)),
+            SavedState::default()
+        );
     }
 
     #[test]

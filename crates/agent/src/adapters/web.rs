@@ -7,7 +7,8 @@ use ports::Fault;
 
 use super::headers::{entry_for, headers_for};
 
-/// Adds the headers for `address`, and the rules for its redirects, which must stay within each of the `sources`.
+/// Adds the headers for `address`, and the rules for its redirects, which must stay within each of
+/// the `sources`.
 pub(super) fn configure(
     http: Http,
     address: &str,
@@ -15,6 +16,9 @@ pub(super) fn configure(
     sources: Vec<(ServiceName, Vec<String>)>,
 ) -> Result<Http, Fault> {
     let headers_url = entry_for(&settings.headers, address).map(|entry| entry.url.clone());
-    let redirects = Redirects { allows_plaintext: settings.transport.insecure, sources, headers_url };
-    Ok(http.with_headers(headers_for("store.headers", &settings.headers, address)?).with_redirects(redirects))
+    let redirects =
+        Redirects { allows_plaintext: settings.transport.insecure, sources, headers_url };
+    Ok(http
+        .with_headers(headers_for("store.headers", &settings.headers, address)?)
+        .with_redirects(redirects))
 }

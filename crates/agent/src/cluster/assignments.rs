@@ -17,7 +17,8 @@ const BACKOFF: Backoff = Backoff { first: Duration::from_millis(300), max: Durat
 const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How often to try to return to this host's preferred relay.
 const REBALANCE_INTERVAL: Duration = Duration::from_secs(5);
-/// A stream without a message for this long is dead. Members send at least three messages per timeout period.
+/// A stream without a message for this long is dead. Members send at least three messages per
+/// timeout period.
 pub(crate) const STREAM_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Publishes this host's assignment until all receivers are dropped.
@@ -41,8 +42,8 @@ async fn from_replica(link: &Link, sender: &watch::Sender<Arc<Assignment>>) {
     while link.is_member() {
         let assignment = state.borrow_and_update().assignment(link.host());
         publish(link, sender, assignment);
-        // Save the current members for use if this node is removed from the cluster. It would not be notified, and the
-        // members that it knew at startup may be gone by then.
+        // Save the current members for use if this node is removed from the cluster. It would not
+        // be notified, and the members that it knew at startup may be gone by then.
         link.peers().set_members(link.member_addresses().into_iter().collect());
         tokio::select! {
             changed = state.changed() => if changed.is_err() { return },
@@ -51,7 +52,8 @@ async fn from_replica(link: &Link, sender: &watch::Sender<Arc<Assignment>>) {
     }
 }
 
-/// Follows any agent that answers. Backs off if none does, because all other hosts are retrying too.
+/// Follows any agent that answers. Backs off if none does, because all other hosts are retrying
+/// too.
 async fn from_members(link: &Link, sender: &watch::Sender<Arc<Assignment>>) {
     let mut retries = 0;
     while !link.is_member() && !sender.is_closed() {
@@ -82,7 +84,8 @@ async fn from_members(link: &Link, sender: &watch::Sender<Arc<Assignment>>) {
     }
 }
 
-/// Follows a member until its stream ends or this node becomes a member. Returns whether the member answered.
+/// Follows a member until its stream ends or this node becomes a member. Returns whether the member
+/// answered.
 async fn follow(link: &Link, address: SocketAddr, sender: &watch::Sender<Arc<Assignment>>) -> bool {
     let Some((first, stream)) = open(link, address).await else { return false };
     handle_response(link, address, first, sender);
@@ -101,20 +104,25 @@ async fn follow(link: &Link, address: SocketAddr, sender: &watch::Sender<Arc<Ass
 }
 
 /// Opens a member's stream and reads the first message.
-async fn open(link: &Link, address: SocketAddr) -> Option<(FollowResponse, Streaming<FollowResponse>)> {
+async fn open(
+    link: &Link,
+    address: SocketAddr,
+) -> Option<(FollowResponse, Streaming<FollowResponse>)> {
     let request = FollowRequest {
         version: VERSION,
         cluster: link.cluster().to_string(),
         host: link.host().to_string(),
     };
     let response = timeout(STREAM_TIMEOUT, link.client(address).follow(request)).await.ok()?;
-    let mut stream = response.inspect_err(|refusal| link.apply_peer_hints(refusal)).ok()?.into_inner();
+    let mut stream =
+        response.inspect_err(|refusal| link.apply_peer_hints(refusal)).ok()?.into_inner();
     Some((next(&mut stream).await?, stream))
 }
 
-/// In a large fleet, waits until this host's preferred member is able to relay, and returns a stream from that member.
-/// This rebalances the relays. Otherwise hosts would pile up on the members that they joined through or that restarted
-/// first, and would keep following a member that has become the leader.
+/// In a large fleet, waits until this host's preferred member is able to relay, and returns a
+/// stream from that member. This rebalances the relays. Otherwise hosts would pile up on the
+/// members that they joined through or that restarted first, and would keep following a member that
+/// has become the leader.
 async fn preferred_stream(
     link: &Link,
     followed: SocketAddr,
@@ -123,7 +131,9 @@ async fn preferred_stream(
     loop {
         clock::tick(REBALANCE_INTERVAL).await;
         for candidate in preferred_members(link, followed) {
-            if let Some((first, stream)) = open(link, candidate).await.filter(|(first, _)| first.relays) {
+            if let Some((first, stream)) =
+                open(link, candidate).await.filter(|(first, _)| first.relays)
+            {
                 handle_response(link, candidate, first, sender);
                 return (candidate, stream);
             }
@@ -131,13 +141,17 @@ async fn preferred_stream(
     }
 }
 
-/// The members to try instead of `followed`: this host's preferred relay and, if `followed` is the leader, one other
-/// member chosen at random, in case the preferred relay is down.
+/// The members to try instead of `followed`: this host's preferred relay and, if `followed` is the
+/// leader, one other member chosen at random, in case the preferred relay is down.
 fn preferred_members(link: &Link, followed: SocketAddr) -> Vec<SocketAddr> {
     let Some(leader) = link.relay().and(link.leader()) else { return Vec::new() };
-    let preferred = link.peers().relay_for(link.host(), leader).filter(|preferred| *preferred != followed);
-    let others =
-        link.peers().members().into_iter().filter(|other| *other != leader && Some(*other) != preferred);
+    let preferred =
+        link.peers().relay_for(link.host(), leader).filter(|preferred| *preferred != followed);
+    let others = link
+        .peers()
+        .members()
+        .into_iter()
+        .filter(|other| *other != leader && Some(*other) != preferred);
     let other = others.choose(&mut rand::rng()).filter(|_| followed == leader);
     preferred.into_iter().chain(other).collect()
 }
@@ -166,7 +180,8 @@ fn handle_response(
     sender: &watch::Sender<Arc<Assignment>>,
 ) {
     let FollowResponse { assignment, members, member_hosts, relays, is_large } = response;
-    let members: BTreeSet<SocketAddr> = members.iter().filter_map(|member| member.parse().ok()).collect();
+    let members: BTreeSet<SocketAddr> =
+        members.iter().filter_map(|member| member.parse().ok()).collect();
     link.peers().set_members(members);
     link.set_reported_members(member_hosts);
     link.set_relay(relays.then_some(address));
@@ -181,9 +196,11 @@ fn handle_response(
     }
 }
 
-/// Publishes `assignment` unless a newer revision was already seen: members can lag behind each other.
+/// Publishes `assignment` unless a newer revision was already seen: members can lag behind each
+/// other.
 fn publish(link: &Link, sender: &watch::Sender<Arc<Assignment>>, assignment: Assignment) {
-    // If another host has taken over this name, this host is unknown to the fleet and gets an empty assignment.
+    // If another host has taken over this name, this host is unknown to the fleet and gets an empty
+    // assignment.
     let is_own = link.is_own_state(assignment.state.as_deref());
     let assignment = if is_own {
         assignment

@@ -35,6 +35,9 @@ pub(crate) fn fleet_behind(balancer: &str) -> Fleet {
         system: None,
     });
     let mut fleet = Fleet::default();
-    fleet.apply(Revision(1), &Command { proposer: "p".into(), sequence: 1, at: WallTime(0), mutation });
+    fleet.apply(
+        Revision(1),
+        &Command { proposer: "p".into(), sequence: 1, at: WallTime(0), mutation },
+    );
     fleet
 }

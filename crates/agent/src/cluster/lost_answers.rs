@@ -8,8 +8,8 @@ use tonic::{Code, Status};
 /// Metadata key of an error for a proposal that was accepted but is not known to be committed.
 pub(crate) const ACCEPTED_KEY: &str = "deployinator-taken";
 
-/// Whether the request may have taken effect despite `status`. It has not if the agent rejected it or no connection was
-/// made.
+/// Whether the request may have taken effect despite `status`. It has not if the agent rejected it
+/// or no connection was made.
 pub(crate) fn may_be_accepted(status: &Status) -> bool {
     if status.metadata().contains_key(ACCEPTED_KEY) {
         return true;

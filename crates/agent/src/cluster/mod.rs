@@ -1,4 +1,5 @@
-//! Communication with the cluster: connections to other agents, proposals, assignments, and the leader's in-memory state.
+//! Communication with the cluster: connections to other agents, proposals, assignments, and the
+//! leader's in-memory state.
 
 pub(crate) mod assignments;
 pub(crate) mod connections;

@@ -35,7 +35,8 @@ impl Peers {
         Self { inner: Arc::new(Mutex::new(Addresses { members, ..Addresses::default() })), file }
     }
 
-    /// Records the inventory's current list. Addresses missing from it are still tried, as a list may be partial.
+    /// Records the inventory's current list. Addresses missing from it are still tried, as a list
+    /// may be partial.
     pub(crate) fn record_inventory(&self, addresses: impl IntoIterator<Item = SocketAddr>) {
         let mut known = self.lock();
         known.present.values_mut().for_each(|is_present| *is_present = false);
@@ -78,7 +79,8 @@ impl Peers {
         known.members.iter().chain(known.listed.difference(&known.members)).copied().collect()
     }
 
-    /// All known addresses, starting at a member chosen by `host`, so that followers are spread over the members.
+    /// All known addresses, starting at a member chosen by `host`, so that followers are spread
+    /// over the members.
     pub(crate) fn follow_order(&self, host: &HostId) -> Vec<SocketAddr> {
         let known = self.lock();
         let first = if known.members.is_empty() { &known.referred } else { &known.members };
@@ -87,9 +89,10 @@ impl Peers {
         all
     }
 
-    /// The member that relays for `host` in a large fleet, chosen by a hash of the host's name. Hosts that hash to the
-    /// leader are spread over the other members, because the leader is the busiest. A leader change therefore reassigns
-    /// only the hosts that hash to the old or the new leader.
+    /// The member that relays for `host` in a large fleet, chosen by a hash of the host's name.
+    /// Hosts that hash to the leader are spread over the other members, because the leader is
+    /// the busiest. A leader change therefore reassigns only the hosts that hash to the old or
+    /// the new leader.
     pub(crate) fn relay_for(&self, host: &HostId, leader: SocketAddr) -> Option<SocketAddr> {
         let mut members = Vec::from_iter(self.members());
         let hash = host_hash(host);
@@ -102,11 +105,12 @@ impl Peers {
         Some(members[hash / count % members.len()])
     }
 
-    /// Whether a known agent has this IP address. Former hosts do not count, as their addresses may have been
-    /// reassigned.
+    /// Whether a known agent has this IP address. Former hosts do not count, as their addresses may
+    /// have been reassigned.
     pub(crate) fn contains_ip(&self, address: IpAddr) -> bool {
         let known = self.lock();
-        let listed = known.listed.iter().filter(|address| known.present.get(address) != Some(&false));
+        let listed =
+            known.listed.iter().filter(|address| known.present.get(address) != Some(&false));
         known.members.iter().chain(listed).any(|known| known.ip().to_canonical() == address)
     }
 
@@ -128,7 +132,8 @@ mod tests {
     fn followers_are_spread_over_members_first() {
         let dir = tempfile::tempdir().unwrap();
         let peers = Peers::open(dir.path().join("peers.json"));
-        let [other, voters @ ..] = [1, 2, 3, 4].map(|number| SocketAddr::from(([127, 0, 0, number], 7100)));
+        let [other, voters @ ..] =
+            [1, 2, 3, 4].map(|number| SocketAddr::from(([127, 0, 0, number], 7100)));
         peers.record_inventory([other]);
         peers.add_referred(voters);
         peers.add_referred([other]);
@@ -149,7 +154,11 @@ mod tests {
             .collect();
         assert_eq!(peers.relay_for(&hosts[0], voters[0]), None);
         peers.set_members([voters[0]].into());
-        assert_eq!(peers.relay_for(&hosts[0], voters[0]), Some(voters[0]), "the leader is the only member");
+        assert_eq!(
+            peers.relay_for(&hosts[0], voters[0]),
+            Some(voters[0]),
+            "the leader is the only member"
+        );
 
         peers.set_members(voters.into());
         for leader in voters {
@@ -157,11 +166,16 @@ mod tests {
             for voter in voters {
                 let share = hosts.iter().filter(|host| relay(host) == voter).count();
                 let expected = if voter == leader { 0..1 } else { 200..300 };
-                assert!(expected.contains(&share), "{voter} has {share} hosts while {leader} leads");
+                assert!(
+                    expected.contains(&share),
+                    "{voter} has {share} hosts while {leader} leads"
+                );
             }
             let first_choice = |host| peers.follow_order(host)[0];
             assert!(
-                hosts.iter().all(|host| first_choice(host) == leader || first_choice(host) == relay(host))
+                hosts
+                    .iter()
+                    .all(|host| first_choice(host) == leader || first_choice(host) == relay(host))
             );
         }
     }

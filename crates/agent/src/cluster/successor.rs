@@ -5,10 +5,11 @@ use std::{net::SocketAddr, sync::Arc};
 use model::forming::Succession;
 use tonic::{Status, metadata::AsciiMetadataValue};
 
-/// Metadata key with the answering agent's succession, as JSON. Set if its cluster replaced the caller's.
+/// Metadata key with the answering agent's succession, as JSON. Set if its cluster replaced the
+/// caller's.
 const SUCCESSOR_KEY: &str = "deployinator-successor";
-/// Metadata key with the comma-separated member addresses that the answering agent knows. A non-member sets it to
-/// redirect the caller.
+/// Metadata key with the comma-separated member addresses that the answering agent knows. A
+/// non-member sets it to redirect the caller.
 pub(crate) const MEMBERS_KEY: &str = "deployinator-members";
 
 /// A recovered cluster and its addresses.
@@ -30,7 +31,10 @@ impl Successor {
         let succession = serde_json::from_slice(json.as_bytes()).ok()?;
         let members = refusal.metadata().get(MEMBERS_KEY).and_then(|list| list.to_str().ok());
         let members = members.into_iter().flat_map(|list| list.split(','));
-        Some(Self { succession, members: members.filter_map(|address| address.parse().ok()).collect() })
+        Some(Self {
+            succession,
+            members: members.filter_map(|address| address.parse().ok()).collect(),
+        })
     }
 
     /// Writes the successor into a refusal's metadata.

@@ -40,7 +40,10 @@ struct Gate {
 
 #[tonic::async_trait]
 impl Peer for Gate {
-    async fn exchange(&self, request: Request<PeerRequest>) -> Result<Response<PeerResponse>, Status> {
+    async fn exchange(
+        &self,
+        request: Request<PeerRequest>,
+    ) -> Result<Response<PeerResponse>, Status> {
         if self.offline.load(Ordering::Acquire) {
             return Err(Status::unavailable("this node is offline"));
         }
@@ -58,14 +61,18 @@ async fn node(
     let id: NodeId = name.parse().unwrap();
     let options = Options { timers, ..Options::new(id, "blue".parse().unwrap(), dir.join(name)) };
     let node = Node::<Fleet>::open(options).await.unwrap();
-    let incoming = TcpIncoming::bind("127.0.0.1:0".parse().unwrap()).unwrap().with_nodelay(Some(true));
+    let incoming =
+        TcpIncoming::bind("127.0.0.1:0".parse().unwrap()).unwrap().with_nodelay(Some(true));
     let address = incoming.local_addr().unwrap();
     let service = PeerServer::new(Gate { node: node.peer(), offline: offline.clone() });
-    tokio::spawn(async move { Server::builder().add_service(service).serve_with_incoming(incoming).await });
+    tokio::spawn(async move {
+        Server::builder().add_service(service).serve_with_incoming(incoming).await
+    });
     (node, address)
 }
 
-/// Returns the leader's link and a flag that takes the follower offline. The follower never starts an election.
+/// Returns the leader's link and a flag that takes the follower offline. The follower never starts
+/// an election.
 pub(crate) async fn two_nodes(dir: &Path) -> (Link, Arc<AtomicBool>) {
     let (never_offline, offline) = <(Arc<AtomicBool>, Arc<AtomicBool>)>::default();
     let timers = Timers {
@@ -80,16 +87,19 @@ pub(crate) async fn two_nodes(dir: &Path) -> (Link, Arc<AtomicBool>) {
     let (second, second_address) = node(dir, "h2.2", follower_timers, &offline).await;
     let names: Vec<NodeId> =
         [&first, &second].map(|node| node.status().borrow().node.clone()).into_iter().collect();
-    first.bootstrap(names.into_iter().zip([first_address, second_address]).collect()).await.unwrap();
+    first
+        .bootstrap(names.into_iter().zip([first_address, second_address]).collect())
+        .await
+        .unwrap();
     // Until the follower has answered, the leader does not know whether it is an active member.
     let has_quorum =
         |status: &raft::RaftStatus| status.role == Role::Leader && status.quorum_contact.is_some();
     let elected = async { first.status().wait_for(has_quorum).await.map(drop) };
     timeout(TEST_TIMEOUT, elected).await.expect("the first node did not become leader").unwrap();
     // Keeps the follower alive while the link is in use.
-    tokio::spawn(
-        async move { second.status().wait_for(|status| status.role == Role::Stopped).await.map(drop) },
-    );
+    tokio::spawn(async move {
+        second.status().wait_for(|status| status.role == Role::Stopped).await.map(drop)
+    });
     let host = "h1".parse().unwrap();
     let cluster = "blue".parse().unwrap();
     let peers = Peers::open(dir.join("peers.json"));

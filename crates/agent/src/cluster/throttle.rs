@@ -1,7 +1,7 @@
 //! Limits how often a task scans the whole fleet.
 //!
-//! In a large fleet, log entries arrive faster than a scan completes. Scanning after each one would leave no time to
-//! commit them.
+//! In a large fleet, log entries arrive faster than a scan completes. Scanning after each one would
+//! leave no time to commit them.
 
 use std::time::Duration;
 

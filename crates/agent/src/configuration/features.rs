@@ -12,8 +12,8 @@ pub(crate) struct NeedsAws(pub(crate) &'static str);
 #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))]
 pub(crate) struct Unsupported(pub(crate) Vec<NeedsAws>);
 
-/// Rejects settings that need a Cargo feature which this build lacks. This check must not depend on the host's files,
-/// users or network, because NixOS runs `deployinatord check` in a build sandbox.
+/// Rejects settings that need a Cargo feature which this build lacks. This check must not depend on
+/// the host's files, users or network, because NixOS runs `deployinatord check` in a build sandbox.
 pub(crate) fn check_settings(settings: &Settings) -> Result<(), Unsupported> {
     let unsupported: Vec<_> =
         keys_needing_aws(settings).filter(|_| !cfg!(feature = "aws")).map(NeedsAws).collect();

@@ -1,4 +1,5 @@
-//! The configuration of a running agent, in three versions: at startup, after the last reload, and on disk.
+//! The configuration of a running agent, in three versions: at startup, after the last reload, and
+//! on disk.
 //!
 //! Invalid files never change the settings in use.
 
@@ -98,22 +99,30 @@ impl Configuration {
     fn parse(&self, files: &Files) -> Result<Version, String> {
         let at_startup = &*self.0.at_startup.settings;
         let config::Agent { host, advertise, zone, .. } = at_startup.agent.clone();
-        let new = files.settings(&Instance { host, address: advertise.ip(), zone }).map_err(|problems| {
-            // Report only the location: the problem's text may quote a value, and every viewer can read `status`.
-            let location = problems.first().map(|it| match (&it.line, it.key.as_str()) {
-                (Some(line), _) => format!("{}, line {line}", it.file),
-                (None, "") => it.file.clone(),
-                (None, key) => format!("{}: {key}", it.file),
-            });
-            format!("is invalid at {}; run `deployinatord check` for details", location.unwrap_or_default())
-        })?;
+        let new = files.settings(&Instance { host, address: advertise.ip(), zone }).map_err(
+            |problems| {
+                // Report only the location: the problem's text may quote a value, and every viewer
+                // can read `status`.
+                let location = problems.first().map(|it| match (&it.line, it.key.as_str()) {
+                    (Some(line), _) => format!("{}, line {line}", it.file),
+                    (None, "") => it.file.clone(),
+                    (None, key) => format!("{}: {key}", it.file),
+                });
+                format!(
+                    "is invalid at {}; run `deployinatord check` for details",
+                    location.unwrap_or_default()
+                )
+            },
+        )?;
         if let Err(refusal) = features::check_settings(&new) {
             return Err(format!("cannot be used: {}", refusal.to_string().replace('\n', "; ")));
         }
-        if let Some(key) =
-            features::key_needing_aws(&new).filter(|_| features::key_needing_aws(at_startup).is_none())
+        if let Some(key) = features::key_needing_aws(&new)
+            .filter(|_| features::key_needing_aws(at_startup).is_none())
         {
-            return Err(format!("uses AWS for the first time ({key}), which needs a restart of the agent"));
+            return Err(format!(
+                "uses AWS for the first time ({key}), which needs a restart of the agent"
+            ));
         }
         let inventory = match (&at_startup.inventory, new.inventory) {
             (Inventory::Static { .. }, hosts @ Inventory::Static { .. }) => hosts,
@@ -142,25 +151,30 @@ impl Configuration {
         }
     }
 
-    /// Describes how the files differ from the settings in use. Reports added and removed services, but not changes
-    /// within an existing `[service.NAME]` table.
+    /// Describes how the files differ from the settings in use. Reports added and removed services,
+    /// but not changes within an existing `[service.NAME]` table.
     pub(crate) fn notices(&self) -> Vec<String> {
         let (disk, problem) = self.on_disk();
         let loaded = self.0.loaded.borrow().clone();
-        let restart: Vec<&str> =
-            changed(&self.0.at_startup.keys, &disk.keys).filter(|key| !is_reloadable(key)).collect();
+        let restart: Vec<&str> = changed(&self.0.at_startup.keys, &disk.keys)
+            .filter(|key| !is_reloadable(key))
+            .collect();
         let keys = changed(&loaded.keys, &disk.keys)
             .filter(|key| is_reloadable(key) && !key.starts_with("service."));
         let mut reload: Vec<String> = keys.map(str::to_owned).collect();
         let old = &loaded.settings.services;
         let new = &disk.settings.services;
-        let services =
-            old.keys().chain(new.keys()).filter(|name| old.contains_key(*name) != new.contains_key(*name));
+        let services = old
+            .keys()
+            .chain(new.keys())
+            .filter(|name| old.contains_key(*name) != new.contains_key(*name));
         reload.extend(services.map(|name| format!("service.{name}")));
         let notices = [
             problem.map(|problem| format!("keeps its old settings: its configuration {problem}")),
-            (!restart.is_empty()).then(|| format!("needs a restart of its agent for {}", restart.join(", "))),
-            (!reload.is_empty()).then(|| format!("needs a reload of its agent for {}", reload.join(", "))),
+            (!restart.is_empty())
+                .then(|| format!("needs a restart of its agent for {}", restart.join(", "))),
+            (!reload.is_empty())
+                .then(|| format!("needs a reload of its agent for {}", reload.join(", "))),
         ];
         notices.into_iter().flatten().collect()
     }
@@ -181,12 +195,17 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (host, _services) = config::EXAMPLE.split_once("[service.").unwrap();
         std::fs::write(dir.path().join("1.toml"), host).unwrap();
-        let Ok(config::Loaded::Complete(settings)) = config::load(dir.path()) else { panic!("invalid") };
+        let Ok(config::Loaded::Complete(settings)) = config::load(dir.path()) else {
+            panic!("invalid")
+        };
         let configuration = Configuration::new(dir.path(), *settings);
         let more = "metrics.listen = '127.0.0.1:7401'\nnotify.team = { url_file = '/url', format = 'slack' }";
         std::fs::write(dir.path().join("2.toml"), more).unwrap();
         configuration.reload();
         assert_eq!(configuration.notices(), ["needs a restart of its agent for metrics.listen"]);
-        assert_eq!((configuration.settings().notify.len(), configuration.settings().metrics), (1, None));
+        assert_eq!(
+            (configuration.settings().notify.len(), configuration.settings().metrics),
+            (1, None)
+        );
     }
 }

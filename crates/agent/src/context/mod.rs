@@ -15,7 +15,9 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use self::{stream_limits::StreamLimits, witnesses::Witnesses};
 use crate::{
     adapters::Adapters,
-    cluster::{connections::Connections, leadership::Leadership, peers::Peers, successor::SuccessorHandler},
+    cluster::{
+        connections::Connections, leadership::Leadership, peers::Peers, successor::SuccessorHandler,
+    },
     configuration::Configuration,
     state_dir::StateDir,
     tasks::Tasks,
@@ -25,7 +27,8 @@ use host::{masking::ServiceMasks, store::HostStore, system::Suspensions};
 
 /// The parts of the agent that do not depend on a cluster.
 pub(crate) struct Context {
-    /// The settings at startup. Read services, people and the host list from `configuration`, as they can be reloaded.
+    /// The settings at startup. Read services, people and the host list from `configuration`, as
+    /// they can be reloaded.
     pub(crate) settings: Arc<Settings>,
     /// The current configuration, including reloads.
     pub(crate) configuration: Configuration,
@@ -50,7 +53,8 @@ pub(crate) struct Context {
     pub(crate) suspensions: Suspensions,
     /// The status of the state machine for system updates; `None` without `[system]`.
     pub(crate) system_status: watch::Sender<Option<Sighting>>,
-    /// A warning for `status`, set while this host is being terminated and holds the last copy of some data.
+    /// A warning for `status`, set while this host is being terminated and holds the last copy of
+    /// some data.
     pub(crate) termination_notice: watch::Sender<Option<String>>,
     pub(crate) witnesses: Witnesses,
     /// Secret values to mask in all output.

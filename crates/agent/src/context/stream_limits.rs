@@ -1,4 +1,5 @@
-//! Limits the number of open streams, because each takes memory. A caller over the limit is referred to another agent.
+//! Limits the number of open streams, because each takes memory. A caller over the limit is
+//! referred to another agent.
 
 use std::sync::Arc;
 
@@ -56,7 +57,9 @@ impl StreamLimits {
 
 fn acquire(permits: &Arc<Semaphore>, limit: usize, kind: &str) -> Result<Permit, Status> {
     let text = || {
-        format!("{limit} {kind} are open on this agent, which is the limit; use another agent, or close some")
+        format!(
+            "{limit} {kind} are open on this agent, which is the limit; use another agent, or close some"
+        )
     };
     let permit = permits.clone().try_acquire_owned();
     permit.map(Permit).map_err(|_| Status::resource_exhausted(text()))
@@ -71,11 +74,13 @@ mod tests {
     #[test]
     fn a_caller_over_the_limit_is_referred_to_another_agent() {
         let stream_limits = StreamLimits::default();
-        let mut permits: Vec<Permit> = (0..MAX_WATCHERS).map(|_| stream_limits.watcher().unwrap()).collect();
+        let mut permits: Vec<Permit> =
+            (0..MAX_WATCHERS).map(|_| stream_limits.watcher().unwrap()).collect();
         let refused = stream_limits.clone().watcher().unwrap_err();
         assert_eq!(refused.code(), Code::ResourceExhausted);
         assert!(
-            refused.message().starts_with("2048 watches") && refused.message().contains("use another agent")
+            refused.message().starts_with("2048 watches")
+                && refused.message().contains("use another agent")
         );
         assert!(stream_limits.log_caller().is_ok(), "log streams have a separate limit");
         permits.pop();

@@ -1,5 +1,6 @@
-//! Downloads a parcel from other hosts. The hosts form two distribution trees, one for the even pieces and one for the
-//! odd ones. If a parent stalls or sends a wrong piece, the next ancestor in that tree supplies the rest.
+//! Downloads a parcel from other hosts. The hosts form two distribution trees, one for the even
+//! pieces and one for the odd ones. If a parent stalls or sends a wrong piece, the next ancestor in
+//! that tree supplies the rest.
 
 use std::{
     io,
@@ -25,7 +26,8 @@ use crate::cluster::link::with_timeout;
 
 /// The longest wait for any message from a peer, if another source is left.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(4);
-/// The longest wait for a piece. Long enough for this host's parent in the tree to switch to another source itself.
+/// The longest wait for a piece. Long enough for this host's parent in the tree to switch to
+/// another source itself.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A host that has a parcel or is receiving it.
@@ -77,7 +79,8 @@ pub(super) async fn download<S: PieceSource>(
     Ok(download.parcel)
 }
 
-/// Pairs each source with its silence timeout. The last source gets a longer timeout, in case the network is only slow.
+/// Pairs each source with its silence timeout. The last source gets a longer timeout, in case the
+/// network is only slow.
 fn with_timeouts<T>(sources: &[T]) -> Vec<(&T, Duration)> {
     let timeout = |number| if number == sources.len() { PIECE_TIMEOUT } else { SILENCE_TIMEOUT };
     sources.iter().zip((1..).map(timeout)).collect()
@@ -89,9 +92,11 @@ async fn manifest<S: PieceSource>(
 ) -> Result<Manifest, DownloadError> {
     let mut error = DownloadError::NoSource;
     for ((host, source), limit) in with_timeouts(sources) {
-        let answer =
-            with_timeout(limit, source.manifest(PiecesRequest { parcel: digest.into(), pieces: Vec::new() }))
-                .await;
+        let answer = with_timeout(
+            limit,
+            source.manifest(PiecesRequest { parcel: digest.into(), pieces: Vec::new() }),
+        )
+        .await;
         let wrong = || Status::data_loss("it sent a wrong manifest");
         match answer.and_then(|chunk| Manifest::decode(&chunk.data, &digest).ok_or_else(wrong)) {
             Ok(manifest) => return Ok(manifest),
@@ -152,14 +157,17 @@ impl Download<'_> {
         }
         let peer_error = DownloadError::peer(host);
         let request = PiecesRequest { parcel: self.parcel.digest.into(), pieces: pieces.to_vec() };
-        let mut chunks = with_timeout(silence_timeout, source.pieces(request)).await.map_err(&peer_error)?;
+        let mut chunks =
+            with_timeout(silence_timeout, source.pieces(request)).await.map_err(&peer_error)?;
         for piece in pieces {
             let data = with_timeout(PIECE_TIMEOUT, next_piece(&mut chunks, silence_timeout))
                 .await
                 .map_err(&peer_error)?;
             let length = data.len() as u64;
             if !self.parcel.clone().write(*piece as usize, data).await? {
-                return Err(peer_error(Status::data_loss(format!("piece {piece} has a wrong hash"))));
+                return Err(peer_error(Status::data_loss(format!(
+                    "piece {piece} has a wrong hash"
+                ))));
             }
             let bytes_done = self.bytes_done.fetch_add(length, Ordering::Relaxed) + length;
             self.progress.report(StageProgress {

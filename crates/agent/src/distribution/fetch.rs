@@ -1,5 +1,5 @@
-//! Fetches a release from other hosts: in pieces along the distribution trees if it has a seed, or else as an export
-//! from one host.
+//! Fetches a release from other hosts: in pieces along the distribution trees if it has a seed, or
+//! else as an export from one host.
 
 use std::{
     collections::HashMap,
@@ -35,12 +35,13 @@ const PACKING_POLL_INTERVAL: Duration = Duration::from_millis(250);
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a parcel stays available to slower hosts after its last use.
 pub(super) const LINGER: Duration = Duration::from_secs(30);
-/// After this many failed imports the cause is probably on this host, so another download would be wasted.
+/// After this many failed imports the cause is probably on this host, so another download would be
+/// wasted.
 const MAX_IMPORTS: usize = 2;
 const MAX_REMEMBERED: usize = 64;
 
-/// For each store and release, the error of the last fetch, or an empty string if it succeeded. The inner lock is held
-/// during a fetch.
+/// For each store and release, the error of the last fetch, or an empty string if it succeeded. The
+/// inner lock is held during a fetch.
 pub(super) type Fetches = Mutex<HashMap<(Target, ReleaseId), Arc<tokio::sync::Mutex<String>>>>;
 
 pub(super) type AnyError = Box<dyn std::error::Error + Send + Sync>;
@@ -68,25 +69,32 @@ impl PeerSource for Distribution {
         // This error remains if the caller cancels the fetch.
         "the transfer was interrupted".clone_into(&mut last_error);
         let fetched = self.fetch_and_import(service, release, progress).await;
-        *last_error = fetched.as_ref().err().map(|error| Chain(&**error).to_string()).unwrap_or_default();
+        *last_error =
+            fetched.as_ref().err().map(|error| Chain(&**error).to_string()).unwrap_or_default();
         fetched.map_err(|error| {
-            Fault::new(FaultKind::Transient, format!("fetch {} from other hosts", release.id), error)
+            Fault::new(
+                FaultKind::Transient,
+                format!("fetch {} from other hosts", release.id),
+                error,
+            )
         })
     }
 }
 
 impl Distribution {
-    /// The state of this host's copy of a release. An index of NixOS systems counts as present only if this host's own
-    /// system in it (its member) is staged too.
+    /// The state of this host's copy of a release. An index of NixOS systems counts as present only
+    /// if this host's own system in it (its member) is staged too.
     pub(super) async fn copy_status(&self, service: &ServiceName, release: &ReleaseId) -> HostCopy {
-        let staged = async { self.context.store.of(service)?.staged().await }.await.unwrap_or_default();
+        let staged =
+            async { self.context.store.of(service)?.staged().await }.await.unwrap_or_default();
         let member = self.own_member(service, release).filter(|_| staged.contains(release));
-        let key = (Target::of(service), member.as_ref().map_or(release, |member| &member.id).clone());
+        let key =
+            (Target::of(service), member.as_ref().map_or(release, |member| &member.id).clone());
         let present = staged.contains(&key.1);
         let slot = lock(&self.fetches).get(&key).cloned().unwrap_or_default();
         let error = slot.try_lock().ok().map(|error| error.clone());
-        // The member may still be downloading from a Nix cache. An error is recorded only if the fallback to other
-        // hosts fails too.
+        // The member may still be downloading from a Nix cache. An error is recorded only if the
+        // fallback to other hosts fails too.
         let awaits_member = member.is_some() && !present && error.as_deref() == Some("");
         HostCopy {
             host: self.link.host().to_string(),
@@ -104,7 +112,8 @@ impl Distribution {
     ) -> Result<(), AnyError> {
         let store = self.context.store.of(service)?.parcels();
         let id = &release.id;
-        // If this host is the seed, wait until it has packed the parcel, because staging moves the files being packed.
+        // If this host is the seed, wait until it has packed the parcel, because staging moves the
+        // files being packed.
         let own_parcel = self.own_parcel(service, id).await;
         if own_parcel.is_some() && store.is_available(id, &release.source).await {
             return Ok(());
@@ -125,7 +134,8 @@ impl Distribution {
             match downloaded {
                 Ok(spool) => {
                     log_received(id, &spool)?;
-                    let Err(error) = store.import(id, &route.bases, Box::new(spool.at(0))).await else {
+                    let Err(error) = store.import(id, &route.bases, Box::new(spool.at(0))).await
+                    else {
                         return Ok(());
                     };
                     import_errors.push(error);
@@ -136,9 +146,11 @@ impl Distribution {
             }
             let Some(holder) = holders.next().filter(|_| import_errors.len() < MAX_IMPORTS) else {
                 return Err(match import_errors.pop() {
-                    Some(error) if has_own_parcel && import_errors.is_empty() => {
-                        format!("its earlier upload cannot be used ({}): push it again", Chain(&error)).into()
-                    }
+                    Some(error) if has_own_parcel && import_errors.is_empty() => format!(
+                        "its earlier upload cannot be used ({}): push it again",
+                        Chain(&error)
+                    )
+                    .into(),
                     Some(error) => error.into(),
                     None => download_error.into(),
                 });
@@ -152,7 +164,11 @@ impl Distribution {
         let began = Instant::now();
         loop {
             let route = self
-                .query_leader::<Route>(service, Question::Locate { release: release.clone() }, LEADER_TIMEOUT)
+                .query_leader::<Route>(
+                    service,
+                    Question::Locate { release: release.clone() },
+                    LEADER_TIMEOUT,
+                )
                 .await;
             let route = route.map_err(|status| status.message().to_owned())?;
             if route.offer.as_ref().is_none_or(|offer| offer.parcel.is_some())
@@ -172,9 +188,11 @@ impl Distribution {
         let Some(OfferRoute { parcel: Some(digest), sources, .. }) = offer else {
             return Err(DownloadError::NoSource);
         };
-        let sources =
-            sources.map(|peers| peers.iter().map(|peer| (peer.host.clone(), self.connect(peer))).collect());
-        let parcel = download(digest, &sources, self.context.state.path(), &self.parcels, progress).await?;
+        let sources = sources.map(|peers| {
+            peers.iter().map(|peer| (peer.host.clone(), self.connect(peer))).collect()
+        });
+        let parcel =
+            download(digest, &sources, self.context.state.path(), &self.parcels, progress).await?;
         let spool = parcel.spool.clone();
         self.linger(parcel);
         Ok(spool)
@@ -198,14 +216,17 @@ impl Distribution {
     ) -> Result<Spool, DownloadError> {
         let peer_error = DownloadError::peer(&holder.host);
         let host = self.link.host().to_string();
-        let request = ExportRequest { service: service.to_string(), release: release.to_string(), host };
+        let request =
+            ExportRequest { service: service.to_string(), release: release.to_string(), host };
         let mut chunks = with_timeout(EXPORT_TIMEOUT, self.connect(holder).export(request))
             .await
             .map_err(&peer_error)?
             .into_inner();
         let spool = Spool::create(self.context.state.path(), 0)?;
         let mut received = StageProgress::default();
-        while let Some(chunk) = with_timeout(EXPORT_TIMEOUT, chunks.message()).await.map_err(&peer_error)? {
+        while let Some(chunk) =
+            with_timeout(EXPORT_TIMEOUT, chunks.message()).await.map_err(&peer_error)?
+        {
             let offset = received.bytes_done;
             received.bytes_done += chunk.data.len() as u64;
             spool.write(offset, chunk.data).await?;

@@ -1,12 +1,14 @@
 //! Receives uploads, and passes releases from host to host.
 //!
-//! The agent that receives an upload or fetches an archive is the release's *seed*. It packs a parcel, and offers it at the leader's
-//! [`tracker`]. The service's hosts [`download`] its pieces along two trees, and pass each piece on as it arrives. A host that comes
-//! later asks any host that has the release to export it. Hosts [`prefetch`] an upload while it is still running.
+//! The agent that receives an upload or fetches an archive is the release's *seed*. It packs a
+//! parcel, and offers it at the leader's [`tracker`]. The service's hosts [`download`] its pieces
+//! along two trees, and pass each piece on as it arrives. A host that comes later asks any host
+//! that has the release to export it. Hosts [`prefetch`] an upload while it is still running.
 //!
 //! The members of a system index are distributed as separate releases.
 //!
-//! Nothing here is replicated, or survives the agent. The stores verify every release, so a faulty peer can only delay it.
+//! Nothing here is replicated, or survives the agent. The stores verify every release, so a faulty
+//! peer can only delay it.
 
 mod download;
 mod fetch;
@@ -41,7 +43,8 @@ use crate::{cluster::link::Link, context::Context};
 pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_millis(3500);
 const LEADER_RETRY_PAUSE: Duration = Duration::from_millis(250);
 
-/// Identifies a release of one service. It includes the service because access is granted for each service separately.
+/// Identifies a release of one service. It includes the service because access is granted for each
+/// service separately.
 type Key = (ServiceName, ReleaseId);
 
 /// This agent's part in the distribution of releases.
@@ -60,16 +63,32 @@ pub(crate) struct Distribution {
 impl Distribution {
     pub(crate) fn new(context: Arc<Context>, link: Link) -> Arc<Self> {
         let (tracker, uploads, seeds, fetches, prefetches, parcels, exports) = Default::default();
-        Arc::new(Self { context, link, tracker, uploads, seeds, fetches, prefetches, parcels, exports })
+        Arc::new(Self {
+            context,
+            link,
+            tracker,
+            uploads,
+            seeds,
+            fetches,
+            prefetches,
+            parcels,
+            exports,
+        })
     }
 
     /// Answers a query as the leader.
     pub(crate) fn answer(&self, caller: &model::HostId, query: &Query) -> Result<Vec<u8>, Status> {
         let fleet = self.link.node().state().borrow().clone();
-        lock(&self.tracker).answer(&fleet, &|host| self.context.leadership.is_silent(host), caller, query)
+        lock(&self.tracker).answer(
+            &fleet,
+            &|host| self.context.leadership.is_silent(host),
+            caller,
+            query,
+        )
     }
 
-    /// The hosts and releases of a service. Fails with `UNIMPLEMENTED` in a fleet with older agents.
+    /// The hosts and releases of a service. Fails with `UNIMPLEMENTED` in a fleet with older
+    /// agents.
     pub(crate) async fn describe(
         &self,
         service: &ServiceName,
@@ -85,7 +104,8 @@ impl Distribution {
         limit: Duration,
     ) -> Result<T, Status> {
         let query = Query { service: service.clone(), question };
-        let json = serde_json::to_vec(&query).map_err(|error| Status::internal(error.to_string()))?;
+        let json =
+            serde_json::to_vec(&query).map_err(|error| Status::internal(error.to_string()))?;
         let mut last_error = "no answer in time".to_owned();
         let attempts = async {
             loop {
@@ -95,7 +115,9 @@ impl Distribution {
                     self.link.track(&json).await
                 };
                 match answer {
-                    Err(status) if !matches!(status.code(), Code::Unimplemented | Code::NotFound) => {
+                    Err(status)
+                        if !matches!(status.code(), Code::Unimplemented | Code::NotFound) =>
+                    {
                         status.message().clone_into(&mut last_error);
                     }
                     answer => return answer,
@@ -104,17 +126,20 @@ impl Distribution {
             }
         };
         let answer = timeout(limit, attempts).await;
-        let answer = answer.map_err(|_| Status::unavailable(format!("ask the leader: {last_error}")))??;
+        let answer =
+            answer.map_err(|_| Status::unavailable(format!("ask the leader: {last_error}")))??;
         serde_json::from_slice(&answer).map_err(|error| Status::internal(error.to_string()))
     }
 
     /// The store for releases of a service, or of the system.
     fn store(&self, service: &ServiceName) -> Result<&HostStore, Status> {
-        let no_system = |_| Status::not_found(format!("{} was started without [system]", self.link.host()));
+        let no_system =
+            |_| Status::not_found(format!("{} was started without [system]", self.link.host()));
         self.context.store.of(service).map_err(no_system)
     }
 
-    /// This host's system in the index `release`. `None` if the release is not an index in this host's store.
+    /// This host's system in the index `release`. `None` if the release is not an index in this
+    /// host's store.
     fn own_member(&self, service: &ServiceName, release: &ReleaseId) -> Option<Release> {
         self.store(service)
             .ok()?

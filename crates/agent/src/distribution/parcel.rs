@@ -35,7 +35,8 @@ impl Manifest {
     /// Returns `None` unless the bytes are the manifest of the parcel `digest`.
     pub(super) fn decode(encoded: &[u8], digest: &Digest) -> Option<Self> {
         let (bytes, hashes) = encoded.split_first_chunk()?;
-        Self::new(u64::from_le_bytes(*bytes), hashes).filter(|manifest| manifest.digest() == *digest)
+        Self::new(u64::from_le_bytes(*bytes), hashes)
+            .filter(|manifest| manifest.digest() == *digest)
     }
 
     fn digest(&self) -> Digest {
@@ -98,8 +99,8 @@ impl Parcel {
         Ok(Self::new(manifest, spool, false))
     }
 
-    /// A parcel that a running upload is writing to `spool` sequentially. This host does not check the pieces' hashes;
-    /// the hosts that download them do.
+    /// A parcel that a running upload is writing to `spool` sequentially. This host does not check
+    /// the pieces' hashes; the hosts that download them do.
     pub(super) fn arriving(manifest: Manifest, spool: Spool) -> Arc<Self> {
         Self::new(manifest, spool, false)
     }

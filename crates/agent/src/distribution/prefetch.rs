@@ -1,8 +1,9 @@
 //! Distributes a release to other hosts while the client is still uploading it.
 //!
-//! The seed announces the parcel to the leader, and tells the service's hosts. Each downloads and imports it as it would
-//! after a push, and leaves the unpacked copy in its store, where it expires unless a push follows. Nothing is staged
-//! here. If any step fails, the host fetches the release after the push.
+//! The seed announces the parcel to the leader, and tells the service's hosts. Each downloads and
+//! imports it as it would after a push, and leaves the unpacked copy in its store, where it expires
+//! unless a push follows. Nothing is staged here. If any step fails, the host fetches the release
+//! after the push.
 
 use std::{
     collections::HashMap,
@@ -27,17 +28,19 @@ use super::{
 };
 use crate::cluster::link::with_timeout;
 
-/// The minimum size of an upload to prefetch. A smaller one would finish before the other hosts were notified.
+/// The minimum size of an upload to prefetch. A smaller one would finish before the other hosts
+/// were notified.
 const MIN_BYTES: u64 = 64 << 10;
 const MAX_CONCURRENT_NOTICES: usize = 64;
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(5);
-/// An interrupted upload that resumes within this time is not announced again, because the hosts are still waiting for
-/// it.
+/// An interrupted upload that resumes within this time is not announced again, because the hosts
+/// are still waiting for it.
 const REPEAT_AFTER: Duration = Duration::from_secs(10);
 /// How long a successful prefetch is remembered. Matches how long the store keeps an unpacked copy.
 const RESULT_LIFETIME: Duration = Duration::from_secs(600);
 
-/// The running and successful prefetches. A release has at most one, because a host's services share their store.
+/// The running and successful prefetches. A release has at most one, because a host's services
+/// share their store.
 pub(super) type Prefetches = Mutex<HashMap<ReleaseId, Prefetch>>;
 
 /// Dropping this cancels the prefetch.
@@ -59,15 +62,17 @@ fn origin(offer: &OfferRoute) -> Option<(HostId, Digest)> {
     Some((offer.sources[0].last()?.host.clone(), offer.parcel?))
 }
 
-/// Only directories and images of services are prefetched. A Nix upload contains only the paths that the seed lacks,
-/// which may not be enough for other hosts, and a system release may be needed by only some hosts.
+/// Only directories and images of services are prefetched. A Nix upload contains only the paths
+/// that the seed lacks, which may not be enough for other hosts, and a system release may be needed
+/// by only some hosts.
 fn can_prefetch(service: &ServiceName, release: &ReleaseId) -> bool {
-    !service.is_system() && (release.is_image() || release.as_str().starts_with(ReleaseId::DIRECTORY_PREFIX))
+    !service.is_system()
+        && (release.is_image() || release.as_str().starts_with(ReleaseId::DIRECTORY_PREFIX))
 }
 
 impl Distribution {
-    /// Lets the service's other hosts read an upload from `spool`. If the upload is being resumed, `earlier` is the
-    /// parcel that this method returned before the interruption.
+    /// Lets the service's other hosts read an upload from `spool`. If the upload is being resumed,
+    /// `earlier` is the parcel that this method returned before the interruption.
     pub(super) fn announce(
         self: &Arc<Self>,
         key: &Key,
@@ -122,7 +127,9 @@ impl Distribution {
         }
         // Any host can send this request, so the leader must confirm the upload.
         let question = Question::Locate { release: release.clone() };
-        let Ok(route) = self.query_leader::<Route>(service, question, LEADER_TIMEOUT).await else { return };
+        let Ok(route) = self.query_leader::<Route>(service, question, LEADER_TIMEOUT).await else {
+            return;
+        };
         let Some(offer) = route.offer.as_ref().filter(|offer| offer.is_arriving) else { return };
         let origin = origin(offer);
         let mut prefetches = lock(&self.prefetches);
@@ -136,10 +143,17 @@ impl Distribution {
         }
         let (sender, state) = watch::channel(State::default());
         prefetches.insert(release.clone(), Prefetch { service: service.clone(), origin, state });
-        self.context.tasks.spawn("upload prefetch", self.clone().run_prefetch(key.1, route, sender));
+        self.context
+            .tasks
+            .spawn("upload prefetch", self.clone().run_prefetch(key.1, route, sender));
     }
 
-    async fn run_prefetch(self: Arc<Self>, release: ReleaseId, route: Route, state: watch::Sender<State>) {
+    async fn run_prefetch(
+        self: Arc<Self>,
+        release: ReleaseId,
+        route: Route,
+        state: watch::Sender<State>,
+    ) {
         let fetched = tokio::select! {
             fetched = self.download_and_import(&release, route, state.clone()) => fetched,
             () = state.closed() => return,
@@ -149,7 +163,9 @@ impl Distribution {
         drop(state);
         match fetched {
             Ok(()) => sleep(RESULT_LIFETIME).await,
-            Err(error) => tracing::info!(%release, "cannot fetch a running upload: {}", Chain(&*error)),
+            Err(error) => {
+                tracing::info!(%release, "cannot fetch a running upload: {}", Chain(&*error))
+            }
         }
         lock(&self.prefetches).retain(|_, prefetch| !prefetch.state.same_channel(&own_channel));
     }
@@ -160,24 +176,27 @@ impl Distribution {
         route: Route,
         state: watch::Sender<State>,
     ) -> Result<(), AnyError> {
-        let progress = Progress::new(move |update| state.send_modify(|state| state.progress = update));
+        let progress =
+            Progress::new(move |update| state.send_modify(|state| state.progress = update));
         let spool = self.download_offer(route.offer, &progress).await?;
         log_received(release, &spool)?;
         self.context.store.parcels().import(release, &route.bases, Box::new(spool.at(0))).await?;
         Ok(())
     }
 
-    /// Waits for the prefetch of a pushed release, and returns whether the store can stage it now. The prefetch is
-    /// cancelled if it is reading a different upload than the one in `offer`: that upload may never finish, or its files
-    /// may have different permissions.
+    /// Waits for the prefetch of a pushed release, and returns whether the store can stage it now.
+    /// The prefetch is cancelled if it is reading a different upload than the one in `offer`:
+    /// that upload may never finish, or its files may have different permissions.
     pub(super) async fn join_prefetch(
         &self,
         release: &ReleaseId,
         offer: Option<&OfferRoute>,
         progress: &Progress,
     ) -> bool {
-        // Keep the prefetch if there is no offer at all, because a new leader has none until the seeds repeat theirs.
-        let is_offered = |prefetch: &Prefetch| offer.is_none_or(|offer| origin(offer) == prefetch.origin);
+        // Keep the prefetch if there is no offer at all, because a new leader has none until the
+        // seeds repeat theirs.
+        let is_offered =
+            |prefetch: &Prefetch| offer.is_none_or(|offer| origin(offer) == prefetch.origin);
         let Some(mut prefetch) = lock(&self.prefetches).remove(release).filter(is_offered) else {
             return false;
         };
@@ -185,6 +204,7 @@ impl Distribution {
             progress.report(prefetch.state.borrow_and_update().progress);
         }
         let is_imported = prefetch.state.borrow().is_imported;
-        is_imported && self.context.store.parcels().is_available(release, &release.upload_source()).await
+        is_imported
+            && self.context.store.parcels().is_available(release, &release.upload_source()).await
     }
 }

@@ -8,7 +8,8 @@ use tonic::{Code, Status};
 pub(crate) fn not_a_release(error: &ResolveSourceError) -> Status {
     let text = Chain(error).to_string();
     match error {
-        // The source may still be a valid release, and another agent's store may be able to read it.
+        // The source may still be a valid release, and another agent's store may be able to read
+        // it.
         ResolveSourceError::Fault(_) => refusal::status(
             Code::Unavailable,
             Exit::Unavailable,
@@ -37,7 +38,10 @@ mod tests {
             "input/output error",
         ));
         let status = not_a_release(&fault);
-        assert_eq!((status.code(), refusal::exit_of(&status)), (Code::Unavailable, Some(Exit::Unavailable)));
+        assert_eq!(
+            (status.code(), refusal::exit_of(&status)),
+            (Code::Unavailable, Some(Exit::Unavailable))
+        );
         assert!(status.message().contains("input/output error"), "{}", status.message());
         assert!(refusal::hint_of(&status).unwrap().contains("push again"));
         assert!(!refusal::is_result_unknown(&status), "nothing was proposed");

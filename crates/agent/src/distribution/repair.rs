@@ -1,5 +1,5 @@
-//! Restores the hosts' copies of the current release when it is uploaded again. Such a push starts no rollout, so nothing
-//! else makes the hosts check them.
+//! Restores the hosts' copies of the current release when it is uploaded again. Such a push starts
+//! no rollout, so nothing else makes the hosts check them.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,7 +14,8 @@ use super::{Distribution, Key, LEADER_TIMEOUT, survey::MAX_SURVEYED};
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(600);
 
 impl Distribution {
-    /// If this is the service's current release, asks its hosts to repair their copies, in the background.
+    /// If this is the service's current release, asks its hosts to repair their copies, in the
+    /// background.
     pub(super) fn request_repairs(self: &Arc<Self>, (service, release): Key) {
         let this = self.clone();
         self.context.tasks.spawn("release repair", async move {
@@ -35,7 +36,8 @@ impl Distribution {
     pub(super) async fn repair(&self, service: &ServiceName, id: &ReleaseId) -> Result<(), Status> {
         // Any host can send this request, so the leader must confirm the release.
         let info = self.describe(service, LEADER_TIMEOUT).await?;
-        if let Some(release) = info.pushed.get(id).filter(|_| info.last_completed.as_ref() == Some(id))
+        if let Some(release) =
+            info.pushed.get(id).filter(|_| info.last_completed.as_ref() == Some(id))
             && self.store(service)?.verify(id).await.is_err()
             && let Err(fault) = self.copy_spare(service, release).await
         {

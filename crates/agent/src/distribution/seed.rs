@@ -36,8 +36,8 @@ pub(super) struct Seed {
     is_outdated: bool,
 }
 
-/// Drops the least recently used offer of the service with the most offers, so that one busy service cannot displace the
-/// offers of others.
+/// Drops the least recently used offer of the service with the most offers, so that one busy
+/// service cannot displace the offers of others.
 fn evict(seeds: &mut HashMap<Key, Seed>) {
     let rank = |(key, seed): (&Key, &Seed)| {
         let idle = seed.parcel.borrow().as_ref().map(|parcel| parcel.idle_for());
@@ -57,8 +57,13 @@ pub(super) enum Content {
 }
 
 impl Distribution {
-    /// Offers an archive that this agent has just resolved. Returns false if other hosts will read the source themselves.
-    pub(crate) async fn share_archive(self: &Arc<Self>, service: &ServiceName, release: &Release) -> bool {
+    /// Offers an archive that this agent has just resolved. Returns false if other hosts will read
+    /// the source themselves.
+    pub(crate) async fn share_archive(
+        self: &Arc<Self>,
+        service: &ServiceName,
+        release: &Release,
+    ) -> bool {
         if !Archive::is_url(&release.source) || self.store(service).is_err() {
             return false;
         }
@@ -88,13 +93,23 @@ impl Distribution {
     }
 
     /// The parcel that this host offers, once it is packed.
-    pub(super) async fn own_parcel(&self, service: &ServiceName, release: &ReleaseId) -> Option<Arc<Parcel>> {
+    pub(super) async fn own_parcel(
+        &self,
+        service: &ServiceName,
+        release: &ReleaseId,
+    ) -> Option<Arc<Parcel>> {
         let mut seed = lock(&self.seeds).get(&(service.clone(), release.clone()))?.parcel.clone();
         seed.wait_for(Option::is_some).await.ok()?.clone()
     }
 
-    /// Starts to offer a release. Returns when the leader has recorded the offer, or the call has timed out.
-    pub(super) async fn seed(self: &Arc<Self>, service: ServiceName, release: Release, content: Content) {
+    /// Starts to offer a release. Returns when the leader has recorded the offer, or the call has
+    /// timed out.
+    pub(super) async fn seed(
+        self: &Arc<Self>,
+        service: ServiceName,
+        release: Release,
+        content: Content,
+    ) {
         let key = (service.clone(), release.id.clone());
         if self.keep_seeding(&key) {
             return;
@@ -161,14 +176,22 @@ impl Distribution {
     async fn offer_until_idle(&self, service: &ServiceName, release: &Release, parcel: &Parcel) {
         let mut limit = IDLE_TIMEOUT;
         while parcel.idle_for() < limit {
-            limit =
-                if self.offer(service, release, Some(parcel.digest)).await { LINGER } else { IDLE_TIMEOUT };
+            limit = if self.offer(service, release, Some(parcel.digest)).await {
+                LINGER
+            } else {
+                IDLE_TIMEOUT
+            };
             sleep(OFFER_INTERVAL).await;
         }
     }
 
     /// Sends the offer to the leader. Returns whether all hosts have staged the release.
-    async fn offer(&self, service: &ServiceName, release: &Release, parcel: Option<Digest>) -> bool {
+    async fn offer(
+        &self,
+        service: &ServiceName,
+        release: &Release,
+        parcel: Option<Digest>,
+    ) -> bool {
         let offer = Question::Offer { release: release.clone(), parcel };
         self.query_leader(service, offer, OFFER_TIMEOUT).await.unwrap_or(false)
     }

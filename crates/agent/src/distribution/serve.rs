@@ -23,7 +23,8 @@ use super::{
     parcel::{Digest, Parcel},
 };
 
-/// How long a request waits for this host's own download to start: a child may learn of a release before its parent does.
+/// How long a request waits for this host's own download to start: a child may learn of a release
+/// before its parent does.
 const START_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time between two empty chunks, which tell a child that its parent is alive.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
@@ -32,8 +33,8 @@ const MAX_EXPORTS: usize = 2;
 
 pub(crate) type Chunks = BoxStream<'static, Result<Chunk, Status>>;
 
-/// Weak references to the parcels that this host has or is receiving. Several may have the same digest, such as an
-/// abandoned upload and a later download.
+/// Weak references to the parcels that this host has or is receiving. Several may have the same
+/// digest, such as an abandoned upload and a later download.
 #[derive(Default)]
 pub(crate) struct Registry(watch::Sender<Vec<Weak<Parcel>>>);
 
@@ -74,8 +75,13 @@ impl Registry {
         let chunks = stream::try_unfold(state, move |(parcels, mut wanted)| async move {
             let Some(piece) = wanted.peek().map(|piece| *piece as usize) else { return Ok(None) };
             let mut data = Vec::new();
-            if let Ok(parcel) = timeout(KEEPALIVE_INTERVAL, first_with(&parcels, &digest, piece)).await {
-                data = parcel.ok_or_else(|| Status::aborted("its own download failed"))?.read(piece).await?;
+            if let Ok(parcel) =
+                timeout(KEEPALIVE_INTERVAL, first_with(&parcels, &digest, piece)).await
+            {
+                data = parcel
+                    .ok_or_else(|| Status::aborted("its own download failed"))?
+                    .read(piece)
+                    .await?;
                 wanted.next();
             }
             Ok(Some((Chunk { data }, (parcels, wanted))))
@@ -84,7 +90,8 @@ impl Registry {
     }
 }
 
-/// Waits until one of the parcels with this digest has the piece. `None` once this host has abandoned them all.
+/// Waits until one of the parcels with this digest has the piece. `None` once this host has
+/// abandoned them all.
 async fn first_with(
     parcels: &watch::Receiver<Vec<Weak<Parcel>>>,
     digest: &Digest,
@@ -116,7 +123,8 @@ impl Default for ExportLimit {
 }
 
 impl Distribution {
-    /// Packs a whole release while `receiver` reads it. Fails with `NOT_FOUND` if this host lacks the release.
+    /// Packs a whole release while `receiver` reads it. Fails with `NOT_FOUND` if this host lacks
+    /// the release.
     pub(crate) async fn export(
         &self,
         service: &ServiceName,
@@ -125,19 +133,28 @@ impl Distribution {
     ) -> Result<Chunks, Status> {
         let store = self.store_with(service, &release).await?;
         let info = self.describe(service, LEADER_TIMEOUT).await?;
-        let is_pushed =
-            info.pushed.keys().any(|pushed| *pushed == release || store.is_member(pushed, &release));
+        let is_pushed = info
+            .pushed
+            .keys()
+            .any(|pushed| *pushed == release || store.is_member(pushed, &release));
         if !info.hosts.iter().any(|peer| peer.host == *receiver) || !is_pushed {
-            let text = format!("{receiver} does not run {service}, or {release} is not a release of it");
+            let text =
+                format!("{receiver} does not run {service}, or {release} is not a release of it");
             return Err(Status::permission_denied(text));
         }
         self.pack_whole(service, release).await
     }
 
-    async fn store_with(&self, service: &ServiceName, release: &ReleaseId) -> Result<HostStore, Status> {
+    async fn store_with(
+        &self,
+        service: &ServiceName,
+        release: &ReleaseId,
+    ) -> Result<HostStore, Status> {
         let store = self.store(service)?.clone();
         let has_release = store.staged().await.is_ok_and(|staged| staged.contains(release));
-        has_release.then_some(store).ok_or_else(|| Status::not_found("it does not have the release"))
+        has_release
+            .then_some(store)
+            .ok_or_else(|| Status::not_found("it does not have the release"))
     }
 
     /// Like [`Self::export`], for a caller that is known to be entitled to the release.
@@ -148,7 +165,8 @@ impl Distribution {
     ) -> Result<Chunks, Status> {
         let store = self.store_with(service, &release).await?;
         let permit = self.exports.0.clone().try_acquire_owned();
-        let permit = permit.map_err(|_| Status::resource_exhausted("it is busy sending to other hosts"))?;
+        let permit =
+            permit.map_err(|_| Status::resource_exhausted("it is busy sending to other hosts"))?;
         let (sender, chunks) = mpsc::channel(4);
         self.context.tasks.spawn("release export", async move {
             let writer = ChunkWriter(sender.clone());

@@ -1,5 +1,6 @@
-//! Fetches *spares* from other hosts: releases that no rollout needs yet. Without them, replacing hosts one by one would
-//! lose the rollback target, and a queued upload would exist on one host only.
+//! Fetches *spares* from other hosts: releases that no rollout needs yet. Without them, replacing
+//! hosts one by one would lose the rollback target, and a queued upload would exist on one host
+//! only.
 
 use std::{sync::Arc, time::Duration};
 
@@ -24,13 +25,15 @@ pub(crate) async fn run(
         let spares = assignments.borrow_and_update().spares.clone();
         let mut errors = Vec::new();
         for (service, release) in &spares {
-            errors
-                .extend(distribution.copy_spare(service, release).await.err().map(|fault| (release, fault)));
+            errors.extend(
+                distribution.copy_spare(service, release).await.err().map(|fault| (release, fault)),
+            );
         }
         // Report only uploads. Other releases can be fetched from their source again.
         let lost = errors.iter().find(|(release, _)| release.is_uploaded());
         task.record(lost.map(|(_, fault)| ports::fault::Chain(fault).to_string()).as_ref());
-        let changed = async { assignments.wait_for(|assignment| assignment.spares != spares).await.is_ok() };
+        let changed =
+            async { assignments.wait_for(|assignment| assignment.spares != spares).await.is_ok() };
         tokio::select! {
             is_open = changed => if is_open { failures = 0 } else { return },
             () = sleep(BACKOFF.pause(failures)), if !errors.is_empty() => failures += 1,
@@ -39,8 +42,14 @@ pub(crate) async fn run(
 }
 
 impl Distribution {
-    pub(super) async fn copy_spare(&self, service: &ServiceName, release: &Release) -> Result<(), Fault> {
-        if sources::check(&self.context.configuration.settings(), service, &release.source, false).is_err() {
+    pub(super) async fn copy_spare(
+        &self,
+        service: &ServiceName,
+        release: &Release,
+    ) -> Result<(), Fault> {
+        if sources::check(&self.context.configuration.settings(), service, &release.source, false)
+            .is_err()
+        {
             return Ok(());
         }
         self.copy_unless_cached(service, release).await?;
@@ -48,13 +57,18 @@ impl Distribution {
         self.copy_unless_cached(service, &member).await
     }
 
-    async fn copy_unless_cached(&self, service: &ServiceName, release: &Release) -> Result<(), Fault> {
+    async fn copy_unless_cached(
+        &self,
+        service: &ServiceName,
+        release: &Release,
+    ) -> Result<(), Fault> {
         let store = self.context.store.of(service)?;
         let settings = self.context.configuration.settings();
         if store.staged().await?.contains(&release.id) {
             return Ok(());
         }
-        // Nix closures are large, so do not copy one that a binary cache can supply when it is needed.
+        // Nix closures are large, so do not copy one that a binary cache can supply when it is
+        // needed.
         let kind = settings.release_rules(service).map_or(&settings.store, |rules| rules.store);
         let may_be_cached = matches!(kind, Store::Nix(_)) && !release.is_uploaded();
         if may_be_cached && store.parcels().is_available(&release.id, &release.source).await {

@@ -1,4 +1,5 @@
-//! Temporary files for transfers. They have no name, so the kernel frees them when the agent drops them or dies.
+//! Temporary files for transfers. They have no name, so the kernel frees them when the agent drops
+//! them or dies.
 
 use std::{
     fs::File,
@@ -35,7 +36,8 @@ impl Spool {
         if free < needed {
             let needed = needed.div_ceil(1 << 20);
             let free = free >> 20;
-            let text = format!("the state directory needs {needed} MiB of free space, {free} MiB is left");
+            let text =
+                format!("the state directory needs {needed} MiB of free space, {free} MiB is left");
             return Err(io::Error::new(io::ErrorKind::StorageFull, text));
         }
         Ok(())

@@ -12,14 +12,15 @@ use tonic::Status;
 use super::{Distribution, tracker::Peer, uploads::parse_key};
 use crate::cluster::link::with_timeout;
 
-/// The maximum number of hosts to query. A sample is enough, because the other hosts can fetch the release from those sampled.
+/// The maximum number of hosts to query. A sample is enough, because the other hosts can fetch the
+/// release from those sampled.
 pub(super) const MAX_SURVEYED: usize = 16;
 /// Timeout for `is_lost`. If any host has not answered by then, the release is not considered lost.
 const LOSS_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Distribution {
-    /// Asks up to `MAX_SURVEYED` hosts about their copy of a release. A host that does not answer within `limit` is
-    /// listed with an error.
+    /// Asks up to `MAX_SURVEYED` hosts about their copy of a release. A host that does not answer
+    /// within `limit` is listed with an error.
     pub(crate) async fn survey(
         self: &Arc<Self>,
         hosts: &[Peer],
@@ -41,8 +42,8 @@ impl Distribution {
         join_all(calls).await.into_iter().zip(hosts).map(or_error).collect()
     }
 
-    /// Whether every host confirms that it neither has the release nor can read its source. Returns false as soon as one
-    /// host fails to confirm that.
+    /// Whether every host confirms that it neither has the release nor can read its source. Returns
+    /// false as soon as one host fails to confirm that.
     pub(crate) async fn is_lost(
         self: &Arc<Self>,
         hosts: &[Peer],
@@ -60,8 +61,9 @@ impl Distribution {
         };
         let source = &CheckRequest { source: release.source.clone(), ..copy.clone() };
         let lacks = |peer: Peer| async move {
-            let is_absent =
-                |answer: Result<HostCopy, Status>| answer.is_ok_and(|it| !it.present && !it.receiving);
+            let is_absent = |answer: Result<HostCopy, Status>| {
+                answer.is_ok_and(|it| !it.present && !it.receiving)
+            };
             is_absent(self.check_on(&peer, copy).await)
                 && (release.is_uploaded() || is_absent(self.check_on(&peer, source).await))
         };
@@ -69,7 +71,11 @@ impl Distribution {
         timeout(LOSS_TIMEOUT, answers.all(std::future::ready)).await.unwrap_or(false)
     }
 
-    async fn check_on(self: &Arc<Self>, peer: &Peer, request: &CheckRequest) -> Result<HostCopy, Status> {
+    async fn check_on(
+        self: &Arc<Self>,
+        peer: &Peer,
+        request: &CheckRequest,
+    ) -> Result<HostCopy, Status> {
         if peer.host == *self.link.host() {
             return self.check(request).await;
         }
@@ -78,7 +84,10 @@ impl Distribution {
     }
 
     /// This host's response to a survey.
-    pub(crate) async fn check(self: &Arc<Self>, request: &CheckRequest) -> Result<HostCopy, Status> {
+    pub(crate) async fn check(
+        self: &Arc<Self>,
+        request: &CheckRequest,
+    ) -> Result<HostCopy, Status> {
         let (service, release) = parse_key(&request.service, &request.release)?;
         if request.repair {
             self.repair(&service, &release).await?;
@@ -89,10 +98,17 @@ impl Distribution {
         if request.source.is_empty() {
             return Ok(self.copy_status(&service, &release).await);
         }
-        let is_allowed =
-            sources::check(&self.context.configuration.settings(), &service, &request.source, false).is_ok();
+        let is_allowed = sources::check(
+            &self.context.configuration.settings(),
+            &service,
+            &request.source,
+            false,
+        )
+        .is_ok();
         let present = match self.store(&service) {
-            Ok(store) if is_allowed => store.parcels().is_available(&release, &request.source).await,
+            Ok(store) if is_allowed => {
+                store.parcels().is_available(&release, &request.source).await
+            }
             _ => false,
         };
         Ok(HostCopy { host: self.link.host().to_string(), present, ..Default::default() })

@@ -1,5 +1,5 @@
-//! The leader's record of which host offers which release. Seeds repeat their offers, so a new leader soon has them all, and the
-//! offer of a dead seed expires.
+//! The leader's record of which host offers which release. Seeds repeat their offers, so a new
+//! leader soon has them all, and the offer of a dead seed expires.
 
 use std::{
     collections::BTreeMap,
@@ -34,11 +34,11 @@ pub(crate) struct Query {
 pub(super) enum Question {
     /// Requests the service's [`ServiceInfo`].
     Describe,
-    /// Offers a release that the caller seeds; `parcel` is `None` until it is packed. The response says whether all
-    /// hosts have staged the release.
+    /// Offers a release that the caller seeds; `parcel` is `None` until it is packed. The response
+    /// says whether all hosts have staged the release.
     Offer { release: Release, parcel: Option<Digest> },
-    /// Offers the pieces of an upload that the caller is still receiving. The response lists the hosts to notify.
-    /// Leaders before 0.4.0 refuse it.
+    /// Offers the pieces of an upload that the caller is still receiving. The response lists the
+    /// hosts to notify. Leaders before 0.4.0 refuse it.
     Announce { release: ReleaseId, parcel: Digest },
     /// Requests the caller's [`Route`] for a release.
     Locate { release: ReleaseId },
@@ -54,9 +54,11 @@ pub(crate) struct Peer {
 pub(crate) struct ServiceInfo {
     /// The service's hosts that are not silent, by name.
     pub(crate) hosts: Vec<Peer>,
-    /// The releases that were pushed to the service. They are listed as uploads, because their real sources may contain tokens.
+    /// The releases that were pushed to the service. They are listed as uploads, because their
+    /// real sources may contain tokens.
     pub(crate) pushed: BTreeMap<ReleaseId, Release>,
-    /// The releases on offer. Any host can make an offer, so an offer does not entitle that host to an export.
+    /// The releases on offer. Any host can make an offer, so an offer does not entitle that host
+    /// to an export.
     pub(crate) offered: BTreeMap<ReleaseId, Release>,
     pub(crate) last_completed: Option<ReleaseId>,
 }
@@ -111,24 +113,31 @@ impl ServiceView<'_> {
 
     /// Fails unless the host runs the service.
     fn member(&self, host: &HostId) -> Result<Peer, Status> {
-        let peer =
-            self.peer(host).filter(|_| self.fleet.hosts_declaring(self.name).any(|(other, _)| other == host));
+        let peer = self
+            .peer(host)
+            .filter(|_| self.fleet.hosts_declaring(self.name).any(|(other, _)| other == host));
         peer.ok_or_else(|| Status::not_found(format!("{host} does not run {}", self.name)))
     }
 
     fn hosts(&self) -> impl Iterator<Item = Peer> {
-        let answering = self.fleet.hosts_declaring(self.name).filter(|(host, _)| !(self.is_silent)(host));
+        let answering =
+            self.fleet.hosts_declaring(self.name).filter(|(host, _)| !(self.is_silent)(host));
         answering.filter_map(|(host, _)| self.peer(host))
     }
 
     fn has_staged(&self, peer: &Peer, release: &ReleaseId) -> bool {
-        let host_service = self.fleet.hosts.get(&peer.host).and_then(|host| host.services.get(self.name));
+        let host_service =
+            self.fleet.hosts.get(&peer.host).and_then(|host| host.services.get(self.name));
         host_service.is_some_and(|host_service| host_service.staged.contains(release))
     }
 
     fn releases(&self) -> impl Iterator<Item = &Release> {
         self.fleet.services.get(self.name).into_iter().flat_map(|service| {
-            service.rollouts.values().filter_map(|rollout| rollout.target.as_ref()).chain(&service.completed)
+            service
+                .rollouts
+                .values()
+                .filter_map(|rollout| rollout.target.as_ref())
+                .chain(&service.completed)
         })
     }
 }
@@ -146,7 +155,8 @@ impl Tracker {
         caller: &HostId,
         query: &Query,
     ) -> Result<Vec<u8>, Status> {
-        // Check each host's level instead of the fleet level, which lags for a moment in a newly formed cluster.
+        // Check each host's level instead of the fleet level, which lags for a moment in a newly
+        // formed cluster.
         if let Some((host, _)) = fleet.present().find(|(_, host)| host.level < LEVEL_3) {
             return Err(Status::unimplemented(format!("the agent on {host} is older than 0.3.0")));
         }
@@ -154,37 +164,52 @@ impl Tracker {
         let service = ServiceView { fleet, name: &query.service, is_silent };
         let answer = match &query.question {
             Question::Describe => serde_json::to_vec(&self.describe(&service)),
-            Question::Locate { release } => serde_json::to_vec(&self.locate(&service, caller, release)?),
-            // Ignore the announcement of a release that was pushed before. Hosts that need it must not wait for the
-            // new upload, which may also omit files that the seed has in its old copy.
-            Question::Announce { release, .. } if service.releases().any(|known| known.id == *release) => {
+            Question::Locate { release } => {
+                serde_json::to_vec(&self.locate(&service, caller, release)?)
+            }
+            // Ignore the announcement of a release that was pushed before. Hosts that need it must
+            // not wait for the new upload, which may also omit files that the seed has
+            // in its old copy.
+            Question::Announce { release, .. }
+                if service.releases().any(|known| known.id == *release) =>
+            {
                 serde_json::to_vec::<[Peer]>(&[])
             }
             Question::Announce { release, parcel } => {
                 let seed = service.member(caller)?;
                 let parcel = Some(*parcel);
-                let offer = Offer { seed, release: None, parcel, renewed: Instant::now(), receivers: None };
+                let offer =
+                    Offer { seed, release: None, parcel, renewed: Instant::now(), receivers: None };
                 self.offer((query.service.clone(), release.clone()), offer);
                 serde_json::to_vec(&service.hosts().collect::<Vec<_>>())
             }
             Question::Offer { release, parcel } => {
-                let seed =
-                    service.peer(caller).ok_or_else(|| Status::not_found("the host is not enrolled"))?;
+                let seed = service
+                    .peer(caller)
+                    .ok_or_else(|| Status::not_found("the host is not enrolled"))?;
                 let parcel = *parcel;
                 let renewed = Instant::now();
                 let key = (query.service.clone(), release.id.clone());
                 self.offer(
                     key,
-                    Offer { seed, release: Some(as_upload(release)), parcel, renewed, receivers: None },
+                    Offer {
+                        seed,
+                        release: Some(as_upload(release)),
+                        parcel,
+                        renewed,
+                        receivers: None,
+                    },
                 );
-                serde_json::to_vec(&service.hosts().all(|peer| service.has_staged(&peer, &release.id)))
+                serde_json::to_vec(
+                    &service.hosts().all(|peer| service.has_staged(&peer, &release.id)),
+                )
             }
         };
         answer.map_err(|error| Status::internal(error.to_string()))
     }
 
-    /// Records an offer. The first host to offer a release stays its seed for as long as it renews the offer. An
-    /// announcement is replaced by any other offer.
+    /// Records an offer. The first host to offer a release stays its seed for as long as it renews
+    /// the offer. An announcement is replaced by any other offer.
     fn offer(&mut self, key: Key, new: Offer) {
         match self.offers.get_mut(&key) {
             Some(offer) if offer.release.is_none() => *offer = new,
@@ -194,10 +219,12 @@ impl Tracker {
             Some(_) => (),
             None => {
                 let by_seed = self.offers.iter().filter(|(_, offer)| offer.seed == new.seed);
-                // A seed at its limit has evicted one of its offers to make this one. The evicted offer has not expired
-                // here yet, so drop the least recently renewed one.
+                // A seed at its limit has evicted one of its offers to make this one. The evicted
+                // offer has not expired here yet, so drop the least recently
+                // renewed one.
                 if by_seed.clone().count() >= MAX_OFFERS_PER_HOST {
-                    let oldest = by_seed.min_by_key(|(_, offer)| offer.renewed).map(|(key, _)| key.clone());
+                    let oldest =
+                        by_seed.min_by_key(|(_, offer)| offer.renewed).map(|(key, _)| key.clone());
                     self.offers.retain(|key, _| Some(key) != oldest.as_ref());
                 }
                 self.offers.insert(key, new);
@@ -207,9 +234,10 @@ impl Tracker {
 
     fn describe(&self, service: &ServiceView<'_>) -> ServiceInfo {
         let offers = self.offers.iter().filter(|((name, _), _)| name == service.name);
-        let offered =
-            offers.filter_map(|((_, release), offer)| Some((release.clone(), offer.release.clone()?)));
-        let last_completed = service.fleet.services.get(service.name).and_then(|it| it.last_completed());
+        let offered = offers
+            .filter_map(|((_, release), offer)| Some((release.clone(), offer.release.clone()?)));
+        let last_completed =
+            service.fleet.services.get(service.name).and_then(|it| it.last_completed());
         ServiceInfo {
             hosts: service.hosts().collect(),
             offered: offered.collect(),
@@ -229,8 +257,10 @@ impl Tracker {
         let seed = offer.as_ref().map(|offer| offer.seed.clone());
         let mut holders: Vec<Peer> = service.hosts().filter(|peer| peer.host != *caller).collect();
         holders.shuffle(&mut rand::rng());
-        // Sort instead of filtering: hosts do not report a release that is unsigned or kept for a rollback, but may have it.
-        holders.sort_by_key(|peer| !service.has_staged(peer, release) && Some(peer) != seed.as_ref());
+        // Sort instead of filtering: hosts do not report a release that is unsigned or kept for a
+        // rollback, but may have it.
+        holders
+            .sort_by_key(|peer| !service.has_staged(peer, release) && Some(peer) != seed.as_ref());
         holders.truncate(MAX_HOLDERS);
         Ok(Route {
             offer: offer.map(|offer| offer.route(service, caller, release)),
@@ -241,12 +271,20 @@ impl Tracker {
 }
 
 impl Offer {
-    fn route(&mut self, service: &ServiceView<'_>, caller: &HostId, release: &ReleaseId) -> OfferRoute {
+    fn route(
+        &mut self,
+        service: &ServiceView<'_>,
+        caller: &HostId,
+        release: &ReleaseId,
+    ) -> OfferRoute {
         if service.name.is_system() && !service.releases().any(|pushed| pushed.id == *release) {
             return self.route_to_member(service.peer(caller).as_ref());
         }
         let receivers = self.receivers.get_or_insert_with(|| {
-            service.hosts().filter(|peer| *peer != self.seed && !service.has_staged(peer, release)).collect()
+            service
+                .hosts()
+                .filter(|peer| *peer != self.seed && !service.has_staged(peer, release))
+                .collect()
         });
         let position = receivers.iter().position(|peer| peer.host == *caller);
         let ancestors = position
@@ -258,8 +296,8 @@ impl Offer {
         OfferRoute { parcel: self.parcel, sources, is_arriving: self.release.is_none() }
     }
 
-    /// The route for one NixOS system of an index. The leader cannot tell which hosts need that system, so they form a
-    /// single binary tree in the order in which they ask.
+    /// The route for one NixOS system of an index. The leader cannot tell which hosts need that
+    /// system, so they form a single binary tree in the order in which they ask.
     fn route_to_member(&mut self, caller: Option<&Peer>) -> OfferRoute {
         let receivers = self.receivers.get_or_insert_default();
         let new = caller.filter(|peer| **peer != self.seed && !receivers.contains(peer));
@@ -284,8 +322,9 @@ mod tests {
     fn at_the_limit_a_new_offer_replaces_the_oldest() {
         let mut tracker = Tracker::default();
         let began = Instant::now();
-        let key =
-            |number: usize| -> Key { ("web".parse().unwrap(), format!("dir-{number}").parse().unwrap()) };
+        let key = |number: usize| -> Key {
+            ("web".parse().unwrap(), format!("dir-{number}").parse().unwrap())
+        };
         for number in 0..=MAX_OFFERS_PER_HOST {
             let seed = Peer { host: "h1".parse().unwrap(), address: ([127, 0, 0, 1], 1).into() };
             let release = Release {
@@ -302,7 +341,8 @@ mod tests {
                 Offer { seed, release: Some(release), parcel: None, renewed, receivers: None },
             );
         }
-        let offered = [0, 1, MAX_OFFERS_PER_HOST].map(|number| tracker.offers.contains_key(&key(number)));
+        let offered =
+            [0, 1, MAX_OFFERS_PER_HOST].map(|number| tracker.offers.contains_key(&key(number)));
         assert_eq!(offered, [false, true, true]);
     }
 }

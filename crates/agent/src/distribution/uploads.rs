@@ -40,8 +40,8 @@ pub(super) const MAX_UPLOADS_PER_SERVICE: usize = 4;
 const EVICTION_AGE: Duration = Duration::from_secs(30);
 /// How long one call waits for the import.
 const IMPORT_WAIT: Duration = Duration::from_secs(1);
-/// How long an upload's final call waits for the release to be offered to the push's other services. Shorter than that
-/// call's timeout.
+/// How long an upload's final call waits for the release to be offered to the push's other
+/// services. Shorter than that call's timeout.
 const SHARE_WAIT: Duration = Duration::from_secs(20);
 
 pub(super) type Uploads = Mutex<HashMap<(Key, Digest), Arc<Upload>>>;
@@ -51,7 +51,8 @@ pub(super) struct Upload {
     bytes: u64,
     received: tokio::sync::Mutex<u64>,
     last_used: Mutex<Instant>,
-    /// The parcel through which other hosts prefetch the upload. Set only if the client has sent the pieces' hashes.
+    /// The parcel through which other hosts prefetch the upload. Set only if the client has sent
+    /// the pieces' hashes.
     announced: Mutex<Option<Arc<Parcel>>>,
     /// The result of the import.
     result: watch::Sender<Option<Result<(), Status>>>,
@@ -63,7 +64,8 @@ impl Upload {
     }
 }
 
-/// The response when the hosts cannot accept an upload, and must read the release from its source instead.
+/// The response when the hosts cannot accept an upload, and must read the release from its source
+/// instead.
 pub(crate) fn unsupported(why: impl Into<String>) -> PlanUploadResponse {
     PlanUploadResponse { in_place: true, unsupported: why.into(), ..Default::default() }
 }
@@ -82,20 +84,26 @@ impl Distribution {
             return Some(format!("{} does not run {service}", self.link.host()));
         }
         let allowed = sources::check(&settings, service, &release.upload_source(), true);
-        allowed
-            .is_err()
-            .then(|| format!("{} does not list \"{}\"", sources::key(service), config::UPLOAD_SOURCE))
+        allowed.is_err().then(|| {
+            format!("{} does not list \"{}\"", sources::key(service), config::UPLOAD_SOURCE)
+        })
     }
 
     /// Determines the parts of a release that this host lacks.
-    pub(crate) async fn plan_upload(&self, request: PlanUploadRequest) -> Result<PlanUploadResponse, Status> {
+    pub(crate) async fn plan_upload(
+        &self,
+        request: PlanUploadRequest,
+    ) -> Result<PlanUploadResponse, Status> {
         let key = parse_key(&request.service, &request.release)?;
         if let Some(why) = self.upload_obstacle(&key) {
             return Ok(unsupported(why));
         }
         if request.whole {
             self.outdate_seed(&key);
-            return Ok(PlanUploadResponse { host: self.link.host().to_string(), ..Default::default() });
+            return Ok(PlanUploadResponse {
+                host: self.link.host().to_string(),
+                ..Default::default()
+            });
         }
         let (service, release) = key;
         let info = self.describe(&service, LEADER_TIMEOUT).await?;
@@ -118,10 +126,12 @@ impl Distribution {
             _ => store.is_available(&release, &release.upload_source()).await,
         };
         if !has_copy {
-            // Let this upload replace any earlier upload's parcel, which may refer to files that are damaged or gone.
+            // Let this upload replace any earlier upload's parcel, which may refer to files that
+            // are damaged or gone.
             self.outdate_seed(&(service.clone(), release));
         }
-        let plan = PlanUploadResponse { host: self.link.host().to_string(), modes, ..Default::default() };
+        let plan =
+            PlanUploadResponse { host: self.link.host().to_string(), modes, ..Default::default() };
         Ok(match missing {
             None if service.is_system() => {
                 unsupported("the hosts' system.kind is for another kind of release")
@@ -139,7 +149,11 @@ impl Distribution {
     }
 
     /// The plan for a release that the hosts read from its source.
-    pub(crate) async fn plan_in_place(&self, service: &ServiceName, release: &str) -> PlanUploadResponse {
+    pub(crate) async fn plan_in_place(
+        &self,
+        service: &ServiceName,
+        release: &str,
+    ) -> PlanUploadResponse {
         let modes = match (self.store(service), release.parse()) {
             (Ok(store), Ok(release)) => store.parcels().modes(&release).await,
             _ => Vec::new(),
@@ -148,7 +162,10 @@ impl Distribution {
     }
 
     /// Stores one chunk. The last one starts the import.
-    pub(crate) async fn upload(self: &Arc<Self>, request: UploadRequest) -> Result<UploadResponse, Status> {
+    pub(crate) async fn upload(
+        self: &Arc<Self>,
+        request: UploadRequest,
+    ) -> Result<UploadResponse, Status> {
         let key = parse_key(&request.service, &request.release)?;
         if let Some(why) = self.upload_obstacle(&key) {
             return Err(refusal::rejected(why, None));
@@ -156,8 +173,10 @@ impl Distribution {
         if self.keep_seeding(&key) {
             return Ok(self.complete(key, &request.also, request.bytes).await);
         }
-        let digest =
-            request.sha256.try_into().map_err(|_| refusal::rejected("sha256 must have 32 bytes", None))?;
+        let digest = request
+            .sha256
+            .try_into()
+            .map_err(|_| refusal::rejected("sha256 must have 32 bytes", None))?;
         let id = (key, digest);
         let upload = self.open_upload(&id, request.bytes)?;
         let is_query = request.data.is_empty();
@@ -165,28 +184,36 @@ impl Distribution {
         if is_query && offset < upload.bytes {
             let mut announced = lock(&upload.announced);
             let manifest = Manifest::new(upload.bytes, &request.piece_hashes);
-            *announced = manifest.and_then(|it| self.announce(&id.0, it, &upload.spool, announced.take()));
+            *announced =
+                manifest.and_then(|it| self.announce(&id.0, it, &upload.spool, announced.take()));
             announced.iter().for_each(|parcel| parcel.extend_to(offset));
         }
         if offset == upload.bytes {
             drop(timeout(IMPORT_WAIT, upload.result.subscribe().wait_for(Option::is_some)).await);
         }
         let result = upload.result.borrow().clone();
-        let Some(result) = result else { return Ok(UploadResponse { offset, ..Default::default() }) };
+        let Some(result) = result else {
+            return Ok(UploadResponse { offset, ..Default::default() });
+        };
         lock(&self.uploads).remove(&id);
         result?;
         Ok(self.complete(id.0, &request.also, offset).await)
     }
 
-    async fn complete(self: &Arc<Self>, key: Key, other_services: &[String], offset: u64) -> UploadResponse {
+    async fn complete(
+        self: &Arc<Self>,
+        key: Key,
+        other_services: &[String],
+        offset: u64,
+    ) -> UploadResponse {
         let shared = !other_services.is_empty()
             && timeout(SHARE_WAIT, self.share(&key, other_services)).await == Ok(Some(()));
         self.request_repairs(key);
         UploadResponse { offset, complete: true, shared }
     }
 
-    /// Offers an uploaded release to `other_services` too. Waits until their parcels are packed, because the push that
-    /// follows stages the release, which moves its files.
+    /// Offers an uploaded release to `other_services` too. Waits until their parcels are packed,
+    /// because the push that follows stages the release, which moves its files.
     async fn share(self: &Arc<Self>, (service, id): &Key, other_services: &[String]) -> Option<()> {
         let info = self.describe(service, LEADER_TIMEOUT).await.ok()?;
         let release = info.offered.get(id)?;
@@ -206,7 +233,11 @@ impl Distribution {
         Some(())
     }
 
-    fn open_upload(self: &Arc<Self>, id: &(Key, Digest), bytes: u64) -> Result<Arc<Upload>, Status> {
+    fn open_upload(
+        self: &Arc<Self>,
+        id: &(Key, Digest),
+        bytes: u64,
+    ) -> Result<Arc<Upload>, Status> {
         let mut uploads = lock(&self.uploads);
         if let Some(upload) = uploads.get(id) {
             *lock(&upload.last_used) = Instant::now();
@@ -216,8 +247,11 @@ impl Distribution {
         let others = uploads.iter().filter(|(((other, _), _), _)| other == service);
         if others.clone().count() >= MAX_UPLOADS_PER_SERVICE {
             let oldest = others.map(|(id, upload)| (upload.idle_for(), id.clone())).max();
-            let busy =
-                || self.host_failure(&format!("{MAX_UPLOADS_PER_SERVICE} uploads for {service} are running"));
+            let busy = || {
+                self.host_failure(&format!(
+                    "{MAX_UPLOADS_PER_SERVICE} uploads for {service} are running"
+                ))
+            };
             uploads.remove(&oldest.filter(|(idle, _)| *idle > EVICTION_AGE).ok_or_else(busy)?.1);
         }
         let upload = Arc::new(Upload {
@@ -269,7 +303,8 @@ impl Distribution {
             let upload = upload.clone();
             self.context.tasks.spawn("upload import", async move {
                 let result = this.import_upload(id.0.clone(), upload.spool.clone()).await;
-                // The seed serves the release from now on. An error is kept until the client has seen it.
+                // The seed serves the release from now on. An error is kept until the client has
+                // seen it.
                 if result.is_ok() {
                     lock(&this.uploads).remove(&id);
                 }
@@ -293,14 +328,16 @@ impl Distribution {
             ResolveSourceError::Fault(fault) => self.host_failure(&Chain(&fault).to_string()),
         })?;
         let uploaded = imported.release.map_err(|error| not_a_release(&error))?;
-        // If the release was pushed before, the fleet assumes that this host has it, so no rollout would stage it
-        // again. Restore a damaged or missing copy now.
-        if bases.contains(release) && !store.staged().await.is_ok_and(|staged| staged.contains(release)) {
+        // If the release was pushed before, the fleet assumes that this host has it, so no rollout
+        // would stage it again. Restore a damaged or missing copy now.
+        if bases.contains(release)
+            && !store.staged().await.is_ok_and(|staged| staged.contains(release))
+        {
             let staged = store.stage(&uploaded, &Progress::ignored()).await;
             staged.map_err(|fault| self.host_failure(&Chain(&fault).to_string()))?;
         }
-        // If the release was pushed before, the upload may omit files that this host already had. Other hosts then
-        // need a fresh export.
+        // If the release was pushed before, the upload may omit files that this host already had.
+        // Other hosts then need a fresh export.
         let content = if imported.suits_other_hosts && !bases.contains(release) {
             Content::Uploaded(spool)
         } else {
@@ -320,7 +357,8 @@ impl Distribution {
     }
 
     fn host_failure(&self, why: &str) -> Status {
-        let hint = format!("nothing was pushed: fix the cause on {}, and push again", self.link.host());
+        let hint =
+            format!("nothing was pushed: fix the cause on {}, and push again", self.link.host());
         refusal::status(Code::FailedPrecondition, Exit::Unavailable, why, Some(&hint))
     }
 }

@@ -1,4 +1,5 @@
-//! The agent's gRPC services: the public API, the agent-to-agent API, and the gate in front of Raft.
+//! The agent's gRPC services: the public API, the agent-to-agent API, and the gate in front of
+//! Raft.
 
 pub(crate) mod auth;
 mod backend;
@@ -15,7 +16,9 @@ use api::v1::{
 };
 use tokio::net::{TcpListener, UnixListener};
 use tokio_util::sync::CancellationToken;
-use tonic::{Status, codegen::http::Extensions, service::interceptor::InterceptedService, transport::Server};
+use tonic::{
+    Status, codegen::http::Extensions, service::interceptor::InterceptedService, transport::Server,
+};
 
 use self::internal::reachability::ReachabilityService;
 pub(crate) use self::{
@@ -34,10 +37,11 @@ const WITNESS_LIMIT_BYTES: usize = 256 << 10;
 const UNAUTHENTICATED_LIMIT_BYTES: usize = 16 << 10;
 /// Bounds the unread data of one request.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
-/// Large enough for a command's unread input to fill a whole stream window with one-byte messages. Each such message
-/// uses
-/// 8 bytes of the stream window, but h2 counts 248 bytes of overhead for it against a budget derived from this window;
-/// see [`api::CONNECTION_WINDOW_BYTES`]. The window is no larger, because it also limits a caller's buffered data.
+/// Large enough for a command's unread input to fill a whole stream window with one-byte messages.
+/// Each such message uses
+/// 8 bytes of the stream window, but h2 counts 248 bytes of overhead for it against a budget
+/// derived from this window; see [`api::CONNECTION_WINDOW_BYTES`]. The window is no larger, because
+/// it also limits a caller's buffered data.
 const CONNECTION_WINDOW_BYTES: u32 = 64 * STREAM_WINDOW_BYTES;
 
 /// The agent cannot listen on its address.
@@ -81,14 +85,16 @@ pub(crate) async fn serve(
     health.set_serving::<DeployinatorServer<public::dispatch::Dispatcher>>().await;
     // Python's `grpcio-reflection` and older tools use v1alpha of the protocol; all others use v1.
     let reflection = reflection_builder().build_v1().expect("generated descriptors are valid");
-    let alpha_reflection = reflection_builder().build_v1alpha().expect("generated descriptors are valid");
+    let alpha_reflection =
+        reflection_builder().build_v1alpha().expect("generated descriptors are valid");
     let peer = PeerServer::new(internal::raft::Gate::new(backend.clone()))
         .max_decoding_message_size(api::PEER_LIMIT_BYTES)
         .max_encoding_message_size(api::PEER_LIMIT_BYTES);
     let agents = AgentServer::new(internal::service::InternalService::new(backend.clone()))
         .max_decoding_message_size(api::MESSAGE_LIMIT_BYTES)
         .max_encoding_message_size(api::MESSAGE_LIMIT_BYTES);
-    let transfers = TransferServer::new(internal::transfer::TransferService(backend.handle.clone()));
+    let transfers =
+        TransferServer::new(internal::transfer::TransferService(backend.handle.clone()));
     let reachability = ReachabilityServer::new(ReachabilityService::new(backend.handle.clone()))
         .max_decoding_message_size(WITNESS_LIMIT_BYTES);
     let public = DeployinatorServer::new(public::dispatch::Dispatcher::new(backend))
@@ -142,12 +148,15 @@ mod tests {
             ($version:ident) => {{
                 use $version::{
                     ServerReflectionRequest, server_reflection_client::ServerReflectionClient,
-                    server_reflection_request::MessageRequest, server_reflection_response::MessageResponse,
+                    server_reflection_request::MessageRequest,
+                    server_reflection_response::MessageResponse,
                 };
                 let list = Some(MessageRequest::ListServices(String::new()));
-                let request = ServerReflectionRequest { message_request: list, ..Default::default() };
+                let request =
+                    ServerReflectionRequest { message_request: list, ..Default::default() };
                 let mut client = ServerReflectionClient::new(channel.clone());
-                let mut answers = client.server_reflection_info(once(request)).await.unwrap().into_inner();
+                let mut answers =
+                    client.server_reflection_info(once(request)).await.unwrap().into_inner();
                 match answers.next().await.unwrap().unwrap().message_response {
                     Some(MessageResponse::ListServicesResponse(list)) => {
                         list.service.into_iter().map(|service| service.name).collect::<Vec<_>>()

@@ -1,7 +1,8 @@
 //! The leader of a recovered cluster announces it to all hosts of the old cluster.
 //!
-//! A host of the old cluster that calls the new one is refused, and the refusal tells it about the recovery. An old
-//! majority that is still running makes no such call, so it needs the announcement.
+//! A host of the old cluster that calls the new one is refused, and the refusal tells it about the
+//! recovery. An old majority that is still running makes no such call, so it needs the
+//! announcement.
 
 use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -44,11 +45,14 @@ impl Periodic for Announcement {
             .map(|(_, record)| record.address)
             .collect();
         let all = fleet.hosts.values().map(|record| record.address).chain(context.peers.all());
-        let others: BTreeSet<SocketAddr> =
-            all.filter(|address| !reporting.contains(address) && *address != link.own_address()).collect();
+        let others: BTreeSet<SocketAddr> = all
+            .filter(|address| !reporting.contains(address) && *address != link.own_address())
+            .collect();
         let Some(request) = announcement(context, link) else { return Ok(()) };
         stream::iter(others)
-            .for_each_concurrent(MAX_CONCURRENT_CALLS, |address| announce(context, &request, address))
+            .for_each_concurrent(MAX_CONCURRENT_CALLS, |address| {
+                announce(context, &request, address)
+            })
             .await;
         // Lost hosts never respond, so a missing response is not a failure.
         Ok(())
@@ -59,7 +63,11 @@ fn announcement(context: &Context, link: &Link) -> Option<SucceedRequest> {
     let fleet = link.node().state().borrow().clone();
     let succession = Succession {
         cluster: link.cluster().clone(),
-        predecessors: fleet.predecessors.iter().map(|predecessor| predecessor.cluster.clone()).collect(),
+        predecessors: fleet
+            .predecessors
+            .iter()
+            .map(|predecessor| predecessor.cluster.clone())
+            .collect(),
     };
     let members = link.member_addresses();
     Some(SucceedRequest {
@@ -73,7 +81,9 @@ fn announcement(context: &Context, link: &Link) -> Option<SucceedRequest> {
 async fn announce(context: &Context, request: &SucceedRequest, address: SocketAddr) {
     let mut client = AgentClient::new(context.connections.get(address));
     match timeout(CALL_TIMEOUT, client.succeed(request.clone())).await {
-        Ok(Ok(answer)) if answer.get_ref().follows => info!(%address, "announced this cluster to a host"),
+        Ok(Ok(answer)) if answer.get_ref().follows => {
+            info!(%address, "announced this cluster to a host")
+        }
         Ok(Ok(_)) => (),
         Ok(Err(status)) => {
             tracing::debug!(%address, status = status.message(), "cannot announce this cluster");

@@ -1,7 +1,8 @@
-//! The leader's tasks: planning, managing the voters, polling release channels and alarms, and sending notifications.
+//! The leader's tasks: planning, managing the voters, polling release channels and alarms, and
+//! sending notifications.
 //!
-//! No task assumes that it is the only leader: the fleet machine validates every step again, and each plan names the
-//! revision it is based on.
+//! No task assumes that it is the only leader: the fleet machine validates every step again, and
+//! each plan names the revision it is based on.
 
 mod announcement;
 pub(crate) mod gates;
@@ -64,10 +65,9 @@ pub(crate) async fn run(context: Arc<Context>, link: Link, distribution: Arc<Dis
         info!("this agent leads");
         leadership.begin(Sightings::new(silent_after, clock::now()));
         inventory.set_leading(true);
-        let sweep = context
-            .adapters
-            .balancer_groups()
-            .map(|groups| tasks.repeat(target_sweep::Sweep::new(link.clone(), leadership.clone(), groups)));
+        let sweep = context.adapters.balancer_groups().map(|groups| {
+            tasks.repeat(target_sweep::Sweep::new(link.clone(), leadership.clone(), groups))
+        });
         tokio::select! {
             () = stop.cancelled() => return,
             () = tasks.run("planner".into(), |task| plan(task, &link, leadership)) => (),
@@ -103,9 +103,11 @@ async fn plan(task: Task, link: &Link, leadership: &Leadership) {
         drop(fleet);
         let mut error = None;
         for mutation in mutations {
-            // After a stall, hundreds of hosts may look silent, but report again before their `MarkSilent` is proposed.
-            // Marking such a host would cost two log entries, and it would count as out of service in between. Drop the
-            // rest of the plan too: it assumed that the host is silent, and the report has already triggered a new plan.
+            // After a stall, hundreds of hosts may look silent, but report again before their
+            // `MarkSilent` is proposed. Marking such a host would cost two log entries,
+            // and it would count as out of service in between. Drop the rest of the
+            // plan too: it assumed that the host is silent, and the report has already triggered a
+            // new plan.
             if matches!(&mutation, Mutation::MarkSilent { host } if !leadership.is_silent(host)) {
                 break;
             }
@@ -158,8 +160,8 @@ fn decide(link: &Link, leadership: &Leadership, fleet: &Fleet) -> Plan {
     planned.unwrap_or_default()
 }
 
-/// Plans that the fleet machine rejected entirely. They are retried after a pause, so that a disagreement with the
-/// planner shows in the log without causing a busy loop.
+/// Plans that the fleet machine rejected entirely. They are retried after a pause, so that a
+/// disagreement with the planner shows in the log without causing a busy loop.
 type RefusedPlans = BTreeMap<ServiceName, (Revision, Timestamp)>;
 
 fn retry_at(refused: &RefusedPlans, mutation: &Mutation) -> Option<Timestamp> {
@@ -169,17 +171,25 @@ fn retry_at(refused: &RefusedPlans, mutation: &Mutation) -> Option<Timestamp> {
 }
 
 /// Fails if the command was not committed.
-async fn propose(link: &Link, mutation: Mutation, refused: &mut RefusedPlans) -> Result<(), String> {
+async fn propose(
+    link: &Link,
+    mutation: Mutation,
+    refused: &mut RefusedPlans,
+) -> Result<(), String> {
     let plan = match &mutation {
-        Mutation::Plan { service, planned_at, steps } => Some((service.clone(), *planned_at, steps.clone())),
+        Mutation::Plan { service, planned_at, steps } => {
+            Some((service.clone(), *planned_at, steps.clone()))
+        }
         _ => None,
     };
     let command = link.command(mutation);
     match link.propose_locally(&command, PROPOSAL_TIMEOUT).await {
         Ok((_, Reply::Planned(results))) => {
             let Some((service, planned_at, steps)) = plan else { return Ok(()) };
-            for (step, refusal) in
-                steps.iter().zip(&results).filter_map(|(step, result)| Some((step, result.as_ref().err()?)))
+            for (step, refusal) in steps
+                .iter()
+                .zip(&results)
+                .filter_map(|(step, result)| Some((step, result.as_ref().err()?)))
             {
                 warn!(%service, ?step, %refusal, "a step was refused");
             }

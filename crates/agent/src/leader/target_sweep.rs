@@ -1,8 +1,8 @@
 //! Deregisters the load balancer targets that terminated hosts left behind.
 //!
-//! A target is removed only if its host is proven terminated, no current host has its address, a current host uses its
-//! target group, and the balancer reports it unhealthy. This is only cleanup: a leftover target gets no requests while
-//! another is healthy.
+//! A target is removed only if its host is proven terminated, no current host has its address, a
+//! current host uses its target group, and the balancer reports it unhealthy. This is only cleanup:
+//! a leftover target gets no requests while another is healthy.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,7 +24,8 @@ use crate::{
     tasks::Periodic,
 };
 
-/// A target that is still not unhealthy after this many checks is assumed to belong to something else.
+/// A target that is still not unhealthy after this many checks is assumed to belong to something
+/// else.
 const MAX_CHECKS: u32 = 60;
 
 /// The leader's task that deregisters the targets of terminated hosts.
@@ -39,7 +40,11 @@ pub(super) struct Sweep {
 }
 
 impl Sweep {
-    pub(super) fn new(link: Link, leadership: Leadership, balancer: Arc<dyn BalancerGroups>) -> Self {
+    pub(super) fn new(
+        link: Link,
+        leadership: Leadership,
+        balancer: Arc<dyn BalancerGroups>,
+    ) -> Self {
         Self { link, leadership, balancer, groups: BTreeSet::new(), checks: BTreeMap::new() }
     }
 }
@@ -52,7 +57,8 @@ impl Periodic for Sweep {
         let fleet = self.link.node().state().borrow().clone();
         let mut terminated = terminated_addresses(&fleet);
         let groups = groups(&fleet, &self.leadership.profiles(&fleet));
-        // A new leader learns of target groups gradually, as hosts report. Start over whenever a new group appears.
+        // A new leader learns of target groups gradually, as hosts report. Start over whenever a
+        // new group appears.
         if !groups.is_subset(&self.groups) {
             self.checks.clear();
         }
@@ -61,8 +67,9 @@ impl Periodic for Sweep {
         if terminated.is_empty() || groups.is_empty() {
             return Ok(());
         }
-        let remaining =
-            sweep(&*self.balancer, &groups, &terminated).await.map_err(|error| Chain(&error).to_string())?;
+        let remaining = sweep(&*self.balancer, &groups, &terminated)
+            .await
+            .map_err(|error| Chain(&error).to_string())?;
         for ip in terminated {
             let prefix = format!("{ip}:");
             let count = self.checks.entry(ip).or_default();
@@ -77,8 +84,8 @@ impl Periodic for Sweep {
     }
 }
 
-/// Deregisters the unhealthy targets at the `terminated` addresses in each group. Returns the targets at those
-/// addresses that stay registered.
+/// Deregisters the unhealthy targets at the `terminated` addresses in each group. Returns the
+/// targets at those addresses that stay registered.
 async fn sweep(
     balancer: &dyn BalancerGroups,
     groups: &BTreeSet<(String, u16)>,
@@ -89,7 +96,11 @@ async fn sweep(
         let ports::balancer::SweepResult { deregistered, remaining } =
             balancer.sweep(group, *port, terminated).await?;
         if !deregistered.is_empty() {
-            info!(group, targets = deregistered.join(", "), "deregistered targets of terminated hosts");
+            info!(
+                group,
+                targets = deregistered.join(", "),
+                "deregistered targets of terminated hosts"
+            );
         }
         all_remaining.extend(remaining);
     }
@@ -99,7 +110,8 @@ async fn sweep(
 /// Addresses of hosts that are proven terminated, and of no other host.
 fn terminated_addresses(fleet: &Fleet) -> BTreeSet<IpAddr> {
     let present: BTreeSet<IpAddr> = fleet.present().map(|(_, host)| host.address.ip()).collect();
-    let terminated = fleet.hosts.values().filter(|host| host.departed == Some(Evidence::Terminated));
+    let terminated =
+        fleet.hosts.values().filter(|host| host.departed == Some(Evidence::Terminated));
     terminated.map(|host| host.address.ip()).filter(|ip| !present.contains(ip)).collect()
 }
 
@@ -109,11 +121,18 @@ fn groups(fleet: &Fleet, profiles: &HostProfiles) -> BTreeSet<(String, u16)> {
     for (host, record) in fleet.present() {
         let Some(profile) = profiles.0.get(host) else { continue };
         for (service, host_service) in &record.services {
-            for (arn, port) in
-                profile.applied_balancer(service, host_service).into_iter().flat_map(target_groups_in)
+            for (arn, port) in profile
+                .applied_balancer(service, host_service)
+                .into_iter()
+                .flat_map(target_groups_in)
             {
                 groups.extend(
-                    host_service.overlap.port.into_iter().chain([port]).map(|port| (arn.clone(), port)),
+                    host_service
+                        .overlap
+                        .port
+                        .into_iter()
+                        .chain([port])
+                        .map(|port| (arn.clone(), port)),
                 );
             }
         }
@@ -131,8 +150,10 @@ mod tests {
         let fleet = fleet_behind("arn:aws:new at 80");
         let swept = |applied: Option<&str>| -> Vec<String> {
             let applied = applied.map(|text| ("web".parse().unwrap(), text.to_owned()));
-            let profile =
-                HostProfile { applied_balancers: applied.into_iter().collect(), ..HostProfile::default() };
+            let profile = HostProfile {
+                applied_balancers: applied.into_iter().collect(),
+                ..HostProfile::default()
+            };
             let profiles = HostProfiles(BTreeMap::from([("h1".parse().unwrap(), profile)]));
             groups(&fleet, &profiles).into_iter().map(|(arn, _)| arn).collect()
         };

@@ -53,26 +53,38 @@ async fn host_that_reports_before_the_proposal_is_not_marked_silent() {
     enrol(&link, &silent_host).await;
     enrol(&link, &live_host).await;
     let mut state = link.node().state();
-    // The silence timeout is one second less than the machine's uptime, and both hosts were last seen at boot. So both
-    // count as silent now, while a host that reports stays live for the rest of the test.
+    // The silence timeout is one second less than the machine's uptime, and both hosts were last
+    // seen at boot. So both count as silent now, while a host that reports stays live for the
+    // rest of the test.
     let mut sightings = Sightings::new(clock::now().since(Timestamp(1000)), Timestamp(0));
     sightings.observe(&state.borrow(), Timestamp(0));
     let leadership = Leadership::default();
     leadership.begin(sightings);
 
-    let planning =
-        Tasks::new(watch::Sender::default()).run("planner".into(), |task| plan(task, &link, &leadership));
+    let planning = Tasks::new(watch::Sender::default())
+        .run("planner".into(), |task| plan(task, &link, &leadership));
     tokio::pin!(planning);
-    assert!((&mut planning).now_or_never().is_none(), "the plan's first mutation should be in flight");
-    leadership.record_report(&live_host, ServiceReports::new(), HostProfile::new(String::new(), &[], None));
-    // The planner raises the fleet level after all `Silent` mutations, so the new level shows that they are done.
+    assert!(
+        (&mut planning).now_or_never().is_none(),
+        "the plan's first mutation should be in flight"
+    );
+    leadership.record_report(
+        &live_host,
+        ServiceReports::new(),
+        HostProfile::new(String::new(), &[], None),
+    );
+    // The planner raises the fleet level after all `Silent` mutations, so the new level shows that
+    // they are done.
     let raised = timeout(TEST_TIMEOUT, state.wait_for(|fleet| fleet.level == SUPPORTED_LEVEL));
     let fleet = tokio::select! {
         raised = raised => raised.unwrap().unwrap().clone(),
         () = &mut planning => panic!("the node lost leadership"),
     };
     let is_silent = |host| {
-        fleet.hosts[host].services.values().all(|service| service.availability == Availability::Unknown)
+        fleet.hosts[host]
+            .services
+            .values()
+            .all(|service| service.availability == Availability::Unknown)
     };
     assert_eq!((is_silent(&silent_host), is_silent(&live_host)), (true, false));
     link.node().halt().await;
@@ -85,10 +97,11 @@ async fn an_uncommitted_plan_is_retried_without_a_state_change() {
     let web: ServiceName = "web".parse().unwrap();
     enrol(&link, link.host()).await;
 
-    // The host sends no reports, so the planner proposes `Silent`. By then there is no quorum to commit it.
+    // The host sends no reports, so the planner proposes `Silent`. By then there is no quorum to
+    // commit it.
     offline.store(true, Ordering::Release);
-    // Wait for the leader's lease to expire. A proposal accepted during the lease would be committed once the quorum
-    // returns, and this test needs the state to stay unchanged.
+    // Wait for the leader's lease to expire. A proposal accepted during the lease would be
+    // committed once the quorum returns, and this test needs the state to stay unchanged.
     let status = link.node().status();
     let lease = Duration::from_secs(1);
     let lease_expired = async {
@@ -100,8 +113,8 @@ async fn an_uncommitted_plan_is_retried_without_a_state_change() {
     let leadership = Leadership::default();
     let sightings = Sightings::new(Duration::from_millis(1), clock::now());
     leadership.begin(sightings);
-    let planning =
-        Tasks::new(watch::Sender::default()).run("planner".into(), |task| plan(task, &link, &leadership));
+    let planning = Tasks::new(watch::Sender::default())
+        .run("planner".into(), |task| plan(task, &link, &leadership));
     tokio::pin!(planning);
     let without_quorum = timeout(UNCOMMITTED_PAUSE, &mut planning).await;
     assert!(without_quorum.is_err(), "the node should still consider itself the leader");

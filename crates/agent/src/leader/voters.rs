@@ -1,4 +1,5 @@
-//! Manages the cluster's voters: keeps enough of them, spreads them over zones, and never gives up the majority.
+//! Manages the cluster's voters: keeps enough of them, spreads them over zones, and never gives up
+//! the majority.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -66,8 +67,8 @@ impl Periodic for Voters {
     }
 }
 
-/// Records the departure of hosts that the inventory reports as terminated. No other state removes a host, nor does
-/// absence from the list.
+/// Records the departure of hosts that the inventory reports as terminated. No other state removes
+/// a host, nor does absence from the list.
 async fn record_terminated_hosts(link: &Link, inventory: &dyn Inventory) {
     let listed = match inventory.list().await {
         Ok(listed) => listed,
@@ -76,14 +77,17 @@ async fn record_terminated_hosts(link: &Link, inventory: &dyn Inventory) {
             return;
         }
     };
-    // Keep the addresses current: while a fleet switches to TLS, a new host without TLS is admitted by its address.
+    // Keep the addresses current: while a fleet switches to TLS, a new host without TLS is admitted
+    // by its address.
     link.peers().record_inventory(ports::inventory::present(&listed));
     let fleet = link.node().state().borrow().clone();
     let known: BTreeSet<&HostId> = listed.iter().map(|listed| &listed.host).collect();
     let with_keys = fleet.keyring.keys.values().filter_map(|key| key.owner.host());
-    let fleet_hosts: BTreeSet<&HostId> = fleet.present().map(|(host, _)| host).chain(with_keys).collect();
+    let fleet_hosts: BTreeSet<&HostId> =
+        fleet.present().map(|(host, _)| host).chain(with_keys).collect();
     let unlisted = fleet_hosts.iter().copied().filter(|host| !known.contains(host));
-    // A terminated host may be missing from `listed`, although the inventory still knows its state if asked by name.
+    // A terminated host may be missing from `listed`, although the inventory still knows its state
+    // if asked by name.
     let unlisted = inventory.terminated(&unlisted.cloned().collect()).await.unwrap_or_else(|error| {
         tracing::debug!(error = %Chain(&error), "cannot query the inventory for unlisted hosts");
         BTreeSet::new()
@@ -121,11 +125,15 @@ async fn adjust(
 ) -> Result<(), ChangeError> {
     let nodes: BTreeMap<NodeId, (&HostId, SocketAddr)> = fleet
         .present()
-        .filter_map(|(host, record)| Some((node_id(host, &record.state).ok()?, (host, record.address))))
+        .filter_map(|(host, record)| {
+            Some((node_id(host, &record.state).ok()?, (host, record.address)))
+        })
         .collect();
-    let by_host: BTreeMap<&HostId, &NodeId> = nodes.iter().map(|(node, (host, _))| (*host, node)).collect();
+    let by_host: BTreeMap<&HostId, &NodeId> =
+        nodes.iter().map(|(node, (host, _))| (*host, node)).collect();
     let current = voting_hosts(fleet, status.voters.keys());
-    // A voter that the fleet does not know has not enrolled yet. That is no evidence that it is gone, so it stays.
+    // A voter that the fleet does not know has not enrolled yet. That is no evidence that it is
+    // gone, so it stays.
     let unenrolled: BTreeSet<NodeId> = status
         .voters
         .keys()
@@ -142,7 +150,8 @@ async fn adjust(
         .filter(|(host, record)| {
             let is_reachable = responsive.contains(*host);
             let is_lagging = by_host.get(host).is_some_and(|node| lagging.contains_key(*node));
-            current.contains(*host) || (is_reachable && !is_lagging && record.system_change().is_none())
+            current.contains(*host)
+                || (is_reachable && !is_lagging && record.system_change().is_none())
         })
         .map(|(host, record)| Candidate {
             host: host.clone(),
@@ -150,27 +159,35 @@ async fn adjust(
             launched: record.enrolled.0,
         })
         .collect();
-    let leaving: BTreeSet<HostId> =
-        fleet.present().filter(|(_, record)| is_drained(record)).map(|(host, _)| host.clone()).collect();
+    let leaving: BTreeSet<HostId> = fleet
+        .present()
+        .filter(|(_, record)| is_drained(record))
+        .map(|(host, _)| host.clone())
+        .collect();
     let chosen = replace_leaving_voters(&candidates, &current, &leaving);
-    let chosen = protect_majority(chosen, &leaving, |host| host == link.host() || responsive.contains(host));
+    let chosen =
+        protect_majority(chosen, &leaving, |host| host == link.host() || responsive.contains(host));
     let mut wanted: BTreeSet<NodeId> =
         chosen.iter().filter_map(|host| by_host.get(host).map(|node| (*node).clone())).collect();
     wanted.extend(unenrolled);
     let voters: BTreeSet<NodeId> = status.voters.keys().cloned().collect();
     if wanted == voters && !status.changing {
         let is_candidate = |node: &NodeId, host: &HostId| {
-            !voters.contains(node) && (status.learners.contains_key(node) || responsive.contains(host))
+            !voters.contains(node)
+                && (status.learners.contains_key(node) || responsive.contains(host))
         };
-        let others = nodes.iter().filter(|(node, (host, _))| voters.len() == 1 && is_candidate(node, host));
+        let others =
+            nodes.iter().filter(|(node, (host, _))| voters.len() == 1 && is_candidate(node, host));
         let standby = others.max_by_key(|(node, (host, _))| {
             (responsive.contains(*host), status.learners.contains_key(*node))
         });
-        return set_standby(link, status, standby.map(|(node, (_, address))| (node, *address))).await;
+        return set_standby(link, status, standby.map(|(node, (_, address))| (node, *address)))
+            .await;
     }
-    // With TLS, members reject Raft messages from a host that has left, so a leader that removed itself could not hand
-    // over leadership afterwards. Hand over first, and let the new leader remove this node. This applies only if no
-    // other voter is leaving, because that voter might become the new leader.
+    // With TLS, members reject Raft messages from a host that has left, so a leader that removed
+    // itself could not hand over leadership afterwards. Hand over first, and let the new leader
+    // remove this node. This applies only if no other voter is leaving, because that voter
+    // might become the new leader.
     if !status.changing && voters.difference(&wanted).eq([&status.node]) {
         match link.node().transfer_leadership(TRANSFER_TIMEOUT).await {
             Ok(_) => return Ok(()),
@@ -189,8 +206,9 @@ async fn adjust(
     Ok(())
 }
 
-/// Removes the leaving hosts from `chosen` if the staying voters alone would not be a majority of it. Otherwise the
-/// cluster could commit nothing once the leaving hosts are gone. (`chosen` has only those that lack a replacement.)
+/// Removes the leaving hosts from `chosen` if the staying voters alone would not be a majority of
+/// it. Otherwise the cluster could commit nothing once the leaving hosts are gone. (`chosen` has
+/// only those that lack a replacement.)
 fn protect_majority(
     chosen: BTreeSet<HostId>,
     leaving: &BTreeSet<HostId>,
@@ -198,25 +216,36 @@ fn protect_majority(
 ) -> BTreeSet<HostId> {
     let staying: BTreeSet<HostId> = chosen.difference(leaving).cloned().collect();
     let is_at_risk = staying.len() * 2 <= chosen.len();
-    if is_at_risk && !staying.is_empty() && staying.iter().all(is_reachable) { staying } else { chosen }
+    if is_at_risk && !staying.is_empty() && staying.iter().all(is_reachable) {
+        staying
+    } else {
+        chosen
+    }
 }
 
-/// Whether all of the host's services are drained, which suggests that the machine is about to be removed.
+/// Whether all of the host's services are drained, which suggests that the machine is about to be
+/// removed.
 fn is_drained(host: &Host) -> bool {
     let mut services = host.services.iter().filter(|(name, _)| !name.is_system()).peekable();
     services.peek().is_some() && services.all(|(_, host_service)| host_service.parked.is_some())
 }
 
-/// The hosts that hold a vote. Founders that have yet to enrol count too, or the cluster would get too many voters.
+/// The hosts that hold a vote. Founders that have yet to enrol count too, or the cluster would get
+/// too many voters.
 fn voting_hosts<'a>(fleet: &Fleet, voters: impl Iterator<Item = &'a NodeId>) -> BTreeSet<HostId> {
-    voters.filter(|voter| !departed(fleet, voter)).filter_map(|voter| host_of(voter.as_str())).collect()
+    voters
+        .filter(|voter| !departed(fleet, voter))
+        .filter_map(|voter| host_of(voter.as_str()))
+        .collect()
 }
 
 /// Whether this node's host has departed, or has come back as a new node.
 fn departed(fleet: &Fleet, node: &NodeId) -> bool {
-    host_of(node.as_str()).and_then(|host| fleet.hosts.get_key_value(&host)).is_some_and(|(host, record)| {
-        record.departed.is_some() || node_id(host, &record.state).ok().as_ref() != Some(node)
-    })
+    host_of(node.as_str()).and_then(|host| fleet.hosts.get_key_value(&host)).is_some_and(
+        |(host, record)| {
+            record.departed.is_some() || node_id(host, &record.state).ok().as_ref() != Some(node)
+        },
+    )
 }
 
 /// Updates the Raft membership for members whose address has changed.
@@ -234,17 +263,21 @@ async fn update_addresses(
     Ok(())
 }
 
-/// Makes `standby` the only learner. A cluster with one voter uses a standby to keep a second copy of the log. Other
-/// learners exist only to become voters. Once removed, they get their updates from a member, like any other host.
+/// Makes `standby` the only learner. A cluster with one voter uses a standby to keep a second copy
+/// of the log. Other learners exist only to become voters. Once removed, they get their updates
+/// from a member, like any other host.
 async fn set_standby(
     link: &Link,
     status: &RaftStatus,
     standby: Option<(&NodeId, SocketAddr)>,
 ) -> Result<(), ChangeError> {
-    for node in status.learners.keys().filter(|node| standby.is_none_or(|(standby, _)| standby != *node)) {
+    for node in
+        status.learners.keys().filter(|node| standby.is_none_or(|(standby, _)| standby != *node))
+    {
         link.node().remove_learner(node.clone(), CHANGE_TIMEOUT).await?;
     }
-    if let Some((node, address)) = standby.filter(|(node, _)| !status.learners.contains_key(*node)) {
+    if let Some((node, address)) = standby.filter(|(node, _)| !status.learners.contains_key(*node))
+    {
         info!(%node, "adding a learner, which keeps a copy of the log");
         link.node().add_learner(node.clone(), address, CHANGE_TIMEOUT).await?;
     }
@@ -257,12 +290,19 @@ mod tests {
 
     #[test]
     fn unenrolled_founder_stays_a_voter() {
-        let founders: [NodeId; 3] = ["h1.a", "h2.b", "h3.example.c"].map(|node| node.parse().unwrap());
+        let founders: [NodeId; 3] =
+            ["h1.a", "h2.b", "h3.example.c"].map(|node| node.parse().unwrap());
         let current = voting_hosts(&Fleet::default(), founders.iter());
-        let candidates =
-            ["h1", "h2", "h4"].map(|host| Candidate { host: host.parse().unwrap(), zone: None, launched: 0 });
+        let candidates = ["h1", "h2", "h4"].map(|host| Candidate {
+            host: host.parse().unwrap(),
+            zone: None,
+            launched: 0,
+        });
         let chosen = replace_leaving_voters(&candidates, &current, &BTreeSet::new());
-        assert_eq!(chosen.iter().map(HostId::as_str).collect::<Vec<_>>(), ["h1", "h2", "h3.example"]);
+        assert_eq!(
+            chosen.iter().map(HostId::as_str).collect::<Vec<_>>(),
+            ["h1", "h2", "h3.example"]
+        );
     }
 
     #[test]
@@ -279,7 +319,8 @@ mod tests {
             ("h1", "", "", "h1"),
         ] {
             let silent = hosts(silent);
-            let actual = protect_majority(hosts(chosen), &hosts(leaving), |host| !silent.contains(host));
+            let actual =
+                protect_majority(hosts(chosen), &hosts(leaving), |host| !silent.contains(host));
             assert_eq!(actual, hosts(voters), "{chosen} without {leaving}");
         }
     }

@@ -1,8 +1,8 @@
 //! Lets voters find each other after their addresses have changed.
 //!
-//! Addresses are part of the Raft membership, which only a majority can change. A host whose address changed therefore
-//! calls the others at their inventory addresses. A host whose address did not change trusts the membership, because
-//! its inventory may be out of date.
+//! Addresses are part of the Raft membership, which only a majority can change. A host whose
+//! address changed therefore calls the others at their inventory addresses. A host whose address
+//! did not change trusts the membership, because its inventory may be out of date.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -54,7 +54,8 @@ impl AddressChanges {
 
     /// The address to dial for a host that the Raft membership lists at `address`.
     pub(crate) fn address(&self, host: Option<&HostId>, address: SocketAddr) -> SocketAddr {
-        let listed = host.and_then(|host| self.listed.get(host)).filter(|_| self.old.contains(&address));
+        let listed =
+            host.and_then(|host| self.listed.get(host)).filter(|_| self.old.contains(&address));
         listed.copied().unwrap_or(address)
     }
 }

@@ -1,4 +1,5 @@
-//! Saves the checkpoints of this host's services, and reads its holdings: the state that a new cluster can adopt.
+//! Saves the checkpoints of this host's services, and reads its holdings: the state that a new
+//! cluster can adopt.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -35,15 +36,19 @@ fn load(context: &Context) -> Option<CheckpointFile> {
     })
 }
 
-/// Preserves the secrets and holdings that this host has from an earlier cluster, so that the new cluster can adopt
-/// them. Call it before the host first opens a cluster's log.
+/// Preserves the secrets and holdings that this host has from an earlier cluster, so that the new
+/// cluster can adopt them. Call it before the host first opens a cluster's log.
 pub(super) fn prepare_to_join(context: &Context) -> Result<(), FileError> {
     let settings = context.configuration.settings();
-    // Include services that were removed from the configuration, because they may be added again later.
+    // Include services that were removed from the configuration, because they may be added again
+    // later.
     let unconfigured = host::orphans::removed(&settings).filter_map(|(name, _)| name.parse().ok());
     for name in settings.services.keys().cloned().chain(unconfigured) {
         let result = Store::of(context.state.path(), &name).keep_until_granted();
-        result.map_err(|source| FileError::Write { path: context.state.service_path(&name), source })?;
+        result.map_err(|source| FileError::Write {
+            path: context.state.service_path(&name),
+            source,
+        })?;
     }
     if load(context).is_none() && !holdings(context)?.is_empty() {
         state_file::write_private(&context.state.checkpoints(), &CheckpointFile::default())?;
@@ -51,8 +56,8 @@ pub(super) fn prepare_to_join(context: &Context) -> Result<(), FileError> {
     Ok(())
 }
 
-/// Records the current cluster if there is no checkpoint file, as after an upgrade from an older agent. The host needs
-/// the record to recognise its cluster after `reset-cluster`.
+/// Records the current cluster if there is no checkpoint file, as after an upgrade from an older
+/// agent. The host needs the record to recognise its cluster after `reset-cluster`.
 pub(super) fn record_cluster(context: &Context, cluster: &ClusterId) {
     if load(context).is_none() {
         let saved = CheckpointFile { cluster: Some(cluster.clone()), ..CheckpointFile::default() };
@@ -78,13 +83,16 @@ pub(super) fn holdings(context: &Context) -> Result<BTreeMap<ServiceName, Holdin
     for name in context.configuration.settings().services.keys() {
         let path = context.state.service_path(name);
         let mut service_holdings = Holdings::of_service(&ledger::load(&path)?, saved.remove(name));
-        let added = Store::of(context.state.path(), name).add_to(&mut service_holdings, clock::wall());
+        let added =
+            Store::of(context.state.path(), name).add_to(&mut service_holdings, clock::wall());
         added.map_err(|source| FileError::Read { path, source })?;
         all.insert(name.clone(), service_holdings);
     }
     let system = ServiceName::system();
-    let service_holdings =
-        Holdings::of_system(&host::system::load_ledger(context.state.path())?, saved.remove(&system));
+    let service_holdings = Holdings::of_system(
+        &host::system::load_ledger(context.state.path())?,
+        saved.remove(&system),
+    );
     all.insert(system, service_holdings);
     all.retain(|_, service_holdings| !service_holdings.is_empty());
     Ok(all)
@@ -119,8 +127,9 @@ pub(super) async fn save(
 
 impl CheckpointFile {
     fn updated(&self, cluster: &ClusterId, assignment: &Assignment) -> Self {
-        // An assignment without services may mean that the cluster has not adopted this host's holdings yet, so keep
-        // the saved checkpoints. The exception is a removal by the cluster that they came from.
+        // An assignment without services may mean that the cluster has not adopted this host's
+        // holdings yet, so keep the saved checkpoints. The exception is a removal by the
+        // cluster that they came from.
         if assignment.services.is_empty()
             && (assignment.removals.is_empty() || self.cluster.as_ref() != Some(cluster))
         {

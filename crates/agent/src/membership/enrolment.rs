@@ -56,10 +56,12 @@ pub(super) fn enrolment(
     let read = |name: &ServiceName| Ok((name.clone(), ledger::load(&state.service_path(name))?));
     let ledgers: BTreeMap<ServiceName, Ledger> =
         declarations.keys().map(read).collect::<Result<_, FileError>>()?;
-    let earlier_migrations = ledgers.iter().filter(|(_, ledger)| !ledger.migrated_before.is_empty());
+    let earlier_migrations =
+        ledgers.iter().filter(|(_, ledger)| !ledger.migrated_before.is_empty());
     let earlier_migrations = earlier_migrations
         .map(|(name, ledger)| (name.clone(), ledger.migrated_before.iter().cloned().collect()));
-    let migrated = ledgers.iter().filter_map(|(name, ledger)| Some((name.clone(), ledger.migrated()?)));
+    let migrated =
+        ledgers.iter().filter_map(|(name, ledger)| Some((name.clone(), ledger.migrated()?)));
     let system_fence = host::system::load_ledger(state.path())?.fence();
     Ok(Enrolment {
         host: settings.agent.host.clone(),
@@ -80,8 +82,8 @@ pub(super) fn enrolment(
     })
 }
 
-/// The enrolment of a host that waits for fleet level 5. A new cluster adopts nothing below that level, and would treat
-/// the host's services as new ones.
+/// The enrolment of a host that waits for fleet level 5. A new cluster adopts nothing below that
+/// level, and would treat the host's services as new ones.
 fn without_services(enrolment: Enrolment) -> Enrolment {
     Enrolment {
         declares: BTreeMap::new(),
@@ -105,15 +107,17 @@ async fn wait_for_new_declarations(
         tokio::select! {
             Ok(()) = running.changed() => (),
             Ok(()) = reloads.changed() => (),
-            // Also check on each new assignment, because a push may immediately follow an edit of the configuration.
+            // Also check on each new assignment, because a push may immediately follow an edit of
+            // the configuration.
             Ok(()) = assignments.changed() => (),
             () = host::clock::tick(FILES_INTERVAL) => (),
         }
     }
 }
 
-/// Enrols this host at startup and whenever its services or its zone change. Enrols again if the fleet does not know the host, or
-/// if a delayed enrolment from an earlier run of the agent has replaced this one.
+/// Enrols this host at startup and whenever its services or its zone change. Enrols again if the
+/// fleet does not know the host, or if a delayed enrolment from an earlier run of the agent has
+/// replaced this one.
 pub(crate) async fn enrol(
     task: Task,
     context: Arc<Context>,
@@ -126,28 +130,33 @@ pub(crate) async fn enrol(
     loop {
         let zone = own_zone(&context).await;
         let declarations = services::declarations(&context, &running.borrow_and_update());
-        let with_holdings =
-            |base| Ok(Enrolment { holdings: checkpoints::holdings_for(&context, link.cluster())?, ..base });
-        let enrolment = match enrolment(&context, declarations.clone(), zone.clone()).and_then(with_holdings)
-        {
-            Ok(enrolment) => enrolment,
-            Err(error) => return drop(failed.send_replace(Some(Chain(&error).to_string()))),
+        let with_holdings = |base| {
+            Ok(Enrolment { holdings: checkpoints::holdings_for(&context, link.cluster())?, ..base })
         };
+        let enrolment =
+            match enrolment(&context, declarations.clone(), zone.clone()).and_then(with_holdings) {
+                Ok(enrolment) => enrolment,
+                Err(error) => return drop(failed.send_replace(Some(Chain(&error).to_string()))),
+            };
         let awaits_adoption = !enrolment.holdings.is_empty()
             && context.predecessors.is_empty()
             && assignments.borrow().level < LEVEL_5;
         let enrolment = if awaits_adoption { without_services(enrolment) } else { enrolment };
-        // The fleet ignores each of these fields below the given level, so enrol again once it reaches that level.
-        let fields = declarations
-            .values()
-            .flat_map(|it| [(it.notifies, LEVEL_4), (it.beside_fallback || it.declines_jobs, LEVEL_5)]);
-        let dropped = fields.filter(|(is_set, level)| *is_set && assignments.borrow().level < *level);
+        // The fleet ignores each of these fields below the given level, so enrol again once it
+        // reaches that level.
+        let fields = declarations.values().flat_map(|it| {
+            [(it.notifies, LEVEL_4), (it.beside_fallback || it.declines_jobs, LEVEL_5)]
+        });
+        let dropped =
+            fields.filter(|(is_set, level)| *is_set && assignments.borrow().level < *level);
         let awaited_level = dropped.map(|(_, level)| level).min();
         let answer = link.propose(Mutation::Enrol(enrolment), Duration::from_secs(5)).await;
         task.record(answer.as_ref().err());
         match answer {
             Ok((_, Reply::Refused(Refusal::AgentTooOld { supported, current: required, .. }))) => {
-                failed.send_replace(Some(UnsupportedLevel { supported, current: required }.to_string()));
+                failed.send_replace(Some(
+                    UnsupportedLevel { supported, current: required }.to_string(),
+                ));
                 return;
             }
             Ok((_, Reply::Refused(refusal))) => {
@@ -160,7 +169,8 @@ pub(crate) async fn enrol(
                 info!("{AWAITS_ADOPTION}");
                 task.record(Some(AWAITS_ADOPTION));
                 let is_ready = |assignment: &Arc<Assignment>| {
-                    assignment.level >= LEVEL_5 || assignment.needs_enrolment(link.proposer(), revision)
+                    assignment.level >= LEVEL_5
+                        || assignment.needs_enrolment(link.proposer(), revision)
                 };
                 if assignments.wait_for(is_ready).await.is_err() {
                     return;
@@ -181,8 +191,12 @@ pub(crate) async fn enrol(
                         || assignment.needs_enrolment(link.proposer(), revision)
                 };
                 address_changes::record_enrolled(&context);
-                let changes =
-                    wait_for_new_declarations(&context, &declarations, &mut running, assignments.clone());
+                let changes = wait_for_new_declarations(
+                    &context,
+                    &declarations,
+                    &mut running,
+                    assignments.clone(),
+                );
                 let is_running = tokio::select! {
                     is_open = async { assignments.wait_for(must_enrol_again).await.is_ok() } => is_open,
                     () = changes => continue,

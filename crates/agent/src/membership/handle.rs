@@ -66,7 +66,8 @@ impl AgentHandle {
         self.membership.get().cloned()
     }
 
-    /// Returns the membership, calling `start` if there is none yet. Only one `start` runs at a time.
+    /// Returns the membership, calling `start` if there is none yet. Only one `start` runs at a
+    /// time.
     pub(crate) async fn get_or_start<E>(
         &self,
         start: impl AsyncFnOnce() -> Result<Membership, E>,
@@ -78,7 +79,8 @@ impl AgentHandle {
     /// Transfers leadership and aborts the membership's tasks. Services keep running.
     pub(crate) async fn shutdown(&self) {
         let Some(membership) = self.get() else { return };
-        // Let jobs finish starting. The fleet permits each start only once, so a restarted agent could not retry it.
+        // Let jobs finish starting. The fleet permits each start only once, so a restarted agent
+        // could not retry it.
         self.context.job_starts.close();
         let _ = tokio::time::timeout(JOB_START_GRACE, self.context.job_starts.wait()).await;
         membership.link.node().shutdown().await;
@@ -105,14 +107,18 @@ impl Membership {
         if group.is_empty() { self.link.peers().members().into_iter().collect() } else { group }
     }
 
-    /// The error for a call from another cluster. If this cluster replaced the caller's, the error names the successor.
+    /// The error for a call from another cluster. If this cluster replaced the caller's, the error
+    /// names the successor.
     pub(crate) fn refuse_other_cluster(&self, theirs: &str) -> Status {
         let ours = self.link.cluster();
         let succession = self.succession();
         if !succession.predecessors.iter().any(|cluster| cluster.as_str() == theirs) {
-            return Status::permission_denied(format!("this agent belongs to cluster {ours}, not {theirs}"));
+            return Status::permission_denied(format!(
+                "this agent belongs to cluster {ours}, not {theirs}"
+            ));
         }
-        let mut refusal = Status::permission_denied(format!("cluster {theirs} was rebuilt as {ours}"));
+        let mut refusal =
+            Status::permission_denied(format!("cluster {theirs} was rebuilt as {ours}"));
         Successor { succession, members: self.members() }.attach_to(&mut refusal);
         refusal
     }

@@ -33,8 +33,8 @@ use crate::{
     },
     node_id, notifications,
     services::{
-        RunningServices, ServiceError, Services, first_policy::FirstPolicies, host_termination, jobs,
-        launch_hook,
+        RunningServices, ServiceError, Services, first_policy::FirstPolicies, host_termination,
+        jobs, launch_hook,
     },
     trust::keys,
 };
@@ -44,7 +44,8 @@ pub(crate) enum JoinError {
     /// The Raft file could not be opened.
     #[error("start the Raft node of cluster {cluster}")]
     Node { cluster: ClusterId, source: OpenError },
-    /// The Raft file is damaged or missing. The node's votes are lost, so it must not restart under the same identity.
+    /// The Raft file is damaged or missing. The node's votes are lost, so it must not restart under
+    /// the same identity.
     #[error(
         "this host's Raft state for cluster {cluster} is lost; its services keep running. Run this on {host}, which keeps its services, secrets and data: `deployinatord reset-cluster --state-dir {}`",
         dir.display()
@@ -64,9 +65,13 @@ pub(crate) enum JoinError {
 }
 
 /// Starts this host in `cluster`. Later calls return the existing membership.
-pub(crate) async fn start(handle: &AgentHandle, cluster: &ClusterId) -> Result<Arc<Membership>, JoinError> {
+pub(crate) async fn start(
+    handle: &AgentHandle,
+    cluster: &ClusterId,
+) -> Result<Arc<Membership>, JoinError> {
     let context = handle.shared().clone();
-    let membership = handle.get_or_start(async || start_membership(context, cluster.clone()).await).await?;
+    let membership =
+        handle.get_or_start(async || start_membership(context, cluster.clone()).await).await?;
     if membership.link.cluster() != cluster {
         return Err(JoinError::AnotherCluster {
             ours: membership.link.cluster().clone(),
@@ -76,7 +81,10 @@ pub(crate) async fn start(handle: &AgentHandle, cluster: &ClusterId) -> Result<A
     Ok(membership)
 }
 
-async fn start_membership(context: Arc<Context>, cluster: ClusterId) -> Result<Membership, JoinError> {
+async fn start_membership(
+    context: Arc<Context>,
+    cluster: ClusterId,
+) -> Result<Membership, JoinError> {
     let Context { settings, peers, connections, leadership, tasks: runner, .. } = &*context;
     let host = &settings.agent.host;
     let is_restart = context.state.had_raft(&cluster);
@@ -98,8 +106,9 @@ async fn start_membership(context: Arc<Context>, cluster: ClusterId) -> Result<M
     let (assignment_sender, assignment_receiver) = watch::channel(Arc::new(Assignment::default()));
     let (set_enrolled, enrolled) = watch::channel(false);
     let mut tasks = JoinSet::new();
-    // In a fleet of two, this host may be the only voter, and could commit on its own even if the other host has
-    // rebuilt the cluster in the meantime. Block proposals until that has been checked.
+    // In a fleet of two, this host may be the only voter, and could commit on its own even if the
+    // other host has rebuilt the cluster in the meantime. Block proposals until that has been
+    // checked.
     if is_restart && peers.members().len() == 2 {
         let guard = link.block_proposals().await;
         let check = survey::wait_if_replaced(context.clone(), link.cluster().clone());
@@ -109,7 +118,12 @@ async fn start_membership(context: Arc<Context>, cluster: ClusterId) -> Result<M
         });
     }
     tasks.spawn(runner.run("checkpoints".into(), |task| {
-        checkpoints::save(task, context.clone(), link.cluster().clone(), assignment_receiver.clone())
+        checkpoints::save(
+            task,
+            context.clone(),
+            link.cluster().clone(),
+            assignment_receiver.clone(),
+        )
     }));
     let status_changed = Arc::new(Notify::new());
     let (running_sender, running) = watch::channel(RunningServices::new());
@@ -143,7 +157,8 @@ async fn start_membership(context: Arc<Context>, cluster: ClusterId) -> Result<M
         )
     }));
     tasks.spawn(notifications::warn_below_level(context.clone(), assignment_receiver.clone()));
-    // The fleet rejects a second host with the same name, so this host must not act or report until it is enrolled.
+    // The fleet rejects a second host with the same name, so this host must not act or report until
+    // it is enrolled.
     tasks.spawn(runner.run("launch hook".into(), |_| {
         after_enrolment(
             enrolled.clone(),
@@ -171,13 +186,21 @@ async fn start_membership(context: Arc<Context>, cluster: ClusterId) -> Result<M
     tasks.spawn(runner.run(status_reports::TASK.into(), |task| {
         after_enrolment(
             enrolled.clone(),
-            status_reports::send(task, context.clone(), link.clone(), running.clone(), status_changed),
+            status_reports::send(
+                task,
+                context.clone(),
+                link.clone(),
+                running.clone(),
+                status_changed,
+            ),
         )
     }));
-    tasks.spawn(runner.run("raft watchdog".into(), |_| watch_node(node.clone(), context.failed.clone())));
     tasks.spawn(
-        runner.run("leadership".into(), |_| leader::run(context.clone(), link.clone(), distribution.clone())),
+        runner.run("raft watchdog".into(), |_| watch_node(node.clone(), context.failed.clone())),
     );
+    tasks.spawn(runner.run("leadership".into(), |_| {
+        leader::run(context.clone(), link.clone(), distribution.clone())
+    }));
     if let Some(trust) = &context.trust {
         tasks.spawn(runner.run("keys".into(), |_| keys::maintain(trust.clone(), link.clone())));
     }
@@ -223,9 +246,12 @@ async fn open_node(context: &Context, cluster: &ClusterId) -> Result<Node<Fleet>
         let cluster = cluster.clone();
         let host = settings.agent.host.clone();
         match source {
-            OpenError::Damaged { .. } | OpenError::Gone { .. } => {
-                JoinError::Lost { cluster, host, dir: state.path().to_owned(), source: source.into() }
-            }
+            OpenError::Damaged { .. } | OpenError::Gone { .. } => JoinError::Lost {
+                cluster,
+                host,
+                dir: state.path().to_owned(),
+                source: source.into(),
+            },
             source => JoinError::Node { cluster, source },
         }
     })?;
@@ -234,8 +260,8 @@ async fn open_node(context: &Context, cluster: &ClusterId) -> Result<Node<Fleet>
     Ok(opened)
 }
 
-/// Stops the agent when the Raft node stops. A node whose store failed never recovers, and the agent would only appear
-/// healthy.
+/// Stops the agent when the Raft node stops. A node whose store failed never recovers, and the
+/// agent would only appear healthy.
 async fn watch_node(node: Node<Fleet>, failed: watch::Sender<Option<String>>) {
     let mut status = node.status();
     let stopped = status.wait_for(|status| status.role == Role::Stopped).await;

@@ -17,8 +17,11 @@ pub(crate) fn adopt_own_host(context: &Context) -> Result<Fleet, FileError> {
     let declarations =
         settings.services.iter().map(|(name, it)| (name.clone(), services::declaration(it, it)));
     let base = enrolment(context, declarations.collect(), None)?;
-    let mutation =
-        Mutation::Enrol(Enrolment { holdings: checkpoints::holdings(context)?, system: None, ..base });
+    let mutation = Mutation::Enrol(Enrolment {
+        holdings: checkpoints::holdings(context)?,
+        system: None,
+        ..base
+    });
     let mut fleet = Fleet::default();
     fleet.level = supported_level();
     fleet.apply(
@@ -38,7 +41,9 @@ pub(crate) fn local_view(context: &Context, membership: &Membership) -> Result<F
         service.migrations.clear();
         service.contract = None;
     }
-    for (name, host_service) in fleet.hosts.values_mut().flat_map(|host| &mut Arc::make_mut(host).services) {
+    for (name, host_service) in
+        fleet.hosts.values_mut().flat_map(|host| &mut Arc::make_mut(host).services)
+    {
         if let Some(sighting) =
             running.get(name).and_then(|service| service.drainable.sighting.borrow().clone())
         {

@@ -1,4 +1,5 @@
-//! Measures the services' memory in the background, so that a slow measurement never delays a status report.
+//! Measures the services' memory in the background, so that a slow measurement never delays a
+//! status report.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -39,7 +40,10 @@ impl MemoryUse {
         }
         self.started_at = Some(Instant::now());
         self.measuring = Some(tokio::task::spawn_blocking(move || {
-            running.into_iter().filter_map(|pid| Some((pid, supervisor::memory::of_instance(pid)?))).collect()
+            running
+                .into_iter()
+                .filter_map(|pid| Some((pid, supervisor::memory::of_instance(pid)?)))
+                .collect()
         }));
     }
 }

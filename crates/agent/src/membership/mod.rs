@@ -1,4 +1,5 @@
-//! This host's membership of a cluster: forms, joins or recovers the cluster, and starts the tasks that depend on it.
+//! This host's membership of a cluster: forms, joins or recovers the cluster, and starts the tasks
+//! that depend on it.
 
 mod address_changes;
 mod checkpoints;

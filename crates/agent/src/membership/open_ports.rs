@@ -1,4 +1,5 @@
-//! Detects unassigned ports that services listen on. Runs in the background, so that it never delays a status report.
+//! Detects unassigned ports that services listen on. Runs in the background, so that it never
+//! delays a status report.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -12,7 +13,8 @@ use tokio::{task::JoinHandle, time::Instant};
 
 use crate::services::{RunningService, RunningServices};
 
-/// The first interval between scans, which then doubles. A service opens most of its ports soon after it starts.
+/// The first interval between scans, which then doubles. A service opens most of its ports soon
+/// after it starts.
 const MIN_INTERVAL: Duration = Duration::from_secs(2);
 const MAX_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -37,8 +39,10 @@ impl OpenPorts {
             self.last = result.unwrap_or_default();
             self.surveying = None;
         }
-        let services: BTreeMap<_, _> =
-            running_services.iter().filter_map(|(name, it)| Some((name.clone(), instances(it)?))).collect();
+        let services: BTreeMap<_, _> = running_services
+            .iter()
+            .filter_map(|(name, it)| Some((name.clone(), instances(it)?)))
+            .collect();
         if services != self.services {
             self.services.clone_from(&services);
             self.interval = Duration::ZERO;
@@ -65,8 +69,9 @@ fn instances(running: &RunningService) -> Option<Instances> {
         .filter_map(|it| it.pid)
         .collect();
     let assigned = assigned_ports(&running.table.settings);
-    // A service without a configured `port` is expected to choose its own ports, so it is not watched. A container
-    // image is always watched, because it was built on the assumption that its ports are private.
+    // A service without a configured `port` is expected to choose its own ports, so it is not
+    // watched. A container image is always watched, because it was built on the assumption that
+    // its ports are private.
     let is_watched = !assigned.is_empty() || running.world.definitions.front()?.0.id.is_image();
     (is_watched && !pids.is_empty()).then_some(Instances { pids, assigned })
 }

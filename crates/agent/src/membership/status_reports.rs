@@ -26,17 +26,20 @@ use host::clock;
 pub(crate) const TASK: &str = "status reports";
 /// Time between two comparisons of this host with its configuration files.
 const NOTICES_INTERVAL: Duration = Duration::from_secs(2);
-/// A task appears in `status` after failing for this long. Shorter failures are normal during elections and restarts.
+/// A task appears in `status` after failing for this long. Shorter failures are normal during
+/// elections and restarts.
 const FAILING_NOTICE_AFTER: Duration = Duration::from_secs(300);
 
-/// Notices about background tasks that keep failing. `status` shows the errors of channels elsewhere.
+/// Notices about background tasks that keep failing. `status` shows the errors of channels
+/// elsewhere.
 fn task_notices(tasks: &Tasks) -> impl Iterator<Item = String> + use<> {
     let failing = tasks.statuses().into_iter().filter(|task| {
-        // Two failures are shown without delay: unusable certificates, and a failing notification receiver, which no
-        // notification could report.
+        // Two failures are shown without delay: unusable certificates, and a failing notification
+        // receiver, which no notification could report.
         task.name.starts_with(notifications::TASK_PREFIX)
             || task.name == CertificateReload::NAME
-            || (task.failing_for() >= FAILING_NOTICE_AFTER && !task.name.starts_with(CHANNEL_TASK_PREFIX))
+            || (task.failing_for() >= FAILING_NOTICE_AFTER
+                && !task.name.starts_with(CHANNEL_TASK_PREFIX))
     });
     failing.filter_map(|task| {
         Some(format!(
@@ -51,12 +54,16 @@ fn own_profile(context: &Context, running_services: &RunningServices) -> HostPro
     let settings = context.configuration.settings();
     let credentials = context.trust.as_ref().map(|trust| &trust.credentials);
     let names = settings.services.keys().cloned().chain([ServiceName::system()]);
-    let signed = names.filter(|name| settings.release_rules(name).is_some_and(|it| it.signatures.is_some()));
-    let notices = services::notices(context, running_services).into_iter().chain(context.inventory.notice());
-    let balancer =
-        |it: &RunningService| it.table.settings.balancer.as_ref().map(adapters::declared).unwrap_or_default();
+    let signed =
+        names.filter(|name| settings.release_rules(name).is_some_and(|it| it.signatures.is_some()));
+    let notices =
+        services::notices(context, running_services).into_iter().chain(context.inventory.notice());
+    let balancer = |it: &RunningService| {
+        it.table.settings.balancer.as_ref().map(adapters::declared).unwrap_or_default()
+    };
     let (on_disk, _) = context.configuration.on_disk();
-    let digest = |(name, service): (&ServiceName, _)| Some((name.clone(), host::variables_digest(service)?));
+    let digest =
+        |(name, service): (&ServiceName, _)| Some((name.clone(), host::variables_digest(service)?));
     HostProfile {
         roles: credentials.map(|_| roles::digest(&settings)).unwrap_or_default(),
         notices: notices.chain(task_notices(&context.tasks)).collect(),
@@ -65,7 +72,10 @@ fn own_profile(context: &Context, running_services: &RunningServices) -> HostPro
         expiries: credentials.map(tls::Credentials::expiries).unwrap_or_default(),
         signed_services: signed.map(|name| name.to_string()).collect(),
         notify_targets: settings.notify.keys().cloned().collect(),
-        applied_balancers: running_services.iter().map(|(name, it)| (name.clone(), balancer(it))).collect(),
+        applied_balancers: running_services
+            .iter()
+            .map(|(name, it)| (name.clone(), balancer(it)))
+            .collect(),
         variables: on_disk.settings.services.iter().filter_map(digest).collect(),
         silent_balancers: services::silent_balancers(context, running_services),
     }
@@ -95,14 +105,20 @@ pub(crate) async fn send(
         }
         let report = |(service, it): (&ServiceName, &RunningService)| {
             let mut sighting = it.drainable.sighting.borrow().clone()?;
-            sighting.health.status =
-                sighting.health.status.map(|status| context.masks.of(service).known().excerpt(&status));
+            sighting.health.status = sighting
+                .health
+                .status
+                .map(|status| context.masks.of(service).known().excerpt(&status));
             sighting.health.memory_bytes = memory.total_bytes(&sighting.health);
             Some((service.clone(), sighting.into()))
         };
-        let system =
-            context.system_status.borrow().clone().map(|sighting| (ServiceName::system(), sighting.into()));
-        let reports: ServiceReports = running.borrow().iter().filter_map(report).chain(system).collect();
+        let system = context
+            .system_status
+            .borrow()
+            .clone()
+            .map(|sighting| (ServiceName::system(), sighting.into()));
+        let reports: ServiceReports =
+            running.borrow().iter().filter_map(report).chain(system).collect();
         memory.refresh(&reports);
         // A leader needs no connection to itself.
         if context.leadership.record_report(link.host(), reports.clone(), profile.clone()) {
@@ -112,7 +128,10 @@ pub(crate) async fn send(
             match serde_json::to_vec(&reports) {
                 Ok(encoded) => {
                     task.record(
-                        link.send_status(&encoded, &profile).await.err().map(|redirect| redirect.why),
+                        link.send_status(&encoded, &profile)
+                            .await
+                            .err()
+                            .map(|redirect| redirect.why),
                     );
                 }
                 Err(error) => error!(%error, "cannot serialize the status report"),

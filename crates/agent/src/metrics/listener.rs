@@ -1,4 +1,5 @@
-//! The HTTP server for `/metrics`. It answers one request on each connection, and limits their number and duration.
+//! The HTTP server for `/metrics`. It answers one request on each connection, and limits their
+//! number and duration.
 
 use std::{collections::VecDeque, net::SocketAddr, time::Duration};
 
@@ -27,7 +28,8 @@ const MAX_HEADER_BYTES: usize = 16 << 10;
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Binds the address, retrying on failure instead of stopping the agent: a monitoring problem must not take down a voter.
+/// Binds the address, retrying on failure instead of stopping the agent: a monitoring problem must
+/// not take down a voter.
 pub(super) async fn bind(address: SocketAddr, task: &Task) -> TcpListener {
     loop {
         match TcpListener::bind(address).await {
@@ -65,7 +67,8 @@ where
             }
         };
         connections.retain(|connection| !connection.is_finished());
-        // Evict the oldest connection. If the newest were refused instead, a few idle ones would lock Prometheus out.
+        // Evict the oldest connection. If the newest were refused instead, a few idle ones would
+        // lock Prometheus out.
         if connections.len() == MAX_CONNECTIONS {
             connections.pop_front();
         }
@@ -74,8 +77,14 @@ where
             .keep_alive(false)
             .half_close(true)
             .max_buf_size(MAX_HEADER_BYTES)
-            .serve_connection(TokioIo::new(stream), service_fn(move |request| respond(request, scrape())));
-        connections.push_back(AbortOnDropHandle::new(tokio::spawn(timeout(CONNECTION_TIMEOUT, connection))));
+            .serve_connection(
+                TokioIo::new(stream),
+                service_fn(move |request| respond(request, scrape())),
+            );
+        connections.push_back(AbortOnDropHandle::new(tokio::spawn(timeout(
+            CONNECTION_TIMEOUT,
+            connection,
+        ))));
     }
 }
 
@@ -87,7 +96,9 @@ async fn respond(
     if request.uri().path() != "/metrics" {
         response.status(StatusCode::NOT_FOUND).body("The metrics are at /metrics.\n".into())
     } else if matches!(*request.method(), Method::GET | Method::HEAD) {
-        response.header(header::CONTENT_TYPE, prometheus_text::CONTENT_TYPE).body(scrape.await.into())
+        response
+            .header(header::CONTENT_TYPE, prometheus_text::CONTENT_TYPE)
+            .body(scrape.await.into())
     } else {
         response
             .status(StatusCode::METHOD_NOT_ALLOWED)

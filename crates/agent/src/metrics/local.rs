@@ -21,18 +21,30 @@ pub(super) fn process(out: &mut Scope<'_>, started_ms: u64) {
 
 fn resident_kib() -> Option<f64> {
     let status = fs::read_to_string("/proc/self/status").ok()?;
-    status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?.split_whitespace().next()?.parse().ok()
+    status
+        .lines()
+        .find_map(|line| line.strip_prefix("VmRSS:"))?
+        .split_whitespace()
+        .next()?
+        .parse()
+        .ok()
 }
 
-/// Adds the agent's own metrics. `is_leading` is true if a majority has just confirmed this agent as the leader.
+/// Adds the agent's own metrics. `is_leading` is true if a majority has just confirmed this agent
+/// as the leader.
 pub(super) fn agent(out: &mut Scope<'_>, context: &Context, is_leading: bool) {
     let tasks = context.tasks.statuses();
     let last_report =
         tasks.iter().find(|task| task.name == status_reports::TASK).and_then(|it| it.last_success);
-    let has_reported = last_report.is_some_and(|at| at.elapsed() < context.settings.timers.silent_after);
+    let has_reported =
+        last_report.is_some_and(|at| at.elapsed() < context.settings.timers.silent_after);
     out.set(catalog::LEADING, is_leading);
-    // A leader's report to itself succeeds even without a majority, so a leader needs `is_leading` instead.
-    out.set(catalog::CONNECTED, if context.leadership.is_leader() { is_leading } else { has_reported });
+    // A leader's report to itself succeeds even without a majority, so a leader needs `is_leading`
+    // instead.
+    out.set(
+        catalog::CONNECTED,
+        if context.leadership.is_leader() { is_leading } else { has_reported },
+    );
 
     let failing = || tasks.iter().filter(|task| task.last_error.is_some());
     out.count(catalog::FAILING_TASKS, failing());
@@ -41,7 +53,8 @@ pub(super) fn agent(out: &mut Scope<'_>, context: &Context, is_leading: bool) {
         out.with("task", &task.name).set(catalog::TASK_FAILING, duration.as_secs_f64());
     }
 
-    let expiries = context.trust.as_ref().map(|trust| trust.credentials.all_expiries()).unwrap_or_default();
+    let expiries =
+        context.trust.as_ref().map(|trust| trust.credentials.all_expiries()).unwrap_or_default();
     for (certificate, expiry) in [("host", expiries.certificate), ("ca", expiries.ca)] {
         if let Some(expiry) = expiry {
             out.with("certificate", certificate)
@@ -70,8 +83,8 @@ pub(super) fn services(out: &mut Scope<'_>, services: &RunningServices) {
             is_healthy(&sighting.health, running.table.settings.probe.is_some()),
         );
         out.set(catalog::SERVICE_IN_SERVICE, sighting.availability == Availability::In);
-        // One series per instance: each count resets with its process, and Prometheus would misread a partial reset of
-        // their sum as restarts.
+        // One series per instance: each count resets with its process, and Prometheus would misread
+        // a partial reset of their sum as restarts.
         for (number, instance) in sighting.health.instances.iter().enumerate() {
             out.with("process", number).set(catalog::SERVICE_RESTARTS, instance.restarts);
         }
@@ -90,5 +103,7 @@ fn release_and_change(out: &mut Scope<'_>, sighting: &Sighting) {
 
 fn is_healthy(health: &Health, has_probe: bool) -> bool {
     let is_up = health.up() > 0 && health.up() == health.instances.len() && !health.crash_loop;
-    is_up && health.ready != Some(false) && health.probe.as_ref().map_or(!has_probe, |probe| probe.passed)
+    is_up
+        && health.ready != Some(false)
+        && health.probe.as_ref().map_or(!has_probe, |probe| probe.passed)
 }

@@ -1,8 +1,8 @@
 //! Prometheus metrics, computed from the agent's state at each scrape.
 //!
-//! Every agent reports on its own host, with or without a cluster. The leader adds the fleet's series, whose number does
-//! not depend on the number of hosts. The listener has no authentication, so labels never contain free-text reasons,
-//! addresses or program output.
+//! Every agent reports on its own host, with or without a cluster. The leader adds the fleet's
+//! series, whose number does not depend on the number of hosts. The listener has no authentication,
+//! so labels never contain free-text reasons, addresses or program output.
 
 mod catalog;
 mod fleet;
@@ -17,7 +17,9 @@ use hyper::body::Bytes;
 use tokio::{sync::Mutex, time::Instant};
 
 use self::samples::Samples;
-use crate::{cluster::link::Link, context::Context, membership::handle::AgentHandle, status::fleet_status};
+use crate::{
+    cluster::link::Link, context::Context, membership::handle::AgentHandle, status::fleet_status,
+};
 
 /// How long a response is reused. It limits the work that clients can cause.
 const CACHE_TTL: Duration = Duration::from_millis(500);
@@ -25,9 +27,14 @@ const CACHE_TTL: Duration = Duration::from_millis(500);
 /// Starts the listener, if `metrics.listen` is set.
 pub(crate) fn start(handle: &AgentHandle) {
     let context = handle.context();
-    let Some(address) = context.settings.metrics.as_ref().map(|metrics| metrics.listen) else { return };
-    let exporter =
-        Arc::new(Exporter { handle: handle.clone(), started_ms: clock::wall().0, cache: Mutex::default() });
+    let Some(address) = context.settings.metrics.as_ref().map(|metrics| metrics.listen) else {
+        return;
+    };
+    let exporter = Arc::new(Exporter {
+        handle: handle.clone(),
+        started_ms: clock::wall().0,
+        cache: Mutex::default(),
+    });
     let stop = context.stop.clone();
     tokio::spawn(context.tasks.run("metrics".into(), |task| async move {
         let scrape = move || exporter.clone().scrape();
@@ -58,7 +65,8 @@ impl Exporter {
         let context = self.handle.context();
         let membership = self.handle.get();
         let mut samples = Samples::default();
-        // Unlike the cluster's id, its name is known while it forms, and stays the same after a recovery.
+        // Unlike the cluster's id, its name is known while it forms, and stays the same after a
+        // recovery.
         let mut cluster = samples.with("cluster", &context.settings.cluster.name);
         let mut is_leading = false;
         if let Some(link) = membership.as_ref().map(|membership| &membership.link) {
@@ -79,11 +87,13 @@ impl Exporter {
     }
 }
 
-/// Whether every host has reported or counts as silent. Until then a new leader assumes that hosts are healthy, and its
-/// metrics would wrongly resolve alerts.
+/// Whether every host has reported or counts as silent. Until then a new leader assumes that hosts
+/// are healthy, and its metrics would wrongly resolve alerts.
 fn knows_all_hosts(context: &Context, link: &Link) -> bool {
     let fleet = link.node().state().borrow().clone();
     context.leadership.sightings().is_some_and(|(sightings, now)| {
-        fleet.present().all(|(host, _)| sightings.has_reported(host) || sightings.is_silent(host, now))
+        fleet
+            .present()
+            .all(|(host, _)| sightings.has_reported(host) || sightings.is_silent(host, now))
     })
 }

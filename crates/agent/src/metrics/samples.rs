@@ -50,7 +50,8 @@ impl Scope<'_> {
     /// Adds a sample. If the series already has one, the larger value is kept.
     pub(super) fn set(&mut self, metric: Metric, value: impl Into<f64>) {
         let value = value.into();
-        let sample = self.samples.0.entry(metric).or_default().entry(self.labels.clone()).or_insert(value);
+        let sample =
+            self.samples.0.entry(metric).or_default().entry(self.labels.clone()).or_insert(value);
         *sample = sample.max(value);
     }
 
@@ -100,7 +101,11 @@ mod tests {
         }
         assert_eq!(
             samples.into_text().lines().collect::<Vec<_>>(),
-            ["# HELP x_total Help.", "# TYPE x_total counter", r#"x_total{release="a\"} 1\nup{b=\"\\"} 3.0"#]
+            [
+                "# HELP x_total Help.",
+                "# TYPE x_total counter",
+                r#"x_total{release="a\"} 1\nup{b=\"\\"} 3.0"#
+            ]
         );
     }
 }

@@ -1,4 +1,5 @@
-//! The delivery task of one notification target: sends its messages in order, and retries each until it is accepted.
+//! The delivery task of one notification target: sends its messages in order, and retries each
+//! until it is accepted.
 
 use std::time::Duration;
 
@@ -44,7 +45,8 @@ pub(super) async fn run(task: Task, link: &Link, settings: &Settings, name: &str
                 Verdict::Retry => false,
                 Verdict::Replace(status) => {
                     let message = messages::rejected(&envelope.message, status);
-                    let notice = Envelope { id: format!("{id}_rejected"), at: envelope.at, message };
+                    let notice =
+                        Envelope { id: format!("{id}_rejected"), at: envelope.at, message };
                     endpoint::send(settings, target, &notice)
                         .await
                         .map(|()| task.record(None::<&str>))
@@ -59,10 +61,16 @@ pub(super) async fn run(task: Task, link: &Link, settings: &Settings, name: &str
             error!(receiver = name, id, title = envelope.message.title, %failure, "a notification was dropped");
         } else {
             task.record(None::<&str>);
-            info!(receiver = name, id, title = envelope.message.title, "a notification was delivered");
+            info!(
+                receiver = name,
+                id,
+                title = envelope.message.title,
+                "a notification was delivered"
+            );
         }
         retries = Retries::default();
-        // Only the commit is repeated: a leader without a majority must not send the message again and again.
+        // Only the commit is repeated: a leader without a majority must not send the message again
+        // and again.
         while commit(link, ack.clone()).await.is_err() {
             sleep(FIRST_PAUSE).await;
         }
@@ -90,7 +98,8 @@ fn next(outbox: &Outbox, name: &str) -> Option<(Envelope, OutboxChange)> {
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
     Retry,
-    /// Send a short notice with this HTTP status instead. If the receiver accepts the notice, the original message is dropped.
+    /// Send a short notice with this HTTP status instead. If the receiver accepts the notice, the
+    /// original message is dropped.
     Replace(u16),
     Drop,
 }
@@ -115,7 +124,8 @@ impl Retries {
         (self.last, self.failures) = (current, self.failures.saturating_add(1));
         match (status, self.repeats) {
             (Some(400 | 409 | 413 | 422), MANY_ATTEMPTS..) => Verdict::Drop,
-            // A firewall may answer 403 because of the message's text, and a receiver that crashes on a message answers 500.
+            // A firewall may answer 403 because of the message's text, and a receiver that crashes
+            // on a message answers 500.
             (Some(status @ (400 | 403 | 409 | 413 | 422)), MAX_REJECTIONS..)
             | (Some(status), MANY_ATTEMPTS..) => Verdict::Replace(status),
             _ => Verdict::Retry,
@@ -123,7 +133,8 @@ impl Retries {
     }
 
     fn pause(&self, failure: &Failure) -> Duration {
-        let backoff = (FIRST_PAUSE * 2_u32.saturating_pow(self.failures.saturating_sub(1))).min(MAX_PAUSE);
+        let backoff =
+            (FIRST_PAUSE * 2_u32.saturating_pow(self.failures.saturating_sub(1))).min(MAX_PAUSE);
         match failure {
             Failure::Status { retry_after: Some(requested), .. } => {
                 (*requested).clamp(backoff, MAX_RETRY_AFTER)
@@ -162,7 +173,11 @@ mod tests {
                 (verdict, pause),
                 "{failure}"
             );
-            assert_eq!(retries.record("b", &failure), Verdict::Retry, "another message starts again");
+            assert_eq!(
+                retries.record("b", &failure),
+                Verdict::Retry,
+                "another message starts again"
+            );
         }
     }
 

@@ -1,7 +1,7 @@
 //! One attempt to send a message. Only this file sees a target's URL and secrets.
 //!
-//! No error contains any part of them. That includes the host name, which is the whole credential of some services, and the
-//! response body, which may repeat the URL.
+//! No error contains any part of them. That includes the host name, which is the whole credential
+//! of some services, and the response body, which may repeat the URL.
 
 use std::{
     fs,
@@ -39,7 +39,8 @@ fn hint(status: u16) -> &'static str {
     }
 }
 
-/// The URL and signing secrets from a target's files. It has no `Debug`, so that it cannot be logged.
+/// The URL and signing secrets from a target's files. It has no `Debug`, so that it cannot be
+/// logged.
 pub(super) struct Endpoint {
     url: String,
     secrets: Vec<Vec<u8>>,
@@ -50,7 +51,9 @@ impl Endpoint {
         let url = read("url_file", &target.url_file, |text| parse_url(text, allows_plaintext));
         let secrets = match &target.format {
             NotifyFormat::Slack => Ok(Vec::new()),
-            NotifyFormat::Webhook { secret_file } => read("secret_file", secret_file, parse_secrets),
+            NotifyFormat::Webhook { secret_file } => {
+                read("secret_file", secret_file, parse_secrets)
+            }
         };
         match (url, secrets) {
             (Ok(url), Ok(secrets)) => Ok(Self { url, secrets }),
@@ -60,8 +63,13 @@ impl Endpoint {
     }
 }
 
-fn read<T>(key: &str, path: &Path, parse: impl FnOnce(&str) -> Result<T, String>) -> Result<T, String> {
-    let unreadable = |error| format!("cannot be read: {error}; make it readable for the agent's user");
+fn read<T>(
+    key: &str,
+    path: &Path,
+    parse: impl FnOnce(&str) -> Result<T, String>,
+) -> Result<T, String> {
+    let unreadable =
+        |error| format!("cannot be read: {error}; make it readable for the agent's user");
     let content = || {
         // Opening a pipe would block the agent.
         let metadata = fs::metadata(path).map_err(unreadable)?;
@@ -75,7 +83,8 @@ fn read<T>(key: &str, path: &Path, parse: impl FnOnce(&str) -> Result<T, String>
 }
 
 fn parse_url(text: &str, allows_plaintext: bool) -> Result<String, String> {
-    let url = Url::parse(text).map_err(|_| "must contain one https:// URL, without a user or password")?;
+    let url = Url::parse(text)
+        .map_err(|_| "must contain one https:// URL, without a user or password")?;
     if !(url.is_https() || url.is_loopback() || allows_plaintext) {
         return Err("has an http:// URL; use https://, or set transport.insecure".into());
     }
@@ -96,8 +105,13 @@ fn parse_secrets(text: &str) -> Result<Vec<Vec<u8>>, String> {
     })
 }
 
-/// Sends one message. Reads `url_file` and `secret_file` each time, so that they can be replaced without a reload.
-pub(super) async fn send(settings: &Settings, target: &Notify, envelope: &Envelope) -> Result<(), Failure> {
+/// Sends one message. Reads `url_file` and `secret_file` each time, so that they can be replaced
+/// without a reload.
+pub(super) async fn send(
+    settings: &Settings,
+    target: &Notify,
+    envelope: &Envelope,
+) -> Result<(), Failure> {
     let Endpoint { url, secrets } =
         Endpoint::read(target, settings.transport.insecure).map_err(Failure::NoAnswer)?;
     let request = Request::new(Method::POST, &url).header("content-type", "application/json");
@@ -110,7 +124,10 @@ pub(super) async fn send(settings: &Settings, target: &Notify, envelope: &Envelo
             request
                 .header("webhook-id", &envelope.id)
                 .header("webhook-timestamp", &timestamp)
-                .header("webhook-signature", &formats::signature(&secrets, &envelope.id, &timestamp, &body))
+                .header(
+                    "webhook-signature",
+                    &formats::signature(&secrets, &envelope.id, &timestamp, &body),
+                )
                 .body(body)
         }
     };
@@ -123,7 +140,8 @@ pub(super) async fn send(settings: &Settings, target: &Notify, envelope: &Envelo
     if response.status().is_success() {
         return Ok(());
     }
-    let retry_after = response.header("retry-after").and_then(|value| retry_after(value, SystemTime::now()));
+    let retry_after =
+        response.header("retry-after").and_then(|value| retry_after(value, SystemTime::now()));
     Err(Failure::Status { status: response.status().as_u16(), retry_after })
 }
 
@@ -137,7 +155,8 @@ fn without_address(error: &httpclient::Error) -> String {
     match error {
         E::Connect { cause, .. } => format!("connect to the receiver: {cause}"),
         E::Http { cause, .. } => format!("request to the receiver: {cause}"),
-        // Omit this cause, because it contains the receiver's host name and the names in its certificate.
+        // Omit this cause, because it contains the receiver's host name and the names in its
+        // certificate.
         E::Tls { cause, .. } if cause.contains("name") => {
             "the receiver's certificate is for another name".into()
         }
@@ -154,9 +173,13 @@ mod tests {
 
     #[test]
     fn invalid_files_are_refused_without_quoting_them() {
-        for url in
-            ["", "hush", "http://hush.example/", "https://a:hush@example.com/", "https://a/hush\nhttps://b/"]
-        {
+        for url in [
+            "",
+            "hush",
+            "http://hush.example/",
+            "https://a:hush@example.com/",
+            "https://a/hush\nhttps://b/",
+        ] {
             assert!(!parse_url(url, false).unwrap_err().contains("hush"), "{url}");
         }
         assert!(parse_url("http://hush.example/", true).is_ok());
@@ -170,6 +193,9 @@ mod tests {
     #[test]
     fn retry_after_is_seconds_or_a_date() {
         let seconds = |value| retry_after(value, SystemTime::UNIX_EPOCH).map(|it| it.as_secs());
-        assert_eq!(["7", "Thu, 01 Jan 1970 00:01:00 GMT", "-1"].map(seconds), [Some(7), Some(60), None]);
+        assert_eq!(
+            ["7", "Thu, 01 Jan 1970 00:01:00 GMT", "-1"].map(seconds),
+            [Some(7), Some(60), None]
+        );
     }
 }

@@ -39,22 +39,27 @@ pub(super) fn webhook(cluster: &str, Envelope { id, at, message }: &Envelope) ->
     })
 }
 
-/// In the blocks, users' text appears only in `plain_text` objects, in which Slack parses no markup, links or mentions.
+/// In the blocks, users' text appears only in `plain_text` objects, in which Slack parses no
+/// markup, links or mentions.
 pub(super) fn slack(cluster: &str, Envelope { id, at, message }: &Envelope) -> Value {
     let section = |text: &str| shorten(&escape(text), MAX_SECTION_BYTES);
     let plain = |text: &str| json!({ "type": "plain_text", "text": section(text), "emoji": false });
     let title = format!("{cluster}: {}", message.title);
-    let heading = json!({ "type": "mrkdwn", "text": format!("*{}*", section(&title)), "verbatim": true });
-    let texts =
-        [heading].into_iter().chain(message.details.iter().chain(&message.next).map(|line| plain(line)));
-    let mut blocks: Vec<Value> = texts.map(|text| json!({ "type": "section", "text": text })).collect();
-    blocks.push(json!({ "type": "context", "elements": [plain(&format!("{} · {id}", time(*at)))] }));
+    let heading =
+        json!({ "type": "mrkdwn", "text": format!("*{}*", section(&title)), "verbatim": true });
+    let texts = [heading]
+        .into_iter()
+        .chain(message.details.iter().chain(&message.next).map(|line| plain(line)));
+    let mut blocks: Vec<Value> =
+        texts.map(|text| json!({ "type": "section", "text": text })).collect();
+    blocks
+        .push(json!({ "type": "context", "elements": [plain(&format!("{} · {id}", time(*at)))] }));
     let text = full_text(title, message);
     json!({ "text": text, "mrkdwn": false, "unfurl_links": false, "unfurl_media": false, "blocks": blocks })
 }
 
-/// The whole message as plain text, for chat services that ignore Slack's blocks. The details are shortened to the
-/// space that remains after the title and the suggested commands.
+/// The whole message as plain text, for chat services that ignore Slack's blocks. The details are
+/// shortened to the space that remains after the title and the suggested commands.
 fn full_text(title: String, message: &Message) -> String {
     let title = fit(&[title], MAX_TEXT_BYTES / 8);
     let next = fit(&message.next, MAX_TEXT_BYTES * 5 / 8);
@@ -62,16 +67,19 @@ fn full_text(title: String, message: &Message) -> String {
     [title, details, next].concat().trim_end().to_owned()
 }
 
-/// Escapes the lines and ends each with a newline. Shortens the longest ones until all fit into `limit` bytes.
+/// Escapes the lines and ends each with a newline. Shortens the longest ones until all fit into
+/// `limit` bytes.
 fn fit(lines: &[String], limit: usize) -> String {
     let lines: Vec<_> = lines.iter().map(|line| escape(&break_mentions_and_links(line))).collect();
-    let fits = |width: &usize| lines.iter().map(|line| line.len().min(*width) + 1).sum::<usize>() <= limit;
+    let fits =
+        |width: &usize| lines.iter().map(|line| line.len().min(*width) + 1).sum::<usize>() <= limit;
     let width = (0..limit).rfind(fits).unwrap_or_default();
     lines.iter().map(|line| shorten(line, width) + "\n").collect()
 }
 
-/// Mattermost and Discord ignore `mrkdwn: false`, so they would act on `@name` and `[text](url)`. A zero-width space
-/// prevents that. Email addresses and the service `@system` stay intact, because people copy them into commands.
+/// Mattermost and Discord ignore `mrkdwn: false`, so they would act on `@name` and `[text](url)`. A
+/// zero-width space prevents that. Email addresses and the service `@system` stay intact, because
+/// people copy them into commands.
 fn break_mentions_and_links(line: &str) -> String {
     let mut broken = String::new();
     for (at, character) in line.char_indices() {
@@ -82,7 +90,8 @@ fn break_mentions_and_links(line: &str) -> String {
             // Discord recognises `@everyone` and `@here` even inside a word.
             '@' if after.starts_with("everyone") || after.starts_with("here") => true,
             '@' => {
-                let name = after.split(|it: char| !it.is_alphanumeric() && !"._-".contains(it)).next();
+                let name =
+                    after.split(|it: char| !it.is_alphanumeric() && !"._-".contains(it)).next();
                 !before.ends_with(char::is_alphanumeric) && name != Some("system")
             }
             ']' => after.starts_with('('),
@@ -153,17 +162,29 @@ mod tests {
         let command = format!("`deployinator approve {}`", "a".repeat(600));
         let message = Message { details, next: vec![command.clone()], ..Message::default() };
         let text = full_text("title".into(), &message);
-        assert!(text.len() <= 2000 && text.lines().count() == 8 && text.ends_with(&command), "{text}");
+        assert!(
+            text.len() <= 2000 && text.lines().count() == 8 && text.ends_with(&command),
+            "{text}"
+        );
     }
 
     #[test]
     fn text_cannot_inject_mentions_or_links() {
         for (line, expected) in [
-            ("@channel, (@bob) x@everyone @system-admins", "@|channel, (@|bob) x@|everyone @|system-admins"),
+            (
+                "@channel, (@bob) x@everyone @system-admins",
+                "@|channel, (@|bob) x@|everyone @|system-admins",
+            ),
             ("[runbook](https://example.com)", "[runbook]|(https://example.com)"),
-            ("ann@example.com [::1]:80 `--service @system`", "ann@example.com [::1]:80 `--service @system`"),
+            (
+                "ann@example.com [::1]:80 `--service @system`",
+                "ann@example.com [::1]:80 `--service @system`",
+            ),
         ] {
-            assert_eq!(full_text(line.into(), &Message::default()).replace('\u{200b}', "|"), expected);
+            assert_eq!(
+                full_text(line.into(), &Message::default()).replace('\u{200b}', "|"),
+                expected
+            );
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The text of each message: what happened, why, and which command helps. The logs of services are never included.
+//! The text of each message: what happened, why, and which command helps. The logs of services are
+//! never included.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +7,9 @@ use api::{Condition, v1, view::hold_groups};
 use config::NotifyEvent;
 use model::{
     HostId, RolloutId, ServiceName,
-    fleet::{EXIT_HALTED, EndedRollout, Fleet, Message, OutboxChange, Problem, Rollout, RolloutKind},
+    fleet::{
+        EXIT_HALTED, EndedRollout, Fleet, Message, OutboxChange, Problem, Rollout, RolloutKind,
+    },
     output::{redact, sanitize},
 };
 
@@ -28,21 +31,30 @@ pub(super) fn endings(fleet: &Fleet) -> Vec<OutboxChange> {
     distinct.map(|message| OutboxChange::Ended(Box::new(message))).collect()
 }
 
-/// Reports the same result as `push --wait`. `None` while another service of a joint push has not ended.
+/// Reports the same result as `push --wait`. `None` while another service of a joint push has not
+/// ended.
 fn ended(fleet: &Fleet, ending: &EndedRollout) -> Option<Message> {
     let service = &ending.service;
     let id = ending.rollout;
     let services = outcome::services(fleet, service, id);
     let rollout = fleet.services.get(service).and_then(|it| it.rollouts.get(&id));
-    let mut message =
-        Message { kind: NotifyEvent::Ended.label().into(), rollout: Some(id), ..Message::default() };
+    let mut message = Message {
+        kind: NotifyEvent::Ended.label().into(),
+        rollout: Some(id),
+        ..Message::default()
+    };
     let mut label = ending.outcome.label().to_owned();
     if let Some(rollout) = rollout {
-        let result = outcome::combined(fleet, &services, id).filter(|it| it.exit() != EXIT_HALTED)?;
+        let result =
+            outcome::combined(fleet, &services, id).filter(|it| it.exit() != EXIT_HALTED)?;
         label = result.outcome().to_string();
         message.release = rollout.target.as_ref().map(|target| target.id.clone());
-        message.details =
-            lines([result.reason, origin(rollout), rollout.provenance.to_string(), decisions(rollout)]);
+        message.details = lines([
+            result.reason,
+            origin(rollout),
+            rollout.provenance.to_string(),
+            decisions(rollout),
+        ]);
         message.next = lines([result.next]);
     }
     let names = services.iter().map(ServiceName::as_str).collect::<Vec<_>>().join(", ");
@@ -59,27 +71,34 @@ fn origin(rollout: &Rollout) -> String {
         RolloutKind::Rollback | RolloutKind::RollbackOf { .. } => "rollback to",
     };
     let release = rollout.target.as_ref().map_or("the hosts", |target| target.id.as_str());
-    let reason =
-        if rollout.by.reason.is_empty() { String::new() } else { format!(": {}", rollout.by.reason) };
+    let reason = if rollout.by.reason.is_empty() {
+        String::new()
+    } else {
+        format!(": {}", rollout.by.reason)
+    };
     format!("{action} {release} by {}{reason}", rollout.by.attribution())
 }
 
-/// Lists a rollout's overrides and approvals. Overrides come first, because a long line is truncated.
+/// Lists a rollout's overrides and approvals. Overrides come first, because a long line is
+/// truncated.
 fn decisions(rollout: &Rollout) -> String {
     let gating = &rollout.gating;
     let overrides = gating
         .opened
         .iter()
         .map(|(gate, by)| format!("{gate} overridden by {}: {}", by.attribution(), by.reason));
-    let approvals =
-        gating.approvals.iter().map(|it| format!("{} approved by {}", it.gate, it.by.attribution()));
+    let approvals = gating
+        .approvals
+        .iter()
+        .map(|it| format!("{} approved by {}", it.gate, it.by.attribution()));
     overrides.chain(approvals).collect::<Vec<_>>().join("; ")
 }
 
 /// Tells an approver what the rollout deploys, and who asked for it.
 fn approval_subject(rollout: &v1::Rollout) -> [String; 2] {
     let release = rollout.target.as_ref().map_or("the hosts", |target| target.id.as_str());
-    let action = if rollout.reboot.is_some() { "reboot".to_owned() } else { rollout.kind().to_string() };
+    let action =
+        if rollout.reboot.is_some() { "reboot".to_owned() } else { rollout.kind().to_string() };
     let by = rollout.by.as_ref().map(v1::Operator::attribution).unwrap_or_default();
     [
         format!("{action} of {release} by {by}"),
@@ -93,10 +112,12 @@ pub(super) fn needs_person(name: &ServiceName, status: &v1::ServiceStatus) -> Me
     let holds: BTreeSet<String> = groups.iter().map(|group| group.first.name.clone()).collect();
     let reasons = groups.iter().map(|group| with_others(&group.first.text, group.others.len()));
     let remedies = groups.iter().map(|group| format!("it waits until {}", group.first.ends_when));
-    let runbooks = holds.iter().map(|hold| format!("`deployinator explain {hold}` prints the runbook"));
+    let runbooks =
+        holds.iter().map(|hold| format!("`deployinator explain {hold}` prints the runbook"));
     let rollout = groups.iter().find_map(|group| group.first.rollout);
     let waiting = status.active.iter().chain(&status.next).find(|it| Some(it.id) == rollout);
-    let failure = waiting.and_then(|it| it.failures.last()).map(|it| format!("{}: {}", it.host, it.reason));
+    let failure =
+        waiting.and_then(|it| it.failures.last()).map(|it| format!("{}: {}", it.host, it.reason));
     let release = waiting.map_or(&status.completed, |it| &it.target);
     let is_approval = holds.iter().all(|hold| hold == "gate_approval");
     let subject = waiting.filter(|_| is_approval).into_iter().flat_map(approval_subject);
@@ -111,8 +132,9 @@ pub(super) fn needs_person(name: &ServiceName, status: &v1::ServiceStatus) -> Me
     }
 }
 
-/// The message about a load balancer that has stopped sending health checks. It is keyed as `Problem::Hold` instead of
-/// a new variant, so that agents of every fleet level can read the outbox.
+/// The message about a load balancer that has stopped sending health checks. It is keyed as
+/// `Problem::Hold` instead of a new variant, so that agents of every fleet level can read the
+/// outbox.
 pub(super) fn silent_balancer(outage: &Outage) -> (Problem, Message) {
     let message = Message {
         kind: NotifyEvent::NeedsPerson.label().into(),
@@ -125,14 +147,15 @@ pub(super) fn silent_balancer(outage: &Outage) -> (Problem, Message) {
     (Problem::Hold { name: format!("{SILENT_BALANCER} {}", outage.source), rollout: None }, message)
 }
 
-/// The message that a service is down. If a silent balancer is the cause, the matching `warnings` are repeated in it,
-/// because a receiver may subscribe only to `service_down`.
+/// The message that a service is down. If a silent balancer is the cause, the matching `warnings`
+/// are repeated in it, because a receiver may subscribe only to `service_down`.
 pub(super) fn down(
     name: &ServiceName,
     status: &v1::ServiceStatus,
     warnings: &BTreeMap<Problem, Message>,
 ) -> Message {
-    let awaits_balancer = status.hosts.iter().any(|host| host.silent_ms.is_none() && host.awaits_balancer());
+    let awaits_balancer =
+        status.hosts.iter().any(|host| host.silent_ms.is_none() && host.awaits_balancer());
     let balancer_warnings = warnings.iter().filter(
         |(problem, _)| matches!(problem, Problem::Hold { name, .. } if name.starts_with(SILENT_BALANCER)),
     );
@@ -146,22 +169,28 @@ pub(super) fn down(
     };
     let inspect = format!("`deployinator status --service {name}` shows each host{logs}");
     let mut causes = BTreeMap::<&str, Vec<&str>>::new();
-    for host in status.hosts.iter().filter(|host| host.parked.is_none() && host.excluded.is_none()) {
+    for host in status.hosts.iter().filter(|host| host.parked.is_none() && host.excluded.is_none())
+    {
         let cause = match host.trouble.as_str() {
             _ if host.silent_ms.is_some() => "its agent does not answer",
-            "" if host.health.as_ref().is_some_and(|health| health.crash_loop) => "the service keeps exiting",
+            "" if host.health.as_ref().is_some_and(|health| health.crash_loop) => {
+                "the service keeps exiting"
+            }
             "" => "it is not in service",
             problem => problem,
         };
         causes.entry(cause).or_default().push(&host.host);
     }
-    let causes =
-        causes.iter().map(|(cause, hosts)| with_others(&format!("{}: {cause}", hosts[0]), hosts.len() - 1));
+    let causes = causes
+        .iter()
+        .map(|(cause, hosts)| with_others(&format!("{}: {cause}", hosts[0]), hosts.len() - 1));
     let causes = warnings.clone().map(|it| it.title.clone()).chain(causes);
     Message {
         kind: NotifyEvent::ServiceDown.label().into(),
         title: format!("{name} is down: {}", in_service(status)),
-        details: lines(causes.chain(status.hosts.is_empty().then(|| "no host declares it".to_owned()))),
+        details: lines(
+            causes.chain(status.hosts.is_empty().then(|| "no host declares it".to_owned())),
+        ),
         next: lines(warnings.flat_map(|it| it.next.clone()).chain([inspect])),
         ..base_message(name, status.completed.as_ref())
     }
@@ -176,7 +205,11 @@ pub(super) fn recovered(name: &ServiceName, status: &v1::ServiceStatus) -> Messa
         }
         _ => format!("{name} is up again: {}", in_service(status)),
     };
-    Message { kind: "service_recovered".into(), title, ..base_message(name, status.completed.as_ref()) }
+    Message {
+        kind: "service_recovered".into(),
+        title,
+        ..base_message(name, status.completed.as_ref())
+    }
 }
 
 pub(super) fn overflow(count: u64) -> Message {
@@ -205,7 +238,11 @@ fn dropped(title: String, reason: String) -> Message {
 }
 
 pub(super) fn test(host: &HostId) -> Message {
-    Message { kind: "test".into(), title: format!("test message from {host}"), ..Message::default() }
+    Message {
+        kind: "test".into(),
+        title: format!("test message from {host}"),
+        ..Message::default()
+    }
 }
 
 fn base_message(name: &ServiceName, release: Option<&v1::Release>) -> Message {
@@ -218,7 +255,12 @@ fn base_message(name: &ServiceName, release: Option<&v1::Release>) -> Message {
 
 fn in_service(status: &v1::ServiceStatus) -> String {
     let capacity = status.capacity();
-    format!("{} of {} in service{}", capacity.serving, capacity.expected, capacity.instances_suffix())
+    format!(
+        "{} of {} in service{}",
+        capacity.serving,
+        capacity.expected,
+        capacity.instances_suffix()
+    )
 }
 
 fn with_others(text: &str, others: usize) -> String {
@@ -253,10 +295,15 @@ mod tests {
     fn large_outage_message_is_short_and_has_no_tokens() {
         let host = |number| v1::HostStatus {
             host: format!("h{number}"),
-            trouble: format!("{}\nhttps://example.com/?token=hush {}", number % 10, "é".repeat(900)),
+            trouble: format!(
+                "{}\nhttps://example.com/?token=hush {}",
+                number % 10,
+                "é".repeat(900)
+            ),
             ..Default::default()
         };
-        let status = v1::ServiceStatus { hosts: (0..1000).map(host).collect(), ..Default::default() };
+        let status =
+            v1::ServiceStatus { hosts: (0..1000).map(host).collect(), ..Default::default() };
         let text = down(&"web".parse().unwrap(), &status, &BTreeMap::new()).details.concat();
         assert!(text.len() < 4000 && text.ends_with("and 5 more"), "{text}");
         assert!(!text.contains("hush") && !text.contains('\n'), "{text}");
@@ -269,6 +316,9 @@ mod tests {
             rollout: RolloutId(7),
             outcome: Outcome::RolledBack,
         };
-        assert_eq!(ended(&Fleet::default(), &ending).unwrap().title, "rollout r7 of @system: rolled back");
+        assert_eq!(
+            ended(&Fleet::default(), &ending).unwrap().title,
+            "rollout r7 of @system: rolled back"
+        );
     }
 }

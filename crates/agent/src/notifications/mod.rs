@@ -1,6 +1,8 @@
-//! Notifications. The leader writes messages to the replicated outbox, and one task for each target delivers them.
+//! Notifications. The leader writes messages to the replicated outbox, and one task for each target
+//! delivers them.
 //!
-//! Delivery is at least once: a target's cursor moves only after it has accepted a message. No rollout waits for any of this.
+//! Delivery is at least once: a target's cursor moves only after it has accepted a message. No
+//! rollout waits for any of this.
 
 mod delivery;
 mod endpoint;
@@ -35,25 +37,26 @@ const DIRECT_RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 /// Runs on the leader until it is dropped.
 pub(crate) async fn run(context: &Context, link: &Link) {
-    // Wait for fleet level 3: a voter with an older agent would stop at the first log entry that changes the outbox.
+    // Wait for fleet level 3: a voter with an older agent would stop at the first log entry that
+    // changes the outbox.
     if link.node().state().wait_for(|fleet| fleet.level >= LEVEL_3).await.is_ok() {
-        let queueing = context.tasks.run("notifications".into(), |task| queueing::run(task, context, link));
+        let queueing =
+            context.tasks.run("notifications".into(), |task| queueing::run(task, context, link));
         join(queueing, deliver_to_all(context, link)).await;
     }
 }
 
-/// Runs a delivery task for each target. A reload restarts the tasks, so a corrected target is tried at once.
+/// Runs a delivery task for each target. A reload restarts the tasks, so a corrected target is
+/// tried at once.
 async fn deliver_to_all(context: &Context, link: &Link) {
     let mut reloads = context.configuration.reloads();
     loop {
         let settings = reloads.borrow_and_update().settings.clone();
         let mut tasks = Vec::new();
         for name in settings.notify.keys() {
-            tasks.push(
-                context
-                    .tasks
-                    .run(format!("{TASK_PREFIX}{name}"), |task| delivery::run(task, link, &settings, name)),
-            );
+            tasks.push(context.tasks.run(format!("{TASK_PREFIX}{name}"), |task| {
+                delivery::run(task, link, &settings, name)
+            }));
         }
         tokio::select! {
             _ = reloads.changed() => (),
@@ -70,8 +73,8 @@ async fn commit(link: &Link, change: OutboxChange) -> Result<(), String> {
     }
 }
 
-/// Logs [`LEVEL_NOTICE`] once if receivers are configured but the fleet level is too low for notifications. A leader
-/// with an older agent cannot show the notice in `status`.
+/// Logs [`LEVEL_NOTICE`] once if receivers are configured but the fleet level is too low for
+/// notifications. A leader with an older agent cannot show the notice in `status`.
 pub(crate) async fn warn_below_level(
     context: Arc<Context>,
     mut assignments: watch::Receiver<Arc<Assignment>>,
@@ -89,16 +92,22 @@ pub(crate) async fn warn_below_level(
 /// The problems with the targets' files, for `deployinatord check` and the startup log.
 pub(crate) fn warnings(settings: &Settings) -> impl Iterator<Item = String> {
     settings.notify.iter().filter_map(|(name, target)| {
-        Some(format!("notify.{name}: {}", Endpoint::read(target, settings.transport.insecure).err()?))
+        Some(format!(
+            "notify.{name}: {}",
+            Endpoint::read(target, settings.transport.insecure).err()?
+        ))
     })
 }
 
-/// Sends a needs-action message directly from this host. It bypasses the outbox, because this host is being terminated
-/// and the cluster may not survive that.
+/// Sends a needs-action message directly from this host. It bypasses the outbox, because this host
+/// is being terminated and the cluster may not survive that.
 pub(crate) async fn send_from_host(settings: Arc<Settings>, message: Message) {
     let message = Message { kind: NotifyEvent::NeedsPerson.label().into(), ..message };
-    let envelope =
-        Envelope { id: format!("host_{}", uuid::Uuid::new_v4().simple()), at: clock::wall(), message };
+    let envelope = Envelope {
+        id: format!("host_{}", uuid::Uuid::new_v4().simple()),
+        at: clock::wall(),
+        message,
+    };
     let send = async |(name, target): (&String, &Notify)| {
         for _ in 0..DIRECT_ATTEMPTS {
             let Err(failure) = endpoint::send(&settings, target, &envelope).await else { return };
@@ -107,13 +116,16 @@ pub(crate) async fn send_from_host(settings: Arc<Settings>, message: Message) {
         }
     };
     let mut sends = Vec::new();
-    for target in settings.notify.iter().filter(|(_, it)| it.events.contains(&NotifyEvent::NeedsPerson)) {
+    for target in
+        settings.notify.iter().filter(|(_, it)| it.events.contains(&NotifyEvent::NeedsPerson))
+    {
         sends.push(send(target));
     }
     join_all(sends).await;
 }
 
-/// Sends a test message from this host to one target or all, and prints each result. Returns whether all accepted it.
+/// Sends a test message from this host to one target or all, and prints each result. Returns
+/// whether all accepted it.
 pub(crate) async fn send_tests(settings: &Settings, only: Option<&str>) -> Result<bool, String> {
     let names: Vec<&str> = settings.notify.keys().map(String::as_str).collect();
     if names.is_empty() {
@@ -123,7 +135,9 @@ pub(crate) async fn send_tests(settings: &Settings, only: Option<&str>) -> Resul
         return Err(format!("there is no receiver {name:?}; choose one of: {}", names.join(", ")));
     }
     let mut all_accepted = true;
-    for (name, target) in settings.notify.iter().filter(|(name, _)| only.is_none_or(|only| only == *name)) {
+    for (name, target) in
+        settings.notify.iter().filter(|(name, _)| only.is_none_or(|only| only == *name))
+    {
         match send_test(settings, target).await {
             Ok(()) => println!("notify.{name}: delivered"),
             Err(failure) => {

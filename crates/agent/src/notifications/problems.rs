@@ -1,4 +1,5 @@
-//! Decides when a hold or an outage has lasted long enough to be reported, and when it is over. It does no I/O.
+//! Decides when a hold or an outage has lasted long enough to be reported, and when it is over. It
+//! does no I/O.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -34,14 +35,16 @@ impl Tracker {
         }
     }
 
-    /// Records that no status was available. The following statuses may be incomplete, as after a leader change.
+    /// Records that no status was available. The following statuses may be incomplete, as after a
+    /// leader change.
     pub(super) fn interrupt(&mut self) {
         self.observing_since = None;
         self.absent_since.clear();
     }
 
-    /// Updates the timers from `status`, and returns the outbox changes that are due. `warnings` are problems of the
-    /// whole fleet. The outbox files every problem under a service, so these go under `@system`.
+    /// Updates the timers from `status`, and returns the outbox changes that are due. `warnings`
+    /// are problems of the whole fleet. The outbox files every problem under a service, so
+    /// these go under `@system`.
     pub(super) fn observe(
         &mut self,
         status: &v1::StatusResponse,
@@ -65,7 +68,8 @@ impl Tracker {
         }
         sync_timers(&mut self.absent_since, &open - &present, now);
         sync_timers(&mut self.present_since, present, now);
-        // Until `silent_after` has passed, some hosts may have neither reported to this leader nor become silent.
+        // Until `silent_after` has passed, some hosts may have neither reported to this leader nor
+        // become silent.
         if now.since(*self.observing_since.get_or_insert(now)) < self.silent_after {
             return Vec::new();
         }
@@ -80,9 +84,12 @@ impl Tracker {
             };
             changes.push(OutboxChange::Open { to, service, problems, message: Box::new(message) });
         }
-        // A new leader needs `silent_after` to detect a silent host, so a briefly absent problem may not be resolved.
-        let resolved =
-            self.absent_since.iter().filter(|(_, since)| 2 * self.silent_after <= now.since(**since));
+        // A new leader needs `silent_after` to detect a silent host, so a briefly absent problem
+        // may not be resolved.
+        let resolved = self
+            .absent_since
+            .iter()
+            .filter(|(_, since)| 2 * self.silent_after <= now.since(**since));
         for (service, problem) in resolved.map(|(key, _)| key.clone()) {
             let status = services.get(&service).filter(|_| problem == Problem::Down);
             let message = status.map(|status| Box::new(messages::recovered(&service, status)));
@@ -91,7 +98,8 @@ impl Tracker {
         changes
     }
 
-    /// The problems of each message that is due, with its targets. A service's holds share one message.
+    /// The problems of each message that is due, with its targets. A service's holds share one
+    /// message.
     fn due(
         &self,
         warnings: &BTreeMap<Problem, Message>,
@@ -104,7 +112,8 @@ impl Tracker {
             for (key @ (service, problem), since) in &self.present_since {
                 let has_lasted = target.subscription.after_ms <= api::millis(now.since(*since));
                 if has_lasted && target.subscription.covers(problem) && !target.open.contains(key) {
-                    let has_own_message = *problem == Problem::Down || warnings.contains_key(problem);
+                    let has_own_message =
+                        *problem == Problem::Down || warnings.contains_key(problem);
                     groups
                         .entry((service, has_own_message.then_some(problem)))
                         .or_default()
@@ -126,11 +135,12 @@ fn sync_timers(timers: &mut Timers, keys: BTreeSet<(ServiceName, Problem)>, now:
     }
 }
 
-/// Whether the service is down. Its condition becomes `Ok` while a repair is being attempted, as in any normal update,
-/// so an existing outage (`was_down`) is continued until a host serves again.
+/// Whether the service is down. Its condition becomes `Ok` while a repair is being attempted, as in
+/// any normal update, so an existing outage (`was_down`) is continued until a host serves again.
 fn is_down(service: &v1::ServiceStatus, was_down: bool) -> bool {
     let capacity = service.capacity();
-    let is_planned = service.active.iter().flat_map(|it| &it.downtime).any(|downtime| downtime.stopped);
+    let is_planned =
+        service.active.iter().flat_map(|it| &it.downtime).any(|downtime| downtime.stopped);
     match capacity.condition {
         Condition::Down => was_down || !is_planned || service.needs_person(),
         Condition::Ok => was_down && capacity.serving == 0 && capacity.expected > 0,
@@ -139,14 +149,15 @@ fn is_down(service: &v1::ServiceStatus, was_down: bool) -> bool {
 }
 
 fn problem_of(hold: &v1::Hold) -> Problem {
-    // Give each of these pairs of holds one name. They alternate while a host keeps retrying, which must not reset the
-    // timer.
+    // Give each of these pairs of holds one name. They alternate while a host keeps retrying, which
+    // must not reset the timer.
     let name = match hold.name.as_str() {
         "changing" => "retry_later",
         "no_free_slot" => "budget_spent",
         name => name,
     };
-    // Include the gate's name, so that each gate gets its own message, even if it directly follows another.
+    // Include the gate's name, so that each gate gets its own message, even if it directly follows
+    // another.
     let name = hold.gate.as_ref().map_or_else(|| name.to_owned(), |gate| format!("{name} {gate}"));
     Problem::Hold { name, rollout: hold.rollout.map(RolloutId) }
 }
@@ -168,19 +179,31 @@ mod tests {
         for word in spec.split('+') {
             match word {
                 "ok" => (),
-                "stalled" => service.jobs.push(v1::JobStatus { stalled: true, ..Default::default() }),
-                _ if let Some(outcome) = v1::JobOutcome::from_str_name(&format!("JOB_OUTCOME_{word}")) => {
-                    let last = Some(v1::JobResult { outcome: outcome.into(), ..Default::default() });
+                "stalled" => {
+                    service.jobs.push(v1::JobStatus { stalled: true, ..Default::default() })
+                }
+                _ if let Some(outcome) =
+                    v1::JobOutcome::from_str_name(&format!("JOB_OUTCOME_{word}")) =>
+                {
+                    let last =
+                        Some(v1::JobResult { outcome: outcome.into(), ..Default::default() });
                     service.jobs.push(v1::JobStatus { last, ..Default::default() });
                 }
                 _ if word.contains('=') => (),
                 "out" => host.set_availability(v1::Availability::Out),
                 "probing" => {
-                    host.change =
-                        Some(v1::Change { phase: v1::HostPhase::Probing.into(), ..Default::default() });
+                    host.change = Some(v1::Change {
+                        phase: v1::HostPhase::Probing.into(),
+                        ..Default::default()
+                    });
                 }
                 "planned" => {
-                    service.active.get_or_insert_default().downtime.get_or_insert_default().stopped = true;
+                    service
+                        .active
+                        .get_or_insert_default()
+                        .downtime
+                        .get_or_insert_default()
+                        .stopped = true;
                 }
                 "stopped" => service.stopped = Some(Default::default()),
                 name => service.holds.push(v1::Hold {
@@ -198,7 +221,8 @@ mod tests {
     fn warnings(spec: &str) -> BTreeMap<Problem, Message> {
         let now = std::time::UNIX_EPOCH;
         let expiry = |prefix: &str| {
-            let days: u64 = spec.split('+').find_map(|word| word.strip_prefix(prefix))?.parse().ok()?;
+            let days: u64 =
+                spec.split('+').find_map(|word| word.strip_prefix(prefix))?.parse().ok()?;
             Some(tls::Expiry(now + Duration::from_secs(days * 86_400)))
         };
         let expiries = tls::Expiries { certificate: expiry("host="), ca: expiry("ca=") };
@@ -214,8 +238,8 @@ mod tests {
         );
     }
 
-    /// Runs `script`, and returns the kinds of the queued messages. Each word of the script is the status during one
-    /// second, and `|` is a change of leader.
+    /// Runs `script`, and returns the kinds of the queued messages. Each word of the script is the
+    /// status during one second, and `|` is a change of leader.
     fn sent(after_ms: u64, script: &str) -> String {
         let mut fleet = Fleet::default();
         fleet.level = LEVEL_3;
@@ -226,9 +250,12 @@ mod tests {
             for (second, spec) in (0..).zip(term.split(' ')) {
                 let mut warnings = warnings(spec);
                 warnings.extend(crate::notifications::jobs::warnings(&status(spec), &fleet.outbox));
-                for change in
-                    tracker.observe(&status(spec), &warnings, &fleet.outbox, Timestamp(second * 1000))
-                {
+                for change in tracker.observe(
+                    &status(spec),
+                    &warnings,
+                    &fleet.outbox,
+                    Timestamp(second * 1000),
+                ) {
                     apply(&mut fleet, change);
                 }
             }

@@ -31,14 +31,20 @@ pub(super) async fn run(task: Task, context: &Context, link: &Link) {
             match fleet_status(context, link).await {
                 Some(status) => {
                     let profiles = context.leadership.profiles(&fleet()).0;
-                    let hosts: Vec<_> = profiles.into_iter().map(|(host, it)| (host, it.expiries)).collect();
+                    let hosts: Vec<_> =
+                        profiles.into_iter().map(|(host, it)| (host, it.expiries)).collect();
                     let mut warnings = expiry::warnings(&hosts, SystemTime::now());
                     warnings.extend(jobs::warnings(&status, &fleet().outbox));
                     if let Some(view) = context.leadership.view() {
                         let outages = silent_balancers::outages(&fleet(), &view);
                         warnings.extend(outages.iter().map(messages::silent_balancer));
                     }
-                    changes.extend(tracker.observe(&status, &warnings, &fleet().outbox, clock::now()));
+                    changes.extend(tracker.observe(
+                        &status,
+                        &warnings,
+                        &fleet().outbox,
+                        clock::now(),
+                    ));
                 }
                 None => tracker.interrupt(),
             }
@@ -55,7 +61,8 @@ pub(super) async fn run(task: Task, context: &Context, link: &Link) {
     }
 }
 
-/// Commits the changes in order, and stops at the first error. The next round recomputes the remaining ones.
+/// Commits the changes in order, and stops at the first error. The next round recomputes the
+/// remaining ones.
 async fn commit_all(link: &Link, changes: Vec<OutboxChange>) -> Result<(), String> {
     for change in changes {
         commit(link, change).await?;
@@ -63,15 +70,17 @@ async fn commit_all(link: &Link, changes: Vec<OutboxChange>) -> Result<(), Strin
     Ok(())
 }
 
-/// How often to build the fleet's status, which is expensive in a large fleet. The interval follows the shortest
-/// `notify.NAME.after` delay. `None` if no target subscribes to problems.
+/// How often to build the fleet's status, which is expensive in a large fleet. The interval follows
+/// the shortest `notify.NAME.after` delay. `None` if no target subscribes to problems.
 fn status_interval(fleet: &Fleet) -> Option<Duration> {
     let subscriptions = fleet.outbox.targets.values().map(|target| target.subscription);
-    let after_ms = subscriptions.filter(|it| it.needs_person || it.down).map(|it| it.after_ms).min()?;
+    let after_ms =
+        subscriptions.filter(|it| it.needs_person || it.down).map(|it| it.after_ms).min()?;
     Some(Duration::from_millis(after_ms / 10).min(MAX_STATUS_INTERVAL))
 }
 
-/// Adds and updates targets from the leader's configuration. A target is removed only when no host configures it any more.
+/// Adds and updates targets from the leader's configuration. A target is removed only when no host
+/// configures it any more.
 fn target_changes(context: &Context, fleet: &Fleet) -> Vec<OutboxChange> {
     let settings = context.configuration.settings();
     let known = &fleet.outbox.targets;

@@ -1,4 +1,5 @@
-//! Passes secret values directly between hosts that were granted them, and only after both have verified each other.
+//! Passes secret values directly between hosts that were granted them, and only after both have
+//! verified each other.
 
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
@@ -17,7 +18,10 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 const MAX_SOURCES: usize = 8;
 
 /// The service's hosts and their grants, from this member's replica or from the leader.
-pub(crate) async fn hosts(link: &Link, service: &ServiceName) -> Result<Vec<v1::SecretHost>, Status> {
+pub(crate) async fn hosts(
+    link: &Link,
+    service: &ServiceName,
+) -> Result<Vec<v1::SecretHost>, Status> {
     if link.is_member() {
         let fleet = link.node().state().borrow().clone();
         return Ok(api::service_secrets(&fleet, service).unwrap_or_default().hosts);
@@ -32,8 +36,12 @@ pub(crate) async fn hosts(link: &Link, service: &ServiceName) -> Result<Vec<v1::
     Ok(listed.services.into_iter().flat_map(|it| it.hosts).collect())
 }
 
-/// Up to `MAX_SOURCES` other granted hosts. Those that are reachable and have all values come first.
-pub(super) async fn sources(link: &Link, service: &ServiceName) -> Result<Vec<(HostId, SocketAddr)>, String> {
+/// Up to `MAX_SOURCES` other granted hosts. Those that are reachable and have all values come
+/// first.
+pub(super) async fn sources(
+    link: &Link,
+    service: &ServiceName,
+) -> Result<Vec<(HostId, SocketAddr)>, String> {
     let mut hosts = hosts(link, service)
         .await
         .map_err(|status| format!("list the granted hosts: {}", status.message()))?;
@@ -54,11 +62,13 @@ pub(super) async fn request(
     wanted: &BTreeSet<(&BatchId, &String)>,
 ) -> Result<Values, Status> {
     let channel = context.connections.verified(*address, host.clone());
-    let mut client =
-        TransferClient::new(channel.ok_or_else(|| Status::failed_precondition("secrets need TLS"))?);
+    let mut client = TransferClient::new(
+        channel.ok_or_else(|| Status::failed_precondition("secrets need TLS"))?,
+    );
     let values = wanted.iter().map(|(batch, name)| wire(batch, name, String::new())).collect();
     let request = v1::SecretValues { service: service.to_string(), values };
-    let mut values = from_wire(with_timeout(TIMEOUT, client.secrets(request)).await?.into_inner().values);
+    let mut values =
+        from_wire(with_timeout(TIMEOUT, client.secrets(request)).await?.into_inner().values);
     values.retain(|batch, values| {
         values.retain(|name, value| {
             wanted.contains(&(batch, name)) && model::secrets::check_value(name, value).is_ok()
@@ -80,15 +90,20 @@ pub(crate) async fn answer(
     if let Some(caller) = caller
         && !hosts(link, &service).await?.iter().any(|it| it.granted && it.host == caller.as_str())
     {
-        return Err(Status::permission_denied(format!("{caller} has no grant for the secrets of {service}")));
+        return Err(Status::permission_denied(format!(
+            "{caller} has no grant for the secrets of {service}"
+        )));
     }
     let wanted = from_wire(request.values);
-    let wanted = wanted.iter().flat_map(|(batch, values)| values.keys().map(move |name| (batch, name)));
-    let found = atomicfile::blocking(|| Store::of(&context.settings.agent.state_dir, &service).find(wanted));
+    let wanted =
+        wanted.iter().flat_map(|(batch, values)| values.keys().map(move |name| (batch, name)));
+    let found = atomicfile::blocking(|| {
+        Store::of(&context.settings.agent.state_dir, &service).find(wanted)
+    });
     let found = found.map_err(|error| Status::internal(error.to_string()))?;
-    let values = found
-        .iter()
-        .flat_map(|(batch, values)| values.iter().map(|(name, value)| wire(batch, name, value.clone())));
+    let values = found.iter().flat_map(|(batch, values)| {
+        values.iter().map(|(name, value)| wire(batch, name, value.clone()))
+    });
     Ok(v1::SecretValues { service: request.service, values: values.collect() })
 }
 

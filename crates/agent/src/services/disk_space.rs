@@ -21,8 +21,8 @@ impl Periodic for DiskReserve {
 
     async fn run_once(&mut self) -> Result<(), String> {
         let dir = &self.state_dir;
-        let is_complete =
-            reserve::bytes_left(dir) >= reserve::BYTES && reserve::inodes_left(dir) == reserve::INODES;
+        let is_complete = reserve::bytes_left(dir) >= reserve::BYTES
+            && reserve::inodes_left(dir) == reserve::INODES;
         if is_complete || !has_room(dir, 2) {
             return Ok(());
         }

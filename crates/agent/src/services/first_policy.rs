@@ -1,7 +1,7 @@
 //! Gives a new service the policy in `service.NAME.first_policy`.
 //!
-//! Only voters propose it, because other hosts may not change a policy. The fleet ignores it once the service has a policy
-//! or a release.
+//! Only voters propose it, because other hosts may not change a policy. The fleet ignores it once
+//! the service has a policy or a release.
 
 use std::{fs, path::Path, sync::Arc, time::Duration};
 
@@ -17,7 +17,8 @@ use crate::{cluster::link::Link, context::Context, tasks::Periodic};
 
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// The pause after a refusal. It is long, because each attempt adds a log entry, and the cause may last for days.
+/// The pause after a refusal. It is long, because each attempt adds a log entry, and the cause may
+/// last for days.
 const REFUSED_PAUSE: Duration = Duration::from_secs(30);
 
 /// The task that proposes this host's first policies.
@@ -51,7 +52,8 @@ impl Periodic for FirstPolicies {
     }
 }
 
-/// Retries until the first policy is applied, or this host has none to propose. The caller must set a timeout.
+/// Retries until the first policy is applied, or this host has none to propose. The caller must set
+/// a timeout.
 pub(crate) async fn ensure_applied(context: &Context, link: &Link, service: &ServiceName) {
     while propose(context, link, service).await != Ok(Progress::Done) {
         sleep(RETRY_PAUSE).await;
@@ -65,13 +67,19 @@ enum Progress {
     Waiting,
 }
 
-async fn propose(context: &Context, link: &Link, service: &ServiceName) -> Result<Progress, String> {
+async fn propose(
+    context: &Context,
+    link: &Link,
+    service: &ServiceName,
+) -> Result<Progress, String> {
     let settings = context.configuration.settings();
-    let Some(file) = settings.services.get(service).and_then(|it| it.first_policy.as_deref()) else {
+    let Some(file) = settings.services.get(service).and_then(|it| it.first_policy.as_deref())
+    else {
         return Ok(Progress::Done);
     };
     let fleet = link.node().state().borrow().clone();
-    let is_new = fleet.services.get(service).is_some_and(model::fleet::Service::accepts_first_policy);
+    let is_new =
+        fleet.services.get(service).is_some_and(model::fleet::Service::accepts_first_policy);
     if !is_new || !link.voter_hosts().contains(link.host()) {
         return Ok(Progress::Done);
     }
@@ -83,9 +91,13 @@ async fn propose(context: &Context, link: &Link, service: &ServiceName) -> Resul
     if policy == Policy::default() {
         return Ok(Progress::Done);
     }
-    let by = Operator { rights: Rights::ALL, ..Operator::new(link.host().as_str(), "first_policy") };
-    let mutation =
-        Mutation::Request { service: service.clone(), by, request: Request::SetFirstPolicy { policy } };
+    let by =
+        Operator { rights: Rights::ALL, ..Operator::new(link.host().as_str(), "first_policy") };
+    let mutation = Mutation::Request {
+        service: service.clone(),
+        by,
+        request: Request::SetFirstPolicy { policy },
+    };
     match link.propose(mutation, PROPOSAL_TIMEOUT).await {
         Ok((_, Reply::Refused(refusal))) => Err(failed(refusal.to_string())),
         Ok(_) => Ok(Progress::Done),
@@ -96,7 +108,10 @@ async fn propose(context: &Context, link: &Link, service: &ServiceName) -> Resul
 /// The problems with the policy files, for `deployinatord check` and the startup log.
 pub(crate) fn warnings(settings: &Settings) -> impl Iterator<Item = String> {
     settings.services.iter().filter_map(|(name, service)| {
-        Some(format!("service.{name}.first_policy: {}", read(service.first_policy.as_deref()?).err()?))
+        Some(format!(
+            "service.{name}.first_policy: {}",
+            read(service.first_policy.as_deref()?).err()?
+        ))
     })
 }
 

@@ -1,6 +1,7 @@
 //! Starts the jobs that the fleet grants to this host, and reports their results.
 //!
-//! One task per grant both starts the command and reports its end, so the end is never reported before the start.
+//! One task per grant both starts the command and reports its end, so the end is never reported
+//! before the start.
 
 use std::{collections::BTreeSet, io, time::Duration};
 
@@ -24,8 +25,8 @@ use crate::tasks::Task;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
-/// If the permission to start takes longer than this to arrive, an operator may have force-released the job's lock
-/// meanwhile, so the assignment must confirm the start.
+/// If the permission to start takes longer than this to arrive, an operator may have force-released
+/// the job's lock meanwhile, so the assignment must confirm the start.
 const MAX_REPLY_DELAY: Duration = Duration::from_secs(5);
 
 pub(crate) async fn run(task: Task, services: Services) {
@@ -42,7 +43,9 @@ async fn follow_grants(services: &Services) {
         for (service, assigned) in assignment.jobs.iter().filter(|_| is_mine) {
             for run in &assigned.runs {
                 if followed.insert(run.id()) {
-                    tasks.push(Grant { services, service: service.clone(), run: run.clone() }.follow());
+                    tasks.push(
+                        Grant { services, service: service.clone(), run: run.clone() }.follow(),
+                    );
                 }
             }
         }
@@ -53,11 +56,16 @@ async fn follow_grants(services: &Services) {
     }
 }
 
-/// Reports the jobs that still run on this host while the assignment has `must_report`, as after a cluster recovery.
+/// Reports the jobs that still run on this host while the assignment has `must_report`, as after a
+/// cluster recovery.
 async fn report_running_jobs(task: &Task, services: &Services) {
     let Services { context, link, .. } = services;
     let mut assignments = services.assignments.clone();
-    while assignments.wait_for(|latest| latest.jobs.values().any(|jobs| jobs.must_report)).await.is_ok() {
+    while assignments
+        .wait_for(|latest| latest.jobs.values().any(|jobs| jobs.must_report))
+        .await
+        .is_ok()
+    {
         let assignment = assignments.borrow().clone();
         let is_mine = link.is_own_state(assignment.state.as_deref());
         for (service, _) in assignment.jobs.iter().filter(|(_, jobs)| is_mine && jobs.must_report) {
@@ -88,7 +96,13 @@ impl Grant<'_> {
         while self.assigned().is_some() {
             info!(service = %self.service, run = self.run.id(), ?end, "a job has ended");
             let job = self.run.job.clone();
-            self.report(JobReport::Ended { job, fence: self.run.fence, end: end.clone(), duration }).await;
+            self.report(JobReport::Ended {
+                job,
+                fence: self.run.fence,
+                end: end.clone(),
+                duration,
+            })
+            .await;
             sleep(RETRY_INTERVAL).await;
         }
         self.run.id()
@@ -97,7 +111,13 @@ impl Grant<'_> {
     /// This grant's entry in the latest assignment, or `None` if the fleet has removed it.
     fn assigned(&self) -> Option<JobRun> {
         let assignment = self.services.assignments.borrow();
-        assignment.jobs.get(&self.service)?.runs.iter().find(|run| run.id() == self.run.id()).cloned()
+        assignment
+            .jobs
+            .get(&self.service)?
+            .runs
+            .iter()
+            .find(|run| run.id() == self.run.id())
+            .cloned()
     }
 
     fn awaits_start(&self) -> bool {
@@ -109,15 +129,22 @@ impl Grant<'_> {
         let context = &self.services.context;
         while self.awaits_start() {
             if let Some(running) = self.allowed_service() {
-                // Ask to start even if the preparation fails, so that the scheduled run is recorded as failed.
-                // Otherwise the fleet would grant it again and again, and the failure would go unnoticed.
-                let prepared =
-                    PreparedJob::new(&running.world, &self.service, &self.run, self.options(&running)).await;
+                // Ask to start even if the preparation fails, so that the scheduled run is recorded
+                // as failed. Otherwise the fleet would grant it again and again,
+                // and the failure would go unnoticed.
+                let prepared = PreparedJob::new(
+                    &running.world,
+                    &self.service,
+                    &self.run,
+                    self.options(&running),
+                )
+                .await;
                 let _delays_shutdown = context.job_starts.token();
                 if !context.stop.is_cancelled() && self.ask_to_start().await {
                     info!(service = %self.service, run = self.run.id(), "starting a job");
                     let started = async { prepared?.start().await }.await;
-                    return started.map_err(|error| running.world.mask().excerpt(&Chain(&error).to_string()));
+                    return started
+                        .map_err(|error| running.world.mask().excerpt(&Chain(&error).to_string()));
                 }
             }
             sleep(RETRY_INTERVAL).await;
@@ -125,11 +152,12 @@ impl Grant<'_> {
         Ok(())
     }
 
-    /// The job's service, unless this host declines jobs. The fleet may grant a job before it learns of that setting,
-    /// and revokes the grant afterwards.
+    /// The job's service, unless this host declines jobs. The fleet may grant a job before it
+    /// learns of that setting, and revokes the grant afterwards.
     fn allowed_service(&self) -> Option<RunningService> {
         let mut running_services = self.services.running_services.borrow().clone();
-        let declared = declarations(&self.services.context, &running_services).remove(&self.service)?;
+        let declared =
+            declarations(&self.services.context, &running_services).remove(&self.service)?;
         running_services.remove(&self.service).filter(|_| !declared.declines_jobs)
     }
 
@@ -160,7 +188,8 @@ impl Grant<'_> {
     }
 
     async fn wait_for_end(&self) -> (JobEnd, Duration) {
-        let parent = host::runs::dir(&self.services.context.settings.agent.state_dir, &self.service);
+        let parent =
+            host::runs::dir(&self.services.context.settings.agent.state_dir, &self.service);
         let run = Run::at(parent.join(self.run.id()));
         let mut has_warned = false;
         loop {
@@ -169,11 +198,12 @@ impl Grant<'_> {
                     Some(end) => return (end, status.duration),
                     None => run.enforce_timeout(),
                 },
-                // A run's record is written before its keeper is spawned, so without a record the command will never
-                // start.
+                // A run's record is written before its keeper is spawned, so without a record the
+                // command will never start.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {
                     let reason =
-                        "its host has no record of it; the agent may have died before the start".into();
+                        "its host has no record of it; the agent may have died before the start"
+                            .into();
                     return (JobEnd::Unknown { reason }, Duration::ZERO);
                 }
                 Err(error) => Err(error),

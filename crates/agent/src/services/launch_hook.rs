@@ -1,6 +1,8 @@
-//! Completes the Auto Scaling launch hook once this host serves, so that the group removes no older host before that.
+//! Completes the Auto Scaling launch hook once this host serves, so that the group removes no older
+//! host before that.
 //!
-//! It sends no heartbeats: the group abandons an instance that does not serve within the hook's timeout.
+//! It sends no heartbeats: the group abandons an instance that does not serve within the hook's
+//! timeout.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,10 +20,11 @@ use crate::{
 };
 
 const BACKOFF: Backoff = Backoff { first: Duration::from_secs(1), max: Duration::from_secs(60) };
-/// Gives up after about ten minutes, so that an agent without Auto Scaling permissions does not retry forever.
+/// Gives up after about ten minutes, so that an agent without Auto Scaling permissions does not
+/// retry forever.
 const MAX_FAILURES: u32 = 15;
-/// The attempts to complete a hook that is not active, which take about half a minute. The group may not have activated
-/// the hook yet. If only the agent has restarted, it never will.
+/// The attempts to complete a hook that is not active, which take about half a minute. The group
+/// may not have activated the hook yet. If only the agent has restarted, it never will.
 const MAX_EARLY_ATTEMPTS: u32 = 5;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -55,7 +58,10 @@ impl Host {
                 sleep(POLL_INTERVAL).await;
             }
             if hook.complete().await? {
-                info!(hook = hook.name(), "this host is ready: its Auto Scaling group now counts it");
+                info!(
+                    hook = hook.name(),
+                    "this host is ready: its Auto Scaling group now counts it"
+                );
                 break;
             }
             sleep(BACKOFF.pause(attempt)).await;
@@ -83,5 +89,6 @@ impl Host {
 /// Whether the service serves here, or an operator has stopped it or drained the host.
 fn is_settled(service_assignment: &ServiceAssignment) -> bool {
     service_assignment.parked
-        || (service_assignment.availability == Availability::In && service_assignment.current.is_some())
+        || (service_assignment.availability == Availability::In
+            && service_assignment.current.is_some())
 }

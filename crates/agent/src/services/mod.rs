@@ -1,4 +1,5 @@
-//! This host's services. Each has a runner. Reloading the configuration starts and stops runners as needed.
+//! This host's services. Each has a runner. Reloading the configuration starts and stops runners as
+//! needed.
 
 mod definitions;
 pub(crate) mod disk_space;
@@ -96,8 +97,12 @@ impl Services {
                 let settings = self.context.configuration.settings();
                 orphans::retire_responders(&settings);
                 atomicfile::blocking(|| isolation::update(&settings, None));
-                let attempted =
-                    self.context.stop.run_until_cancelled(self.run_removals()).await.unwrap_or_default();
+                let attempted = self
+                    .context
+                    .stop
+                    .run_until_cancelled(self.run_removals())
+                    .await
+                    .unwrap_or_default();
                 tokio::select! {
                     Ok(()) = reloads.changed() => (),
                     () = self.removals_due(&attempted) => (),
@@ -127,16 +132,22 @@ impl Services {
             .collect();
         let names = version.settings.services.keys().filter(|name| !known.contains_key(*name));
         let new: Vec<_> = names.map(|name| (name.clone(), watch::Sender::new(None))).collect();
-        let all_reports =
-            new.iter().map(|(name, sighting)| (name.clone(), sighting.subscribe())).chain(known).collect();
+        let all_reports = new
+            .iter()
+            .map(|(name, sighting)| (name.clone(), sighting.subscribe()))
+            .chain(known)
+            .collect();
         new.into_iter()
-            .map(|(name, sighting)| Runner::open(self.clone(), name, version, sighting, &all_reports))
+            .map(|(name, sighting)| {
+                Runner::open(self.clone(), name, version, sighting, &all_reports)
+            })
             .collect()
     }
 }
 
-/// The part of a service's configuration that this host declares to the fleet. Hosts are compared by port, probe and
-/// balancer before a rollout, so these come from `next`: the settings that the rollout would apply.
+/// The part of a service's configuration that this host declares to the fleet. Hosts are compared
+/// by port, probe and balancer before a rollout, so these come from `next`: the settings that the
+/// rollout would apply.
 pub(crate) fn declaration(applied: &config::Service, next: &config::Service) -> Declaration {
     Declaration {
         port: next.address.port(),
@@ -150,8 +161,8 @@ pub(crate) fn declaration(applied: &config::Service, next: &config::Service) -> 
     }
 }
 
-/// These services' declarations to the fleet. Uses the configuration files on disk, because the next rollout applies
-/// them even without a reload.
+/// These services' declarations to the fleet. Uses the configuration files on disk, because the
+/// next rollout applies them even without a reload.
 pub(crate) fn declarations(
     context: &Context,
     running_services: &RunningServices,
@@ -173,7 +184,8 @@ pub(crate) fn silent_balancers(
     for (name, running) in running_services {
         let Some(responder) = &running.responder else { continue };
         let is_site = responder.is_site();
-        // Skip a site that was removed from the configuration. Its responder runs until the new settings apply.
+        // Skip a site that was removed from the configuration. Its responder runs until the new
+        // settings apply.
         if is_site && !context.configuration.has_site(name) {
             continue;
         }
@@ -187,7 +199,8 @@ pub(crate) fn silent_balancers(
     silent
 }
 
-/// Describes how this host differs from its configuration files. `status` prints each notice after the host's name.
+/// Describes how this host differs from its configuration files. `status` prints each notice after
+/// the host's name.
 pub(crate) fn notices(context: &Context, running_services: &RunningServices) -> Vec<String> {
     let mut notices = Vec::from_iter(context.termination_notice.borrow().clone());
     notices.extend(disk_space::notice(context.state.path()));
@@ -197,12 +210,24 @@ pub(crate) fn notices(context: &Context, running_services: &RunningServices) -> 
     for (name, running) in running_services {
         let Some(on_disk) = Table::of(&disk, name) else { continue };
         notices.extend(definitions::override_notice(name, running, &on_disk.settings));
-        notices.extend(definitions::unshared_notice(&loaded.agent.state_dir, name, running_services));
-        notices.extend(definitions::unused_data_notice(&loaded.agent.state_dir, name, running_services));
+        notices.extend(definitions::unshared_notice(
+            &loaded.agent.state_dir,
+            name,
+            running_services,
+        ));
+        notices.extend(definitions::unused_data_notice(
+            &loaded.agent.state_dir,
+            name,
+            running_services,
+        ));
         notices.extend(definitions::kept_folders_notice(&loaded.agent.state_dir, name));
         notices.extend(definitions::limits_notice(name, running, &on_disk.settings));
-        let has_process =
-            running.drainable.sighting.borrow().as_ref().is_some_and(|sighting| sighting.pid.is_some());
+        let has_process = running
+            .drainable
+            .sighting
+            .borrow()
+            .as_ref()
+            .is_some_and(|sighting| sighting.pid.is_some());
         let started_with = if has_process { &running.started_with } else { &on_disk.keys };
         let pending = running.table.pending(started_with, &on_disk);
         let changes_placement = pending.iter().any(|key| Scope::of(key) == Scope::Placement);
@@ -225,18 +250,21 @@ pub(crate) fn notices(context: &Context, running_services: &RunningServices) -> 
             .flat_map(|it| it.notices()),
     );
     let missing = loaded.services.keys().filter(|name| !running_services.contains_key(*name));
-    notices.extend(missing.map(|name| format!("could not load service {name}; see its agent's log")));
+    notices
+        .extend(missing.map(|name| format!("could not load service {name}; see its agent's log")));
     notices.extend(orphans::notices(&loaded));
     notices.extend(isolation::notice());
     notices.extend(config::token_notices(&loaded.people));
-    // Report a pending reboot only for script systems. On NixOS, the running system differs from the boot default
-    // whenever a new system is being tried, and `status` already shows a lasting difference as drift.
-    let script =
-        loaded.system.as_ref().map(|system| system.kind).filter(|kind| *kind == model::system::Kind::Script);
-    notices.extend(
-        script
-            .and_then(host::system::pending_reboot)
-            .map(|why| format!("needs a reboot, because {why}: `deployinator system reboot --if-needed`")),
-    );
+    // Report a pending reboot only for script systems. On NixOS, the running system differs from
+    // the boot default whenever a new system is being tried, and `status` already shows a
+    // lasting difference as drift.
+    let script = loaded
+        .system
+        .as_ref()
+        .map(|system| system.kind)
+        .filter(|kind| *kind == model::system::Kind::Script);
+    notices.extend(script.and_then(host::system::pending_reboot).map(|why| {
+        format!("needs a reboot, because {why}: `deployinator system reboot --if-needed`")
+    }));
     notices
 }

@@ -31,7 +31,9 @@ impl Services {
     }
 
     async fn run_removal(&self, service: &ServiceName) {
-        let Some(assigned) = self.assignments.borrow().removals.get(service).cloned() else { return };
+        let Some(assigned) = self.assignments.borrow().removals.get(service).cloned() else {
+            return;
+        };
         let settings = self.context.configuration.settings();
         let (on_disk, _) = self.context.configuration.on_disk();
         let is_configured = settings.services.contains_key(service)

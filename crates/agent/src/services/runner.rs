@@ -1,7 +1,7 @@
 //! Runs the host state machine of one service, and replaces it when the service's settings change.
 //!
-//! To the machine, a replacement looks like an agent restart: it resumes from its ledger, and no process is touched
-//! (P8 in docs/ARCHITECTURE.md).
+//! To the machine, a replacement looks like an agent restart: it resumes from its ledger, and no
+//! process is touched (P8 in docs/ARCHITECTURE.md).
 
 use std::{
     path::{Path, PathBuf},
@@ -39,7 +39,8 @@ use host::{
     state_file,
 };
 
-/// Stores the settings with which the process was started, so that a restarted agent can report which have changed.
+/// Stores the settings with which the process was started, so that a restarted agent can report
+/// which have changed.
 pub(super) const STARTED_FILE: &str = "started.json";
 
 /// The machine of one service, ready to run.
@@ -53,7 +54,8 @@ pub(super) struct Runner {
 struct Machine {
     host: Host,
     worlds: Worlds,
-    /// The task that keeps the check responder running. Aborting the task does not stop the responder's process.
+    /// The task that keeps the check responder running. Aborting the task does not stop the
+    /// responder's process.
     responder: Option<AbortOnDropHandle<()>>,
 }
 
@@ -66,7 +68,8 @@ struct ServiceSettings {
     failures: watch::Sender<FailureCounts>,
     reloads: watch::Receiver<Arc<Version>>,
     applied: Table,
-    /// The settings from this host's configuration, without the release's. `None` once a reload has removed the service.
+    /// The settings from this host's configuration, without the release's. `None` once a reload
+    /// has removed the service.
     wanted: Option<Table>,
     /// The settings for the next machine.
     next: Option<Table>,
@@ -94,8 +97,11 @@ impl Runner {
         let started_with = started_with.unwrap_or_else(|| applied.keys.clone());
         let mut reloads = services.context.configuration.reloads();
         reloads.mark_changed();
-        let update =
-            UpdateContext { scope: Scope::Launch, started_with: &started_with, is_balancer_reloaded: true };
+        let update = UpdateContext {
+            scope: Scope::Launch,
+            started_with: &started_with,
+            is_balancer_reloaded: true,
+        };
         let applied = applied.updated_from(&applied, update);
         let settings = ServiceSettings {
             services,
@@ -118,7 +124,9 @@ impl Runner {
         let context = settings.services.context.clone();
         let report_waiting = |waits_for| {
             let sighting = machine.host.sighting(clock::now());
-            settings.sighting.send_replace(Some(Sighting { waits_for: Some(waits_for), ..sighting }));
+            settings
+                .sighting
+                .send_replace(Some(Sighting { waits_for: Some(waits_for), ..sighting }));
         };
         tokio::select! {
             () = order.wait(machine.host.ledger(), &*machine.worlds.first.supervisor, report_waiting) => (),
@@ -146,7 +154,8 @@ impl Runner {
                 Err(error) => break error,
             };
         };
-        // The machine must not act without its ledger, so the agent exits. Its services keep running.
+        // The machine must not act without its ledger, so the agent exits. Its services keep
+        // running.
         let cause = std::error::Error::source(&failure).unwrap_or(&failure);
         context.failed.send_replace(Some(format!("service {}: {}", settings.name, Chain(cause))));
     }
@@ -190,8 +199,9 @@ impl ServiceSettings {
             guard,
             &wiring,
         )?;
-        let targets =
-            std::iter::once(&worlds.first).chain(&worlds.second).filter_map(|it| it.balancer.clone());
+        let targets = std::iter::once(&worlds.first)
+            .chain(&worlds.second)
+            .filter_map(|it| it.balancer.clone());
         let drainable = Drainable {
             service: self.name.clone(),
             sighting: self.sighting.subscribe(),
@@ -205,10 +215,12 @@ impl ServiceSettings {
             table: table.clone(),
             started_with: self.started_with.clone(),
         };
-        running_services
-            .send_modify(|running_services| drop(running_services.insert(self.name.clone(), running)));
-        let keep_running =
-            |responder: Arc<ResponderClient>| tokio::spawn(async move { responder.keep_running().await });
+        running_services.send_modify(|running_services| {
+            drop(running_services.insert(self.name.clone(), running))
+        });
+        let keep_running = |responder: Arc<ResponderClient>| {
+            tokio::spawn(async move { responder.keep_running().await })
+        };
         let responder = responder.map(keep_running).map(AbortOnDropHandle::new);
         Ok(Machine { host: Host::new(setup, ledger), worlds, responder })
     }
@@ -272,9 +284,15 @@ impl Reconfigure for ServiceSettings {
     }
 
     fn awaits_stop(&self) -> bool {
-        let falls_back =
-            self.services.assignments.borrow().services.get(&self.name).is_some_and(|it| it.falls_back);
-        let placement = |it: &config::Service| (it.address.port(), it.instances, it.programs.holds_socket);
+        let falls_back = self
+            .services
+            .assignments
+            .borrow()
+            .services
+            .get(&self.name)
+            .is_some_and(|it| it.falls_back);
+        let placement =
+            |it: &config::Service| (it.address.port(), it.instances, it.programs.holds_socket);
         let applied = &self.applied.settings;
         // The keys that came from the release stay as they are.
         let mut defined = self.applied.keys.clone();
@@ -292,29 +310,40 @@ impl Reconfigure for ServiceSettings {
         }
         let scope = Scope::allowed_now(ledger, moment == ReloadPoint::Start);
         let assigned = self.services.assignments.borrow().clone();
-        let wanted = self
-            .wanted
-            .clone()
-            .map(|table| for_next_release(table, &self.name, ledger, assigned.services.get(&self.name)));
+        let wanted = self.wanted.clone().map(|table| {
+            for_next_release(table, &self.name, ledger, assigned.services.get(&self.name))
+        });
         let wanted = wanted.map(|table| with_last_port(table, ledger, &self.started_with));
         let must_stop = match (&wanted, scope) {
             (_, None) => false,
             (Some(wanted), Some(_)) if *wanted == self.applied => false,
             (Some(wanted), Some(scope)) => {
-                let reloaded =
-                    self.reloads.borrow().settings.services.get(&self.name).map(|it| it.balancer.clone());
+                let reloaded = self
+                    .reloads
+                    .borrow()
+                    .settings
+                    .services
+                    .get(&self.name)
+                    .map(|it| it.balancer.clone());
                 let is_balancer_reloaded =
                     reloaded.as_ref() == self.wanted.as_ref().map(|it| &it.settings.balancer);
-                let update = UpdateContext { scope, started_with: &self.started_with, is_balancer_reloaded };
+                let update =
+                    UpdateContext { scope, started_with: &self.started_with, is_balancer_reloaded };
                 let next = Some(self.applied.updated_from(wanted, update));
-                self.next = next.filter(|next| *next != self.applied && self.refused.as_ref() != Some(next));
+                self.next = next
+                    .filter(|next| *next != self.applied && self.refused.as_ref() != Some(next));
                 self.next.is_some()
             }
-            // A removed service first finishes its work in progress, or the fleet would keep waiting for it.
+            // A removed service first finishes its work in progress, or the fleet would keep
+            // waiting for it.
             (None, Some(_)) => {
-                let migrates =
-                    ledger.migration.as_ref().is_some_and(|it| it.state != MigrationProgress::Ended);
-                (ledger.change.is_none() || ledger.is_idle()) && !migrates && ledger.reports.is_empty()
+                let migrates = ledger
+                    .migration
+                    .as_ref()
+                    .is_some_and(|it| it.state != MigrationProgress::Ended);
+                (ledger.change.is_none() || ledger.is_idle())
+                    && !migrates
+                    && ledger.reports.is_empty()
             }
         };
         if !must_stop && moment == ReloadPoint::Start {

@@ -41,7 +41,8 @@ pub(crate) fn open(
         checks: table.checks,
         read_settings: None,
     };
-    let (worlds, _) = wiring::build(host_context, (name, &table.settings), (&dir, &ledger), None, &wiring)?;
+    let (worlds, _) =
+        wiring::build(host_context, (name, &table.settings), (&dir, &ledger), None, &wiring)?;
     Ok(Service { name: name.clone(), after: table.settings.after, ledger, worlds })
 }
 

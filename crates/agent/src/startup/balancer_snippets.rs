@@ -6,7 +6,8 @@ use config::{CheckBalancer, Service};
 use model::{HostId, ServiceName};
 use ports::ProbeSpec;
 
-/// Snippets for HAProxy and Caddy, and the values for any other balancer. Each follows an empty line and a comment.
+/// Snippets for HAProxy and Caddy, and the values for any other balancer. Each follows an empty
+/// line and a comment.
 pub(crate) fn snippets(
     host: &HostId,
     name: &ServiceName,
@@ -14,9 +15,11 @@ pub(crate) fn snippets(
     check: &CheckBalancer,
 ) -> String {
     let sides = std::iter::once(service.address.port()).chain(service.beside);
-    let ports = sides.flat_map(|first| (0..service.instances).map(move |instance| first + instance));
+    let ports =
+        sides.flat_map(|first| (0..service.instances).map(move |instance| first + instance));
     let targets: Vec<_> = ports.map(|port| SocketAddr::new(service.address.ip(), port)).collect();
-    // The check responder probes the service before it answers, so the balancer must wait longer than the probe.
+    // The check responder probes the service before it answers, so the balancer must wait longer
+    // than the probe.
     let timeout = match &service.probe {
         Some(ProbeSpec::Http { timeout, .. }) => *timeout,
         _ => Duration::from_secs(2),
@@ -42,7 +45,8 @@ fn haproxy(
     timeout: Duration,
 ) -> String {
     let CheckBalancer { listen, interval, fall, rise, .. } = check;
-    // After a reload HAProxy tries every server until its first check, so a refused connection must be retried elsewhere.
+    // After a reload HAProxy tries every server until its first check, so a refused connection must
+    // be retried elsewhere.
     let mut text = format!(
         "backend {name}
     option httpchk GET /
@@ -76,7 +80,8 @@ fn caddy(targets: &[SocketAddr], check: &CheckBalancer, timeout: Duration) -> St
         Some(responder) => format!("health_upstream {responder}"),
         None => format!("health_port {}", listen.port()),
     };
-    // The `@small_body` lines make Caddy buffer small request bodies. If it streams a body, it can cut off the response.
+    // The `@small_body` lines make Caddy buffer small request bodies. If it streams a body, it can
+    // cut off the response.
     format!(
         "reverse_proxy {} {{
     health_uri /

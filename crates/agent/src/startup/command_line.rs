@@ -30,7 +30,8 @@ use crate::{
 
 /// The port that `deployinator init` suggests.
 const EXAMPLE_PORT: u16 = 8080;
-/// For upgrade tests: makes a debug build support one more fleet level, like the next release. Release builds ignore it.
+/// For upgrade tests: makes a debug build support one more fleet level, like the next release.
+/// Release builds ignore it.
 const NEXT_LEVEL_VARIABLE: &str = "DEPLOYINATOR_NEXT_LEVEL";
 
 /// Exit code for a usage error or an invalid configuration.
@@ -60,7 +61,8 @@ enum Command {
         /// Print the agent's identity as JSON. A host asks a new system's agent for it.
         #[arg(long, hide = true)]
         describe: bool,
-        /// Test this host's identity, inventory, peers, cluster, channels and target groups instead. Exits with 69 if one fails.
+        /// Test this host's identity, inventory, peers, cluster, channels and target groups
+        /// instead. Exits with 69 if one fails.
         #[arg(long, conflicts_with = "describe")]
         connect: bool,
     },
@@ -72,26 +74,30 @@ enum Command {
         /// The receiver. The default is all of them.
         name: Option<String>,
     },
-    /// Set this host's damaged Raft log aside, so that its agent starts again. Services, secrets and data stay.
+    /// Set this host's damaged Raft log aside, so that its agent starts again. Services, secrets
+    /// and data stay.
     ResetCluster {
         /// The agent's state directory.
         #[arg(long, default_value = "/var/lib/deployinator")]
         state_dir: PathBuf,
     },
-    /// Run as PID 1 of a container: reap orphans, pass on signals, and restart the agent while services keep running.
+    /// Run as PID 1 of a container: reap orphans, pass on signals, and restart the agent while
+    /// services keep running.
     Init {
         /// Configuration file, or a directory whose *.toml files are merged in name order.
         #[arg(long, default_value = "/etc/deployinator")]
         config: PathBuf,
     },
-    /// Drain and stop this host's services until the agent starts again. Its unit runs this when the host shuts down.
+    /// Drain and stop this host's services until the agent starts again. Its unit runs this when
+    /// the host shuts down.
     #[command(hide = true)]
     Shutdown {
         /// Configuration file, or a directory whose *.toml files are merged in name order.
         #[arg(long, default_value = "/etc/deployinator")]
         config: PathBuf,
     },
-    /// Switch the host's system, and go back unless it is confirmed. The agent starts this process, which outlives it.
+    /// Switch the host's system, and go back unless it is confirmed. The agent starts this process,
+    /// which outlives it.
     #[command(hide = true)]
     Guard {
         /// The system's directory.
@@ -131,7 +137,8 @@ enum Command {
         #[arg(allow_hyphen_values = true, trailing_var_arg = true)]
         argv: Vec<std::ffi::OsString>,
     },
-    /// Answer a load balancer's health checks for one service. The agent starts this process, which outlives it.
+    /// Answer a load balancer's health checks for one service. The agent starts this process, which
+    /// outlives it.
     #[command(hide = true)]
     Responder {
         /// The responder's directory.
@@ -164,7 +171,9 @@ pub fn main(version: &'static str) -> ExitCode {
             })
         }
         Command::Shutdown { config } => {
-            with_settings(&config, adapters::CHECK_TIMEOUT, |settings, _| shut_down(&config, settings))
+            with_settings(&config, adapters::CHECK_TIMEOUT, |settings, _| {
+                shut_down(&config, settings)
+            })
         }
         Command::Init { config } => {
             let arguments = ["run".into(), "--config".into(), config.into()];
@@ -182,7 +191,9 @@ pub fn main(version: &'static str) -> ExitCode {
             })
         }
         Command::NotifyTest { config, name } => {
-            with_settings(&config, adapters::CHECK_TIMEOUT, |it, _| notify_test(&it, name.as_deref()))
+            with_settings(&config, adapters::CHECK_TIMEOUT, |it, _| {
+                notify_test(&it, name.as_deref())
+            })
         }
         Command::Completions { shell } => {
             let mut script = Vec::new();
@@ -213,22 +224,31 @@ fn check(settings: &Settings, describe: bool, metadata_runtime: Option<Runtime>)
         return fail(&error);
     }
     if describe {
-        return exit_code(serde_json::to_writer(io::stdout(), &host::system::Description::of(settings)));
+        return exit_code(serde_json::to_writer(
+            io::stdout(),
+            &host::system::Description::of(settings),
+        ));
     }
-    // AWS is known to be available only if the metadata service has answered, or if a service has secrets there.
+    // AWS is known to be available only if the metadata service has answered, or if a service has
+    // secrets there.
     let has_secrets = settings.services.values().any(|service| !service.secrets.is_empty());
-    let metadata_runtime = metadata_runtime.or_else(|| has_secrets.then(single_threaded_runtime)?.ok());
-    let cloud =
-        metadata_runtime.map(|runtime| runtime.block_on(cloud_warnings(settings))).unwrap_or_default();
-    let listed =
-        single_threaded_runtime().map(|it| it.block_on(preflight::inventory::program_warnings(settings)));
+    let metadata_runtime =
+        metadata_runtime.or_else(|| has_secrets.then(single_threaded_runtime)?.ok());
+    let cloud = metadata_runtime
+        .map(|runtime| runtime.block_on(cloud_warnings(settings)))
+        .unwrap_or_default();
+    let listed = single_threaded_runtime()
+        .map(|it| it.block_on(preflight::inventory::program_warnings(settings)));
     let local = preflight::warnings(settings, &Delegation::find_for_agent());
     for warning in local.into_iter().chain(listed.unwrap_or_default()).chain(cloud) {
         eprintln!("warning: {}", model::output::redact(&warning));
     }
     let agent = &settings.agent;
     let zone = agent.zone.as_ref().map(|zone| format!(" in {zone}")).unwrap_or_default();
-    println!("ok: host {} of cluster {}, at {}{zone}", agent.host, settings.cluster.name, agent.advertise);
+    println!(
+        "ok: host {} of cluster {}, at {}{zone}",
+        agent.host, settings.cluster.name, agent.advertise
+    );
     if matches!(settings.store, config::Store::Directory { .. }) {
         match host::images::runtime() {
             Ok(runtime) => println!("# Container images run with {}", runtime.display()),
@@ -254,7 +274,9 @@ fn check_connectivity(path: &Path, settings: Settings) -> ExitCode {
     if let Err(refusal) = features::check_settings(&settings) {
         return refuse(&refusal.0);
     }
-    match single_threaded_runtime().map(|it| it.block_on(preflight::connectivity::check(path, settings))) {
+    match single_threaded_runtime()
+        .map(|it| it.block_on(preflight::connectivity::check(path, settings)))
+    {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::from(api::Exit::Unavailable.code()),
         Err(error) => fail(&error),
@@ -314,8 +336,9 @@ async fn cloud_warnings(settings: &Settings) -> Vec<String> {
     warnings
 }
 
-/// Loads the settings and calls `then`. Settings that default to properties of the cloud instance are read from its
-/// metadata service, with the timeout `limit`. `then` receives the Tokio runtime of that lookup, if there was one.
+/// Loads the settings and calls `then`. Settings that default to properties of the cloud instance
+/// are read from its metadata service, with the timeout `limit`. `then` receives the Tokio runtime
+/// of that lookup, if there was one.
 fn with_settings(
     path: &Path,
     limit: Duration,
@@ -367,7 +390,9 @@ fn report_problems(problems: &[Problem]) -> ExitCode {
 fn run(path: &Path, settings: Settings) -> ExitCode {
     logging::init(&settings);
     if std::process::id() == 1 {
-        tracing::warn!("the agent is PID 1, so its exit kills all services; use `deployinatord init`");
+        tracing::warn!(
+            "the agent is PID 1, so its exit kills all services; use `deployinatord init`"
+        );
     }
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     // Unoptimised code can need more than the default of 2 MiB.
@@ -409,10 +434,13 @@ fn restart_in_place(open_files: Option<u64>) -> RestartError {
     crate::grpc::lower_open_files(open_files);
     let mut args = std::env::args_os();
     let name = args.next().unwrap_or_else(|| "deployinatord".into());
-    RestartError(std::process::Command::new(host::own_program::current_exe()).arg0(name).args(args).exec())
+    RestartError(
+        std::process::Command::new(host::own_program::current_exe()).arg0(name).args(args).exec(),
+    )
 }
 
-/// The handler is installed at once, because an unhandled SIGHUP would kill the agent while it starts.
+/// The handler is installed at once, because an unhandled SIGHUP would kill the agent while it
+/// starts.
 fn reload_on_hangup(configuration: Configuration) -> BoxFuture<'static, ()> {
     let hangups = signal(SignalKind::hangup());
     Box::pin(async move {

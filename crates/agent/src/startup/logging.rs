@@ -4,8 +4,9 @@ use config::{LogFormat, Settings};
 
 use crate::log_record::Record;
 
-/// Pairs of a log target in `agent.log` and a crate that the target also selects. `agent` includes `host`, which users
-/// see as part of the agent. `directory` and `program` are old crate names that existing configurations may use.
+/// Pairs of a log target in `agent.log` and a crate that the target also selects. `agent` includes
+/// `host`, which users see as part of the agent. `directory` and `program` are old crate names that
+/// existing configurations may use.
 const TARGET_ALIASES: [(&str, &str); 3] =
     [("agent", "host"), ("directory", "dirstore"), ("program", "subprocess")];
 
@@ -13,17 +14,20 @@ const TARGET_ALIASES: [(&str, &str); 3] =
 pub(super) fn init(settings: &Settings) {
     let filter = tracing_subscriber::EnvFilter::new(filter(&settings.agent.log));
     let format = settings.agent.log_format;
-    let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(move || Record::new(format));
+    let builder =
+        tracing_subscriber::fmt().with_env_filter(filter).with_writer(move || Record::new(format));
     match format {
         LogFormat::Text => builder.with_ansi(false).init(),
         LogFormat::Json => builder.json().init(),
     }
 }
 
-/// Expands [`TARGET_ALIASES`]. The added directives come first, so an explicit one for the same target wins.
+/// Expands [`TARGET_ALIASES`]. The added directives come first, so an explicit one for the same
+/// target wins.
 fn filter(configured: &str) -> String {
     let aliased = configured.split(',').filter_map(|directive| {
-        let (target, rest) = directive.split_at(directive.find(['=', ':']).unwrap_or(directive.len()));
+        let (target, rest) =
+            directive.split_at(directive.find(['=', ':']).unwrap_or(directive.len()));
         let (_, name) = TARGET_ALIASES.iter().find(|(alias, _)| *alias == target)?;
         // The agent's modules have no counterparts in `host`.
         (!directive.starts_with("agent::")).then(|| format!("{name}{rest},"))

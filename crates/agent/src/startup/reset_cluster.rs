@@ -1,4 +1,5 @@
-//! `deployinatord reset-cluster`: sets a damaged log aside, so that the host starts as a new member.
+//! `deployinatord reset-cluster`: sets a damaged log aside, so that the host starts as a new
+//! member.
 
 use std::{
     fs::{self, DirBuilder, File},
@@ -18,10 +19,11 @@ use rustix::fs::{FlockOperation, flock};
 
 use crate::{host_of, state_dir};
 
-/// The files to move, in order. The Raft log is first and the identity last, so that the agent refuses to start after
-/// an interrupted reset.
+/// The files to move, in order. The Raft log is first and the identity last, so that the agent
+/// refuses to start after an interrupted reset.
 const CLUSTER_FILES: [&str; 4] = ["raft", "peers.json", "forming.json", "identity.json"];
-/// How long to wait for the state directory's lock. An agent that systemd restarts in a loop holds it briefly each time.
+/// How long to wait for the state directory's lock. An agent that systemd restarts in a loop holds
+/// it briefly each time.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -31,9 +33,13 @@ pub(super) enum ResetError {
         "open the state directory {path}; check --state-dir, and run this as root or as the agent's user"
     )]
     Open { path: PathBuf, source: io::Error },
-    #[error("the agent is running, so its log is intact; nothing was changed. See `deployinator status`")]
+    #[error(
+        "the agent is running, so its log is intact; nothing was changed. See `deployinator status`"
+    )]
     Running,
-    #[error("this host's log is intact; nothing was changed. Start the agent, and see `deployinator status`")]
+    #[error(
+        "this host's log is intact; nothing was changed. Start the agent, and see `deployinator status`"
+    )]
     Intact,
     #[error("check this host's log; nothing was changed")]
     Check(#[source] Box<OpenError>),
@@ -56,9 +62,13 @@ pub(super) fn run(state_dir: &Path) -> Result<(), ResetError> {
         check_damaged(state_dir, node)?;
     }
     let path = state_dir.join(format!("old-cluster-{}", clock::wall().0));
-    set_aside(state_dir, &path).map_err(|source| ResetError::Move { path: path.clone(), source })?;
+    set_aside(state_dir, &path)
+        .map_err(|source| ResetError::Move { path: path.clone(), source })?;
     let host = node.and_then(|node| host_of(node.as_str())).map_or("HOST".to_owned(), String::from);
-    println!("moved the cluster's files to {}; services, secrets and data are unchanged", path.display());
+    println!(
+        "moved the cluster's files to {}; services, secrets and data are unchanged",
+        path.display()
+    );
     println!("  next: start the agent, unless systemd does; its new log needs free disk space");
     println!(
         "  next: follow `deployinator status`. It may ask for a recovery, or for a new grant of the secrets"
@@ -83,8 +93,8 @@ fn lock(state_dir: &Path) -> Result<File, ResetError> {
     Ok(file)
 }
 
-/// Treats a damaged file as missing, so that the reset proceeds. The agent cannot use its log without `identity.json`
-/// and `forming.json`, so damage to either needs a reset too.
+/// Treats a damaged file as missing, so that the reset proceeds. The agent cannot use its log
+/// without `identity.json` and `forming.json`, so damage to either needs a reset too.
 fn unless_damaged<T>(read: Result<Option<T>, FileError>) -> Result<Option<T>, FileError> {
     if matches!(read, Err(FileError::Damaged { .. })) { Ok(None) } else { read }
 }

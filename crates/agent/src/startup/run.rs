@@ -78,7 +78,8 @@ pub(crate) enum Outcome {
     },
 }
 
-/// Runs the agent until `shutdown` completes. Its services keep running (P8 in docs/ARCHITECTURE.md).
+/// Runs the agent until `shutdown` completes. Its services keep running (P8 in
+/// docs/ARCHITECTURE.md).
 pub(crate) async fn run(
     configuration: Configuration,
     reloads: BoxFuture<'static, ()>,
@@ -123,7 +124,8 @@ async fn serve(
     shutdown: impl Future<Output = ()>,
 ) -> Result<Outcome, RunError> {
     let settings = configuration.settings();
-    // Checked after the state directory is open, so that `run` can still start stopped services if the check fails.
+    // Checked after the state directory is open, so that `run` can still start stopped services if
+    // the check fails.
     features::check_settings(&settings)?;
     let listener = grpc::bind(settings.agent.listen)?;
     let socket = state.socket();
@@ -154,7 +156,8 @@ async fn serve(
     metrics::start(&handle);
     let (driver, forming) = Driver::open(handle.clone(), request_receiver)?;
     driver.resume().await?;
-    let backend = Backend { handle: handle.clone(), requests, forming, status_cache: StatusCache::default() };
+    let backend =
+        Backend { handle: handle.clone(), requests, forming, status_cache: StatusCache::default() };
     info!(host = %settings.agent.host, listen = %settings.agent.listen, "agent started");
 
     let closing = CancellationToken::new();
@@ -218,16 +221,21 @@ async fn context(
     let settings = configuration.settings();
     let adapters = Adapters::open(&settings).await?;
     let inventory = adapters.inventory(&configuration);
-    let trust = certificates::open(&configuration, &state, adapters.identity(&settings, &inventory))?;
+    let trust =
+        certificates::open(&configuration, &state, adapters.identity(&settings, &inventory))?;
     let record: Record = state_file::read(&state.forming())?.unwrap_or_default();
     let store = open_store(&configuration, &state, &adapters)?;
     let peers = Peers::open(state.peers());
     let credentials = trust.as_ref().map(|trust| trust.credentials.clone());
-    let connections =
-        Connections::new(settings.agent.listen.ip(), certificates::connector(credentials, &settings));
+    let connections = Connections::new(
+        settings.agent.listen.ip(),
+        certificates::connector(credentials, &settings),
+    );
     let cgroups = cgroups();
     match &cgroups {
-        Ok(delegation) => info!(below = %delegation.base().display(), "each service runs in its own cgroup"),
+        Ok(delegation) => {
+            info!(below = %delegation.base().display(), "each service runs in its own cgroup")
+        }
         Err(error) => info!(%error, "services run without cgroups"),
     }
     Ok(Context {
@@ -254,8 +262,8 @@ async fn context(
         open_files,
         predecessors: record.predecessors,
         on_successor: Arc::new(move |successor| {
-            // The request may be dropped if the queue is full: the next refused call or announcement reports the
-            // successor again.
+            // The request may be dropped if the queue is full: the next refused call or
+            // announcement reports the successor again.
             let _ = requests.try_send(FormingRequest::Successor(successor, None));
         }),
         stop,

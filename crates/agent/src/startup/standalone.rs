@@ -1,4 +1,5 @@
-//! Stops and starts services while no agent runs: when the host shuts down, and when the agent cannot start.
+//! Stops and starts services while no agent runs: when the host shuts down, and when the agent
+//! cannot start.
 
 use std::sync::Arc;
 
@@ -16,13 +17,15 @@ use crate::{
     state_dir::StateDir,
 };
 
-/// Drains and stops all services. Fails while an agent runs, because that agent holds the state directory's lock.
+/// Drains and stops all services. Fails while an agent runs, because that agent holds the state
+/// directory's lock.
 pub(super) async fn shut_down(configuration: &Configuration) -> Result<(), RunError> {
     let settings = configuration.settings();
     let state = StateDir::open(&settings.agent.state_dir, &settings.agent.host)?;
     let adapters = Adapters::open(&settings).await?;
     let resources = Resources::open(configuration, &state, Delegation::find(), adapters)?;
-    let services: Vec<_> = settings.services.keys().filter_map(|name| resources.service(name)).collect();
+    let services: Vec<_> =
+        settings.services.keys().filter_map(|name| resources.service(name)).collect();
     if host::shutdown::run(&services).await && services.len() == settings.services.len() {
         Ok(())
     } else {
@@ -30,15 +33,22 @@ pub(super) async fn shut_down(configuration: &Configuration) -> Result<(), RunEr
     }
 }
 
-/// Starts stopped services when the agent itself cannot run, so that they do not stay down after a reboot.
-pub(super) async fn rescue(configuration: &Configuration, state: &StateDir, open_files: Option<u64>) {
+/// Starts stopped services when the agent itself cannot run, so that they do not stay down after a
+/// reboot.
+pub(super) async fn rescue(
+    configuration: &Configuration,
+    state: &StateDir,
+    open_files: Option<u64>,
+) {
     let steps = async {
         let settings = configuration.settings();
         // A service that needs nothing from AWS must start even if AWS is unreachable.
         let has_secrets = settings.services.values().any(|service| !service.secrets.is_empty());
-        let adapters = if has_secrets { Adapters::open(&settings).await? } else { Adapters::default() };
+        let adapters =
+            if has_secrets { Adapters::open(&settings).await? } else { Adapters::default() };
         let mut resources = Resources::open(configuration, state, cgroups(), adapters)?;
-        let started = host::rescue::start_stopped(&HostContext { open_files, ..resources.context() }).await;
+        let started =
+            host::rescue::start_stopped(&HostContext { open_files, ..resources.context() }).await;
         if !started.is_empty() && !has_secrets {
             resources.adapters = Adapters::open(&settings).await?;
         }
@@ -86,7 +96,9 @@ impl Resources {
 
     fn service(&self, name: &ServiceName) -> Option<Service> {
         standalone::open(&self.context(), &self.adapters, name, Table::of(&self.version, name)?)
-            .inspect_err(|error| warn!(service = %name, error = %Chain(error), "cannot load the service"))
+            .inspect_err(
+                |error| warn!(service = %name, error = %Chain(error), "cannot load the service"),
+            )
             .ok()
     }
 }

@@ -9,7 +9,8 @@ use model::{
     secrets::list,
 };
 
-/// Tells the operator what was lost with the log. An adopted service is listed until its first rollout.
+/// Tells the operator what was lost with the log. An adopted service is listed until its first
+/// rollout.
 pub(super) fn notices(fleet: &Fleet) -> Vec<Notice> {
     let adopted = || fleet.services.iter().filter(|(_, service)| service.adoption.is_some());
     let names: Vec<&ServiceName> = adopted().map(|(name, _)| name).collect();

@@ -43,10 +43,14 @@ pub(super) fn next_step(
         ),
         (Outcome::Superseded { by }, _) => {
             // A push to another service can supersede a joint push that has not started.
-            let has_successor =
-                |name: &&_| fleet.services.get(*name).is_some_and(|it| it.rollouts.contains_key(by));
-            let service = [service].into_iter().chain(&rollout.joint).find(has_successor).unwrap_or(service);
-            format!("`deployinator watch {by} --service {service}` follows the rollout that superseded it")
+            let has_successor = |name: &&_| {
+                fleet.services.get(*name).is_some_and(|it| it.rollouts.contains_key(by))
+            };
+            let service =
+                [service].into_iter().chain(&rollout.joint).find(has_successor).unwrap_or(service);
+            format!(
+                "`deployinator watch {by} --service {service}` follows the rollout that superseded it"
+            )
         }
         (Outcome::FailedInMigration | Outcome::Failed | Outcome::RolledBack, Some(why)) => {
             retry_advice(rollout, outcome, why) + &staged_secrets(rollout)
@@ -65,18 +69,26 @@ pub(super) fn next_step(
             format!("`deployinator status --service {service}` shows the current state")
         }
         (Outcome::RollbackFailed, _) => {
-            format!("`deployinator status --service {service}` lists the hosts that did not recover")
+            format!(
+                "`deployinator status --service {service}` lists the hosts that did not recover"
+            )
         }
     }
 }
 
 /// The suggested next step for a halted rollout.
-pub(super) fn after_halt(fleet: &Fleet, record: &Service, rollout: &Rollout, halt: &Halt) -> String {
+pub(super) fn after_halt(
+    fleet: &Fleet,
+    record: &Service,
+    rollout: &Rollout,
+    halt: &Halt,
+) -> String {
     let service = &rollout.service;
     let hold = Hold::for_halt(fleet, record, rollout, halt);
     let condition = api::render_advice(&hold.ends_when());
     match halt {
-        // `condition` is worded to follow "until", as in "you push a fix". Without "you", it is an instruction.
+        // `condition` is worded to follow "until", as in "you push a fix". Without "you", it is an
+        // instruction.
         _ if matches!(hold.why, HoldReason::NoRevertPath { .. }) => {
             condition.trim_start_matches("you ").to_owned()
         }
@@ -95,7 +107,9 @@ pub(super) fn after_halt(fleet: &Fleet, record: &Service, rollout: &Rollout, hal
             "the system change may have killed {host}: check its console output, if you still can. The halt lasts until {condition}"
         ),
         Halt::Trial { host, .. } => {
-            format!("read `journalctl -t deployinator-guard` on {host}. The halt lasts until {condition}")
+            format!(
+                "read `journalctl -t deployinator-guard` on {host}. The halt lasts until {condition}"
+            )
         }
         Halt::Alarm { alarm } => format!(
             "roll back: `deployinator abort --service {service}`; or go on once {alarm} is quiet: \
@@ -107,15 +121,17 @@ pub(super) fn after_halt(fleet: &Fleet, record: &Service, rollout: &Rollout, hal
     }
 }
 
-/// Extra advice after a failed rollback if the secrets have changed since its target ran: the target may have failed
-/// only because it needs the old values.
+/// Extra advice after a failed rollback if the secrets have changed since its target ran: the
+/// target may have failed only because it needs the old values.
 fn changed_secrets(fleet: &Fleet, rollback: &Rollout) -> Option<String> {
     let target = rollback.target.as_ref()?;
     let service = &rollback.service;
     let changed = fleet.services.get(service)?.secrets_changed_since(target);
     let first = changed.first()?;
-    let all = if rollback.joint.is_empty() { std::slice::from_ref(service) } else { &rollback.joint };
-    let services = all.iter().map(model::ServiceName::as_str).collect::<Vec<_>>().join(" --service ");
+    let all =
+        if rollback.joint.is_empty() { std::slice::from_ref(service) } else { &rollback.joint };
+    let services =
+        all.iter().map(model::ServiceName::as_str).collect::<Vec<_>>().join(" --service ");
     Some(format!(
         ". If the target needs the old values of {names}: stage each with `deployinator secrets set {first} --stage --service {service}` (`unset` if it had none), run \
          `deployinator quarantine lift {id} --service {service} --reason WHY`, and then \
@@ -125,15 +141,16 @@ fn changed_secrets(fleet: &Fleet, rollback: &Rollout) -> Option<String> {
     ))
 }
 
-/// Extra advice if the failed rollout applied staged secrets. They may be the cause, and the next push would apply them
-/// again.
+/// Extra advice if the failed rollout applied staged secrets. They may be the cause, and the next
+/// push would apply them again.
 fn staged_secrets(rollout: &Rollout) -> String {
     let is_changed = rollout
         .target
         .as_ref()
         .zip(rollout.before.as_ref())
         .is_some_and(|(new, old)| new.secrets != old.secrets);
-    if !is_changed && !rollout.warnings.iter().any(|warning| matches!(warning, Warning::StagedSecrets { .. }))
+    if !is_changed
+        && !rollout.warnings.iter().any(|warning| matches!(warning, Warning::StagedSecrets { .. }))
     {
         return String::new();
     }
@@ -156,15 +173,21 @@ fn retry_advice(rollout: &Rollout, outcome: &Outcome, why: &str) -> String {
         failure.phase == PhaseKind::Probing && failure.reason.contains(DEADLINE_MARKER)
     };
     let release = rollout.target.as_ref().map_or("RELEASE", |target| target.id.as_str());
-    let lift =
-        format!("`deployinator quarantine release {release} --service {} --reason WHY`", rollout.service);
-    // `migration retry` needs fleet level 4, and only rollouts from that level on have an `intent`. With downtime, a
-    // failed migration ends in a rollback, so it shows as a rollout that stopped the service but ran no wave.
+    let lift = format!(
+        "`deployinator quarantine release {release} --service {} --reason WHY`",
+        rollout.service
+    );
+    // `migration retry` needs fleet level 4, and only rollouts from that level on have an `intent`.
+    // With downtime, a failed migration ends in a rollback, so it shows as a rollout that
+    // stopped the service but ran no wave.
     let may_retry = rollout.intent.is_some()
-        && (*outcome == Outcome::FailedInMigration || (rollout.downtime.stopped && rollout.waves == 0));
+        && (*outcome == Outcome::FailedInMigration
+            || (rollout.downtime.stopped && rollout.waves == 0));
     let key = match outcome {
         Outcome::FailedInMigration if why.contains(DEADLINE_MARKER) => "deadlines.migrate",
-        _ if !rollout.service.is_system() && rollout.failures.iter().any(timed_out) => "deadlines.healthy",
+        _ if !rollout.service.is_system() && rollout.failures.iter().any(timed_out) => {
+            "deadlines.healthy"
+        }
         _ if may_retry => {
             let service = &rollout.service;
             return format!(
@@ -183,5 +206,9 @@ fn retry_advice(rollout: &Rollout, outcome: &Outcome, why: &str) -> String {
         "it only needs more time: set {key} higher in a policy file, lift the quarantine with {lift}, and push it again with \
          `--policy FILE`"
     );
-    if remedy.is_some() { format!("{fix}. If {wait}") } else { format!("if {wait}; otherwise {fix}") }
+    if remedy.is_some() {
+        format!("{fix}. If {wait}")
+    } else {
+        format!("if {wait}; otherwise {fix}")
+    }
 }

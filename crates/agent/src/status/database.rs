@@ -16,21 +16,29 @@ pub(super) fn database(
     name: &ServiceName,
     service: &Service,
 ) -> Option<v1::Database> {
-    let Database { mut partners, floor, contracted, last_backup, history } = service.database.clone();
-    partners
-        .retain(|name| fleet.services.get(name).is_some_and(|it| !it.is_removed || it.contract.is_some()));
+    let Database { mut partners, floor, contracted, last_backup, history } =
+        service.database.clone();
+    partners.retain(|name| {
+        fleet.services.get(name).is_some_and(|it| !it.is_removed || it.contract.is_some())
+    });
     let hosts = [name].into_iter().chain(&partners).flat_map(|name| fleet.hosts_declaring(name));
-    let backup_hosts: BTreeSet<_> =
-        hosts.filter(|(_, host_service)| host_service.declaration.backs_up).map(|(host, _)| host).collect();
+    let backup_hosts: BTreeSet<_> = hosts
+        .filter(|(_, host_service)| host_service.declaration.backs_up)
+        .map(|(host, _)| host)
+        .collect();
     let due = history.unfinished.contracts.iter().filter(|due| floor.generation <= due.generation);
-    let contracts = [name].into_iter().chain(&partners).filter_map(|name| contract(context, fleet, name));
+    let contracts =
+        [name].into_iter().chain(&partners).filter_map(|name| contract(context, fleet, name));
     let database = v1::Database {
         contract: contracts.min_by_key(|contract| contract.generation),
         backups: history.backups.iter().map(|it| backup(it)).collect(),
         failed: history.unfinished.failed.iter().map(program).collect(),
         due_contracts: due.map(program).collect(),
         ahead: service.ahead.iter().map(ToString::to_string).collect(),
-        only_backup_host: backup_hosts.first().filter(|_| backup_hosts.len() == 1).map(ToString::to_string),
+        only_backup_host: backup_hosts
+            .first()
+            .filter(|_| backup_hosts.len() == 1)
+            .map(ToString::to_string),
         restored_backup: history.restored.map(|backup| backup.0),
         floor: floor.generation,
         raised_by: floor.raised_by.map(Into::into),
@@ -69,8 +77,8 @@ fn backup(backup: &Backup) -> v1::DatabaseBackup {
 fn contract(context: &Context, fleet: &Fleet, name: &ServiceName) -> Option<v1::PendingContract> {
     let service = fleet.services.get(name)?;
     let contract = service.contract.as_ref()?;
-    // Use the leader's timer. The replicated `contract.waited` lags by up to a minute, which would overstate how long
-    // a rollback is still possible.
+    // Use the leader's timer. The replicated `contract.waited` lags by up to a minute, which would
+    // overstate how long a rollback is still possible.
     let waited = context.leadership.sightings().map_or(Duration::ZERO, |(sightings, now)| {
         sightings.elapsed(name, contract.rollout, Timer::Contract, now)
     });

@@ -1,4 +1,5 @@
-//! Suggests fixes for a container image that failed here for a reason that would not apply under Docker.
+//! Suggests fixes for a container image that failed here for a reason that would not apply under
+//! Docker.
 
 use std::collections::BTreeSet;
 
@@ -10,18 +11,21 @@ use model::fleet::Rollout;
 pub(super) fn remedy(rollout: &Rollout) -> Option<String> {
     let service = &rollout.service;
     let release = rollout.target.as_ref().filter(|release| release.id.is_image())?;
-    let is_container = Definition::of(release, service, &BTreeSet::new()).is_ok_and(|it| it.container);
+    let is_container =
+        Definition::of(release, service, &BTreeSet::new()).is_ok_and(|it| it.container);
     rollout.failures.iter().find_map(|(_, failure)| {
         let output = failure.tail.to_lowercase();
-        let files =
-            output.contains("read-only file system").then(|| files_remedy(service.as_str(), is_container));
-        let remedies: Vec<_> = port_remedy(&failure.reason, &output).into_iter().chain(files).collect();
+        let files = output
+            .contains("read-only file system")
+            .then(|| files_remedy(service.as_str(), is_container));
+        let remedies: Vec<_> =
+            port_remedy(&failure.reason, &output).into_iter().chain(files).collect();
         (!remedies.is_empty()).then(|| remedies.join(". Also, "))
     })
 }
 
-/// Advice for a "read-only file system" error. It suggests `persistent`, never `writable`, because the output does not
-/// show whether the program was writing data that must be kept or only a cache.
+/// Advice for a "read-only file system" error. It suggests `persistent`, never `writable`, because
+/// the output does not show whether the program was writing data that must be kept or only a cache.
 fn files_remedy(service: &str, is_container: bool) -> String {
     if is_container {
         return "the host's files are read-only in an image, except for mounts with :rw: write to another folder, \
@@ -49,18 +53,22 @@ fn port_remedy(reason: &str, output: &str) -> Option<String> {
     } else {
         return None;
     };
-    Some(format!("{cause}: make the image listen on PORT, the environment variable, at the address 0.0.0.0"))
+    Some(format!(
+        "{cause}: make the image listen on PORT, the environment variable, at the address 0.0.0.0"
+    ))
 }
 
 fn is_port_in_use(line: &str) -> bool {
-    (line.contains("address already in use") || line.contains("address in use")) && !names_unix_socket(line)
+    (line.contains("address already in use") || line.contains("address in use"))
+        && !names_unix_socket(line)
 }
 
 fn is_bind_denied(output: &str) -> bool {
     let lines: Vec<&str> = output.lines().collect();
     lines.iter().enumerate().any(|(index, line)| {
         // Python prints the call above the error, and may underline it.
-        let follows_bind = lines[index.saturating_sub(2)..index].iter().any(|it| it.contains(".bind("));
+        let follows_bind =
+            lines[index.saturating_sub(2)..index].iter().any(|it| it.contains(".bind("));
         let is_bind = follows_bind || has_word(line, &["bind", "bindexception", "listen"]);
         // The last two patterns match the messages of Gunicorn and Django.
         (is_bind && line.contains("permission denied") && !names_unix_socket(line))
@@ -112,7 +120,8 @@ mod tests {
 
     #[test]
     fn used_port_is_recognised() {
-        let remedy = port_remedy("exited", "listen eaddrinuse: address already in use :::3000").unwrap();
+        let remedy =
+            port_remedy("exited", "listen eaddrinuse: address already in use :::3000").unwrap();
         assert!(remedy.starts_with("a port is in use"), "{remedy}");
     }
 

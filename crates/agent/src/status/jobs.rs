@@ -34,38 +34,48 @@ pub(super) fn list(
             job: job.to_string(),
             schedule: defined.map(|it| it.schedule.cron.clone()).unwrap_or_default(),
             zone: defined.map(|it| it.schedule.zone.clone()).unwrap_or_default(),
-            last: record.last.clone().map(v1::JobResult::from).filter(|last| has_ended(last, lock.as_ref())),
+            last: record
+                .last
+                .clone()
+                .map(v1::JobResult::from)
+                .filter(|last| has_ended(last, lock.as_ref())),
             lock,
             last_success_ms: record.last_success.map(|at| at.0),
             last_skipped_ms: record.last_skipped.map(|at| at.0),
             next_ms: forecast.and_then(|it| it.next).map(|at| at.0),
             stalled: overdue.is_some()
-                || forecast.is_some_and(|it| is_stalled(it, service.active.is_some(), clock::wall())),
+                || forecast
+                    .is_some_and(|it| is_stalled(it, service.active.is_some(), clock::wall())),
             blocked_by: overdue.or_else(|| wait.map(ToString::to_string)),
         }
     };
-    let locked = service.jobs.iter().filter(|(_, record)| record.lock.is_some()).map(|(job, _)| job);
+    let locked =
+        service.jobs.iter().filter(|(_, record)| record.lock.is_some()).map(|(job, _)| job);
     let jobs: BTreeSet<_> = fleet.defined_jobs(name).map(|job| &job.name).chain(locked).collect();
     jobs.into_iter().map(describe).collect()
 }
 
-/// Whether the run in `last` has really ended. A cluster recovery records a running job's result as unknown, but its
-/// host may then report that it still runs, which restores the lock.
+/// Whether the run in `last` has really ended. A cluster recovery records a running job's result as
+/// unknown, but its host may then report that it still runs, which restores the lock.
 fn has_ended(last: &v1::JobResult, lock: Option<&v1::JobLock>) -> bool {
     lock.is_none_or(|lock| lock.run != last.run)
 }
 
-/// Describes a lock that has outlasted the job's timeout, for example because its host cannot read the run's record.
+/// Describes a lock that has outlasted the job's timeout, for example because its host cannot read
+/// the run's record.
 fn overdue_lock(run: &JobRun, service: &ServiceName, now: WallTime) -> Option<String> {
     let timeout = run.release.jobs(service).find(|job| job.name == run.job)?.timeout;
     let held_for = Duration::from_millis(now.0.saturating_sub(run.granted_at.0));
     (held_for > timeout.saturating_add(REPORT_MARGIN)).then(|| {
-        format!("{} has reported no result, although the timeout has passed; see its agent's log", run.host)
+        format!(
+            "{} has reported no result, although the timeout has passed; see its agent's log",
+            run.host
+        )
     })
 }
 
-/// Whether the job is waiting for something that needs an operator. False if the wait is intended, will end by itself,
-/// or is already reported as a hold.
+/// Whether the job is waiting for something that needs an operator. False if the wait is intended,
+/// will end by itself, or is already reported as a hold.
 fn is_stalled(forecast: &JobForecast, has_rollout: bool, now: WallTime) -> bool {
     let is_due = forecast.next.is_some_and(|next| next <= now);
     match forecast.wait {
@@ -78,8 +88,9 @@ fn is_stalled(forecast: &JobForecast, has_rollout: bool, now: WallTime) -> bool 
 }
 
 pub(crate) fn preview(fleet: &Fleet, name: &ServiceName, release: &Release) -> Vec<v1::JobAhead> {
-    let is_allowed =
-        fleet.hosts_declaring(name).any(|(_, host_service)| !host_service.declaration.declines_jobs);
+    let is_allowed = fleet
+        .hosts_declaring(name)
+        .any(|(_, host_service)| !host_service.declaration.declines_jobs);
     let describe = |job: &JobDefinition| {
         let next = |after: &WallTime| schedule::due_times(&job.schedule, *after).ok()?.next;
         let times = std::iter::successors(next(&clock::wall()).filter(|_| is_allowed), next);

@@ -1,4 +1,5 @@
-//! Builds the fleet's status and the results of rollouts. The API, metrics and notifications share them, so they agree.
+//! Builds the fleet's status and the results of rollouts. The API, metrics and notifications share
+//! them, so they agree.
 
 mod adoption;
 mod advice;
@@ -51,8 +52,8 @@ impl Source {
     }
 }
 
-/// The status of all services. `None` unless a majority confirms that this agent is the leader: a leader that is cut off
-/// would report every other host as silent.
+/// The status of all services. `None` unless a majority confirms that this agent is the leader: a
+/// leader that is cut off would report every other host as silent.
 pub(crate) async fn fleet_status(context: &Context, link: &Link) -> Option<v1::StatusResponse> {
     let view = context.leadership.view()?;
     if !link.node().confirm_leader(CONFIRM_TIMEOUT).await {
@@ -61,10 +62,17 @@ pub(crate) async fn fleet_status(context: &Context, link: &Link) -> Option<v1::S
     status(context, link, None, Source::Leader(view)).ok()
 }
 
-pub(crate) fn find_service<'a>(fleet: &'a Fleet, name: &ServiceName) -> Result<&'a Service, Status> {
+pub(crate) fn find_service<'a>(
+    fleet: &'a Fleet,
+    name: &ServiceName,
+) -> Result<&'a Service, Status> {
     fleet.services.get(name).ok_or_else(|| {
-        let declared =
-            fleet.listed_services().map(|(name, _)| name).filter(|name| !name.is_system()).cloned().collect();
+        let declared = fleet
+            .listed_services()
+            .map(|(name, _)| name)
+            .filter(|name| !name.is_system())
+            .cloned()
+            .collect();
         api::refusal::refused(&Refusal::UnknownService { service: name.clone(), declared })
     })
 }

@@ -1,4 +1,5 @@
-//! Computes the final result of a rollout, which ends a `watch` stream (P12 in docs/ARCHITECTURE.md).
+//! Computes the final result of a rollout, which ends a `watch` stream (P12 in
+//! docs/ARCHITECTURE.md).
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -9,8 +10,8 @@ use api::{
 use model::{
     HostId, RolloutId, ServiceName,
     fleet::{
-        Availability, ChangeOutcome, EXIT_HALTED, EventKind, Fleet, Halt, HostService, MigrationState,
-        Outcome, PhaseKind, Rollout, RolloutKind, RolloutPhase, Task,
+        Availability, ChangeOutcome, EXIT_HALTED, EventKind, Fleet, Halt, HostService,
+        MigrationState, Outcome, PhaseKind, Rollout, RolloutKind, RolloutPhase, Task,
     },
     system::Reboot,
 };
@@ -21,28 +22,33 @@ use super::advice;
 const WORST_FIRST: [Exit; 5] =
     [Exit::Halted, Exit::RollbackFailed, Exit::Failed, Exit::Superseded, Exit::Done];
 
-/// The services of a push or its rollback, in push order. `Rollout::joint` is not enough: it is empty in a rollback,
-/// and in a rollout that could not be rolled back with the others.
+/// The services of a push or its rollback, in push order. `Rollout::joint` is not enough: it is
+/// empty in a rollback, and in a rollout that could not be rolled back with the others.
 pub(crate) fn services(fleet: &Fleet, service: &ServiceName, id: RolloutId) -> Vec<ServiceName> {
     let cause = |rollout: &Rollout| match rollout.kind {
         RolloutKind::RollbackOf { rollout, .. } => rollout,
         _ => rollout.id,
     };
     let all = || fleet.services.values().filter_map(|record| record.rollouts.get(&id));
-    let Some(own) = all().find(|rollout| rollout.service == *service) else { return vec![service.clone()] };
-    let mut names: Vec<_> = all().filter(|it| cause(it) == cause(own)).map(|it| it.service.clone()).collect();
+    let Some(own) = all().find(|rollout| rollout.service == *service) else {
+        return vec![service.clone()];
+    };
+    let mut names: Vec<_> =
+        all().filter(|it| cause(it) == cause(own)).map(|it| it.service.clone()).collect();
     names.sort_by_key(|name| all().find_map(|it| it.joint.iter().position(|other| other == name)));
     names
 }
 
-/// Returns a halt as soon as any service is halted, or else the worst result once all services have one.
+/// Returns a halt as soon as any service is halted, or else the worst result once all services have
+/// one.
 pub(crate) fn combined(fleet: &Fleet, services: &[ServiceName], id: RolloutId) -> Option<Ended> {
     if let [only] = services {
         return for_service(fleet, only, id);
     }
     // A busy service may have dropped its finished rollout from the history.
-    let is_kept =
-        |name: &&ServiceName| fleet.services.get(*name).is_some_and(|it| it.rollouts.contains_key(&id));
+    let is_kept = |name: &&ServiceName| {
+        fleet.services.get(*name).is_some_and(|it| it.rollouts.contains_key(&id))
+    };
     let per_service: Vec<_> =
         services.iter().filter(is_kept).map(|name| (name, for_service(fleet, name, id))).collect();
     let results = || per_service.iter().filter_map(|(name, ended)| Some((name, ended.as_ref()?)));
@@ -62,24 +68,29 @@ pub(crate) fn combined(fleet: &Fleet, services: &[ServiceName], id: RolloutId) -
         outcome: ended.as_ref().map(|ended| ended.outcome),
     });
     Some(Ended {
-        reason: if worst.reason.is_empty() { String::new() } else { format!("{name}: {}", worst.reason) },
+        reason: if worst.reason.is_empty() {
+            String::new()
+        } else {
+            format!("{name}: {}", worst.reason)
+        },
         failures: results().flat_map(|(_, ended)| ended.failures.clone()).collect(),
         services: outcomes.collect(),
         ..worst.clone()
     })
 }
 
-/// One service's result: the outcome of the rollout and of any rollback that it caused, or a halt that awaits an
-/// operator. `None` while there is no result yet.
+/// One service's result: the outcome of the rollout and of any rollback that it caused, or a halt
+/// that awaits an operator. `None` while there is no result yet.
 fn for_service(fleet: &Fleet, service: &ServiceName, id: RolloutId) -> Option<Ended> {
     let rollouts = &fleet.services.get(service)?.rollouts;
     let rollout = rollouts.get(&id)?;
     let caused = |other: &&Arc<Rollout>| matches!(other.kind, RolloutKind::RollbackOf { rollout, .. } if rollout == id);
     let rollback = rollouts.values().find(caused);
-    // A rollout that fails without a rollback, such as a restart, ends before its hosts have recovered.
-    let changes = fleet
-        .hosts_declaring(service)
-        .filter_map(|(host, host_service)| Some((host, host_service, host_service.change.as_ref()?)));
+    // A rollout that fails without a rollback, such as a restart, ends before its hosts have
+    // recovered.
+    let changes = fleet.hosts_declaring(service).filter_map(|(host, host_service)| {
+        Some((host, host_service, host_service.change.as_ref()?))
+    });
     let is_failed = rollout.outcome() == Some(&Outcome::Failed) && rollback.is_none();
     let (stuck, reverting): (Vec<_>, Vec<_>) = changes
         .filter(|(_, _, change)| is_failed && change.purpose.rollout() == Some(id))
@@ -100,12 +111,20 @@ fn for_service(fleet: &Fleet, service: &ServiceName, id: RolloutId) -> Option<En
             (outcome_to_wire(&Outcome::Failed), Outcome::RollbackFailed.exit_code(), reason, next)
         }
         RolloutPhase::Ended { outcome } => {
-            let failure =
-                rollout.failures.first().map(|(host, failure)| format!("{host}: {}", failure.reason));
-            let why = rollout.gating.fired.as_ref().map(|alarm| format!("alarm {alarm} fired")).or(failure);
+            let failure = rollout
+                .failures
+                .first()
+                .map(|(host, failure)| format!("{host}: {}", failure.reason));
+            let why = rollout
+                .gating
+                .fired
+                .as_ref()
+                .map(|alarm| format!("alarm {alarm} fired"))
+                .or(failure);
             let quarantined = quarantined(fleet, rollout);
             let next = advice::next_step(fleet, rollout, outcome, quarantined.as_deref());
-            let reason = why.or(quarantined).or_else(|| skipped_reboots(fleet, rollout)).unwrap_or_default();
+            let reason =
+                why.or(quarantined).or_else(|| skipped_reboots(fleet, rollout)).unwrap_or_default();
             (outcome_to_wire(outcome), outcome.exit_code(), reason, next)
         }
         RolloutPhase::Halted { why, .. } => {
@@ -115,7 +134,8 @@ fn for_service(fleet: &Fleet, service: &ServiceName, id: RolloutId) -> Option<En
         _ => return None,
     };
     let release = rollout.target.as_ref().map(|target| &target.id);
-    let failures = rollout.failures.iter().map(|(host, failure)| failure_to_wire(host, release, failure));
+    let failures =
+        rollout.failures.iter().map(|(host, failure)| failure_to_wire(host, release, failure));
     Some(Ended {
         rollout: rollout.id.0,
         outcome: outcome.0,
@@ -139,13 +159,19 @@ fn skipped_reboots(fleet: &Fleet, rollout: &Rollout) -> Option<String> {
         return None;
     }
     let events = fleet.events.iter().filter(|event| event.rollout == Some(rollout.id));
-    let hosts = untouched(events.filter_map(|event| Some((event.host.as_ref()?.as_str(), &event.kind))));
-    let more =
-        if rollout.id.0 < fleet.last_evicted.0 { " (earlier hosts are no longer on record)" } else { "" };
-    (!hosts.is_empty()).then(|| format!("skipped {}, which needed no reboot{more}", hosts.join(", ")))
+    let hosts =
+        untouched(events.filter_map(|event| Some((event.host.as_ref()?.as_str(), &event.kind))));
+    let more = if rollout.id.0 < fleet.last_evicted.0 {
+        " (earlier hosts are no longer on record)"
+    } else {
+        ""
+    };
+    (!hosts.is_empty())
+        .then(|| format!("skipped {}, which needed no reboot{more}", hosts.join(", ")))
 }
 
-/// The hosts whose change was granted and then succeeded without passing through any phase, so they did not reboot.
+/// The hosts whose change was granted and then succeeded without passing through any phase, so they
+/// did not reboot.
 fn untouched<'a>(events: impl Iterator<Item = (&'a str, &'a EventKind)>) -> Vec<&'a str> {
     let mut granted = BTreeSet::new();
     let mut moved = BTreeSet::new();
@@ -172,12 +198,18 @@ fn halting_output(fleet: &Fleet, rollout: &Rollout) -> Option<String> {
     let target = &rollout.target.as_ref()?.id;
     let state = match &rollout.phase {
         RolloutPhase::Halted { why: Halt::BackupFailed { .. }, .. } => {
-            let shares_database =
-                |name: &ServiceName| *name == rollout.service || record.database.partners.contains(name);
-            let mut events =
-                fleet.events.iter().rev().filter(|it| it.service.as_ref().is_some_and(shares_database));
+            let shares_database = |name: &ServiceName| {
+                *name == rollout.service || record.database.partners.contains(name)
+            };
+            let mut events = fleet
+                .events
+                .iter()
+                .rev()
+                .filter(|it| it.service.as_ref().is_some_and(shares_database));
             events.find_map(|event| match &event.kind {
-                EventKind::Task { task: Task::BackupForMigrate, release, state } if release == target => {
+                EventKind::Task { task: Task::BackupForMigrate, release, state }
+                    if release == target =>
+                {
                     Some(state)
                 }
                 _ => None,
@@ -187,7 +219,9 @@ fn halting_output(fleet: &Fleet, rollout: &Rollout) -> Option<String> {
         _ => return None,
     };
     match state {
-        MigrationState::Failed { tail, .. } | MigrationState::Unknown { tail, .. } => Some(tail.to_string()),
+        MigrationState::Failed { tail, .. } | MigrationState::Unknown { tail, .. } => {
+            Some(tail.to_string())
+        }
         _ => None,
     }
 }
@@ -202,8 +236,11 @@ mod tests {
     fn host_counts_as_skipped_only_with_full_record() {
         let fence = Fence { incarnation: Incarnation(0), revision: Revision(1) };
         let granted = &EventKind::Granted { fence, to: None };
-        let moved =
-            &EventKind::HostPhaseChanged { from: PhaseKind::Granted, to: PhaseKind::Draining, reason: None };
+        let moved = &EventKind::HostPhaseChanged {
+            from: PhaseKind::Granted,
+            to: PhaseKind::Draining,
+            reason: None,
+        };
         let done = &EventKind::HostSettled { release: None, end: ChangeOutcome::Changed };
         let hosts = ["h1", "h2", "h2", "h2", "h3", "h3", "h4"];
         let kinds = [done, granted, moved, done, granted, done, granted];

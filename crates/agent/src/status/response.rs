@@ -1,11 +1,15 @@
-//! `status`: the state of each service, from the replica and the status reports that the leader has received.
+//! `status`: the state of each service, from the replica and the status reports that the leader has
+//! received.
 
 use std::time::Duration;
 
 use api::{Stale, failure_to_wire, millis, v1};
 use model::{
     Fence, HostId, ServiceName,
-    fleet::{Availability, Change, Fleet, HostService, MigrationState, PhaseKind, Purpose, Rollout, Service},
+    fleet::{
+        Availability, Change, Fleet, HostService, MigrationState, PhaseKind, Purpose, Rollout,
+        Service,
+    },
     host::{Health, Probe, Sighting},
     planner::{TimedHold, gate_statuses},
 };
@@ -89,19 +93,23 @@ fn service_status(
     service: &Service,
     view: Option<&LeaderView>,
 ) -> v1::ServiceStatus {
-    let holds = view.iter().flat_map(|view| &view.holds).filter(|timed| timed.hold.service == *name);
-    let holders = fleet.hosts_declaring(name).filter(|(_, host_service)| host_service.change.is_some());
+    let holds =
+        view.iter().flat_map(|view| &view.holds).filter(|timed| timed.hold.service == *name);
+    let holders =
+        fleet.hosts_declaring(name).filter(|(_, host_service)| host_service.change.is_some());
     let quarantine = service.quarantine.iter().map(|(release, why)| v1::Quarantine {
         release: release.to_string(),
         reason: why.reason.clone(),
         rollout: why.rollout.map(|rollout| rollout.0),
     });
     let with_gates = |rollout: &Rollout| {
-        // Only the leader has readings of windows and alarms. Copy them only if needed: it is costly in a large fleet.
+        // Only the leader has readings of windows and alarms. Copy them only if needed: it is
+        // costly in a large fleet.
         let has_gates = view.is_some() && (service.policy.is_gated() || fleet.freeze.is_some());
         let readings = has_gates.then(|| context.leadership.sightings()).flatten();
-        let gates =
-            readings.iter().flat_map(|(sightings, now)| gate_statuses(fleet, sightings, *now, rollout));
+        let gates = readings
+            .iter()
+            .flat_map(|(sightings, now)| gate_statuses(fleet, sightings, *now, rollout));
         v1::Rollout { gates: gates.map(Into::into).collect(), ..rollout.clone().into() }
     };
     v1::ServiceStatus {
@@ -115,7 +123,9 @@ fn service_status(
         holds: holds.map(|timed| hold(timed, service, view)).collect(),
         hosts: fleet
             .hosts_declaring(name)
-            .map(|(host, host_service)| host_status(fleet, (name, service), (host, host_service), view))
+            .map(|(host, host_service)| {
+                host_status(fleet, (name, service), (host, host_service), view)
+            })
             .collect(),
         slots: Some(v1::Slots {
             limit: fleet.max_unavailable(name),
@@ -135,7 +145,10 @@ fn service_status(
             .cloned()
             .map(Into::into),
         rolled_back: rolled_back(service),
-        git_rev: service.last_completed().and_then(|release| service.git_rev(&release.id)).map(Into::into),
+        git_rev: service
+            .last_completed()
+            .and_then(|release| service.git_rev(&release.id))
+            .map(Into::into),
         database: database(context, fleet, name, service),
         stopped: service.stopped.clone().map(Into::into),
         last_good_push: service
@@ -148,7 +161,11 @@ fn service_status(
             .map_or(0, |it| it.id.0),
         channel: channel(fleet, name, service, view),
         jobs: super::jobs::list(fleet, name, service, view),
-        unreported_job_hosts: service.unreported_job_hosts.iter().map(ToString::to_string).collect(),
+        unreported_job_hosts: service
+            .unreported_job_hosts
+            .iter()
+            .map(ToString::to_string)
+            .collect(),
     }
 }
 
@@ -161,8 +178,8 @@ fn rolled_back(service: &Service) -> Vec<String> {
 fn hold(timed: &TimedHold, service: &Service, view: Option<&LeaderView>) -> v1::Hold {
     let hold = &timed.hold;
     let sighting = hold.why.host().and_then(|host| view?.hosts.get(host)?.1.get(&hold.service));
-    let is_stalled =
-        sighting.is_some_and(|sighting| hold.is_stalled(&service.policy, sighting.phase, sighting.since));
+    let is_stalled = sighting
+        .is_some_and(|sighting| hold.is_stalled(&service.policy, sighting.phase, sighting.since));
     v1::Hold { needs_person: Some(hold.needs_person || is_stalled), ..timed.into() }
 }
 
@@ -176,23 +193,27 @@ fn channel(
     let url = followed_channel(fleet, name)?;
     let state = service.channels.get(&url);
     let content = view.and_then(|view| view.channel_contents.get(name));
-    let content =
-        content.filter(|content| state.is_some_and(|state| state.fingerprint == content.fingerprint));
+    let content = content
+        .filter(|content| state.is_some_and(|state| state.fingerprint == content.fingerprint));
     let pointer = content.and_then(|content| content.pointer.as_ref());
     let recorded_reason = state.and_then(|state| state.refused.clone());
     let channel = v1::Channel {
         release: state.and_then(|state| state.release.clone()).map(Into::into),
-        refused: recorded_reason.map(|first| content.and_then(|it| it.lookup_error.clone()).unwrap_or(first)),
+        refused: recorded_reason
+            .map(|first| content.and_then(|it| it.lookup_error.clone()).unwrap_or(first)),
         trouble: view.and_then(|view| view.channel_errors.get(name)).cloned(),
         revision: state.map(|state| state.at.0),
         delayed: None,
         source: pointer.map(|pointer| model::output::redact(&pointer.source).into()),
-        git_rev: pointer.map(|pointer| pointer.provenance.git_rev.clone()).filter(|rev| !rev.is_empty()),
+        git_rev: pointer
+            .map(|pointer| pointer.provenance.git_rev.clone())
+            .filter(|rev| !rev.is_empty()),
         url,
     };
-    // A release that resolved and is still `retryable` will be pushed: at once, or when a conflicting operation such
-    // as a rollback has ended.
-    let is_found = channel.release.is_some() || content.is_some_and(|content| content.lookup_error.is_none());
+    // A release that resolved and is still `retryable` will be pushed: at once, or when a
+    // conflicting operation such as a rollback has ended.
+    let is_found =
+        channel.release.is_some() || content.is_some_and(|content| content.lookup_error.is_none());
     let will_be_pushed = is_found && state.is_some_and(|state| state.retryable);
     Some(v1::Channel { delayed: Some(will_be_pushed || channel.is_delayed()), ..channel })
 }
@@ -207,10 +228,9 @@ fn granted_at_ms(fleet: &Fleet, fence: Fence) -> Option<u64> {
 }
 
 fn migrations(service: &Service) -> Vec<v1::Migration> {
-    let known = service
-        .migrations
-        .iter()
-        .flat_map(|(release, known)| known.states().map(move |(host, state)| (release, host, state)));
+    let known = service.migrations.iter().flat_map(|(release, known)| {
+        known.states().map(move |(host, state)| (release, host, state))
+    });
     known
         .filter(|(_, _, state)| **state != MigrationState::Never)
         .map(|(release, host, state)| v1::Migration {
@@ -229,19 +249,20 @@ fn host_status(
 ) -> v1::HostStatus {
     let record = fleet.hosts.get(host);
     let last_report = view.and_then(|view| view.hosts.get(host));
-    let sighting = last_report.and_then(|(_, sighting)| sighting.get(name)).map(|sighting| &**sighting);
+    let sighting =
+        last_report.and_then(|(_, sighting)| sighting.get(name)).map(|sighting| &**sighting);
     let report_age = last_report.map_or(Duration::ZERO, |(report_age, _)| *report_age);
     // Use the host's status report only if its phase matches the replicated one.
     let phase = host_service.change.as_ref().map_or(PhaseKind::Steady, |change| change.phase);
     let same_phase = sighting.filter(|sighting| sighting.phase == phase);
     let reported_problem = same_phase.and_then(|sighting| sighting.problem.clone());
-    // During a blue-green update, the fleet state conservatively counts the host as out of service. Only the host knows
-    // its real availability, so prefer its report.
+    // During a blue-green update, the fleet state conservatively counts the host as out of service.
+    // Only the host knows its real availability, so prefer its report.
     let overlaps = host_service.change.as_ref().is_some_and(|change| !change.order.replaces());
     let overlap_report =
         sighting.filter(|_| overlaps && view.is_some_and(|view| !view.silent.contains_key(host)));
-    // Trust a report that the service is down, even if the fleet state disagrees. That state is out of date just after
-    // a reboot, and stays so if the host cannot write to its disk.
+    // Trust a report that the service is down, even if the fleet state disagrees. That state is out
+    // of date just after a reboot, and stays so if the host cannot write to its disk.
     let is_down = same_phase.is_some_and(|sighting| {
         sighting.availability == Availability::Out
             || (sighting.health.up() == 0 && !sighting.health.instances.is_empty())
@@ -268,7 +289,9 @@ fn host_status(
         excluded: host_service.excluded.clone().map(Into::into),
         parked: host_service.parked.clone().map(Into::into),
         staged: host_service.staged.iter().map(ToString::to_string).collect(),
-        stage_trouble: target.and_then(|target| host_service.staging_errors.get(&target.id)).cloned(),
+        stage_trouble: target
+            .and_then(|target| host_service.staging_errors.get(&target.id))
+            .cloned(),
         silent_ms: view.and_then(|view| view.silent.get(host)).copied().map(millis),
         pid: sighting.and_then(|sighting| sighting.pid),
         restarts: sighting.map(|sighting| sighting.restarts),
@@ -283,7 +306,8 @@ fn host_status(
         system: name
             .is_system()
             .then(|| super::system::of_host(host_service, target.or(service.last_completed()))),
-        last_failure: last_failure.map(|(release, failure)| failure_to_wire(host, Some(release), failure)),
+        last_failure: last_failure
+            .map(|(release, failure)| failure_to_wire(host, Some(release), failure)),
         part: active
             .and_then(|active| active.parts.get(host))
             .map_or(v1::PartState::Unspecified, |part| part.state.into())

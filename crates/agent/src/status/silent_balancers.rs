@@ -35,16 +35,19 @@ pub(crate) fn outages(fleet: &Fleet, view: &LeaderView) -> Vec<Outage> {
         for silent in view.profiles.0.get(host).into_iter().flat_map(|it| &it.silent_balancers) {
             let Ok(service) = silent.service.parse::<ServiceName>() else { continue };
             let Some(host_service) = record.services.get(&service) else { continue };
-            // Missing checks are expected here: operators may remove a drained or excluded host from their own balancer.
-            if !silent.is_site && (host_service.parked.is_some() || host_service.excluded.is_some()) {
+            // Missing checks are expected here: operators may remove a drained or excluded host
+            // from their own balancer.
+            if !silent.is_site && (host_service.parked.is_some() || host_service.excluded.is_some())
+            {
                 continue;
             }
-            let outage = outages.entry((&silent.source, silent.is_site)).or_insert_with(|| Outage {
-                source: silent.source.clone(),
-                services: BTreeSet::new(),
-                hosts: BTreeSet::new(),
-                balancer: identify(fleet, view, silent),
-            });
+            let outage =
+                outages.entry((&silent.source, silent.is_site)).or_insert_with(|| Outage {
+                    source: silent.source.clone(),
+                    services: BTreeSet::new(),
+                    hosts: BTreeSet::new(),
+                    balancer: identify(fleet, view, silent),
+                });
             outage.services.insert(service);
             outage.hosts.insert(host.clone());
         }
@@ -57,7 +60,9 @@ fn identify(fleet: &Fleet, view: &LeaderView, silent: &v1::SilentBalancer) -> Ba
         return Balancer::Unmanaged;
     };
     match fleet.present().find(|(_, record)| record.address.ip() == ip) {
-        Some((host, _)) if view.silent.contains_key(host) => Balancer::UnreachableFront(host.clone()),
+        Some((host, _)) if view.silent.contains_key(host) => {
+            Balancer::UnreachableFront(host.clone())
+        }
         Some((host, _)) => Balancer::Front(host.clone()),
         None => Balancer::RemovedFront,
     }
@@ -75,7 +80,8 @@ impl Outage {
         format!("{balancer} sends no health checks to {services} on {hosts}")
     }
 
-    /// Advice for the operator. It never suggests restarting Caddy, which may still serve visitors through other hosts.
+    /// Advice for the operator. It never suggests restarting Caddy, which may still serve visitors
+    /// through other hosts.
     pub(crate) fn remedy(&self) -> String {
         match &self.balancer {
             Balancer::Front(host) => format!(

@@ -22,7 +22,8 @@ pub(super) fn of_host(host_service: &HostService, wanted: Option<&Release>) -> v
     }
 }
 
-/// Explains why system releases keep the fleet level below the level that all agents support, if they do.
+/// Explains why system releases keep the fleet level below the level that all agents support, if
+/// they do.
 pub(crate) fn level_blocker(fleet: &Fleet) -> Option<String> {
     let supported = fleet.present().map(|(_, host)| host.level).min()?;
     if supported <= fleet.level.max(fleet.level_limit()) {
@@ -40,15 +41,19 @@ pub(crate) fn level_blocker(fleet: &Fleet) -> Option<String> {
     Some(format!("all agents support level {supported}, but {why}"))
 }
 
-/// The hosts that would be unable to undo a failed `bin/apply`, because they have no previous system release. Empty
-/// unless `service` is `@system`.
+/// The hosts that would be unable to undo a failed `bin/apply`, because they have no previous
+/// system release. Empty unless `service` is `@system`.
 pub(crate) fn without_previous_apply(fleet: &Fleet, service: &ServiceName) -> Vec<String> {
     let lacks = |it: &HostService| {
         it.excluded.is_none()
             && it.current.is_none()
             && it.system_state().is_some_and(|state| state.kind == Kind::Script)
     };
-    fleet.hosts_declaring(service).filter(|(_, it)| lacks(it)).map(|(host, _)| host.to_string()).collect()
+    fleet
+        .hosts_declaring(service)
+        .filter(|(_, it)| lacks(it))
+        .map(|(host, _)| host.to_string())
+        .collect()
 }
 
 /// Refuses a call that needs the processes of a service.

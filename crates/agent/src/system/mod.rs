@@ -46,8 +46,9 @@ async fn drive(services: Services) -> Result<(), Box<dyn Error + Send + Sync>> {
     let settings = context.settings.clone();
     let state_dir = context.state.path();
     let Some(system) = settings.system.clone() else {
-        // A system release that is being tried may have removed the [system] table. The guard process then rolls it
-        // back, and expects the services to stay suspended until it has finished.
+        // A system release that is being tried may have removed the [system] table. The guard
+        // process then rolls it back, and expects the services to stay suspended until it
+        // has finished.
         while supervisor::guard::is_running(&host::system::dir(state_dir)) {
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
@@ -90,7 +91,9 @@ impl Agent for Services {
 
     fn publish(&self, sighting: Sighting) {
         let step = Some(sighting.waits_for.clone());
-        if self.context.system_status.send_replace(Some(sighting)).map(|before| before.waits_for) != step {
+        if self.context.system_status.send_replace(Some(sighting)).map(|before| before.waits_for)
+            != step
+        {
             self.status_changed.notify_one();
         }
     }

@@ -5,7 +5,9 @@ use std::{sync::Arc, time::Duration};
 use config::{Settings, Tls};
 use model::Role;
 use ports::fault::Chain;
-use tls::{Book, CA_WARNING_PERIOD, Connector, Credentials, FilesError, Kind, Name, SelfSignedKey, Sources};
+use tls::{
+    Book, CA_WARNING_PERIOD, Connector, Credentials, FilesError, Kind, Name, SelfSignedKey, Sources,
+};
 use tokio::time::Instant;
 use tracing::{info, warn};
 
@@ -61,9 +63,16 @@ pub(crate) fn open(
     fleets.extend(cloud.as_ref().map(|_| cluster.to_string()));
     let book = Book::open(&state.tls().join("keys.json"), cluster.as_str());
     let keys = Arc::new(Keys::new(book, configuration.clone(), fleets, cloud));
-    let name =
-        Name { fleet: format!("spiffe://{cluster}"), kind: Kind::Host, id: settings.agent.host.to_string() };
-    let own = tls.aws.then(|| SelfSignedKey { file: state.tls().join("tls.key"), name, ca: tls.ca.clone() });
+    let name = Name {
+        fleet: format!("spiffe://{cluster}"),
+        kind: Kind::Host,
+        id: settings.agent.host.to_string(),
+    };
+    let own = tls.aws.then(|| SelfSignedKey {
+        file: state.tls().join("tls.key"),
+        name,
+        ca: tls.ca.clone(),
+    });
     let credentials = Credentials::new(Sources {
         folder: tls.folder.clone(),
         self_signed: own,
@@ -76,8 +85,12 @@ pub(crate) fn open(
 }
 
 /// The TLS connector for outgoing connections.
-pub(crate) fn connector(credentials: Option<Credentials>, settings: &Settings) -> Option<Connector> {
-    credentials.map(|credentials| Connector::new(credentials).or_plaintext(settings.transport.insecure))
+pub(crate) fn connector(
+    credentials: Option<Credentials>,
+    settings: &Settings,
+) -> Option<Connector> {
+    credentials
+        .map(|credentials| Connector::new(credentials).or_plaintext(settings.transport.insecure))
 }
 
 /// Warnings about transport security, roles and expiring certificates.
@@ -93,18 +106,21 @@ pub(crate) fn warnings(settings: &Settings) -> Vec<String> {
     let plaintext = insecure.then(|| {
         "transport.insecure = true: hosts may still connect in plaintext; once all of them have transport.tls, run `deployinator cluster require-tls`".to_owned()
     });
-    let no_deployer = settings
+    let no_deployer =
+        settings.people.values().all(|person| person.role == Role::Viewer).then(|| {
+            "people: no user may push; set people.NAME.role to \"deployer\" or higher".to_owned()
+        });
+    let has_ca =
+        settings.transport.tls.as_ref().is_some_and(|tls| tls.folder.is_some() || tls.ca.is_some());
+    let has_admin = settings
         .people
         .values()
-        .all(|person| person.role == Role::Viewer)
-        .then(|| "people: no user may push; set people.NAME.role to \"deployer\" or higher".to_owned());
-    let has_ca = settings.transport.tls.as_ref().is_some_and(|tls| tls.folder.is_some() || tls.ca.is_some());
-    let has_admin =
-        settings.people.values().any(|person| person.role == Role::Admin && person.services.is_empty());
+        .any(|person| person.role == Role::Admin && person.services.is_empty());
     let locked_out = match (has_ca, has_admin) {
         (true, true) => None,
         (true, false) => Some(
-            "people: there is no admin to recover the cluster; set people.NAME.role = \"admin\"".to_owned(),
+            "people: there is no admin to recover the cluster; set people.NAME.role = \"admin\""
+                .to_owned(),
         ),
         (false, _) => Some(format!(
             "transport.ca: no admin certificate works while AWS is down; create one with `deployinator ca new {}` and `deployinator ca person NAME`, and set transport.ca to the path of ca.crt",
@@ -118,13 +134,20 @@ pub(crate) fn warnings(settings: &Settings) -> Vec<String> {
             "transport.ca {why}, so no admin certificate will work while AWS is down; create a new CA with `deployinator ca new {cluster}`"
         ))
     });
-    expiring.into_iter().chain(plaintext).chain(no_deployer).chain(locked_out).chain(ca_problem).collect()
+    expiring
+        .into_iter()
+        .chain(plaintext)
+        .chain(no_deployer)
+        .chain(locked_out)
+        .chain(ca_problem)
+        .collect()
 }
 
 fn expiries(credentials: &Credentials) -> Vec<String> {
     let tls::Expiries { certificate, ca } = credentials.expiries();
     let renew = format!("and other hosts refuse an expired one: {}", api::RENEW_HOST_HINT);
-    let certificate = certificate.map(|expiry| format!("the certificate of transport.tls {expiry}, {renew}"));
+    let certificate =
+        certificate.map(|expiry| format!("the certificate of transport.tls {expiry}, {renew}"));
     let replace = format!("which invalidates all its certificates: {}", api::REPLACE_CA_HINT);
     let ca = ca.map(|expiry| format!("a CA of transport {expiry}, {replace}"));
     certificate.into_iter().chain(ca).collect()

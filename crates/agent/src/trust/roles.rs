@@ -24,12 +24,14 @@ pub(crate) struct Person {
     /// The authenticated identity.
     pub(crate) identity: String,
     pub(crate) role: Role,
-    /// The services that the role applies to. Empty means all, but includes `@system` only for an admin.
+    /// The services that the role applies to. Empty means all, but includes `@system` only for an
+    /// admin.
     pub(crate) services: BTreeSet<ServiceName>,
 }
 
 impl Person {
-    /// The person with this identity, unless its name is banned or its proof is older than its lifetime.
+    /// The person with this identity, unless its name is banned or its proof is older than its
+    /// lifetime.
     pub(crate) fn admit(
         settings: &Settings,
         identity: &Identity,
@@ -37,8 +39,8 @@ impl Person {
         now: WallTime,
     ) -> Result<Self, String> {
         let person = Self::recognise(settings, identity);
-        // A removed person is both banned and missing from `people`. Report the ban, because adding the person to
-        // `people` again would not help.
+        // A removed person is both banned and missing from `people`. Report the ban, because adding
+        // the person to `people` again would not help.
         let name = match (&person, identity) {
             (Ok(person), _) => Some(&person.name),
             (Err(_), Identity::Certified(name)) if name.kind == Kind::Person => Some(&name.id),
@@ -66,8 +68,12 @@ impl Person {
                 let auth_method = if matches!(owner, Owner::Token { .. }) { "oidc" } else { "aws" };
                 let (name, listed) = match (best_match(settings, owner), owner) {
                     (Some((name, person)), _) => (name.clone(), Some(person)),
-                    (None, Owner::Aws { name, is_local: true, .. }) => (format!("aws.{name}"), None),
-                    (None, _) => return Err(format!("no people.NAME.{auth_method} matches {owner}")),
+                    (None, Owner::Aws { name, is_local: true, .. }) => {
+                        (format!("aws.{name}"), None)
+                    }
+                    (None, _) => {
+                        return Err(format!("no people.NAME.{auth_method} matches {owner}"));
+                    }
                 };
                 (name, listed, auth_method, owner.to_string())
             }
@@ -80,7 +86,8 @@ impl Person {
         Ok(Self { name, auth_method, identity, role, services })
     }
 
-    /// Authorizes a call about `service`, or about the cluster if that is `None`. The error names the missing role.
+    /// Authorizes a call about `service`, or about the cluster if that is `None`. The error names
+    /// the missing role.
     pub(crate) fn check(&self, required: Role, service: Option<&str>) -> Result<(), String> {
         let Self { name, identity, role, services, .. } = self;
         let services: Vec<&str> = services.iter().map(ServiceName::as_str).collect();
@@ -93,15 +100,17 @@ impl Person {
                 "{name} is known here as {role} of all services, and this needs admin, or {required} with \"@system\" in people.{name}.services (recognised as {identity})"
             ));
         }
-        let applies = services.is_empty() || service.is_some_and(|service| services.contains(&service));
+        let applies =
+            services.is_empty() || service.is_some_and(|service| services.contains(&service));
         if required == Role::Viewer || (applies && required <= *role) {
             return Ok(());
         }
         let (granted_scope, required_scope) = match applies {
             true => Default::default(),
-            false => {
-                (format!(" of {}", services.join(", ")), format!(" of {}", service.unwrap_or("all services")))
-            }
+            false => (
+                format!(" of {}", services.join(", ")),
+                format!(" of {}", service.unwrap_or("all services")),
+            ),
         };
         Err(format!(
             "{name} is known here as {role}{granted_scope}, and this needs {required}{required_scope} (recognised as {identity})"
@@ -109,7 +118,10 @@ impl Person {
     }
 }
 
-fn best_match<'s>(settings: &'s Settings, owner: &Owner) -> Option<(&'s String, &'s config::Person)> {
+fn best_match<'s>(
+    settings: &'s Settings,
+    owner: &Owner,
+) -> Option<(&'s String, &'s config::Person)> {
     let matching = settings.people.iter().filter(|(_, person)| person.matches(owner));
     matching.max_by_key(|(_, person)| person.oidc.as_ref().map(|oidc| oidc.claims.len()))
 }
@@ -120,8 +132,8 @@ pub(crate) fn has_lapsed(settings: &Settings, verified: &Verified, now: WallTime
     lifetime.is_some_and(|lifetime| api::millis(lifetime) <= now.0.saturating_sub(verified.at.0))
 }
 
-/// A hash of the access rules, equal on hosts that grant the same roles. Agents of different versions compare it, so
-/// the way it is computed must not change.
+/// A hash of the access rules, equal on hosts that grant the same roles. Agents of different
+/// versions compare it, so the way it is computed must not change.
 pub(crate) fn digest(settings: &Settings) -> String {
     let entries = settings.people.iter().map(|(name, person)| {
         let oidc = person.oidc.as_ref().map(|oidc| (&oidc.issuer, &oidc.claims));
@@ -133,12 +145,17 @@ pub(crate) fn digest(settings: &Settings) -> String {
             oidc
         ])
     });
-    // Hash newer configuration keys only if they are set, so that the digest otherwise matches that of older agents.
-    let lifetimes =
-        settings.people.iter().filter_map(|(name, person)| Some(serde_json::json!([name, person.lifetime?])));
-    let closed = (settings.access.unlisted_may_view == Some(false)).then(|| "unlisted: none".into());
-    let digest =
-        Sha256::digest(entries.chain(lifetimes).chain(closed).collect::<serde_json::Value>().to_string());
+    // Hash newer configuration keys only if they are set, so that the digest otherwise matches that
+    // of older agents.
+    let lifetimes = settings
+        .people
+        .iter()
+        .filter_map(|(name, person)| Some(serde_json::json!([name, person.lifetime?])));
+    let closed =
+        (settings.access.unlisted_may_view == Some(false)).then(|| "unlisted: none".into());
+    let digest = Sha256::digest(
+        entries.chain(lifetimes).chain(closed).collect::<serde_json::Value>().to_string(),
+    );
     digest[..8].iter().fold(String::new(), |mut text, byte| {
         let _ = write!(text, "{byte:02x}");
         text

@@ -58,12 +58,17 @@ impl FromStr for Address {
         let bare = bare.strip_suffix('/').unwrap_or(bare);
         // An IPv6 address without brackets cannot have a port.
         if let Ok(address) = bare.parse::<Ipv6Addr>() {
-            return format!("[{address}]:{DEFAULT_PORT}").parse().map(network).map_err(|_| invalid());
+            return format!("[{address}]:{DEFAULT_PORT}")
+                .parse()
+                .map(network)
+                .map_err(|_| invalid());
         }
         let authority: Authority = bare.parse().map_err(|_| invalid())?;
         let has_host = !authority.host().is_empty() && !authority.as_str().contains('@');
         match authority.port() {
-            Some(port) if has_host && port.as_str().parse::<u16>().is_ok() => Ok(network(authority)),
+            Some(port) if has_host && port.as_str().parse::<u16>().is_ok() => {
+                Ok(network(authority))
+            }
             None if has_host && !authority.as_str().ends_with(':') => {
                 format!("{authority}:{DEFAULT_PORT}").parse().map(network).map_err(|_| invalid())
             }
@@ -95,7 +100,9 @@ mod tests {
 
     #[test]
     fn invalid_address_is_rejected() {
-        for bad in ["", "h1:", "h1:port", "h1:70000", "a b", "https://h1:1", "h1/path", "me@h1:1", ":1"] {
+        for bad in
+            ["", "h1:", "h1:port", "h1:70000", "a b", "https://h1:1", "h1/path", "me@h1:1", ":1"]
+        {
             assert!(bad.parse::<Address>().is_err(), "{bad:?} was accepted");
         }
     }

@@ -18,13 +18,15 @@ use tonic::transport::{Channel, Endpoint};
 
 use super::{Address, Attempt, Timeouts, error::root_cause};
 use crate::{
-    CONNECTION_WINDOW_BYTES, MESSAGE_LIMIT_BYTES, Signing, v1::deployinator_client::DeployinatorClient,
+    CONNECTION_WINDOW_BYTES, MESSAGE_LIMIT_BYTES, Signing,
+    v1::deployinator_client::DeployinatorClient,
 };
 
 /// The interval between HTTP/2 pings on an idle connection.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_millis(1500);
-/// The keepalive timeout of a pinned client. Longer than usual, because such a client cannot fail over.
+/// The keepalive timeout of a pinned client. Longer than usual, because such a client cannot fail
+/// over.
 const PINNED_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Time for both ends to verify identities with STS or a token issuer.
@@ -45,7 +47,11 @@ pub(super) struct Agents {
 }
 
 impl Agents {
-    pub(super) fn new(addresses: Vec<Address>, timeouts: Timeouts, tls: Option<Credentials>) -> Self {
+    pub(super) fn new(
+        addresses: Vec<Address>,
+        timeouts: Timeouts,
+        tls: Option<Credentials>,
+    ) -> Self {
         let agents = addresses.into_iter().map(|address| (address, Mutex::new(None))).collect();
         Self {
             agents,
@@ -62,25 +68,29 @@ impl Agents {
     /// Returns a list with only the agent at `address`, or else the preferred one.
     pub(super) fn pinned(&self, address: Option<Address>) -> Self {
         let host = self.host.clone().filter(|_| address.is_none());
-        let address = address.or_else(|| self.in_order().next().map(|agent| self.address(agent).clone()));
+        let address =
+            address.or_else(|| self.in_order().next().map(|agent| self.address(agent).clone()));
         let agents = Self::new(address.into_iter().collect(), self.timeouts, self.tls.clone());
         Self { host, keepalive_timeout: PINNED_KEEPALIVE_TIMEOUT, ..agents }
     }
 
-    /// Returns a list with only the preferred agent, whose connection survives a suspension of this process. A ping that is
-    /// in flight at that moment would otherwise time out on resuming, before its answer is read.
+    /// Returns a list with only the preferred agent, whose connection survives a suspension of this
+    /// process. A ping that is in flight at that moment would otherwise time out on resuming,
+    /// before its answer is read.
     pub(super) fn suspendable(&self) -> Self {
         Self { keepalive_timeout: crate::NO_PING_TIMEOUT, ..self.pinned(None) }
     }
 
-    /// The ways to reach `host` with its identity verified, each as a list of one agent: its `advertised` address, then
-    /// this client's known addresses, which may be tunnels to it. Without TLS, only a loopback address is safe.
+    /// The ways to reach `host` with its identity verified, each as a list of one agent: its
+    /// `advertised` address, then this client's known addresses, which may be tunnels to it.
+    /// Without TLS, only a loopback address is safe.
     pub(super) fn routes_to(&self, host: &HostId, advertised: SocketAddr) -> Vec<Self> {
         let own_address = advertised.to_string().parse::<Address>().ok();
         let known = self.in_order().map(|agent| self.address(agent).clone());
-        let known =
-            known.filter(|it| self.tls.is_some() && !it.is_socket() && Some(it) != own_address.as_ref());
-        let direct = own_address.clone().filter(|_| self.tls.is_some() || advertised.ip().is_loopback());
+        let known = known
+            .filter(|it| self.tls.is_some() && !it.is_socket() && Some(it) != own_address.as_ref());
+        let direct =
+            own_address.clone().filter(|_| self.tls.is_some() || advertised.ip().is_loopback());
         let route = |address| Self {
             host: Some(host.clone()),
             ..Self::new(vec![address], self.timeouts, self.tls.clone())
@@ -90,7 +100,8 @@ impl Agents {
 
     /// Whether calls go to a Unix socket, with no credentials for any other agent.
     pub(super) fn is_socket_only(&self) -> bool {
-        self.tls.is_none() && self.in_order().next().is_some_and(|agent| self.address(agent).is_socket())
+        self.tls.is_none()
+            && self.in_order().next().is_some_and(|agent| self.address(agent).is_socket())
     }
 
     /// The extra time that the first connection may need for identity proofs.
@@ -129,7 +140,8 @@ impl Agents {
         self.answered.load(Ordering::Relaxed)
     }
 
-    /// Drops the connection to `agent` after a failure. If it was the preferred agent, the next one takes its place.
+    /// Drops the connection to `agent` after a failure. If it was the preferred agent, the next one
+    /// takes its place.
     pub(super) fn avoid(&self, agent: usize) {
         *self.slot(agent) = None;
         let _ = self.preferred.compare_exchange(
@@ -140,8 +152,8 @@ impl Agents {
         );
     }
 
-    /// The agents with a cached connection. Such a connection may have closed unnoticed, so callers retry these agents
-    /// once after a transport error.
+    /// The agents with a cached connection. Such a connection may have closed unnoticed, so callers
+    /// retry these agents once after a transport error.
     pub(super) fn connected(&self) -> BTreeSet<usize> {
         (0..self.count()).filter(|agent| self.slot(*agent).is_some()).collect()
     }
@@ -187,10 +199,11 @@ impl Agents {
             _ => timeout(limit, endpoint.connect_timeout(limit).connect()).await,
         };
         let seconds = || format!("no connection within {:.1} s", limit.as_secs_f32());
-        let channel = connected.map_err(|_| self.attempt(agent, seconds()))?.map_err(|error| Attempt {
-            auth_failed: is_auth_failure(&error),
-            ..self.attempt(agent, root_cause(&error))
-        })?;
+        let channel =
+            connected.map_err(|_| self.attempt(agent, seconds()))?.map_err(|error| Attempt {
+                auth_failed: is_auth_failure(&error),
+                ..self.attempt(agent, root_cause(&error))
+            })?;
         *self.slot(agent) = Some(channel.clone());
         Ok(channel)
     }

@@ -53,7 +53,8 @@ fn services_of(push: &v1::PushRequest) -> String {
 }
 
 impl Client {
-    /// Rolls a release out to a service. Safe to retry: a push of the current target joins the existing rollout.
+    /// Rolls a release out to a service. Safe to retry: a push of the current target joins the
+    /// existing rollout.
     ///
     /// # Errors
     /// Fails if the request is refused, there is no quorum, or no agent is reachable.
@@ -95,7 +96,8 @@ impl Client {
         self.call(CallInfo::query(Call::Statement, action), call).await
     }
 
-    /// Asks an agent to download an archive before a push. Returns the progress, or `None` once the push can proceed.
+    /// Asks an agent to download an archive before a push. Returns the progress, or `None` once the
+    /// push can proceed.
     ///
     /// # Errors
     /// Fails if the archive is not a release or cannot be downloaded, or no agent is reachable.
@@ -120,11 +122,21 @@ impl Client {
     ///
     /// # Errors
     /// Fails if the push would be refused, there is no quorum, or no agent is reachable.
-    pub async fn preview_push(&self, push: v1::PushRequest) -> Result<v1::PreviewPushResponse, ClientError> {
+    pub async fn preview_push(
+        &self,
+        push: v1::PushRequest,
+    ) -> Result<v1::PreviewPushResponse, ClientError> {
         let action = format!("preview a push of {} to {}", push.source, services_of(&push));
         let v1::PushRequest { service, source, policy, also, downtime, rename_from, .. } = push;
-        let request =
-            v1::PreviewPushRequest { service, source, policy, release: None, also, downtime, rename_from };
+        let request = v1::PreviewPushRequest {
+            service,
+            source,
+            policy,
+            release: None,
+            also,
+            downtime,
+            rename_from,
+        };
         let call = async |mut stub: Stub<Signing>| stub.preview_push(request.clone()).await;
         self.call(CallInfo::query(Call::PreviewPush, action), call).await
     }
@@ -132,8 +144,12 @@ impl Client {
     /// Rolls services back. Needs fleet level 4.
     ///
     /// # Errors
-    /// Fails if the request is refused, there is no quorum, no agent is reachable, or the response is lost.
-    pub async fn revert(&self, request: &v1::RevertRequest) -> Result<v1::RevertResponse, ClientError> {
+    /// Fails if the request is refused, there is no quorum, no agent is reachable, or the response
+    /// is lost.
+    pub async fn revert(
+        &self,
+        request: &v1::RevertRequest,
+    ) -> Result<v1::RevertResponse, ClientError> {
         let call = async |mut stub: Stub<Signing>| stub.revert(request.clone()).await;
         let action = format!("roll back {}", request.service);
         let check_command = history_command(&request.service);
@@ -149,20 +165,26 @@ impl Client {
         request: &v1::RevertRequest,
     ) -> Result<v1::PreviewRevertResponse, ClientError> {
         let call = async |mut stub: Stub<Signing>| stub.preview_revert(request.clone()).await;
-        self.call(CallInfo::query(Call::PreviewRevert, format!("roll back {}", request.service)), call).await
+        self.call(
+            CallInfo::query(Call::PreviewRevert, format!("roll back {}", request.service)),
+            call,
+        )
+        .await
     }
 
     /// Rolls a service back to its previous completed release.
     ///
     /// # Errors
-    /// Fails if the request is refused, there is no quorum, no agent is reachable, or the response is lost.
+    /// Fails if the request is refused, there is no quorum, no agent is reachable, or the response
+    /// is lost.
     pub async fn rollback(
         &self,
         service: &ServiceName,
         by: Operator,
         basis: Option<v1::Basis>,
     ) -> Result<v1::PushResponse, ClientError> {
-        let request = v1::RollbackRequest { service: service.to_string(), by: Some(by.into()), basis };
+        let request =
+            v1::RollbackRequest { service: service.to_string(), by: Some(by.into()), basis };
         let call = async |mut stub: Stub<Signing>| stub.rollback(request.clone()).await;
         let action = format!("roll back {service}");
         let check_command = history_command(&request.service);
@@ -172,15 +194,18 @@ impl Client {
     /// Like [`Self::rollback`], but also quarantines the current release.
     ///
     /// # Errors
-    /// Fails if the request is refused, there is no quorum, no agent is reachable, or the response is lost.
+    /// Fails if the request is refused, there is no quorum, no agent is reachable, or the response
+    /// is lost.
     pub async fn rollback_and_quarantine(
         &self,
         service: &ServiceName,
         by: Operator,
         basis: Option<v1::Basis>,
     ) -> Result<v1::PushResponse, ClientError> {
-        let request = v1::RollbackRequest { service: service.to_string(), by: Some(by.into()), basis };
-        let call = async |mut stub: Stub<Signing>| stub.rollback_and_quarantine(request.clone()).await;
+        let request =
+            v1::RollbackRequest { service: service.to_string(), by: Some(by.into()), basis };
+        let call =
+            async |mut stub: Stub<Signing>| stub.rollback_and_quarantine(request.clone()).await;
         let action = format!("roll back {service} with --quarantine");
         let check_command = history_command(&request.service);
         self.call(CallInfo::change(Call::RollbackAndQuarantine, action, check_command), call).await
@@ -189,7 +214,8 @@ impl Client {
     /// Restarts a service's current release on all its hosts.
     ///
     /// # Errors
-    /// Fails if the request is refused, there is no quorum, no agent is reachable, or the response is lost.
+    /// Fails if the request is refused, there is no quorum, no agent is reachable, or the response
+    /// is lost.
     pub async fn restart(
         &self,
         service: &ServiceName,
@@ -205,7 +231,8 @@ impl Client {
     /// Performs an operation, and returns the revision at which it was applied.
     ///
     /// # Errors
-    /// Fails if the request is refused, there is no quorum, no agent is reachable, or the response is lost.
+    /// Fails if the request is refused, there is no quorum, no agent is reachable, or the response
+    /// is lost.
     pub async fn operate(&self, request: Operation) -> Result<Revision, ClientError> {
         Ok(Revision(self.send_operation(request).await?.revision))
     }
@@ -222,7 +249,9 @@ impl Client {
         let (service, action) = request.describe();
         let check_command = match service {
             Some(service) => format!("`deployinator events --service {service}`"),
-            None if matches!(request.call(), Call::Freeze | Call::Thaw) => "`deployinator status`".to_owned(),
+            None if matches!(request.call(), Call::Freeze | Call::Thaw) => {
+                "`deployinator status`".to_owned()
+            }
             None => "`deployinator hosts list`".to_owned(),
         };
         let info = CallInfo::change(request.call(), action, check_command);
@@ -234,13 +263,19 @@ impl Client {
     ///
     /// # Errors
     /// Fails if the request is refused, or no agent is reachable.
-    pub async fn bootstrap_without(&self, without: &[HostId], by: Operator) -> Result<(), ClientError> {
+    pub async fn bootstrap_without(
+        &self,
+        without: &[HostId],
+        by: Operator,
+    ) -> Result<(), ClientError> {
         let names: Vec<String> = without.iter().map(ToString::to_string).collect();
         let action = format!("form a cluster without {}", names.join(", "));
         let check_command = "`deployinator cluster show`".to_owned();
         let request = v1::ClusterBootstrapRequest { without: names, by: Some(by.into()) };
         let call = async |mut stub: Stub<Signing>| stub.cluster_bootstrap(request.clone()).await;
-        self.call(CallInfo::change(Call::ClusterBootstrap, action, check_command), call).await.map(drop)
+        self.call(CallInfo::change(Call::ClusterBootstrap, action, check_command), call)
+            .await
+            .map(drop)
     }
 
     /// Tries the agents in order until one responds or the call times out.
@@ -258,12 +293,15 @@ impl Client {
         let mut waiting: VecDeque<usize> = self.agents.in_order().collect();
         let mut connected = self.agents.connected();
         while let Some(agent) = waiting.pop_front() {
-            // Connecting uses the general timeout, so that even a slow call fails quickly if no agent is reachable.
+            // Connecting uses the general timeout, so that even a slow call fails quickly if no
+            // agent is reachable.
             let left = remaining(self.agents.timeouts.call);
-            // After a report of no quorum, do not send a change with too little time left. If it timed out while the
-            // agent searched for a leader, a definite failure would become an unknown result.
-            let too_late =
-                retry != Retry::ReadOnly && failures.no_quorum.is_some() && left < LEADER_SEARCH_TIMEOUT;
+            // After a report of no quorum, do not send a change with too little time left. If it
+            // timed out while the agent searched for a leader, a definite failure would
+            // become an unknown result.
+            let too_late = retry != Retry::ReadOnly
+                && failures.no_quorum.is_some()
+                && left < LEADER_SEARCH_TIMEOUT;
             if left.is_zero() || too_late {
                 failures.attempts.push(self.agents.attempt(agent, "not tried: timed out"));
                 continue;
@@ -285,7 +323,10 @@ impl Client {
                     return Ok(self.sanitize_response(response.into_inner()));
                 }
                 Ok(Err(status)) => status,
-                Err(_) => Status::deadline_exceeded(format!("no answer within {:.1} s", left.as_secs_f32())),
+                Err(_) => Status::deadline_exceeded(format!(
+                    "no answer within {:.1} s",
+                    left.as_secs_f32()
+                )),
             };
             self.agents.avoid(agent);
             waiting.extend(connected.take(&agent).filter(|_| status.source().is_some()));
@@ -305,7 +346,8 @@ impl Client {
                         code,
                     });
                 }
-                // This error comes from the host that receives the upload. Other agents would forward to the same host.
+                // This error comes from the host that receives the upload. Other agents would
+                // forward to the same host.
                 Disposition::TryNext { reason, next, .. }
                     if method == Call::Upload && status.code() == Code::FailedPrecondition =>
                 {
@@ -318,7 +360,9 @@ impl Client {
                         next,
                     });
                 }
-                Disposition::TryNext { reason, result_unknown: true, .. } if retry != Retry::ReadOnly => {
+                Disposition::TryNext { reason, result_unknown: true, .. }
+                    if retry != Retry::ReadOnly =>
+                {
                     let can_retry = retry == Retry::Idempotent;
                     let attempted = action.clone();
                     let check_command = check_command.clone();
@@ -382,10 +426,16 @@ impl Failures {
         reason: String,
         next: Option<String>,
     ) {
-        self.refused.get_or_insert(ClientError::unauthenticated(attempted.to_owned(), address, reason, next));
+        self.refused.get_or_insert(ClientError::unauthenticated(
+            attempted.to_owned(),
+            address,
+            reason,
+            next,
+        ));
     }
 
-    /// Returns the most informative error. In order: a lost response, no quorum, failed authentication, no reachable agent.
+    /// Returns the most informative error. In order: a lost response, no quorum, failed
+    /// authentication, no reachable agent.
     pub(super) fn error(self, attempted: String) -> ClientError {
         let attempts = self.attempts;
         let specific = self.lost.or(self.no_quorum).or(self.refused);

@@ -79,7 +79,9 @@ impl ClientError {
     pub fn exit(&self) -> Exit {
         match self {
             Self::Refused { exit, .. } => *exit,
-            Self::Unreachable { .. } | Self::NoQuorum { .. } | Self::AnswerLost { .. } => Exit::Unavailable,
+            Self::Unreachable { .. } | Self::NoQuorum { .. } | Self::AnswerLost { .. } => {
+                Exit::Unavailable
+            }
         }
     }
 
@@ -110,7 +112,8 @@ fn list(attempts: &[Attempt]) -> String {
     if attempts.is_empty() {
         return "no address is known".into();
     }
-    let failures = attempts.iter().map(|attempt| format!("{}: {}", attempt.address, attempt.reason));
+    let failures =
+        attempts.iter().map(|attempt| format!("{}: {}", attempt.address, attempt.reason));
     failures.collect::<Vec<_>>().join("; ")
 }
 
@@ -139,9 +142,12 @@ pub(super) fn classify(status: &tonic::Status) -> Disposition {
     };
     match (refusal::exit_of(status), status.code()) {
         // Another agent may accept this caller while the fleet is migrating to TLS.
-        (Some(_), Code::Unauthenticated) => {
-            Disposition::TryNext { reason: message(), no_quorum: false, result_unknown: false, next }
-        }
+        (Some(_), Code::Unauthenticated) => Disposition::TryNext {
+            reason: message(),
+            no_quorum: false,
+            result_unknown: false,
+            next,
+        },
         (Some(Exit::Unavailable), _) => Disposition::TryNext {
             reason: message(),
             no_quorum: true,
@@ -164,17 +170,22 @@ pub(super) fn classify(status: &tonic::Status) -> Disposition {
             | Code::Aborted
             | Code::ResourceExhausted,
         ) => {
-            // Only transport errors have a source. Without one, these codes mean that the agent did not run the request.
+            // Only transport errors have a source. Without one, these codes mean that the agent did
+            // not run the request.
             let not_done = matches!(status.code(), Code::Unavailable | Code::ResourceExhausted);
             let result_unknown = !not_done || status.source().is_some();
             Disposition::TryNext { reason: reason(), no_quorum: false, result_unknown, next }
         }
         (None, Code::Unimplemented) => {
-            let next =
-                Some("the agent does not support this call: upgrade it, or use an older command line".into());
+            let next = Some(
+                "the agent does not support this call: upgrade it, or use an older command line"
+                    .into(),
+            );
             Disposition::Refused { reason: reason(), exit: Exit::Rejected, next, code: None }
         }
-        (None, _) => Disposition::Refused { reason: reason(), exit: Exit::Rejected, next, code: None },
+        (None, _) => {
+            Disposition::Refused { reason: reason(), exit: Exit::Rejected, next, code: None }
+        }
     }
 }
 

@@ -1,5 +1,6 @@
-//! Hedged requests: a query goes to each agent shortly after the previous one, so a stalled or partitioned agent cannot
-//! block it. Calls that change state are never hedged: see [`calls`](super::calls).
+//! Hedged requests: a query goes to each agent shortly after the previous one, so a stalled or
+//! partitioned agent cannot block it. Calls that change state are never hedged: see
+//! [`calls`](super::calls).
 
 use std::{error::Error as _, time::Duration};
 
@@ -89,7 +90,14 @@ impl Client {
             let address = self.agents.address(agent).clone();
             match classify(&status) {
                 Disposition::Refused { reason, exit, next, code } => {
-                    return Err(ClientError::Refused { attempted, address, reason, exit, next, code });
+                    return Err(ClientError::Refused {
+                        attempted,
+                        address,
+                        reason,
+                        exit,
+                        next,
+                        code,
+                    });
                 }
                 Disposition::TryNext { reason, no_quorum, next, .. } => {
                     failures.attempts.push(self.agents.attempt(agent, reason.clone()));
@@ -133,11 +141,13 @@ mod tests {
             TcpListener::bind("127.0.0.1:0").await.unwrap(),
             TcpListener::bind("127.0.0.1:0").await.unwrap(),
         ];
-        let address_of =
-            |stalled: &TcpListener| stalled.local_addr().unwrap().to_string().parse::<Address>().unwrap();
+        let address_of = |stalled: &TcpListener| {
+            stalled.local_addr().unwrap().to_string().parse::<Address>().unwrap()
+        };
         let history = v1::HistoryResponse { revision: 3, ..Default::default() };
         let live = FakeAgent::start(Script { history, ..Script::default() }).await;
-        let addresses = vec![address_of(&stalled[0]), address_of(&stalled[1]), live.address().clone()];
+        let addresses =
+            vec![address_of(&stalled[0]), address_of(&stalled[1]), live.address().clone()];
         // The timeouts exceed the test's own, so only hedging can produce a response.
         let timeouts = Timeouts {
             connect: Duration::from_secs(60),

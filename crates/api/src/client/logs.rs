@@ -30,7 +30,8 @@ impl Logs {
     /// Returns the next message, or `None` at the end of a stream without `follow`.
     ///
     /// # Errors
-    /// Fails if the request is refused, or no agent can resume the stream. An error ends the stream.
+    /// Fails if the request is refused, or no agent can resume the stream. An error ends the
+    /// stream.
     pub async fn next(&mut self) -> Result<Option<Step<Item>>, ClientError> {
         self.0.next().await
     }

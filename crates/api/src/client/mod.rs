@@ -36,11 +36,11 @@ use crate::Texts;
 pub struct Timeouts {
     /// The timeout for connecting to one agent, and separately for the handshake.
     pub connect: Duration,
-    /// The timeout for reaching an agent, which is long enough to detect a missing quorum. Once connected, a call may take
-    /// as long as its [`Call`](crate::Call) rules allow.
+    /// The timeout for reaching an agent, which is long enough to detect a missing quorum. Once
+    /// connected, a call may take as long as its [`Call`](crate::Call) rules allow.
     pub call: Duration,
-    /// The timeout for opening a stream if no agent has responded yet. It also limits how long a stream stays with an
-    /// agent that has no quorum before it tries another.
+    /// The timeout for opening a stream if no agent has responded yet. It also limits how long a
+    /// stream stays with an agent that has no quorum before it tries another.
     pub stream: Duration,
     /// The timeout for resuming a stream at an agent that has a quorum.
     pub quorum: Duration,
@@ -74,10 +74,14 @@ impl Client {
     /// Like [`Self::new`], with custom timeouts.
     #[must_use]
     pub fn with_timeouts(addresses: Vec<Address>, timeouts: Timeouts) -> Self {
-        Self { agents: Arc::new(Agents::new(addresses, timeouts, None)), sanitizes_responses: false }
+        Self {
+            agents: Arc::new(Agents::new(addresses, timeouts, None)),
+            sanitizes_responses: false,
+        }
     }
 
-    /// Creates a client that authenticates with `credentials`, and accepts only agents of the same fleet.
+    /// Creates a client that authenticates with `credentials`, and accepts only agents of the same
+    /// fleet.
     #[must_use]
     pub fn over_tls(addresses: Vec<Address>, credentials: Credentials) -> Self {
         Self {
@@ -92,14 +96,15 @@ impl Client {
         Self { sanitizes_responses: true, ..self }
     }
 
-    /// A client that does not sanitize responses, so that their values can be used in later requests.
+    /// A client that does not sanitize responses, so that their values can be used in later
+    /// requests.
     #[must_use]
     pub fn verbatim(self) -> Self {
         Self { sanitizes_responses: false, ..self }
     }
 
-    /// The earliest certificate expiry among the agents that this client has called, with its host. `None` unless it is
-    /// soon.
+    /// The earliest certificate expiry among the agents that this client has called, with its host.
+    /// `None` unless it is soon.
     #[must_use]
     pub fn expiring_agent(&self) -> Option<(tls::Expiry, model::HostId)> {
         self.agents.tls.as_ref()?.expiring_agent()

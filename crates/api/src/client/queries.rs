@@ -21,27 +21,35 @@ impl Client {
     ///
     /// # Errors
     /// Fails if the request is refused, or no agent is reachable.
-    pub async fn status(&self, service: Option<&ServiceName>) -> Result<v1::StatusResponse, ClientError> {
+    pub async fn status(
+        &self,
+        service: Option<&ServiceName>,
+    ) -> Result<v1::StatusResponse, ClientError> {
         let request = v1::StatusRequest { service: service.map(ToString::to_string) };
-        let attempted = service.map_or_else(|| "status".to_owned(), |service| format!("status of {service}"));
+        let attempted =
+            service.map_or_else(|| "status".to_owned(), |service| format!("status of {service}"));
         let call = async |mut stub: Stub<Signing>| stub.status(request.clone()).await;
         let status = self.read(attempted, call).await?;
         if status.dynamic_inventory && !status.stale {
-            let hosts = status.with_system().flat_map(|it| &it.hosts).filter(|it| it.silent_ms.is_none());
-            let addresses: BTreeSet<SocketAddr> = hosts.filter_map(|it| it.address.parse().ok()).collect();
+            let hosts =
+                status.with_system().flat_map(|it| &it.hosts).filter(|it| it.silent_ms.is_none());
+            let addresses: BTreeSet<SocketAddr> =
+                hosts.filter_map(|it| it.address.parse().ok()).collect();
             *self.agents.current_hosts.lock().unwrap_or_else(PoisonError::into_inner) =
                 Vec::from_iter(addresses);
         }
         Ok(status)
     }
 
-    /// The agents of the reachable hosts in the last [status](Self::status). Empty unless the fleet has a dynamic inventory.
+    /// The agents of the reachable hosts in the last [status](Self::status). Empty unless the fleet
+    /// has a dynamic inventory.
     #[must_use]
     pub fn current_hosts(&self) -> Vec<SocketAddr> {
         self.agents.current_hosts.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Returns a service's latest rollouts, newest first. A `limit` of 0 returns all retained rollouts.
+    /// Returns a service's latest rollouts, newest first. A `limit` of 0 returns all retained
+    /// rollouts.
     ///
     /// # Errors
     /// Fails if the request is refused, or no agent is reachable.
@@ -60,7 +68,8 @@ impl Client {
     /// # Errors
     /// Fails if no agent is reachable.
     pub async fn cluster(&self) -> Result<v1::ClusterShowResponse, ClientError> {
-        let call = async |mut stub: Stub<Signing>| stub.cluster_show(v1::ClusterShowRequest {}).await;
+        let call =
+            async |mut stub: Stub<Signing>| stub.cluster_show(v1::ClusterShowRequest {}).await;
         self.read("show the cluster".into(), call).await
     }
 

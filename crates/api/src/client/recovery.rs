@@ -44,8 +44,8 @@ impl Client {
         self.call(info, call).await
     }
 
-    /// Rebuilds a lost cluster on the agent with the most complete log, or previews that in a dry run. Pass `backup` if no
-    /// voter's disk has survived.
+    /// Rebuilds a lost cluster on the agent with the most complete log, or previews that in a dry
+    /// run. Pass `backup` if no voter's disk has survived.
     ///
     /// # Errors
     /// Fails if the request is refused, no agent is reachable, or the response is lost.
@@ -63,11 +63,15 @@ impl Client {
         };
         let first = v1::ClusterRecoverRequest { from_backup: backup.is_some(), ..request };
         let rest = backup.iter().flat_map(|file| file.chunks(CHUNK_BYTES)).map(|part| {
-            v1::ClusterRecoverRequest { backup: part.to_vec(), ..v1::ClusterRecoverRequest::default() }
+            v1::ClusterRecoverRequest {
+                backup: part.to_vec(),
+                ..v1::ClusterRecoverRequest::default()
+            }
         });
         let messages: Vec<v1::ClusterRecoverRequest> = [first].into_iter().chain(rest).collect();
-        let call =
-            async |mut stub: Stub<Signing>| stub.cluster_recover(tokio_stream::iter(messages.clone())).await;
+        let call = async |mut stub: Stub<Signing>| {
+            stub.cluster_recover(tokio_stream::iter(messages.clone())).await
+        };
         self.call(info, call).await
     }
 }

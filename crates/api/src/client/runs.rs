@@ -1,4 +1,5 @@
-//! Calls for one-off commands. Each applies to the called agent's own host, so use a [pinned](Client::pinned) client.
+//! Calls for one-off commands. Each applies to the called agent's own host, so use a
+//! [pinned](Client::pinned) client.
 
 use std::{
     net::SocketAddr,
@@ -25,8 +26,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 pub struct RunOutput {
     stream: Streaming<v1::RunResponse>,
     edit: Option<Edit>,
-    /// A second connection to the agent, for liveness checks. The stream's connection is unsuitable: it has no ping
-    /// timeout, and unread input can block other calls on it.
+    /// A second connection to the agent, for liveness checks. The stream's connection is
+    /// unsuitable: it has no ping timeout, and unread input can block other calls on it.
     agent: Client,
 }
 
@@ -68,24 +69,30 @@ impl Texts for RunOutput {
     }
 }
 
-/// The delay before trying other addresses. It avoids needless connections if the host's own address works.
+/// The delay before trying other addresses. It avoids needless connections if the host's own
+/// address works.
 const OWN_ADDRESS_HEAD_START: Duration = Duration::from_millis(250);
 
 impl Client {
     /// A client that calls only the agent at `address`, or else the one that answered last.
     #[must_use]
     pub fn pinned(&self, address: Option<Address>) -> Self {
-        Self { agents: Arc::new(self.agents.pinned(address)), sanitizes_responses: self.sanitizes_responses }
+        Self {
+            agents: Arc::new(self.agents.pinned(address)),
+            sanitizes_responses: self.sanitizes_responses,
+        }
     }
 
-    /// A client that calls only `host`: at its `own` address, or at a known one, as behind NAT or a tunnel.
+    /// A client that calls only `host`: at its `own` address, or at a known one, as behind NAT or a
+    /// tunnel.
     pub async fn pinned_to_host(&self, host: &HostId, own: SocketAddr) -> Self {
         let attempts =
             self.agents.routes_to(host, own).into_iter().enumerate().map(async |(index, route)| {
                 if index > 0 {
                     tokio::time::sleep(OWN_ADDRESS_HEAD_START).await;
                 }
-                let client = Self { agents: Arc::new(route), sanitizes_responses: self.sanitizes_responses };
+                let client =
+                    Self { agents: Arc::new(route), sanitizes_responses: self.sanitizes_responses };
                 client.who_am_i().await.ok().map(|_| client)
             });
         let mut attempts: FuturesUnordered<_> = attempts.collect();
@@ -94,7 +101,8 @@ impl Client {
                 return client.pinned(None);
             }
         }
-        // No route works. Use the host's own address anyway, so that the caller's next call reports the error.
+        // No route works. Use the host's own address anyway, so that the caller's next call reports
+        // the error.
         self.pinned(own.to_string().parse().ok())
     }
 
@@ -105,15 +113,20 @@ impl Client {
     }
 
     fn suspendable(&self) -> Self {
-        Self { agents: Arc::new(self.agents.suspendable()), sanitizes_responses: self.sanitizes_responses }
+        Self {
+            agents: Arc::new(self.agents.suspendable()),
+            sanitizes_responses: self.sanitizes_responses,
+        }
     }
 
-    /// Returns after two failed calls in a row. A single failure may only mean that this process was suspended.
+    /// Returns after two failed calls in a row. A single failure may only mean that this process
+    /// was suspended.
     async fn until_unreachable(&self) {
         let mut failures = 0;
         while failures < 2 {
             tokio::time::sleep(CHECK_INTERVAL).await;
-            let has_failed = self.who_am_i().await.is_err_and(|error| error.exit() == Exit::Unavailable);
+            let has_failed =
+                self.who_am_i().await.is_err_and(|error| error.exit() == Exit::Unavailable);
             failures = if has_failed { failures + 1 } else { 0 };
         }
     }
@@ -129,12 +142,13 @@ impl Client {
     ) -> Result<RunOutput, ClientError> {
         let action = format!("run a command of {} on {}", start.service, start.host);
         let info = CallInfo::change(Call::Run, action, list_command(&start.service));
-        let items = tokio_stream::once(run_request::Item::Start(start)).chain(ReceiverStream::new(input));
+        let items =
+            tokio_stream::once(run_request::Item::Start(start)).chain(ReceiverStream::new(input));
         let requests = Mutex::new(Some(items.map(|item| v1::RunRequest { item: Some(item) })));
         let call = async |mut stub: Stub<Signing>| {
             let requests = requests.lock().unwrap_or_else(PoisonError::into_inner).take();
-            let requests =
-                requests.ok_or_else(|| Status::unavailable("not tried: a command is sent only once"))?;
+            let requests = requests
+                .ok_or_else(|| Status::unavailable("not tried: a command is sent only once"))?;
             Ok(stub.run(requests).await?.map(|stream| RunOutput::new(stream, self)))
         };
         self.suspendable().call(info, call).await
@@ -144,7 +158,10 @@ impl Client {
     ///
     /// # Errors
     /// Fails if the request is refused, or the agent is unreachable.
-    pub async fn list_runs(&self, request: v1::ListRunsRequest) -> Result<Vec<v1::RunStatus>, ClientError> {
+    pub async fn list_runs(
+        &self,
+        request: v1::ListRunsRequest,
+    ) -> Result<Vec<v1::RunStatus>, ClientError> {
         let call = async |mut stub: Stub<Signing>| stub.list_runs(request.clone()).await;
         let action = format!("list the runs of {}", request.service);
         Ok(self.call(CallInfo::query(Call::ListRuns, action), call).await?.runs)
@@ -167,10 +184,14 @@ impl Client {
     ///
     /// # Errors
     /// Fails if the request is refused, the agent is unreachable, or the response is lost.
-    pub async fn stop_run(&self, request: v1::StopRunRequest) -> Result<v1::RunStatus, ClientError> {
+    pub async fn stop_run(
+        &self,
+        request: v1::StopRunRequest,
+    ) -> Result<v1::RunStatus, ClientError> {
         let call = async |mut stub: Stub<Signing>| stub.stop_run(request.clone()).await;
         let action = format!("stop run {}", request.run);
-        self.call(CallInfo::change(Call::StopRun, action, list_command(&request.service)), call).await
+        self.call(CallInfo::change(Call::StopRun, action, list_command(&request.service)), call)
+            .await
     }
 }
 

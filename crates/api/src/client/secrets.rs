@@ -30,7 +30,8 @@ impl Client {
         self.read("list the secrets".into(), call).await
     }
 
-    /// Sends values to `host`, and to no other. Returns `None` if that would need TLS, which this client lacks.
+    /// Sends values to `host`, and to no other. Returns `None` if that would need TLS, which this
+    /// client lacks.
     pub async fn store_secrets(
         &self,
         (host, address): (&HostId, SocketAddr),
@@ -44,10 +45,14 @@ impl Client {
         };
         let mut first_error = None;
         for agents in self.agents.routes_to(host, address) {
-            let client = Self { agents: Arc::new(agents), sanitizes_responses: self.sanitizes_responses };
+            let client =
+                Self { agents: Arc::new(agents), sanitizes_responses: self.sanitizes_responses };
             let call = async |mut stub: Stub<Signing>| stub.store_secrets(request.clone()).await;
             match client
-                .call(CallInfo::query(Call::StoreSecrets, format!("send the secrets to {host}")), call)
+                .call(
+                    CallInfo::query(Call::StoreSecrets, format!("send the secrets to {host}")),
+                    call,
+                )
                 .await
             {
                 Ok(_) => return Some(Ok(())),
@@ -60,7 +65,8 @@ impl Client {
     /// Changes the secrets of services.
     ///
     /// # Errors
-    /// Fails if the request is refused, there is no quorum, no agent is reachable, or the response is lost.
+    /// Fails if the request is refused, there is no quorum, no agent is reachable, or the response
+    /// is lost.
     pub async fn change_secrets(
         &self,
         request: &v1::ChangeSecretsRequest,

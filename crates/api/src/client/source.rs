@@ -7,7 +7,8 @@ use crate::{
     Signing,
     responses::{MaybeStale as _, Stale},
     v1::{
-        self, Cursor, Event, deployinator_client::DeployinatorClient as Stub, events_response, watch_response,
+        self, Cursor, Event, deployinator_client::DeployinatorClient as Stub, events_response,
+        watch_response,
     },
 };
 
@@ -17,13 +18,15 @@ pub(super) trait Source {
     type Item;
 
     fn action(&self) -> String;
-    /// Whether a system change may reboot the agents, or temporarily change their access rules, while the stream is open.
+    /// Whether a system change may reboot the agents, or temporarily change their access rules,
+    /// while the stream is open.
     fn spans_system_change(&self) -> bool {
         false
     }
     /// Opens the stream after the last item passed to `advance`.
     async fn open(&self, stub: Stub<Signing>) -> Result<Streaming<Self::Message>, Status>;
-    /// Extracts a message's item. Returns `None` for a kind of item that this version does not know.
+    /// Extracts a message's item. Returns `None` for a kind of item that this version does not
+    /// know.
     fn item(message: Self::Message) -> Option<Self::Item>;
     /// Whether an agent may end the stream without a last message.
     fn may_end(&self) -> bool;
@@ -120,13 +123,19 @@ impl Source for EventsSource {
     type Item = events_response::Item;
 
     fn action(&self) -> String {
-        self.service.as_ref().map_or_else(|| "events".to_owned(), |service| format!("events of {service}"))
+        self.service
+            .as_ref()
+            .map_or_else(|| "events".to_owned(), |service| format!("events of {service}"))
     }
 
     async fn open(&self, mut stub: Stub<Signing>) -> Result<Streaming<Self::Message>, Status> {
         let service = self.service.as_ref().map(ToString::to_string);
-        let request =
-            v1::EventsRequest { service, after: self.after, follow: self.follow, with_system: true };
+        let request = v1::EventsRequest {
+            service,
+            after: self.after,
+            follow: self.follow,
+            with_system: true,
+        };
         Ok(stub.events(request).await?.into_inner())
     }
 

@@ -1,5 +1,5 @@
-//! Streams that resume at another agent without losing or repeating items. While there is no quorum, they keep retrying
-//! and report which voters are missing.
+//! Streams that resume at another agent without losing or repeating items. While there is no
+//! quorum, they keep retrying and report which voters are missing.
 
 use std::time::Duration;
 
@@ -21,14 +21,16 @@ const BACKOFF: Backoff = Backoff { first: Duration::from_millis(100), max: Durat
 const NOTICE_INTERVAL: Duration = Duration::from_secs(10);
 /// How long all agents must be unreachable before the first notice.
 const FIRST_NOTICE_DELAY: Duration = Duration::from_secs(2);
-/// The minimum interval between notices with different reasons. Each agent may report different missing voters.
+/// The minimum interval between notices with different reasons. Each agent may report different
+/// missing voters.
 const MIN_NOTICE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The suggested next step when there is no quorum.
 const NO_QUORUM_HINT: &str = "the rollout continues when a majority of the voters is back; see which are missing: \
      `deployinator status`";
 /// The suggested next step when an agent has not replicated the rollout yet. Other agents may have.
-const LAGGING_HINT: &str = "the rollout may still be running: watch it through another agent, with --agent";
+const LAGGING_HINT: &str =
+    "the rollout may still be running: watch it through another agent, with --agent";
 
 /// An item of a stream, or a notice about its connection.
 #[derive(Debug, Clone, PartialEq)]
@@ -58,16 +60,31 @@ pub struct Watch(Resuming<WatchSource>);
 pub struct Events(Resuming<EventsSource>);
 
 impl Client {
-    /// Follows `rollout`, starting after the cursor `after`. Defaults to the active rollout, or else the latest.
+    /// Follows `rollout`, starting after the cursor `after`. Defaults to the active rollout, or
+    /// else the latest.
     #[must_use]
-    pub fn watch(&self, service: &ServiceName, rollout: Option<RolloutId>, after: Option<Cursor>) -> Watch {
+    pub fn watch(
+        &self,
+        service: &ServiceName,
+        rollout: Option<RolloutId>,
+        after: Option<Cursor>,
+    ) -> Watch {
         Watch(Resuming::new(self.clone(), WatchSource { service: service.clone(), rollout, after }))
     }
 
-    /// Streams the events of one service or all, starting after `after`. With `follow`, the stream stays open for new events.
+    /// Streams the events of one service or all, starting after `after`. With `follow`, the stream
+    /// stays open for new events.
     #[must_use]
-    pub fn events(&self, service: Option<&ServiceName>, after: Option<Cursor>, follow: bool) -> Events {
-        Events(Resuming::new(self.clone(), EventsSource { service: service.cloned(), follow, after }))
+    pub fn events(
+        &self,
+        service: Option<&ServiceName>,
+        after: Option<Cursor>,
+        follow: bool,
+    ) -> Events {
+        Events(Resuming::new(
+            self.clone(),
+            EventsSource { service: service.cloned(), follow, after },
+        ))
     }
 }
 
@@ -79,11 +96,13 @@ impl Watch {
         self
     }
 
-    /// Returns the next message, or `None` after [`Ended`](watch_response::Item::Ended). Cancelling this future aborts any
-    /// connection attempt, so frequent cancellation can prevent progress.
+    /// Returns the next message, or `None` after [`Ended`](watch_response::Item::Ended). Cancelling
+    /// this future aborts any connection attempt, so frequent cancellation can prevent
+    /// progress.
     ///
     /// # Errors
-    /// Fails if the request is refused, or no agent with a quorum resumes the stream in time. An error ends the stream.
+    /// Fails if the request is refused, or no agent with a quorum resumes the stream in time. An
+    /// error ends the stream.
     pub async fn next(&mut self) -> Result<Option<Step<watch_response::Item>>, ClientError> {
         self.0.next().await
     }
@@ -106,8 +125,8 @@ pub(super) struct Resuming<S: Source> {
     open: Option<(usize, Streaming<S::Message>)>,
     /// The time at which the current stream was opened.
     opened: Instant,
-    /// Whether any agent has responded to this stream or an earlier call. Until then, a wrong address is more likely than
-    /// an outage.
+    /// Whether any agent has responded to this stream or an earlier call. Until then, a wrong
+    /// address is more likely than an outage.
     reached_agent: bool,
     /// Whether an outage eventually times out.
     gives_up: bool,
@@ -123,7 +142,8 @@ pub(super) struct Resuming<S: Source> {
 /// A period in which no agent with a quorum is reachable.
 struct Outage {
     since: Instant,
-    /// The reporting agent, its reason and the suggested next step; `None` until an agent reports a missing quorum.
+    /// The reporting agent, its reason and the suggested next step; `None` until an agent reports
+    /// a missing quorum.
     no_quorum: Option<(Address, String, &'static str)>,
     /// The failures in the last round of attempts.
     attempts: Vec<Attempt>,
@@ -136,13 +156,16 @@ impl Outage {
         match &self.no_quorum {
             // The agent that reported the missing quorum may have gone down since.
             Some((_, reason, _))
-                if self.attempts.is_empty() || self.attempts.iter().any(|it| it.reason == *reason) =>
+                if self.attempts.is_empty()
+                    || self.attempts.iter().any(|it| it.reason == *reason) =>
             {
                 reason.clone()
             }
             _ => {
-                let failures =
-                    self.attempts.iter().map(|attempt| format!("{}: {}", attempt.address, attempt.reason));
+                let failures = self
+                    .attempts
+                    .iter()
+                    .map(|attempt| format!("{}: {}", attempt.address, attempt.reason));
                 format!("no agent answers: {}", failures.collect::<Vec<_>>().join("; "))
             }
         }
@@ -207,7 +230,8 @@ impl<S: Source> Resuming<S> {
         match S::quorum(&item) {
             Quorum::Present => (self.outage, self.failover_at) = (None, None),
             Quorum::Missing(stale) => {
-                let report = (self.address(agent), format!("no quorum: {}", stale.reason), NO_QUORUM_HINT);
+                let report =
+                    (self.address(agent), format!("no quorum: {}", stale.reason), NO_QUORUM_HINT);
                 self.outage().no_quorum = Some(report);
                 // Another agent may see a quorum.
                 self.failover_at.get_or_insert(Instant::now() + self.client.agents.timeouts.stream);
@@ -244,19 +268,28 @@ impl<S: Source> Resuming<S> {
             return Err(self.timeout_error(lasted));
         }
         // Do not report a brief outage, such as an agent restart.
-        let is_short =
-            outage.no_quorum.is_none() && (outage.attempts.is_empty() || lasted < FIRST_NOTICE_DELAY);
+        let is_short = outage.no_quorum.is_none()
+            && (outage.attempts.is_empty() || lasted < FIRST_NOTICE_DELAY);
         if !self.reached_agent || is_short {
             return Ok(None);
         }
         let reason = outage.reason();
-        let pause =
-            |last_notice: &str| if last_notice == reason { NOTICE_INTERVAL } else { MIN_NOTICE_INTERVAL };
-        if outage.last_notice.as_ref().is_some_and(|(at, last_notice)| at.elapsed() < pause(last_notice)) {
+        let pause = |last_notice: &str| {
+            if last_notice == reason { NOTICE_INTERVAL } else { MIN_NOTICE_INTERVAL }
+        };
+        if outage
+            .last_notice
+            .as_ref()
+            .is_some_and(|(at, last_notice)| at.elapsed() < pause(last_notice))
+        {
             return Ok(None);
         }
         outage.last_notice = Some((Instant::now(), reason.clone()));
-        Ok(Some(WaitNotice { reason, lasted, left: limit.map(|limit| limit.saturating_sub(lasted)) }))
+        Ok(Some(WaitNotice {
+            reason,
+            lasted,
+            left: limit.map(|limit| limit.saturating_sub(lasted)),
+        }))
     }
 
     fn outage_timeout(&self) -> Option<Duration> {
@@ -283,7 +316,8 @@ impl<S: Source> Resuming<S> {
         }
     }
 
-    /// Switches to the next agent, which may have a quorum. With a single agent, keeps waiting for an election.
+    /// Switches to the next agent, which may have a quorum. With a single agent, keeps waiting for
+    /// an election.
     fn fail_over(&mut self, agent: usize) {
         self.failover_at = None;
         if self.client.agents.count() > 1 {
@@ -296,7 +330,8 @@ impl<S: Source> Resuming<S> {
 
     fn disconnect(&mut self, agent: usize, status: &Status) -> Result<Step<S::Item>, ClientError> {
         // A stream that stayed open this long was healthy even if idle, so restart the timeout.
-        if self.failover_at.is_none() && self.client.agents.timeouts.stream < self.opened.elapsed() {
+        if self.failover_at.is_none() && self.client.agents.timeouts.stream < self.opened.elapsed()
+        {
             self.outage = None;
         }
         (self.open, self.failover_at) = (None, None);
@@ -388,7 +423,8 @@ impl<S: Source> Resuming<S> {
                     let reason = attempt.reason.clone();
                     let attempted = self.source.action();
                     let next = Some(AUTHENTICATION_HINT.into());
-                    self.auth_errors.push(ClientError::unauthenticated(attempted, address, reason, next));
+                    self.auth_errors
+                        .push(ClientError::unauthenticated(attempted, address, reason, next));
                 }
                 return Ok(Err(attempt));
             }
@@ -398,8 +434,9 @@ impl<S: Source> Resuming<S> {
             Ok(Ok(stream)) => return Ok(Ok(stream)),
             Ok(Err(status)) => status,
             Err(_) => {
-                // If the call waited long enough for a keepalive ping and the connection survived, the agent is alive
-                // but slow. The next round starts with another agent.
+                // If the call waited long enough for a keepalive ping and the connection survived,
+                // the agent is alive but slow. The next round starts with another
+                // agent.
                 self.reached_agent |= self.client.agents.timeouts.stream / 2 < left;
                 Status::deadline_exceeded("no answer to the call")
             }

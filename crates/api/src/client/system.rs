@@ -13,23 +13,32 @@ use crate::{
     v1::{self, deployinator_client::DeployinatorClient as Stub},
 };
 
-/// How long a watch waits for an agent or a quorum. Covers a trial boot and its rollback with the default deadlines.
+/// How long a watch waits for an agent or a quorum. Covers a trial boot and its rollback with the
+/// default deadlines.
 pub(super) const WATCH_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 impl Client {
     /// Begins a rolling reboot.
     ///
     /// # Errors
-    /// Fails if the request is refused, there is no quorum, no agent is reachable, or the response is lost.
-    pub async fn reboot(&self, if_needed: bool, by: Operator) -> Result<v1::PushResponse, ClientError> {
+    /// Fails if the request is refused, there is no quorum, no agent is reachable, or the response
+    /// is lost.
+    pub async fn reboot(
+        &self,
+        if_needed: bool,
+        by: Operator,
+    ) -> Result<v1::PushResponse, ClientError> {
         let request = v1::RebootRequest { by: Some(by.into()), if_needed };
         let call = async |mut stub: Stub<Signing>| stub.reboot(request.clone()).await;
-        self.call(CallInfo::change(Call::Reboot, "reboot the hosts".into(), history_command(SYSTEM)), call)
-            .await
+        self.call(
+            CallInfo::change(Call::Reboot, "reboot the hosts".into(), history_command(SYSTEM)),
+            call,
+        )
+        .await
     }
 
-    /// Proves that the preferred agent is reachable during a system change, by calling it over a new connection. Returns
-    /// the agent's nonce if it is waiting for such a witness.
+    /// Proves that the preferred agent is reachable during a system change, by calling it over a
+    /// new connection. Returns the agent's nonce if it is waiting for such a witness.
     ///
     /// # Errors
     /// Fails if the request is refused, or the agent is unreachable.

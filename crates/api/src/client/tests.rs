@@ -60,7 +60,11 @@ async fn unreachable_error_lists_every_attempt() {
     let two = closed_port().await;
     let began = Instant::now();
     let error = client(&[&one, &two]).push(push()).await.unwrap_err();
-    assert!(began.elapsed() < Duration::from_secs(5), "deadline has elapsed: took {:?}", began.elapsed());
+    assert!(
+        began.elapsed() < Duration::from_secs(5),
+        "deadline has elapsed: took {:?}",
+        began.elapsed()
+    );
     assert_eq!(error.exit(), Exit::Unavailable);
     let text = error.to_string();
     assert!(text.starts_with("push /srv/web to web: no agent answers: "), "{text}");
@@ -72,18 +76,26 @@ async fn unreachable_error_lists_every_attempt() {
 async fn silent_agent_times_out_within_five_seconds() {
     let stalled = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address: Address = stalled.local_addr().unwrap().to_string().parse().unwrap();
-    let live = FakeAgent::start(Script { status: Some(Ok(status(3, None))), ..Script::default() }).await;
+    let live =
+        FakeAgent::start(Script { status: Some(Ok(status(3, None))), ..Script::default() }).await;
     let began = Instant::now();
     let response = client(&[&address, live.address()]).status(None).await.unwrap();
-    assert!(began.elapsed() < Duration::from_secs(5), "deadline has elapsed: took {:?}", began.elapsed());
+    assert!(
+        began.elapsed() < Duration::from_secs(5),
+        "deadline has elapsed: took {:?}",
+        began.elapsed()
+    );
     assert_eq!(response.revision, 3);
 }
 
 #[tokio::test]
 async fn a_refusal_is_final_and_keeps_its_next_step() {
     let refusal = Refusal::Quarantined { release: "abc".parse().unwrap(), reason: "exited".into() };
-    let refusing =
-        FakeAgent::start(Script { push: Some(Err(refusal::refused(&refusal))), ..Script::default() }).await;
+    let refusing = FakeAgent::start(Script {
+        push: Some(Err(refusal::refused(&refusal))),
+        ..Script::default()
+    })
+    .await;
     let other = FakeAgent::start(Script { push: Some(Ok(pushed())), ..Script::default() }).await;
     let error = client(&[refusing.address(), other.address()]).push(push()).await.unwrap_err();
     assert_eq!(error.exit(), Exit::Rejected);
@@ -118,7 +130,8 @@ async fn rollback_is_not_resent_after_lost_response() {
     let lost = FakeAgent::start(Script { push: Some(Err(broken())), ..Script::default() }).await;
     let other = FakeAgent::start(Script { push: Some(Ok(pushed())), ..Script::default() }).await;
     let client = client(&[lost.address(), other.address()]);
-    let error = client.rollback(&"web".parse().unwrap(), Default::default(), None).await.unwrap_err();
+    let error =
+        client.rollback(&"web".parse().unwrap(), Default::default(), None).await.unwrap_err();
     assert!(matches!(error, ClientError::AnswerLost { can_retry: false, .. }), "{error:?}");
     assert!(error.to_string().contains("the result is unknown"), "{error}");
     assert!(error.next().unwrap().contains("`deployinator history --service web`"), "{error:?}");
@@ -129,19 +142,26 @@ async fn rollback_is_not_resent_after_lost_response() {
 #[tokio::test]
 async fn unapplied_request_is_retried_on_next_agent() {
     let stale = Stale { reason: "h2 and h3 do not answer".into(), missing: Vec::new() };
-    let minority =
-        FakeAgent::start(Script { push: Some(Err(refusal::no_quorum(&stale))), ..Script::default() }).await;
+    let minority = FakeAgent::start(Script {
+        push: Some(Err(refusal::no_quorum(&stale))),
+        ..Script::default()
+    })
+    .await;
     let majority = FakeAgent::start(Script { push: Some(Ok(pushed())), ..Script::default() }).await;
     let client = client(&[minority.address(), majority.address()]);
-    let response = client.rollback(&"web".parse().unwrap(), Default::default(), None).await.unwrap();
+    let response =
+        client.rollback(&"web".parse().unwrap(), Default::default(), None).await.unwrap();
     assert_eq!(response, pushed());
 }
 
 #[tokio::test]
 async fn unknown_outcome_is_not_reported_as_no_quorum() {
     let result_unknown = || refusal::answer_lost("the leader's answer was lost");
-    let script =
-        || Script { push: Some(Err(result_unknown())), refusal: Some(result_unknown()), ..Script::default() };
+    let script = || Script {
+        push: Some(Err(result_unknown())),
+        refusal: Some(result_unknown()),
+        ..Script::default()
+    };
     let one = FakeAgent::start(script()).await;
     let two = FakeAgent::start(script()).await;
     let client = client(&[one.address(), two.address()]);
@@ -159,8 +179,12 @@ async fn unknown_outcome_is_not_reported_as_no_quorum() {
 #[tokio::test]
 async fn stale_status_is_last_resort() {
     let stale = || Some(Stale { reason: "h2 is away".into(), missing: vec!["h2".into()] });
-    let old = FakeAgent::start(Script { status: Some(Ok(status(3, stale()))), ..Script::default() }).await;
-    let older = FakeAgent::start(Script { status: Some(Ok(status(2, stale()))), ..Script::default() }).await;
+    let old =
+        FakeAgent::start(Script { status: Some(Ok(status(3, stale()))), ..Script::default() })
+            .await;
+    let older =
+        FakeAgent::start(Script { status: Some(Ok(status(2, stale()))), ..Script::default() })
+            .await;
     let client = client(&[older.address(), old.address()]);
     let response = client.status(None).await.unwrap();
     assert_eq!((response.revision, response.why_stale()), (3, stale()));
@@ -173,9 +197,13 @@ async fn stale_status_is_last_resort() {
 #[tokio::test]
 async fn a_status_of_several_megabytes_arrives() {
     let tail = "x".repeat(16 << 10);
-    let failed = v1::MigrationState { tail, word: v1::MigrationWord::Failed.into(), ..Default::default() };
-    let migration =
-        |n| v1::Migration { release: format!("r{n}"), state: Some(failed.clone()), ..Default::default() };
+    let failed =
+        v1::MigrationState { tail, word: v1::MigrationWord::Failed.into(), ..Default::default() };
+    let migration = |n| v1::Migration {
+        release: format!("r{n}"),
+        state: Some(failed.clone()),
+        ..Default::default()
+    };
     let web = v1::ServiceStatus {
         service: "web".into(),
         migrations: (0..400).map(migration).collect(),
@@ -204,7 +232,8 @@ async fn client_reconnects_after_connection_closes() {
                 }
             }
             let inbound = connection.insert(proxy.accept().await.unwrap().0);
-            let mut outbound = tokio::net::TcpStream::connect(agent.address().to_string()).await.unwrap();
+            let mut outbound =
+                tokio::net::TcpStream::connect(agent.address().to_string()).await.unwrap();
             tokio::io::copy_bidirectional(inbound, &mut outbound).await
         };
         tokio::select! {

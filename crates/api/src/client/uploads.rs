@@ -51,14 +51,21 @@ impl Client {
             response => response,
         };
         let action = format!("push {} to {}", request.source, request.service);
-        self.call(CallInfo::change(Call::PlanUpload, action, history_command(&request.service)), call).await
+        self.call(
+            CallInfo::change(Call::PlanUpload, action, history_command(&request.service)),
+            call,
+        )
+        .await
     }
 
     /// Sends one chunk.
     ///
     /// # Errors
     /// Fails if the request is refused, or the receiving host is unreachable.
-    pub async fn upload(&self, request: &v1::UploadRequest) -> Result<v1::UploadResponse, ClientError> {
+    pub async fn upload(
+        &self,
+        request: &v1::UploadRequest,
+    ) -> Result<v1::UploadResponse, ClientError> {
         let call = async |mut stub: Stub<Signing>| stub.upload(request.clone()).await;
         self.call(CallInfo::query(Call::Upload, format!("upload to {}", request.host)), call).await
     }
@@ -72,7 +79,8 @@ impl Client {
         service: &ServiceName,
         release: &ReleaseId,
     ) -> Result<Download, ClientError> {
-        let request = v1::DownloadRequest { service: service.to_string(), release: release.to_string() };
+        let request =
+            v1::DownloadRequest { service: service.to_string(), release: release.to_string() };
         let call = async |mut stub: Stub<Signing>| {
             let response = stub.download(request.clone()).await?;
             Ok(response.map(|chunks| Download(Box::new(chunks))))
@@ -89,8 +97,13 @@ impl Client {
         service: &ServiceName,
         release: &ReleaseId,
     ) -> Result<v1::CountCopiesResponse, ClientError> {
-        let request = v1::CountCopiesRequest { service: service.to_string(), release: release.to_string() };
+        let request =
+            v1::CountCopiesRequest { service: service.to_string(), release: release.to_string() };
         let call = async |mut stub: Stub<Signing>| stub.count_copies(request.clone()).await;
-        self.call(CallInfo::query(Call::CountCopies, format!("count the copies of {release}")), call).await
+        self.call(
+            CallInfo::query(Call::CountCopies, format!("count the copies of {release}")),
+            call,
+        )
+        .await
     }
 }

@@ -17,13 +17,14 @@ fn keys(settings: Vec<v1::Setting>) -> Keys {
 
 impl From<&Definition> for v1::Definition {
     fn from(Definition { name, tasks, services, fallback, jobs }: &Definition) -> Self {
-        let service =
-            |ServiceDefinition { name, line, keys, soak }: &ServiceDefinition| v1::ServiceDefinition {
+        let service = |ServiceDefinition { name, line, keys, soak }: &ServiceDefinition| {
+            v1::ServiceDefinition {
                 service: name.to_string(),
                 line: *line,
                 settings: settings(keys),
                 soak_ms: u64::try_from(soak.as_millis()).unwrap_or(u64::MAX),
-            };
+            }
+        };
         Self {
             name: name.as_ref().map(ToString::to_string),
             tasks: settings(tasks),
@@ -41,7 +42,12 @@ impl TryFrom<v1::Definition> for Definition {
     ) -> Result<Self, Invalid> {
         let service = |v1::ServiceDefinition { service, line, settings, soak_ms }| {
             let name = parse_id("service", &service)?;
-            Ok(ServiceDefinition { name, line, keys: keys(settings), soak: Duration::from_millis(soak_ms) })
+            Ok(ServiceDefinition {
+                name,
+                line,
+                keys: keys(settings),
+                soak: Duration::from_millis(soak_ms),
+            })
         };
         Ok(Self {
             name: name.map(|name| parse_id("name", &name)).transpose()?,

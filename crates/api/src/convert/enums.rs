@@ -1,5 +1,5 @@
-//! Maps the model's enums to those of the protocol. Some wire names differ, such as `Surroundings` for an infrastructure
-//! failure, because the released API cannot be renamed.
+//! Maps the model's enums to those of the protocol. Some wire names differ, such as `Surroundings`
+//! for an infrastructure failure, because the released API cannot be renamed.
 
 use model::{
     fleet::{Availability, Cause, PartState, PhaseKind, Verdict},

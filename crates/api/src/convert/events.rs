@@ -1,7 +1,8 @@
-//! Converts events. A client that does not know an event's `detail` can still show its `kind`, `text` and `tail`.
+//! Converts events. A client that does not know an event's `detail` can still show its `kind`,
+//! `text` and `tail`.
 //!
-//! The released API keeps some older names: `Moved` is a phase change, `Asked` is an operator's action, and
-//! `SettledWord` is the outcome of a host's change.
+//! The released API keeps some older names: `Moved` is a phase change, `Asked` is an operator's
+//! action, and `SettledWord` is the outcome of a host's change.
 
 use model::fleet::{ChangeOutcome, Event, EventKind, Evidence, MigrationState, Task};
 
@@ -34,7 +35,13 @@ fn detail_to_wire(event: &Event) -> Option<Detail> {
         EventKind::RolloutBegan { release, why, by } => {
             let (kind, rollback_of, aborted) = kind_to_wire(why);
             let by = Some(by.into());
-            Detail::RolloutBegan(v1::RolloutBegan { release: id(release), kind, rollback_of, aborted, by })
+            Detail::RolloutBegan(v1::RolloutBegan {
+                release: id(release),
+                kind,
+                rollback_of,
+                aborted,
+                by,
+            })
         }
         EventKind::RolloutPhaseChanged { phase } => Detail::RolloutMoved(phase.into()),
         EventKind::RolloutEnded { outcome } => {
@@ -54,7 +61,9 @@ fn detail_to_wire(event: &Event) -> Option<Detail> {
         EventKind::Retiring { release } => Detail::Retiring(release.into()),
         EventKind::Retired { release } => Detail::Retired(release.into()),
         EventKind::Dropped { reason } => Detail::Dropped(reason),
-        EventKind::Migration { release, state } => Detail::Migration(migration_to_wire(release, state)),
+        EventKind::Migration { release, state } => {
+            Detail::Migration(migration_to_wire(release, state))
+        }
         EventKind::Task { task: Task::Contract, release, state } => {
             Detail::Contract(migration_to_wire(release, state))
         }
@@ -69,7 +78,9 @@ fn detail_to_wire(event: &Event) -> Option<Detail> {
         EventKind::HostFailed { release, failure } => {
             Detail::HostFailed(failure_to_wire(event.host.as_ref()?, release.as_ref(), &failure))
         }
-        EventKind::HostSettled { release, end } => Detail::HostSettled(settled_to_wire(id(release), end)),
+        EventKind::HostSettled { release, end } => {
+            Detail::HostSettled(settled_to_wire(id(release), end))
+        }
         EventKind::Availability { availability, reason, tail } => {
             Detail::Availability(v1::AvailabilityChanged {
                 availability: availability.to_wire(),
@@ -81,7 +92,10 @@ fn detail_to_wire(event: &Event) -> Option<Detail> {
             Detail::Quarantined(v1::ReleaseReason { release: release.into(), reason })
         }
         EventKind::QuarantineReleased { release, by } => {
-            Detail::QuarantineReleased(v1::ReleaseBy { release: release.into(), by: Some(by.into()) })
+            Detail::QuarantineReleased(v1::ReleaseBy {
+                release: release.into(),
+                by: Some(by.into()),
+            })
         }
         EventKind::LockBroken { lock, by } => {
             Detail::LockBroken(v1::LockBroken { lock, by: Some(by.into()) })

@@ -29,7 +29,9 @@ impl From<Gate> for v1::Gate {
 
 impl TryFrom<v1::Gate> for Gate {
     type Error = Invalid;
-    fn try_from(v1::Gate { name, at, approvals, self_approval, window }: v1::Gate) -> Result<Self, Invalid> {
+    fn try_from(
+        v1::Gate { name, at, approvals, self_approval, window }: v1::Gate,
+    ) -> Result<Self, Invalid> {
         let at = optional_enum("at", at)?.unwrap_or_default();
         Ok(Self { name, at, approvals, self_approval, window: window.map(Into::into) })
     }
@@ -49,7 +51,12 @@ impl From<v1::Window> for Window {
 
 impl From<Alarm> for v1::Alarm {
     fn from(Alarm { name, source, lasting, then }: Alarm) -> Self {
-        let alarm = Self { name, lasting_ms: Some(millis(lasting)), then: then.to_wire(), ..Self::default() };
+        let alarm = Self {
+            name,
+            lasting_ms: Some(millis(lasting)),
+            then: then.to_wire(),
+            ..Self::default()
+        };
         match source {
             AlarmSource::Prometheus { url, query } => {
                 Self { prometheus: Some(url), query: Some(query), ..alarm }
@@ -70,7 +77,8 @@ impl TryFrom<v1::Alarm> for Alarm {
             (None, None, None, Some(url), None) => AlarmSource::Url { url },
             (None, None, None, None, Some(name)) => AlarmSource::Program { name },
             _ => {
-                let problem = "set exactly one of prometheus with query, cloudwatch, url and program";
+                let problem =
+                    "set exactly one of prometheus with query, cloudwatch, url and program";
                 return Err(Invalid::new("source", problem));
             }
         };
@@ -86,7 +94,9 @@ impl TryFrom<v1::Alarm> for Alarm {
 impl From<GateStatus> for v1::GateStatus {
     fn from(GateStatus { name, at, state, text, alarm }: GateStatus) -> Self {
         let query = alarm.as_ref().map(|alarm| match &alarm.source {
-            AlarmSource::Prometheus { query, .. } => query.split_whitespace().collect::<Vec<_>>().join(" "),
+            AlarmSource::Prometheus { query, .. } => {
+                query.split_whitespace().collect::<Vec<_>>().join(" ")
+            }
             AlarmSource::CloudWatch { arn: source }
             | AlarmSource::Url { url: source }
             | AlarmSource::Program { name: source } => source.clone(),

@@ -61,6 +61,13 @@ impl From<JobResult> for v1::JobResult {
             JobEnd::NotStarted { reason } => (JobOutcome::NotStarted, reason),
             JobEnd::Unknown { reason } => (JobOutcome::Unknown, reason),
         };
-        Self { run, host: host.into(), began_ms: began.0, ended_ms: ended.0, outcome: outcome.into(), reason }
+        Self {
+            run,
+            host: host.into(),
+            began_ms: began.0,
+            ended_ms: ended.0,
+            outcome: outcome.into(),
+            reason,
+        }
     }
 }

@@ -1,4 +1,5 @@
-//! Conversions between wire types and the model. Encoding cannot fail. Parsing validates every field of a request.
+//! Conversions between wire types and the model. Encoding cannot fail. Parsing validates every
+//! field of a request.
 //!
 //! Out of scope: parsing responses. Clients use the generated types directly.
 
@@ -59,7 +60,10 @@ impl Invalid {
 const MAX_QUOTED_CHARS: usize = 80;
 
 /// Parses an identifier.
-pub(crate) fn parse_id<T: FromStr<Err = InvalidId>>(field: &str, value: &str) -> Result<T, Invalid> {
+pub(crate) fn parse_id<T: FromStr<Err = InvalidId>>(
+    field: &str,
+    value: &str,
+) -> Result<T, Invalid> {
     value.parse().map_err(|error: InvalidId| {
         let shown: String = error.value.chars().take(MAX_QUOTED_CHARS).collect();
         let more = if shown.len() < error.value.len() { "…" } else { "" };
@@ -72,7 +76,10 @@ fn check_length(field: &str, value: String, limit_bytes: usize) -> Result<String
     if value.len() <= limit_bytes {
         return Ok(value);
     }
-    Err(Invalid::new(field, format!("must be at most {limit_bytes} bytes long, but is {}", value.len())))
+    Err(Invalid::new(
+        field,
+        format!("must be at most {limit_bytes} bytes long, but is {}", value.len()),
+    ))
 }
 
 /// Unwraps a required field.
@@ -97,7 +104,10 @@ fn parse_optional<M, T: TryFrom<M, Error = Invalid>>(
 }
 
 /// Parses a repeated field.
-fn parse_repeated<M, T: TryFrom<M, Error = Invalid>>(field: &str, values: Vec<M>) -> Result<Vec<T>, Invalid> {
+fn parse_repeated<M, T: TryFrom<M, Error = Invalid>>(
+    field: &str,
+    values: Vec<M>,
+) -> Result<Vec<T>, Invalid> {
     values
         .into_iter()
         .enumerate()

@@ -4,7 +4,9 @@ use std::{num::NonZeroU32, time::Duration};
 
 use model::{
     Policy,
-    policy::{CONTRACT_LIMIT, ContractAfter, DEFAULTS, Deadlines, GRACE_LIMIT, HOSTS_LIMIT, WAIT_LIMIT},
+    policy::{
+        CONTRACT_LIMIT, ContractAfter, DEFAULTS, Deadlines, GRACE_LIMIT, HOSTS_LIMIT, WAIT_LIMIT,
+    },
 };
 use prost::Message;
 
@@ -67,16 +69,26 @@ impl TryFrom<v1::Policy> for Policy {
         };
         let defaults = DEFAULTS.deadlines;
         let policy = Self {
-            max_unavailable: parse_count("max_unavailable", wire.max_unavailable, DEFAULTS.max_unavailable)?,
+            max_unavailable: parse_count(
+                "max_unavailable",
+                wire.max_unavailable,
+                DEFAULTS.max_unavailable,
+            )?,
             canary: parse_count("canary", wire.canary, DEFAULTS.canary)?,
             wave,
             soak: parse_duration("soak_ms", wire.soak_ms, DEFAULTS.soak, WAIT_LIMIT)?,
-            wave_soak: parse_duration("wave_soak_ms", wire.wave_soak_ms, DEFAULTS.wave_soak, WAIT_LIMIT)?,
+            wave_soak: parse_duration(
+                "wave_soak_ms",
+                wire.wave_soak_ms,
+                DEFAULTS.wave_soak,
+                WAIT_LIMIT,
+            )?,
             failure_tolerance: check_host_count(
                 "failure_tolerance",
                 wire.failure_tolerance.unwrap_or(DEFAULTS.failure_tolerance),
             )?,
-            on_failure: optional_enum("on_failure", wire.on_failure)?.unwrap_or(DEFAULTS.on_failure),
+            on_failure: optional_enum("on_failure", wire.on_failure)?
+                .unwrap_or(DEFAULTS.on_failure),
             migrate: optional_enum("migrate_per", wire.migrate_per)?.unwrap_or(DEFAULTS.migrate),
             rollback_parallel: parse_count(
                 "rollback_parallel",
@@ -108,7 +120,12 @@ impl TryFrom<v1::Policy> for Policy {
                     defaults.healthy,
                     WAIT_LIMIT,
                 )?,
-                join: parse_duration("join_deadline_ms", wire.join_deadline_ms, defaults.join, WAIT_LIMIT)?,
+                join: parse_duration(
+                    "join_deadline_ms",
+                    wire.join_deadline_ms,
+                    defaults.join,
+                    WAIT_LIMIT,
+                )?,
             },
             settle: parse_duration("settle_ms", wire.settle_ms, DEFAULTS.settle, WAIT_LIMIT)?,
             stop_grace: parse_duration(
@@ -153,14 +170,21 @@ fn contract_after(wire: &v1::Policy) -> Result<ContractAfter, Invalid> {
         (true, None) => Ok(ContractAfter::Manual),
         (true, Some(_)) => Err(Invalid::new(field, "must be absent with contract_manual")),
         (false, None) => Ok(DEFAULTS.contract_after),
-        (false, wait) => parse_duration(field, wait, Duration::ZERO, CONTRACT_LIMIT).map(ContractAfter::Wait),
+        (false, wait) => {
+            parse_duration(field, wait, Duration::ZERO, CONTRACT_LIMIT).map(ContractAfter::Wait)
+        }
     }
 }
 
 /// Validates a host count of at least 1.
-fn parse_count(field: &str, value: Option<u32>, default: NonZeroU32) -> Result<NonZeroU32, Invalid> {
+fn parse_count(
+    field: &str,
+    value: Option<u32>,
+    default: NonZeroU32,
+) -> Result<NonZeroU32, Invalid> {
     let Some(value) = value else { return Ok(default) };
-    NonZeroU32::new(check_host_count(field, value)?).ok_or_else(|| Invalid::new(field, "must be at least 1"))
+    NonZeroU32::new(check_host_count(field, value)?)
+        .ok_or_else(|| Invalid::new(field, "must be at least 1"))
 }
 
 /// Checks a host count against the upper limit.
@@ -177,7 +201,8 @@ pub(super) fn parse_duration(
     max: Duration,
 ) -> Result<Duration, Invalid> {
     let value = value.map_or(default, Duration::from_millis);
-    let too_long =
-        || Invalid::new(field, format!("must be at most {} ({} h)", millis(max), max.as_secs() / 3600));
+    let too_long = || {
+        Invalid::new(field, format!("must be at most {} ({} h)", millis(max), max.as_secs() / 3600))
+    };
     (value <= max).then_some(value).ok_or_else(too_long)
 }

@@ -11,8 +11,8 @@ use crate::v1;
 
 /// Fills in only the forecast. The agent adds its own name, any obstacles, and the hosts' reports.
 ///
-/// The wire names are released API, and differ from the model's: the suffix `Ahead` marks a forecast, and `there` lists
-/// the hosts that already run the release.
+/// The wire names are released API, and differ from the model's: the suffix `Ahead` marks a
+/// forecast, and `there` lists the hosts that already run the release.
 impl From<Forecast> for v1::PreviewPushResponse {
     fn from(forecast: Forecast) -> Self {
         let (start, other) = match forecast.start {
@@ -47,11 +47,13 @@ impl From<Forecast> for v1::PreviewPushResponse {
 }
 
 impl v1::PreviewPushResponse {
-    /// Sets the predicted outcome and the exit code of `push --dry-run`: 0 if the push would succeed, or 3 if it would
-    /// block on a hold that does not clear by itself.
+    /// Sets the predicted outcome and the exit code of `push --dry-run`: 0 if the push would
+    /// succeed, or 3 if it would block on a hold that does not clear by itself.
     pub fn fill_outcome(&mut self, end: &End) {
         let (kind, exit_code, (outcome, superseded_by)) = match end {
-            End::Finished(outcome) => (v1::PreviewEnd::Over, outcome.exit_code(), outcome_to_wire(outcome)),
+            End::Finished(outcome) => {
+                (v1::PreviewEnd::Over, outcome.exit_code(), outcome_to_wire(outcome))
+            }
             End::Held => (v1::PreviewEnd::Held, EXIT_HALTED, Default::default()),
             End::Truncated => (v1::PreviewEnd::Cut, 0, Default::default()),
         };
@@ -68,9 +70,11 @@ impl From<MigrationForecast> for v1::MigrationAhead {
             MigrationForecast::NotNeeded => kind(v1::MigrationAheadWord::NotNeeded),
             MigrationForecast::Done => kind(v1::MigrationAheadWord::Done),
             MigrationForecast::NotReached => kind(v1::MigrationAheadWord::NotReached),
-            MigrationForecast::Runs { per, hosts } => {
-                Self { per: per.to_wire(), hosts: convert_all(hosts), ..kind(v1::MigrationAheadWord::Runs) }
-            }
+            MigrationForecast::Runs { per, hosts } => Self {
+                per: per.to_wire(),
+                hosts: convert_all(hosts),
+                ..kind(v1::MigrationAheadWord::Runs)
+            },
         }
     }
 }

@@ -10,7 +10,8 @@ use crate::{Call, format::date, v1};
 
 /// The command line for a remedy.
 fn command(remedy: &Remedy) -> String {
-    let host_name = |host: &Option<HostId>| host.as_ref().map_or("HOST".to_owned(), HostId::to_string);
+    let host_name =
+        |host: &Option<HostId>| host.as_ref().map_or("HOST".to_owned(), HostId::to_string);
     let (arguments, needs_reason) = match remedy {
         Remedy::Contract(service) => (format!("contract --service {service}"), false),
         Remedy::SetSchema(generation, undo, service) => {
@@ -26,11 +27,15 @@ fn command(remedy: &Remedy) -> String {
             ("system push RELEASE".to_owned(), false)
         }
         Remedy::PushFix(services) => (format!("push RELEASE{}", flags("service", services)), false),
-        Remedy::RollBack(release, service) => (format!("rollback --service {service} --to {release}"), false),
+        Remedy::RollBack(release, service) => {
+            (format!("rollback --service {service} --to {release}"), false)
+        }
         Remedy::RetryMigration(release, service) => {
             (format!("migration retry {release} --service {service}"), true)
         }
-        Remedy::Approve(rollout, service) => (format!("approve {rollout} --service {service}"), false),
+        Remedy::Approve(rollout, service) => {
+            (format!("approve {rollout} --service {service}"), false)
+        }
         Remedy::OpenGate(gate, rollout, service) => {
             (format!("gate open {gate} --rollout {rollout} --service {service}"), true)
         }
@@ -38,10 +43,16 @@ fn command(remedy: &Remedy) -> String {
         Remedy::Abort(service) => (format!("abort --service {service}"), false),
         Remedy::Resume(service) => (format!("resume --service {service}"), false),
         Remedy::ListLocks(service) => (format!("locks list --service {service}"), false),
-        Remedy::BreakSlot(host, service) => (format!("locks break {host} --service {service}"), true),
-        Remedy::BreakJobLock(job, service) => (format!("locks break --job {job} --service {service}"), true),
+        Remedy::BreakSlot(host, service) => {
+            (format!("locks break {host} --service {service}"), true)
+        }
+        Remedy::BreakJobLock(job, service) => {
+            (format!("locks break --job {job} --service {service}"), true)
+        }
         Remedy::StopRun(run, service) => (format!("runs stop {run} --service {service}"), false),
-        Remedy::BreakMigrationLock(service) => (format!("locks break --migration --service {service}"), true),
+        Remedy::BreakMigrationLock(service) => {
+            (format!("locks break --migration --service {service}"), true)
+        }
         Remedy::ResolveMigration(release, service, verdict) => {
             let verdict = match verdict {
                 None => "succeeded|failed|retry",
@@ -54,9 +65,15 @@ fn command(remedy: &Remedy) -> String {
         Remedy::ReleaseQuarantine(release, service) => {
             (format!("quarantine release {release} --service {service}"), true)
         }
-        Remedy::Sign(release, service) => (format!("sign {release} --service {service} --key FILE"), false),
-        Remedy::GrantSecrets(host, service) => (format!("secrets grant {host} --service {service}"), false),
-        Remedy::ImportSecrets(service) => (format!("secrets import FILE --service {service}"), false),
+        Remedy::Sign(release, service) => {
+            (format!("sign {release} --service {service} --key FILE"), false)
+        }
+        Remedy::GrantSecrets(host, service) => {
+            (format!("secrets grant {host} --service {service}"), false)
+        }
+        Remedy::ImportSecrets(service) => {
+            (format!("secrets import FILE --service {service}"), false)
+        }
         Remedy::Admit(host) => (format!("hosts admit {host}"), false),
         Remedy::Exclude(host, None) => (format!("hosts exclude {}", host_name(host)), true),
         Remedy::Exclude(host, Some(service)) => {
@@ -83,7 +100,8 @@ pub fn render_advice(advice: &Advice) -> String {
     advice.text(|remedy| format!("`{}`", command(remedy)), |at| format!("{} UTC", date(at.0)))
 }
 
-/// The remedies for a hold of `service`, as API calls. Read-only remedies, pushes and imports are omitted.
+/// The remedies for a hold of `service`, as API calls. Read-only remedies, pushes and imports are
+/// omitted.
 pub(super) fn remedies(advice: &Advice, service: &ServiceName) -> Vec<v1::Remedy> {
     let steps = (1..)
         .zip(advice.choices())
@@ -110,19 +128,23 @@ fn call(remedy: &Remedy, choice: u32, service: &ServiceName) -> Option<v1::Remed
         Remedy::Resume(_) => (Call::Resume, None, None, None),
         Remedy::BreakSlot(host, _) => (Call::BreakLock, Some(host), None, None),
         Remedy::StopRun(..) => (Call::StopRun, None, None, None),
-        Remedy::BreakMigrationLock(_) | Remedy::BreakJobLock(..) => (Call::BreakLock, None, None, None),
+        Remedy::BreakMigrationLock(_) | Remedy::BreakJobLock(..) => {
+            (Call::BreakLock, None, None, None)
+        }
         Remedy::ResolveMigration(release, _, verdict) => {
             (Call::ResolveMigration, None, Some(release), *verdict)
         }
-        Remedy::ReleaseQuarantine(release, _) => (Call::ReleaseQuarantine, None, Some(release), None),
+        Remedy::ReleaseQuarantine(release, _) => {
+            (Call::ReleaseQuarantine, None, Some(release), None)
+        }
         Remedy::Sign(release, _) => (Call::Sign, None, Some(release), None),
         Remedy::Admit(host) => (Call::AdmitHost, Some(host), None, None),
         Remedy::Exclude(host, _) => (Call::ExcludeHost, host.as_ref(), None, None),
         Remedy::Remove(host) => (Call::RemoveHost, host.as_ref(), None, None),
         Remedy::FormWithout(host) => (Call::ClusterBootstrap, Some(host), None, None),
     };
-    // A remedy can apply to a service other than the hold's: it may concern the contract, stop, job or gate of a
-    // service that shares the database, or exclude a host from `@system`.
+    // A remedy can apply to a service other than the hold's: it may concern the contract, stop, job
+    // or gate of a service that shares the database, or exclude a host from `@system`.
     let service = match remedy {
         Remedy::Contract(other)
         | Remedy::Stop(other)

@@ -42,7 +42,11 @@ impl Push {
     #[must_use]
     pub fn into_mutation(self, release: Release) -> Mutation {
         let Self { service, policy, by, provenance, options, .. } = self;
-        Mutation::Request { service, by, request: Request::Push { release, policy, provenance, options } }
+        Mutation::Request {
+            service,
+            by,
+            request: Request::Push { release, policy, provenance, options },
+        }
     }
 }
 
@@ -61,13 +65,17 @@ pub(crate) fn parse_policy_operator(
     by: Option<v1::Operator>,
     policy: Option<&v1::Policy>,
 ) -> Result<Operator, Invalid> {
-    let rights = Rights { knows_gates: policy.is_some_and(|policy| policy.knows_gates), is_operator: false };
+    let rights =
+        Rights { knows_gates: policy.is_some_and(|policy| policy.knows_gates), is_operator: false };
     Ok(Operator { rights, ..parse_operator(by)? })
 }
 
 pub(super) fn additional_services(also: &[String]) -> Result<Vec<ServiceName>, Invalid> {
     if also.len() > MAX_ADDITIONAL_SERVICES {
-        return Err(Invalid::new("also", format!("must name at most {MAX_ADDITIONAL_SERVICES} services")));
+        return Err(Invalid::new(
+            "also",
+            format!("must name at most {MAX_ADDITIONAL_SERVICES} services"),
+        ));
     }
     also.iter().map(|name| parse_id("also", name)).collect()
 }
@@ -82,7 +90,8 @@ impl TryFrom<v1::PushRequest> for Push {
             ));
         }
         let also = additional_services(&wire.also)?;
-        let rename_from = wire.rename_from.map(|name| parse_id("rename_from", &name)).transpose()?;
+        let rename_from =
+            wire.rename_from.map(|name| parse_id("rename_from", &name)).transpose()?;
         Ok(Self {
             service: parse_id("service", &wire.service)?,
             source: check_length("source", wire.source, SOURCE_LIMIT_BYTES)?,
@@ -100,9 +109,18 @@ impl TryFrom<v1::PushRequest> for Push {
 impl TryFrom<v1::PreviewPushRequest> for Push {
     type Error = Invalid;
     fn try_from(wire: v1::PreviewPushRequest) -> Result<Self, Invalid> {
-        let v1::PreviewPushRequest { service, source, policy, also, downtime, rename_from, .. } = wire;
-        v1::PushRequest { service, source, policy, also, downtime, rename_from, ..Default::default() }
-            .try_into()
+        let v1::PreviewPushRequest { service, source, policy, also, downtime, rename_from, .. } =
+            wire;
+        v1::PushRequest {
+            service,
+            source,
+            policy,
+            also,
+            downtime,
+            rename_from,
+            ..Default::default()
+        }
+        .try_into()
     }
 }
 
@@ -146,7 +164,8 @@ impl TryFrom<v1::RollbackRequest> for Mutation {
     }
 }
 
-/// Parses a `RollbackAndQuarantine` request. This is a separate call, because an older agent would ignore a new `Rollback` field.
+/// Parses a `RollbackAndQuarantine` request. This is a separate call, because an older agent would
+/// ignore a new `Rollback` field.
 ///
 /// # Errors
 /// Fails if a field is invalid.
@@ -176,7 +195,8 @@ impl TryFrom<v1::RestartRequest> for Mutation {
 impl TryFrom<v1::RebootRequest> for Mutation {
     type Error = Invalid;
     fn try_from(wire: v1::RebootRequest) -> Result<Self, Invalid> {
-        let request = Request::Reboot(if wire.if_needed { Reboot::IfNeeded } else { Reboot::Always });
+        let request =
+            Request::Reboot(if wire.if_needed { Reboot::IfNeeded } else { Reboot::Always });
         Ok(Self::Request { service: ServiceName::system(), by: parse_operator(wire.by)?, request })
     }
 }

@@ -3,8 +3,8 @@
 use model::{
     Release,
     fleet::{
-        MigrationState, Mutation, Operator, Request, Revert, RevertAction, RevertInput, RevertPlan, Rollout,
-        Service,
+        MigrationState, Mutation, Operator, Request, Revert, RevertAction, RevertInput, RevertPlan,
+        Rollout, Service,
     },
     secrets,
 };
@@ -50,11 +50,16 @@ impl v1::RevertPlan {
             RevertAction::RollBack(_) => (v1::RevertAction::RollBack, None),
             RevertAction::Deploy(_) => (v1::RevertAction::Deploy, None),
         };
-        let joins_push = matches!(plan.action, RevertAction::Join(rollout) if !rollout.is_rollback());
-        let crossed =
-            plan.action.target().filter(|_| !joins_push).map(|to| crossed_migrations(plan.input.service, to));
+        let joins_push =
+            matches!(plan.action, RevertAction::Join(rollout) if !rollout.is_rollback());
+        let crossed = plan
+            .action
+            .target()
+            .filter(|_| !joins_push)
+            .map(|to| crossed_migrations(plan.input.service, to));
         let quarantine = plan.quarantine.iter().map(|bad| {
-            let is_current = plan.input.service.last_completed().is_some_and(|current| current.id == *bad);
+            let is_current =
+                plan.input.service.last_completed().is_some_and(|current| current.id == *bad);
             format!(
                 "{bad} will be quarantined{}",
                 if is_current { " once the rollback has completed" } else { "" }
@@ -69,7 +74,11 @@ impl v1::RevertPlan {
             rollout,
             quarantine: plan.quarantine.clone().map(Into::into),
             migrations: crossed.unwrap_or_default(),
-            text: summary(plan).into_iter().chain(quarantine).chain(staged_secrets(request, plan)).collect(),
+            text: summary(plan)
+                .into_iter()
+                .chain(quarantine)
+                .chain(staged_secrets(request, plan))
+                .collect(),
             warnings: already_undone(plan.input)
                 .filter(|_| request.is_plain())
                 .into_iter()
@@ -84,11 +93,13 @@ impl v1::RevertPlan {
     }
 }
 
-/// The secrets that were changed with a release later than the rollback's target. The rollback does not restore them.
+/// The secrets that were changed with a release later than the rollback's target. The rollback does
+/// not restore them.
 fn kept_secrets(request: &Revert, plan: &RevertPlan<'_>) -> Vec<String> {
     let RevertAction::RollBack(target) = plan.action else { return Vec::new() };
     let service = plan.input.service;
-    let is_replaced = |name: &str| request.with_staged_secrets && service.secrets.staged.contains_key(name);
+    let is_replaced =
+        |name: &str| request.with_staged_secrets && service.secrets.staged.contains_key(name);
     service
         .secrets_changed_since(target)
         .into_iter()
@@ -111,13 +122,14 @@ fn secrets_warning(plan: &RevertPlan<'_>, kept: &[String]) -> Option<String> {
 
 fn staged_secrets(request: &Revert, plan: &RevertPlan<'_>) -> Option<String> {
     let staged = &plan.input.service.secrets.staged;
-    (request.with_staged_secrets && !staged.is_empty() && plan.action != RevertAction::Nothing).then(|| {
-        format!(
-            "{} gets the staged changes of these secrets: {}",
-            plan.input.name,
-            secrets::list(staged.keys())
-        )
-    })
+    (request.with_staged_secrets && !staged.is_empty() && plan.action != RevertAction::Nothing)
+        .then(|| {
+            format!(
+                "{} gets the staged changes of these secrets: {}",
+                plan.input.name,
+                secrets::list(staged.keys())
+            )
+        })
 }
 
 fn name(release: Option<&Release>) -> String {
@@ -133,7 +145,9 @@ fn summary(RevertPlan { input, action, from, quarantine }: &RevertPlan<'_>) -> O
     let service = input.name;
     let to = name(action.target());
     Some(match action {
-        RevertAction::Nothing if let Some(bad) = quarantine => format!("{service} has already left {bad}"),
+        RevertAction::Nothing if let Some(bad) = quarantine => {
+            format!("{service} has already left {bad}")
+        }
         RevertAction::Nothing => {
             format!(
                 "{service} has already left {} and is on {}: nothing to do",
@@ -145,14 +159,16 @@ fn summary(RevertPlan { input, action, from, quarantine }: &RevertPlan<'_>) -> O
             let back = if rollout.is_rollback() { " back" } else { "" };
             let mut text = format!("{} is already moving {service}{back} to {to}", rollout.id);
             if rollout.is_halted() || rollout.paused.is_some() {
-                text += &format!(", but is paused or halted; see why: `deployinator status {service}`");
+                text +=
+                    &format!(", but is paused or halted; see why: `deployinator status {service}`");
             }
             if let Some(next) = input.service.next().filter(|next| {
                 next.id != rollout.id && next.target.as_ref().map(|to| &to.id) != from.as_ref()
             }) {
                 text += &format!("; then {} moves it to {}", next.id, name(next.target.as_ref()));
                 if rollout.target.is_some() {
-                    text += &format!("; to prevent that: `deployinator rollback {service} --to {to}`");
+                    text +=
+                        &format!("; to prevent that: `deployinator rollback {service} --to {to}`");
                 }
             }
             text
@@ -213,13 +229,20 @@ fn dropped_warnings(RevertPlan { input, action, .. }: &RevertPlan<'_>) -> Vec<St
         .service
         .active()
         .filter(|active| matches!(action, RevertAction::RollBack(_)) && !active.is_undo());
-    let queued =
-        input.service.next().filter(|_| matches!(action, RevertAction::RollBack(_) | RevertAction::Abort(_)));
-    let state = if input.is_held { "is blocked and has changed no host" } else { "has not completed" };
-    let rollouts =
-        active.map(|active| (active, state)).into_iter().chain(queued.map(|next| (next, "is queued")));
+    let queued = input
+        .service
+        .next()
+        .filter(|_| matches!(action, RevertAction::RollBack(_) | RevertAction::Abort(_)));
+    let state =
+        if input.is_held { "is blocked and has changed no host" } else { "has not completed" };
+    let rollouts = active
+        .map(|active| (active, state))
+        .into_iter()
+        .chain(queued.map(|next| (next, "is queued")));
     rollouts
-        .filter(|(rollout, _)| rollout.target.as_ref().map(|it| &it.id) != action.target().map(|it| &it.id))
+        .filter(|(rollout, _)| {
+            rollout.target.as_ref().map(|it| &it.id) != action.target().map(|it| &it.id)
+        })
         .map(|(rollout, state)| {
             format!(
                 "dropping {} ({}) of {}, which {state}",
@@ -234,7 +257,8 @@ fn dropped_warnings(RevertPlan { input, action, .. }: &RevertPlan<'_>) -> Vec<St
 /// The plan's effects on migrations and contracts.
 fn database_effects(RevertPlan { input, action, .. }: &RevertPlan<'_>) -> Vec<String> {
     let (RevertAction::RollBack(to) | RevertAction::Deploy(to)) = action else { return Vec::new() };
-    let migration = input.service.will_migrate(to).then(|| format!("bin/migrate of {} will run", to.id));
+    let migration =
+        input.service.will_migrate(to).then(|| format!("bin/migrate of {} will run", to.id));
     // `Deploy` is a push, which records its own warning about the contract.
     let contract = input
         .service
@@ -260,8 +284,10 @@ fn already_undone(input: &RevertInput<'_>) -> Option<String> {
 fn crossed_migrations(service: &Service, target: &Release) -> Vec<v1::CrossedMigration> {
     let mut first_rollouts: Vec<(&Release, &Rollout)> = Vec::new();
     for rollout in service.rollouts.values() {
-        let is_new = |release: &&Release| first_rollouts.iter().all(|(known, _)| known.id != release.id);
-        first_rollouts.extend(rollout.target.as_ref().filter(is_new).map(|release| (release, &**rollout)));
+        let is_new =
+            |release: &&Release| first_rollouts.iter().all(|(known, _)| known.id != release.id);
+        first_rollouts
+            .extend(rollout.target.as_ref().filter(is_new).map(|release| (release, &**rollout)));
     }
     // If the target predates the retained history, every migration in the history counts.
     let oldest = service.rollouts.values().next().and_then(|oldest| oldest.before.as_ref());
@@ -281,11 +307,13 @@ fn crossed_migrations(service: &Service, target: &Release) -> Vec<v1::CrossedMig
                 .values()
                 .map(AsRef::as_ref)
                 .filter(|other| other.target.as_ref().is_some_and(|it| it.id == release.id));
-            let rollout =
-                attempts.find(|attempt| attempt.gating.started || attempt.waves > 0).unwrap_or(rollout);
+            let rollout = attempts
+                .find(|attempt| attempt.gating.started || attempt.waves > 0)
+                .unwrap_or(rollout);
             let mut states = service.migrations.get(&release.id)?.states().map(|(_, state)| state);
-            let state =
-                states.find(|state| !matches!(state, MigrationState::Never | MigrationState::NotNeeded))?;
+            let state = states.find(|state| {
+                !matches!(state, MigrationState::Never | MigrationState::NotNeeded)
+            })?;
             Some(v1::CrossedMigration {
                 release: release.id.to_string(),
                 state: v1::MigrationState::from(state.clone()).word,

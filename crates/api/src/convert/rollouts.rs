@@ -1,4 +1,5 @@
-//! Converts rollouts and their phases. Committed timer progress is internal to the leader, and is not sent.
+//! Converts rollouts and their phases. Committed timer progress is internal to the leader, and is
+//! not sent.
 
 use model::{
     fleet::{Downtime, Halt, HaltedPhase, Outcome, Rollout, RolloutKind, RolloutPhase},
@@ -20,8 +21,11 @@ impl From<Rollout> for v1::Rollout {
             state: part.state.to_wire(),
         });
         let release = rollout.target.as_ref().map(|target| &target.id);
-        let failures =
-            rollout.failures.iter().map(|(host, failure)| failure_to_wire(host, release, failure)).collect();
+        let failures = rollout
+            .failures
+            .iter()
+            .map(|(host, failure)| failure_to_wire(host, release, failure))
+            .collect();
         Self {
             id: rollout.id.0,
             service: rollout.service.into(),
@@ -40,7 +44,9 @@ impl From<Rollout> for v1::Rollout {
             began_ms: rollout.began.0,
             ended_ms: rollout.ended.map(|ended| ended.0),
             provenance: provenance_to_wire(rollout.provenance),
-            reboot: rollout.reboot.map(|reboot| v1::Reboot { if_needed: reboot == Reboot::IfNeeded }),
+            reboot: rollout
+                .reboot
+                .map(|reboot| v1::Reboot { if_needed: reboot == Reboot::IfNeeded }),
             joint: super::convert_all(rollout.joint),
             downtime: (requested || stopped).then_some(v1::Downtime { stopped, irreversible }),
             gates: Vec::new(),
@@ -60,15 +66,16 @@ impl From<Rollout> for v1::Rollout {
     }
 }
 
-/// Converts a rollout's phase. Newer kinds of halt also get an approximate `why`, because the CLI of 0.1.0 rejects the
-/// whole status if a halt has no `why` that it knows.
+/// Converts a rollout's phase. Newer kinds of halt also get an approximate `why`, because the CLI
+/// of 0.1.0 rejects the whole status if a halt has no `why` that it knows.
 fn phase_to_wire(rollout: &Rollout) -> v1::RolloutPhase {
     use v1::halt::Why;
     let mut phase = v1::RolloutPhase::from(rollout.phase.clone());
     if let Some(halt) = &mut phase.halt {
         let host = halt.backup_failed.as_ref().map(|failure| failure.host.clone());
         let host = host.or_else(|| rollout.failures.last().map(|(host, _)| host.to_string()));
-        halt.why.get_or_insert(host.map_or(Why::NotStaged(v1::HostReasons::default()), Why::Failed));
+        halt.why
+            .get_or_insert(host.map_or(Why::NotStaged(v1::HostReasons::default()), Why::Failed));
     }
     phase
 }
@@ -136,18 +143,25 @@ impl From<Halt> for v1::Halt {
         let base = Self { text: halt.to_string(), ..Self::default() };
         let why = match halt {
             Halt::BackupFailed { host, reason } => {
-                return Self { backup_failed: Some(v1::HostReason { host: host.into(), reason }), ..base };
+                return Self {
+                    backup_failed: Some(v1::HostReason { host: host.into(), reason }),
+                    ..base
+                };
             }
             Halt::Alarm { alarm } => return Self { alarm: Some(alarm), ..base },
             Halt::NoRevertPath { cause } => return Self { no_way_back: Some(cause), ..base },
             Halt::NotStaged { hosts } => {
-                let hosts =
-                    hosts.into_iter().map(|(host, reason)| v1::HostReason { host: host.into(), reason });
+                let hosts = hosts
+                    .into_iter()
+                    .map(|(host, reason)| v1::HostReason { host: host.into(), reason });
                 Why::NotStaged(v1::HostReasons { hosts: hosts.collect() })
             }
             Halt::MigrationUnknown { host } => Why::MigrationUnknown(host.into()),
             Halt::WrongSystem { host, reason } => {
-                return Self { wrong_system: Some(v1::HostReason { host: host.into(), reason }), ..base };
+                return Self {
+                    wrong_system: Some(v1::HostReason { host: host.into(), reason }),
+                    ..base
+                };
             }
             Halt::Trial { host, reason } => {
                 return Self { trial: Some(v1::HostReason { host: host.into(), reason }), ..base };

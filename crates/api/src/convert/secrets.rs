@@ -14,21 +14,33 @@ use crate::v1;
 impl TryFrom<v1::ChangeSecretsRequest> for Mutation {
     type Error = Invalid;
     fn try_from(wire: v1::ChangeSecretsRequest) -> Result<Self, Invalid> {
-        check_names(wire.set.iter().chain(&wire.unset)).map_err(|problem| Invalid::new("names", problem))?;
-        let modes = [wire.stage, wire.apply_staged, wire.discard_staged].into_iter().filter(|it| *it).count();
+        check_names(wire.set.iter().chain(&wire.unset))
+            .map_err(|problem| Invalid::new("names", problem))?;
+        let modes = [wire.stage, wire.apply_staged, wire.discard_staged]
+            .into_iter()
+            .filter(|it| *it)
+            .count();
         if modes > 1 {
             return Err(Invalid::new(
                 "stage",
                 "excludes apply_staged and discard_staged, which exclude each other",
             ));
         }
-        if wire.set.is_empty() && wire.unset.is_empty() && !wire.apply_staged && !wire.discard_staged {
+        if wire.set.is_empty()
+            && wire.unset.is_empty()
+            && !wire.apply_staged
+            && !wire.discard_staged
+        {
             return Err(Invalid::new("set", "or unset must name a secret"));
         }
         let names: BTreeSet<String> = wire.set.into_iter().collect();
         let change = SecretsChange {
             also: wire.also.iter().map(|name| parse_id("also", name)).collect::<Result<_, _>>()?,
-            set: if names.is_empty() { None } else { Some((parse_id("batch", &wire.batch)?, names)) },
+            set: if names.is_empty() {
+                None
+            } else {
+                Some((parse_id("batch", &wire.batch)?, names))
+            },
             unset: wire.unset.into_iter().collect(),
             stage: wire.stage,
             apply_staged: wire.apply_staged,
@@ -46,7 +58,8 @@ impl TryFrom<v1::GrantSecretsRequest> for Mutation {
         if wire.hosts.is_empty() && !wire.future_hosts {
             return Err(Invalid::new("hosts", "must name a host, unless future_hosts is set"));
         }
-        let hosts = wire.hosts.iter().map(|host| parse_id("hosts", host)).collect::<Result<_, _>>()?;
+        let hosts =
+            wire.hosts.iter().map(|host| parse_id("hosts", host)).collect::<Result<_, _>>()?;
         let grant = SecretsGrant { hosts, future_hosts: wire.future_hosts, revoke: wire.revoke };
         let service = parse_id("service", &wire.service)?;
         let by = parse_operator(wire.by)?;
@@ -60,7 +73,9 @@ fn check_names<'a>(names: impl Iterator<Item = &'a String> + Clone) -> Result<()
         return Err(format!("a service can have at most {MAX_SECRETS} secrets"));
     }
     if names.map(String::len).sum::<usize>() > MAX_NAMES_BYTES {
-        return Err(format!("the names of one change can have at most {MAX_NAMES_BYTES} bytes in all"));
+        return Err(format!(
+            "the names of one change can have at most {MAX_NAMES_BYTES} bytes in all"
+        ));
     }
     Ok(())
 }
@@ -76,12 +91,16 @@ pub fn check_secret_values(values: &[v1::SecretValue]) -> Result<(), String> {
         secrets::check_value(name, value)?;
     }
     if values.iter().map(|it| it.value.len()).sum::<usize>() > MAX_TOTAL_BYTES {
-        return Err(format!("the values of a service can have at most {} KiB in all", MAX_TOTAL_BYTES >> 10));
+        return Err(format!(
+            "the values of a service can have at most {} KiB in all",
+            MAX_TOTAL_BYTES >> 10
+        ));
     }
     Ok(())
 }
 
-/// The names of a service's secrets, and the hosts that are granted them. `None` if the fleet has no such service.
+/// The names of a service's secrets, and the hosts that are granted them. `None` if the fleet has
+/// no such service.
 #[must_use]
 pub fn service_secrets(fleet: &Fleet, name: &ServiceName) -> Option<v1::ServiceSecrets> {
     let service = fleet.services.get(name)?;
@@ -106,11 +125,15 @@ pub fn service_secrets(fleet: &Fleet, name: &ServiceName) -> Option<v1::ServiceS
     let hosts = fleet.hosts_declaring(name).map(|(host, host_service)| v1::SecretHost {
         host: host.to_string(),
         address: fleet.hosts.get(host).map(|record| record.address.to_string()).unwrap_or_default(),
-        granted: secrets.is_granted(host) && !fleet.keyring.bans.contains_key(&Ban::Host(host.clone())),
+        granted: secrets.is_granted(host)
+            && !fleet.keyring.bans.contains_key(&Ban::Host(host.clone())),
         complete: secrets.is_complete_on(host, host_service),
         silent: host_service.availability == Availability::Unknown,
         excluded: host_service.excluded.is_some(),
-        runs_with_secrets: host_service.current.as_ref().is_some_and(|release| release.secrets.is_some()),
+        runs_with_secrets: host_service
+            .current
+            .as_ref()
+            .is_some_and(|release| release.secrets.is_some()),
         trouble: host_service.secrets.fetch_error.clone(),
     });
     Some(v1::ServiceSecrets {
@@ -123,8 +146,8 @@ pub fn service_secrets(fleet: &Fleet, name: &ServiceName) -> Option<v1::ServiceS
     })
 }
 
-/// Notices about hosts that have not been granted a service's secrets, or that run with newer secrets than a recovered
-/// cluster knows.
+/// Notices about hosts that have not been granted a service's secrets, or that run with newer
+/// secrets than a recovered cluster knows.
 #[must_use]
 pub fn secret_notices(fleet: &Fleet) -> Vec<v1::Notice> {
     let mut notices = Vec::new();

@@ -30,7 +30,9 @@ pub(super) fn event_text(event: &Event) -> Option<String> {
         EventKind::RolloutBegan { why: RolloutKind::Restart, .. } => {
             reworded("restart of no release", "reboot")
         }
-        EventKind::RolloutBegan { release: None, .. } => reworded("no release", "the original system"),
+        EventKind::RolloutBegan { release: None, .. } => {
+            reworded("no release", "the original system")
+        }
         EventKind::HostPhaseChanged { from, to, reason } => {
             let reason = reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
             format!("{} → {}{reason}", label(*from), label(*to))

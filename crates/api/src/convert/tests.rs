@@ -14,7 +14,8 @@ use crate::v1;
 #[test]
 fn oversized_value_error_names_field() {
     let long = "x".repeat(5 << 20);
-    let push = || v1::PushRequest { service: "web".into(), source: "/r".into(), ..Default::default() };
+    let push =
+        || v1::PushRequest { service: "web".into(), source: "/r".into(), ..Default::default() };
     let by = |name: &str, reason: &str| {
         Some(v1::Operator { name: name.into(), reason: reason.into(), caller: None })
     };
@@ -27,13 +28,22 @@ fn oversized_value_error_names_field() {
             v1::PushRequest { source: long.clone(), ..push() },
             "source: must be at most 4096 bytes long, but is 5242880",
         ),
-        (v1::PushRequest { by: by(&long, ""), ..push() }, "by.name: must be at most 256 bytes long"),
-        (v1::PushRequest { by: by("", &long), ..push() }, "by.reason: must be at most 2048 bytes long"),
+        (
+            v1::PushRequest { by: by(&long, ""), ..push() },
+            "by.name: must be at most 256 bytes long",
+        ),
+        (
+            v1::PushRequest { by: by("", &long), ..push() },
+            "by.reason: must be at most 2048 bytes long",
+        ),
         (
             v1::PushRequest { provenance: provenance(&long), ..push() },
             "provenance.ci_run: must be at most 512 bytes long",
         ),
-        (v1::PushRequest { provenance: provenance("a\nb"), ..push() }, "provenance.ci_run: must be one line"),
+        (
+            v1::PushRequest { provenance: provenance("a\nb"), ..push() },
+            "provenance.ci_run: must be one line",
+        ),
         (
             policy(v1::Policy { max_unavailable: Some(u32::MAX), ..Default::default() }),
             "policy.max_unavailable: ",
@@ -56,8 +66,14 @@ fn oversized_value_error_names_field() {
             policy(v1::Policy { contract_after_ms: year_ms, ..Default::default() }),
             "policy.contract_after_ms: ",
         ),
-        (policy(v1::Policy { stop_grace_ms: year_ms, ..Default::default() }), "policy.stop_grace_ms: "),
-        (policy(v1::Policy { join_deadline_ms: year_ms, ..Default::default() }), "policy.join_deadline_ms: "),
+        (
+            policy(v1::Policy { stop_grace_ms: year_ms, ..Default::default() }),
+            "policy.stop_grace_ms: ",
+        ),
+        (
+            policy(v1::Policy { join_deadline_ms: year_ms, ..Default::default() }),
+            "policy.join_deadline_ms: ",
+        ),
     ] {
         let message = Push::try_from(wire).unwrap_err().to_string();
         assert!(message.starts_with(expected) && message.len() < 400, "{expected:?}: {message}");
@@ -134,7 +150,10 @@ fn a_release_keeps_its_schema_on_the_wire() {
 #[test]
 fn a_missing_generation_does_not_set_the_floor_to_zero() {
     let request = v1::SetSchemaRequest { service: "web".into(), ..Default::default() };
-    assert_eq!(Mutation::try_from(crate::Operation::SetSchema(request)).unwrap_err().field, "generation");
+    assert_eq!(
+        Mutation::try_from(crate::Operation::SetSchema(request)).unwrap_err().field,
+        "generation"
+    );
 }
 
 #[test]
@@ -146,7 +165,8 @@ fn gates_and_alarms_round_trip_and_are_validated() {
         then: v1::AlarmAction::Rollback.into(),
         ..Default::default()
     };
-    let window = v1::Window { open: vec!["Mon".into()], every_weeks: Some(2), ..Default::default() };
+    let window =
+        v1::Window { open: vec!["Mon".into()], every_weeks: Some(2), ..Default::default() };
     let at = v1::GatePoint::Done.into();
     let wire = v1::Policy {
         max_unavailable_percent: Some(25),

@@ -16,8 +16,9 @@ use crate::v1;
 
 impl From<Operator> for v1::Operator {
     fn from(operator: Operator) -> Self {
-        let caller =
-            operator.caller.map(|caller| v1::Caller { known_by: caller.auth_method, name: caller.name });
+        let caller = operator
+            .caller
+            .map(|caller| v1::Caller { known_by: caller.auth_method, name: caller.name });
         Self { name: operator.name, reason: operator.reason, caller }
     }
 }
@@ -34,7 +35,8 @@ impl TryFrom<v1::Release> for Release {
     type Error = Invalid;
     fn try_from(release: v1::Release) -> Result<Self, Invalid> {
         let v1::Release { id, source, migrates, schema, definition } = release;
-        let definition = definition.map(model::definition::Definition::try_from).transpose()?.map(Into::into);
+        let definition =
+            definition.map(model::definition::Definition::try_from).transpose()?.map(Into::into);
         Ok(Self {
             id: parse_id("id", &id)?,
             source,
@@ -54,7 +56,12 @@ impl From<Schema> for v1::Schema {
 
 impl From<v1::Schema> for Schema {
     fn from(v1::Schema { generation, tolerates, contracts, contract_digest }: v1::Schema) -> Self {
-        Self { generation, tolerates, contracts, contract_digest: model::ContractDigest(contract_digest) }
+        Self {
+            generation,
+            tolerates,
+            contracts,
+            contract_digest: model::ContractDigest(contract_digest),
+        }
     }
 }
 
@@ -72,7 +79,11 @@ impl From<v1::Fence> for Fence {
 
 /// Converts a release's failure on a host to the wire type.
 #[must_use]
-pub fn failure_to_wire(host: &HostId, release: Option<&ReleaseId>, failure: &Failure) -> v1::HostFailure {
+pub fn failure_to_wire(
+    host: &HostId,
+    release: Option<&ReleaseId>,
+    failure: &Failure,
+) -> v1::HostFailure {
     v1::HostFailure {
         host: host.to_string(),
         phase: failure.phase.to_wire(),
@@ -97,9 +108,12 @@ impl From<MigrationState> for v1::MigrationState {
             MigrationState::Failed { reason, tail } => {
                 Self { reason, tail: tail.to_string(), ..tag(Word::Failed) }
             }
-            MigrationState::Unknown { host, reason, tail } => {
-                Self { host: Some(host.into()), reason, tail: tail.to_string(), ..tag(Word::Unknown) }
-            }
+            MigrationState::Unknown { host, reason, tail } => Self {
+                host: Some(host.into()),
+                reason,
+                tail: tail.to_string(),
+                ..tag(Word::Unknown)
+            },
         }
     }
 }
@@ -120,7 +134,11 @@ impl From<&TimedHold> for v1::Hold {
             host: hold.why.host().map(ToString::to_string),
             rollout: hold.rollout.map(|rollout| rollout.0),
             behind: hold.blocking_service().map(ToString::to_string),
-            gate: if let HoldReason::Gate { wait } = &hold.why { Some(wait.gate().to_owned()) } else { None },
+            gate: if let HoldReason::Gate { wait } = &hold.why {
+                Some(wait.gate().to_owned())
+            } else {
+                None
+            },
         }
     }
 }

@@ -32,7 +32,8 @@ impl FakeAgent {
     /// Panics if no loopback port is free.
     pub async fn start(script: Script) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port on loopback");
-        let address = listener.local_addr().expect("the listener should have an address").to_string();
+        let address =
+            listener.local_addr().expect("the listener should have an address").to_string();
         let script = Arc::new(Mutex::new(script));
         let server = tonic::transport::Server::builder()
             .add_service(crate::server(ScriptedService(Arc::clone(&script))));
@@ -40,7 +41,11 @@ impl FakeAgent {
             // Runs until aborted. A server error surfaces in the client under test.
             let _ = server.serve_with_incoming(TcpListenerStream::new(listener)).await;
         });
-        Self { address: address.parse().expect("the listener's address should parse"), script, server_task }
+        Self {
+            address: address.parse().expect("the listener's address should parse"),
+            script,
+            server_task,
+        }
     }
 
     #[must_use]
@@ -78,16 +83,24 @@ impl ScriptedService {
         response.map(Response::new)
     }
 
-    async fn serve(&self, request: Request<Operation>) -> Result<Response<v1::OperateResponse>, Status> {
+    async fn serve(
+        &self,
+        request: Request<Operation>,
+    ) -> Result<Response<v1::OperateResponse>, Status> {
         self.record_operation(OperatorRequest::Operation(request.into_inner()))
     }
 
-    fn record_operation(&self, received: OperatorRequest) -> Result<Response<v1::OperateResponse>, Status> {
+    fn record_operation(
+        &self,
+        received: OperatorRequest,
+    ) -> Result<Response<v1::OperateResponse>, Status> {
         let mut script = self.script();
         script.operator_requests.push(received);
         match &script.refusal {
             Some(refusal) => Err(refusal.clone()),
-            None => Ok(Response::new(v1::OperateResponse { revision: 43, run: "h1.mail-1".into() })),
+            None => {
+                Ok(Response::new(v1::OperateResponse { revision: 43, run: "h1.mail-1".into() }))
+            }
         }
     }
 }
@@ -141,7 +154,10 @@ impl v1::deployinator_server::Deployinator for ScriptedService {
         Ok(Response::new(v1::FetchResponse { fetched }))
     }
 
-    async fn plan_upload(&self, _: Request<v1::PlanUploadRequest>) -> RpcResult<v1::PlanUploadResponse> {
+    async fn plan_upload(
+        &self,
+        _: Request<v1::PlanUploadRequest>,
+    ) -> RpcResult<v1::PlanUploadResponse> {
         Ok(Response::new(v1::PlanUploadResponse { in_place: true, ..Default::default() }))
     }
 
@@ -149,11 +165,17 @@ impl v1::deployinator_server::Deployinator for ScriptedService {
         Err(unscripted())
     }
 
-    async fn count_copies(&self, _: Request<v1::CountCopiesRequest>) -> RpcResult<v1::CountCopiesResponse> {
+    async fn count_copies(
+        &self,
+        _: Request<v1::CountCopiesRequest>,
+    ) -> RpcResult<v1::CountCopiesResponse> {
         Err(unscripted())
     }
 
-    async fn list_secrets(&self, _: Request<v1::ListSecretsRequest>) -> RpcResult<v1::ListSecretsResponse> {
+    async fn list_secrets(
+        &self,
+        _: Request<v1::ListSecretsRequest>,
+    ) -> RpcResult<v1::ListSecretsResponse> {
         Err(unscripted())
     }
 
@@ -177,7 +199,10 @@ impl v1::deployinator_server::Deployinator for ScriptedService {
         Err(unscripted())
     }
 
-    async fn preview_push(&self, _: Request<v1::PreviewPushRequest>) -> RpcResult<v1::PreviewPushResponse> {
+    async fn preview_push(
+        &self,
+        _: Request<v1::PreviewPushRequest>,
+    ) -> RpcResult<v1::PreviewPushResponse> {
         let response = self.script().preview.clone().unwrap_or_else(|| Err(unscripted()));
         response.map(Response::new)
     }
@@ -186,7 +211,10 @@ impl v1::deployinator_server::Deployinator for ScriptedService {
         Err(unscripted())
     }
 
-    async fn preview_revert(&self, _: Request<v1::RevertRequest>) -> RpcResult<v1::PreviewRevertResponse> {
+    async fn preview_revert(
+        &self,
+        _: Request<v1::RevertRequest>,
+    ) -> RpcResult<v1::PreviewRevertResponse> {
         Err(unscripted())
     }
 
@@ -220,7 +248,11 @@ impl v1::deployinator_server::Deployinator for ScriptedService {
         let response = {
             let mut script = self.script();
             let next = script.statuses.pop_front().map(Ok);
-            if next.is_none() && script.silent { None } else { Some(next.or_else(|| script.status.clone())) }
+            if next.is_none() && script.silent {
+                None
+            } else {
+                Some(next.or_else(|| script.status.clone()))
+            }
         };
         let Some(response) = response else { return std::future::pending().await };
         response.unwrap_or_else(|| Err(unscripted())).map(Response::new)
@@ -277,8 +309,14 @@ impl v1::deployinator_server::Deployinator for ScriptedService {
         self.push_response()
     }
 
-    async fn witness(&self, request: Request<v1::WitnessRequest>) -> RpcResult<v1::WitnessResponse> {
-        self.record_operation(OperatorRequest::Witness(request.get_ref().clone(), request.remote_addr()))?;
+    async fn witness(
+        &self,
+        request: Request<v1::WitnessRequest>,
+    ) -> RpcResult<v1::WitnessResponse> {
+        self.record_operation(OperatorRequest::Witness(
+            request.get_ref().clone(),
+            request.remote_addr(),
+        ))?;
         Ok(Response::new(v1::WitnessResponse { nonce: "nonce".into() }))
     }
 
@@ -322,22 +360,39 @@ impl v1::deployinator_server::Deployinator for ScriptedService {
     }
 
     async fn who_am_i(&self, _: Request<v1::WhoAmIRequest>) -> RpcResult<v1::WhoAmIResponse> {
-        let [name, known_by, role, answered_by] = ["ann", "certificate", "operator", "h1"].map(str::to_owned);
-        Ok(Response::new(v1::WhoAmIResponse { name, known_by, role, answered_by, ..Default::default() }))
+        let [name, known_by, role, answered_by] =
+            ["ann", "certificate", "operator", "h1"].map(str::to_owned);
+        Ok(Response::new(v1::WhoAmIResponse {
+            name,
+            known_by,
+            role,
+            answered_by,
+            ..Default::default()
+        }))
     }
 
     async fn list_bans(&self, _: Request<v1::ListBansRequest>) -> RpcResult<v1::ListBansResponse> {
         let by = Some(model::fleet::Operator::new("ann", "lost laptop").into());
         let [kind, name, note] = ["person", "bob", "deployer"].map(str::to_owned);
         let bans = vec![v1::Ban { pending: Vec::new(), kind, name, by, at_ms: 0, note }];
-        Ok(Response::new(v1::ListBansResponse { bans, answered_by: "h1".into(), ..Default::default() }))
+        Ok(Response::new(v1::ListBansResponse {
+            bans,
+            answered_by: "h1".into(),
+            ..Default::default()
+        }))
     }
 
-    async fn statement(&self, _: Request<v1::StatementRequest>) -> RpcResult<v1::StatementResponse> {
+    async fn statement(
+        &self,
+        _: Request<v1::StatementRequest>,
+    ) -> RpcResult<v1::StatementResponse> {
         Err(unscripted())
     }
 
-    async fn cluster_show(&self, _: Request<v1::ClusterShowRequest>) -> RpcResult<v1::ClusterShowResponse> {
+    async fn cluster_show(
+        &self,
+        _: Request<v1::ClusterShowRequest>,
+    ) -> RpcResult<v1::ClusterShowResponse> {
         let response = self.script().cluster.clone().unwrap_or_else(|| Err(unscripted()));
         response.map(Response::new)
     }

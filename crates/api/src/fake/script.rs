@@ -24,7 +24,8 @@ pub enum StreamStep<T> {
     KeepOpen,
 }
 
-/// The responses to send, and the requests received. A call whose response is `None` fails with `UNAVAILABLE`.
+/// The responses to send, and the requests received. A call whose response is `None` fails with
+/// `UNAVAILABLE`.
 #[derive(Default)]
 pub struct Script {
     /// The responses to successive `Fetch` calls. After the last, the download is complete.

@@ -114,8 +114,12 @@ fn rejection_hint(rejection: &Rejection, service_name: &str) -> Option<String> {
         ),
         Rejection::AllRolledBack { .. } => format!("name a target: {with_target}"),
         Rejection::ReleaseQueued { .. } => format!("replace it: {with_target}"),
-        Rejection::RollingBackTo { .. } => format!("wait for it to finish, or name a target: {with_target}"),
-        Rejection::ReplacementStalled { .. } => format!("see why: `deployinator status {service_name}`"),
+        Rejection::RollingBackTo { .. } => {
+            format!("wait for it to finish, or name a target: {with_target}")
+        }
+        Rejection::ReplacementStalled { .. } => {
+            format!("see why: `deployinator status {service_name}`")
+        }
         Rejection::UnknownRelease { service, .. } => {
             format!("list past releases: `deployinator history {service}`")
         }
@@ -161,13 +165,19 @@ fn other_rejection_hint(rejection: &Rejection, service_name: &str) -> Option<Str
         ),
         Rejection::UrgentSystem => "omit --urgent".into(),
         Rejection::StillDeclared { service, .. } => {
-            format!("delete [service.{service}] from that host's files, reload its agent, and try again")
+            format!(
+                "delete [service.{service}] from that host's files, reload its agent, and try again"
+            )
         }
         Rejection::RemovalBeforeContract { service } => {
-            format!("keep {service} on a host until that has run; see `deployinator schema show {service}`")
+            format!(
+                "keep {service} on a host until that has run; see `deployinator schema show {service}`"
+            )
         }
         Rejection::ServiceRemoved { service } => {
-            format!("add it to a host, and push it again: `deployinator setup HOST --service {service}`")
+            format!(
+                "add it to a host, and push it again: `deployinator setup HOST --service {service}`"
+            )
         }
         Rejection::UrgentPush => "omit --urgent, or name an earlier release with --to".into(),
         Rejection::TooManySecrets { .. } => {
@@ -187,7 +197,9 @@ fn other_rejection_hint(rejection: &Rejection, service_name: &str) -> Option<Str
             format!("first set all again: `deployinator secrets import FILE --service {service}`")
         }
         Rejection::GrantedToAllHosts { service } => {
-            format!("end that first: `deployinator secrets revoke --future-hosts --service {service}`")
+            format!(
+                "end that first: `deployinator secrets revoke --future-hosts --service {service}`"
+            )
         }
         _ => return None,
     })

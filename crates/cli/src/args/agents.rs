@@ -19,7 +19,8 @@ pub(crate) enum Agents {
     Ec2Cluster(Ec2Cluster),
 }
 
-/// The EC2 instances of a cluster: `ec2:CLUSTER[:PORT]`, or `ec2-public:…` for their public addresses.
+/// The EC2 instances of a cluster: `ec2:CLUSTER[:PORT]`, or `ec2-public:…` for their public
+/// addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Ec2Cluster {
     pub(crate) cluster: ClusterId,
@@ -48,7 +49,9 @@ impl FromStr for Agents {
 
     /// Tries to parse an address first, because a host may be named `ec2`.
     fn from_str(text: &str) -> Result<Self, InvalidAddress> {
-        text.parse().map(Self::At).or_else(|error| Ec2Cluster::parse(text).map(Self::Ec2Cluster).ok_or(error))
+        text.parse()
+            .map(Self::At)
+            .or_else(|error| Ec2Cluster::parse(text).map(Self::Ec2Cluster).ok_or(error))
     }
 }
 
@@ -115,13 +118,19 @@ mod tests {
 
     #[test]
     fn agent_list_ignores_empty_entries() {
-        let to_strings = |agents: Vec<Agents>| agents.iter().map(ToString::to_string).collect::<Vec<_>>();
-        let listed = |listed: Option<&str>| agents_from_env(listed.map(str::to_owned)).map(to_strings);
+        let to_strings =
+            |agents: Vec<Agents>| agents.iter().map(ToString::to_string).collect::<Vec<_>>();
+        let listed =
+            |listed: Option<&str>| agents_from_env(listed.map(str::to_owned)).map(to_strings);
         for none in [None, Some(""), Some(" "), Some(",")] {
             assert_eq!(listed(none).unwrap(), Vec::<String>::new(), "{none:?}");
         }
         assert_eq!(listed(Some("h1, h2:9,")).unwrap(), ["h1:7100", "h2:9"]);
-        assert!(listed(Some("h1,h2:port")).unwrap_err().starts_with("read DEPLOYINATOR_AGENTS: address"));
+        assert!(
+            listed(Some("h1,h2:port"))
+                .unwrap_err()
+                .starts_with("read DEPLOYINATOR_AGENTS: address")
+        );
         let input = |input: &[&str]| {
             let input: Vec<String> = input.iter().map(|agent| (*agent).to_owned()).collect();
             agents_from_option::<Agents>(&input).map(|agents| agents.len())

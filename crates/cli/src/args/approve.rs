@@ -11,8 +11,8 @@ pub(crate) struct Approve {
     pub(crate) rollout: RolloutId,
     #[command(flatten)]
     pub(crate) service_arg: ServiceArg,
-    /// Approve only this gate, even if the rollout has not reached it. Default: the gates that block the rollout, or else
-    /// its first ones.
+    /// Approve only this gate, even if the rollout has not reached it. Default: the gates that
+    /// block the rollout, or else its first ones.
     #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub(crate) gate: Option<String>,
     #[command(flatten)]

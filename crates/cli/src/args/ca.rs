@@ -14,13 +14,13 @@ pub(crate) enum Ca {
     New(NewCa),
     /// Issue or renew host certificates, one folder per host.
     Host(IssueHost),
-    /// Issue or renew certificates for people and CI jobs, for use with `--tls`. Their roles are set in the hosts'
-    /// configuration.
+    /// Issue or renew certificates for people and CI jobs, for use with `--tls`. Their roles are
+    /// set in the hosts' configuration.
     Person(Issue),
     /// Renew all certificates of a fleet from `setup`. Each host creates a new key. Uses SSH.
     Renew(Renew),
-    /// Give a fleet from `setup` a new CA, and become its admin. Needs only root's SSH on every host, so it also works
-    /// if the fleet's folder is lost. Services keep running.
+    /// Give a fleet from `setup` a new CA, and become its admin. Needs only root's SSH on every
+    /// host, so it also works if the fleet's folder is lost. Services keep running.
     Replace(ReplaceCa),
 }
 
@@ -50,10 +50,12 @@ pub(crate) struct Issue {
     /// Names to issue certificates for. A host's name must match agent.host.
     #[arg(value_name = "NAME", required = true)]
     pub(crate) names: Vec<HostId>,
-    /// Folder of the CA. Default: ./ca, or if that does not exist, the CA that `setup` keeps for the fleet.
+    /// Folder of the CA. Default: ./ca, or if that does not exist, the CA that `setup` keeps for
+    /// the fleet.
     #[arg(long, value_name = "FOLDER")]
     pub(crate) ca: Option<PathBuf>,
-    /// Folder in which to create the certificate folders. Default: the current one, or with the CA of `setup` its own.
+    /// Folder in which to create the certificate folders. Default: the current one, or with the CA
+    /// of `setup` its own.
     #[arg(long, value_name = "FOLDER")]
     pub(crate) into: Option<PathBuf>,
     /// Validity period in days.
@@ -65,8 +67,8 @@ pub(crate) struct Issue {
 pub(crate) struct IssueHost {
     #[command(flatten)]
     pub(crate) issue: Issue,
-    /// Also make the certificates valid for this IP address or DNS name, for stock gRPC clients. The host name is
-    /// always included.
+    /// Also make the certificates valid for this IP address or DNS name, for stock gRPC clients.
+    /// The host name is always included.
     #[arg(long = "address", value_name = "ADDRESS", value_delimiter = ',')]
     pub(crate) addresses: Vec<tls::Address>,
 }

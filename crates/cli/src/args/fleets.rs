@@ -46,5 +46,6 @@ pub(super) fn fleet(name: &str) -> Result<String, String> {
     {
         return Ok(name.to_owned());
     }
-    Err("must be at most 63 letters, digits, `-`, `_` or `.`, starting with a letter or digit".into())
+    Err("must be at most 63 letters, digits, `-`, `_` or `.`, starting with a letter or digit"
+        .into())
 }

@@ -51,7 +51,8 @@ pub(crate) struct Requests {
 
 #[derive(Debug, Args)]
 pub(crate) struct Configure {
-    /// TOML file to copy to /etc/deployinator, under the same name. Files are merged in the order of their names.
+    /// TOML file to copy to /etc/deployinator, under the same name. Files are merged in the order
+    /// of their names.
     #[arg(value_name = "FILE")]
     pub(crate) file: PathBuf,
     /// Remove the file of that name from the hosts.
@@ -68,8 +69,9 @@ pub(crate) struct Configure {
 
 #[derive(Debug, Args)]
 pub(crate) struct Upgrade {
-    /// Folder with the Linux builds of deployinatord, deployinatord-keeper and deployinator; or the folder or https URL
-    /// of a release's tarballs and SHA256SUMS. Default: the folder of this program.
+    /// Folder with the Linux builds of deployinatord, deployinatord-keeper and deployinator; or
+    /// the folder or https URL of a release's tarballs and SHA256SUMS. Default: the folder of
+    /// this program.
     #[arg(long, value_name = "FOLDER")]
     pub(crate) programs: Option<PathBuf>,
     /// Allow programs that are older than those on the hosts.
@@ -89,8 +91,8 @@ pub(crate) struct Uninstall {
     /// Stop all services, uninstall all hosts, and delete the fleet's CA from this machine.
     #[arg(long, conflicts_with = "hosts")]
     pub(crate) all: bool,
-    /// Also delete the applications' persistent folders, the accounts that setup created with their homes, and all of
-    /// /etc/deployinator.
+    /// Also delete the applications' persistent folders, the accounts that setup created with
+    /// their homes, and all of /etc/deployinator.
     #[arg(long)]
     pub(crate) delete_data: bool,
     /// Skip the confirmation prompt.

@@ -12,7 +12,8 @@ pub(crate) struct Init {
     /// The application's name. By default, it comes from the project's folder.
     #[arg(long, value_name = "NAME")]
     pub(crate) name: Option<ApplicationName>,
-    /// Name the services SERVICE and SERVICE-worker instead of web and worker, for a second application.
+    /// Name the services SERVICE and SERVICE-worker instead of web and worker, for a second
+    /// application.
     #[arg(long, value_name = "SERVICE", value_parser = service)]
     pub(crate) service: Option<ServiceName>,
     /// The first service's port. By default, the one that the Dockerfile exposes, or 8080.

@@ -10,7 +10,8 @@ pub(crate) enum Locks {
     /// List locks, their holders, and what would release them.
     #[command(alias = "ls")]
     List(ServiceFilter),
-    /// Force-release a lock. Stop its holder first: a live host continues its update, migration or job.
+    /// Force-release a lock. Stop its holder first: a live host continues its update, migration or
+    /// job.
     Break(Break),
 }
 

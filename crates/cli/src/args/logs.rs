@@ -29,22 +29,26 @@ pub(crate) struct Logs {
     /// Show only the output of bin/migrate.
     #[arg(long)]
     pub(crate) migration: bool,
-    /// Show only lines whose text matches this regular expression. Searches all kept output; with --follow or --tail, only the recent lines and new ones.
+    /// Show only lines whose text matches this regular expression. Searches all kept output; with
+    /// --follow or --tail, only the recent lines and new ones.
     #[arg(short, long, value_name = "PATTERN", allow_hyphen_values = true)]
     pub(crate) grep: Option<String>,
     /// Make --grep ignore the case of ASCII letters.
     #[arg(short, long, requires = "grep")]
     pub(crate) ignore_case: bool,
-    /// Number of recent lines to show per host, or per instance if it runs several. 0 shows only new lines. Default: 100; all with --since, or with --grep unless you follow.
+    /// Number of recent lines to show per host, or per instance if it runs several. 0 shows only
+    /// new lines. Default: 100; all with --since, or with --grep unless you follow.
     #[arg(short = 'n', long, value_name = "N")]
     pub(crate) tail: Option<u32>,
-    /// Show only lines from this time on: a duration ago (10m), a time in UTC (14:03, "2026-11-21 14:03:59"), or RFC 3339.
+    /// Show only lines from this time on: a duration ago (10m), a time in UTC (14:03, "2026-11-21
+    /// 14:03:59"), or RFC 3339.
     #[arg(long, value_name = "TIME", value_parser = time_ms, allow_hyphen_values = true)]
     pub(crate) since: Option<u64>,
     /// Show only lines up to this time, written as for --since. With --follow, exit at that time.
     #[arg(long, value_name = "TIME", value_parser = time_ms, allow_hyphen_values = true)]
     pub(crate) until: Option<u64>,
-    /// Begin each line with its time in UTC, and merge hosts by time. This is the default on a terminal.
+    /// Begin each line with its time in UTC, and merge hosts by time. This is the default on a
+    /// terminal.
     #[arg(short, long, overrides_with = "no_timestamps")]
     pub(crate) timestamps: bool,
     /// Omit the times. This is the default in a pipe.
@@ -74,12 +78,13 @@ fn parse_time(text: &str, now: DateTime<Utc>) -> Option<DateTime<Utc>> {
     let text = text.strip_suffix(" UTC").unwrap_or(text).replacen('T', " ", 1);
     let text = match text.find(['-', ':']) {
         Some(4) => text,
-        // Without a four-digit year, assume a time of day. This also keeps 21-11-26 from being parsed as a date in the
-        // year 21.
+        // Without a four-digit year, assume a time of day. This also keeps 21-11-26 from being
+        // parsed as a date in the year 21.
         _ => format!("{} {text}", now.date_naive()),
     };
     let with_time = ["%F %T%.f", "%F %R"].into_iter().find_map(|format| {
-        let zoned = DateTime::parse_from_str(&text, &format!("{format} %#z")).map(|time| time.naive_utc());
+        let zoned =
+            DateTime::parse_from_str(&text, &format!("{format} %#z")).map(|time| time.naive_utc());
         zoned.or_else(|_| NaiveDateTime::parse_from_str(&text, format)).ok()
     });
     let midnight = || Some(NaiveDate::parse_from_str(&text, "%F").ok()?.and_time(NaiveTime::MIN));

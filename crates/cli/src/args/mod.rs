@@ -1,6 +1,7 @@
 //! Command-line arguments. Doc comments on commands and options are the `--help` text.
 //!
-//! A command's own arguments are in the module of its name. Those that several commands use are in `shared`.
+//! A command's own arguments are in the module of its name. Those that several commands use are in
+//! `shared`.
 
 mod abort;
 mod agents;
@@ -98,7 +99,12 @@ pub(crate) use self::{
 
 /// Roll out releases to a fleet of Linux hosts.
 #[derive(Debug, Parser)]
-#[command(name = "deployinator", version, subcommand_required = true, arg_required_else_help = true)]
+#[command(
+    name = "deployinator",
+    version,
+    subcommand_required = true,
+    arg_required_else_help = true
+)]
 pub(crate) struct Arguments {
     #[command(flatten)]
     pub(crate) common: GlobalOptions,
@@ -109,21 +115,30 @@ pub(crate) struct Arguments {
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Global options")]
 pub(crate) struct GlobalOptions {
-    /// Agent to connect to, as ADDRESS or ADDRESS:PORT. Any agent works; several are tried in order. `ec2:CLUSTER` finds
-    /// them by their tag, and `ec2-public:CLUSTER` uses their public addresses. Default: DEPLOYINATOR_AGENTS, then the default fleet, then this host's agent.
+    /// Agent to connect to, as ADDRESS or ADDRESS:PORT. Any agent works; several are tried in
+    /// order. `ec2:CLUSTER` finds them by their tag, and `ec2-public:CLUSTER` uses their
+    /// public addresses. Default: DEPLOYINATOR_AGENTS, then the default fleet, then this host's
+    /// agent.
     // Not clap's `env`, which would show the option as required in every usage line.
-    #[arg(long = "agent", global = true, display_order = 900, value_name = "ADDRESS", value_delimiter = ',')]
+    #[arg(
+        long = "agent",
+        global = true,
+        display_order = 900,
+        value_name = "ADDRESS",
+        value_delimiter = ','
+    )]
     pub(crate) agents: Vec<String>,
     /// Fleet to connect to, as saved by `fleets add`. With `--agent`, connect only to that agent.
     #[arg(long, global = true, display_order = 900, value_name = "FLEET", value_parser = fleets::fleet)]
     pub(crate) fleet: Option<String>,
-    /// Your credentials: a certificate folder from `ca person`, or `aws:CLUSTER` to use your AWS identity. Default:
-    /// those of `--fleet`, then DEPLOYINATOR_TLS, then those of the default fleet.
+    /// Your credentials: a certificate folder from `ca person`, or `aws:CLUSTER` to use your AWS
+    /// identity. Default: those of `--fleet`, then DEPLOYINATOR_TLS, then those of the default
+    /// fleet.
     // Not clap's `env`, for the same reason as `--agent`.
     #[arg(long, global = true, display_order = 900, value_name = "FOLDER|aws:CLUSTER")]
     pub(crate) tls: Option<String>,
-    /// Authenticate with an OIDC token, for CI. Verify the agents with `--tls aws:CLUSTER/ARN` or `--tls
-    /// ca:FLEET:FILE`. Default: DEPLOYINATOR_OIDC.
+    /// Authenticate with an OIDC token, for CI. Verify the agents with `--tls aws:CLUSTER/ARN` or
+    /// `--tls ca:FLEET:FILE`. Default: DEPLOYINATOR_OIDC.
     #[arg(long, global = true, display_order = 900, value_name = "github|env:VARIABLE")]
     pub(crate) oidc: Option<String>,
     /// Trust the agent that has this key, for use during an AWS outage.
@@ -294,8 +309,15 @@ mod tests {
 
     #[test]
     fn timeout_requires_wait() {
-        let parsed =
-            Arguments::try_parse_from(["deployinator", "push", "x", "--service", "web", "--timeout", "5s"]);
+        let parsed = Arguments::try_parse_from([
+            "deployinator",
+            "push",
+            "x",
+            "--service",
+            "web",
+            "--timeout",
+            "5s",
+        ]);
         assert!(parsed.is_err());
         let parsed = Arguments::try_parse_from([
             "deployinator",
@@ -307,7 +329,9 @@ mod tests {
             "--timeout",
             "5s",
         ]);
-        let Command::Push(push) = parsed.unwrap().command else { panic!("expected a push command") };
+        let Command::Push(push) = parsed.unwrap().command else {
+            panic!("expected a push command")
+        };
         assert_eq!(push.wait.timeout, Some(Duration::from_secs(5)));
     }
 
@@ -337,7 +361,10 @@ mod tests {
                 assert!(Arguments::try_parse_from(input.split(' ')).is_ok(), "{input}");
             }
             let twice = format!("deployinator {input} web --service api");
-            assert!(Arguments::try_parse_from(twice.split(' ')).is_err() || input == "watch", "{twice}");
+            assert!(
+                Arguments::try_parse_from(twice.split(' ')).is_err() || input == "watch",
+                "{twice}"
+            );
         }
     }
 
@@ -359,7 +386,12 @@ mod tests {
 
     #[test]
     fn names_are_validated_by_the_parser() {
-        assert!(Arguments::try_parse_from(["deployinator", "history", "--service", "a b"]).is_err());
-        assert!(Arguments::try_parse_from(["deployinator", "watch", "r1 x", "--service", "web"]).is_err());
+        assert!(
+            Arguments::try_parse_from(["deployinator", "history", "--service", "a b"]).is_err()
+        );
+        assert!(
+            Arguments::try_parse_from(["deployinator", "watch", "r1 x", "--service", "web"])
+                .is_err()
+        );
     }
 }

@@ -16,7 +16,8 @@ pub(crate) enum Policy {
 
 #[derive(Debug, Args)]
 pub(crate) struct PolicySet {
-    /// TOML file with the whole policy, or - for standard input. Missing keys are reset to their defaults.
+    /// TOML file with the whole policy, or - for standard input. Missing keys are reset to their
+    /// defaults.
     pub(crate) file: PathBuf,
     #[command(flatten)]
     pub(crate) service_arg: ServiceArg,

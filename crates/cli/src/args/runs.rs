@@ -16,7 +16,8 @@ pub(crate) enum Runs {
         #[arg(long)]
         host: Option<HostId>,
     },
-    /// Print the output of a detached command, and exit with its exit code, or with 75 while it runs.
+    /// Print the output of a detached command, and exit with its exit code, or with 75 while it
+    /// runs.
     Logs {
         /// The run's id.
         run: String,

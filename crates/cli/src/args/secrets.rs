@@ -30,7 +30,8 @@ pub(crate) enum Secrets {
 
 #[derive(Debug, Args)]
 pub(crate) struct SecretsOf {
-    /// Service name; can be repeated. Default: the services that ./deployinator.toml defines, or the fleet's only service.
+    /// Service name; can be repeated. Default: the services that ./deployinator.toml defines, or
+    /// the fleet's only service.
     #[arg(long, value_name = "SERVICE")]
     pub(crate) service: Vec<ServiceName>,
 }

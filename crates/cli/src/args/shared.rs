@@ -25,10 +25,12 @@ impl ServiceArg {
 /// One service as the last argument, or several as `--service`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ServiceList {
-    /// Service name. Default: the services that deployinator.toml defines, or the fleet's only service.
+    /// Service name. Default: the services that deployinator.toml defines, or the fleet's only
+    /// service.
     #[arg(value_name = "SERVICE", conflicts_with = "service")]
     named: Option<ServiceName>,
-    /// Same as the SERVICE argument. Repeat it for services that share a release and a database: they change in this order.
+    /// Same as the SERVICE argument. Repeat it for services that share a release and a database:
+    /// they change in this order.
     #[arg(long, value_name = "SERVICE")]
     service: Vec<ServiceName>,
 }
@@ -56,11 +58,12 @@ pub(crate) struct Wait {
     /// Wait for the rollout to finish, and exit with its exit code.
     #[arg(long)]
     pub(crate) wait: bool,
-    /// In a fleet of one host: confirm from this machine that the host is still reachable. Implies --wait.
+    /// In a fleet of one host: confirm from this machine that the host is still reachable. Implies
+    /// --wait.
     #[arg(long, hide = true, conflicts_with = "until")]
     pub(crate) witness: bool,
-    /// Wait until this point. `canary` exits with 0 once the first wave has soaked, and `held` with 3 once the
-    /// rollout needs action. Neither ends it.
+    /// Wait until this point. `canary` exits with 0 once the first wave has soaked, and `held`
+    /// with 3 once the rollout needs action. Neither ends it.
     #[arg(long, value_enum)]
     pub(crate) until: Option<Until>,
     /// Stop waiting after this time, such as 10m, and exit with 75. The rollout continues.
@@ -150,8 +153,9 @@ pub(crate) struct WaitFor {
     /// Wait until the change has taken effect.
     #[arg(long)]
     pub(crate) wait: bool,
-    /// Stop waiting after this time and exit with 75, or with 69 if no majority of the voters is reachable. The request
-    /// stays in effect. Default: no limit, or one minute without a majority.
+    /// Stop waiting after this time and exit with 75, or with 69 if no majority of the voters is
+    /// reachable. The request stays in effect. Default: no limit, or one minute without a
+    /// majority.
     #[arg(long, value_parser = humantime::parse_duration, requires = "wait")]
     pub(crate) timeout: Option<Duration>,
 }

@@ -4,7 +4,10 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 /// Commands of other tools, and our closest equivalents. An exact equivalent is an alias instead.
 const SUGGESTIONS: &[(&[&str], &[&str])] = &[
-    (&["ls", "list", "ps", "info", "show", "get", "services", "state", "health"], &["status", "hosts list"]),
+    (
+        &["ls", "list", "ps", "info", "show", "get", "services", "state", "health"],
+        &["status", "hosts list"],
+    ),
     (&["undo", "revert", "back", "downgrade"], &["rollback"]),
     (&["reboot", "switch"], &["system reboot", "system push"]),
     (&["cancel", "kill", "reject"], &["abort", "pause"]),
@@ -28,7 +31,9 @@ pub(crate) fn add_suggestions(mut error: clap::Error) -> clap::Error {
     if error.kind() != ErrorKind::InvalidSubcommand {
         return error;
     }
-    let Some(ContextValue::String(typed)) = error.get(ContextKind::InvalidSubcommand) else { return error };
+    let Some(ContextValue::String(typed)) = error.get(ContextKind::InvalidSubcommand) else {
+        return error;
+    };
     let typed = typed.to_lowercase();
     let found = SUGGESTIONS.iter().find(|(theirs, _)| theirs.contains(&typed.as_str()));
     if let Some((_, ours)) = found {
@@ -47,7 +52,8 @@ mod tests {
 
     fn error_for(input: &str) -> String {
         let input = ["deployinator"].into_iter().chain(input.split(' '));
-        add_suggestions(Arguments::try_parse_from(input).expect_err("unknown subcommand")).to_string()
+        add_suggestions(Arguments::try_parse_from(input).expect_err("unknown subcommand"))
+            .to_string()
     }
 
     #[test]
@@ -75,8 +81,8 @@ mod tests {
                 }
             }
             for verb in *theirs {
-                let error =
-                    Arguments::try_parse_from(["deployinator", verb]).expect_err("unknown subcommand");
+                let error = Arguments::try_parse_from(["deployinator", verb])
+                    .expect_err("unknown subcommand");
                 assert_eq!(error.kind(), ErrorKind::InvalidSubcommand, "{verb}");
             }
         }

@@ -1,10 +1,12 @@
-//! Arguments of `system`. Most subcommands reuse those of a service command, with the service fixed to `@system`.
+//! Arguments of `system`. Most subcommands reuse those of a service command, with the service fixed
+//! to `@system`.
 
 use clap::{Arg, Args, Subcommand};
 use model::ServiceName;
 
 use super::{
-    Abort, Approve, Events, History, OperatorArgs, Push, Rollback, RolloutControl, Sign, Status, Wait, Watch,
+    Abort, Approve, Events, History, OperatorArgs, Push, Rollback, RolloutControl, Sign, Status,
+    Wait, Watch,
 };
 
 #[derive(Debug, Subcommand)]
@@ -60,7 +62,8 @@ pub(crate) struct Reboot {
     pub(crate) by: OperatorArgs,
 }
 
-/// Adapts an argument that a `system` subcommand reuses from a service command: hides, shows or rewords it.
+/// Adapts an argument that a `system` subcommand reuses from a service command: hides, shows or
+/// rewords it.
 fn for_system(arg: Arg) -> Arg {
     const NO_SERVICE: &str = "system commands take no service";
     match arg.get_id().as_str() {

@@ -24,13 +24,15 @@ impl std::str::FromStr for WatchTarget {
 
 #[derive(Debug, Args)]
 pub(crate) struct Watch {
-    /// Rollout, such as r12, or service, or both. Default: the current rollout, or else the last one.
+    /// Rollout, such as r12, or service, or both. Default: the current rollout, or else the last
+    /// one.
     #[arg(value_name = "ROLLOUT|SERVICE", num_args = 0..=2)]
     pub(crate) of: Vec<WatchTarget>,
     /// Service name. Default: from ./deployinator.toml, or the fleet's only service.
     #[arg(long)]
     pub(crate) service: Option<ServiceName>,
-    /// Wait until this release is pushed, and follow its rollout. Takes an id or its prefix, a git commit, or a source.
+    /// Wait until this release is pushed, and follow its rollout. Takes an id or its prefix, a git
+    /// commit, or a source.
     #[arg(long, value_name = "ID_OR_COMMIT", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub(crate) release: Option<String>,
     /// In a fleet of one host: confirm from this machine that the host is still reachable.

@@ -24,10 +24,12 @@ use crate::{
 };
 
 pub(super) async fn run(context: &mut Context, args: Abort) -> Result<u8, Failure> {
-    // Select one service per push: one request aborts all of its services, and a second would abort their rollback.
+    // Select one service per push: one request aborts all of its services, and a second would abort
+    // their rollback.
     let mut pushes = BTreeSet::new();
-    let is_active =
-        |service: &ServiceStatus| service.active.as_ref().is_some_and(|active| pushes.insert(active.id));
+    let is_active = |service: &ServiceStatus| {
+        service.active.as_ref().is_some_and(|active| pushes.insert(active.id))
+    };
     let services = context.services_where(args.of.service_arg.name(), is_active).await?;
     for_each(&services, async |service| abort(context, service, &args).await).await
 }
@@ -38,12 +40,19 @@ async fn abort(context: &mut Context, service: ServiceName, args: &Abort) -> Res
     let basis = status.as_ref().and_then(|status| super::precondition(status, &service));
     let before = status.and_then(|status| super::into_service(status, &service)?.active);
     let by = Some(operator(args.of.by.clone()).into());
-    let abort = Operation::Abort(AbortRequest { service: service.to_string(), by, leave: args.leave, basis });
+    let abort = Operation::Abort(AbortRequest {
+        service: service.to_string(),
+        by,
+        leave: args.leave,
+        basis,
+    });
     let revision = context.client.operate(abort).await?;
     let after = context.try_status(&service).await;
     let aborted = before.as_ref().map(|before| RolloutId(before.id));
-    let rollout_name = aborted.map_or_else(|| "the rollout".to_owned(), |rollout| rollout.to_string());
-    let rollback = after.as_ref().and_then(|after| after.active.as_ref()).filter(|active| active.is_undo());
+    let rollout_name =
+        aborted.map_or_else(|| "the rollout".to_owned(), |rollout| rollout.to_string());
+    let rollback =
+        after.as_ref().and_then(|after| after.active.as_ref()).filter(|active| active.is_undo());
     let mut done = Done::for_service("abort", service.clone(), revision);
     done.rollout = aborted;
     done.rollback = rollback.map(|rollback| RolloutId(rollback.id));
@@ -65,7 +74,9 @@ async fn abort(context: &mut Context, service: ServiceName, args: &Abort) -> Res
         )
     } else if after.as_ref().is_some_and(|after| after.mixed) {
         (
-            format!("aborted {rollout_name} of {service} without a rollback: hosts run different releases"),
+            format!(
+                "aborted {rollout_name} of {service} without a rollback: hosts run different releases"
+            ),
             "push the release that all hosts should run".to_owned(),
         )
     } else {
@@ -76,13 +87,18 @@ async fn abort(context: &mut Context, service: ServiceName, args: &Abort) -> Res
     };
     done = done.line(text);
     if let Some(before) = before.filter(|before| !before.joint.is_empty()) {
-        done = done.line(format!("this applies to all services of the push: {}", before.joint.join(", ")));
+        done = done
+            .line(format!("this applies to all services of the push: {}", before.joint.join(", ")));
     }
     context.printer.done(&done.next(next));
     Ok(0)
 }
 
-fn summary_without_rollback(rollout_name: &str, service: &ServiceName, before: Option<&Rollout>) -> String {
+fn summary_without_rollback(
+    rollout_name: &str,
+    service: &ServiceName,
+    before: Option<&Rollout>,
+) -> String {
     match before.map(Rollout::phase_kind) {
         Some(RolloutWord::Queued | RolloutWord::Staging | RolloutWord::Migrating) => {
             format!("aborted {rollout_name} of {service}; no host was changed")

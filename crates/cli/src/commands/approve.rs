@@ -18,14 +18,16 @@ use super::{
 use crate::{args::Approve, failure::Failure, render::Done};
 
 pub(super) async fn run(context: &mut Context, args: Approve) -> Result<u8, Failure> {
-    let services =
-        context.services_where(args.service_arg.name(), |service| needs_approval(service, &args)).await?;
+    let services = context
+        .services_where(args.service_arg.name(), |service| needs_approval(service, &args))
+        .await?;
     for_each(&services, async |service| approve(context, service, &services, &args).await).await
 }
 
 fn needs_approval(service: &ServiceStatus, args: &Approve) -> bool {
     let policy = service.effective_policy();
-    let mut gates = find(Some(service), args.rollout).into_iter().flat_map(|rollout| &rollout.gates);
+    let mut gates =
+        find(Some(service), args.rollout).into_iter().flat_map(|rollout| &rollout.gates);
     gates.any(|gate| {
         is_closed(gate)
             && args.gate.as_ref().is_none_or(|name| *name == gate.name)
@@ -43,8 +45,9 @@ async fn approve(
     let status = context.client.status(Some(&service)).await?;
     fleet_level::check(&status, "an approval")?;
     let option = args.gate.as_ref().map(|gate| format!(" --gate {gate}")).unwrap_or_default();
-    let command =
-        |service: &ServiceName| format!("deployinator approve {rollout} --service {service}") + &option;
+    let command = |service: &ServiceName| {
+        format!("deployinator approve {rollout} --service {service}") + &option
+    };
     let request = ApproveRequest {
         service: service.to_string(),
         by: Some(operator(args.by.clone()).into()),
@@ -57,16 +60,19 @@ async fn approve(
     let before = find(status.service(service.as_str()), rollout);
     let after = find(new_status.as_ref(), rollout);
     let description = describe(&service, rollout, before);
-    let text = if before.zip(after).is_some_and(|(before, after)| before.approvals == after.approvals) {
-        format!("{description} already has this approval, or does not need it")
-    } else {
-        format!("approved {description}")
-    };
+    let text =
+        if before.zip(after).is_some_and(|(before, after)| before.approvals == after.approvals) {
+            format!("{description} already has this approval, or does not need it")
+        } else {
+            format!("approved {description}")
+        };
     witness::remind(context, &service).await;
     let mut done = Done::for_service("approve", service, revision).line(text);
     for other in rest_of_push(context, before, chosen, |other| needs_approval(other, args)).await {
-        done = done
-            .line(format!("{other} is part of this push, and needs its own approval: `{}`", command(&other)));
+        done = done.line(format!(
+            "{other} is part of this push, and needs its own approval: `{}`",
+            command(&other)
+        ));
     }
     context.printer.done(&with_remaining_gates(done, rollout, after));
     Ok(0)
@@ -74,7 +80,8 @@ async fn approve(
 
 /// Adds advice to a refused self-approval.
 fn with_approval_hint(error: ClientError, command: &str) -> Failure {
-    if !matches!(&error, ClientError::Refused { code: Some(code), .. } if &**code == "self_approval") {
+    if !matches!(&error, ClientError::Refused { code: Some(code), .. } if &**code == "self_approval")
+    {
         return error.into();
     }
     let next = format!(

@@ -31,8 +31,11 @@ pub(super) async fn run(context: &mut Context, args: args::Ban) -> Result<u8, Fa
 async fn add(context: &Context, change: BanChange) -> Result<Done, Failure> {
     let (ban, request) = to_request(change);
     let is_own = confirm_if_own(context, &ban).await?;
-    let secrets =
-        if let Ban::Host(host) = &ban { secrets::known_to(&context.client, host).await } else { Vec::new() };
+    let secrets = if let Ban::Host(host) = &ban {
+        secrets::known_to(&context.client, host).await
+    } else {
+        Vec::new()
+    };
     let revision = context.client.operate(Operation::AddBan(request)).await.map_err(|error| {
         let failure = Failure::from(error);
         // Banning yourself closes your connection, often before the response is sent.
@@ -43,10 +46,10 @@ async fn add(context: &Context, change: BanChange) -> Result<Done, Failure> {
             failure
         }
     })?;
-    let mut done =
-        done("ban add", revision).line(format!("{ban} is banned; all hosts apply this within 15 s"));
-    // Print the agent's note on the ban, which helps to spot a misspelt name. Ignore errors: a caller who has banned
-    // itself cannot list bans.
+    let mut done = done("ban add", revision)
+        .line(format!("{ban} is banned; all hosts apply this within 15 s"));
+    // Print the agent's note on the ban, which helps to spot a misspelt name. Ignore errors: a
+    // caller who has banned itself cannot list bans.
     let list = context.client.bans().await.unwrap_or_default();
     if let Some(entry) = find(&list, &ban).filter(|entry| !entry.note.is_empty()) {
         done = done.line(format!("{}: {}", entry.name, entry.note));
@@ -68,8 +71,8 @@ async fn add(context: &Context, change: BanChange) -> Result<Done, Failure> {
     })
 }
 
-/// Returns whether the ban applies to the caller. If so, warns, and asks for confirmation on a terminal. Without a
-/// terminal it proceeds, so that existing scripts keep working.
+/// Returns whether the ban applies to the caller. If so, warns, and asks for confirmation on a
+/// terminal. Without a terminal it proceeds, so that existing scripts keep working.
 async fn confirm_if_own(context: &Context, ban: &Ban) -> Result<bool, Failure> {
     let is_own = context.client.who_am_i().await.is_ok_and(|caller| match ban {
         Ban::Person(name) => *name == caller.name,
@@ -77,7 +80,9 @@ async fn confirm_if_own(context: &Context, ban: &Ban) -> Result<bool, Failure> {
         Ban::Host(_) => false,
     });
     if is_own {
-        render::warn("this bans you. Only another admin, or root on a voter, can then lift the ban");
+        render::warn(
+            "this bans you. Only another admin, or root on a voter, can then lift the ban",
+        );
         if confirm::can_prompt() {
             confirm::prompt(&format!("ban {ban}"))?;
         }
@@ -90,7 +95,11 @@ async fn lift(context: &Context, change: BanChange) -> Result<Done, Failure> {
     let list = context.client.bans().await?;
     if !list.stale && find(&list, &ban).is_none() {
         let text = format!("lift the ban of {ban}: no such ban");
-        return Err(Failure::new(Exit::Rejected, text, Some("list the bans: `deployinator ban list`")));
+        return Err(Failure::new(
+            Exit::Rejected,
+            text,
+            Some("list the bans: `deployinator ban list`"),
+        ));
     }
     let revision = context.client.operate(Operation::LiftBan(request)).await?;
     Ok(done("ban lift", revision)
@@ -99,7 +108,10 @@ async fn lift(context: &Context, change: BanChange) -> Result<Done, Failure> {
 
 fn to_request(change: BanChange) -> (Ban, v1::BanRequest) {
     let ban = Ban::from(change.subject);
-    (ban.clone(), v1::BanRequest { subject: Some(ban.into()), by: Some(operator(change.by).into()) })
+    (
+        ban.clone(),
+        v1::BanRequest { subject: Some(ban.into()), by: Some(operator(change.by).into()) },
+    )
 }
 
 fn find<'l>(list: &'l v1::ListBansResponse, ban: &Ban) -> Option<&'l v1::Ban> {

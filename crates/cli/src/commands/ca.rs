@@ -55,8 +55,8 @@ pub(super) async fn run(context: &mut Context, args: args::Ca) -> Result<u8, Fai
 
 /// The folder of the CA, and the one for the certificates.
 fn folders(kind: Kind, args: &args::Issue, options: &GlobalOptions) -> (PathBuf, PathBuf) {
-    let setup_folder =
-        session::folder_of(options).filter(|_| args.ca.is_none() && !Path::new(DEFAULT_CA).exists());
+    let setup_folder = session::folder_of(options)
+        .filter(|_| args.ca.is_none() && !Path::new(DEFAULT_CA).exists());
     let (ca, into) = match setup_folder {
         Some(folder) => (folder.join(DEFAULT_CA), folder.join(local::certificates_folder(kind))),
         None => (DEFAULT_CA.into(), ".".into()),
@@ -78,8 +78,8 @@ fn issue(
     );
     let authority =
         Authority::open(&ca).map_err(|error| to_failure(&error, &next))?.with_addresses(addresses);
-    // In a fleet created by `setup`, private keys stay on their owners' machines, so a renewal signs the stored public
-    // key instead of creating a new one.
+    // In a fleet created by `setup`, private keys stay on their owners' machines, so a renewal
+    // signs the stored public key instead of creating a new one.
     let is_from_setup =
         [ca.join(".."), into.join("..")].iter().any(|folder| folder.join(RECORD_FILE).exists());
     let command = if kind == Kind::Host { "ca host" } else { "ca person" };
@@ -96,17 +96,22 @@ fn issue(
     let mut has_new_key = false;
     for name in &args.names {
         let folder = into.join(name.as_str());
-        let issued = match stored_key(&folder).filter(|_| is_from_setup && !folder.join("tls.key").exists()) {
+        let issued = match stored_key(&folder)
+            .filter(|_| is_from_setup && !folder.join("tls.key").exists())
+        {
             Some(key) => authority
                 .certify(kind, name, args.days, &key)
                 .and_then(|pem| authority.store(&pem, &folder))
                 .map(|()| true),
             None => authority.issue(kind, name, args.days, &folder).map(|issued| issued.renewed),
         };
-        let renewed =
-            issued.map_err(|error| to_failure(&error, "choose another folder with `--into FOLDER`"))?;
+        let renewed = issued
+            .map_err(|error| to_failure(&error, "choose another folder with `--into FOLDER`"))?;
         let default_folder = ca.with_file_name(local::certificates_folder(kind));
-        if !renewed && default_folder != into && stored(&default_folder.join(name.as_str())).is_some() {
+        if !renewed
+            && default_folder != into
+            && stored(&default_folder.join(name.as_str())).is_some()
+        {
             warn(&format!(
                 "this is a second key for {name}, so its tls.crt does not fit the key in use. To renew that one, add `--into {}`",
                 default_folder.display()
@@ -114,9 +119,16 @@ fn issue(
         }
         has_new_key |= !renewed;
         let name = authority.name(kind, name);
-        let action =
-            if renewed { "has a new certificate for its key" } else { "has a key and a certificate" };
-        done = done.line(format!("{name} {action} in {}, valid for {} days", folder.display(), args.days));
+        let action = if renewed {
+            "has a new certificate for its key"
+        } else {
+            "has a key and a certificate"
+        };
+        done = done.line(format!(
+            "{name} {action} in {}, valid for {} days",
+            folder.display(),
+            args.days
+        ));
     }
     if let Some(expiry) = authority.expiry().filter(|expiry| expiry.0 < until) {
         done = done.line(format!(

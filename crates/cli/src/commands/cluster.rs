@@ -26,11 +26,17 @@ pub(super) async fn run(context: &mut Context, args: Cluster) -> Result<u8, Fail
 async fn require_tls(context: &mut Context, undo: bool, by: OperatorArgs) -> Result<u8, Failure> {
     context
         .client
-        .operate(Operation::RequireTls(v1::RequireTlsRequest { undo, by: Some(operator(by).into()) }))
+        .operate(Operation::RequireTls(v1::RequireTlsRequest {
+            undo,
+            by: Some(operator(by).into()),
+        }))
         .await?;
     let done = Done::plain("cluster require-tls");
     context.printer.done(&if undo {
-        done.line("within 10 s, agents with transport.insecure accept plaintext from hosts again".to_owned())
+        done.line(
+            "within 10 s, agents with transport.insecure accept plaintext from hosts again"
+                .to_owned(),
+        )
     } else {
         let next = "remove transport.insecure from the configuration of new hosts";
         done.line("all agents stop using plaintext within 10 s".to_owned()).next(next.to_owned())
@@ -40,11 +46,13 @@ async fn require_tls(context: &mut Context, undo: bool, by: OperatorArgs) -> Res
 
 async fn raise_level(context: &mut Context, confirmation: OverrideArgs) -> Result<u8, Failure> {
     let cluster = context.client.cluster().await?;
-    let done =
-        Done::plain("cluster raise-level").next("check the levels: `deployinator hosts list`".to_owned());
+    let done = Done::plain("cluster raise-level")
+        .next("check the levels: `deployinator hosts list`".to_owned());
     if cluster.level_held.is_none() && !cluster.stale {
-        let text =
-            format!("nothing to do: the fleet level is {}, and no system holds it back", cluster.fleet_level);
+        let text = format!(
+            "nothing to do: the fleet level is {}, and no system holds it back",
+            cluster.fleet_level
+        );
         context.printer.done(&done.line(text));
         return Ok(0);
     }
@@ -52,7 +60,8 @@ async fn raise_level(context: &mut Context, confirmation: OverrideArgs) -> Resul
         action: "raise the fleet level".into(),
         current_state: Vec::new(),
         assumption: "no host needs its previous system again".into(),
-        risk: "the agent of that system cannot rejoin the fleet, and the level cannot be lowered".into(),
+        risk: "the agent of that system cannot rejoin the fleet, and the level cannot be lowered"
+            .into(),
     }
     .confirm(confirmation.yes)?;
     let request = v1::RaiseLevelRequest { by: Some(confirmation.operator().into()) };

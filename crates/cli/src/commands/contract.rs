@@ -25,13 +25,16 @@ pub(super) async fn run(context: &mut Context, args: Contract) -> Result<u8, Fai
     let before = context.client.status(Some(&service)).await?;
     fleet_level::check(&before, "bin/contract")?;
     let mut generation = before.service(service.as_str()).and_then(awaited_generation);
-    let request = ServiceRequest { service: service.to_string(), by: Some(operator(args.by).into()) };
+    let request =
+        ServiceRequest { service: service.to_string(), by: Some(operator(args.by).into()) };
     match context.client.operate(Operation::Contract(request)).await {
         Ok(revision) => {
             let text = format!("bin/contract of {service} starts as soon as no older release runs");
             let done = Done::for_service("contract", service.clone(), revision).line(text);
             let done = match before.freeze {
-                Some(_) => done.line("the fleet is frozen, so it also waits for `deployinator thaw`"),
+                Some(_) => {
+                    done.line("the fleet is frozen, so it also waits for `deployinator thaw`")
+                }
                 None => done,
             };
             let next = format!("check its result: `deployinator schema show {service}`");
@@ -46,7 +49,8 @@ pub(super) async fn run(context: &mut Context, args: Contract) -> Result<u8, Fai
     }
     if args.wait.wait {
         if generation.is_none() {
-            // No contract was pending in `before`, so the rollout that scheduled it has completed since. Look again.
+            // No contract was pending in `before`, so the rollout that scheduled it has completed
+            // since. Look again.
             generation = context
                 .client
                 .status(Some(&service))
@@ -55,15 +59,17 @@ pub(super) async fn run(context: &mut Context, args: Contract) -> Result<u8, Fai
                 .and_then(awaited_generation);
         }
         let subject = format!("bin/contract of {service}");
-        wait::until(context, &subject, args.wait.timeout, |status| pending(status, &service, generation))
-            .await?;
+        wait::until(context, &subject, args.wait.timeout, |status| {
+            pending(status, &service, generation)
+        })
+        .await?;
         context.printer.reached(None, &[service], "contracted");
     }
     Ok(0)
 }
 
-/// The schema generation that `--wait` waits for: that of the pending contract, or else that of the newest release if
-/// its contract has already succeeded.
+/// The schema generation that `--wait` waits for: that of the pending contract, or else that of the
+/// newest release if its contract has already succeeded.
 fn awaited_generation(service: &ServiceStatus) -> Option<u32> {
     let database = service.database.as_ref()?;
     let newest = service.active.as_ref().map_or(&service.completed, |active| &active.target);
@@ -77,7 +83,8 @@ fn pending(
     name: &ServiceName,
     generation: Option<u32>,
 ) -> Result<Vec<Pending>, Failure> {
-    let database = status.service(name.as_str()).and_then(|it| it.database.clone()).unwrap_or_default();
+    let database =
+        status.service(name.as_str()).and_then(|it| it.database.clone()).unwrap_or_default();
     if generation.is_some_and(|generation| generation <= database.contracted) {
         return Ok(Vec::new());
     }

@@ -13,7 +13,11 @@ use crate::{
     render::{Done, Printer},
 };
 
-pub(super) fn run(printer: &mut Printer, args: args::Fleets, common: &GlobalOptions) -> Result<u8, Failure> {
+pub(super) fn run(
+    printer: &mut Printer,
+    args: args::Fleets,
+    common: &GlobalOptions,
+) -> Result<u8, Failure> {
     let fleets = saved_fleets()?;
     let done = match args {
         args::Fleets::List => {
@@ -30,8 +34,9 @@ pub(super) fn run(printer: &mut Printer, args: args::Fleets, common: &GlobalOpti
             let agents: Vec<args::Agents> =
                 args::agents_from_option(&common.agents).map_err(invalid_agents)?;
             if agents.is_empty() {
-                let next =
-                    format!("name any of its agents: `deployinator fleets add {fleet} --agent ADDRESS`");
+                let next = format!(
+                    "name any of its agents: `deployinator fleets add {fleet} --agent ADDRESS`"
+                );
                 return Err(Failure::new(
                     Exit::Usage,
                     format!("add {fleet}: --agent is required"),
@@ -39,19 +44,24 @@ pub(super) fn run(printer: &mut Printer, args: args::Fleets, common: &GlobalOpti
                 ));
             }
             let before = fleets.get(&fleet).ok();
-            let tls = tls_source(common).or_else(|| before.as_ref()?.tls.as_deref().map(TlsSource::read));
+            let tls =
+                tls_source(common).or_else(|| before.as_ref()?.tls.as_deref().map(TlsSource::read));
             let ec2_cluster = agents.iter().find_map(|agent| match agent {
                 args::Agents::Ec2Cluster(ec2_cluster) => Some(ec2_cluster.cluster.to_string()),
                 args::Agents::At(_) => None,
             });
-            let tls =
-                tls.map(|source| source.for_fleet(ec2_cluster.as_ref().unwrap_or(&fleet))).transpose()?;
+            let tls = tls
+                .map(|source| source.for_fleet(ec2_cluster.as_ref().unwrap_or(&fleet)))
+                .transpose()?;
             if let Some(source) = &tls {
                 // Validate the credentials before saving them.
                 login(source, token(common)?, &[])?;
             }
             let tls = tls.map(|source| source.to_string());
-            fleets.add(&fleet, &SavedFleet::new(agents.iter().map(ToString::to_string).collect(), tls))?;
+            fleets.add(
+                &fleet,
+                &SavedFleet::new(agents.iter().map(ToString::to_string).collect(), tls),
+            )?;
             let done = Done::plain("fleets add").line(format!("added fleet {fleet}"));
             let done = match before {
                 Some(before) => {
@@ -70,9 +80,8 @@ pub(super) fn run(printer: &mut Printer, args: args::Fleets, common: &GlobalOpti
             let done = Done::plain("fleets use");
             let done = done.line(format!("{fleet} is now the default fleet"));
             match args::agents_env_var().filter(|listed| !listed.trim().is_empty()) {
-                Some(listed) => {
-                    done.line(format!("but DEPLOYINATOR_AGENTS is set and takes precedence: {listed}"))
-                }
+                Some(listed) => done
+                    .line(format!("but DEPLOYINATOR_AGENTS is set and takes precedence: {listed}")),
                 None => done,
             }
         }

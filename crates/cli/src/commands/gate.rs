@@ -24,12 +24,15 @@ pub(super) async fn open(context: &mut Context, args: OpenGate) -> Result<u8, Fa
     for_each(&services, async |service| open_for(context, service, &services, &args).await).await
 }
 
-/// Whether the gate `name` can still block rollout `id`, or any rollout in progress if `id` is `None`.
+/// Whether the gate `name` can still block rollout `id`, or any rollout in progress if `id` is
+/// `None`.
 fn awaits_gate(service: &ServiceStatus, id: Option<RolloutId>, name: &str) -> bool {
     in_progress(Some(service))
         .filter(|rollout| id.is_none_or(|id| rollout.id == id.0))
         .flat_map(|rollout| &rollout.gates)
-        .any(|gate| gate.name == name && !matches!(gate.state(), GateState::Passed | GateState::Overridden))
+        .any(|gate| {
+            gate.name == name && !matches!(gate.state(), GateState::Passed | GateState::Overridden)
+        })
 }
 
 async fn open_for(
@@ -61,13 +64,19 @@ async fn open_for(
         action: format!("open {name} for {description}"),
         current_state: vec![gate.text.clone()],
         assumption: "this release is safe to deploy now".into(),
-        risk: format!("{name} can no longer block or stop {rollout}; it still applies to other rollouts"),
+        risk: format!(
+            "{name} can no longer block or stop {rollout}; it still applies to other rollouts"
+        ),
     }
     .confirm(confirmation.yes)?;
     let text = format!("opened {name} for {description}");
     let by = Some(confirmation.operator().into());
-    let request =
-        OpenGateRequest { service: service.to_string(), by, rollout: rollout.0, gate: name.clone() };
+    let request = OpenGateRequest {
+        service: service.to_string(),
+        by,
+        rollout: rollout.0,
+        gate: name.clone(),
+    };
     let revision = context.client.operate(Operation::OpenGate(request)).await?;
     witness::remind(context, &service).await;
     let new_status = context.try_status(&service).await;
@@ -83,12 +92,16 @@ async fn open_for(
 }
 
 /// The named rollout, or else the only one in progress.
-fn choose(service: Option<&ServiceStatus>, requested: Option<RolloutId>) -> Result<&Rollout, String> {
+fn choose(
+    service: Option<&ServiceStatus>,
+    requested: Option<RolloutId>,
+) -> Result<&Rollout, String> {
     if let Some(id) = requested {
         return find(service, id).ok_or_else(|| format!("{id} is not in progress"));
     }
     match in_progress(service).collect::<Vec<_>>()[..] {
-        [] => Err("no rollout is in progress, and a gate opens for one rollout only; push first".to_owned()),
+        [] => Err("no rollout is in progress, and a gate opens for one rollout only; push first"
+            .to_owned()),
         [only] => Ok(only),
         [first, second, ..] => Err(format!(
             "{} and {} are in progress; choose one with --rollout",

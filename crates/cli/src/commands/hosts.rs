@@ -59,16 +59,23 @@ async fn include(context: &mut Context, args: HostInclude) -> Result<u8, Failure
     let HostInclude { host, service, by } = args;
     let (services, _) = services_and_system(context, &host, service).await?;
     let revision =
-        for_each_service(context, &services, &super::operator(by), &host, Operation::IncludeHost).await?;
-    let text =
-        format!("{host} is included in {} again, and counts toward max_unavailable", join_names(&services));
+        for_each_service(context, &services, &super::operator(by), &host, Operation::IncludeHost)
+            .await?;
+    let text = format!(
+        "{host} is included in {} again, and counts toward max_unavailable",
+        join_names(&services)
+    );
     let next = "follow it as it catches up: `deployinator status`".to_owned();
     let done = Done::for_services("hosts include", services, revision).line(text).next(next);
     context.printer.done(&Done { host: Some(host), ..done });
     Ok(0)
 }
 
-async fn drain_or_admit(context: &mut Context, args: HostMaintenance, goal: Goal) -> Result<u8, Failure> {
+async fn drain_or_admit(
+    context: &mut Context,
+    args: HostMaintenance,
+    goal: Goal,
+) -> Result<u8, Failure> {
     let HostMaintenance { host, service, wait, by } = args;
     let scope = service_option(service.as_ref());
     let (services, _) = services(context, &host, service).await?;
@@ -85,9 +92,11 @@ async fn drain_or_admit(context: &mut Context, args: HostMaintenance, goal: Goal
             done.next(next)
         }
         Goal::In => {
-            let revision = for_each_service(context, &services, &by, &host, Operation::AdmitHost).await?;
+            let revision =
+                for_each_service(context, &services, &by, &host, Operation::AdmitHost).await?;
             let done = Done::for_services("hosts admit", services.clone(), revision);
-            let done = done.line(format!("{host} is starting {service_names} and returning to service"));
+            let done =
+                done.line(format!("{host} is starting {service_names} and returning to service"));
             done.next("check its progress: `deployinator status`".to_owned())
         }
     };
@@ -100,27 +109,32 @@ async fn drain_or_admit(context: &mut Context, args: HostMaintenance, goal: Goal
     for service in services.iter().filter_map(|name| current_status.service(name.as_str())) {
         let name = &service.service;
         if goal == Goal::In && service.stopped.is_some() {
-            done = done.line(format!("{name} is stopped; to start it: `deployinator start {name}`"));
+            done =
+                done.line(format!("{name} is stopped; to start it: `deployinator start {name}`"));
         }
     }
     context.printer.done(&Done { host: Some(host.clone()), ..done });
     if wait.wait {
-        wait::until(context, host.as_str(), wait.timeout, |status| pending(status, &host, &services, goal))
-            .await?;
+        wait::until(context, host.as_str(), wait.timeout, |status| {
+            pending(status, &host, &services, goal)
+        })
+        .await?;
         context.printer.reached(
             Some(&host),
             &services,
             if goal == Goal::Out { "parked" } else { "in service" },
         );
     } else if goal == Goal::Out && !migrating(&current_status, &host, &services).is_empty() {
-        // Wait even without `--wait`: the caller may power the host off next, which would interrupt the migration.
-        wait::until(context, host.as_str(), None, |status| Ok(migrating(status, &host, &services))).await?;
+        // Wait even without `--wait`: the caller may power the host off next, which would interrupt
+        // the migration.
+        wait::until(context, host.as_str(), None, |status| Ok(migrating(status, &host, &services)))
+            .await?;
     }
     Ok(0)
 }
 
-/// The user's `--service` option, to repeat in a suggested command. Without it, that command would affect other
-/// services, or be refused if the caller's role is limited to this service.
+/// The user's `--service` option, to repeat in a suggested command. Without it, that command would
+/// affect other services, or be refused if the caller's role is limited to this service.
 fn service_option(service: Option<&ServiceName>) -> String {
     service.map(|service| format!(" --service {service}")).unwrap_or_default()
 }
@@ -134,10 +148,14 @@ pub(super) async fn drain(
 ) -> Result<Revision, Failure> {
     if services.len() > 1 {
         let names = services.iter().map(ToString::to_string).collect();
-        let request =
-            DrainServicesRequest { services: names, by: Some(by.clone().into()), host: host.to_string() };
+        let request = DrainServicesRequest {
+            services: names,
+            by: Some(by.clone().into()),
+            host: host.to_string(),
+        };
         match context.client.operate(Operation::DrainServices(request)).await {
-            // Fall back to one request per service, for older fleets and for roles limited to some services.
+            // Fall back to one request per service, for older fleets and for roles limited to some
+            // services.
             Err(ClientError::Refused { .. }) => (),
             answer => return Ok(answer?),
         }
@@ -148,7 +166,9 @@ pub(super) async fn drain(
 fn migrating(status: &StatusResponse, host: &HostId, services: &[ServiceName]) -> Vec<Pending> {
     let services = services.iter().filter_map(|name| status.service(name.as_str()));
     let migrating = services.filter(|service| wait::migrates(service, host.as_str()));
-    migrating.filter_map(|service| Goal::Out.pending(service, service.host(host.as_str())?)).collect()
+    migrating
+        .filter_map(|service| Goal::Out.pending(service, service.host(host.as_str())?))
+        .collect()
 }
 
 pub(super) fn pending(
@@ -160,9 +180,15 @@ pub(super) fn pending(
     let mut pending = Vec::new();
     for name in services {
         let service = status.service(name.as_str());
-        let Some((service, host_status)) = service.and_then(|it| Some((it, it.host(host.as_str())?))) else {
+        let Some((service, host_status)) =
+            service.and_then(|it| Some((it, it.host(host.as_str())?)))
+        else {
             let text = format!("wait for {host}: it does not declare {name}");
-            return Err(Failure::new(Exit::Failed, text, Some("list the hosts: `deployinator hosts list`")));
+            return Err(Failure::new(
+                Exit::Failed,
+                text,
+                Some("list the hosts: `deployinator hosts list`"),
+            ));
         };
         if host_status.parked.is_some() != (goal == Goal::Out) {
             return Err(wait::reversed_error(host.as_str(), name.as_str()));
@@ -197,13 +223,16 @@ async fn services_and_system(
     only: Option<ServiceName>,
 ) -> Result<(Vec<ServiceName>, Vec<String>), Failure> {
     let status = context.client.status(only.as_ref()).await?;
-    let mut with_system = status.system.as_ref().is_some_and(|system| system.host(host.as_str()).is_some());
+    let mut with_system =
+        status.system.as_ref().is_some_and(|system| system.host(host.as_str()).is_some());
     if with_system && only.is_none() {
         let me = context.client.who_am_i().await?;
         let is_admin = me.services.is_empty() && me.role == Role::Admin.as_str();
         with_system = is_admin || me.services.iter().any(|name| name == api::SYSTEM);
         if !with_system {
-            crate::render::warn(&format!("@system is unchanged on {host}: your role does not cover it"));
+            crate::render::warn(&format!(
+                "@system is unchanged on {host}: your role does not cover it"
+            ));
         }
     }
     declared_services(&status, host, only.as_ref(), with_system)
@@ -233,7 +262,8 @@ fn declared_services(
     Ok((services, summaries))
 }
 
-/// Sends the operation for each service in turn. An error lists the services that had already succeeded.
+/// Sends the operation for each service in turn. An error lists the services that had already
+/// succeeded.
 pub(super) async fn for_each_service(
     context: &Context,
     services: &[ServiceName],
@@ -251,7 +281,8 @@ pub(super) async fn for_each_service(
             Err(error) if at == 0 => return Err(error.into()),
             Err(error) => {
                 let mut failure = Failure::from(error);
-                failure.text = format!("{} (already done for {})", failure.text, join_names(&services[..at]));
+                failure.text =
+                    format!("{} (already done for {})", failure.text, join_names(&services[..at]));
                 return Err(failure);
             }
         }

@@ -36,8 +36,9 @@ pub(super) fn run(printer: &mut Printer, args: &Init) -> Result<u8, Failure> {
         let _ = io::stdout().write_all(SCHEMA.as_bytes());
         return Ok(Exit::Done.code());
     }
-    let root = env::current_dir()
-        .map_err(|error| Failure::new(Exit::Failed, format!("find the current folder: {error}"), None))?;
+    let root = env::current_dir().map_err(|error| {
+        Failure::new(Exit::Failed, format!("find the current folder: {error}"), None)
+    })?;
     let mut project = Project::detect(&root);
     if let Some(service) = &args.service {
         project.rename_services(service);
@@ -53,7 +54,8 @@ pub(super) fn run(printer: &mut Printer, args: &Init) -> Result<u8, Failure> {
         None => name::derive(&root, project.declared_name.as_deref()),
     };
     let text = template::render(&project, &name);
-    let written = File::create_new(manifest::FILE).and_then(|mut file| file.write_all(text.as_bytes()));
+    let written =
+        File::create_new(manifest::FILE).and_then(|mut file| file.write_all(text.as_bytes()));
     written.map_err(|error| match error.kind() {
         io::ErrorKind::AlreadyExists => {
             let next = "edit it, or move it away and run init again";

@@ -90,7 +90,9 @@ fn is_same_lock(held_lock: &render::Lock, lock: &Lock) -> bool {
 
 fn not_held(lock: &Lock, service: &ServiceName) -> Failure {
     let text = match lock {
-        Lock::SlotOf(host) => format!("break the slot of {host} for {service}: {host} holds no slot"),
+        Lock::SlotOf(host) => {
+            format!("break the slot of {host} for {service}: {host} holds no slot")
+        }
         Lock::Job(job) => format!("break the lock of the job {job} of {service}: it is not held"),
         Lock::Migration(_) => {
             format!("break the migration lock of {service}: it is not held")
@@ -108,7 +110,9 @@ fn override_for(held_lock: &render::Lock, service: &ServiceName) -> Override {
             action: format!("break the lock of the job {job} of {service}"),
             current_state,
             assumption: format!("{job} is not running on {holder}"),
-            risk: format!("if {job} is still running, its next run or a schema change may overlap with it"),
+            risk: format!(
+                "if {job} is still running, its next run or a schema change may overlap with it"
+            ),
         };
     }
     if let Some(program) = &held_lock.program {

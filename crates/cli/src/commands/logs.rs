@@ -31,14 +31,16 @@ pub(super) async fn run(context: &mut Context, args: Logs) -> Result<u8, Failure
 }
 
 async fn print(context: &mut Context, args: Logs) -> Result<u8, Failure> {
-    if let Some((since, until)) = args.since.zip(args.until).filter(|(since, until)| until < since) {
+    if let Some((since, until)) = args.since.zip(args.until).filter(|(since, until)| until < since)
+    {
         let since = render::timestamp(since);
         let until = render::timestamp(until);
         let text = format!("--since ({since}) is later than --until ({until})");
         let next = "swap them; durations count back from now, as in --since 2h --until 1h";
         return Err(Failure::new(Exit::Usage, text, Some(next)));
     }
-    let pattern = args.grep.as_deref().map(|text| parse_pattern(text, args.ignore_case)).transpose()?;
+    let pattern =
+        args.grep.as_deref().map(|text| parse_pattern(text, args.ignore_case)).transpose()?;
     let filters_by_time = args.since.or(args.until).is_some();
     // Scripts rely on the columns and the order of piped lines, so these change only on request.
     let is_terminal = std::io::stdout().is_terminal();
@@ -49,7 +51,8 @@ async fn print(context: &mut Context, args: Logs) -> Result<u8, Failure> {
     let has_host = |service: &ServiceStatus| {
         args.hosts.is_empty() || args.hosts.iter().any(|host| service.host(host.as_str()).is_some())
     };
-    let services = context.services_where([&args.named[..], &args.service].concat(), has_host).await?;
+    let services =
+        context.services_where([&args.named[..], &args.service].concat(), has_host).await?;
     context.printer.align_log_services(&services);
     let mut requests = Vec::new();
     for service in &services {
@@ -57,14 +60,16 @@ async fn print(context: &mut Context, args: Logs) -> Result<u8, Failure> {
     }
     let mut session = Session::new(context, requests, pattern, filters_by_time);
     let time_left = args.until.map_or(Some(Duration::MAX), |until| {
-        (Duration::from_millis(until) + UNTIL_GRACE).checked_sub(UNIX_EPOCH.elapsed().unwrap_or_default())
+        (Duration::from_millis(until) + UNTIL_GRACE)
+            .checked_sub(UNIX_EPOCH.elapsed().unwrap_or_default())
     });
     if let Some(time_left) = time_left.filter(|_| args.follow)
         && let Ok(ended) = tokio::time::timeout(time_left, session.follow(merge_by_time)).await
     {
         return ended.map(|()| 0);
     }
-    // After following, lines in the range may still be in flight, so this reads the rest from each host.
+    // After following, lines in the range may still be in flight, so this reads the rest from each
+    // host.
     let summary = session.finish(merge_by_time).await?;
     if context.printer.is_closed() {
         return Ok(0);
@@ -81,19 +86,29 @@ async fn print(context: &mut Context, args: Logs) -> Result<u8, Failure> {
 
 fn parse_pattern(text: &str, ignore_case: bool) -> Result<Regex, Failure> {
     RegexBuilder::new(text).case_insensitive(ignore_case).build().map_err(|error| {
-        let next = r"to match one of ( ) [ ] { } . * + ? | ^ $ \ literally, put a backslash before it";
-        Failure::new(Exit::Usage, format!("--grep is not a valid regular expression: {error}"), Some(next))
+        let next =
+            r"to match one of ( ) [ ] { } . * + ? | ^ $ \ literally, put a backslash before it";
+        Failure::new(
+            Exit::Usage,
+            format!("--grep is not a valid regular expression: {error}"),
+            Some(next),
+        )
     })
 }
 
-async fn request(context: &Context, service: &ServiceName, args: &Logs, merge_by_time: bool) -> LogsRequest {
+async fn request(
+    context: &Context,
+    service: &ServiceName,
+    args: &Logs,
+    merge_by_time: bool,
+) -> LogsRequest {
     let release = match &args.release {
         Some(input) => Some(resolve_release(context, service, input).await),
         None => None,
     };
     let stream = if args.migration { LogStream::Migrate } else { LogStream::Unspecified };
-    // With `--since`, `whole_range` already selects all lines in the range, and `tail_lines` limits only the lines
-    // that have no timestamp.
+    // With `--since`, `whole_range` already selects all lines in the range, and `tail_lines` limits
+    // only the lines that have no timestamp.
     let searches_all = args.grep.is_some() && !args.follow && args.since.is_none();
     LogsRequest {
         service: service.to_string(),
@@ -111,8 +126,8 @@ async fn request(context: &Context, service: &ServiceName, args: &Logs, merge_by
     }
 }
 
-/// Expands an abbreviated release to its id, or else to an id prefix. Agents accept prefixes, but not the shortened
-/// store paths that `status` prints.
+/// Expands an abbreviated release to its id, or else to an id prefix. Agents accept prefixes, but
+/// not the shortened store paths that `status` prints.
 async fn resolve_release(context: &Context, service: &ServiceName, input: &str) -> String {
     let status = context.try_status(service).await;
     let history = context.client.history(service, 0).await;

@@ -12,10 +12,14 @@ use crate::{
 
 pub(super) fn run(args: &Man) -> Result<u8, Failure> {
     let written = match &args.dir {
-        Some(dir) => pages(dir).map_err(|error| (format!("write manual pages to {}", dir.display()), error)),
+        Some(dir) => {
+            pages(dir).map_err(|error| (format!("write manual pages to {}", dir.display()), error))
+        }
         None => page().map_err(|error| ("write the manual page".to_owned(), error)),
     };
-    written.map_err(|(action, error)| Failure::new(Exit::Failed, format!("{action}: {error}"), None))?;
+    written.map_err(|(action, error)| {
+        Failure::new(Exit::Failed, format!("{action}: {error}"), None)
+    })?;
     Ok(Exit::Done.code())
 }
 

@@ -42,7 +42,9 @@ async fn show(context: &mut Context, args: MigrationShow) -> Result<u8, Failure>
             status.services.retain(|service| service.service == *input);
         } else {
             for service in &mut status.services {
-                service.migrations.retain(|migration| lookup::matches_prefix(&migration.release, input));
+                service
+                    .migrations
+                    .retain(|migration| lookup::matches_prefix(&migration.release, input));
                 let has_contract =
                     service.contract().is_some_and(|it| lookup::matches_prefix(&it.release, input));
                 service.database.take_if(|_| !has_contract && service.migrations.is_empty());
@@ -54,8 +56,13 @@ async fn show(context: &mut Context, args: MigrationShow) -> Result<u8, Failure>
     Ok(status_exit_code(&status))
 }
 
-/// The message for a filter that matches nothing. It differs from "no migrations", so that a typo is noticed.
-fn no_match_message(input: &str, service_filter: Option<&ServiceName>, status: &StatusResponse) -> String {
+/// The message for a filter that matches nothing. It differs from "no migrations", so that a typo
+/// is noticed.
+fn no_match_message(
+    input: &str,
+    service_filter: Option<&ServiceName>,
+    status: &StatusResponse,
+) -> String {
     if let Some(service) = service_filter {
         return format!("{service} has no release {input:?} with a migration");
     }
@@ -64,22 +71,28 @@ fn no_match_message(input: &str, service_filter: Option<&ServiceName>, status: &
     format!("{input:?} is neither a service nor a release with a migration; services: {services}")
 }
 
-/// Whether the release was pushed to this service, and not only to another one on the same database.
+/// Whether the release was pushed to this service, and not only to another one on the same
+/// database.
 fn has_release(service: &ServiceStatus, input: &str) -> bool {
-    let releases = service.active.iter().flat_map(|active| &active.target).chain(&service.completed);
+    let releases =
+        service.active.iter().flat_map(|active| &active.target).chain(&service.completed);
     let quarantined = service.quarantine.iter().map(|entry| &entry.release);
-    releases.map(|release| &release.id).chain(quarantined).any(|id| lookup::matches_prefix(id, input))
+    releases
+        .map(|release| &release.id)
+        .chain(quarantined)
+        .any(|id| lookup::matches_prefix(id, input))
 }
 
-const RETRY_RISK: &str =
-    "the migration runs again; if it is still running, or is not safe to repeat, it may damage data";
+const RETRY_RISK: &str = "the migration runs again; if it is still running, or is not safe to repeat, it may damage data";
 
 async fn retry(context: &mut Context, args: Retry) -> Result<u8, Failure> {
     let Retry { release, service, wait, confirmation } = args;
-    let service = context.database_service(service, |service| has_release(service, &release)).await?;
+    let service =
+        context.database_service(service, |service| has_release(service, &release)).await?;
     let status = context.client.status(Some(&service)).await?;
     fleet_level::check_at_least(LEVEL_4, &status, "this command")?;
-    let migrations = || status.services.iter().flat_map(|service_status| &service_status.migrations);
+    let migrations =
+        || status.services.iter().flat_map(|service_status| &service_status.migrations);
     let hint = format!("list the migrations: `deployinator migration show --service {service}`");
     let release = lookup::release(
         migrations().map(|migration| &migration.release),
@@ -112,7 +125,8 @@ async fn retry(context: &mut Context, args: Retry) -> Result<u8, Failure> {
         .map(|it| it.id)
         .next();
     let history = context.client.history(&service, 0).await?;
-    let Some(rollout) = history.rollouts.into_iter().find(|it| it.id == revision.0 || Some(it.id) == resumed)
+    let Some(rollout) =
+        history.rollouts.into_iter().find(|it| it.id == revision.0 || Some(it.id) == resumed)
     else {
         let done = Done::for_service("migration retry", service.clone(), revision)
             .line("the migration runs again on the hosts that wait for it");
@@ -120,10 +134,15 @@ async fn retry(context: &mut Context, args: Retry) -> Result<u8, Failure> {
         let wait = WaitFor { wait: wait.until().is_some(), timeout: wait.timeout };
         return wait_for_service(context, service, &wait, Goal::In).await;
     };
-    let joint: Vec<ServiceName> = rollout.joint.iter().filter_map(|name| name.parse().ok()).collect();
+    let joint: Vec<ServiceName> =
+        rollout.joint.iter().filter_map(|name| name.parse().ok()).collect();
     let after = Some(Cursor::end_of(Revision(revision.0.saturating_sub(1))));
-    let started =
-        PushResponse { rollout: rollout.id, release: rollout.target, after, ..PushResponse::default() };
+    let started = PushResponse {
+        rollout: rollout.id,
+        release: rollout.target,
+        after,
+        ..PushResponse::default()
+    };
     report_and_follow(
         context,
         &if joint.is_empty() { vec![service] } else { joint },
@@ -136,19 +155,26 @@ async fn retry(context: &mut Context, args: Retry) -> Result<u8, Failure> {
 
 async fn resolve(context: &mut Context, args: Resolve) -> Result<u8, Failure> {
     let Resolve { release, verdict, service, confirmation } = args;
-    let service = context.database_service(service, |service| has_release(service, &release)).await?;
+    let service =
+        context.database_service(service, |service| has_release(service, &release)).await?;
     let statuses = context.client.status(Some(&service)).await?.services;
     let migrations = || statuses.iter().flat_map(|service_status| &service_status.migrations);
     let hint = format!("list the migrations: `deployinator migration show --service {service}`");
     let action = format!("resolve a migration of {service}");
     let contract = statuses.iter().find_map(|service_status| service_status.contract());
-    let releases = migrations().map(|migration| &migration.release).chain(contract.map(|it| &it.release));
+    let releases =
+        migrations().map(|migration| &migration.release).chain(contract.map(|it| &it.release));
     let release = lookup::release(releases, &release, &action, &hint)?;
     let matching = migrations().filter(|matching| matching.release == release);
-    // If both the migration and the contract need a verdict, the migration comes first, as it does on the leader.
-    let is_open =
-        matching.clone().filter_map(|migration| migration.state.as_ref()).any(MigrationState::needs_verdict);
-    if let Some(contract) = contract.filter(|it| it.release == release && it.needs_verdict() && !is_open) {
+    // If both the migration and the contract need a verdict, the migration comes first, as it does
+    // on the leader.
+    let is_open = matching
+        .clone()
+        .filter_map(|migration| migration.state.as_ref())
+        .any(MigrationState::needs_verdict);
+    if let Some(contract) =
+        contract.filter(|it| it.release == release && it.needs_verdict() && !is_open)
+    {
         return resolve_contract(context, contract, verdict, &confirmation).await;
     }
     let (verdict, risk) = match verdict {
@@ -156,9 +182,10 @@ async fn resolve(context: &mut Context, args: Resolve) -> Result<u8, Failure> {
             Verdict::Succeeded,
             "hosts start the release; if the migration was incomplete, the release may damage data",
         ),
-        args::Verdict::Failed => {
-            (Verdict::Failed, "the release is quarantined and its rollout fails; no host is changed")
-        }
+        args::Verdict::Failed => (
+            Verdict::Failed,
+            "the release is quarantined and its rollout fails; no host is changed",
+        ),
         args::Verdict::Retry => (Verdict::Retry, RETRY_RISK),
     };
     let resolution = Resolution {
@@ -174,7 +201,12 @@ async fn resolve(context: &mut Context, args: Resolve) -> Result<u8, Failure> {
     resolution.record(context, &confirmation).await
 }
 
-fn next_step(statuses: &[ServiceStatus], service: &ServiceName, release: &str, verdict: Verdict) -> String {
+fn next_step(
+    statuses: &[ServiceStatus],
+    service: &ServiceName,
+    release: &str,
+    verdict: Verdict,
+) -> String {
     let is_quarantined = statuses
         .iter()
         .flat_map(|service_status| &service_status.quarantine)
@@ -202,15 +234,17 @@ async fn resolve_contract(
     confirmation: &OverrideArgs,
 ) -> Result<u8, Failure> {
     // The contract may belong to another service that shares the named service's database.
-    let service: ServiceName = contract.service.parse().map_err(|error| lookup::invalid_id(&error))?;
+    let service: ServiceName =
+        contract.service.parse().map_err(|error| lookup::invalid_id(&error))?;
     let (verdict, risk) = match verdict {
         args::Verdict::Succeeded => (
             Verdict::Succeeded,
             "the next schema version may migrate; if the contract was incomplete, that may damage data",
         ),
-        args::Verdict::Failed => {
-            (Verdict::Failed, "the release keeps running, and the next schema version keeps waiting")
-        }
+        args::Verdict::Failed => (
+            Verdict::Failed,
+            "the release keeps running, and the next schema version keeps waiting",
+        ),
         args::Verdict::Retry => (
             Verdict::Retry,
             "bin/contract runs again; if it is still running, or is not safe to repeat, it may damage data",
@@ -242,13 +276,26 @@ struct Resolution {
 }
 
 impl Resolution {
-    async fn record(self, context: &mut Context, confirmation: &OverrideArgs) -> Result<u8, Failure> {
+    async fn record(
+        self,
+        context: &mut Context,
+        confirmation: &OverrideArgs,
+    ) -> Result<u8, Failure> {
         let Self { service, release, verdict, noun, program, current_state, risk, next } = self;
-        let result = if verdict == Verdict::Retry { "to be retried".to_owned() } else { verdict.to_string() };
+        let result = if verdict == Verdict::Retry {
+            "to be retried".to_owned()
+        } else {
+            verdict.to_string()
+        };
         let subject = format!("the {noun} of {release} of {service} as {result}");
         let assumption = format!("you have checked what {program} did");
-        Override { action: format!("mark {subject}"), current_state, assumption, risk: risk.into() }
-            .confirm(confirmation.yes)?;
+        Override {
+            action: format!("mark {subject}"),
+            current_state,
+            assumption,
+            risk: risk.into(),
+        }
+        .confirm(confirmation.yes)?;
         let request = ResolveMigrationRequest {
             service: service.to_string(),
             by: Some(confirmation.operator().into()),

@@ -57,7 +57,9 @@ use model::{
 use self::shared::{connection, session};
 pub(crate) use self::system::pack::Args as SystemPack;
 use crate::{
-    args::{Arguments, Command, Gate, GlobalOptions, Hosts, OperatorArgs, OverrideArgs, Policy, System},
+    args::{
+        Arguments, Command, Gate, GlobalOptions, Hosts, OperatorArgs, OverrideArgs, Policy, System,
+    },
     failure::Failure,
     render::{Done, Printer},
 };
@@ -90,12 +92,18 @@ pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
             | Command::Completions(_)
             | Command::Man(_)
     );
-    let client = if needs_no_client { Client::new(Vec::new()) } else { connection::client(&common).await? };
-    // JSON and `policy show` must round-trip, so they escape control characters instead of replacing them.
+    let client =
+        if needs_no_client { Client::new(Vec::new()) } else { connection::client(&common).await? };
+    // JSON and `policy show` must round-trip, so they escape control characters instead of
+    // replacing them.
     let is_exact = json || matches!(command, Command::Policy(Policy::Show(_)));
     let client = if is_exact { client } else { client.for_printing() };
-    let mut context =
-        Context { client, printer: Printer::new(common.output, common.color), json, options: common.clone() };
+    let mut context = Context {
+        client,
+        printer: Printer::new(common.output, common.color),
+        json,
+        options: common.clone(),
+    };
     let shows_expiries = matches!(command, Command::Status(_));
     let result = dispatch(&mut context, command, &common).await;
     connection::remember_hosts(&context.client, &common);
@@ -105,7 +113,11 @@ pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
     result.map_err(|failure| session::advise_if_unreachable(failure, &common))
 }
 
-async fn dispatch(context: &mut Context, command: Command, common: &GlobalOptions) -> Result<u8, Failure> {
+async fn dispatch(
+    context: &mut Context,
+    command: Command,
+    common: &GlobalOptions,
+) -> Result<u8, Failure> {
     match command {
         Command::Setup(args) => setup::run(context, &args).await,
         Command::Init(args) => init::run(&mut context.printer, &args),
@@ -221,11 +233,14 @@ mod tests {
 
     #[test]
     fn command_modules_match_commands() {
-        let modules: BTreeSet<String> = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/src/commands"))
-            .unwrap()
-            .map(|entry| entry.unwrap().path().file_stem().unwrap().to_string_lossy().into_owned())
-            .filter(|name| name != "mod" && name != "shared" && !name.starts_with('.'))
-            .collect();
+        let modules: BTreeSet<String> =
+            fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/src/commands"))
+                .unwrap()
+                .map(|entry| {
+                    entry.unwrap().path().file_stem().unwrap().to_string_lossy().into_owned()
+                })
+                .filter(|name| name != "mod" && name != "shared" && !name.starts_with('.'))
+                .collect();
         let commands: BTreeSet<String> = Arguments::command()
             .get_subcommands()
             .map(|command| command.get_name().replace('-', "_"))

@@ -30,8 +30,7 @@ pub(super) async fn run(context: &mut Context, args: &Pack) -> Result<u8, Failur
     let root = args.dir.canonicalize().map_err(read_error)?;
     if !root.is_dir() {
         let text = format!("pack {}: it is not a directory", args.dir.display());
-        let next =
-            "an archive, also one of an image, needs no packing: push it, or put it in a bucket as it is";
+        let next = "an archive, also one of an image, needs no packing: push it, or put it in a bucket as it is";
         return Err(Failure::new(Exit::Rejected, text, Some(next)));
     }
     let (folder, name) = match &args.to {
@@ -44,7 +43,11 @@ pub(super) async fn run(context: &mut Context, args: &Pack) -> Result<u8, Failur
     };
     if or_current_dir(&folder).canonicalize().map_err(write_error(&folder))?.starts_with(&root) {
         let text = "pack: the archive would be inside the directory being packed";
-        return Err(Failure::new(Exit::Usage, text, Some("choose a path outside it with --to FILE")));
+        return Err(Failure::new(
+            Exit::Usage,
+            text,
+            Some("choose a path outside it with --to FILE"),
+        ));
     }
     let source = Folder::open(&root, &args.exclude)?;
     source.check_commands(&format!("pack {}", args.dir.display()))?;
@@ -84,7 +87,9 @@ fn failure(error: ResolveSourceError) -> Failure {
             format!("pack {source_name}: {problem}"),
             Some(&format!("{next}; {HOW_TO_EXCLUDE}")),
         ),
-        ResolveSourceError::Fault(fault) => Failure::new(Exit::Failed, Chain(&fault).to_string(), None),
+        ResolveSourceError::Fault(fault) => {
+            Failure::new(Exit::Failed, Chain(&fault).to_string(), None)
+        }
     }
 }
 
@@ -100,7 +105,8 @@ fn or_current_dir(folder: &Path) -> &Path {
 fn stem(root: &Path) -> String {
     let name = root.file_name().unwrap_or_default().to_string_lossy();
     let plain = |letter: char| letter.is_ascii_alphanumeric() || "-._".contains(letter);
-    let name: String = name.chars().map(|letter| if plain(letter) { letter } else { '-' }).collect();
+    let name: String =
+        name.chars().map(|letter| if plain(letter) { letter } else { '-' }).collect();
     let name = name.trim_start_matches('.');
     if name.is_empty() { "release".to_owned() } else { name.to_owned() }
 }

@@ -38,7 +38,9 @@ async fn pause(
     let status = context.try_status(&service).await;
     let active = status.as_ref().and_then(|status| status.active.as_ref());
     let text = match active {
-        Some(active) => format!("paused {} of {service} while {}", RolloutId(active.id), active.state()),
+        Some(active) => {
+            format!("paused {} of {service} while {}", RolloutId(active.id), active.state())
+        }
         None => format!("paused the rollout of {service}"),
     };
     let mut done = Done::for_service("pause", service.clone(), revision).line(text);
@@ -68,19 +70,28 @@ async fn pause(
 
 /// Describes the effect of the pause on the hosts.
 fn describe_effect(status: &ServiceStatus) -> Vec<String> {
-    let mut lines = vec!["its deadlines are suspended, and no other host starts updating".to_owned()];
+    let mut lines =
+        vec!["its deadlines are suspended, and no other host starts updating".to_owned()];
     let changing: Vec<String> = status
         .hosts
         .iter()
-        .filter_map(|host| Some(format!("{} ({})", host.host, host_phase(host.change.as_ref()?.phase))))
+        .filter_map(|host| {
+            Some(format!("{} ({})", host.host, host_phase(host.change.as_ref()?.phase)))
+        })
         .collect();
     if !changing.is_empty() {
-        lines.push(format!("these hosts finish or roll back their current change: {}", changing.join(", ")));
+        lines.push(format!(
+            "these hosts finish or roll back their current change: {}",
+            changing.join(", ")
+        ));
     }
     if let Some(active) = &status.active {
         let changed = hosts_in_state(active, PartState::Changed);
         if changed > 0 {
-            lines.push(format!("{changed} of {} hosts stay on the new release", total_hosts(active)));
+            lines.push(format!(
+                "{changed} of {} hosts stay on the new release",
+                total_hosts(active)
+            ));
         }
     }
     lines

@@ -30,14 +30,17 @@ use crate::{
     render::{Done, warn},
 };
 
-const FALLBACK_HINT: &str = "otherwise edit `people` on the hosts, as the guide's page on access describes";
+const FALLBACK_HINT: &str =
+    "otherwise edit `people` on the hosts, as the guide's page on access describes";
 
 pub(super) async fn run(context: &mut Context, args: People) -> Result<u8, Failure> {
     match args {
         People::Join(args) => join::run(context, &args),
         People::Add(args) => add(context, &args).await,
         People::Remove(args) => remove(context, args).await,
-        People::List(args) => list(context, &SshArgs { ssh_config: args.ssh_config, dry_run: true }).await,
+        People::List(args) => {
+            list(context, &SshArgs { ssh_config: args.ssh_config, dry_run: true }).await
+        }
     }
 }
 
@@ -63,8 +66,8 @@ async fn add(context: &mut Context, args: &AddPerson) -> Result<u8, Failure> {
         }
     }
     if ssh.dry_run {
-        let mut done =
-            Done::plain("people add --dry-run").line(format!("plan for fleet {}", session.local.fleet));
+        let mut done = Done::plain("people add --dry-run")
+            .line(format!("plan for fleet {}", session.local.fleet));
         done.details.extend(
             edits::differences(&edits)
                 .into_iter()
@@ -110,7 +113,8 @@ async fn plan_addition(session: &Session, args: &AddPerson) -> Result<Vec<Edit>,
     if let Some(key) = key {
         session.local.authority()?;
         let people = certificates::people(&session.local);
-        if let Some((owner, _)) = people.iter().find(|(owner, known)| owner != name && known == key) {
+        if let Some((owner, _)) = people.iter().find(|(owner, known)| owner != name && known == key)
+        {
             let next = format!("ask {name} to run `deployinator people join` on their own machine");
             return refuse(format!("this key belongs to {owner}"), &next);
         }
@@ -129,7 +133,10 @@ async fn plan_addition(session: &Session, args: &AddPerson) -> Result<Vec<Edit>,
         return refuse(format!("{name} is banned"), &next);
     }
     let hosts = session.select(&[])?;
-    if key.is_none() && stored(&folder).is_none() && !hosts.iter().any(|host| has_person(host, name)) {
+    if key.is_none()
+        && stored(&folder).is_none()
+        && !hosts.iter().any(|host| has_person(host, name))
+    {
         let next = format!(
             "ask them to run `deployinator people join`, and pass the key that it prints as `--key`. For a CI job, first \
              create a key here: `deployinator ca person {name}`"
@@ -137,10 +144,14 @@ async fn plan_addition(session: &Session, args: &AddPerson) -> Result<Vec<Edit>,
         return Err(Failure::new(Exit::Usage, format!("{name} has no key yet"), Some(&next)));
     }
     let is_known = |service: &&model::ServiceName| {
-        service.is_system() || hosts.iter().any(|host| host.facts.files.services().contains(service.as_str()))
+        service.is_system()
+            || hosts.iter().any(|host| host.facts.files.services().contains(service.as_str()))
     };
     if let Some(unknown) = services.iter().find(|service| !is_known(service)) {
-        return refuse(format!("no host runs {unknown}"), "list their services: `deployinator hosts list`");
+        return refuse(
+            format!("no host runs {unknown}"),
+            "list their services: `deployinator hosts list`",
+        );
     }
     let services = scope(&hosts, args)?;
     let mut entry = Table::from_iter([("role".to_owned(), role.as_str().into())]);
@@ -161,10 +172,14 @@ async fn plan_addition(session: &Session, args: &AddPerson) -> Result<Vec<Edit>,
             .get(name.as_str())
             .is_none_or(|it| it.role != *role || it.services != services)
         {
-            let cause = format!("{} also sets the role or the services of {name}", other_files(&edit, name));
-            return Err(edit
-                .host
-                .refusal(&cause, "change that file, and apply it with `deployinator hosts configure FILE`"));
+            let cause = format!(
+                "{} also sets the role or the services of {name}",
+                other_files(&edit, name)
+            );
+            return Err(edit.host.refusal(
+                &cause,
+                "change that file, and apply it with `deployinator hosts configure FILE`",
+            ));
         }
         Ok(edit)
     }))?;
@@ -187,7 +202,11 @@ fn scope(hosts: &[Host], args: &AddPerson) -> Result<BTreeSet<model::ServiceName
         hosts.iter().filter_map(|host| Some(person(host, &args.name)?.services)).collect();
     if limits.len() > 1 {
         let text = format!("the hosts limit {} to different services", args.name);
-        return Err(Failure::new(Exit::Rejected, text, Some("add --service SERVICE, or --all-services")));
+        return Err(Failure::new(
+            Exit::Rejected,
+            text,
+            Some("add --service SERVICE, or --all-services"),
+        ));
     }
     Ok(limits.pop_first().unwrap_or_default())
 }
@@ -197,8 +216,11 @@ fn person(host: &Host, name: &HostId) -> Option<config::Person> {
 }
 
 fn rights(person: &config::Person) -> String {
-    let services =
-        if person.services.is_empty() { "all services".into() } else { provision::join(&person.services) };
+    let services = if person.services.is_empty() {
+        "all services".into()
+    } else {
+        provision::join(&person.services)
+    };
     format!("{} of {services}", person.role)
 }
 
@@ -213,14 +235,22 @@ fn has_person(host: &Host, name: &HostId) -> bool {
 /// Lists the user-written configuration files that also have an entry for the person.
 fn other_files(Edit { after, .. }: &Edit, name: &HostId) -> String {
     let has_entry = |file: &&String| {
-        **file != files::person_file(name) && after.only(file).value(&["people", name.as_str()]).is_some()
+        **file != files::person_file(name)
+            && after.only(file).value(&["people", name.as_str()]).is_some()
     };
     provision::join(after.0.keys().filter(has_entry))
 }
 
-async fn remove(context: &mut Context, RemovePerson { name, by, ssh }: RemovePerson) -> Result<u8, Failure> {
-    let session =
-        session::existing(context, &ssh, "otherwise ban them: `deployinator ban add --person NAME`").await?;
+async fn remove(
+    context: &mut Context,
+    RemovePerson { name, by, ssh }: RemovePerson,
+) -> Result<u8, Failure> {
+    let session = session::existing(
+        context,
+        &ssh,
+        "otherwise ban them: `deployinator ban add --person NAME`",
+    )
+    .await?;
     if session.local.own_name().as_deref() == Some(name.as_str()) {
         let next = "make a colleague an admin, and let them take over and remove you";
         return Err(Failure::new(
@@ -232,14 +262,20 @@ async fn remove(context: &mut Context, RemovePerson { name, by, ssh }: RemovePer
     session.require_cluster()?;
     let bans = session.client.bans().await?;
     let is_banned = find_ban(&bans.bans, name.as_str()).is_some();
-    let has_certificate = stored(&session.local.certificates(Kind::Person).join(name.as_str())).is_some();
-    // For a name with neither a certificate nor a ban, only the hosts' files show whether it is a typo.
+    let has_certificate =
+        stored(&session.local.certificates(Kind::Person).join(name.as_str())).is_some();
+    // For a name with neither a certificate nor a ban, only the hosts' files show whether it is a
+    // typo.
     let inspected = (!has_certificate && !is_banned).then(|| session.select(&[]));
     if let Some(Ok(hosts)) = &inspected
         && !hosts.iter().any(|host| has_person(host, &name))
     {
         let text = format!("fleet {} has no person named {name}", session.local.fleet);
-        return Err(Failure::new(Exit::Rejected, text, Some("list them: `deployinator people list`")));
+        return Err(Failure::new(
+            Exit::Rejected,
+            text,
+            Some("list them: `deployinator people list`"),
+        ));
     }
     // The ban must not wait for a host that SSH cannot reach.
     if !ssh.dry_run && !is_banned {
@@ -260,8 +296,8 @@ async fn remove(context: &mut Context, RemovePerson { name, by, ssh }: RemovePer
     let hosts = inspected.unwrap_or_else(|| session.select(&[]));
     let edits = hosts.and_then(|hosts| plan_removal(&session, hosts, &name)).map_err(after_ban)?;
     let mut done = if ssh.dry_run {
-        let done =
-            Done::plain("people remove --dry-run").line(format!("plan for fleet {}", session.local.fleet));
+        let done = Done::plain("people remove --dry-run")
+            .line(format!("plan for fleet {}", session.local.fleet));
         edits::differences(&edits).into_iter().fold(done.line(format!("ban {name}")), Done::line)
     } else {
         edits::apply(&session, &edits).await?;
@@ -318,12 +354,14 @@ async fn list(context: &mut Context, ssh: &SshArgs) -> Result<u8, Failure> {
         }
     }
     let bans = session.client.bans().await.unwrap_or_default().bans;
-    let mut done = Done::plain("people list").line(format!("people of fleet {}", session.local.fleet));
+    let mut done =
+        Done::plain("people list").line(format!("people of fleet {}", session.local.fleet));
     for ((name, role), host_names) in entries {
         let expiry = stored(&session.local.certificates(Kind::Person).join(&name))
             .and_then(|pem| Expiry::of_pem(&pem));
         let notes = [
-            (host_names.len() < hosts.len()).then(|| format!("only on {}", provision::join(&host_names))),
+            (host_names.len() < hosts.len())
+                .then(|| format!("only on {}", provision::join(&host_names))),
             find_ban(&bans, &name).map(|_| "banned".to_owned()),
             expiry.map(|expiry| format!("certificate until {}", expiry.date())),
         ];

@@ -62,13 +62,17 @@ async fn set_for(
         .map(|active| RolloutId(active.id));
     let text = match rollout {
         Some(rollout) => {
-            format!("set the policy of {service}; it also applies to {rollout}, which is in progress")
+            format!(
+                "set the policy of {service}; it also applies to {rollout}, which is in progress"
+            )
         }
         None => format!("set the policy of {service}; it applies from the next rollout"),
     };
     let next = format!("review it: `deployinator policy show --service {service}`");
-    let mut done =
-        Done { rollout, ..Done::for_service("policy set", service, revision).line(text).next(next) };
+    let mut done = Done {
+        rollout,
+        ..Done::for_service("policy set", service, revision).line(text).next(next)
+    };
     match changes.as_deref() {
         Some([]) => done = done.line("the policy is unchanged"),
         changes => done.details.extend(changes.into_iter().flatten().cloned()),
@@ -90,29 +94,38 @@ pub(super) struct PolicyFile {
 impl PolicyFile {
     /// Reports all of the file's errors at once, and warns of likely mistakes.
     pub(super) fn read(path: &Path) -> Result<Self, Failure> {
-        let source_name =
-            if input::is_stdin(path) { "standard input".to_owned() } else { path.display().to_string() };
+        let source_name = if input::is_stdin(path) {
+            "standard input".to_owned()
+        } else {
+            path.display().to_string()
+        };
         let text = input::text(path).map_err(|why| {
             Failure::new(Exit::Usage, format!("read the policy {source_name}: {why}"), None)
         })?;
-        let is_empty = text.lines().map(str::trim).all(|line| line.is_empty() || line.starts_with('#'));
+        let is_empty =
+            text.lines().map(str::trim).all(|line| line.is_empty() || line.starts_with('#'));
         if is_empty {
-            render::warn(&format!("the policy {source_name} is empty: every key is reset to its default"));
+            render::warn(&format!(
+                "the policy {source_name} is empty: every key is reset to its default"
+            ));
         }
         let policy = config::policy(&text, &source_name).map_err(|problems| {
             let problems: Vec<String> = problems.iter().map(ToString::to_string).collect();
             let next = "edit a copy of the current policy, which has every key: `deployinator policy show`";
             Failure::new(Exit::Usage, problems.join("\n  "), Some(next))
         })?;
-        for warning in config::window_warnings(&policy).into_iter().chain(config::lasting_warnings(&policy)) {
+        for warning in
+            config::window_warnings(&policy).into_iter().chain(config::lasting_warnings(&policy))
+        {
             render::warn(&format!("{source_name}: {warning}"));
         }
-        let sets_after_canary = text.lines().any(|line| line.trim_start().starts_with("after_canary"));
+        let sets_after_canary =
+            text.lines().any(|line| line.trim_start().starts_with("after_canary"));
         Ok(Self { policy, is_empty, sets_after_canary, is_stdin: input::is_stdin(path) })
     }
 
-    /// Refuses `after_canary` if the fleet level is too low for it. Warns if the file omits the key, and would thereby
-    /// reset the value that `setup` has set.
+    /// Refuses `after_canary` if the fleet level is too low for it. Warns if the file omits the
+    /// key, and would thereby reset the value that `setup` has set.
     pub(super) async fn check_after_canary(
         &self,
         context: &Context,
@@ -127,7 +140,9 @@ impl PolicyFile {
         }
         for service in services.iter().filter(|_| !self.sets_after_canary) {
             let status = context.try_status(service).await;
-            if status.is_some_and(|it| it.effective_policy().after_canary() == AfterCanary::Together) {
+            if status
+                .is_some_and(|it| it.effective_policy().after_canary() == AfterCanary::Together)
+            {
                 render::warn(&format!(
                     "this policy makes the rollouts of {service} slower. To keep their pace, add this as its first line: after_canary = \"together\""
                 ));
@@ -136,7 +151,8 @@ impl PolicyFile {
         Ok(())
     }
 
-    /// Names the gates and alarms that an empty file removes. With `should_ask`, a user on a terminal must confirm that.
+    /// Names the gates and alarms that an empty file removes. With `should_ask`, a user on a
+    /// terminal must confirm that.
     pub(super) async fn confirm_removals(
         &self,
         context: &Context,
@@ -154,12 +170,15 @@ impl PolicyFile {
             let alarms = current.alarms.iter().map(|alarm| format!("alarm {}", alarm.name));
             let removed: Vec<String> = gates.chain(alarms).collect();
             if !removed.is_empty() {
-                let text = format!("the empty policy removes from {service}: {}", removed.join(", "));
+                let text =
+                    format!("the empty policy removes from {service}: {}", removed.join(", "));
                 render::warn(&model::output::sanitize(&text));
                 removes_any = true;
             }
         }
-        if removes_any && should_ask && (confirm::can_prompt() || (self.is_stdin && confirm::has_terminal()))
+        if removes_any
+            && should_ask
+            && (confirm::can_prompt() || (self.is_stdin && confirm::has_terminal()))
         {
             confirm::prompt("set an empty policy")?;
         }

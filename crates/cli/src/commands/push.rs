@@ -53,10 +53,11 @@ pub(super) async fn run(context: &mut Context, args: Push) -> Result<u8, Failure
             opened: None,
         },
     };
-    // With a signal handler, Ctrl-C is delayed while a write to the output blocks. So install the handler only if
-    // there will be scratch files to clean up.
-    let needs_scratch =
-        origin.source().is_some_and(|source| !matches!(source.kind, SourceKind::Directory | SourceKind::Url));
+    // With a signal handler, Ctrl-C is delayed while a write to the output blocks. So install the
+    // handler only if there will be scratch files to clean up.
+    let needs_scratch = origin
+        .source()
+        .is_some_and(|source| !matches!(source.kind, SourceKind::Directory | SourceKind::Url));
     let pushing = check_and_push(context, args, origin);
     let result = if needs_scratch { scratch::with_cleanup(pushing).await } else { pushing.await };
     result.map_err(admission::explain_unknown_key)
@@ -64,7 +65,8 @@ pub(super) async fn run(context: &mut Context, args: Push) -> Result<u8, Failure
 
 /// Where the release comes from.
 enum Origin {
-    /// The command's argument. `opened` is its release, if that had to be read to choose the services.
+    /// The command's argument. `opened` is its release, if that had to be read to choose the
+    /// services.
     Argument {
         source: Source,
         opened: Option<Local>,
@@ -78,13 +80,19 @@ impl Origin {
     }
 }
 
-async fn check_and_push(context: &mut Context, args: Push, mut origin: Origin) -> Result<u8, Failure> {
+async fn check_and_push(
+    context: &mut Context,
+    args: Push,
+    mut origin: Origin,
+) -> Result<u8, Failure> {
     let file = args.policy.as_deref().map(PolicyFile::read).transpose()?;
     let services = services::choose(context, &args, &mut origin).await?;
-    let is_local = |source: &Source| matches!(source.kind, SourceKind::Image(_)) || source.path().exists();
+    let is_local =
+        |source: &Source| matches!(source.kind, SourceKind::Image(_)) || source.path().exists();
     if (args.no_upload || !origin.source().is_some_and(is_local)) && args.rename_from.is_none() {
-        // This machine does not read the release, and the fleet accepts any release without an application name. So
-        // check the services against the project in the current directory.
+        // This machine does not read the release, and the fleet accepts any release without an
+        // application name. So check the services against the project in the current
+        // directory.
         application::check_named(&context.client, &services).await?;
     }
     if let Some(file) = &file {
@@ -115,10 +123,15 @@ async fn deliver_and_push(
         Origin::Argument { source, opened } => {
             let mut provenance = provenance::resolve(args.from.clone(), environment);
             let detect_revision = args.from.git_rev.is_none() && provenance.git_rev.is_empty();
-            // Read the commit before the upload, because the user may change the checkout while a long upload runs.
-            let checked_out =
-                if detect_revision { checkout::revision(&source, &args.exclude).await } else { None };
-            let delivery = upload::deliver(&context.client, services, &source, opened, &args).await?;
+            // Read the commit before the upload, because the user may change the checkout while a
+            // long upload runs.
+            let checked_out = if detect_revision {
+                checkout::revision(&source, &args.exclude).await
+            } else {
+                None
+            };
+            let delivery =
+                upload::deliver(&context.client, services, &source, opened, &args).await?;
             if detect_revision && !args.no_upload {
                 provenance.git_rev =
                     provenance::detect_revision(&delivery, checked_out).await.unwrap_or_default();
@@ -129,9 +142,14 @@ async fn deliver_and_push(
         }
         Origin::Fleet(promotion) => {
             let local = promotion.download(context).await?;
-            let delivery =
-                upload::deliver_required(&context.client, services, local.into(), "a promotion", &args)
-                    .await?;
+            let delivery = upload::deliver_required(
+                &context.client,
+                services,
+                local.into(),
+                "a promotion",
+                &args,
+            )
+            .await?;
             (
                 String::new(),
                 delivery,
@@ -154,15 +172,19 @@ async fn deliver_and_push(
         basis: None,
     };
     if args.dry_run {
-        let preview =
-            context.client.preview_push(push).await.map_err(|error| delivery.explain(&source, error))?;
+        let preview = context
+            .client
+            .preview_push(push)
+            .await
+            .map_err(|error| delivery.explain(&source, error))?;
         context.printer.preview(&preview);
         return Ok(preview.exit());
     }
     let changes = policy_changes(context, services, push.policy.as_ref()).await;
     let mut confirmed = admission::confirm_naming(&context.client, services, &push).await?;
     confirmed.extend(confirm_dropped_folders(context, services, &push).await?);
-    let mut pushed = context.client.push(push).await.map_err(|error| delivery.explain(&source, error))?;
+    let mut pushed =
+        context.client.push(push).await.map_err(|error| delivery.explain(&source, error))?;
     pushed.warnings.retain(|warning| !confirmed.contains(warning));
     delivery.warn_if_different(pushed.release.as_ref());
     if let Some(schema) = pushed.release.as_ref().and_then(render::schema_line) {
@@ -196,8 +218,8 @@ async fn deliver_and_push(
     Ok(code)
 }
 
-/// On a terminal, asks for confirmation if the new release no longer uses a persistent folder. Returns the warnings
-/// that were shown.
+/// On a terminal, asks for confirmation if the new release no longer uses a persistent folder.
+/// Returns the warnings that were shown.
 async fn confirm_dropped_folders(
     context: &Context,
     services: &[ServiceName],
@@ -217,14 +239,15 @@ async fn confirm_dropped_folders(
 
 async fn has_persistent_folders(context: &Context, services: &[ServiceName]) -> bool {
     let status = context.client.status(None).await.unwrap_or_default();
-    let releases = services.iter().filter_map(|name| status.service(name.as_str())).flat_map(|service| {
-        service
-            .hosts
-            .iter()
-            .flat_map(|host| &host.current)
-            .chain(&service.completed)
-            .chain(service.active.iter().flat_map(|it| &it.target))
-    });
+    let releases =
+        services.iter().filter_map(|name| status.service(name.as_str())).flat_map(|service| {
+            service
+                .hosts
+                .iter()
+                .flat_map(|host| &host.current)
+                .chain(&service.completed)
+                .chain(service.active.iter().flat_map(|it| &it.target))
+        });
     let defined = releases.flat_map(|release| &release.definition).flat_map(|it| &it.services);
     defined.flat_map(|service| &service.settings).any(|setting| setting.key == "persistent")
 }
@@ -254,7 +277,11 @@ fn checked_source(args: &Push, path: &Path) -> Result<Source, Failure> {
 }
 
 /// One line for each policy key that the push will change.
-async fn policy_changes(context: &Context, services: &[ServiceName], policy: Option<&Policy>) -> Vec<String> {
+async fn policy_changes(
+    context: &Context,
+    services: &[ServiceName],
+    policy: Option<&Policy>,
+) -> Vec<String> {
     let mut lines = Vec::new();
     for service in services {
         if let Some(policy) = policy
@@ -268,18 +295,26 @@ async fn policy_changes(context: &Context, services: &[ServiceName], policy: Opt
 }
 
 /// Waits until an agent has downloaded the archive, which it needs to determine the release id.
-async fn wait_for_fetch(context: &Context, service: &ServiceName, source: &str) -> Result<(), Failure> {
+async fn wait_for_fetch(
+    context: &Context,
+    service: &ServiceName,
+    source: &str,
+) -> Result<(), Failure> {
     let mut meter = ProgressMeter::begin();
     let mut max_bytes = 0;
     let mut since = Instant::now();
     while let Some(progress) = context.client.fetch(service, source).await? {
         let bytes_done = progress.bytes_done;
         let bytes = progress.bytes;
-        meter.show("an agent has fetched", StageProgress { bytes_done, bytes, ..Default::default() });
+        meter.show(
+            "an agent has fetched",
+            StageProgress { bytes_done, bytes, ..Default::default() },
+        );
         if max_bytes < progress.bytes_done {
             (max_bytes, since) = (progress.bytes_done, Instant::now());
         }
-        // Without this limit, agents could take turns starting the download and failing, indefinitely.
+        // Without this limit, agents could take turns starting the download and failing,
+        // indefinitely.
         if since.elapsed() > FETCH_STALL_TIMEOUT {
             let next = "push again with a single --agent to see the cause";
             return Err(Failure::new(

@@ -8,7 +8,9 @@ use model::{Revision, ServiceName, fleet::Operator};
 
 use super::{
     Context, operator,
-    shared::{application::for_each, confirm::Override, fleet_level, lookup, source::resolve_if_path},
+    shared::{
+        application::for_each, confirm::Override, fleet_level, lookup, source::resolve_if_path,
+    },
     status_exit_code,
 };
 use crate::{
@@ -29,11 +31,17 @@ pub(super) async fn run(context: &mut Context, args: Quarantine) -> Result<u8, F
         }
         Quarantine::Lift(args) => {
             let has_release = |service: &ServiceStatus| {
-                lookup::release(service.quarantine.iter().map(|entry| &entry.release), &args.release, "", "")
-                    .is_ok()
+                lookup::release(
+                    service.quarantine.iter().map(|entry| &entry.release),
+                    &args.release,
+                    "",
+                    "",
+                )
+                .is_ok()
             };
             let services = context.services_where(args.service.clone(), has_release).await?;
-            for_each(&services, async |service| lift(context, service, &services, &args).await).await
+            for_each(&services, async |service| lift(context, service, &services, &args).await)
+                .await
         }
     }
 }
@@ -44,7 +52,11 @@ async fn list(context: &mut Context, args: ServiceFilter) -> Result<u8, Failure>
     Ok(status_exit_code(&status))
 }
 
-async fn add(context: &mut Context, service: ServiceName, args: &QuarantineAdd) -> Result<u8, Failure> {
+async fn add(
+    context: &mut Context,
+    service: ServiceName,
+    args: &QuarantineAdd,
+) -> Result<u8, Failure> {
     let status = context.client.status(Some(&service)).await?;
     fleet_level::check(&status, "adding a quarantine")?;
     let service_status = status.service(service.as_str());
@@ -101,12 +113,18 @@ async fn lift(
     args: &QuarantineLift,
 ) -> Result<u8, Failure> {
     let QuarantineLift { release, confirmation, .. } = args;
-    let service_status = super::into_service(context.client.status(Some(&service)).await?, &service);
-    let quarantined = || service_status.iter().flat_map(|service_status| &service_status.quarantine);
+    let service_status =
+        super::into_service(context.client.status(Some(&service)).await?, &service);
+    let quarantined =
+        || service_status.iter().flat_map(|service_status| &service_status.quarantine);
     let hint = "list the quarantined releases of all services: `deployinator quarantine list`";
     let action = format!("lift a quarantine of {service}");
-    let release =
-        lookup::release(quarantined().map(|quarantined| &quarantined.release), release, &action, hint)?;
+    let release = lookup::release(
+        quarantined().map(|quarantined| &quarantined.release),
+        release,
+        &action,
+        hint,
+    )?;
     let quarantined = quarantined().filter(|quarantined| quarantined.release == release);
     Override {
         action: format!("lift the quarantine of {release} of {service}"),
@@ -125,7 +143,8 @@ async fn lift(
     };
     let revision = context.client.operate(Operation::ReleaseQuarantine(released)).await?;
     let text = format!("{release} of {service} can be deployed again; this does not deploy it");
-    // A failed joint migration quarantines the release for each service, and a push is refused for any of them.
+    // A failed joint migration quarantines the release for each service, and a push is refused for
+    // any of them.
     let all = context.client.status(None).await.unwrap_or_default().services;
     let remaining = all.iter().find(|other| {
         chosen.iter().all(|name| name.as_str() != other.service)
@@ -136,7 +155,9 @@ async fn lift(
             "it is still quarantined for {other}: `deployinator quarantine lift {release} --service {other} --reason WHY`"
         ),
         None => {
-            format!("push it again, or resume a halted rollout: `deployinator resume --service {service}`")
+            format!(
+                "push it again, or resume a halted rollout: `deployinator resume --service {service}`"
+            )
         }
     };
     let done = Done::for_service("quarantine release", service, revision).line(text).next(next);

@@ -1,4 +1,5 @@
-//! `remove`: takes services off some hosts, or out of the fleet. After an interruption, running it again resumes.
+//! `remove`: takes services off some hosts, or out of the fleet. After an interruption, running it
+//! again resumes.
 
 mod over_ssh;
 mod plan;
@@ -41,7 +42,8 @@ pub(super) async fn run(context: &mut Context, args: &Remove) -> Result<u8, Fail
     }
     let action = format!("remove {}", plan.subject());
     if args.ssh.dry_run {
-        let done = effects.into_iter().fold(Done::plain("remove --dry-run").line(action), Done::line);
+        let done =
+            effects.into_iter().fold(Done::plain("remove --dry-run").line(action), Done::line);
         return context.finish(&session::dry_run(done));
     }
     let text = format!("{action}\n  {}", effects.join("\n  "));
@@ -76,7 +78,8 @@ async fn execute(
     done.services.clone_from(&args.services);
     let mut kept = delete(context, plan, &by).await?;
     if args.delete_data && args.services.len() > 1 && !kept.is_empty() {
-        // A host keeps a shared folder until the data of the other services is deleted, so run a second pass.
+        // A host keeps a shared folder until the data of the other services is deleted, so run a
+        // second pass.
         kept = delete(context, plan, &by).await?;
     }
     done.details.extend(kept.iter().map(|it| format!("{} keeps {}", it.host, join(&it.kept))));
@@ -84,13 +87,19 @@ async fn execute(
         done.details.extend(managed.remove_accounts(plan, &kept)?);
     }
     if done.details.len() > 1 && !args.delete_data {
-        done.next = "to delete that permanently, run the same command with --delete-data".to_owned();
+        done.next =
+            "to delete that permanently, run the same command with --delete-data".to_owned();
     }
     Ok(done)
 }
 
-/// Makes the hosts delete the services, and waits for them. Returns the removals that have kept data.
-async fn delete(context: &mut Context, plan: &Plan<'_>, by: &Operator) -> Result<Vec<Removal>, Failure> {
+/// Makes the hosts delete the services, and waits for them. Returns the removals that have kept
+/// data.
+async fn delete(
+    context: &mut Context,
+    plan: &Plan<'_>,
+    by: &Operator,
+) -> Result<Vec<Removal>, Failure> {
     for service in &plan.args.services {
         let request = RemoveServiceRequest {
             service: service.to_string(),
@@ -105,16 +114,23 @@ async fn delete(context: &mut Context, plan: &Plan<'_>, by: &Operator) -> Result
         status.removals.iter().filter(is_ours).cloned().collect()
     };
     let pending = |status: &StatusResponse| {
-        let working = removals(status).into_iter().filter(|it| !it.done && !it.silent && it.error.is_none());
+        let working =
+            removals(status).into_iter().filter(|it| !it.done && !it.silent && it.error.is_none());
         let why = "deleting its files";
-        Ok(working.map(|it| Pending { host: it.host, service: it.service, why: why.to_owned() }).collect())
+        Ok(working
+            .map(|it| Pending { host: it.host, service: it.service, why: why.to_owned() })
+            .collect())
     };
     wait::until(context, "the hosts", Some(plan.args.timeout), pending).await?;
 
     let status = context.client.status(None).await?;
     super::check_quorum(&status, "wait for the hosts")?;
     if let Some((service, host)) = plan.declarations(&status).next() {
-        return Err(Failure::new(Exit::Failed, format!("{} has added {service} again", host.host), None));
+        return Err(Failure::new(
+            Exit::Failed,
+            format!("{} has added {service} again", host.host),
+            None,
+        ));
     }
     let (done, stuck): (Vec<_>, Vec<_>) = removals(&status).into_iter().partition(|it| it.done);
     if stuck.is_empty() {
@@ -122,24 +138,33 @@ async fn delete(context: &mut Context, plan: &Plan<'_>, by: &Operator) -> Result
         return Ok(done);
     }
     let describe = |it: &Removal| match &it.error {
-        Some(error) => format!("{} cannot remove {}, and keeps trying: {error}", it.host, it.service),
-        None => format!("{} is unreachable, and will remove {} when it is back", it.host, it.service),
+        Some(error) => {
+            format!("{} cannot remove {}, and keeps trying: {error}", it.host, it.service)
+        }
+        None => {
+            format!("{} is unreachable, and will remove {} when it is back", it.host, it.service)
+        }
     };
-    Err(Failure::new(Exit::Failed, stuck.iter().map(describe).collect::<Vec<_>>().join("\n  "), None))
+    Err(Failure::new(
+        Exit::Failed,
+        stuck.iter().map(describe).collect::<Vec<_>>().join("\n  "),
+        None,
+    ))
 }
 
-/// Waits until no host reports leftovers of the services. Hosts refresh these notices only every few seconds, and
-/// until then `status` would suggest running `remove` again.
+/// Waits until no host reports leftovers of the services. Hosts refresh these notices only every
+/// few seconds, and until then `status` would suggest running `remove` again.
 async fn wait_for_notices(context: &Context, plan: &Plan<'_>) {
-    let is_named = |status: StatusResponse| plan.args.services.iter().any(|it| plan.has_notice(&status, it));
+    let is_named =
+        |status: StatusResponse| plan.args.services.iter().any(|it| plan.has_notice(&status, it));
     let deadline = Instant::now() + NOTICES_TIMEOUT;
     while Instant::now() < deadline && context.client.status(None).await.is_ok_and(is_named) {
         sleep(wait::POLL_INTERVAL).await;
     }
 }
 
-/// Runs `work` until Ctrl-C. That also ends `ssh`, which exits as if it had lost the connection. So after a failure,
-/// this waits briefly for the signal, to tell an interruption from a real error.
+/// Runs `work` until Ctrl-C. That also ends `ssh`, which exits as if it had lost the connection. So
+/// after a failure, this waits briefly for the signal, to tell an interruption from a real error.
 async fn until_interrupted(
     work: impl Future<Output = Result<Done, Failure>>,
     interrupt: impl Future<Output = ()>,
@@ -159,7 +184,8 @@ async fn until_interrupted(
     }
 }
 
-/// Marks a failure as possibly leaving partial changes. Replaces `Exit::Rejected`, which means that nothing changed.
+/// Marks a failure as possibly leaving partial changes. Replaces `Exit::Rejected`, which means that
+/// nothing changed.
 fn resumable(failure: Failure) -> Failure {
     let exit = if failure.exit == Exit::Rejected { Exit::Failed } else { failure.exit };
     Failure { exit, ..incomplete(failure) }

@@ -29,7 +29,11 @@ pub(super) async fn run(context: &mut Context, args: Restart) -> Result<u8, Fail
     Ok(0)
 }
 
-async fn restart(context: &mut Context, service: ServiceName, args: &Restart) -> Result<u8, Failure> {
+async fn restart(
+    context: &mut Context,
+    service: ServiceName,
+    args: &Restart,
+) -> Result<u8, Failure> {
     witness::check(context, &service, args.wait.witness).await?;
     let pushed = context.client.restart(&service, operator(args.by.clone())).await?;
     report_and_follow(context, &[service], pushed, &args.wait, IfDown::Fail).await

@@ -26,7 +26,11 @@ pub(super) async fn run(context: &mut Context, args: RolloutControl) -> Result<u
     for_each(&services, async |service| resume(context, service, &args).await).await
 }
 
-async fn resume(context: &mut Context, service: ServiceName, args: &RolloutControl) -> Result<u8, Failure> {
+async fn resume(
+    context: &mut Context,
+    service: ServiceName,
+    args: &RolloutControl,
+) -> Result<u8, Failure> {
     let by = Some(operator(args.by.clone()).into());
     let resume = Operation::Resume(ResumeRequest { service: service.to_string(), by });
     let revision = context.client.operate(resume).await?;
@@ -41,8 +45,9 @@ async fn resume(context: &mut Context, service: ServiceName, args: &RolloutContr
         None => (format!("resumed the rollout of {service}"), None),
     };
     let next = format!("follow it: `{}`", watch_command(&service, rollout));
-    context
-        .printer
-        .done(&Done { rollout, ..Done::for_service("resume", service, revision).line(text).next(next) });
+    context.printer.done(&Done {
+        rollout,
+        ..Done::for_service("resume", service, revision).line(text).next(next)
+    });
     Ok(0)
 }

@@ -9,7 +9,8 @@ use std::collections::BTreeSet;
 use api::{
     Exit,
     v1::{
-        HistoryResponse, Quarantine, RevertAction, RevertPlan, RevertRequest, RevertResponse, StatusResponse,
+        HistoryResponse, Quarantine, RevertAction, RevertPlan, RevertRequest, RevertResponse,
+        StatusResponse,
     },
 };
 use model::{
@@ -41,17 +42,26 @@ struct Snapshot {
 }
 
 pub(super) async fn run(context: &mut Context, args: Rollback) -> Result<u8, Failure> {
-    let Rollback { to, from, quarantine, with_staged_secrets, urgent, dry_run, services, wait, by } = args;
+    let Rollback { to, from, quarantine, with_staged_secrets, urgent, dry_run, services, wait, by } =
+        args;
     let services = context.services_to_roll_back(services.names()).await?;
     if quarantine && !dry_run && by.reason.trim().is_empty() {
-        return Err(Failure::new(Exit::Usage, "--quarantine needs a reason", Some("add --reason WHY")));
+        return Err(Failure::new(
+            Exit::Usage,
+            "--quarantine needs a reason",
+            Some("add --reason WHY"),
+        ));
     }
     if !dry_run {
         witness::check(context, &services[0], wait.witness).await?;
     }
-    // With `--from`, success means only that the service has left that release, so an outage is just a warning.
-    let if_down =
-        if from.is_none() && !dry_run && wait.until().is_some() { IfDown::Fail } else { IfDown::Warn };
+    // With `--from`, success means only that the service has left that release, so an outage is
+    // just a warning.
+    let if_down = if from.is_none() && !dry_run && wait.until().is_some() {
+        IfDown::Fail
+    } else {
+        IfDown::Warn
+    };
     let mut snapshot = Snapshot::read(context, &services).await?;
     if with_staged_secrets {
         fleet_level::check_at_least(LEVEL_5, &snapshot.status, "--with-staged-secrets")?;
@@ -77,21 +87,24 @@ pub(super) async fn run(context: &mut Context, args: Rollback) -> Result<u8, Fai
             true => legacy::plan(&snapshot, &request),
             false => {
                 let preview = context.client.preview_revert(&request).await;
-                if request.to.is_none() && preview.as_ref().is_err_and(|error| error.exit() == Exit::Rejected)
+                if request.to.is_none()
+                    && preview.as_ref().is_err_and(|error| error.exit() == Exit::Rejected)
                 {
                     snapshot.warn_of_quarantined_targets();
                 }
                 Ok(preview?.plans)
             }
         };
-        let is_change =
-            |plan: &RevertPlan| !matches!(plan.action(), RevertAction::Nothing | RevertAction::Join);
+        let is_change = |plan: &RevertPlan| {
+            !matches!(plan.action(), RevertAction::Nothing | RevertAction::Join)
+        };
         if dry_run || !plans.as_ref().is_ok_and(|plans| plans.iter().any(is_change)) {
             check_quorum(&snapshot.status, &format!("roll back {}", services[0]))?;
         }
         let mut plans = plans?;
         snapshot.add_job_changes(&mut plans);
-        if dry_run || plans.iter().all(|plan| plan.action() == RevertAction::Nothing && !quarantine) {
+        if dry_run || plans.iter().all(|plan| plan.action() == RevertAction::Nothing && !quarantine)
+        {
             plans.iter().for_each(|plan| context.printer.rollback_plan(plan, dry_run));
             return snapshot.check_unchanged(&plans, if_down);
         }
@@ -107,9 +120,11 @@ pub(super) async fn run(context: &mut Context, args: Rollback) -> Result<u8, Fai
             }
             Err(failure) => failure,
         };
-        // If another caller won the race, pin `from`, so that the retry does not roll back one release too far.
+        // If another caller won the race, pin `from`, so that the retry does not roll back one
+        // release too far.
         if request.from.is_none() && (is_plain || quarantine) {
-            request.from = Some(snapshot.release_to_leave(&request).ok_or_else(|| failure.clone())?);
+            request.from =
+                Some(snapshot.release_to_leave(&request).ok_or_else(|| failure.clone())?);
         }
         snapshot = snapshot.after_race(context, &services, failure, is_plain).await?;
         context.printer.progress(&format!("{} changed in the meantime", services[0]));
@@ -128,7 +143,10 @@ fn confirm_surprises(plans: &mut [RevertPlan], with_staged_secrets: bool) -> Res
     if !confirm::may_ask() {
         return Ok(());
     }
-    plans.iter_mut().flat_map(|plan| plan.warnings.drain(..)).for_each(|warning| render::warn(&warning));
+    plans
+        .iter_mut()
+        .flat_map(|plan| plan.warnings.drain(..))
+        .for_each(|warning| render::warn(&warning));
     confirm::prompt(question)
 }
 
@@ -159,8 +177,10 @@ async fn follow(
     };
     context.printer.rollback_started(plans);
     warn_of_old_name(&snapshot.status, plans);
-    let services =
-        response.services.iter().map(|name| name.parse().map_err(|error| lookup::invalid_id(&error)));
+    let services = response
+        .services
+        .iter()
+        .map(|name| name.parse().map_err(|error| lookup::invalid_id(&error)));
     let services = services.collect::<Result<Vec<ServiceName>, _>>()?;
     // Scripts rely on these rollbacks having quarantined the release when the command ends.
     let awaits_quarantine = legacy::quarantines_afterwards(snapshot, plans);
@@ -208,10 +228,17 @@ impl Snapshot {
             else {
                 continue;
             };
-            let completed =
-                || history.rollouts.iter().filter(|it| it.exit_code() == Some(0)).flat_map(|it| &it.target);
+            let completed = || {
+                history
+                    .rollouts
+                    .iter()
+                    .filter(|it| it.exit_code() == Some(0))
+                    .flat_map(|it| &it.target)
+            };
             for Quarantine { release, reason, .. } in &service_status.quarantine {
-                if completed().any(|it| it.id == *release) && !service_status.rolled_back.contains(release) {
+                if completed().any(|it| it.id == *release)
+                    && !service_status.rolled_back.contains(release)
+                {
                     render::warn(&format!(
                         "skipping {release}, which is quarantined ({reason}). If it is good: `deployinator quarantine lift {release} --service {name} --reason WHY`"
                     ));
@@ -220,10 +247,13 @@ impl Snapshot {
         }
     }
 
-    /// Warns of unreachable hosts. Without `--wait`, nothing else would say that they block the rollback.
+    /// Warns of unreachable hosts. Without `--wait`, nothing else would say that they block the
+    /// rollback.
     fn warn_of_unreachable_hosts(&self, services: &[ServiceName]) {
-        let hosts =
-            services.iter().filter_map(|name| self.status.service(name.as_str())).flat_map(|it| &it.hosts);
+        let hosts = services
+            .iter()
+            .filter_map(|name| self.status.service(name.as_str()))
+            .flat_map(|it| &it.hosts);
         let unreachable = hosts.filter(|it| it.silent_ms.is_some() && it.excluded.is_none());
         for host in unreachable.map(|it| &it.host).collect::<BTreeSet<_>>() {
             render::warn(&format!(
@@ -236,7 +266,8 @@ impl Snapshot {
         self.status.fleet_level < LEVEL_4
     }
 
-    /// Resolves `--from` or `--to` to an id. If a git revision has several builds, `--from` means the deployed one.
+    /// Resolves `--from` or `--to` to an id. If a git revision has several builds, `--from` means
+    /// the deployed one.
     fn resolve(&self, input: &str, is_from: bool) -> Result<String, Failure> {
         let (service, history) = &self.services[0];
         let service_status = self.status.service(service.as_str());
@@ -266,8 +297,8 @@ impl Snapshot {
             .clone())
     }
 
-    /// The release that the request rolls back from, according to this snapshot. Computed locally, because the fleet's
-    /// preview may already reflect a later state.
+    /// The release that the request rolls back from, according to this snapshot. Computed locally,
+    /// because the fleet's preview may already reflect a later state.
     fn release_to_leave(&self, request: &RevertRequest) -> Option<String> {
         let plan = legacy::plan(self, request).ok()?.into_iter().next()?;
         if plan.action() != RevertAction::Join {
@@ -276,12 +307,16 @@ impl Snapshot {
         let (_, history) = self.services.iter().find(|(name, _)| name.as_str() == plan.service)?;
         let find = |id| history.rollouts.iter().find(|rollout| rollout.id == id);
         let rollback = find(plan.rollout?)?;
-        let source_release =
-            if rollback.is_undo() { &find(rollback.watched_id().0)?.target } else { &rollback.before };
+        let source_release = if rollback.is_undo() {
+            &find(rollback.watched_id().0)?.target
+        } else {
+            &rollback.before
+        };
         Some(source_release.as_ref()?.id.clone())
     }
 
-    /// Returns the new state if the request failed because a rollout has started or ended, and is safe to repeat.
+    /// Returns the new state if the request failed because a rollout has started or ended, and is
+    /// safe to repeat.
     async fn after_race(
         self,
         context: &Context,
@@ -290,15 +325,21 @@ impl Snapshot {
         is_plain: bool,
     ) -> Result<Self, Failure> {
         let service = &names[0];
-        let Some(before) = precondition(&self.status, service).filter(|_| failure.exit == Exit::Rejected)
+        let Some(before) =
+            precondition(&self.status, service).filter(|_| failure.exit == Exit::Rejected)
         else {
             return Err(failure);
         };
         let latest = Self::read(context, names).await?;
-        let mut newer =
-            latest.services[0].1.rollouts.iter().filter(|rollout| before.revision < rollout.id).peekable();
+        let mut newer = latest.services[0]
+            .1
+            .rollouts
+            .iter()
+            .filter(|rollout| before.revision < rollout.id)
+            .peekable();
         if newer.peek().is_none()
-            && precondition(&latest.status, service).is_none_or(|current| current.active == before.active)
+            && precondition(&latest.status, service)
+                .is_none_or(|current| current.active == before.active)
         {
             return Err(failure);
         }
@@ -307,7 +348,8 @@ impl Snapshot {
                 "roll back {service}: {} was pushed at the same time; nothing was changed",
                 RolloutId(push.id)
             );
-            let next = format!("check the new state before you retry: `deployinator status {service}`");
+            let next =
+                format!("check the new state before you retry: `deployinator status {service}`");
             return Err(Failure::new(Exit::Rejected, text, Some(&next)));
         }
         Ok(latest)

@@ -22,8 +22,9 @@ pub(super) async fn run(context: &mut Context, args: Run) -> Result<u8, Failure>
         return job::run(context, name, &args).await;
     }
     // The command must run only once, so it uses the project's first service, as a migration does.
-    let is_on_host =
-        |it: &v1::ServiceStatus| args.host.as_ref().is_none_or(|host| it.host(host.as_str()).is_some());
+    let is_on_host = |it: &v1::ServiceStatus| {
+        args.host.as_ref().is_none_or(|host| it.host(host.as_str()).is_some())
+    };
     let service = context.services_where(args.service_arg.name(), is_on_host).await?.remove(0);
     let mut hosts = Hosts::new(&context.client, &service).await?;
     let host = match args.host {
@@ -31,7 +32,8 @@ pub(super) async fn run(context: &mut Context, args: Run) -> Result<u8, Failure>
         None => hosts.choose().await?,
     };
     let client = hosts.client(&host).await?;
-    let terminal = run_terminal::window().filter(|_| !args.detach && !args.no_tty && !args.no_stdin);
+    let terminal =
+        run_terminal::window().filter(|_| !args.detach && !args.no_tty && !args.no_stdin);
     let modes = terminal.map(|_| run_terminal::modes()).unwrap_or_default();
     let start = v1::RunStart {
         service: service.to_string(),

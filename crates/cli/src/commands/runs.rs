@@ -13,8 +13,9 @@ use super::{
 use crate::{args::Runs, failure::Failure, render};
 
 pub(super) async fn run(context: &mut Context, args: Runs) -> Result<u8, Failure> {
-    let (Runs::List { service_arg, .. } | Runs::Logs { service_arg, .. } | Runs::Stop { service_arg, .. }) =
-        &args;
+    let (Runs::List { service_arg, .. }
+    | Runs::Logs { service_arg, .. }
+    | Runs::Stop { service_arg, .. }) = &args;
     let has_host = |service: &v1::ServiceStatus| match &args {
         Runs::List { host: Some(host), .. } => service.host(host.as_str()).is_some(),
         Runs::List { host: None, .. } => true,
@@ -34,7 +35,9 @@ pub(super) async fn run(context: &mut Context, args: Runs) -> Result<u8, Failure
         Runs::Stop { run, .. } => {
             let (service, client) = find(context, &services, &run).await?;
             let request = v1::StopRunRequest { service: service.to_string(), run };
-            context.printer.run_stopped(&client.stop_run(request).await.map_err(run_hosts::failure)?);
+            context
+                .printer
+                .run_stopped(&client.stop_run(request).await.map_err(run_hosts::failure)?);
             Ok(0)
         }
     }
@@ -57,7 +60,11 @@ async fn find(
     Ok((services[0].clone(), client))
 }
 
-async fn list(context: &mut Context, services: &[ServiceName], only: Option<HostId>) -> Result<u8, Failure> {
+async fn list(
+    context: &mut Context,
+    services: &[ServiceName],
+    only: Option<HostId>,
+) -> Result<u8, Failure> {
     let mut runs = Vec::new();
     let mut missing = Vec::new();
     for service in services {

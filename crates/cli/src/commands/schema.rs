@@ -49,10 +49,9 @@ async fn set(context: &mut Context, args: SchemaSet) -> Result<u8, Failure> {
     let revision = context.client.operate(Operation::SetSchema(request)).await?;
     let after = context.client.status(None).await.unwrap_or_default();
     let database_services = database_services(&current);
-    let steps = after
-        .services
-        .iter()
-        .filter(|it| after.fleet_level >= LEVEL_4 && !after.stale && database_services.contains(&it.service));
+    let steps = after.services.iter().filter(|it| {
+        after.fleet_level >= LEVEL_4 && !after.stale && database_services.contains(&it.service)
+    });
     let steps: Vec<String> =
         steps.filter_map(|after| next_step(after, &current, args.backup.is_some())).collect();
     let is_unproven = current
@@ -64,7 +63,9 @@ async fn set(context: &mut Context, args: SchemaSet) -> Result<u8, Failure> {
         _ if is_unproven => format!(
             "no release is known to work with this backup; choose an earlier one: `deployinator schema show {service}`"
         ),
-        true => format!("see which release runs, and how to continue: `deployinator status {service}`"),
+        true => {
+            format!("see which release runs, and how to continue: `deployinator status {service}`")
+        }
         false => steps.join("; then "),
     };
     context.printer.done(
@@ -83,13 +84,21 @@ fn database_services(current: &ServiceStatus) -> Vec<String> {
         .collect()
 }
 
-/// The command that brings a service back on the restored database. `before` is the named service's earlier state.
-fn next_step(current: &ServiceStatus, before: &ServiceStatus, has_backup_id: bool) -> Option<String> {
+/// The command that brings a service back on the restored database. `before` is the named service's
+/// earlier state.
+fn next_step(
+    current: &ServiceStatus,
+    before: &ServiceStatus,
+    has_backup_id: bool,
+) -> Option<String> {
     let name = &current.service;
-    let floor = |service: &ServiceStatus| service.database.as_ref().map_or(0, |database| database.floor);
-    let target = current.rollback_target.as_ref().filter(|target| floor(current) <= target.generation());
-    let roll_back =
-        |to: &Release| format!("roll {name} back: `deployinator rollback {name} --to {} --wait`", to.id);
+    let floor =
+        |service: &ServiceStatus| service.database.as_ref().map_or(0, |database| database.floor);
+    let target =
+        current.rollback_target.as_ref().filter(|target| floor(current) <= target.generation());
+    let roll_back = |to: &Release| {
+        format!("roll {name} back: `deployinator rollback {name} --to {} --wait`", to.id)
+    };
     if current.active.is_none() && current.is_ahead_of_database() {
         let push = || {
             format!(
@@ -103,21 +112,31 @@ fn next_step(current: &ServiceStatus, before: &ServiceStatus, has_backup_id: boo
             "the release of {name} is too old for this backup; choose an earlier one: `deployinator schema show {name}`"
         ));
     }
-    let start =
-        current.stopped.is_some().then(|| format!("start {name}: `deployinator start {name} --wait`"))?;
-    // A backup from before a contract works with both the current release and the previous one, so offer both.
+    let start = current
+        .stopped
+        .is_some()
+        .then(|| format!("start {name}: `deployinator start {name} --wait`"))?;
+    // A backup from before a contract works with both the current release and the previous one, so
+    // offer both.
     let was_current = before.active.is_none()
         && current.completed.as_ref().is_some_and(|it| floor(before) <= it.generation());
-    Some(match target.filter(|target| has_backup_id && was_current && target.generation() < floor(before)) {
-        Some(target) => format!("{}, or keep its release and {start}", roll_back(target)),
-        None if was_current && floor(current) < floor(before) => {
-            format!("{start}, and repeat any rollback that was refused")
-        }
-        None => start,
-    })
+    Some(
+        match target
+            .filter(|target| has_backup_id && was_current && target.generation() < floor(before))
+        {
+            Some(target) => format!("{}, or keep its release and {start}", roll_back(target)),
+            None if was_current && floor(current) < floor(before) => {
+                format!("{start}, and repeat any rollback that was refused")
+            }
+            None => start,
+        },
+    )
 }
 
-fn backup_request(current: &ServiceStatus, id: u64) -> Result<(Override, SetSchemaRequest), Failure> {
+fn backup_request(
+    current: &ServiceStatus,
+    id: u64,
+) -> Result<(Override, SetSchemaRequest), Failure> {
     let mut backups = current.database.iter().flat_map(|database| &database.backups);
     let Some(backup) = backups.find(|backup| backup.id == id) else {
         let next = format!("list the backups: `deployinator schema show {}`", current.service);
@@ -128,9 +147,13 @@ fn backup_request(current: &ServiceStatus, id: u64) -> Result<(Override, SetSche
         ));
     };
     let prompt = Override {
-        action: format!("record the restore of backup {id} for {}", database_services(current).join(", ")),
+        action: format!(
+            "record the restore of backup {id} for {}",
+            database_services(current).join(", ")
+        ),
         current_state: vec![render::backup_line(backup)],
-        assumption: "you have restored that backup completely; this command does not restore it".into(),
+        assumption: "you have restored that backup completely; this command does not restore it"
+            .into(),
         risk: "open pushes are aborted, and releases that fit the backup may run; \
                on any other data, they may fail or damage it"
             .into(),
@@ -148,9 +171,11 @@ fn generation_request(
     let keep_migrations = args.keep_migrations;
     let recorded = || current.migrations.iter().map(|known| &known.release);
     let hint = format!("list the migrations: `deployinator migration show --service {service}`");
-    let undo = args.undo.iter().map(|input| lookup::release(recorded(), input, "undo a migration", &hint));
+    let undo =
+        args.undo.iter().map(|input| lookup::release(recorded(), input, "undo a migration", &hint));
     let undo: Vec<String> = undo.collect::<Result<_, _>>()?;
-    let newest = current.active.as_ref().map_or(current.completed.as_ref(), |active| active.target.as_ref());
+    let newest =
+        current.active.as_ref().map_or(current.completed.as_ref(), |active| active.target.as_ref());
     if let Some(kept) = newest.filter(|it| it.generation() <= generation && undo.is_empty())
         && recorded().any(|id| *id == kept.id)
     {
@@ -170,12 +195,16 @@ fn generation_request(
         "releases of schema version {generation} or later may run, and later schema versions {repeated} again; \
          if the database is newer than that, they may fail or damage data"
     );
-    let assumption = format!("the database is at schema version {generation}, for example after a restore");
+    let assumption =
+        format!("the database is at schema version {generation}, for example after a restore");
     let request = SetSchemaRequest {
         generation: Some(generation),
         undo,
         keep_migrations,
         ..SetSchemaRequest::default()
     };
-    Ok((Override { action, current_state: render::database_lines(&database), assumption, risk }, request))
+    Ok((
+        Override { action, current_state: render::database_lines(&database), assumption, risk },
+        request,
+    ))
 }

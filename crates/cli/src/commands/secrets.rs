@@ -45,11 +45,17 @@ pub(super) async fn run(context: &mut Context, args: Secrets) -> Result<u8, Fail
         }
         Secrets::Apply(SecretsApply { target, wait }) => {
             let request = v1::ChangeSecretsRequest { apply_staged: true, ..request };
-            Change::new(context, "secrets apply", target, request).await?.submit(context, Some(&wait)).await
+            Change::new(context, "secrets apply", target, request)
+                .await?
+                .submit(context, Some(&wait))
+                .await
         }
         Secrets::Discard(target) => {
             let request = v1::ChangeSecretsRequest { discard_staged: true, ..request };
-            Change::new(context, "secrets discard", target, request).await?.submit(context, None).await
+            Change::new(context, "secrets discard", target, request)
+                .await?
+                .submit(context, None)
+                .await
         }
         Secrets::List(selection) => list(context, selection).await,
         Secrets::Grant(args) => grants::change(context, args, false).await,
@@ -75,11 +81,14 @@ async fn services(
     if defined.is_empty() {
         return context.services(None).await;
     }
-    // Unlike other commands, this never falls back to a service that `deployinator.toml` does not define.
+    // Unlike other commands, this never falls back to a service that `deployinator.toml` does not
+    // define.
     let found = application::with_hosts(&defined, &status)?;
     application::check_owner(&status, &found)?;
     for name in defined.iter().filter(|name| is_mutation && !found.contains(name)) {
-        render::warn(&format!("no host runs {name}, so it is left out; repeat this when it has one"));
+        render::warn(&format!(
+            "no host runs {name}, so it is left out; repeat this when it has one"
+        ));
     }
     Ok(found)
 }
@@ -99,7 +108,8 @@ async fn describe(context: &Context, service: &ServiceName) -> Result<v1::Servic
 }
 
 async fn list(context: &mut Context, selection: SecretsOf) -> Result<u8, Failure> {
-    let is_project = application::defined_in(Path::new(".")).is_ok_and(|defined| !defined.is_empty());
+    let is_project =
+        application::defined_in(Path::new(".")).is_ok_and(|defined| !defined.is_empty());
     let names = if selection.service.is_empty() && !is_project {
         fleet_level::check_at_least(LEVEL_4, &context.client.status(None).await?, "this command")?;
         Vec::new()
@@ -107,12 +117,14 @@ async fn list(context: &mut Context, selection: SecretsOf) -> Result<u8, Failure
         services(context, selection, false).await?
     };
     let mut list = context.client.secrets(names.first().filter(|_| names.len() == 1)).await?;
-    list.services.retain(|it| names.is_empty() || names.iter().any(|name| name.as_str() == it.service));
+    list.services
+        .retain(|it| names.is_empty() || names.iter().any(|name| name.as_str() == it.service));
     context.printer.secrets(&list);
     Ok(stale_exit_code(list.stale))
 }
 
-/// Sends the values to some hosts, and then makes the change. `read` runs once the fleet is known to be reachable.
+/// Sends the values to some hosts, and then makes the change. `read` runs once the fleet is known
+/// to be reachable.
 async fn set(
     context: &mut Context,
     verb: &'static str,
@@ -138,9 +150,12 @@ async fn set(
     for service in &change.services {
         let state = grants::grant_first_hosts(context, service, change.request.by.clone()).await?;
         if state.outdated && verb == "secrets set" {
-            let text =
-                format!("the cluster was recovered without the last changes to the secrets of {service}");
-            let next = format!("first set all again: `deployinator secrets import FILE --service {service}`");
+            let text = format!(
+                "the cluster was recovered without the last changes to the secrets of {service}"
+            );
+            let next = format!(
+                "first set all again: `deployinator secrets import FILE --service {service}`"
+            );
             return Err(Failure::new(Exit::Rejected, text, Some(&next)));
         } else if state.outdated {
             render::warn(&format!(
@@ -229,7 +244,8 @@ impl Change {
         let request = &self.request;
         let services = secrets::list(&self.services);
         let names = secrets::list(request.set.iter().chain(&request.unset));
-        let flags = self.services.iter().map(ServiceName::as_str).collect::<Vec<_>>().join(" --service ");
+        let flags =
+            self.services.iter().map(ServiceName::as_str).collect::<Vec<_>>().join(" --service ");
         let done = Done::for_services(self.verb, self.services, revision);
         if request.discard_staged {
             done.line(format!("the staged changes of {services} are dropped"))

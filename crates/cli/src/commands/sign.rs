@@ -1,5 +1,5 @@
-//! `sign`: prints a statement that identifies a release, and signs it with `ssh-keygen`. OpenSSH handles private keys,
-//! passphrases and hardware keys.
+//! `sign`: prints a statement that identifies a release, and signs it with `ssh-keygen`. OpenSSH
+//! handles private keys, passphrases and hardware keys.
 
 use std::{
     env,
@@ -33,13 +33,15 @@ pub(super) async fn run(context: &mut Context, args: Sign) -> Result<u8, Failure
 }
 
 async fn sign(context: &mut Context, service: ServiceName, args: &Sign) -> Result<u8, Failure> {
-    let status = into_service(context.client.status(Some(&service)).await?, &service).unwrap_or_default();
+    let status =
+        into_service(context.client.status(Some(&service)).await?, &service).unwrap_or_default();
     let history = context.client.history(&service, 0).await?;
     let release = resolve_release(args.what.as_deref(), &status, &history.rollouts)?;
     let action = format!("sign {release} of {service}");
     let query = StatementRequest { release: release.clone(), content: args.content.clone() };
     let details = context.client.statement(query).await?;
-    // Build the statement locally from validated fields, so that an agent cannot get anything else signed.
+    // Build the statement locally from validated fields, so that an agent cannot get anything else
+    // signed.
     let content = args.content.clone().unwrap_or(details.content);
     signature::check_content(&content)
         .map_err(|problem| Failure::new(Exit::Usage, format!("{action}: {problem}"), None))?;
@@ -77,7 +79,9 @@ async fn sign(context: &mut Context, service: ServiceName, args: &Sign) -> Resul
     };
     let revision = context.client.operate(Operation::Sign(request)).await?;
     let text = format!("signed {release} of {service}");
-    let next = format!("see whether more signatures are needed: `deployinator status --service {service}`");
+    let next = format!(
+        "see whether more signatures are needed: `deployinator status --service {service}`"
+    );
     let done = Done::for_service("sign", service, revision).line(text).next(next);
     context.printer.done(&Done { release: Some(release), ..done });
     Ok(0)
@@ -91,22 +95,28 @@ fn resolve_release(
 ) -> Result<String, Failure> {
     let action = format!("sign a release of {}", status.service);
     let hint = format!("list past pushes: `deployinator history --service {}`", status.service);
-    let not_found = |why: String| Failure::new(Exit::Rejected, format!("{action}: {why}"), Some(&hint));
+    let not_found =
+        |why: String| Failure::new(Exit::Rejected, format!("{action}: {why}"), Some(&hint));
     let Some(query) = query else {
-        let open = status.next.iter().chain(&status.active).find_map(|rollout| rollout.target.as_ref());
+        let open =
+            status.next.iter().chain(&status.active).find_map(|rollout| rollout.target.as_ref());
         let release = open.or(status.completed.as_ref()).map(|release| release.id.clone());
-        return release.ok_or_else(|| not_found("no release is deployed or being rolled out".into()));
+        return release
+            .ok_or_else(|| not_found("no release is deployed or being rolled out".into()));
     };
     if query.starts_with('r')
         && let Ok(RolloutId(id)) = query.parse()
     {
-        let target =
-            rollouts.iter().find(|rollout| rollout.id == id).and_then(|rollout| rollout.target.as_ref());
+        let target = rollouts
+            .iter()
+            .find(|rollout| rollout.id == id)
+            .and_then(|rollout| rollout.target.as_ref());
         return target
             .map(|release| release.id.clone())
             .ok_or_else(|| not_found(format!("there is no rollout {query} with a release")));
     }
-    let known = rollouts.iter().filter_map(|rollout| rollout.target.as_ref()).chain(&status.completed);
+    let known =
+        rollouts.iter().filter_map(|rollout| rollout.target.as_ref()).chain(&status.completed);
     lookup::release(known.map(|release| &release.id), query, &action, &hint)
 }
 
@@ -114,8 +124,11 @@ fn show(statement: &Statement, status: &ServiceStatus, rollouts: &[Rollout]) {
     let pusher;
     let mut details =
         vec![("current release", status.completed.as_ref().map_or("none", |release| &release.id))];
-    let mut pushes = rollouts.iter().filter_map(|rollout| Some((rollout, rollout.target.as_ref()?)));
-    if let Some((rollout, target)) = pushes.find(|(_, target)| target.id == statement.release.as_str()) {
+    let mut pushes =
+        rollouts.iter().filter_map(|rollout| Some((rollout, rollout.target.as_ref()?)));
+    if let Some((rollout, target)) =
+        pushes.find(|(_, target)| target.id == statement.release.as_str())
+    {
         details.push(("source", &target.source));
         pusher = rollout.by.as_ref().map(Operator::attribution).unwrap_or_default();
         details.push(("pushed by", &pusher));
@@ -141,14 +154,16 @@ fn show(statement: &Statement, status: &ServiceStatus, rollouts: &[Rollout]) {
 fn keygen(key: &Path, statement: &Statement) -> io::Result<String> {
     let mut command = Command::new("ssh-keygen");
     command.args(["-q", "-Y", "sign", "-n", NAMESPACE, "-f"]).arg(key);
-    // With a pipe as stdin, `ssh-keygen` on a desktop would run `ssh-askpass`, which may not be installed.
+    // With a pipe as stdin, `ssh-keygen` on a desktop would run `ssh-askpass`, which may not be
+    // installed.
     let has_askpass = env::var_os("SSH_ASKPASS")
         .is_some_and(|program| !Path::new(&program).is_absolute() || Path::new(&program).is_file());
     if !has_askpass && env::var_os(ASKPASS_VARIABLE).is_none() && File::open("/dev/tty").is_ok() {
         command.env(ASKPASS_VARIABLE, "never");
     }
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
-    let written = child.stdin.take().map(|mut stdin| stdin.write_all(statement.to_string().as_bytes()));
+    let written =
+        child.stdin.take().map(|mut stdin| stdin.write_all(statement.to_string().as_bytes()));
     let output = child.wait_with_output()?;
     if !output.status.success() {
         return Err(io::Error::other(output.status.to_string()));

@@ -28,9 +28,14 @@ pub(super) async fn run(context: &mut Context, args: Start) -> Result<u8, Failur
             confirm::prompt(&format!("start {service}"))?;
         }
     }
-    for_each(&services, async |service| start(context, &service, running.contains(&service), &args).await)
-        .await?;
-    for_each(&services, async |service| wait_for_service(context, service, &args.wait, Goal::In).await).await
+    for_each(&services, async |service| {
+        start(context, &service, running.contains(&service), &args).await
+    })
+    .await?;
+    for_each(&services, async |service| {
+        wait_for_service(context, service, &args.wait, Goal::In).await
+    })
+    .await
 }
 
 async fn start(
@@ -39,9 +44,14 @@ async fn start(
     was_running: bool,
     args: &Start,
 ) -> Result<u8, Failure> {
-    let request = ServiceRequest { service: service.to_string(), by: Some(operator(args.by.clone()).into()) };
+    let request =
+        ServiceRequest { service: service.to_string(), by: Some(operator(args.by.clone()).into()) };
     let revision = context.client.operate(Operation::Start(request)).await?;
-    let text = if was_running { "was not stopped" } else { "is starting on all hosts that are not drained" };
+    let text = if was_running {
+        "was not stopped"
+    } else {
+        "is starting on all hosts that are not drained"
+    };
     let done = Done::for_service("start", service.clone(), revision)
         .line(format!("{service} {text}"))
         .next(format!("check its hosts: `deployinator status {service}`"));
@@ -50,13 +60,18 @@ async fn start(
 }
 
 fn restore_warning(status: &ServiceStatus) -> Option<String> {
-    let release =
-        status.completed.as_ref().filter(|_| status.stopped.is_some() && status.active.is_none())?;
-    let effect = if release.migrates && status.migrations.iter().all(|known| known.release != release.id) {
-        format!("runs bin/migrate of {} on it again", release.id)
-    } else {
-        status.is_ahead_of_database().then(|| format!("would start {}, which is newer", release.id))?
-    };
+    let release = status
+        .completed
+        .as_ref()
+        .filter(|_| status.stopped.is_some() && status.active.is_none())?;
+    let effect =
+        if release.migrates && status.migrations.iter().all(|known| known.release != release.id) {
+            format!("runs bin/migrate of {} on it again", release.id)
+        } else {
+            status
+                .is_ahead_of_database()
+                .then(|| format!("would start {}, which is newer", release.id))?
+        };
     Some(format!(
         "the database was restored, and this {effect}. To keep the restored schema, use `deployinator rollback {}` instead",
         status.service

@@ -20,8 +20,9 @@ pub(super) async fn run(context: &mut Context, args: Status) -> Result<u8, Failu
         return reader::until_closed(follow(context, service.as_ref(), status, args.all)).await;
     }
     context.printer.status(&status, args.all);
-    let is_alarming = status.with_system().any(|service| service.capacity().condition.is_alarming())
-        || status.notices.iter().any(api::v1::Notice::is_alarming);
+    let is_alarming =
+        status.with_system().any(|service| service.capacity().condition.is_alarming())
+            || status.notices.iter().any(api::v1::Notice::is_alarming);
     Ok(if args.check && is_alarming && !status.stale {
         Exit::Failed.code()
     } else {
@@ -29,7 +30,8 @@ pub(super) async fn run(context: &mut Context, args: Status) -> Result<u8, Failu
     })
 }
 
-/// Follows the status by polling: health and holds change without an event, and agents of every version support `Status`.
+/// Follows the status by polling: health and holds change without an event, and agents of every
+/// version support `Status`.
 async fn follow(
     context: &mut Context,
     service: Option<&ServiceName>,
@@ -62,7 +64,8 @@ mod tests {
     #[test]
     fn a_large_fleet_is_queried_less_often() {
         for (services, hosts, seconds) in [(0, 0, 1), (3, 50, 1), (1, 1000, 5), (5, 1000, 15)] {
-            let service = ServiceStatus { hosts: vec![HostStatus::default(); hosts], ..Default::default() };
+            let service =
+                ServiceStatus { hosts: vec![HostStatus::default(); hosts], ..Default::default() };
             let status = StatusResponse { services: vec![service; services], ..Default::default() };
             assert_eq!(interval(&status).as_secs(), seconds);
         }

@@ -23,20 +23,27 @@ pub(super) async fn run(context: &mut Context, args: Stop) -> Result<u8, Failure
         confirm_stop(context, &services).await?;
     }
     for_each(&services, async |service| stop(context, service, &args).await).await?;
-    for_each(&services, async |service| wait_for_service(context, service, &args.wait, Goal::Out).await).await
+    for_each(&services, async |service| {
+        wait_for_service(context, service, &args.wait, Goal::Out).await
+    })
+    .await
 }
 
 async fn stop(context: &mut Context, service: ServiceName, args: &Stop) -> Result<u8, Failure> {
-    let request =
-        ServiceRequest { service: service.to_string(), by: Some(args.confirmation.operator().into()) };
+    let request = ServiceRequest {
+        service: service.to_string(),
+        by: Some(args.confirmation.operator().into()),
+    };
     let revision = context.client.operate(Operation::Stop(request)).await?;
     let status = context.try_status(&service).await.unwrap_or_default();
     let next = match status.active.is_some() || status.is_ahead_of_database() {
         true => format!("for the next step, see `deployinator status {service}`"),
-        false if status.database.as_ref().is_some_and(|database| !database.backups.is_empty()) => format!(
-            "to start it again: `deployinator start {service}`. After a database restore, record it before you start; \
+        false if status.database.as_ref().is_some_and(|database| !database.backups.is_empty()) => {
+            format!(
+                "to start it again: `deployinator start {service}`. After a database restore, record it before you start; \
              `deployinator schema show {service}` lists the ids for `deployinator schema set --backup N --service {service} --reason WHY`"
-        ),
+            )
+        }
         false => format!("to start it again: `deployinator start {service}`"),
     };
     let done = Done::for_service("stop", service.clone(), revision)

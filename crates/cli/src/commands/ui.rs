@@ -22,27 +22,34 @@ use crate::{
     render::warn,
 };
 
-pub(super) async fn run(context: &mut Context, args: &Ui, common: &GlobalOptions) -> Result<u8, Failure> {
+pub(super) async fn run(
+    context: &mut Context,
+    args: &Ui,
+    common: &GlobalOptions,
+) -> Result<u8, Failure> {
     let port = args.port.unwrap_or(0);
     let server = ui::Server::bind(port).await.map_err(|error| {
         let next = "choose another --port, or leave it out to get a free one";
         Failure::new(Exit::Usage, format!("listen on 127.0.0.1:{port}: {error}"), Some(next))
     })?;
     let options = fleet_options(common)?;
-    // Sanitize responses even with `--output json`, because the page must not contain control characters.
+    // Sanitize responses even with `--output json`, because the page must not contain control
+    // characters.
     let client = context.client.clone().for_printing();
     let status = client.status(None).await?;
     let handle = |kind| {
-        signal(kind)
-            .map_err(|error| Failure::new(Exit::Unavailable, format!("handle signals: {error}"), None))
+        signal(kind).map_err(|error| {
+            Failure::new(Exit::Unavailable, format!("handle signals: {error}"), None)
+        })
     };
     let mut interrupt = handle(SignalKind::interrupt())?;
     let mut terminate = handle(SignalKind::terminate())?;
     let hangup = super::shared::scratch::on_signal(SignalKind::hangup());
     context.printer.page_address(&server.url());
     let _redirect_file = browser().filter(|_| !args.no_open).and_then(|browser| {
-        let warning =
-            |error| warn(&format!("start {}: {error}; open the address yourself", browser.display()));
+        let warning = |error| {
+            warn(&format!("start {}: {error}; open the address yourself", browser.display()))
+        };
         open(&browser, &server.url()).map_err(warning).ok()
     });
     tokio::select! {
@@ -53,7 +60,8 @@ pub(super) async fn run(context: &mut Context, args: &Ui, common: &GlobalOptions
     }
 }
 
-/// The options that select this fleet in another terminal, whose directory, variables and default fleet may differ.
+/// The options that select this fleet in another terminal, whose directory, variables and default
+/// fleet may differ.
 fn fleet_options(common: &GlobalOptions) -> Result<Vec<String>, Failure> {
     let fleet = connection::saved_fleet_in_use(common)?;
     let selected = connection::select_agents(common)?;
@@ -63,9 +71,17 @@ fn fleet_options(common: &GlobalOptions) -> Result<Vec<String>, Failure> {
         false => connection::tls_source(common),
     };
     let tls = tls.map(|tls| tls.for_fleet(fleet.as_deref().unwrap_or_default())).transpose()?;
-    let oidc = common.oidc.clone().or_else(|| env::var("DEPLOYINATOR_OIDC").ok()).filter(|it| !it.is_empty());
-    let options =
-        [("--fleet", fleet), ("--agent", agents), ("--tls", tls.map(|it| it.to_string())), ("--oidc", oidc)];
+    let oidc = common
+        .oidc
+        .clone()
+        .or_else(|| env::var("DEPLOYINATOR_OIDC").ok())
+        .filter(|it| !it.is_empty());
+    let options = [
+        ("--fleet", fleet),
+        ("--agent", agents),
+        ("--tls", tls.map(|it| it.to_string())),
+        ("--oidc", oidc),
+    ];
     let keys = common.agent_keys.iter().map(|key| ("--agent-key", Some(key.to_string())));
     Ok(options
         .into_iter()
@@ -80,14 +96,17 @@ fn browser() -> Option<OsString> {
     let variable = |name| env::var_os(name).filter(|value| !value.is_empty());
     variable("BROWSER").or_else(|| match cfg!(target_os = "macos") {
         true => Some("open".into()),
-        false => variable("DISPLAY").or_else(|| variable("WAYLAND_DISPLAY")).map(|_| "xdg-open".into()),
+        false => {
+            variable("DISPLAY").or_else(|| variable("WAYLAND_DISPLAY")).map(|_| "xdg-open".into())
+        }
     })
 }
 
-/// Opens `url` through a private file that redirects to it. The URL is secret, and other users can read a program's
-/// arguments.
+/// Opens `url` through a private file that redirects to it. The URL is secret, and other users can
+/// read a program's arguments.
 fn open(browser: &OsString, url: &str) -> io::Result<NamedTempFile> {
-    let mut file = tempfile::Builder::new().prefix("deployinator-ui-").suffix(".html").tempfile()?;
+    let mut file =
+        tempfile::Builder::new().prefix("deployinator-ui-").suffix(".html").tempfile()?;
     writeln!(
         file,
         "<!DOCTYPE html><meta http-equiv='refresh' content='0;url={url}'><a href='{url}'>Deployinator</a>"

@@ -55,8 +55,8 @@ pub(super) async fn run(context: &mut Context, args: Watch) -> Result<u8, Failur
     .await
 }
 
-/// Chooses one service per rollout to watch: the `named` rollout, or else each service's latest. One watch covers all
-/// services of a joint push.
+/// Chooses one service per rollout to watch: the `named` rollout, or else each service's latest.
+/// One watch covers all services of a joint push.
 async fn one_for_each_rollout(
     context: &Context,
     services: &[ServiceName],
@@ -66,7 +66,8 @@ async fn one_for_each_rollout(
     let mut chosen = Vec::new();
     for service in services {
         let history = context.client.history(service, 0).await?;
-        let found = history.rollouts.iter().find(|rollout| named.is_none_or(|named| rollout.id == named.0));
+        let found =
+            history.rollouts.iter().find(|rollout| named.is_none_or(|named| rollout.id == named.0));
         if found.is_some_and(|rollout| rollouts.insert(rollout.watched_id())) {
             chosen.push(service.clone());
         }

@@ -47,15 +47,20 @@ impl Account {
 
     /// Verifies an agent's proof, and returns its instance id.
     pub(super) async fn verify(&self, proof: &str, binding: Binding) -> Result<HostId, String> {
-        let proof: Proof = serde_json::from_str(proof).map_err(|error| format!("its proof: {error}"))?;
+        let proof: Proof =
+            serde_json::from_str(proof).map_err(|error| format!("its proof: {error}"))?;
         let caller = self.session().await.1.verify(&proof, &self.cluster_binding(binding)).await;
         let caller = caller.map_err(|error| Chain(&error).to_string())?;
         let (name, instance) = match &caller.principal {
-            Principal::Role { name, session, .. } if aws::is_instance_id(session) => (name, session),
+            Principal::Role { name, session, .. } if aws::is_instance_id(session) => {
+                (name, session)
+            }
             other => return Err(format!("it is {other}, not an EC2 instance")),
         };
         let has_trusted_role = match &self.hosts {
-            TrustedHosts::WithRole(role) => role.matches(&caller.partition, &caller.account, true, name),
+            TrustedHosts::WithRole(role) => {
+                role.matches(&caller.partition, &caller.account, true, name)
+            }
             TrustedHosts::InOwnAccount(role) => {
                 self.check_same_account(&caller).await?;
                 role.as_ref().is_none_or(|role| role == name)
@@ -85,7 +90,8 @@ impl Account {
 
     async fn sign(&self, binding: &proof::Binding) -> Result<Proof, String> {
         let (session, sts) = self.session().await;
-        let credentials = session.own_credentials().await.map_err(|fault| Chain(&fault).to_string())?;
+        let credentials =
+            session.own_credentials().await.map_err(|fault| Chain(&fault).to_string())?;
         let region = session.region().ok_or("no region for STS: set AWS_REGION")?;
         let proof = sts.prove(credentials, region, SystemTime::now(), binding);
         proof.map_err(|fault| Chain(&fault).to_string())
@@ -93,14 +99,17 @@ impl Account {
 
     async fn check_same_account(&self, caller: &Caller) -> Result<(), String> {
         let own_identity = async || {
-            let binding = self.cluster_binding(Binding { nonce: rand::random(), key: KeyId(rand::random()) });
+            let binding =
+                self.cluster_binding(Binding { nonce: rand::random(), key: KeyId(rand::random()) });
             let proof = self.sign(&binding).await?;
             let (_, sts) = self.session().await;
             sts.verify(&proof, &binding).await.map_err(|error| Chain(&error).to_string())
         };
         let own_identity = self.own_identity.get_or_try_init(own_identity).await;
-        let own_identity = own_identity.map_err(|why| format!("cannot get your AWS identity: {why}"))?;
-        if (&caller.partition, &caller.account) != (&own_identity.partition, &own_identity.account) {
+        let own_identity =
+            own_identity.map_err(|why| format!("cannot get your AWS identity: {why}"))?;
+        if (&caller.partition, &caller.account) != (&own_identity.partition, &own_identity.account)
+        {
             return Err(format!(
                 "it is in account {}, but you are in {}: name its role with `--tls aws:CLUSTER/ARN`",
                 caller.account, own_identity.account

@@ -1,7 +1,8 @@
 //! The tokens of a GitHub Actions job.
 //!
-//! An agent waits 20 s for a proof, which is too short to outlast an outage at GitHub. So the job's first token is
-//! fetched before any agent is called. Later commands of the job do not ask GitHub, unless an agent needs a new proof.
+//! An agent waits 20 s for a proof, which is too short to outlast an outage at GitHub. So the job's
+//! first token is fetched before any agent is called. Later commands of the job do not ask GitHub,
+//! unless an agent needs a new proof.
 
 use std::{
     fs,
@@ -49,15 +50,16 @@ impl GitHub {
         }
     }
 
-    /// Returns a token during a handshake. In a GitHub outage, the connection times out before the retries end, so the
-    /// command reports "unavailable" and not a rejection.
+    /// Returns a token during a handshake. In a GitHub outage, the connection times out before the
+    /// retries end, so the command reports "unavailable" and not a rejection.
     pub(super) async fn token(&self, audience: &str) -> Result<String, oidc::Error> {
         let prefetched = self.prefetched.lock().unwrap_or_else(PoisonError::into_inner).take();
         let token = match prefetched {
             Some((token, fetched)) if fetched.elapsed() < MAX_AGE => token,
             _ => fetch(audience).await?,
         };
-        // Ignore a write error: without the marker, the next command just fetches an unneeded token.
+        // Ignore a write error: without the marker, the next command just fetches an unneeded
+        // token.
         let _ = fs::write(&self.marker, "");
         Ok(token)
     }
@@ -65,7 +67,10 @@ impl GitHub {
 
 async fn fetch(audience: &str) -> Result<String, oidc::Error> {
     oidc::github_token(audience, |cause, pause| {
-        warn(&format!("ask GitHub Actions for a token: {cause}; retrying in {} s", pause.as_secs()));
+        warn(&format!(
+            "ask GitHub Actions for a token: {cause}; retrying in {} s",
+            pause.as_secs()
+        ));
     })
     .await
 }

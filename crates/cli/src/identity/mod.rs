@@ -1,4 +1,5 @@
-//! Authentication without certificates: proves the user's identity with AWS or OIDC, and verifies agents with AWS.
+//! Authentication without certificates: proves the user's identity with AWS or OIDC, and verifies
+//! agents with AWS.
 
 #[cfg(feature = "aws")]
 mod aws_account;
@@ -27,7 +28,11 @@ mod aws_account {
             match *self {}
         }
 
-        pub(super) async fn verify(&self, _: &str, _: tls::Binding) -> Result<model::HostId, String> {
+        pub(super) async fn verify(
+            &self,
+            _: &str,
+            _: tls::Binding,
+        ) -> Result<model::HostId, String> {
             match *self {}
         }
     }
@@ -36,7 +41,8 @@ mod aws_account {
 /// The source of a CI job's OIDC token.
 #[derive(Clone, Hash)]
 pub(crate) enum Token {
-    /// Requested from GitHub for each audience. Holds the job's request token, which identifies the job.
+    /// Requested from GitHub for each audience. Holds the job's request token, which identifies the
+    /// job.
     GitHub(Option<String>),
     /// Read from an environment variable.
     FromEnv(String),
@@ -54,7 +60,9 @@ impl FromStr for Token {
                     .filter(|token| !token.is_empty());
                 token.map(Self::FromEnv).ok_or_else(|| "the variable is not set".into())
             }
-            None if source == "github" => Ok(Self::GitHub(env::var("ACTIONS_ID_TOKEN_REQUEST_TOKEN").ok())),
+            None if source == "github" => {
+                Ok(Self::GitHub(env::var("ACTIONS_ID_TOKEN_REQUEST_TOKEN").ok()))
+            }
             // Do not echo the value, which may be the token itself.
             None => Err("must be `github`, or `env:VARIABLE`".into()),
         }
@@ -72,10 +80,13 @@ pub(crate) struct UserNotary {
 }
 
 impl UserNotary {
-    /// Prefetches the token for `key`, because that may take longer than an agent's handshake timeout.
+    /// Prefetches the token for `key`, because that may take longer than an agent's handshake
+    /// timeout.
     pub(crate) async fn prepare(&self, key: KeyId) -> Result<(), Failure> {
         match self.token {
-            Some(Token::GitHub(_)) => self.github.prefetch(&tls::audience(&self.fleet, Some(key))).await,
+            Some(Token::GitHub(_)) => {
+                self.github.prefetch(&tls::audience(&self.fleet, Some(key))).await
+            }
             _ => Ok(()),
         }
     }
@@ -95,10 +106,13 @@ impl Notary for UserNotary {
             match &self.token {
                 Some(Token::FromEnv(token)) => Ok(Proof::Token(token.clone())),
                 Some(Token::GitHub(_)) => {
-                    let token = self.github.token(&tls::audience(&self.fleet, Some(binding.key))).await;
+                    let token =
+                        self.github.token(&tls::audience(&self.fleet, Some(binding.key))).await;
                     token.map(Proof::Token).map_err(|error| Chain(&error).to_string())
                 }
-                None => self.aws.as_ref().ok_or("it has no token")?.prove(binding).await.map(Proof::Aws),
+                None => {
+                    self.aws.as_ref().ok_or("it has no token")?.prove(binding).await.map(Proof::Aws)
+                }
             }
         })
     }

@@ -6,8 +6,16 @@ use super::{Printer, json, paint::Paint, stale, table::Table, text};
 
 impl Printer {
     pub(crate) fn whoami(&mut self, response: &WhoAmIResponse) {
-        let WhoAmIResponse { name, known_by, role, answered_by, services, identity, agent_key, key } =
-            response;
+        let WhoAmIResponse {
+            name,
+            known_by,
+            role,
+            answered_by,
+            services,
+            identity,
+            agent_key,
+            key,
+        } = response;
         let part = |before: &str, text: &str| {
             if text.is_empty() { String::new() } else { format!("{before}{text}") }
         };
@@ -24,7 +32,10 @@ impl Printer {
     }
 
     pub(crate) fn bans(&mut self, list: &ListBansResponse) {
-        self.print(|| json::to_object(list).into(), |paint| stale::banner(list, paint) + &bans(list, paint));
+        self.print(
+            || json::to_object(list).into(),
+            |paint| stale::banner(list, paint) + &bans(list, paint),
+        );
     }
 }
 

@@ -17,7 +17,12 @@ pub(super) fn cluster(cluster: &ClusterShowResponse, paint: Paint) -> String {
         cluster.revision,
         cluster.fleet_level
     );
-    let _ = writeln!(text, "{voters} voters (quorum {}), {} hosts", voters / 2 + 1, cluster.hosts.len());
+    let _ = writeln!(
+        text,
+        "{voters} voters (quorum {}), {} hosts",
+        voters / 2 + 1,
+        cluster.hosts.len()
+    );
     if let Some(why) = &cluster.level_held {
         let _ = writeln!(text, "{} {why}", paint.busy("notice:"));
     }
@@ -42,7 +47,11 @@ pub(super) fn cluster(cluster: &ClusterShowResponse, paint: Paint) -> String {
     let followers = cluster.silent.iter().filter(|host| cluster.role_of(host) == "follower");
     let silent: Vec<&str> = followers.map(String::as_str).collect();
     if !silent.is_empty() && !cluster.stale {
-        let _ = write!(text, "\n{}", paint.bad(&format!("unreachable followers: {}", silent.join(", "))));
+        let _ = write!(
+            text,
+            "\n{}",
+            paint.bad(&format!("unreachable followers: {}", silent.join(", ")))
+        );
     }
     text
 }

@@ -2,7 +2,9 @@
 
 use std::fmt::Write as _;
 
-use api::v1::{Database, DatabaseBackup, MigrationWord, PendingContract, SchemaProgram, StatusResponse};
+use api::v1::{
+    Database, DatabaseBackup, MigrationWord, PendingContract, SchemaProgram, StatusResponse,
+};
 
 use super::{
     migrations,
@@ -11,15 +13,19 @@ use super::{
     text::{date, seconds, tail},
 };
 
-/// One line each for the minimum schema version, the services that share the database, the last backup, the restored
-/// backup and the due contracts.
+/// One line each for the minimum schema version, the services that share the database, the last
+/// backup, the restored backup and the due contracts.
 pub(crate) fn database_lines(database: &Database) -> Vec<String> {
     let Database { floor, raised_by, floor_backup, partners, contract, .. } = database;
     let mut lines = Vec::new();
     if *floor > 0 {
-        let by = raised_by.as_ref().map_or("set by an operator".to_owned(), |id| format!("raised by {id}"));
-        let backup =
-            floor_backup.as_ref().map(|name| format!(" after the backup {name}")).unwrap_or_default();
+        let by = raised_by
+            .as_ref()
+            .map_or("set by an operator".to_owned(), |id| format!("raised by {id}"));
+        let backup = floor_backup
+            .as_ref()
+            .map(|name| format!(" after the backup {name}"))
+            .unwrap_or_default();
         lines.push(format!("minimum schema version: {floor}, {by}{backup}"));
     }
     if !partners.is_empty() {
@@ -28,7 +34,9 @@ pub(crate) fn database_lines(database: &Database) -> Vec<String> {
     lines.extend(database.last_backup_label().map(|name| format!("last backup: {name}")));
     lines.extend(database.restored_backup_label().map(|name| format!("restored from: {name}")));
     lines.extend(
-        contract.iter().map(|contract| contract_line(contract) + &rollback_window_hint(contract, *floor)),
+        contract
+            .iter()
+            .map(|contract| contract_line(contract) + &rollback_window_hint(contract, *floor)),
     );
     let is_scheduled =
         |due: &&SchemaProgram| contract.as_ref().is_some_and(|it| it.generation == due.generation);
@@ -88,16 +96,20 @@ pub(crate) fn contract_line(contract: &PendingContract) -> String {
         Some(left) => format!("starts in {}", seconds(left)),
         None => "waits for your request".to_owned(),
     };
-    format!("bin/contract of {} (schema version {}): {state}", contract.release, contract.generation)
+    format!(
+        "bin/contract of {} (schema version {}): {state}",
+        contract.release, contract.generation
+    )
 }
 
-/// The advice for a contract that has not started. "The way back stays open" means that a rollback to the previous
-/// schema version is possible until the contract runs.
+/// The advice for a contract that has not started. "The way back stays open" means that a rollback
+/// to the previous schema version is possible until the contract runs.
 fn rollback_window_hint(contract: &PendingContract, floor: u32) -> String {
     if !is_waiting(contract) || contract.due_in_ms == Some(0) {
         return String::new();
     }
-    let rollback_note = if floor < contract.generation { "; the way back stays open until then" } else { "" };
+    let rollback_note =
+        if floor < contract.generation { "; the way back stays open until then" } else { "" };
     format!("{rollback_note}; to run it now: `deployinator contract {}`", contract.service)
 }
 
@@ -107,7 +119,9 @@ pub(crate) fn contract_report(contract: &PendingContract) -> String {
     contract_line(contract) + &tail(output, Paint { colored: false })
 }
 
-pub(crate) fn contract_remedy(PendingContract { release, service, .. }: &PendingContract) -> String {
+pub(crate) fn contract_remedy(
+    PendingContract { release, service, .. }: &PendingContract,
+) -> String {
     format!(
         "check the database, then record the result or retry: \
          `deployinator migration resolve {release} succeeded|failed|retry --service {service} --reason WHY`"
@@ -119,7 +133,8 @@ pub(super) fn programs(database: &Database) -> Vec<String> {
     let mut entries: Vec<_> = contracted_line(database).into_iter().collect();
     entries.extend(database.last_backup_label().map(|name| format!("last backup: {name}")));
     entries.extend(database.contract.iter().map(|contract| {
-        let next = contract.needs_verdict().then(|| format!("\n  next: {}", contract_remedy(contract)));
+        let next =
+            contract.needs_verdict().then(|| format!("\n  next: {}", contract_remedy(contract)));
         contract_report(contract) + &next.unwrap_or_default()
     }));
     entries
@@ -137,8 +152,8 @@ pub(super) fn schemas(status: &StatusResponse, paint: Paint) -> String {
         });
         let _ = writeln!(text, "{}  {release}", paint.strong(&service.service));
         let database = service.database.clone().unwrap_or_default();
-        let no_floor =
-            (database.floor == 0).then(|| "minimum schema version: 0, so any release may run".to_owned());
+        let no_floor = (database.floor == 0)
+            .then(|| "minimum schema version: 0, so any release may run".to_owned());
         let next = service
             .contract()
             .filter(|it| it.needs_verdict())
@@ -159,7 +174,8 @@ pub(super) fn schemas(status: &StatusResponse, paint: Paint) -> String {
     text
 }
 
-/// The `[schema]` that the agent has read from a release. `None` if the release neither declares nor changes a schema.
+/// The `[schema]` that the agent has read from a release. `None` if the release neither declares
+/// nor changes a schema.
 pub(crate) fn schema_line(release: &api::v1::Release) -> Option<String> {
     let Some(schema) = release.schema.filter(|schema| schema.generation > 0) else {
         return release

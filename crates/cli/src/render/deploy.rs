@@ -1,20 +1,30 @@
-//! A watch's output besides events: the rollout's blockers, the services that are live, and the skipped hosts.
+//! A watch's output besides events: the rollout's blockers, the services that are live, and the
+//! skipped hosts.
 
 use std::{collections::BTreeSet, time::Instant};
 
 use api::v1::{
-    Event, Hold, HostPhase, HostStatus, PartState, Rollout, RolloutKind, RolloutWord, ServiceStatus,
-    SettledWord, StatusResponse, event::Detail,
+    Event, Hold, HostPhase, HostStatus, PartState, Rollout, RolloutKind, RolloutWord,
+    ServiceStatus, SettledWord, StatusResponse, event::Detail,
 };
 use model::RolloutId;
 
-use super::{Printer, failure_output::Failures, join_truncated, short, status, timeline::Timeline, warn};
+use super::{
+    Printer, failure_output::Failures, join_truncated, short, status, timeline::Timeline, warn,
+};
 
 const MAX_LISTED_HOSTS: usize = 6;
 const SLOW_PROBE_MS: u64 = 10_000;
 /// The holds that only mean that work is in progress.
-const IN_PROGRESS_HOLDS: [&str; 7] =
-    ["alarm_watch", "changing", "leader_learning", "migrating", "staging", "system_change", "wave_soak"];
+const IN_PROGRESS_HOLDS: [&str; 7] = [
+    "alarm_watch",
+    "changing",
+    "leader_learning",
+    "migrating",
+    "staging",
+    "system_change",
+    "wave_soak",
+];
 
 pub(super) struct DeployProgress {
     pub(super) started: Instant,
@@ -55,7 +65,8 @@ impl Printer {
         }
     }
 
-    /// Explains once per host why it is slow to become healthy, or how to continue a rollback if it is unreachable.
+    /// Explains once per host why it is slow to become healthy, or how to continue a rollback if it
+    /// is unreachable.
     fn explain_delays(&mut self, service: &ServiceStatus, active: &Rollout) {
         let stages_rollback =
             active.kind() == RolloutKind::Rollback && active.phase_kind() == RolloutWord::Staging;
@@ -64,9 +75,13 @@ impl Printer {
                 .change
                 .as_ref()
                 .is_some_and(|it| it.phase() == HostPhase::Probing && it.since_ms > SLOW_PROBE_MS);
-            let text = if stages_rollback && status.silent_ms.is_some() && status.part() == PartState::Pending
+            let text = if stages_rollback
+                && status.silent_ms.is_some()
+                && status.part() == PartState::Pending
             {
-                format!("to roll back the other hosts now: `deployinator hosts exclude {host} --reason WHY`")
+                format!(
+                    "to roll back the other hosts now: `deployinator hosts exclude {host} --reason WHY`"
+                )
             } else if is_slow && !trouble.is_empty() {
                 format!("{} is not healthy on {host} yet: {trouble}", service.service)
             } else {
@@ -80,25 +95,34 @@ impl Printer {
 
     /// Prints each blocker once, unless the live view shows it. Gates have their own output.
     pub(crate) fn blockers(&mut self, holds: &[(&str, &Hold)]) {
-        let is_stalled = holds.iter().all(|(_, hold)| !IN_PROGRESS_HOLDS.contains(&hold.name.as_str()));
+        let is_stalled =
+            holds.iter().all(|(_, hold)| !IN_PROGRESS_HOLDS.contains(&hold.name.as_str()));
         for &(service, hold) in holds {
             let blocks = hold.waits_for_person()
                 || hold.name == "host_silent"
                 || (is_stalled && hold.name != "other_service");
             let key = (service.to_owned(), hold.name.clone(), hold.host.clone());
-            if blocks && self.live.is_none() && hold.gate.is_none() && self.deploy.blockers.insert(key) {
+            if blocks
+                && self.live.is_none()
+                && hold.gate.is_none()
+                && self.deploy.blockers.insert(key)
+            {
                 let text = self.hold_lines(&[(service, hold)], false);
                 self.notice(text.trim_end());
             }
         }
     }
 
-    /// Announces the services of a joint push that are done before the others, and the hosts that are late.
+    /// Announces the services of a joint push that are done before the others, and the hosts that
+    /// are late.
     pub(crate) fn rollout_status(&mut self, status: &StatusResponse, rollout: Option<RolloutId>) {
         for service in &status.services {
             // The last service is announced with the result.
-            let is_last = |active: &Rollout| active.joint.last().is_none_or(|last| *last == service.service);
-            let Some(active) = service.active.as_ref().filter(|it| Some(RolloutId(it.id)) == rollout) else {
+            let is_last =
+                |active: &Rollout| active.joint.last().is_none_or(|last| *last == service.service);
+            let Some(active) =
+                service.active.as_ref().filter(|it| Some(RolloutId(it.id)) == rollout)
+            else {
                 continue;
             };
             self.explain_delays(service, active);
@@ -115,10 +139,13 @@ impl Printer {
 
     /// Reports the hosts of a service whose rollout has just completed.
     pub(crate) fn completed(&mut self, service: &ServiceStatus) {
-        let Some(release) = service.completed.as_ref().filter(|_| service.active.is_none()) else { return };
+        let Some(release) = service.completed.as_ref().filter(|_| service.active.is_none()) else {
+            return;
+        };
         self.announce_live(service, &release.id);
         let name = &service.service;
-        let others = service.hosts.iter().filter(|host| !runs(host, &release.id) && host.parked.is_none());
+        let others =
+            service.hosts.iter().filter(|host| !runs(host, &release.id) && host.parked.is_none());
         let (excluded, late): (Vec<_>, Vec<_>) = others.partition(|host| host.excluded.is_some());
         let names = |hosts: &[&HostStatus]| {
             join_truncated(&hosts.iter().map(|it| &it.host).collect::<Vec<_>>(), MAX_LISTED_HOSTS)

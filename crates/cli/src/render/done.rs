@@ -26,11 +26,19 @@ impl Done {
         Self { verb, ..Self::default() }
     }
 
-    pub(crate) fn for_service(verb: &'static str, service: ServiceName, revision: Revision) -> Self {
+    pub(crate) fn for_service(
+        verb: &'static str,
+        service: ServiceName,
+        revision: Revision,
+    ) -> Self {
         Self::for_services(verb, vec![service], revision)
     }
 
-    pub(crate) fn for_services(verb: &'static str, services: Vec<ServiceName>, revision: Revision) -> Self {
+    pub(crate) fn for_services(
+        verb: &'static str,
+        services: Vec<ServiceName>,
+        revision: Revision,
+    ) -> Self {
         Self { verb, services, revision: Some(revision), ..Self::default() }
     }
 

@@ -1,4 +1,5 @@
-//! The output of failed programs: selects the part to show, and suggests a `logs` command for the full output.
+//! The output of failed programs: selects the part to show, and suggests a `logs` command for the
+//! full output.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,9 +24,12 @@ pub(super) fn shown_part(output: &str) -> String {
         .collect()
 }
 
-/// Omits the words with digits, because times, pids and ports differ between repetitions of one failure.
+/// Omits the words with digits, because times, pids and ports differ between repetitions of one
+/// failure.
 fn fingerprint(text: &str) -> String {
-    text.split(|c: char| !c.is_alphanumeric()).filter(|word| !word.contains(char::is_numeric)).collect()
+    text.split(|c: char| !c.is_alphanumeric())
+        .filter(|word| !word.contains(char::is_numeric))
+        .collect()
 }
 
 /// The failures that a watch has printed.
@@ -42,10 +46,18 @@ impl Failures {
         if let Some(service) = event.service.as_ref().filter(|_| !event.tail.is_empty()) {
             match &event.detail {
                 Some(Detail::HostFailed(failure)) => {
-                    self.suggest(service, failure.release.as_deref(), &format!(" --host {}", failure.host));
+                    self.suggest(
+                        service,
+                        failure.release.as_deref(),
+                        &format!(" --host {}", failure.host),
+                    );
                 }
-                Some(Detail::Migration(moved)) => self.suggest(service, Some(&moved.release), " --migration"),
-                Some(Detail::Contract(_) | Detail::Backup(_)) => self.suggest(service, None, " --migration"),
+                Some(Detail::Migration(moved)) => {
+                    self.suggest(service, Some(&moved.release), " --migration")
+                }
+                Some(Detail::Contract(_) | Detail::Backup(_)) => {
+                    self.suggest(service, None, " --migration")
+                }
                 _ => (),
             }
         }
@@ -54,14 +66,20 @@ impl Failures {
         event
     }
 
-    /// Like [`Self::record_event`], for a rollout's result. Needed because a watch that began late has missed events.
+    /// Like [`Self::record_event`], for a rollout's result. Needed because a watch that began late
+    /// has missed events.
     pub(super) fn record_result(&mut self, service: &ServiceName, ended: &Ended) -> Ended {
         if self.commands.is_empty() {
             // The result of a joint push does not say which service wrote the output.
-            let joint: Vec<&str> = ended.services.iter().map(|each| each.service.as_str()).collect();
+            let joint: Vec<&str> =
+                ended.services.iter().map(|each| each.service.as_str()).collect();
             let services = if joint.is_empty() { service.to_string() } else { joint.join(" ") };
             for failure in ended.failures.iter().filter(|failure| !failure.tail.is_empty()) {
-                let host = if joint.is_empty() { format!(" --host {}", failure.host) } else { String::new() };
+                let host = if joint.is_empty() {
+                    format!(" --host {}", failure.host)
+                } else {
+                    String::new()
+                };
                 self.suggest(&services, failure.release.as_deref(), &host);
             }
             if !ended.tail.is_empty() {
@@ -93,12 +111,13 @@ impl Failures {
             return;
         }
         let option = release.map(|id| format!(" --release {id}")).unwrap_or_default();
-        let command =
-            |filter| format!("deployinator logs {services}{filter}{option} --tail {FULL_OUTPUT_LINES}");
+        let command = |filter| {
+            format!("deployinator logs {services}{filter}{option} --tail {FULL_OUTPUT_LINES}")
+        };
         let key = (services.to_owned(), release.map(str::to_owned));
         let known = self.commands.entry(key).or_insert_with(|| command(filter));
-        // Drop the filter if a second host has failed. Its output may have been hidden as a repetition, although it
-        // differs in a number.
+        // Drop the filter if a second host has failed. Its output may have been hidden as a
+        // repetition, although it differs in a number.
         if *known != command(filter) {
             *known = command("");
         }
@@ -113,7 +132,8 @@ mod tests {
 
     #[test]
     fn late_watch_shows_each_distinct_failure_once() {
-        let failure = |tail: &str| HostFailure { host: "h1".into(), tail: tail.into(), ..Default::default() };
+        let failure =
+            |tail: &str| HostFailure { host: "h1".into(), tail: tail.into(), ..Default::default() };
         let tails = ["10:01 no database", "10:02 no database", "10:03 no cache"];
         let ended = Ended { failures: tails.map(failure).into(), ..Default::default() };
         let mut failures = Failures::default();

@@ -1,4 +1,5 @@
-//! Adds this invocation's `--fleet` or `--agent` to suggested commands, so that they reach the same fleet.
+//! Adds this invocation's `--fleet` or `--agent` to suggested commands, so that they reach the same
+//! fleet.
 
 use std::{borrow::Cow, sync::OnceLock};
 

@@ -10,7 +10,8 @@ type FleetEntry = (Result<SavedFleet, Failure>, String);
 
 pub(super) fn text(fleets: &[FleetEntry], default_name: Option<&str>, paint: Paint) -> String {
     if fleets.is_empty() {
-        return "no fleets are saved; add one: `deployinator fleets add NAME --agent ADDRESS`".into();
+        return "no fleets are saved; add one: `deployinator fleets add NAME --agent ADDRESS`"
+            .into();
     }
     let mut table = Table::new(["fleet", "agents", ""]);
     for (saved, name) in fleets {

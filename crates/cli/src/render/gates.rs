@@ -42,24 +42,39 @@ pub(super) fn painted(gate: &GateStatus, paint: Paint) -> String {
 pub(super) fn lines(service: &ServiceStatus, paint: Paint) -> Vec<String> {
     let mut lines = Vec::new();
     for rollout in service.active.iter().chain(&service.next) {
-        let prefix =
-            if service.next.is_some() { format!("{}: ", RolloutId(rollout.id)) } else { String::new() };
+        let prefix = if service.next.is_some() {
+            format!("{}: ", RolloutId(rollout.id))
+        } else {
+            String::new()
+        };
         let has_hold = |name| {
-            service.holds.iter().any(|it| it.rollout == Some(rollout.id) && it.gate.as_ref() == Some(name))
+            service
+                .holds
+                .iter()
+                .any(|it| it.rollout == Some(rollout.id) && it.gate.as_ref() == Some(name))
         };
         let gates = rollout.gates.iter().filter(|gate| !has_hold(&gate.name));
         lines.extend(gates.map(|gate| format!("{prefix}{}", painted(gate, paint))));
         for alarm in &rollout.gates {
             if let (Some(reading), Some(query)) = (alarm.reading(), &alarm.query) {
-                lines.push(paint.faint(&format!("{prefix}alarm {}: {reading}; source: {query}", alarm.name)));
+                lines.push(
+                    paint.faint(&format!(
+                        "{prefix}alarm {}: {reading}; source: {query}",
+                        alarm.name
+                    )),
+                );
             }
         }
-        lines.extend(rollout.warnings.iter().map(|warning| format!("{prefix}{}", paint.busy(warning))));
+        lines.extend(
+            rollout.warnings.iter().map(|warning| format!("{prefix}{}", paint.busy(warning))),
+        );
     }
     if let (None, Some(policy)) = (&service.active, &service.policy) {
         let gates: Vec<&str> = policy.gates.iter().map(|gate| gate.name.as_str()).collect();
         let alarms = policy.alarms.iter().map(|alarm| alarm.name.as_str()).collect();
-        let lists = [("gates", gates), ("alarms", alarms)].into_iter().filter(|(_, names)| !names.is_empty());
+        let lists = [("gates", gates), ("alarms", alarms)]
+            .into_iter()
+            .filter(|(_, names)| !names.is_empty());
         lines.extend(lists.map(|(kind, names)| format!("{kind}: {}", names.join(", "))));
     }
     lines
@@ -76,7 +91,8 @@ fn hold_json(service: &str, hold: &Hold) -> Value {
 }
 
 impl Printer {
-    /// Prints each gate hold once. Reaching a gate emits no event, so a CI log would otherwise stop without explanation.
+    /// Prints each gate hold once. Reaching a gate emits no event, so a CI log would otherwise stop
+    /// without explanation.
     pub(crate) fn gate_holds(&mut self, all: &[(&str, &Hold)]) {
         if self.live.is_some() {
             return;
@@ -110,7 +126,8 @@ impl Printer {
         self.end_live_view();
         let lines = self.hold_lines(all, true);
         let code = Exit::Halted.code();
-        let holds: Vec<Value> = all.iter().map(|(service, hold)| hold_json(service, hold)).collect();
+        let holds: Vec<Value> =
+            all.iter().map(|(service, hold)| hold_json(service, hold)).collect();
         self.print(
             || json!({ "item": "held", "service": service, "rollout": rollout.to_string(), "holds": holds, "exit_code": code }),
             |paint| {

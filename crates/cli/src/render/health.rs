@@ -1,4 +1,5 @@
-//! A one-line summary of a service's health on a host, from weakest to strongest: up, ready, healthy, in service.
+//! A one-line summary of a service's health on a host, from weakest to strongest: up, ready,
+//! healthy, in service.
 
 use api::v1::{Health, HostStatus, Instance, Probe};
 
@@ -7,7 +8,8 @@ use super::{paint::Paint, text::seconds};
 /// The balancer state of a host that receives requests.
 const IN_SERVICE: &str = "in service";
 
-/// Returns `None` if the health is unknown or nothing is deployed, and for a fully healthy host unless `all` is set.
+/// Returns `None` if the health is unknown or nothing is deployed, and for a fully healthy host
+/// unless `all` is set.
 pub(super) fn line(host: &HostStatus, all: bool, paint: Paint) -> Option<String> {
     let health = host.health.as_ref().filter(|health| !health.instances.is_empty())?;
     let idle = health.up() == 0 && host.current.is_none() && host.change.is_none();
@@ -50,7 +52,8 @@ fn describe_processes(health: &Health, paint: Paint) -> String {
     let up = health.up();
     let all = health.instances.len();
     let down = health.instances.iter().enumerate().filter(|(_, instance)| instance.pid.is_none());
-    let down: Vec<String> = down.map(|(number, instance)| describe_down(number, instance)).collect();
+    let down: Vec<String> =
+        down.map(|(number, instance)| describe_down(number, instance)).collect();
     let state = match down.is_empty() {
         true => paint.faint(&format!("{up} of {all} up")),
         false => paint.bad(&format!("{up} of {all} up: {}", down.join("; "))),
@@ -67,8 +70,11 @@ fn describe_down(number: usize, instance: &Instance) -> String {
 
 fn describe_readiness(health: &Health, paint: Paint) -> Option<String> {
     // Replace backticks, so that a service's status text cannot be rendered as a suggested command.
-    let detail =
-        health.status.as_ref().map(|status| format!(" ({})", status.replace('`', "'"))).unwrap_or_default();
+    let detail = health
+        .status
+        .as_ref()
+        .map(|status| format!(" ({})", status.replace('`', "'")))
+        .unwrap_or_default();
     match health.ready {
         Some(true) => Some(paint.faint(&format!("ready{detail}"))),
         Some(false) => Some(paint.bad(&format!("not ready{detail}"))),
@@ -79,8 +85,12 @@ fn describe_readiness(health: &Health, paint: Paint) -> Option<String> {
 fn describe_probe(probe: Option<&Probe>, paint: Paint) -> String {
     match probe {
         None => paint.faint("not probed"),
-        Some(probe) if probe.passed => paint.faint(&format!("healthy {} ago", seconds(probe.ago_ms))),
-        Some(probe) => paint.bad(&format!("unhealthy {} ago: {}", seconds(probe.ago_ms), probe.reason)),
+        Some(probe) if probe.passed => {
+            paint.faint(&format!("healthy {} ago", seconds(probe.ago_ms)))
+        }
+        Some(probe) => {
+            paint.bad(&format!("unhealthy {} ago: {}", seconds(probe.ago_ms), probe.reason))
+        }
     }
 }
 
@@ -123,7 +133,8 @@ mod tests {
     #[test]
     fn health_line_describes_each_state() {
         let one = |instance: Instance| Health { instances: vec![instance], ..good() };
-        let failed = |reason: &str| Some(Probe { passed: false, ago_ms: 12_000, reason: reason.to_owned() });
+        let failed =
+            |reason: &str| Some(Probe { passed: false, ago_ms: 12_000, reason: reason.to_owned() });
         let ended = Some("exited with code 3".to_owned());
         let second = Instance { pid: None, restarts: 4, ended: ended.clone() };
         let third = Instance { pid: None, restarts: 0, ended: None };
@@ -144,7 +155,11 @@ mod tests {
                 "up, pid 77, not ready, unhealthy 12 s ago: the service has not sent READY=1 yet, in service",
             ),
             (
-                Health { probe: failed("GET / answered 503"), standing: Some("initial".into()), ..good() },
+                Health {
+                    probe: failed("GET / answered 503"),
+                    standing: Some("initial".into()),
+                    ..good()
+                },
                 "up, pid 77, unhealthy 12 s ago: GET / answered 503, balancer: initial",
             ),
             (
@@ -157,7 +172,11 @@ mod tests {
                  healthy 0.4 s ago, in service",
             ),
             (
-                Health { instances: vec![first.clone(), first], instances_wanted: Some(3), ..good() },
+                Health {
+                    instances: vec![first.clone(), first],
+                    instances_wanted: Some(3),
+                    ..good()
+                },
                 "2 of 2 up, healthy 0.4 s ago, in service, 3 instances after the next start",
             ),
         ] {
@@ -173,7 +192,8 @@ mod tests {
         assert!(line(&host(wants), false, paint).is_some());
         let nothing = HostStatus { health: None, ..host(good()) };
         assert_eq!(line(&nothing, true, paint), None);
-        let stopped = Health { instances: vec![Instance { pid: None, restarts: 0, ended: None }], ..good() };
+        let stopped =
+            Health { instances: vec![Instance { pid: None, restarts: 0, ended: None }], ..good() };
         let idle = HostStatus { current: None, ..host(stopped) };
         assert_eq!(line(&idle, true, paint), None, "the host should run nothing");
     }

@@ -21,10 +21,12 @@ pub(crate) fn history(history: &HistoryResponse, paint: Paint) -> String {
         return text;
     }
     let mut table = Table::new(["", "started (UTC)", "kind", "release", "state", "by"]);
-    let has_several = history.rollouts.iter().any(|rollout| rollout.service != history.rollouts[0].service);
+    let has_several =
+        history.rollouts.iter().any(|rollout| rollout.service != history.rollouts[0].service);
     for rollout in &history.rollouts {
         let id = RolloutId(rollout.id);
-        let release = rollout.target.as_ref().map_or_else(|| "none".to_owned(), |release| short(&release.id));
+        let release =
+            rollout.target.as_ref().map_or_else(|| "none".to_owned(), |release| short(&release.id));
         let state = rollout.state();
         let state = match rollout.exit_code() {
             Some(0) => paint.good(&state),
@@ -44,7 +46,9 @@ pub(crate) fn history(history: &HistoryResponse, paint: Paint) -> String {
             state,
             by,
         ]);
-        for (verb, decisions) in [("approved", &rollout.approvals), ("overridden", &rollout.overrides)] {
+        for (verb, decisions) in
+            [("approved", &rollout.approvals), ("overridden", &rollout.overrides)]
+        {
             for decision in decisions {
                 let person = decision.by.as_ref().map(self::by).unwrap_or_default();
                 table.note(&format!("{} {verb} by {person}", decision.gate));

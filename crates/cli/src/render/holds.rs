@@ -25,11 +25,16 @@ pub(super) fn lines(all: &[Hold], options: RenderOptions, text: &mut String) {
     for group in hold_groups(all) {
         let hold = group.first;
         let needs_person = hold.waits_for_person();
-        let label =
-            if needs_person { options.paint.bad("needs action:") } else { options.paint.busy("waiting:") };
-        let ends = hold.ends_in_ms.map(|ends| format!(", {} left", seconds(ends))).unwrap_or_default();
+        let label = if needs_person {
+            options.paint.bad("needs action:")
+        } else {
+            options.paint.busy("waiting:")
+        };
+        let ends =
+            hold.ends_in_ms.map(|ends| format!(", {} left", seconds(ends))).unwrap_or_default();
         line(format!("  {label} {} ({}{ends})", reason(&group), seconds(hold.lasted_ms)));
-        // A person can shorten some waits that would end by themselves, such as the one for a silent host in staging.
+        // A person can shorten some waits that would end by themselves, such as the one for a
+        // silent host in staging.
         let can_shorten = hold.remedies.iter().any(|remedy| remedy.call != "Abort");
         // Watching alarms is routine, so do not suggest an override for it.
         let has_advice = needs_person || (can_shorten && hold.name != "alarm_watch");

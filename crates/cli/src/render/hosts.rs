@@ -5,8 +5,8 @@ use std::fmt::Write as _;
 use api::{
     enum_label,
     v1::{
-        Availability, Change, HostFailure, HostPhase, HostStatus, Operator, PartState, Rollout, RolloutWord,
-        ServiceStatus, Staging,
+        Availability, Change, HostFailure, HostPhase, HostStatus, Operator, PartState, Rollout,
+        RolloutWord, ServiceStatus, Staging,
     },
 };
 use model::termination::Initiator;
@@ -94,14 +94,15 @@ fn grouped_lines(service: &ServiceStatus, options: RenderOptions) -> Vec<Line<'_
     let mut lines: Vec<Line<'_>> = Vec::new();
     let should_group = !options.all && service.hosts.len() > GROUP_ABOVE;
     let is_quiet = |host: &HostStatus| {
-        let is_plain = host.last_failure.is_none() && health::line(host, false, options.paint).is_none();
+        let is_plain =
+            host.last_failure.is_none() && health::line(host, false, options.paint).is_none();
         host.change.is_none() && (is_plain || !options.detailed)
     };
     for host in &service.hosts {
         let text = host_line(host, service, options.paint);
-        let alike = lines
-            .iter_mut()
-            .find(|line| should_group && line.text == text && is_quiet(host) && is_quiet(line.hosts[0]));
+        let alike = lines.iter_mut().find(|line| {
+            should_group && line.text == text && is_quiet(host) && is_quiet(line.hosts[0])
+        });
         match alike {
             Some(line) => line.hosts.push(host),
             None => lines.push(Line { hosts: vec![host], name: host.host.clone(), text }),
@@ -122,7 +123,8 @@ fn grouped_lines(service: &ServiceStatus, options: RenderOptions) -> Vec<Line<'_
         line.name = format!("{} hosts", line.hosts.len());
         let names: Vec<&str> = line.hosts.iter().map(|host| host.host.as_str()).collect();
         let names = options.paint.faint(&join_truncated(&names, MAX_LISTED_HOSTS));
-        line.text = format!("{}{}  {names}", line.text, staging_progress(&line.hosts, options.paint));
+        line.text =
+            format!("{}{}  {names}", line.text, staging_progress(&line.hosts, options.paint));
         rendered.push(line);
     }
     rendered
@@ -131,17 +133,22 @@ fn grouped_lines(service: &ServiceStatus, options: RenderOptions) -> Vec<Line<'_
 /// A host's line, without its name.
 pub(super) fn host_line(host: &HostStatus, service: &ServiceStatus, paint: Paint) -> String {
     let no_release = if service.is_system() { system::ORIGINAL } else { "-" };
-    let release = host.current.as_ref().map_or_else(|| no_release.to_owned(), |release| short(&release.id));
+    let release =
+        host.current.as_ref().map_or_else(|| no_release.to_owned(), |release| short(&release.id));
     let mut parts = vec![pad(&availability(host, paint), 7), pad(&release, 12)];
     parts.extend(activity(host, service.active.as_ref(), paint));
     let other = host.health.as_ref().and_then(|health| health.other.as_ref());
+    parts.extend(other.map(|other| {
+        paint.faint(&format!("also runs {} ({})", short(&other.release), other.step))
+    }));
     parts.extend(
-        other.map(|other| paint.faint(&format!("also runs {} ({})", short(&other.release), other.step))),
+        host.silent_ms.map(|silent| paint.bad(&format!("unreachable for {}", seconds(silent)))),
     );
-    parts.extend(host.silent_ms.map(|silent| paint.bad(&format!("unreachable for {}", seconds(silent)))));
     // The count of signatures is printed once, below the hosts.
-    let is_unsigned =
-        service.holds.iter().any(|hold| hold.name == "unsigned" && hold.host.as_ref() == Some(&host.host));
+    let is_unsigned = service
+        .holds
+        .iter()
+        .any(|hold| hold.name == "unsigned" && hold.host.as_ref() == Some(&host.host));
     let counts_signatures = |text: &str| is_unsigned && text.contains("too few signatures");
     if let Some(trouble) = &host.stage_trouble {
         let why = if counts_signatures(trouble) { "unsigned" } else { trouble };
@@ -164,13 +171,15 @@ pub(super) fn availability(host: &HostStatus, paint: Paint) -> String {
     if host.availability() == Availability::In { paint.good(&label) } else { paint.bad(&label) }
 }
 
-/// The hosts' combined progress, such as "staging 12 of 40 paths, 80.0 of 200.0 MB". Omits unknown totals.
+/// The hosts' combined progress, such as "staging 12 of 40 paths, 80.0 of 200.0 MB". Omits unknown
+/// totals.
 fn staging_progress(hosts: &[&HostStatus], paint: Paint) -> String {
     let staging: Vec<&Staging> = hosts.iter().filter_map(|host| host.staging.as_ref()).collect();
     if staging.is_empty() {
         return String::new();
     }
-    let sum = |field: fn(&Staging) -> u64| staging.iter().map(|staging| field(staging)).sum::<u64>();
+    let sum =
+        |field: fn(&Staging) -> u64| staging.iter().map(|staging| field(staging)).sum::<u64>();
     let paths_done = sum(|it| it.paths_done);
     let paths = sum(|it| it.paths);
     let bytes_done = sum(|it| it.bytes_done);
@@ -192,7 +201,9 @@ fn is_parked(host: &HostStatus) -> bool {
 fn activity(host: &HostStatus, active: Option<&Rollout>, paint: Paint) -> Option<String> {
     let target = active.and_then(|active| active.target.as_ref()).map(|target| &*target.id);
     let is_reboot = active.is_some_and(|active| active.reboot.is_some());
-    if let Some(by) = host.excluded.as_ref().filter(|by| Initiator::from_name(&by.attribution()).is_some()) {
+    if let Some(by) =
+        host.excluded.as_ref().filter(|by| Initiator::from_name(&by.attribution()).is_some())
+    {
         return Some(paint.busy(&attributed("taken out of service", by)));
     }
     if let Some(by) = &host.excluded {
@@ -234,7 +245,11 @@ fn attributed(action: &str, by: &Operator) -> String {
 }
 
 fn since(change: &Change) -> String {
-    if change.since_ms == 0 { "just now".to_owned() } else { format!("for {}", seconds(change.since_ms)) }
+    if change.since_ms == 0 {
+        "just now".to_owned()
+    } else {
+        format!("for {}", seconds(change.since_ms))
+    }
 }
 
 fn describe_change(change: &Change, is_system: bool, is_reboot: bool, paint: Paint) -> String {
@@ -257,17 +272,20 @@ fn describe_change(change: &Change, is_system: bool, is_reboot: bool, paint: Pai
         std::cmp::Ordering::Equal => '◐',
         std::cmp::Ordering::Greater => '○',
     };
-    let marks = at.map(|at| format!(" {}", (0..steps.len()).map(|step| mark(at, step)).collect::<String>()));
+    let marks = at
+        .map(|at| format!(" {}", (0..steps.len()).map(|step| mark(at, step)).collect::<String>()));
     let phase = system::phase(change.phase, is_system);
     let phase = match change.phase() {
         HostPhase::Reverting | HostPhase::Stuck | HostPhase::Aborting => paint.bad(&phase),
         _ => paint.busy(&phase),
     };
-    let since = if change.since_ms == 0 { String::new() } else { format!(" {}", seconds(change.since_ms)) };
+    let since =
+        if change.since_ms == 0 { String::new() } else { format!(" {}", seconds(change.since_ms)) };
     format!("→ {to}{} {phase}{since}", marks.unwrap_or_default())
 }
 
-/// Includes the output tail if the rollout is halted or targets the failed release. Otherwise returns one line.
+/// Includes the output tail if the rollout is halted or targets the failed release. Otherwise
+/// returns one line.
 fn describe_failure(service: &ServiceStatus, failure: &HostFailure, paint: Paint) -> String {
     let active = service.active.as_ref();
     let target = active.and_then(|active| active.target.as_ref()).map(|target| &target.id);

@@ -21,11 +21,17 @@ pub(super) fn hosts(
 ) -> String {
     let wide = hosts_table(cluster, status, paint, true);
     let fits = width.is_none_or(|width| wide.lines().all(|line| columns(line) <= width));
-    stale::banner(cluster, paint) + &if fits { wide } else { hosts_table(cluster, status, paint, false) }
+    stale::banner(cluster, paint)
+        + &if fits { wide } else { hosts_table(cluster, status, paint, false) }
 }
 
 /// A narrow table has each service on a line below its host.
-fn hosts_table(cluster: &ClusterShowResponse, status: &StatusResponse, paint: Paint, wide: bool) -> String {
+fn hosts_table(
+    cluster: &ClusterShowResponse,
+    status: &StatusResponse,
+    paint: Paint,
+    wide: bool,
+) -> String {
     let mut table = Table::new([
         "host",
         "address",
@@ -46,10 +52,15 @@ fn hosts_table(cluster: &ClusterShowResponse, status: &StatusResponse, paint: Pa
             None if cluster.stale => "unknown".to_owned(),
             None => paint.bad("not since the election"),
         };
-        let services: Vec<String> =
-            status.with_system().filter_map(|service| on_host(service, &host.host, paint)).collect();
-        let level =
-            if host.level < newest { paint.bad(&host.level.to_string()) } else { host.level.to_string() };
+        let services: Vec<String> = status
+            .with_system()
+            .filter_map(|service| on_host(service, &host.host, paint))
+            .collect();
+        let level = if host.level < newest {
+            paint.bad(&host.level.to_string())
+        } else {
+            host.level.to_string()
+        };
         table.row([
             host.host.clone(),
             host.address.clone(),
@@ -75,7 +86,8 @@ fn on_host(service: &ServiceStatus, host: &str, paint: Paint) -> Option<String> 
 /// Summarizes a service on a host: availability, release, and any change, exclusion or drain.
 fn service_summary(host: &HostStatus, paint: Paint) -> String {
     let no_release = if host.system.is_some() { system::ORIGINAL } else { "(not deployed)" };
-    let release = host.current.as_ref().map_or_else(|| no_release.to_owned(), |release| short(&release.id));
+    let release =
+        host.current.as_ref().map_or_else(|| no_release.to_owned(), |release| short(&release.id));
     let mut text = format!("{} {release}", availability(host, paint));
     let is_parked = host.phase() == Some(HostPhase::Parked);
     if host.change.is_some() && !is_parked {
@@ -93,8 +105,10 @@ fn service_summary(host: &HostStatus, paint: Paint) -> String {
 
 /// A plain-text summary of a service on a host, for confirmation prompts.
 pub(crate) fn host_summary(service: &ServiceStatus, host: &HostStatus) -> String {
-    let silent =
-        host.silent_ms.map(|silent| format!(", unreachable for {}", seconds(silent))).unwrap_or_default();
+    let silent = host
+        .silent_ms
+        .map(|silent| format!(", unreachable for {}", seconds(silent)))
+        .unwrap_or_default();
     format!(
         "{} for {}: {}{silent}",
         host.host,

@@ -1,7 +1,9 @@
-//! JSON output, as documented in docs/json.md: protocol messages, adapted to stay compatible with 0.1.0.
+//! JSON output, as documented in docs/json.md: protocol messages, adapted to stay compatible with
+//! 0.1.0.
 //!
-//! Fields that are not mentioned here pass through unchanged, so a new protocol field needs no code. Released names
-//! cannot change, such as `why` for a rollout's kind and `begun` for an accepted rollout.
+//! Fields that are not mentioned here pass through unchanged, so a new protocol field needs no
+//! code. Released names cannot change, such as `why` for a rollout's kind and `begun` for an
+//! accepted rollout.
 
 mod events;
 
@@ -10,8 +12,8 @@ use std::collections::BTreeMap;
 use api::{
     MaybeStale, code,
     v1::{
-        self, ClusterShowResponse, Event, HistoryResponse, HostStatus, LogGap, LogLine, LogLines, LogPlace,
-        PreviewPushResponse, ServiceStatus, StatusResponse,
+        self, ClusterShowResponse, Event, HistoryResponse, HostStatus, LogGap, LogLine, LogLines,
+        LogPlace, PreviewPushResponse, ServiceStatus, StatusResponse,
     },
 };
 use model::{RolloutId, ServiceName};
@@ -61,7 +63,10 @@ fn with_staleness(answer: &(impl MaybeStale + Serialize)) -> Object {
 }
 
 pub(crate) fn event(event: &Event) -> Value {
-    with_fields(to_object(event), [("item", Some("event".into())), ("detail", Some(events::detail(event)))])
+    with_fields(
+        to_object(event),
+        [("item", Some("event".into())), ("detail", Some(events::detail(event)))],
+    )
 }
 
 pub(crate) fn gap(gap: &v1::Gap) -> Value {
@@ -107,7 +112,8 @@ pub(crate) fn history(history: &HistoryResponse) -> Value {
 }
 
 fn rollout(rollout: &v1::Rollout) -> Value {
-    let part = |part: &v1::Part| (part.host.clone(), with_fields(to_object(part), [("host", None)]));
+    let part =
+        |part: &v1::Part| (part.host.clone(), with_fields(to_object(part), [("host", None)]));
     let parts: BTreeMap<String, Value> = rollout.parts.iter().map(part).collect();
     with_fields(
         to_object(rollout),
@@ -157,15 +163,22 @@ fn service(service: &ServiceStatus) -> Value {
 }
 
 pub(super) fn hold(hold: &v1::Hold) -> Value {
-    with_fields(to_object(hold), [("runbook", None), ("needs_person", Some(hold.waits_for_person().into()))])
+    with_fields(
+        to_object(hold),
+        [("runbook", None), ("needs_person", Some(hold.waits_for_person().into()))],
+    )
 }
 
 fn migration(migration: &v1::Migration) -> Value {
-    with_fields(to_object(migration), [("state", or_null(migration.state.as_ref(), migration_state))])
+    with_fields(
+        to_object(migration),
+        [("state", or_null(migration.state.as_ref(), migration_state))],
+    )
 }
 
 fn host(host: &HostStatus) -> Value {
-    let health = |health: &v1::Health| with_fields(to_object(health), [("up", Some(health.up().into()))]);
+    let health =
+        |health: &v1::Health| with_fields(to_object(health), [("up", Some(health.up().into()))]);
     with_fields(to_object(host), [("health", or_null(host.health.as_ref(), health))])
 }
 
@@ -193,7 +206,9 @@ pub(super) fn schemas(status: &StatusResponse) -> Value {
 }
 
 fn databases(status: &StatusResponse) -> Value {
-    let entry = |it: &ServiceStatus| (it.service.clone(), database(&it.database.clone().unwrap_or_default()));
+    let entry = |it: &ServiceStatus| {
+        (it.service.clone(), database(&it.database.clone().unwrap_or_default()))
+    };
     status.services.iter().map(entry).collect()
 }
 
@@ -205,13 +220,15 @@ fn database(database: &v1::Database) -> Value {
 }
 
 pub(super) fn quarantine(status: &StatusResponse) -> Value {
-    let mut answer = by_service(status, "quarantine", |service| &service.quarantine, |entry| json!(entry));
+    let mut answer =
+        by_service(status, "quarantine", |service| &service.quarantine, |entry| json!(entry));
     answer["system"] = json!(status.system.as_ref().map(|system| &system.quarantine));
     answer
 }
 
 pub(super) fn policies(status: &StatusResponse) -> Value {
-    let entry = |service: &ServiceStatus| (service.service.clone(), policy(&service.effective_policy()));
+    let entry =
+        |service: &ServiceStatus| (service.service.clone(), policy(&service.effective_policy()));
     let policies: BTreeMap<String, Value> = status.services.iter().map(entry).collect();
     let system = status.system.as_ref().map(|system| policy(&system.effective_policy()));
     json!({ "policies": policies, "system": system, "stale": status.why_stale() })
@@ -236,15 +253,20 @@ pub(super) fn cluster(cluster: &ClusterShowResponse) -> Value {
 
 pub(super) fn hosts(cluster: &ClusterShowResponse, status: &StatusResponse) -> Value {
     let entry = |member: &v1::FleetHost| {
-        let on_host =
-            |service: &ServiceStatus| Some((service.service.clone(), host(service.host(&member.host)?)));
-        let services: BTreeMap<String, Value> = status.services.iter().filter_map(on_host).collect();
+        let on_host = |service: &ServiceStatus| {
+            Some((service.service.clone(), host(service.host(&member.host)?)))
+        };
+        let services: BTreeMap<String, Value> =
+            status.services.iter().filter_map(on_host).collect();
         with_fields(
             to_object(member),
             [
                 ("role", Some(cluster.role_of(&member.host).into())),
                 ("silent", Some(cluster.silent.contains(&member.host).into())),
-                ("system", or_null(status.system.as_ref().and_then(|it| it.host(&member.host)), host)),
+                (
+                    "system",
+                    or_null(status.system.as_ref().and_then(|it| it.host(&member.host)), host),
+                ),
                 ("services", Some(json!(services))),
             ],
         )
@@ -253,11 +275,19 @@ pub(super) fn hosts(cluster: &ClusterShowResponse, status: &StatusResponse) -> V
 }
 
 pub(super) fn backup(metadata: &v1::Backup, file: &str) -> Value {
-    with_fields(with_staleness(metadata), [("item", Some("backup".into())), ("file", Some(file.into()))])
+    with_fields(
+        with_staleness(metadata),
+        [("item", Some("backup".into())), ("file", Some(file.into()))],
+    )
 }
 
-/// In the output, a voter's `holds` is the last revision in its log, and `answers` is whether the new cluster responds.
-pub(super) fn recovery(recovery: &v1::ClusterRecoverResponse, responding: bool, next: &[String]) -> Value {
+/// In the output, a voter's `holds` is the last revision in its log, and `answers` is whether the
+/// new cluster responds.
+pub(super) fn recovery(
+    recovery: &v1::ClusterRecoverResponse,
+    responding: bool,
+    next: &[String],
+) -> Value {
     let non_empty = |text: &String| Some(json!(Some(text).filter(|text| !text.is_empty())));
     let voter = |voter: &v1::RecoveredVoter| {
         let revision = voter.answers.then_some(voter.revision);
@@ -280,9 +310,11 @@ pub(super) fn recovery(recovery: &v1::ClusterRecoverResponse, responding: bool, 
 }
 
 pub(super) fn preview(preview: &PreviewPushResponse) -> Value {
-    let wave =
-        |it: &v1::WaveAhead| with_fields(to_object(it), [("number", None), ("wave", Some(it.number.into()))]);
-    let outcome = (preview.end() == v1::PreviewEnd::Over).then(|| code::<v1::Outcome>(preview.outcome));
+    let wave = |it: &v1::WaveAhead| {
+        with_fields(to_object(it), [("number", None), ("wave", Some(it.number.into()))])
+    };
+    let outcome =
+        (preview.end() == v1::PreviewEnd::Over).then(|| code::<v1::Outcome>(preview.outcome));
     with_fields(
         to_object(preview),
         [
@@ -320,7 +352,8 @@ pub(super) fn log_lines(service: &str, batch: &LogLines) -> Vec<Value> {
 
 pub(super) fn log_gap(service: &str, gap: &LogGap) -> Value {
     let from = gap.from.clone().unwrap_or_default();
-    // `u64::MAX` marks the end of an attempt. It becomes `null`, because some JSON parsers cannot represent it.
+    // `u64::MAX` marks the end of an attempt. It becomes `null`, because some JSON parsers cannot
+    // represent it.
     let place = |place: &LogPlace| json!({ "attempt": place.attempt, "offset": (place.offset != u64::MAX).then_some(place.offset) });
     json!({
         "item": "gap",
@@ -361,7 +394,9 @@ fn migration_state(state: &v1::MigrationState) -> Value {
     match state.word() {
         v1::MigrationWord::Running => json!({ "running": { "host": host, "started": started } }),
         v1::MigrationWord::Failed => json!({ "failed": { "reason": reason, "tail": tail } }),
-        v1::MigrationWord::Unknown => json!({ "unknown": { "host": host, "reason": reason, "tail": tail } }),
+        v1::MigrationWord::Unknown => {
+            json!({ "unknown": { "host": host, "reason": reason, "tail": tail } })
+        }
         _ => snake_case(&code::<v1::MigrationWord>(state.word)),
     }
 }

@@ -1,4 +1,5 @@
-//! A live view at the bottom of the terminal. It is redrawn in place, while other lines scroll above it.
+//! A live view at the bottom of the terminal. It is redrawn in place, while other lines scroll
+//! above it.
 
 use std::{io::Write as _, os::fd::AsFd};
 

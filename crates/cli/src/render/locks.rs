@@ -45,12 +45,16 @@ impl Lock {
 
     /// A one-line description, for the confirmation prompt.
     pub(crate) fn summary(&self) -> String {
-        let since = self.since_ms.map(|since| format!(" since {} UTC", date(since))).unwrap_or_default();
+        let since =
+            self.since_ms.map(|since| format!(" since {} UTC", date(since))).unwrap_or_default();
         let silent = match self.silent_ms {
             Some(silent) => format!("unreachable for {}", seconds(silent)),
             None => "reachable".to_owned(),
         };
-        format!("held by {}{since} (fence {}); {}; {silent}", self.holder, self.fence, self.activity)
+        format!(
+            "held by {}{since} (fence {}); {}; {silent}",
+            self.holder, self.fence, self.activity
+        )
     }
 }
 
@@ -114,9 +118,12 @@ pub(crate) fn locks_of(service: &ServiceStatus) -> Vec<Lock> {
 
 /// The most informative hold for a lock's holder.
 fn hold_of<'a>(holds: &'a [Hold], host: &str) -> Option<&'a Hold> {
-    let find_hold =
-        |name: &&str| holds.iter().find(|hold| hold.name == **name && hold.host.as_deref() == Some(host));
-    ["host_silent", "host_stuck", "migrating", "changing", "system_change"].iter().find_map(find_hold)
+    let find_hold = |name: &&str| {
+        holds.iter().find(|hold| hold.name == **name && hold.host.as_deref() == Some(host))
+    };
+    ["host_silent", "host_stuck", "migrating", "changing", "system_change"]
+        .iter()
+        .find_map(find_hold)
 }
 
 fn migration_activity(service: &ServiceStatus, holder: &str) -> String {
@@ -135,10 +142,13 @@ pub(super) fn text(status: &StatusResponse, paint: Paint) -> String {
     if locks.is_empty() {
         return format!("{stale}no lock is held");
     }
-    let mut table = Table::new(["service", "lock", "holder", "fence", "release", "since (UTC)", "state"]);
+    let mut table =
+        Table::new(["service", "lock", "holder", "fence", "release", "since (UTC)", "state"]);
     for lock in &locks {
         let activity = match lock.silent_ms {
-            Some(silent) => paint.bad(&format!("{}, unreachable for {}", lock.activity, seconds(silent))),
+            Some(silent) => {
+                paint.bad(&format!("{}, unreachable for {}", lock.activity, seconds(silent)))
+            }
             None => lock.activity.clone(),
         };
         let release = lock.release.as_deref().map_or_else(|| "none".to_owned(), short);

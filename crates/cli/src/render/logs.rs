@@ -23,7 +23,8 @@ const RELEASE_WIDTH: usize = 12;
 const ATTEMPT_WIDTH: usize = 4;
 const KIND_WIDTH: usize = 8;
 
-/// Layout state that keeps labels aligned: the widest service and host names, and the hosts with several instances.
+/// Layout state that keeps labels aligned: the widest service and host names, and the hosts with
+/// several instances.
 #[derive(Debug, Default)]
 pub(super) struct Columns {
     service: usize,
@@ -57,7 +58,8 @@ impl Printer {
             let label = self.columns.label(service, batch, self.paint);
             for line in &batch.lines {
                 let time = self.columns.time(line.at_ms, line.estimated, self.paint);
-                let _ = writeln!(text, "{time}{label} {}", line_text(line, batch.restored, self.paint));
+                let _ =
+                    writeln!(text, "{time}{label} {}", line_text(line, batch.restored, self.paint));
             }
         }
         self.write(text.trim_end_matches('\n'));
@@ -86,7 +88,8 @@ impl Printer {
         }
     }
 
-    /// Reports a change in a host's reachability. Text goes to stderr, to keep it separate from the log lines.
+    /// Reports a change in a host's reachability. Text goes to stderr, to keep it separate from the
+    /// log lines.
     pub(crate) fn log_host(&mut self, service: &ServiceName, host: &LogHost, follow: bool) {
         if self.json {
             let reason = (!host.reached).then_some(&host.reason);
@@ -108,8 +111,7 @@ impl Printer {
 
     pub(crate) fn log_lost(&mut self, attempt: &Attempt) {
         if self.json {
-            let text =
-                json!({ "item": "lost", "agent": attempt.address.to_string(), "reason": attempt.reason });
+            let text = json!({ "item": "lost", "agent": attempt.address.to_string(), "reason": attempt.reason });
             return self.write(&text.to_string());
         }
         to_stderr(&format!("(lost {}: {}; trying another agent)", attempt.address, attempt.reason));
@@ -129,8 +131,9 @@ impl Printer {
             return;
         }
         if self.json {
-            return self
-                .write(&json!({ "item": "unfiltered", "service": service, "hosts": hosts }).to_string());
+            return self.write(
+                &json!({ "item": "unfiltered", "service": service, "hosts": hosts }).to_string(),
+            );
         }
         to_stderr(&format!(
             "{}: --since and --until cannot apply to lines without a time, so the last of those are shown unfiltered. \
@@ -139,7 +142,8 @@ impl Printer {
         ));
     }
 
-    /// Reports that no line matched. Includes the parsed time range, which reveals a mistaken time zone.
+    /// Reports that no line matched. Includes the parsed time range, which reveals a mistaken time
+    /// zone.
     pub(crate) fn log_no_match(
         &mut self,
         services: &[ServiceName],
@@ -170,10 +174,15 @@ impl Columns {
         format!("{}{} ", paint.faint(&time), if estimated { "~" } else { "" })
     }
 
-    /// A line's prefix, such as "web h1       dir-86f0b2eb #3   serve    │". An instance appears as "h1/2".
+    /// A line's prefix, such as "web h1       dir-86f0b2eb #3   serve    │". An instance appears as
+    /// "h1/2".
     fn label(&mut self, service: &ServiceName, batch: &LogLines, paint: Paint) -> String {
         let release = batch.release.as_deref().map_or_else(|| "?".to_owned(), short);
-        let kind = if batch.restored { "restored".to_owned() } else { enum_label::<LogStream>(batch.stream) };
+        let kind = if batch.restored {
+            "restored".to_owned()
+        } else {
+            enum_label::<LogStream>(batch.stream)
+        };
         let kind = pad(batch.task.as_ref().unwrap_or(&kind), KIND_WIDTH);
         let painted = match (batch.restored, batch.stream()) {
             (true, _) => paint.busy(&kind),
@@ -195,12 +204,13 @@ impl Columns {
 
     fn host(&mut self, service: &ServiceName, log_key: &LogKey) -> String {
         let multi_instance = self.multi_instance.contains(&(service.clone(), log_key.host.clone()));
-        let name = match (log_key.instance.checked_sub(LogKey::SECOND_PORT_INSTANCE), multi_instance) {
-            (None, false) => log_key.host.clone(),
-            (None, true) => format!("{}/{}", log_key.host, log_key.instance),
-            (Some(_), false) => format!("{}/b", log_key.host),
-            (Some(instance), true) => format!("{}/b{instance}", log_key.host),
-        };
+        let name =
+            match (log_key.instance.checked_sub(LogKey::SECOND_PORT_INSTANCE), multi_instance) {
+                (None, false) => log_key.host.clone(),
+                (None, true) => format!("{}/{}", log_key.host, log_key.instance),
+                (Some(_), false) => format!("{}/b", log_key.host),
+                (Some(instance), true) => format!("{}/b{instance}", log_key.host),
+            };
         self.host = self.host.max(name.len());
         pad(&name, self.host)
     }
@@ -257,14 +267,20 @@ mod tests {
         let web = "web".parse::<ServiceName>().unwrap();
         let plain = Paint { colored: false };
         let mut columns = Columns::default();
-        assert_eq!(columns.label(&web, &source(false), plain), "web h1 dir-01234567 #3   serve    │");
+        assert_eq!(
+            columns.label(&web, &source(false), plain),
+            "web h1 dir-01234567 #3   serve    │"
+        );
         let mut other = source(true);
         (other.host, other.instance) = ("host-2".into(), 4);
         columns.multi_instance.insert((web.clone(), other.host.clone()));
         assert_eq!(columns.label(&web, &other, plain), "web host-2/4 dir-01234567 #3   restored │");
         (other.restored, other.stream, other.release) = (false, LogStream::Migrate.into(), None);
         assert_eq!(columns.label(&web, &other, plain), "web host-2/4 ?            #3   migrate  │");
-        assert_eq!(columns.label(&web, &source(false), plain), "web h1       dir-01234567 #3   serve    │");
+        assert_eq!(
+            columns.label(&web, &source(false), plain),
+            "web h1       dir-01234567 #3   serve    │"
+        );
     }
 
     #[test]
@@ -284,7 +300,8 @@ mod tests {
         assert_eq!(sanitize("windows\r"), "windows");
         assert_eq!(sanitize("\u{9b}2J a\u{202e}b\u{2028}"), "<U+009B>2J a<U+202E>b<U+2028>");
         let coloured = LogLines { lines: vec![line("\x1b[31m"), line("b")], ..source(false) };
-        let texts: Vec<_> = log_lines("web", &coloured).iter().map(|line| line["text"].clone()).collect();
+        let texts: Vec<_> =
+            log_lines("web", &coloured).iter().map(|line| line["text"].clone()).collect();
         assert_eq!(texts, ["\x1b[31m", "b"], "raw output is unchanged");
     }
 

@@ -11,7 +11,11 @@ use super::{paint::Paint, stale, text::tail};
 
 pub(crate) fn migration_line(migration: &Migration) -> String {
     let on_host = migration.host.as_ref().map(|host| format!(" on {host}")).unwrap_or_default();
-    format!("migration of {}{on_host}: {}", migration.release, program_state(migration.state.as_ref()))
+    format!(
+        "migration of {}{on_host}: {}",
+        migration.release,
+        program_state(migration.state.as_ref())
+    )
 }
 
 /// The state of a migration or contract.

@@ -52,7 +52,9 @@ use provision::saved_fleets::SavedFleet;
 use serde_json::{Value, json};
 
 pub(crate) use self::{
-    database::{backup_line, contract_line, contract_remedy, contract_report, database_lines, schema_line},
+    database::{
+        backup_line, contract_line, contract_remedy, contract_report, database_lines, schema_line,
+    },
     done::Done,
     fleet_options::set_fleet_options,
     gates::{frozen_by, gate_line},
@@ -81,7 +83,8 @@ pub(crate) fn format_for_stderr(line: &str) -> String {
 
 /// Shortens ids. On a terminal, also wraps lines and puts each suggested command on its own line.
 fn lay_out(text: &str, width: Option<usize>, indent: usize) -> String {
-    // Agents suggest the old alias `quarantine release`, which the CLIs of 0.1.0 and 0.2.0 need. Show the current name.
+    // Agents suggest the old alias `quarantine release`, which the CLIs of 0.1.0 and 0.2.0 need.
+    // Show the current name.
     let renamed = |line: &str| {
         let (ours, output) = line.split_at(line.find(paint::GUTTER).unwrap_or(line.len()));
         ours.replace("deployinator quarantine release ", "deployinator quarantine lift ") + output
@@ -106,8 +109,8 @@ pub(crate) struct PackResult {
     pub(crate) packed: dirstore::Packed,
 }
 
-/// Prints command output: coloured text with a live view on a terminal, plain text in a pipe, or one JSON object per
-/// line.
+/// Prints command output: coloured text with a live view on a terminal, plain text in a pipe, or
+/// one JSON object per line.
 pub(crate) struct Printer {
     json: bool,
     paint: Paint,
@@ -125,7 +128,9 @@ impl Printer {
     pub(crate) fn new(output: Output, color: Color) -> Self {
         let terminal = std::io::stdout().is_terminal();
         let colored = match color {
-            Color::Auto => terminal && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty()),
+            Color::Auto => {
+                terminal && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
+            }
             Color::Always => true,
             Color::Never => false,
         };
@@ -156,9 +161,11 @@ impl Printer {
         }
     }
 
-    /// Records a write error instead of failing, so that a closed pipe does not hide the result of a command.
+    /// Records a write error instead of failing, so that a closed pipe does not hide the result of
+    /// a command.
     fn write(&mut self, text: &str) {
-        let text = if self.json { output::sanitize_json(text) } else { output::without_commands(text) };
+        let text =
+            if self.json { output::sanitize_json(text) } else { output::without_commands(text) };
         let written = writeln!(std::io::stdout(), "{text}");
         self.closed |= written.is_err();
     }
@@ -170,7 +177,11 @@ impl Printer {
 
     /// Prints a result as JSON or as text.
     fn print(&mut self, json: impl FnOnce() -> Value, text: impl FnOnce(Paint) -> String) {
-        let text = if self.json { json().to_string() } else { lay_out(&text(self.paint), live::width(), 4) };
+        let text = if self.json {
+            json().to_string()
+        } else {
+            lay_out(&text(self.paint), live::width(), 4)
+        };
         self.write(text.trim_end());
     }
 
@@ -186,7 +197,8 @@ impl Printer {
     }
 
     pub(crate) fn status(&mut self, status: &StatusResponse, all: bool) {
-        let options = |paint| status::RenderOptions { paint, width: live::width(), all, detailed: true };
+        let options =
+            |paint| status::RenderOptions { paint, width: live::width(), all, detailed: true };
         self.print(|| json::status(status), |paint| status::status(status, options(paint)));
     }
 
@@ -207,7 +219,10 @@ impl Printer {
 
     /// Prints `empty_message` if there are no migrations.
     pub(crate) fn migrations(&mut self, status: &StatusResponse, empty_message: &str) {
-        self.print(|| json::migrations(status), |paint| migrations::migrations(status, empty_message, paint));
+        self.print(
+            || json::migrations(status),
+            |paint| migrations::migrations(status, empty_message, paint),
+        );
     }
 
     pub(crate) fn schemas(&mut self, status: &StatusResponse) {
@@ -227,8 +242,7 @@ impl Printer {
         let PackResult { path, packed } = result;
         let dirstore::Packed { sha256, bytes, release } = packed;
         let file = path.display().to_string();
-        let json =
-            json!({ "item": "archive", "file": file, "sha256": sha256, "bytes": bytes, "release": release });
+        let json = json!({ "item": "archive", "file": file, "sha256": sha256, "bytes": bytes, "release": release });
         self.write(&if self.json { json.to_string() } else { file });
     }
 
@@ -272,9 +286,12 @@ impl Printer {
 
     /// Reports that a host, or a whole service if `host` is `None`, has reached the awaited state.
     pub(crate) fn reached(&mut self, host: Option<&HostId>, services: &[ServiceName], state: &str) {
-        let json = || json!({ "item": "reached", "host": host, "services": services, "state": state });
-        let subject =
-            host.map(HostId::as_str).or(services.first().map(ServiceName::as_str)).unwrap_or_default();
+        let json =
+            || json!({ "item": "reached", "host": host, "services": services, "state": state });
+        let subject = host
+            .map(HostId::as_str)
+            .or(services.first().map(ServiceName::as_str))
+            .unwrap_or_default();
         let label = if state == "parked" { "drained" } else { state };
         self.print(json, |paint| format!("{subject} is {}", paint.good(label)));
     }
@@ -283,7 +300,12 @@ impl Printer {
         self.print(|| json::preview(response), |paint| preview::text(response, paint));
     }
 
-    pub(crate) fn rollout_started(&mut self, services: &[ServiceName], pushed: &PushResponse, waits: bool) {
+    pub(crate) fn rollout_started(
+        &mut self,
+        services: &[ServiceName],
+        pushed: &PushResponse,
+        waits: bool,
+    ) {
         self.deploy.is_brief = self.live.is_some() && !services.iter().any(ServiceName::is_system);
         self.deploy.timeline.includes_request = !pushed.joined;
         pushed.warnings.iter().for_each(|warning| warn(warning));

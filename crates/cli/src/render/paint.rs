@@ -79,14 +79,16 @@ pub(crate) fn truncate(text: &str, width: usize) -> String {
     out
 }
 
-/// Wraps lines at spaces, and indents continuation lines. A suggested command or an overlong word gets its own line.
+/// Wraps lines at spaces, and indents continuation lines. A suggested command or an overlong word
+/// gets its own line.
 pub(crate) fn wrap(text: &str, width: Option<usize>, indent: usize) -> String {
     let Some(width) = width.filter(|width| indent + 20 < *width) else { return text.to_owned() };
     text.split('\n').map(|line| wrap_line(line, width, indent)).collect::<Vec<_>>().join("\n")
 }
 
 fn wrap_line(line: &str, width: usize, indent: usize) -> String {
-    let suggests_command = !line.contains(GUTTER) && words(line).any(|word| command(word).is_some());
+    let suggests_command =
+        !line.contains(GUTTER) && words(line).any(|word| command(word).is_some());
     if (columns(line) <= width && !suggests_command) || command(line.trim_start()).is_some() {
         return line.to_owned();
     }
@@ -123,19 +125,23 @@ fn wrap_line(line: &str, width: usize, indent: usize) -> String {
     out
 }
 
-/// Splits a backticked command into its text and its trailing escape sequences. Drops trailing punctuation.
+/// Splits a backticked command into its text and its trailing escape sequences. Drops trailing
+/// punctuation.
 fn command(word: &str) -> Option<(&str, &str)> {
-    let (command, rest) = word.strip_prefix('`').filter(|rest| rest.starts_with(COMMAND))?.split_once('`')?;
+    let (command, rest) =
+        word.strip_prefix('`').filter(|rest| rest.starts_with(COMMAND))?.split_once('`')?;
     let colors = rest.trim_start_matches([',', ';', '.']);
     (columns(colors) == 0).then_some((command, colors))
 }
 
-/// Prepares the commands that [`wrap`] isolated for copying: removes backticks, and reduces the indentation to fit.
+/// Prepares the commands that [`wrap`] isolated for copying: removes backticks, and reduces the
+/// indentation to fit.
 pub(super) fn copyable(text: &str, width: Option<usize>) -> String {
     let Some(width) = width else { return text.to_owned() };
     let bare = |line: &str| {
         let Some((command, colors)) = command(line.trim_start()) else { return line.to_owned() };
-        let indent = (line.len() - line.trim_start().len()).min(width.saturating_sub(columns(command)));
+        let indent =
+            (line.len() - line.trim_start().len()).min(width.saturating_sub(columns(command)));
         format!("{}{command}{colors}", " ".repeat(indent))
     };
     text.split('\n').map(bare).collect::<Vec<_>>().join("\n")
@@ -146,7 +152,8 @@ pub(super) fn has_command(line: &str) -> bool {
     line.split('`').any(|part| part.trim_start().starts_with(COMMAND))
 }
 
-/// Splits at spaces, but not inside backticks: a command that is broken over lines cannot be pasted.
+/// Splits at spaces, but not inside backticks: a command that is broken over lines cannot be
+/// pasted.
 fn words(line: &str) -> impl Iterator<Item = &str> {
     let mut ticks_left = line.matches('`').count();
     let mut quoted = false;
@@ -181,10 +188,15 @@ mod tests {
     #[test]
     fn wrap_does_not_split_commands() {
         let command = "`deployinator rollback web --to dir-0123456789abcdef`";
-        assert_eq!(wrap(&format!("run {command} now"), Some(30), 2), format!("run\n    {command}\n  now"));
+        assert_eq!(
+            wrap(&format!("run {command} now"), Some(30), 2),
+            format!("run\n    {command}\n  now")
+        );
         assert_eq!(wrap(&format!("    {command}"), Some(30), 2), format!("    {command}"));
         assert!(
-            wrap(&format!("it`s open {}", "x ".repeat(30)), Some(30), 2).lines().all(|line| line.len() <= 30)
+            wrap(&format!("it`s open {}", "x ".repeat(30)), Some(30), 2)
+                .lines()
+                .all(|line| line.len() <= 30)
         );
     }
 
@@ -212,7 +224,10 @@ mod tests {
     fn a_long_line_is_broken_at_spaces_and_indented() {
         let text = "  waits: one two three four five six seven eight nine";
         let wrapped = wrap(text, Some(30), 9);
-        assert_eq!(wrapped, "  waits: one two three four\n         five six seven eight\n         nine");
+        assert_eq!(
+            wrapped,
+            "  waits: one two three four\n         five six seven eight\n         nine"
+        );
         assert_eq!(wrap(text, None, 9), text, "piped output is not wrapped");
         let painted = Paint { colored: true }.bad("red");
         let line = format!("{painted} {}", "x ".repeat(40));

@@ -13,7 +13,8 @@ use model::output;
 use super::{Printer, json};
 
 impl Printer {
-    /// Prints the policies without wrapping lines or shortening ids, which would corrupt an alarm's query.
+    /// Prints the policies without wrapping lines or shortening ids, which would corrupt an alarm's
+    /// query.
     pub(crate) fn policies(&mut self, status: &StatusResponse) {
         let text = if self.json {
             json::policies(status).to_string()
@@ -24,7 +25,8 @@ impl Printer {
     }
 }
 
-/// Renders each policy below a comment with its service's name. For one service, the output is a valid policy file.
+/// Renders each policy below a comment with its service's name. For one service, the output is a
+/// valid policy file.
 fn files(status: &StatusResponse) -> String {
     let mut text = String::new();
     if let Some(stale) = status.why_stale() {
@@ -35,10 +37,15 @@ fn files(status: &StatusResponse) -> String {
             output::sanitize(&stale.reason)
         );
     }
-    // Print the system's policy only if there are no services. Otherwise the output for a fleet with one service would
-    // have two policies, and would not be a valid policy file.
+    // Print the system's policy only if there are no services. Otherwise the output for a fleet
+    // with one service would have two policies, and would not be a valid policy file.
     for service in status.with_system().filter(|it| !it.is_system() || status.services.is_empty()) {
-        let _ = writeln!(text, "# the policy of {}\n{}", service.service, file(&service.effective_policy()));
+        let _ = writeln!(
+            text,
+            "# the policy of {}\n{}",
+            service.service,
+            file(&service.effective_policy())
+        );
     }
     text
 }
@@ -55,7 +62,10 @@ pub(crate) fn changes(before: &Policy, after: &Policy) -> Vec<String> {
     let before = keys(&before);
     let after = keys(&after);
     let pairs = before.into_iter().zip(after).filter(|(before, after)| before != after);
-    pairs.map(|((key, before), (_, after))| format!("{key}: {before} → {after}")).chain(tables).collect()
+    pairs
+        .map(|((key, before), (_, after))| format!("{key}: {before} → {after}"))
+        .chain(tables)
+        .collect()
 }
 
 /// The policy's dotted keys and their TOML values.
@@ -109,7 +119,11 @@ fn fixed_keys(policy: &Policy) -> String {
     let _ = writeln!(text, "settle = {}", time(policy.settle_ms));
     let _ = writeln!(text, "stop_grace = {}", time(policy.stop_grace_ms));
     // Older CLIs reject these keys, so they are commented out if they have the default value.
-    text.push_str(if policy.beside == Some(false) { "beside = false\n" } else { "# beside = true\n" });
+    text.push_str(if policy.beside == Some(false) {
+        "beside = false\n"
+    } else {
+        "# beside = true\n"
+    });
     text.push_str(if policy.order() == HostOrder::Zone {
         "order = \"zone\"\n"
     } else {
@@ -120,7 +134,8 @@ fn fixed_keys(policy: &Policy) -> String {
         AfterCanary::Rolling | AfterCanary::Unspecified => "# after_canary = \"rolling\"\n",
     });
     text.push_str(if policy.downtime { "downtime = true\n" } else { "# downtime = false\n" });
-    let is_default = policy.contract_after_ms == Policy::from(model::Policy::default()).contract_after_ms;
+    let is_default =
+        policy.contract_after_ms == Policy::from(model::Policy::default()).contract_after_ms;
     let after = if policy.contract_manual {
         "\"manual\"".to_owned()
     } else {
@@ -140,11 +155,12 @@ fn fixed_keys(policy: &Policy) -> String {
     text
 }
 
-/// Formats a duration in days where possible. `humantime` would write 90 days in months of 30.44 days, with a remainder
-/// in seconds.
+/// Formats a duration in days where possible. `humantime` would write 90 days in months of 30.44
+/// days, with a remainder in seconds.
 fn days(ms: Option<u64>) -> Option<String> {
     const DAY_MS: u64 = 24 * 3_600_000;
-    ms.filter(|ms| *ms > DAY_MS && ms.is_multiple_of(DAY_MS)).map(|ms| format!("\"{}days\"", ms / DAY_MS))
+    ms.filter(|ms| *ms > DAY_MS && ms.is_multiple_of(DAY_MS))
+        .map(|ms| format!("\"{}days\"", ms / DAY_MS))
 }
 
 #[cfg(test)]
@@ -181,14 +197,20 @@ mod tests {
     #[test]
     fn policy_diff_lists_changed_keys() {
         let before = model::Policy::default();
-        let mut after =
-            model::Policy { wave: NonZeroU32::new(3), soak: Duration::from_millis(300), ..before.clone() };
+        let mut after = model::Policy {
+            wave: NonZeroU32::new(3),
+            soak: Duration::from_millis(300),
+            ..before.clone()
+        };
         after.deadlines.healthy = Duration::from_secs(20);
         let soak = humantime::format_duration(before.soak);
         let rendered = changes(&before.clone().into(), &after.clone().into());
         assert_eq!(rendered[0], "wave: all remaining hosts → 3");
         assert_eq!(rendered[1], format!("soak: \"{soak}\" → \"300ms\""));
-        assert!(rendered[2].starts_with("deadlines.healthy: ") && rendered.len() == 3, "{rendered:?}");
+        assert!(
+            rendered[2].starts_with("deadlines.healthy: ") && rendered.len() == 3,
+            "{rendered:?}"
+        );
         let after = after.into();
         assert!(changes(&after, &after).is_empty());
     }

@@ -1,7 +1,8 @@
 //! The text output of `push --dry-run`.
 //!
-//! In the API's names, `...Ahead` marks a planned step: `TurnAhead` is a batch of hosts, and `GoingAhead` is one host
-//! in a batch. `there` lists the hosts that already run the release, and a `sick` host is already out of service.
+//! In the API's names, `...Ahead` marks a planned step: `TurnAhead` is a batch of hosts, and
+//! `GoingAhead` is one host in a batch. `there` lists the hosts that already run the release, and a
+//! `sick` host is already out of service.
 
 use std::fmt::Write as _;
 
@@ -9,7 +10,8 @@ use api::{
     enum_label,
     v1::{
         GatePoint, GateState, GoingAhead, Hold, HostBusy, HostReason, MigratePer, MigrationAhead,
-        MigrationAheadWord, Outcome, PreviewEnd, PreviewPushResponse, PreviewStart, TurnAhead, WaveAhead,
+        MigrationAheadWord, Outcome, PreviewEnd, PreviewPushResponse, PreviewStart, TurnAhead,
+        WaveAhead,
     },
 };
 use model::RolloutId;
@@ -29,9 +31,14 @@ const HOSTS_SHOWN: usize = 12;
 pub(crate) fn text(response: &PreviewPushResponse, paint: Paint) -> String {
     let all = || [response].into_iter().chain(&response.also);
     let plans: String = all().map(|it| plan(it, paint)).collect();
-    // Take the outcome from a service that would change, not from one that already runs the release.
+    // Take the outcome from a service that would change, not from one that already runs the
+    // release.
     let changing = all().find(|it| !it.waves.is_empty()).unwrap_or(response);
-    format!("{plans}{}\n{}", describe_end(changing, paint), paint.faint("nothing was changed (dry run)"))
+    format!(
+        "{plans}{}\n{}",
+        describe_end(changing, paint),
+        paint.faint("nothing was changed (dry run)")
+    )
 }
 
 fn plan(response: &PreviewPushResponse, paint: Paint) -> String {
@@ -83,17 +90,24 @@ fn plan(response: &PreviewPushResponse, paint: Paint) -> String {
             line("", &paint.faint(&format!("and {more} more batches")));
         }
         if !wave.waiting.is_empty() && !wave.turns.is_empty() {
-            line("", &paint.busy(&format!("{} would wait", join_truncated(&wave.waiting, HOSTS_SHOWN))));
+            line(
+                "",
+                &paint.busy(&format!("{} would wait", join_truncated(&wave.waiting, HOSTS_SHOWN))),
+            );
         }
         if wave.soak_ms != 0 {
-            line("", &paint.faint(&format!("then soak for {} before the next wave", time(wave.soak_ms))));
+            line(
+                "",
+                &paint.faint(&format!("then soak for {} before the next wave", time(wave.soak_ms))),
+            );
         }
     }
     if !response.no_previous_apply.is_empty() {
         let hosts = join_truncated(&response.no_previous_apply, HOSTS_SHOWN);
         line(
             "no way back",
-            &paint.busy(&format!("no previous bin/apply on {hosts}: a failure there is not undone")),
+            &paint
+                .busy(&format!("no previous bin/apply on {hosts}: a failure there is not undone")),
         );
     }
     if response.service == api::SYSTEM && !response.waves.is_empty() {
@@ -113,7 +127,8 @@ fn describe_start(response: &PreviewPushResponse) -> String {
     let rollout = RolloutId(response.other.unwrap_or_default());
     let is_over = response.waves.is_empty() && response.end() == PreviewEnd::Over;
     let is_gated = response.gates.iter().any(|gate| {
-        gate.state() == GateState::Closed && matches!(gate.at(), GatePoint::Start | GatePoint::Unspecified)
+        gate.state() == GateState::Closed
+            && matches!(gate.at(), GatePoint::Start | GatePoint::Unspecified)
     });
     let mut text = match response.start() {
         PreviewStart::Now if is_gated => "would be staged now, and then wait".to_owned(),
@@ -124,7 +139,9 @@ fn describe_start(response: &PreviewPushResponse) -> String {
             format!("would supersede {rollout} once it is staged on all hosts")
         }
         PreviewStart::Waits => format!("would wait for {rollout} to finish"),
-        PreviewStart::Unspecified => format!("would start: {}", enum_label::<PreviewStart>(response.start)),
+        PreviewStart::Unspecified => {
+            format!("would start: {}", enum_label::<PreviewStart>(response.start))
+        }
     };
     if let Some(replaced) = response.replaces {
         let _ = write!(text, "; {}, which is queued, would be superseded", RolloutId(replaced));
@@ -133,7 +150,8 @@ fn describe_start(response: &PreviewPushResponse) -> String {
 }
 
 fn reasons(hosts: &[HostReason]) -> String {
-    let hosts: Vec<String> = hosts.iter().map(|it| format!("{} ({})", it.host, it.reason)).collect();
+    let hosts: Vec<String> =
+        hosts.iter().map(|it| format!("{} ({})", it.host, it.reason)).collect();
     join_truncated(&hosts, HOSTS_SHOWN)
 }
 
@@ -202,8 +220,12 @@ fn describe_end(response: &PreviewPushResponse, paint: Paint) -> String {
         PreviewEnd::Over if response.service == api::SYSTEM => {
             paint.good("would complete, if every host accepts the system and passes its trial")
         }
-        PreviewEnd::Over => paint.good("would complete, if every host stages it and becomes healthy"),
-        PreviewEnd::Cut => paint.busy("too many hosts to preview in full; the rest follows the same pattern"),
+        PreviewEnd::Over => {
+            paint.good("would complete, if every host stages it and becomes healthy")
+        }
+        PreviewEnd::Cut => {
+            paint.busy("too many hosts to preview in full; the rest follows the same pattern")
+        }
         PreviewEnd::Held if response.holds.iter().any(|hold| hold.name == "gate_approval") => {
             paint.busy("would wait there for approval")
         }
@@ -223,14 +245,23 @@ mod tests {
 
     fn preview(hosts: usize, end: &End) -> PreviewPushResponse {
         let host = |number: usize| format!("h{number}");
-        let reason = |number, reason: &str| HostReason { host: host(number), reason: reason.into() };
+        let reason =
+            |number, reason: &str| HostReason { host: host(number), reason: reason.into() };
         let batch = |number| {
             let entry = GoingAhead { host: host(number), sick: number == 1, beside: false };
             TurnAhead { hosts: vec![entry], out: 1 }
         };
-        let canary =
-            WaveAhead { canary: true, turns: vec![batch(1)], soak_ms: 90_000, ..WaveAhead::default() };
-        let rest = WaveAhead { number: 1, turns: (2..=hosts).map(batch).collect(), ..WaveAhead::default() };
+        let canary = WaveAhead {
+            canary: true,
+            turns: vec![batch(1)],
+            soak_ms: 90_000,
+            ..WaveAhead::default()
+        };
+        let rest = WaveAhead {
+            number: 1,
+            turns: (2..=hosts).map(batch).collect(),
+            ..WaveAhead::default()
+        };
         let mut preview = PreviewPushResponse {
             service: "web".into(),
             release: Some(api::v1::Release { id: "r2".into(), ..Default::default() }),

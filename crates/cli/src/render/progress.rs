@@ -30,7 +30,9 @@ impl ProgressMeter {
 
     /// Shows a message without a progress bar.
     pub(crate) fn show_message(&mut self, text: &str) {
-        if self.last_update.elapsed() < if self.on_terminal { TERMINAL_INTERVAL } else { LOG_INTERVAL } {
+        if self.last_update.elapsed()
+            < if self.on_terminal { TERMINAL_INTERVAL } else { LOG_INTERVAL }
+        {
             return;
         }
         self.last_update = Instant::now();
@@ -71,7 +73,8 @@ mod tests {
 
     #[test]
     fn unknown_values_are_omitted() {
-        let progress = |bytes| StageProgress { bytes_done: 1_500_000, bytes, ..StageProgress::default() };
+        let progress =
+            |bytes| StageProgress { bytes_done: 1_500_000, bytes, ..StageProgress::default() };
         assert_eq!(format_bytes("packed", progress(2_000_000)), "packed 1.5 of 2.0 MB");
         assert_eq!(format_bytes("fetched", progress(0)), "fetched 1.5 MB");
         assert_eq!([3_000_000, 0].map(progress).map(bar), ["[============            ] ", ""]);

@@ -10,9 +10,15 @@ pub(super) fn quarantine(status: &StatusResponse, paint: Paint) -> String {
     let mut table = Table::new(["service", "release", "rollout", "reason"]);
     for service in status.with_system() {
         for entry in &service.quarantine {
-            let rollout =
-                entry.rollout.map_or_else(|| "-".to_owned(), |rollout| RolloutId(rollout).to_string());
-            table.row([service.service.clone(), short(&entry.release), rollout, entry.reason.clone()]);
+            let rollout = entry
+                .rollout
+                .map_or_else(|| "-".to_owned(), |rollout| RolloutId(rollout).to_string());
+            table.row([
+                service.service.clone(),
+                short(&entry.release),
+                rollout,
+                entry.reason.clone(),
+            ]);
         }
     }
     if table.is_empty() {

@@ -127,12 +127,15 @@ pub(super) fn next_steps(RecoveryResult { recovery, responding }: &RecoveryResul
              it is a push, abort it: `deployinator abort --service {service}`"
         )
     };
-    steps.extend(recovery.paused.iter().chain(&recovery.paused_system).map(|paused| resume(&paused.service)));
+    steps.extend(
+        recovery.paused.iter().chain(&recovery.paused_system).map(|paused| resume(&paused.service)),
+    );
     steps
 }
 
 pub(super) fn recovery_text(result: &RecoveryResult, paint: Paint) -> String {
-    let ClusterRecoverResponse { lost_cluster, cluster, host, revision, voters, .. } = &result.recovery;
+    let ClusterRecoverResponse { lost_cluster, cluster, host, revision, voters, .. } =
+        &result.recovery;
     let mut text = match cluster.is_empty() {
         false => format!(
             "cluster {lost_cluster} was rebuilt on {host} as {}, as of revision {revision}; every fence is raised\n",

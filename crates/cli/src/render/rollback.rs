@@ -18,7 +18,9 @@ impl Printer {
             RevertAction::Nothing => "nothing",
             RevertAction::Join => "join",
             RevertAction::Abort => "abort",
-            RevertAction::RollBack | RevertAction::Deploy | RevertAction::Unspecified => "roll_back",
+            RevertAction::RollBack | RevertAction::Deploy | RevertAction::Unspecified => {
+                "roll_back"
+            }
         };
         let json = || {
             json!({
@@ -35,7 +37,13 @@ impl Printer {
         };
         let end = dry_run.then(|| "nothing was changed (dry run)".to_owned());
         self.print(json, |_| {
-            plan.text.iter().cloned().chain(warnings(plan)).chain(end).collect::<Vec<_>>().join("\n")
+            plan.text
+                .iter()
+                .cloned()
+                .chain(warnings(plan))
+                .chain(end)
+                .collect::<Vec<_>>()
+                .join("\n")
         });
     }
 

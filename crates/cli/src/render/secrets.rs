@@ -38,7 +38,9 @@ fn service(service: &ServiceSecrets, paint: Paint) -> String {
     let groups = groups.into_iter().filter(|(_, hosts, _)| service.in_use && !hosts.is_empty());
     lines.extend(groups.map(|(label, hosts, suffix)| format!("{label}: {hosts}{suffix}")));
     let errors = service.hosts.iter().filter_map(|it| Some((&it.host, it.trouble.as_ref()?)));
-    lines.extend(errors.map(|(host, error)| paint.bad(&format!("{host} cannot get the secrets: {error}"))));
+    lines.extend(
+        errors.map(|(host, error)| paint.bad(&format!("{host} cannot get the secrets: {error}"))),
+    );
     if service.outdated {
         lines.push(format!(
             "the cluster was recovered without the last changes. Set all again: `deployinator secrets import FILE --service {name}`"

@@ -10,7 +10,12 @@ use super::paint::Paint;
 pub(super) fn banner(answer: &impl MaybeStale, paint: Paint) -> String {
     let mut text = banner_without_advice(answer, paint);
     if let Some(stale) = answer.why_stale() {
-        let _ = writeln!(text, "  {} {}", paint.faint("next:"), api::refusal::no_quorum_hint(&stale.missing));
+        let _ = writeln!(
+            text,
+            "  {} {}",
+            paint.faint("next:"),
+            api::refusal::no_quorum_hint(&stale.missing)
+        );
     }
     text
 }
@@ -19,7 +24,8 @@ pub(super) fn banner(answer: &impl MaybeStale, paint: Paint) -> String {
 pub(super) fn banner_without_advice(answer: &impl MaybeStale, paint: Paint) -> String {
     let Some(stale) = answer.why_stale() else { return String::new() };
     let source = answer.answered_by();
-    let source = if source.is_empty() { String::new() } else { format!(" (last known state of {source})") };
+    let source =
+        if source.is_empty() { String::new() } else { format!(" (last known state of {source})") };
     let mut text = format!("{}\n", paint.bad(&format!("STALE{source}: {}", stale.reason)));
     if !stale.missing.is_empty() {
         let _ = writeln!(text, "  missing: {}", stale.missing.join(", "));

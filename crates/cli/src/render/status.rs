@@ -20,7 +20,8 @@ use super::{
     text::{self, date, join_truncated},
 };
 
-/// Maximum number of quarantined releases to list, newest first. Quarantines never expire, so they accumulate.
+/// Maximum number of quarantined releases to list, newest first. Quarantines never expire, so they
+/// accumulate.
 const MAX_LISTED_QUARANTINES: usize = 3;
 /// Maximum number of hosts to list per notice.
 const MAX_LISTED_HOSTS: usize = 6;
@@ -134,8 +135,10 @@ fn next_steps(service: &ServiceStatus) -> Vec<String> {
             service.service
         )
     }));
-    let is_held = |host: &HostStatus| service.holds.iter().any(|hold| hold.host.as_ref() == Some(&host.host));
-    let hosts = service.hosts.iter().filter(|host| host.parked.is_none() && host.excluded.is_none());
+    let is_held =
+        |host: &HostStatus| service.holds.iter().any(|hold| hold.host.as_ref() == Some(&host.host));
+    let hosts =
+        service.hosts.iter().filter(|host| host.parked.is_none() && host.excluded.is_none());
     let (silent, reachable): (Vec<_>, Vec<_>) =
         hosts.filter(|host| !is_held(host)).partition(|host| host.silent_ms.is_some());
     if let Some(HostStatus { host, .. }) = silent.first() {
@@ -174,8 +177,10 @@ pub(super) fn headline(service: &ServiceStatus, paint: Paint) -> String {
     } else {
         ("no release", "not deployed yet")
     };
-    let completed =
-        service.completed.as_ref().map_or_else(|| no_release.to_owned(), |release| short(&release.id));
+    let completed = service
+        .completed
+        .as_ref()
+        .map_or_else(|| no_release.to_owned(), |release| short(&release.id));
     let alarm = system::capacity_warning(service).map(|alarm| paint.bad(&alarm));
     let Some(active) = &service.active else {
         return match (alarm, &service.completed) {
@@ -189,7 +194,8 @@ pub(super) fn headline(service: &ServiceStatus, paint: Paint) -> String {
     let (done, total) = progress(active);
     let phase = paint.busy(&active.state());
     let paused = if active.paused.is_some() { paint.bad(" paused") } else { String::new() };
-    let next = service.next.as_ref().map(|next| format!("  next {} {}", RolloutId(next.id), next.state()));
+    let next =
+        service.next.as_ref().map(|next| format!("  next {} {}", RolloutId(next.id), next.state()));
     let description = describe_rollout(active, &completed, no_release);
     let next = next.unwrap_or_default();
     format!(
@@ -200,7 +206,8 @@ pub(super) fn headline(service: &ServiceStatus, paint: Paint) -> String {
 
 /// Describes a rollout's kind, and its source and target releases.
 fn describe_rollout(rollout: &Rollout, completed: &str, no_release: &str) -> String {
-    let target = rollout.target.as_ref().map_or_else(|| no_release.to_owned(), |release| short(&release.id));
+    let target =
+        rollout.target.as_ref().map_or_else(|| no_release.to_owned(), |release| short(&release.id));
     match rollout.kind() {
         RolloutKind::Rollback => format!("{completed} → {target} (rollback)"),
         RolloutKind::RollbackOf => {
@@ -238,11 +245,16 @@ fn channel_line(channel: &Channel, options: RenderOptions) -> String {
 }
 
 fn stopped_line(service: &ServiceStatus, by: &api::v1::Operator) -> String {
-    let hint =
-        service.awaits_start().then(|| format!("; to start it: `deployinator start {}`", service.service));
-    let has_backups = service.database.as_ref().is_some_and(|database| !database.backups.is_empty());
-    let caveat =
-        if has_backups && hint.is_some() { ", but first record any restore of its database" } else { "" };
+    let hint = service
+        .awaits_start()
+        .then(|| format!("; to start it: `deployinator start {}`", service.service));
+    let has_backups =
+        service.database.as_ref().is_some_and(|database| !database.backups.is_empty());
+    let caveat = if has_backups && hint.is_some() {
+        ", but first record any restore of its database"
+    } else {
+        ""
+    };
     format!("stopped by {}{}{caveat}", text::by(by), hint.unwrap_or_default())
 }
 
@@ -250,7 +262,9 @@ fn downtime_line(downtime: Downtime) -> &'static str {
     match (downtime.stopped, downtime.irreversible) {
         (false, _) => "downtime: all hosts stop before the migration",
         (true, false) => "downtime: hosts were stopped for the migration",
-        (true, true) => "downtime: hosts were stopped for the migration; there is no automatic rollback",
+        (true, true) => {
+            "downtime: hosts were stopped for the migration; there is no automatic rollback"
+        }
     }
 }
 
@@ -315,9 +329,11 @@ pub(super) fn details(service: &ServiceStatus, options: RenderOptions, text: &mu
         .partition(|entry| entry.rollout.is_none_or(|rollout| service.last_good_push <= rollout));
     for migration in &service.migrations {
         match migration.state_kind() {
-            MigrationWord::Failed if old.iter().any(|entry| entry.release == migration.release) => (),
-            // Omit migrations whose result was lost with the Raft log. There can be dozens, and a hold names any
-            // that blocks a rollout.
+            MigrationWord::Failed if old.iter().any(|entry| entry.release == migration.release) => {
+                ()
+            }
+            // Omit migrations whose result was lost with the Raft log. There can be dozens, and a
+            // hold names any that blocks a rollout.
             MigrationWord::Unknown
                 if migration.state.as_ref().is_some_and(|it| it.reason == UNPROVEN_MIGRATION) => {}
             MigrationWord::Succeeded | MigrationWord::NotNeeded | MigrationWord::Never => (),
@@ -333,9 +349,13 @@ pub(super) fn details(service: &ServiceStatus, options: RenderOptions, text: &mu
     for entry in quarantine.iter().take(MAX_LISTED_QUARANTINES) {
         line(&format!("{} {}: {}", paint.bad("quarantined"), entry.release, entry.reason));
     }
-    let more = service.quarantine.len().saturating_sub(quarantine.len().min(MAX_LISTED_QUARANTINES));
+    let more =
+        service.quarantine.len().saturating_sub(quarantine.len().min(MAX_LISTED_QUARANTINES));
     if more > 0 && !quarantine.is_empty() {
-        line(&format!("and {more} more: `deployinator quarantine list --service {}`", service.service));
+        line(&format!(
+            "and {more} more: `deployinator quarantine list --service {}`",
+            service.service
+        ));
     }
     if let Some(channel) = &service.channel {
         line(&channel_line(channel, options));

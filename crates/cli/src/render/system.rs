@@ -35,7 +35,9 @@ pub(super) fn phase(phase: i32, is_system: bool) -> String {
 /// The phase of a host's change, with a prefix if a system change holds the service's slot.
 pub(super) fn step(host: &HostStatus) -> String {
     match &host.change {
-        Some(change) if change.for_system => format!("system change: {}", phase(change.phase, true)),
+        Some(change) if change.for_system => {
+            format!("system change: {}", phase(change.phase, true))
+        }
         Some(change) => phase(change.phase, host.system.is_some()),
         None => String::new(),
     }

@@ -33,7 +33,9 @@ impl Table {
 
     pub(super) fn text(&self, paint: Paint) -> String {
         let rows = || {
-            self.lines.iter().filter_map(|line| if let Line::Row(cells) = line { Some(cells) } else { None })
+            self.lines
+                .iter()
+                .filter_map(|line| if let Line::Row(cells) = line { Some(cells) } else { None })
         };
         let width = |at: usize| {
             let cells = rows().chain([&self.head]).filter_map(|cells| cells.get(at));

@@ -69,10 +69,15 @@ pub(super) fn tail(text: &str, paint: Paint) -> String {
     })
 }
 
-pub(crate) fn rollout_started(services: &[ServiceName], pushed: &PushResponse, waits: bool) -> String {
+pub(crate) fn rollout_started(
+    services: &[ServiceName],
+    pushed: &PushResponse,
+    waits: bool,
+) -> String {
     let service = &services[0];
     let all = services.iter().map(ServiceName::as_str).collect::<Vec<_>>().join(", ");
-    let release = pushed.release.as_ref().map(|release| format!(": {}", release.id)).unwrap_or_default();
+    let release =
+        pushed.release.as_ref().map(|release| format!(": {}", release.id)).unwrap_or_default();
     let verb = if pushed.joined { "joined" } else { "accepted as" };
     let rollout = RolloutId(pushed.rollout);
     let hint = if waits {
@@ -92,7 +97,8 @@ pub(crate) fn ended(
 ) -> String {
     let outcome = enum_label::<Outcome>(ended.outcome);
     let outcome = if ended.exit() == 0 { paint.good(&outcome) } else { paint.bad(&outcome) };
-    let mut text = format!("\n{} {outcome}", paint.strong(&format!("rollout {}", RolloutId(ended.rollout))));
+    let mut text =
+        format!("\n{} {outcome}", paint.strong(&format!("rollout {}", RolloutId(ended.rollout))));
     if let Some(by) = ended.superseded_by {
         let _ = write!(text, " by {}", RolloutId(by));
     }
@@ -101,11 +107,13 @@ pub(crate) fn ended(
     }
     text.push_str(&tail(&ended.tail, paint));
     for service in &ended.services {
-        let outcome = service.outcome.map_or_else(|| "not finished".to_owned(), enum_label::<Outcome>);
+        let outcome =
+            service.outcome.map_or_else(|| "not finished".to_owned(), enum_label::<Outcome>);
         let _ = write!(text, "\n  {}: {outcome}", service.service);
     }
     if let Some(rollback) = ended.rollback {
-        let outcome = ended.rollback_outcome.map_or_else(|| "in progress".to_owned(), enum_label::<Outcome>);
+        let outcome =
+            ended.rollback_outcome.map_or_else(|| "in progress".to_owned(), enum_label::<Outcome>);
         let _ = write!(text, "\n  rollback {}: {outcome}", RolloutId(rollback));
     }
     for failure in &ended.failures {
@@ -135,7 +143,11 @@ pub(crate) fn failed(failure: &HostFailure, is_system: bool, paint: Paint) -> St
 
 /// The caller, and the reason if there is one.
 pub(super) fn by(by: &Operator) -> String {
-    if by.reason.is_empty() { by.attribution() } else { format!("{}: {}", by.attribution(), by.reason) }
+    if by.reason.is_empty() {
+        by.attribution()
+    } else {
+        format!("{}: {}", by.attribution(), by.reason)
+    }
 }
 
 #[cfg(test)]

@@ -11,7 +11,8 @@ const SHORTEST_WAIT_MS: u64 = 50;
 
 #[derive(Debug, Default)]
 pub(super) struct Timeline {
-    /// Whether this command started the rollout. The time of its request, including any upload, then counts too.
+    /// Whether this command started the rollout. The time of its request, including any upload,
+    /// then counts too.
     pub(super) includes_request: bool,
     has_canary: bool,
     /// Empty if the rollout's first event was not seen.
@@ -37,7 +38,9 @@ impl Timeline {
             Some(Detail::RolloutMoved(phase)) if phase.word() == RolloutWord::Migrating => {
                 ("migration", None)
             }
-            Some(Detail::RolloutMoved(phase)) if phase.word() == RolloutWord::Halted => ("waiting", None),
+            Some(Detail::RolloutMoved(phase)) if phase.word() == RolloutWord::Halted => {
+                ("waiting", None)
+            }
             Some(Detail::WaveStarted(_)) if !self.has_canary => ("hosts", None),
             Some(Detail::WaveStarted(wave)) if wave.wave == 0 => ("canary", event.service.clone()),
             Some(Detail::WaveStarted(_)) => ("other hosts", event.service.clone()),
@@ -51,8 +54,9 @@ impl Timeline {
     /// Such as "took 7.1 s: staging 0.2 s, canary 5.9 s, other hosts 1.0 s".
     pub(super) fn summary(&self, elapsed: Duration, names_services: bool) -> Option<String> {
         let span = self.last_ms.saturating_sub(self.steps.first()?.began_ms);
-        let request =
-            self.includes_request.then(|| ("request".to_owned(), api::millis(elapsed).saturating_sub(span)));
+        let request = self
+            .includes_request
+            .then(|| ("request".to_owned(), api::millis(elapsed).saturating_sub(span)));
         let mut parts = Vec::from_iter(request);
         let ends = self.steps.iter().skip(1).map(|step| step.began_ms).chain([self.last_ms]);
         for (step, end) in self.steps.iter().zip(ends) {

@@ -11,8 +11,8 @@ impl Printer {
             self.write(&json::event(event).to_string());
         } else {
             let service = event.service.as_ref().filter(|_| self.names_services);
-            let sentence =
-                service.map(|name| format!("{name}: ")).unwrap_or_default() + &ids::shortened(&event.text);
+            let sentence = service.map(|name| format!("{name}: ")).unwrap_or_default()
+                + &ids::shortened(&event.text);
             let text = text::event(&Event { text: sentence, ..event.clone() }, self.paint);
             self.wrapped_line(&text, text::EVENT_INDENT);
         }
@@ -31,10 +31,12 @@ impl Printer {
         self.names_services = status.services.len() > 1;
         if let Some(live) = &mut self.live {
             let mut status = status.clone();
-            let shown_services: Vec<String> = status.services.iter().map(|it| it.service.clone()).collect();
+            let shown_services: Vec<String> =
+                status.services.iter().map(|it| it.service.clone()).collect();
             for service in &mut status.services {
-                // Hide the holds of an ended rollout, which the leader may report for another moment. Also hide holds
-                // that wait for another service of this joint push, because the view already shows that service.
+                // Hide the holds of an ended rollout, which the leader may report for another
+                // moment. Also hide holds that wait for another service of this
+                // joint push, because the view already shows that service.
                 let has_rollout = service.active.is_some();
                 service.holds.retain(|hold| {
                     let awaits_shown_service = hold.name == "other_service"
@@ -50,8 +52,9 @@ impl Printer {
     pub(crate) fn connection_lost(&mut self, attempt: &api::Attempt) {
         if self.json {
             let agent = attempt.address.to_string();
-            return self
-                .write(&json!({ "item": "lost", "agent": agent, "reason": attempt.reason }).to_string());
+            return self.write(
+                &json!({ "item": "lost", "agent": agent, "reason": attempt.reason }).to_string(),
+            );
         }
         self.line(&format!("(lost {}: {}; trying another agent)", attempt.address, attempt.reason));
     }
@@ -61,8 +64,7 @@ impl Printer {
         let api::WaitNotice { reason, lasted, left } = notice;
         if self.json {
             let left = left.map(|left| left.as_millis());
-            let line =
-                json!({ "item": "waits", "text": reason, "lasted_ms": lasted.as_millis(), "left_ms": left });
+            let line = json!({ "item": "waits", "text": reason, "lasted_ms": lasted.as_millis(), "left_ms": left });
             self.write(&line.to_string());
             return;
         }
@@ -93,14 +95,20 @@ impl Printer {
     }
 
     /// Ends a watch with `--until canary`.
-    pub(crate) fn canary(&mut self, service: &ServiceName, rollout: Option<RolloutId>, watch_command: &str) {
+    pub(crate) fn canary(
+        &mut self,
+        service: &ServiceName,
+        rollout: Option<RolloutId>,
+        watch_command: &str,
+    ) {
         self.end_live_view();
         let json = || {
             let rollout = rollout.map(|rollout| rollout.to_string());
             json!({ "item": "canary_soaked", "service": service, "rollout": rollout, "exit_code": 0 })
         };
         self.print(json, |paint| {
-            let subject = rollout.map_or_else(|| "the rollout".to_owned(), |rollout| rollout.to_string());
+            let subject =
+                rollout.map_or_else(|| "the rollout".to_owned(), |rollout| rollout.to_string());
             format!(
                 "\n{}; {subject} continues; follow it: `{watch_command}`",
                 paint.good("the canary wave has soaked")

@@ -3,13 +3,14 @@
 use api::{
     Stale, failure_to_wire,
     v1::{
-        self, Availability, Backup, Change, Channel, ClusterRecoverResponse, ClusterShowResponse, Fence,
-        FleetHost, GoingAhead, HistoryResponse, Hold, HostPhase, HostReason, HostStatus, LogHost, LogLine,
-        LogLines, LogPlace, LogStream, Member, MigratePer, Migration, MigrationAhead, MigrationAheadWord,
-        MigrationLock, MigrationState, MigrationWord, Operator, Outcome, Part, PartState, PausedRollout,
-        Policy, PreviewPushResponse, PreviewStart, Provenance, Quarantine, RecoveredVoter, Release, Remedy,
-        Rollout, RolloutKind, RolloutPhase, RolloutWord, ServiceStatus, Slots, Staging, StatusResponse,
-        TurnAhead, WaveAhead, logs_response::Item,
+        self, Availability, Backup, Change, Channel, ClusterRecoverResponse, ClusterShowResponse,
+        Fence, FleetHost, GoingAhead, HistoryResponse, Hold, HostPhase, HostReason, HostStatus,
+        LogHost, LogLine, LogLines, LogPlace, LogStream, Member, MigratePer, Migration,
+        MigrationAhead, MigrationAheadWord, MigrationLock, MigrationState, MigrationWord, Operator,
+        Outcome, Part, PartState, PausedRollout, Policy, PreviewPushResponse, PreviewStart,
+        Provenance, Quarantine, RecoveredVoter, Release, Remedy, Rollout, RolloutKind,
+        RolloutPhase, RolloutWord, ServiceStatus, Slots, Staging, StatusResponse, TurnAhead,
+        WaveAhead, logs_response::Item,
     },
 };
 use model::{
@@ -207,7 +208,8 @@ pub(crate) fn service() -> ServiceStatus {
         holds: vec![Hold {
             name: "host_silent".into(),
             text: "h2 is unreachable and holds a slot".into(),
-            ends_when: "h2 is back or terminated; or `deployinator hosts remove h2 --reason WHY`".into(),
+            ends_when: "h2 is back or terminated; or `deployinator hosts remove h2 --reason WHY`"
+                .into(),
             lasted_ms: 43_500,
             host: Some("h2".into()),
             rollout: Some(42),
@@ -271,8 +273,11 @@ pub(crate) fn stale(status: StatusResponse, why: Stale) -> StatusResponse {
 
 pub(crate) fn cluster() -> ClusterShowResponse {
     let address = |name: &str| format!("10.0.0.{}:7100", &name[1..]);
-    let member =
-        |name: &str| Member { host: name.into(), node: format!("{name}.5f1d"), address: address(name) };
+    let member = |name: &str| Member {
+        host: name.into(),
+        node: format!("{name}.5f1d"),
+        address: address(name),
+    };
     let host = |name: &str, quiet_ms| FleetHost {
         host: name.into(),
         address: address(name),
@@ -305,8 +310,10 @@ pub(crate) fn history() -> HistoryResponse {
 pub(crate) fn preview() -> PreviewPushResponse {
     let reason = |host: &str, reason: &str| HostReason { host: host.into(), reason: reason.into() };
     let wave = |number, canary, host: &str| {
-        let turn =
-            TurnAhead { hosts: vec![GoingAhead { beside: false, host: host.into(), sick: false }], out: 1 };
+        let turn = TurnAhead {
+            hosts: vec![GoingAhead { beside: false, host: host.into(), sick: false }],
+            out: 1,
+        };
         WaveAhead { number, canary, turns: vec![turn], ..WaveAhead::default() }
     };
     let mut preview = PreviewPushResponse {

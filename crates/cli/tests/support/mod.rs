@@ -63,14 +63,16 @@ pub(crate) fn event(revision: u64, kind: EventKind) -> StreamStep<Item> {
     })))
 }
 
-/// An event that prints as "wave N has soaked", where N is `revision`. [`waves`] finds these lines in the output.
+/// An event that prints as "wave N has soaked", where N is `revision`. [`waves`] finds these lines
+/// in the output.
 pub(crate) fn wave(revision: u64) -> StreamStep<Item> {
     event(revision, EventKind::WaveSoaked { wave: u32::try_from(revision).unwrap() - 1 })
 }
 
 /// The numbers of the soaked waves in the output, in order.
 pub(crate) fn waves(text: &str) -> Vec<u64> {
-    let numbers = text.lines().filter_map(|line| line.split("wave ").nth(1)?.strip_suffix(" has soaked"));
+    let numbers =
+        text.lines().filter_map(|line| line.split("wave ").nth(1)?.strip_suffix(" has soaked"));
     numbers.map(|number| number.parse().unwrap()).collect()
 }
 
@@ -113,5 +115,10 @@ pub(crate) fn send_end(outcome: Outcome) -> StreamStep<Item> {
 pub(crate) async fn agent(watch: Vec<StreamStep<Item>>) -> FakeAgent {
     let after = Some(Cursor::end_of(Revision(6)));
     let pushed = PushResponse { rollout: 7, after, ..PushResponse::default() };
-    FakeAgent::start(Script { push: Some(Ok(pushed)), watches: [watch].into(), ..Script::default() }).await
+    FakeAgent::start(Script {
+        push: Some(Ok(pushed)),
+        watches: [watch].into(),
+        ..Script::default()
+    })
+    .await
 }

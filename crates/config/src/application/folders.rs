@@ -12,15 +12,17 @@ pub(super) fn read(section: &mut Section<'_>) -> Option<(Vec<PathBuf>, Vec<PathB
     let persistent = section.read("persistent", folders).or(Vec::new());
     let writable = writable?;
     let persistent = persistent?;
-    // Refuse folders inside a persistent folder. Hosts create folders as root, which is unsafe inside a folder that the
-    // service has been able to modify.
+    // Refuse folders inside a persistent folder. Hosts create folders as root, which is unsafe
+    // inside a folder that the service has been able to modify.
     for outer in &persistent {
         let others = persistent.iter().filter(|other| *other != outer);
         if let Some(inner) = writable.iter().chain(others).find(|inner| inner.starts_with(outer)) {
             let inner = inner.display();
             let outer = outer.display();
-            section
-                .report_key("persistent", format!("{outer} already covers {inner}; list only one of them"));
+            section.report_key(
+                "persistent",
+                format!("{outer} already covers {inner}; list only one of them"),
+            );
             return None;
         }
     }
@@ -44,7 +46,8 @@ fn writable_folders(value: &Value) -> Result<Vec<PathBuf>, String> {
 }
 
 fn folders(value: &Value) -> Result<Vec<PathBuf>, String> {
-    let mut folders = texts(value)?.iter().map(|text| folder(text)).collect::<Result<Vec<_>, _>>()?;
+    let mut folders =
+        texts(value)?.iter().map(|text| folder(text)).collect::<Result<Vec<_>, _>>()?;
     folders.sort();
     folders.dedup();
     Ok(folders)
@@ -53,10 +56,12 @@ fn folders(value: &Value) -> Result<Vec<PathBuf>, String> {
 fn folder(text: &str) -> Result<PathBuf, String> {
     let parts = Path::new(text).components().filter(|part| *part != Component::CurDir);
     let path: PathBuf = parts.clone().collect();
-    let is_inside = parts.clone().all(|part| part != Component::ParentDir) && !text.starts_with('~');
+    let is_inside =
+        parts.clone().all(|part| part != Component::ParentDir) && !text.starts_with('~');
     if !is_inside || path.file_name().is_none() {
         return Err(
-            "must list folders inside the release, such as \"tmp\": not its root, and without `..`".into()
+            "must list folders inside the release, such as \"tmp\": not its root, and without `..`"
+                .into(),
         );
     }
     // Hosts store a persistent folder under its path, with `+` in place of `/`.

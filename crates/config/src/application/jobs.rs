@@ -25,7 +25,8 @@ pub(super) fn read(
     services: &[ServiceName],
     lines: &BTreeMap<String, usize>,
 ) -> Vec<JobDefinition> {
-    let line_of = |section: &Section<'_>| lines.get(&section.location().key).map_or(0, |line| *line as u32);
+    let line_of =
+        |section: &Section<'_>| lines.get(&section.location().key).map_or(0, |line| *line as u32);
     let mut sections = root.named_sections("job");
     sections.sort_by_key(|(_, section)| line_of(section));
     if let Some((_, extra)) = sections.get(MAX_JOBS) {
@@ -38,7 +39,12 @@ pub(super) fn read(
     allowed.filter_map(|(name, section)| job(&name, line_of(&section), section, services)).collect()
 }
 
-fn job(name: &str, line: u32, mut section: Section<'_>, services: &[ServiceName]) -> Option<JobDefinition> {
+fn job(
+    name: &str,
+    line: u32,
+    mut section: Section<'_>,
+    services: &[ServiceName],
+) -> Option<JobDefinition> {
     let sink = section.sink();
     let name = name.parse::<JobName>();
     if let Err(invalid) = &name {
@@ -76,7 +82,10 @@ fn service(value: &Value, services: &[ServiceName]) -> Result<ServiceName, Strin
         return Ok(service);
     }
     let names: Vec<&str> = services.iter().map(ServiceName::as_str).collect();
-    Err(format!("this file has no [service.{service}]; add it, or choose one of: {}", names.join(", ")))
+    Err(format!(
+        "this file has no [service.{service}]; add it, or choose one of: {}",
+        names.join(", ")
+    ))
 }
 
 /// The bytes of text that the fleet stores for a job.

@@ -4,14 +4,21 @@ use super::*;
 
 fn read(text: &str) -> Result<Application, String> {
     let text = format!("version = 1\n{text}");
-    let problems = |all: Vec<Problem>| all.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n");
+    let problems =
+        |all: Vec<Problem>| all.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n");
     Application::read(&text.parse().unwrap(), &text).map_err(problems)
 }
 
 fn host(lines: &str) -> crate::Service {
-    let sources =
-        [("1".to_owned(), crate::EXAMPLE.to_owned()), ("2".to_owned(), format!("[service.api]\n{lines}"))];
-    crate::parse("dir", &sources).unwrap().services.remove(&"api".parse::<ServiceName>().unwrap()).unwrap()
+    let sources = [
+        ("1".to_owned(), crate::EXAMPLE.to_owned()),
+        ("2".to_owned(), format!("[service.api]\n{lines}")),
+    ];
+    crate::parse("dir", &sources)
+        .unwrap()
+        .services
+        .remove(&"api".parse::<ServiceName>().unwrap())
+        .unwrap()
 }
 
 #[test]
@@ -32,7 +39,8 @@ fn record_keeps_service_order_and_detects_changes() {
     let text = "migrate = ['rake', 'db:migrate']\n[service.web]\nport = 8080\nsoak = '20s'\nlimits.open_files = 999\n\
                 probe = { kind = 'http', headers = { 'A.b' = 'c' } }\n[service.jobs]\ncommand = ['sh', '-c', \"a\\nb\"]";
     let application = read(text).unwrap();
-    let names: Vec<_> = application.record.services.iter().map(|it| (it.name.as_str(), it.line)).collect();
+    let names: Vec<_> =
+        application.record.services.iter().map(|it| (it.name.as_str(), it.line)).collect();
     assert_eq!(names, [("web", 3), ("jobs", 8)]);
     assert!(application.matches(&application.record));
     for (from, to) in [("8080", "8081"), ("rake", "make"), ("20s", "2s"), ("jobs", "cron")] {
@@ -49,7 +57,10 @@ fn problems_include_line_and_fix() {
         ("port = 80", "service.web.port: only the hosts can set a port below 1024"),
         ("command = 'node app.js'", "service.web.command: must be a list"),
         ("command = ['node app.js']", "service.web.command: no shell runs it"),
-        ("command = ['../other/serve']", "service.web.command: the program must be a path in the release"),
+        (
+            "command = ['../other/serve']",
+            "service.web.command: the program must be a path in the release",
+        ),
         ("probe = { path = '/up' }", "service.web.probe.kind: is required"),
         ("writable = ['/']", "service.web.writable: must list folders inside the release"),
         ("writable = ['tmp/../..']", "service.web.writable: must list folders inside the release"),
@@ -61,14 +72,24 @@ fn problems_include_line_and_fix() {
         ("assets = 'a'\npersistent = ['a/b']", "service.web.assets: overlaps a/b, "),
         ("container = true", "service.web.container: must be a table, not "),
         ("container = { port = 80 }", "service.web.container.port: no port is mapped"),
-        ("container.image = 'a'", "service.web.container.image: unknown key; valid keys: unused_ports"),
-        ("container.unused_ports = 80", "service.web.container.unused_ports: must be a list of ports"),
+        (
+            "container.image = 'a'",
+            "service.web.container.image: unknown key; valid keys: unused_ports",
+        ),
+        (
+            "container.unused_ports = 80",
+            "service.web.container.unused_ports: must be a list of ports",
+        ),
         ("persistent = ['a', 'a/b']", "service.web.persistent: a already covers a/b"),
     ] {
         let error = read(&format!("[service.web]\n{line}")).unwrap_err();
         assert!(error.starts_with(&format!("deployinator.toml:3: {expected}")), "{error}");
     }
-    assert!(read("contract = ['a']\n[service.web]").unwrap_err().contains(":2: contract: needs a [schema]"));
+    assert!(
+        read("contract = ['a']\n[service.web]")
+            .unwrap_err()
+            .contains(":2: contract: needs a [schema]")
+    );
 }
 
 #[test]
@@ -78,7 +99,10 @@ fn name_is_checked_and_recorded() {
     assert_eq!(shop.record.name.as_ref().unwrap().as_str(), "2nd_shop-eu");
     assert!(!shop.matches(&named("wiki").unwrap().record));
     for invalid in ["", "Shop", "a.b", "-a", "a b", &"a".repeat(64)] {
-        assert!(named(invalid).unwrap_err().starts_with("deployinator.toml:2: name: "), "{invalid}");
+        assert!(
+            named(invalid).unwrap_err().starts_with("deployinator.toml:2: name: "),
+            "{invalid}"
+        );
     }
     assert!(read("[service.web]\nname = 'shop'").unwrap_err().contains("belongs at the top"));
 }
@@ -102,8 +126,16 @@ fn host_keys_override_release_keys() {
 #[test]
 fn a_balancer_needs_a_port_from_the_host_or_the_release() {
     let host_config = host("balancer = { kind = 'program', command = ['/bin/true'] }");
-    assert!(host_config.conflict(&Definition::default()).unwrap().starts_with("its balancer needs a port"));
-    assert_eq!(host_config.conflict(&Definition { port: Some(9000), ..Definition::default() }), None);
+    assert!(
+        host_config
+            .conflict(&Definition::default())
+            .unwrap()
+            .starts_with("its balancer needs a port")
+    );
+    assert_eq!(
+        host_config.conflict(&Definition { port: Some(9000), ..Definition::default() }),
+        None
+    );
 }
 
 #[test]
@@ -133,13 +165,17 @@ fn job_defaults_to_the_first_service_and_utc() {
     assert_eq!((job.service.as_str(), job.schedule.zone.as_str()), ("web", "UTC"));
     assert_eq!(job.timeout, Duration::from_hours(1));
     let refusal = record.newest_key().unwrap().refusal("upgrade");
-    assert!(refusal.contains("\"job\" in deployinator.toml (line 4) needs fleet level 5"), "{refusal}");
+    assert!(
+        refusal.contains("\"job\" in deployinator.toml (line 4) needs fleet level 5"),
+        "{refusal}"
+    );
 }
 
 #[test]
 fn record_with_other_jobs_does_not_match() {
-    let text =
-        format!("[service.web]\n[service.api]\n{JOB}service = 'api'\nzone = 'Asia/Tokyo'\ntimeout = '2h'");
+    let text = format!(
+        "[service.web]\n[service.api]\n{JOB}service = 'api'\nzone = 'Asia/Tokyo'\ntimeout = '2h'"
+    );
     let application = read(&text).unwrap();
     assert!(application.matches(&application.record));
     for (from, to) in [

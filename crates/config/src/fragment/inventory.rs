@@ -37,17 +37,23 @@ pub(crate) struct HostFragment {
 }
 
 /// The allowed polling intervals. A new host can join only after the next poll.
-const POLL_INTERVALS: std::ops::RangeInclusive<Duration> = Duration::from_secs(5)..=Duration::from_secs(600);
+const POLL_INTERVALS: std::ops::RangeInclusive<Duration> =
+    Duration::from_secs(5)..=Duration::from_secs(600);
 
 /// EC2's limit on the number of values in a filter.
 const VALUES_LIMIT: usize = 200;
 
 pub(super) fn read(mut section: Section<'_>) -> InventoryFragment {
-    let kinds =
-        [("static", InventoryKind::Static), ("ec2", InventoryKind::Ec2), ("program", InventoryKind::Program)];
+    let kinds = [
+        ("static", InventoryKind::Static),
+        ("ec2", InventoryKind::Ec2),
+        ("program", InventoryKind::Program),
+    ];
     let fragment = InventoryFragment {
         kind: section.read("kind", one_of(kinds)),
-        hosts: section.list("hosts").map(|sections| sections.into_iter().map(host_entry).collect::<Vec<_>>()),
+        hosts: section
+            .list("hosts")
+            .map(|sections| sections.into_iter().map(host_entry).collect::<Vec<_>>()),
         tags: tags(&mut section),
         address: section.read(
             "address",
@@ -89,7 +95,9 @@ fn reject_other_kinds_keys(fragment: &InventoryFragment, section: &Section<'_>) 
             &[fragment.command.location(), fragment.timeout.location()],
         ),
     ];
-    for (_, kind_names, locations) in keys_by_kind.into_iter().filter(|(kinds, ..)| !kinds.contains(kind)) {
+    for (_, kind_names, locations) in
+        keys_by_kind.into_iter().filter(|(kinds, ..)| !kinds.contains(kind))
+    {
         for location in locations.iter().flatten() {
             section.sink().at(location, format!("applies only to kind = {kind_names}"));
         }
@@ -137,7 +145,9 @@ fn tag(name: &str, value: &Value) -> Result<Vec<String>, String> {
     }
     // EC2 treats these characters as wildcards, which could match unintended instances.
     match values.iter().find(|value| value.contains(['*', '?'])) {
-        Some(pattern) => Err(format!("{pattern:?} contains an EC2 wildcard; list the exact values")),
+        Some(pattern) => {
+            Err(format!("{pattern:?} contains an EC2 wildcard; list the exact values"))
+        }
         None => Ok(values),
     }
 }

@@ -71,7 +71,8 @@ pub(crate) enum ProbeKind {
 /// The allowed number of instances per host. Each instance costs a keeper and a process.
 pub(crate) const INSTANCES: std::ops::RangeInclusive<u16> = 1..=64;
 
-pub(crate) const READINESS: [(&str, Readiness); 2] = [("up", Readiness::Up), ("notify", Readiness::Notify)];
+pub(crate) const READINESS: [(&str, Readiness); 2] =
+    [("up", Readiness::Up), ("notify", Readiness::Notify)];
 
 /// The minimum fits the output tail that `status` shows. The maximum bounds disk usage.
 const LOG_LIMIT_BYTES: std::ops::RangeInclusive<u64> = 64 * 1024..=16 * 1024 * 1024 * 1024;
@@ -88,7 +89,8 @@ pub(super) fn read(mut section: Section<'_>) -> ServiceFragment {
         address: section.read("address", ip),
         readiness: section.read("ready", one_of(READINESS)),
         after: section.read("after", names),
-        after_limit: section.read("after_limit", duration(Duration::ZERO..=Duration::from_secs(3600))),
+        after_limit: section
+            .read("after_limit", duration(Duration::ZERO..=Duration::from_secs(3600))),
         probe: section.optional_section("probe").map(probe),
         balancer: section.optional_section("balancer").map(balancer::read),
         channel: section.optional_section("channel").map(channel::read),
@@ -119,8 +121,9 @@ pub(crate) fn names(value: &Value) -> Result<Vec<ServiceName>, String> {
 }
 
 fn ip(value: &Value) -> Result<IpAddr, String> {
-    let ip: IpAddr =
-        text(value)?.parse().map_err(|_| "must be an IP address, such as \"127.0.0.1\"".to_owned())?;
+    let ip: IpAddr = text(value)?
+        .parse()
+        .map_err(|_| "must be an IP address, such as \"127.0.0.1\"".to_owned())?;
     if ip.is_unspecified() {
         return Err("must be a specific address, not 0.0.0.0 or ::".into());
     }
@@ -138,7 +141,9 @@ fn environment(section: &mut Section<'_>) -> BTreeMap<String, String> {
 }
 
 fn secrets(section: &mut Section<'_>) -> BTreeMap<String, Secret> {
-    variables(section, "secrets", |value| value.parse().map_err(|problem: InvalidSecret| problem.to_string()))
+    variables(section, "secrets", |value| {
+        value.parse().map_err(|problem: InvalidSecret| problem.to_string())
+    })
 }
 
 /// Parses a table of environment variables, using `read` for the values.
@@ -157,7 +162,9 @@ fn variables<T>(
                 &location,
                 "a variable name may contain only letters, digits and `_`, and must not start with a digit",
             );
-        } else if ["PORT", "NOTIFY_SOCKET"].contains(&name.as_str()) || name.starts_with("DEPLOYINATOR_") {
+        } else if ["PORT", "NOTIFY_SOCKET"].contains(&name.as_str())
+            || name.starts_with("DEPLOYINATOR_")
+        {
             sink.at(&location, "is set by Deployinator itself");
         } else {
             match read(&value) {
@@ -177,7 +184,8 @@ pub(crate) fn probe(mut section: Section<'_>) -> ProbeFragment {
         ("command", ProbeKind::Command),
     ];
     let kind = section.read("kind", one_of(kinds));
-    let timeout = section.read("timeout", duration(Duration::from_millis(10)..=Duration::from_secs(60)));
+    let timeout =
+        section.read("timeout", duration(Duration::from_millis(10)..=Duration::from_secs(60)));
     let mut fragment = ProbeFragment {
         kind,
         path: section.read("path", path),
@@ -212,7 +220,10 @@ fn reject_other_kinds_keys(kind: ProbeKind, fragment: &mut ProbeFragment, sectio
     if kind != ProbeKind::Http
         && let Some(header) = std::mem::take(&mut fragment.headers).into_keys().next()
     {
-        sink.at(section.location(), format!("headers, such as {header:?}, apply only to kind = \"http\""));
+        sink.at(
+            section.location(),
+            format!("headers, such as {header:?}, apply only to kind = \"http\""),
+        );
     }
 }
 
@@ -237,8 +248,9 @@ fn headers(section: &mut Section<'_>) -> BTreeMap<String, String> {
     let sink = section.sink();
     let mut headers = BTreeMap::<String, String>::new();
     for (name, value, location) in section.texts("headers") {
-        let is_token =
-            name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte));
+        let is_token = name
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte));
         let framing = ["connection", "content-length", "transfer-encoding"];
         if name.is_empty() || !is_token {
             sink.at(&location, "is not a valid header name");

@@ -31,7 +31,10 @@ pub(crate) struct SystemFragment {
 }
 
 pub(super) fn read(mut section: Section<'_>) -> SystemFragment {
-    let logins = section.list("ssh").or(Vec::new()).map(|all| all.into_iter().map(login).collect::<Vec<_>>());
+    let logins = section
+        .list("ssh")
+        .or(Vec::new())
+        .map(|all| all.into_iter().map(login).collect::<Vec<_>>());
     let fragment = SystemFragment {
         kind: section.read("kind", one_of([("nixos", Kind::Nixos), ("script", Kind::Script)])),
         name: section.read("name", label),
@@ -72,7 +75,8 @@ fn public_key(value: &Value) -> Result<String, String> {
     let line = text(value)?;
     let words: Vec<&str> = line.split_whitespace().collect();
     let is_key = |pair: &&[&str]| {
-        ["ssh-", "ecdsa-", "sk-"].iter().any(|kind| pair[0].starts_with(kind)) && pair[1].starts_with("AAAA")
+        ["ssh-", "ecdsa-", "sk-"].iter().any(|kind| pair[0].starts_with(kind))
+            && pair[1].starts_with("AAAA")
     };
     let key = words.windows(2).find(is_key).map(|pair| pair.join(" "));
     key.ok_or_else(|| "must be a public key, as in authorized_keys: \"ssh-ed25519 AAAA...\"".into())

@@ -1,7 +1,7 @@
 //! Finds entries of `[people]` that match the OIDC tokens of other people's repositories.
 //!
-//! All repositories of a CI provider share its issuer and choose their own audience. A claim such as `actor_id`
-//! therefore also matches a job that this user triggers in a stranger's repository.
+//! All repositories of a CI provider share its issuer and choose their own audience. A claim such
+//! as `actor_id` therefore also matches a job that this user triggers in a stranger's repository.
 
 use super::{Oidc, People};
 
@@ -9,8 +9,8 @@ struct Provider {
     /// The provider's term for its repositories.
     repositories: &'static str,
     is_issuer: fn(&str) -> bool,
-    /// The claims that identify a repository or its owner by id. The notice recommends the first two. Claims with names
-    /// do not count, because someone else can register a name later.
+    /// The claims that identify a repository or its owner by id. The notice recommends the first
+    /// two. Claims with names do not count, because someone else can register a name later.
     ids: &'static [&'static str],
 }
 
@@ -18,7 +18,9 @@ const PROVIDERS: [Provider; 2] = [
     Provider {
         repositories: "GitHub repositories",
         // The second form is that of GitHub Enterprise Server.
-        is_issuer: |url| url.starts_with("https://token.actions.") || url.ends_with("/_services/token"),
+        is_issuer: |url| {
+            url.starts_with("https://token.actions.") || url.ends_with("/_services/token")
+        },
         ids: &["repository_id", "repository_owner_id"],
     },
     Provider {
@@ -28,16 +30,19 @@ const PROVIDERS: [Provider; 2] = [
     },
 ];
 
-/// One notice per provider, which lists the entries that are not limited to a repository or its owner. Each notice is
-/// printed after the host's name.
+/// One notice per provider, which lists the entries that are not limited to a repository or its
+/// owner. Each notice is printed after the host's name.
 #[must_use]
 pub fn token_notices(people: &People) -> Vec<String> {
     let notice = |provider: &Provider| {
         let is_unlimited = |oidc: &Oidc| {
-            (provider.is_issuer)(&oidc.issuer) && !provider.ids.iter().any(|id| oidc.claims.contains_key(*id))
+            (provider.is_issuer)(&oidc.issuer)
+                && !provider.ids.iter().any(|id| oidc.claims.contains_key(*id))
         };
-        let entries = people.iter().filter(|(_, person)| person.oidc.as_ref().is_some_and(is_unlimited));
-        let keys: Vec<String> = entries.map(|(name, _)| format!("people.{name}.oidc.claims")).collect();
+        let entries =
+            people.iter().filter(|(_, person)| person.oidc.as_ref().is_some_and(is_unlimited));
+        let keys: Vec<String> =
+            entries.map(|(name, _)| format!("people.{name}.oidc.claims")).collect();
         (!keys.is_empty()).then(|| {
             format!(
                 "may accept tokens from other people's {}: add {} to {}",
@@ -58,8 +63,16 @@ mod tests {
     fn an_entry_needs_the_id_of_a_repository_or_of_its_owner() {
         const GITHUB: &str = "https://token.actions.githubusercontent.com";
         for (issuer, claims, advice) in [
-            (GITHUB, "actor_id = '4', ref = 'refs/heads/main'", Some("repository_id or repository_owner_id")),
-            (GITHUB, "actor_id = '4', repository = 'ann/web'", Some("repository_id or repository_owner_id")),
+            (
+                GITHUB,
+                "actor_id = '4', ref = 'refs/heads/main'",
+                Some("repository_id or repository_owner_id"),
+            ),
+            (
+                GITHUB,
+                "actor_id = '4', repository = 'ann/web'",
+                Some("repository_id or repository_owner_id"),
+            ),
             (GITHUB, "actor_id = '4', repository_id = '1'", None),
             (GITHUB, "repository_owner_id = '1'", None),
             (
@@ -76,7 +89,8 @@ mod tests {
             );
             let sources = [("1".into(), crate::EXAMPLE.into()), ("2".into(), entry)];
             let notices = token_notices(&crate::parse("dir", &sources).unwrap().people);
-            let found: Vec<_> = notices.iter().map(|it| it.split_once(": ").unwrap().1.to_owned()).collect();
+            let found: Vec<_> =
+                notices.iter().map(|it| it.split_once(": ").unwrap().1.to_owned()).collect();
             let expected = advice.map(|ids| format!("add {ids} to people.bob.oidc.claims"));
             assert_eq!(found, Vec::from_iter(expected), "{issuer} {claims}");
         }

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use model::policy::{
-    APPROVALS_LIMIT, Alarm, AlarmAction, AlarmSource, DEFAULT_LASTING, Gate, GatePoint, WAIT_LIMIT, Window,
+    APPROVALS_LIMIT, Alarm, AlarmAction, AlarmSource, DEFAULT_LASTING, Gate, GatePoint, WAIT_LIMIT,
+    Window,
 };
 use ports::alarm::AlarmArn;
 use toml::Value;
@@ -23,7 +24,13 @@ pub(super) fn gate(mut section: Section<'_>) -> Option<Gate> {
     let self_approval = section.read("self_approval", boolean).or(false);
     let window = window(&mut section);
     section.finish(misplaced);
-    Some(Gate { name: name?, at: at?, approvals: approvals?, self_approval: self_approval?, window: window? })
+    Some(Gate {
+        name: name?,
+        at: at?,
+        approvals: approvals?,
+        self_approval: self_approval?,
+        window: window?,
+    })
 }
 
 /// The hint for a top-level key that was appended to the file, and so ended up in its last table.
@@ -39,8 +46,13 @@ fn window(section: &mut Section<'_>) -> Option<Option<Window>> {
     let zone = section.read("zone", text).optional();
     let every_weeks = section.read("every_weeks", number(schedule::EVERY_WEEKS)).optional();
     let starting = section.read("starting", date).optional();
-    let window =
-        Window { open: open?, closed: closed?, zone: zone?, every_weeks: every_weeks?, starting: starting? };
+    let window = Window {
+        open: open?,
+        closed: closed?,
+        zone: zone?,
+        every_weeks: every_weeks?,
+        starting: starting?,
+    };
     let window = (window != Window::default()).then_some(window);
     for problem in window.iter().flat_map(schedule::problems) {
         section.report_key(problem.key, problem.text);
@@ -52,7 +64,8 @@ fn periods(value: &Value) -> Result<Vec<String>, String> {
     let periods = texts(value)?;
     if periods.is_empty() {
         return Err(
-            "is empty, so the window never opens; list a period, such as \"Mon-Fri 09:00-17:00\"".into()
+            "is empty, so the window never opens; list a period, such as \"Mon-Fri 09:00-17:00\""
+                .into(),
         );
     }
     Ok(periods)
@@ -61,7 +74,10 @@ fn periods(value: &Value) -> Result<Vec<String>, String> {
 fn dates(value: &Value) -> Result<Vec<String>, String> {
     match value {
         Value::Array(items) => items.iter().map(date).collect(),
-        other => Err(format!("must be a list, such as [\"2026-12-21..2027-01-03\"], not {}", kind(other))),
+        other => Err(format!(
+            "must be a list, such as [\"2026-12-21..2027-01-03\"], not {}",
+            kind(other)
+        )),
     }
 }
 
@@ -88,22 +104,29 @@ fn source(section: &mut Section<'_>) -> Option<AlarmSource> {
     let url = section.read("url", checked(check_url)).optional();
     let program = section.read("program", program_name).optional();
     match (prometheus?, query?, cloudwatch?, url?, program?) {
-        (Some(url), Some(query), None, None, None) => return Some(AlarmSource::Prometheus { url, query }),
+        (Some(url), Some(query), None, None, None) => {
+            return Some(AlarmSource::Prometheus { url, query });
+        }
         (None, None, Some(arn), None, None) => return Some(AlarmSource::CloudWatch { arn }),
         (None, None, None, Some(url), None) => return Some(AlarmSource::Url { url }),
         (None, None, None, None, Some(name)) => return Some(AlarmSource::Program { name }),
-        (Some(_), None, None, None, None) => section.report_key("query", "is required with prometheus"),
+        (Some(_), None, None, None, None) => {
+            section.report_key("query", "is required with prometheus")
+        }
         (None, Some(_), ..) => section.report_key("query", "needs prometheus = \"URL\""),
         _ => {
-            section
-                .sink()
-                .at(section.location(), "needs exactly one of prometheus, cloudwatch, url and program");
+            section.sink().at(
+                section.location(),
+                "needs exactly one of prometheus, cloudwatch, url and program",
+            );
         }
     }
     None
 }
 
-fn checked<T, E: ToString>(check: fn(&str) -> Result<T, E>) -> impl FnOnce(&Value) -> Result<String, String> {
+fn checked<T, E: ToString>(
+    check: fn(&str) -> Result<T, E>,
+) -> impl FnOnce(&Value) -> Result<String, String> {
     move |value| {
         let text = text(value)?;
         check(&text).map_err(|problem| problem.to_string())?;
@@ -112,6 +135,7 @@ fn checked<T, E: ToString>(check: fn(&str) -> Result<T, E>) -> impl FnOnce(&Valu
 }
 
 fn program_name(value: &Value) -> Result<String, String> {
-    label(value)
-        .map_err(|_| "must be the NAME of an [alarms.program.NAME] in the hosts' files, not a command".into())
+    label(value).map_err(|_| {
+        "must be the NAME of an [alarms.program.NAME] in the hosts' files, not a command".into()
+    })
 }

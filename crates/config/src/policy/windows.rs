@@ -20,7 +20,9 @@ pub fn open_hours(policy: &Policy) -> Vec<String> {
 pub fn window_warnings(policy: &Policy) -> Vec<String> {
     let mut warnings = Vec::new();
     for (index, (gate, window)) in windows(policy).enumerate() {
-        warnings.extend(schedule::warnings(window).iter().map(|text| format!("gate {}: {text}", gate.name)));
+        warnings.extend(
+            schedule::warnings(window).iter().map(|text| format!("gate {}: {text}", gate.name)),
+        );
         let mut earlier = windows(policy).take(index).filter(|(other, _)| other.at == gate.at);
         if let Some((other, _)) = earlier.find(|(_, other)| schedule::are_disjoint(window, other)) {
             warnings.push(format!(

@@ -1,4 +1,5 @@
-//! Reference documentation for a policy's `[[gate]]` and `[[alarm]]` tables, and a host's `[alarms]`.
+//! Reference documentation for a policy's `[[gate]]` and `[[alarm]]` tables, and a host's
+//! `[alarms]`.
 
 use model::policy::{AlarmAction, DEFAULT_LASTING, GatePoint};
 
@@ -45,7 +46,12 @@ pub(super) fn host() -> Vec<Key> {
             REQUIRED,
             "Program and arguments for alarms with `program = \"NAME\"`, run without a shell.",
         ),
-        key("alarms.program.NAME.timeout", "100ms to 1m", "`alarms.timeout`", "Time limit for one run."),
+        key(
+            "alarms.program.NAME.timeout",
+            "100ms to 1m",
+            "`alarms.timeout`",
+            "Time limit for one run.",
+        ),
     ]
 }
 
@@ -63,8 +69,18 @@ pub(super) fn gate() -> Vec<Key> {
             quoted(GatePoint::default().label()),
             "Whether it applies before the first change, before each later wave, or before the rollout completes.",
         ),
-        key("gate[].approvals", "0 to 10", code(0), "Number of people who must approve the rollout."),
-        key("gate[].self_approval", "boolean", code(false), "Whether the pusher's approval counts."),
+        key(
+            "gate[].approvals",
+            "0 to 10",
+            code(0),
+            "Number of people who must approve the rollout.",
+        ),
+        key(
+            "gate[].self_approval",
+            "boolean",
+            code(false),
+            "Whether the pusher's approval counts.",
+        ),
         key(
             "gate[].open",
             "up to 32 strings",
@@ -86,7 +102,12 @@ pub(super) fn gate() -> Vec<Key> {
             "Zone of all times and dates. When the clocks change, a skipped time does not open the gate, and a \
              repeated time opens it twice.",
         ),
-        key("gate[].every_weeks", "1 to 52", code(1), "Opens in one of this many weeks. Needs `starting`."),
+        key(
+            "gate[].every_weeks",
+            "1 to 52",
+            code(1),
+            "Opens in one of this many weeks. Needs `starting`.",
+        ),
         key(
             "gate[].starting",
             "date",

@@ -90,7 +90,12 @@ fn policy_waits() -> Vec<Key> {
             time(POLICY.settle),
             "Delay between the end of the drain and stopping the old process.",
         ),
-        key("stop_grace", "0s to 1h", time(POLICY.stop_grace), "Time between the stop signal and SIGKILL."),
+        key(
+            "stop_grace",
+            "0s to 1h",
+            time(POLICY.stop_grace),
+            "Time between the stop signal and SIGKILL.",
+        ),
         key(
             "beside",
             "boolean",

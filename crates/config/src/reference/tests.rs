@@ -163,9 +163,11 @@ fn reference_lists_exactly_the_parsed_keys() {
     let inventories = INVENTORIES.map(|inventory| (first.0, first.1, inventory));
     for (probe, balancer, inventory) in probes.into_iter().chain(balancers).chain(inventories) {
         let text = ALL_KEYS.replace("PROBE", probe).replace("BALANCER", balancer);
-        let tls = if inventory.contains("ec2") { "tls = ['aws', '/t']\nca = '/c'" } else { "tls = '/t'" };
+        let tls =
+            if inventory.contains("ec2") { "tls = ['aws', '/t']\nca = '/c'" } else { "tls = '/t'" };
         let text = format!("{inventory}\n{}", text.replace("TLS", tls));
-        crate::parse("dir", &[("all.toml".into(), text.clone())]).expect("every key should be accepted");
+        crate::parse("dir", &[("all.toml".into(), text.clone())])
+            .expect("every key should be accepted");
         collect_keys(&toml::from_str(&text).unwrap(), "", &mut parsed);
     }
     // `beside` conflicts with other keys here, so `tests/beside.rs` covers it.

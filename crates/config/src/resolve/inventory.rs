@@ -13,7 +13,8 @@ use crate::{
     settings::{Agent, DEFAULTS, Ec2, Inventory},
 };
 
-const NO_TAGS: &str = "must name at least one tag, or the fleet would include every instance in the account";
+const NO_TAGS: &str =
+    "must name at least one tag, or the fleet would include every instance in the account";
 
 pub(super) fn inventory(
     fragment: InventoryFragment,
@@ -94,7 +95,8 @@ fn list(
     {
         sink.at(&location, format!("must list this host, {} at {}", agent.host, agent.advertise));
     }
-    let listed = fragments.into_iter().zip(0..).map(|(fragment, launched)| listed(fragment, launched, sink));
+    let listed =
+        fragments.into_iter().zip(0..).map(|(fragment, launched)| listed(fragment, launched, sink));
     // Collect first, so that one invalid entry does not hide the problems of the others.
     let listed: Vec<Option<ListedHost>> = listed.collect();
     kind?;
@@ -106,7 +108,8 @@ fn check_own_entry(listed: &HostFragment, agent: &Agent, sink: &Sink) {
     if listed.host.present().is_none_or(|(host, _)| *host != agent.host) {
         return;
     }
-    if let Some((_, location)) = listed.address.present().filter(|(address, _)| **address != agent.advertise)
+    if let Some((_, location)) =
+        listed.address.present().filter(|(address, _)| **address != agent.advertise)
     {
         let advertise = agent.advertise;
         sink.at(location, format!("must be {advertise}, the address that this host advertises"));
@@ -123,5 +126,11 @@ fn listed(fragment: HostFragment, launched: u64, sink: &Sink) -> Option<ListedHo
     let host = fragment.host.required(sink);
     let address = fragment.address.required(sink);
     let zone = fragment.zone.optional();
-    Some(ListedHost { host: host?, address: address?, zone: zone?, launched, state: ListedState::Present })
+    Some(ListedHost {
+        host: host?,
+        address: address?,
+        zone: zone?,
+        launched,
+        state: ListedState::Present,
+    })
 }

@@ -1,4 +1,5 @@
-//! Validates the `after` dependencies: each must be a service on this host, and there must be no cycle.
+//! Validates the `after` dependencies: each must be a service on this host, and there must be no
+//! cycle.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,15 +14,19 @@ type Dependencies<'a> = BTreeMap<&'a ServiceName, (&'a Vec<ServiceName>, &'a Loc
 
 pub(super) fn check(fragments: &[(ServiceName, ServiceFragment)], sink: &Sink) {
     let known: BTreeSet<&ServiceName> = fragments.iter().map(|(name, _)| name).collect();
-    let present = fragments.iter().filter_map(|(name, fragment)| Some((name, fragment.after.present()?)));
+    let present =
+        fragments.iter().filter_map(|(name, fragment)| Some((name, fragment.after.present()?)));
     let after: Dependencies<'_> = present.collect();
     for (name, (required, location)) in &after {
         for other in *required {
             if other == *name {
                 sink.at(location, "must not include the service itself");
             } else if !known.contains(other) {
-                let known: Vec<&str> =
-                    known.iter().filter(|known| *known != name).map(|known| known.as_str()).collect();
+                let known: Vec<&str> = known
+                    .iter()
+                    .filter(|known| *known != name)
+                    .map(|known| known.as_str())
+                    .collect();
                 let others = match known.is_empty() {
                     true => "there are no others".to_owned(),
                     false => format!("the others are: {}", known.join(", ")),
@@ -39,7 +44,10 @@ pub(super) fn check(fragments: &[(ServiceName, ServiceFragment)], sink: &Sink) {
 }
 
 /// Finds a cycle in which `first` has the smallest name, so that each cycle is reported only once.
-fn find_cycle<'a>(first: &'a ServiceName, after: &Dependencies<'a>) -> Option<Vec<&'a ServiceName>> {
+fn find_cycle<'a>(
+    first: &'a ServiceName,
+    after: &Dependencies<'a>,
+) -> Option<Vec<&'a ServiceName>> {
     let mut visited = BTreeSet::new();
     let mut path = vec![first];
     // The unvisited dependencies at each level of the depth-first search.

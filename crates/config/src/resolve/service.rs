@@ -47,8 +47,8 @@ pub(super) fn services(
 fn check_ports(fragments: &[(ServiceName, ServiceFragment)], agent: Option<&Agent>, sink: &Sink) {
     let mut taken: BTreeMap<u16, &Location> = BTreeMap::new();
     let ranges = fragments.iter().flat_map(|(_, fragment)| {
-        let sides =
-            [&fragment.port, &fragment.beside].map(|first| (fragment, first, fragment.instances.present()));
+        let sides = [&fragment.port, &fragment.beside]
+            .map(|first| (fragment, first, fragment.instances.present()));
         let responder =
             fragment.balancer.present().map(|(balancer, _)| (fragment, &balancer.check.port, None));
         sides.into_iter().chain(responder)
@@ -61,18 +61,28 @@ fn check_ports(fragments: &[(ServiceName, ServiceFragment)], agent: Option<&Agen
             let last = u32::from(*port) + u32::from(count) - 1;
             sink.at(
                 instances_location,
-                format!("the last of {count} instances would need port {last}, but the maximum is 65535"),
+                format!(
+                    "the last of {count} instances would need port {last}, but the maximum is 65535"
+                ),
             );
             continue;
         };
         let ports = *port..=last;
         let first_taken = ports.clone().find_map(|port| Some((port, *taken.get(&port)?)));
         if let Some((conflict, used_by)) = first_taken {
-            report_port_conflict(conflict, &used_by.key, (*port, location), instances_location, sink);
+            report_port_conflict(
+                conflict,
+                &used_by.key,
+                (*port, location),
+                instances_location,
+                sink,
+            );
         } else {
             taken.extend(ports.clone().map(|port| (port, location)));
         }
-        let Some(agent) = agent.filter(|agent| ports.contains(&agent.listen.port())) else { continue };
+        let Some(agent) = agent.filter(|agent| ports.contains(&agent.listen.port())) else {
+            continue;
+        };
         let ip = fragment.address.present().map_or(default_ip(agent), |(ip, _)| *ip);
         if agent.listen.ip().is_unspecified() || agent.listen.ip() == ip {
             report_port_conflict(
@@ -86,8 +96,8 @@ fn check_ports(fragments: &[(ServiceName, ServiceFragment)], agent: Option<&Agen
     }
 }
 
-/// Reports that port `conflict` is taken. The problem is attributed to the port's key if it affects the first instance,
-/// and otherwise to the `instances` key.
+/// Reports that port `conflict` is taken. The problem is attributed to the port's key if it affects
+/// the first instance, and otherwise to the `instances` key.
 fn report_port_conflict(
     conflict: u16,
     used_by: &str,
@@ -137,15 +147,19 @@ fn service(
     if let (Some((true, location)), Some(Some(ProbeSpec::Tcp { .. }))) =
         (fragment.programs.holds_socket.present(), &probe)
     {
-        sink.at(location, "a \"tcp\" probe always passes with socket activation; use another probe.kind");
+        sink.at(
+            location,
+            "a \"tcp\" probe always passes with socket activation; use another probe.kind",
+        );
     }
     let instances = fragment.instances.or(DEFAULTS.instances);
     let ports = port.zip(instances);
     let balancer = optional(fragment.balancer, |fragment| {
         balancer::balancer(name, fragment, (ip, ports), is_plaintext_refused, sink)
     });
-    let channel =
-        optional(fragment.channel, |fragment| channel::channel(fragment, is_plaintext_refused, sink));
+    let channel = optional(fragment.channel, |fragment| {
+        channel::channel(fragment, is_plaintext_refused, sink)
+    });
     let signatures = optional(fragment.signatures, |fragment| signatures(fragment, sink));
     let after = fragment.after.or(Vec::new());
     let after_limit = fragment.after_limit.or(DEFAULTS.after_limit);
@@ -184,14 +198,18 @@ fn service(
 /// Returns the reason why the service cannot use `beside`, if any.
 pub(crate) fn beside_conflict(service: &Service) -> Option<&'static str> {
     match &service.balancer {
-        None => Some("needs a balancer to switch between the two ports; without one use socket = \"held\""),
+        None => Some(
+            "needs a balancer to switch between the two ports; without one use socket = \"held\"",
+        ),
         Some(_) if service.instances_at_once.is_some() => {
             Some("cannot be combined with instances_at_once; remove one of them")
         }
         Some(_) if service.programs.holds_socket => {
             Some("cannot be combined with socket = \"held\"; remove one of them")
         }
-        Some(Balancer::Aws { groups }) if groups.iter().any(|group| group.port != service.address.port()) => {
+        Some(Balancer::Aws { groups })
+            if groups.iter().any(|group| group.port != service.address.port()) =>
+        {
             Some("cannot be combined with a target group's own port; remove one of them")
         }
         Some(_) => None,
@@ -250,7 +268,10 @@ pub(super) fn signatures(fragment: SignaturesFragment, sink: &Sink) -> Option<Si
     Some(Signatures { people: people?, signers: signers? })
 }
 
-pub(crate) fn optional<T, U>(field: Field<T>, make: impl FnOnce(T) -> Option<U>) -> Option<Option<U>> {
+pub(crate) fn optional<T, U>(
+    field: Field<T>,
+    make: impl FnOnce(T) -> Option<U>,
+) -> Option<Option<U>> {
     match field.optional()? {
         Some(fragment) => make(fragment).map(Some),
         None => Some(None),
@@ -263,12 +284,17 @@ pub(crate) fn probe(fragment: ProbeFragment, sink: &Sink) -> Option<ProbeSpec> {
     let status = fragment.status.or(DEFAULTS.probe_status);
     Some(match fragment.kind.required(sink)? {
         ProbeKind::Tcp => ProbeSpec::Tcp { timeout: timeout? },
-        ProbeKind::Grpc => ProbeSpec::Grpc { service: fragment.service.optional()?, timeout: timeout? },
+        ProbeKind::Grpc => {
+            ProbeSpec::Grpc { service: fragment.service.optional()?, timeout: timeout? }
+        }
         ProbeKind::Command => {
             ProbeSpec::Command { argv: fragment.command.required(sink)?, timeout: timeout? }
         }
-        ProbeKind::Http => {
-            ProbeSpec::Http { path: path?, status: status?, headers: fragment.headers, timeout: timeout? }
-        }
+        ProbeKind::Http => ProbeSpec::Http {
+            path: path?,
+            status: status?,
+            headers: fragment.headers,
+            timeout: timeout?,
+        },
     })
 }

@@ -8,9 +8,19 @@ use crate::{
 };
 
 /// Returns the services' store and the system's.
-pub(super) fn store(fragment: StoreFragment, is_nixos: bool, sink: &Sink) -> Option<(Store, Store)> {
-    let StoreFragment { kind, keep_releases, substituters, trusted_public_keys, nix_bin, store_dir } =
-        fragment;
+pub(super) fn store(
+    fragment: StoreFragment,
+    is_nixos: bool,
+    sink: &Sink,
+) -> Option<(Store, Store)> {
+    let StoreFragment {
+        kind,
+        keep_releases,
+        substituters,
+        trusted_public_keys,
+        nix_bin,
+        store_dir,
+    } = fragment;
     if let Some((StoreKind::Directory, _)) = kind.present().filter(|_| !is_nixos) {
         for location in [
             location_of(&substituters),
@@ -38,7 +48,11 @@ pub(super) fn store(fragment: StoreFragment, is_nixos: bool, sink: &Sink) -> Opt
         store_dir: store_dir?,
     };
     let store = |is_nix| {
-        if is_nix { Store::Nix(nix.clone()) } else { Store::Directory { keep_releases: nix.keep_releases } }
+        if is_nix {
+            Store::Nix(nix.clone())
+        } else {
+            Store::Directory { keep_releases: nix.keep_releases }
+        }
     };
     Some((store(kind? == StoreKind::Nix), store(is_nixos)))
 }

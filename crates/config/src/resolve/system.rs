@@ -17,7 +17,8 @@ pub(super) fn system(
         sink.at(location, "gives root on this host to anyone who can write to the channel; set system.signatures, or system.unsigned_channel = true");
     }
     let kind = fragment.kind.required(sink);
-    let channel = optional(fragment.channel, |fragment| channel(fragment, is_plaintext_refused, sink));
+    let channel =
+        optional(fragment.channel, |fragment| channel(fragment, is_plaintext_refused, sink));
     let signatures = optional(fragment.signatures, |fragment| signatures(fragment, sink));
     Some(System {
         kind: kind?,

@@ -53,6 +53,7 @@ pub struct CheckBalancer {
     pub rise: u32,
     /// The longest wait for requests in flight.
     pub drain: Duration,
-    /// The networks that the balancer's checks come from. If empty, only checks from this host count.
+    /// The networks that the balancer's checks come from. If empty, only checks from this host
+    /// count.
     pub from: Vec<IpNet>,
 }

@@ -36,7 +36,8 @@ fn instance(address: &str) -> Instance {
 }
 
 fn parse_extra(instance: &Instance, extra: &str) -> Result<Settings, Vec<Problem>> {
-    let sources = [("10.toml".to_owned(), EC2.to_owned()), ("20.toml".to_owned(), extra.to_owned())];
+    let sources =
+        [("10.toml".to_owned(), EC2.to_owned()), ("20.toml".to_owned(), extra.to_owned())];
     parse_with("/etc/d", &sources, Some(instance))
 }
 
@@ -75,24 +76,31 @@ fn host_identity_comes_from_instance_metadata() {
 
 #[test]
 fn files_override_instance_metadata() {
-    let extra =
-        "agent = { host = \"h9\", advertise = \"10.9.9.9:9\", zone = \"z\" }\ninventory.port = 7500\n";
+    let extra = "agent = { host = \"h9\", advertise = \"10.9.9.9:9\", zone = \"z\" }\ninventory.port = 7500\n";
     let Loaded::Complete(settings) = loaded(extra) else { panic!("expected complete settings") };
     assert_eq!(settings.agent.host.as_str(), "h9");
     assert_eq!(settings.agent.advertise, address("10.9.9.9:9"));
     assert_eq!(settings.agent.zone.as_deref(), Some("z"));
     let settings = parse_extra(&instance("10.0.0.7"), "inventory.port = 7500").unwrap();
-    assert_eq!(settings.agent.advertise, address("10.0.0.7:7500"), "the inventory's port is advertised");
+    assert_eq!(
+        settings.agent.advertise,
+        address("10.0.0.7:7500"),
+        "the inventory's port is advertised"
+    );
 }
 
 #[test]
 fn partial_config_lists_keys_needing_metadata() {
-    let Loaded::Partial(partial) = loaded("agent.zone = \"z\"\ninventory.address = \"ipv6\"\n") else {
+    let Loaded::Partial(partial) = loaded("agent.zone = \"z\"\ninventory.address = \"ipv6\"\n")
+    else {
         panic!("expected partial settings")
     };
     assert_eq!(partial.keys, ["agent.host", "agent.advertise"]);
     assert_eq!(partial.address, AddressKind::Ipv6);
-    assert_eq!(partial.complete(&instance("fd00::7")).unwrap().agent.advertise, address("[fd00::7]:7400"));
+    assert_eq!(
+        partial.complete(&instance("fd00::7")).unwrap().agent.advertise,
+        address("[fd00::7]:7400")
+    );
     let sources = [("10.toml".to_owned(), EC2.to_owned())];
     assert_eq!(
         messages(parse("/etc/d", &sources)),
@@ -110,7 +118,10 @@ fn plaintext_off_loopback_requires_insecure() {
     parse_extra(&instance("127.0.0.7"), extra).expect("loopback needs no TLS");
     let problems = messages(parse_extra(&instance("10.0.0.7"), extra));
     assert_eq!(problems.len(), 1, "{problems:?}");
-    assert!(problems[0].starts_with("10.toml: agent.advertise: must be a loopback address"), "{problems:?}");
+    assert!(
+        problems[0].starts_with("10.toml: agent.advertise: must be a loopback address"),
+        "{problems:?}"
+    );
 }
 
 #[test]
@@ -162,7 +173,8 @@ fn tags_and_target_groups_are_checked() {
 
 #[test]
 fn empty_tag_filter_is_rejected() {
-    let text = EC2.replacen("{ \"deployinator:cluster\" = \"prod\", role = [\"web\", \"job\"] }", "{}", 1);
+    let text =
+        EC2.replacen("{ \"deployinator:cluster\" = \"prod\", role = [\"web\", \"job\"] }", "{}", 1);
     let sources = [("10.toml".to_owned(), text)];
     assert_eq!(
         messages(parse_with("/etc/d", &sources, Some(&instance("10.0.0.7")))),

@@ -22,8 +22,9 @@ fn responder_defaults_to_service_address() {
     };
     let default = api_service(&format!("address = '127.0.0.9'\nbalancer = {{ {CHECK} }}"));
     assert_eq!(default.balancer, Some(Balancer::Check(expected.clone())));
-    let custom =
-        api_service(&format!("balancer = {{ {CHECK}, address = '::', from = ['10.0.0.0/24', '::1'] }}"));
+    let custom = api_service(&format!(
+        "balancer = {{ {CHECK}, address = '::', from = ['10.0.0.0/24', '::1'] }}"
+    ));
     let from = vec!["10.0.0.0/24".parse().unwrap(), "::1/128".parse().unwrap()];
     assert_eq!(
         custom.balancer,
@@ -70,10 +71,18 @@ fn a_tilde_is_the_home_directory_in_every_path() {
         command: vec![in_home("hosts"), in_home("list"), "~x".into()],
         timeout: Duration::from_secs(10),
     };
-    assert_eq!(settings.inventory, Inventory::Program { program, poll: Duration::from_secs(30), port: 7400 });
+    assert_eq!(
+        settings.inventory,
+        Inventory::Program { program, poll: Duration::from_secs(30), port: 7400 }
+    );
     let web = settings.services.values().next().unwrap();
     assert_eq!(web.programs.working_directory.as_ref(), Some(&home));
-    assert_eq!(web.programs.environment_files, [EnvironmentFile { path: home.join("env"), optional: true }]);
+    assert_eq!(
+        web.programs.environment_files,
+        [EnvironmentFile { path: home.join("env"), optional: true }]
+    );
     assert_eq!(web.sources, [in_home("builds")]);
-    assert!(matches!(&web.probe, Some(ProbeSpec::Command { argv, .. }) if argv[..] == [in_home("probe")]));
+    assert!(
+        matches!(&web.probe, Some(ProbeSpec::Command { argv, .. }) if argv[..] == [in_home("probe")])
+    );
 }

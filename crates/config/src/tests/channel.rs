@@ -10,11 +10,13 @@ fn parse_extra(extra: &str) -> Result<Settings, Vec<Problem>> {
 
 #[test]
 fn channel_poll_defaults_to_ten_seconds() {
-    let settings = parse_extra(r#"service.web.channel.url = "s3://releases/web?region=eu-west-1""#).unwrap();
+    let settings =
+        parse_extra(r#"service.web.channel.url = "s3://releases/web?region=eu-west-1""#).unwrap();
     let channel = settings.services[&"web".parse().unwrap()].channel.clone().unwrap();
     assert_eq!(channel.url.to_string(), "s3://releases/web?region=eu-west-1");
     assert_eq!(channel.poll, Duration::from_secs(10));
-    let settings = parse_extra(r#"service.web.channel = { url = "file:/srv/web", poll = "500ms" }"#).unwrap();
+    let settings =
+        parse_extra(r#"service.web.channel = { url = "file:/srv/web", poll = "500ms" }"#).unwrap();
     let channel = settings.services[&"web".parse().unwrap()].channel.clone().unwrap();
     assert_eq!(
         (channel.url.to_string().as_str(), channel.poll),

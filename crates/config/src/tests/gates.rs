@@ -1,11 +1,16 @@
-use model::policy::{AlarmAction, AlarmSource, DEFAULT_LASTING, Gate, GatePoint, HostOrder, Window};
+use model::policy::{
+    AlarmAction, AlarmSource, DEFAULT_LASTING, Gate, GatePoint, HostOrder, Window,
+};
 
 use super::*;
 
 #[track_caller]
 fn assert_rejected(text: &str, expected: &str) {
     let problems = policy(text, "p.toml").expect_err(text);
-    assert!(matches!(&problems[..], [it] if it.to_string().contains(expected)), "{text}: {problems:?}");
+    assert!(
+        matches!(&problems[..], [it] if it.to_string().contains(expected)),
+        "{text}: {problems:?}"
+    );
 }
 
 #[test]
@@ -29,9 +34,17 @@ fn gates_and_alarms_are_read() {
         every_weeks: Some(2),
         starting: Some("2027-01-04".into()),
     };
-    let approval =
-        Gate { name: "b".into(), at: GatePoint::Wave, approvals: 2, self_approval: true, window: None };
-    assert_eq!(parsed.gates, [Gate { name: "a".into(), window: Some(window), ..Gate::default() }, approval]);
+    let approval = Gate {
+        name: "b".into(),
+        at: GatePoint::Wave,
+        approvals: 2,
+        self_approval: true,
+        window: None,
+    };
+    assert_eq!(
+        parsed.gates,
+        [Gate { name: "a".into(), window: Some(window), ..Gate::default() }, approval]
+    );
     let reactions: Vec<_> = parsed.alarms.iter().map(|it| (it.lasting, it.then)).collect();
     assert_eq!(
         reactions,
@@ -113,7 +126,8 @@ fn only_urls_under_a_listed_prefix_are_allowed() {
 
 #[test]
 fn an_alarms_url_may_end_in_the_query_path() {
-    let extra = "alarms.allow = ['http://p/prom', 'http://q/api/v1/query', 'http://r/api/v1/query/below']";
+    let extra =
+        "alarms.allow = ['http://p/prom', 'http://q/api/v1/query', 'http://r/api/v1/query/below']";
     let alarms = read(&[("10.toml", EXAMPLE), ("20.toml", extra)]).unwrap().alarms;
     for (url, expected) in [
         ("http://p/prom", Some("http://p/prom/api/v1/query")),
@@ -123,8 +137,8 @@ fn an_alarms_url_may_end_in_the_query_path() {
         ("http://r/api/v1/query", None),
     ] {
         let source = AlarmSource::Prometheus { url: url.into(), query: "up".into() };
-        let expected =
-            expected.map(|it| crate::AllowedSource::Prometheus { endpoint: it.into(), query: "up" });
+        let expected = expected
+            .map(|it| crate::AllowedSource::Prometheus { endpoint: it.into(), query: "up" });
         assert_eq!(alarms.allowed(&source).ok(), expected, "{url}");
     }
 }

@@ -114,9 +114,14 @@ fn balancer_url_must_be_http_host_and_port() {
             "",
         );
     }
-    for url in
-        ["http://127.0.0.1", "127.0.0.1:80", "http://:80", "http://a:0", "http://a:80/x", "http://a:99999"]
-    {
+    for url in [
+        "http://127.0.0.1",
+        "127.0.0.1:80",
+        "http://:80",
+        "http://a:0",
+        "http://a:80/x",
+        "http://a:99999",
+    ] {
         assert_problems(
             &format!("[service.api]\nport = 9\nbalancer = {{ kind = 'local', url = {url:?} }}"),
             "20.toml: service.api.balancer.url: must be http://HOST:PORT, with nothing after it",

@@ -11,7 +11,10 @@ fn a_receiver_gets_all_events_after_a_minute_by_default() {
     assert_eq!(settings.metrics, Some(Metrics { listen: address("0.0.0.0:7401") }));
     let team = &settings.notify["team"];
     let bot = &settings.notify["bot"];
-    assert_eq!((&team.format, team.events.len(), team.after.as_secs()), (&NotifyFormat::Slack, 3, 60));
+    assert_eq!(
+        (&team.format, team.events.len(), team.after.as_secs()),
+        (&NotifyFormat::Slack, 3, 60)
+    );
     assert_eq!(bot.format, NotifyFormat::Webhook { secret_file: "/s".into() });
     assert_eq!((&bot.events, bot.after), (&[NotifyEvent::Ended].into(), Duration::ZERO));
 }
@@ -22,7 +25,9 @@ fn metrics_need_a_port_of_their_own() {
     for (port, used_by) in [(7400, "agent.listen"), (8079, "service.web"), (8081, "service.web")] {
         assert_problems(
             &listen(port),
-            &format!("20.toml: metrics.listen: {port} is already used by {used_by}; choose another port"),
+            &format!(
+                "20.toml: metrics.listen: {port} is already used by {used_by}; choose another port"
+            ),
         );
     }
     assert_problems(&listen(8082), "");

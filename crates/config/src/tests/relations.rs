@@ -15,8 +15,12 @@ fn plaintext_stays_on_loopback_unless_it_is_allowed() {
         port = 9
         balancer = { kind = "local", url = "http://balancer.example:80" }
     "#;
-    let keys =
-        ["agent.listen", "agent.advertise", "inventory.hosts[0].address", "inventory.hosts[1].address"];
+    let keys = [
+        "agent.listen",
+        "agent.advertise",
+        "inventory.hosts[0].address",
+        "inventory.hosts[1].address",
+    ];
     let problems = read(&[("10.toml", EXAMPLE), ("20.toml", extra)]).unwrap_err();
     for key in keys {
         let expected = format!("20.toml: {key}: {LOOPBACK}");
@@ -46,7 +50,8 @@ fn plaintext_stays_on_loopback_unless_it_is_allowed() {
     assert_balancers_reported(&problems);
 
     let insecure = format!("transport.insecure = true\n{extra}");
-    let settings = read(&[("10.toml", EXAMPLE), ("20.toml", &insecure)]).expect("insecure allows plaintext");
+    let settings =
+        read(&[("10.toml", EXAMPLE), ("20.toml", &insecure)]).expect("insecure allows plaintext");
     assert!(settings.transport.insecure);
     let web = &settings.services[&"web".parse().unwrap()];
     assert_eq!(web.address, address("10.0.0.1:8080"), "a service must not inherit 0.0.0.0");

@@ -8,12 +8,16 @@ fn parse_extra(text: &str) -> Result<Settings, String> {
 #[test]
 fn nixos_system_always_uses_nix_store() {
     let ssh = r#"[{ user = "root", key = 'no-pty ssh-ed25519 AAAAC3 ann@laptop' }]"#;
-    let settings =
-        parse_extra(&format!("store.kind = 'directory'\nsystem = {{ kind = 'nixos', ssh = {ssh} }}"))
-            .unwrap();
+    let settings = parse_extra(&format!(
+        "store.kind = 'directory'\nsystem = {{ kind = 'nixos', ssh = {ssh} }}"
+    ))
+    .unwrap();
     let system = settings.system.unwrap();
     assert!(matches!(system.store, Store::Nix(_)));
-    assert_eq!((&*system.name, &*system.ssh[0].key), (settings.agent.host.as_str(), "ssh-ed25519 AAAAC3"));
+    assert_eq!(
+        (&*system.name, &*system.ssh[0].key),
+        (settings.agent.host.as_str(), "ssh-ed25519 AAAAC3")
+    );
 }
 
 #[test]

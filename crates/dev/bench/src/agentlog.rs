@@ -53,7 +53,8 @@ fn parse_timestamp(timestamp: &str) -> Option<SystemTime> {
     let minutes = part()?;
     let seconds = part()?;
     let micros = part()?;
-    let seconds = ((days_since_epoch(year, month, day)? * 24 + hours) * 60 + minutes) * 60 + seconds;
+    let seconds =
+        ((days_since_epoch(year, month, day)? * 24 + hours) * 60 + minutes) * 60 + seconds;
     Some(SystemTime::UNIX_EPOCH + Duration::from_secs(seconds) + Duration::from_micros(micros))
 }
 
@@ -71,7 +72,8 @@ mod tests {
 
     #[test]
     fn timestamps_parse_to_unix_time() {
-        let at = |text| parse_timestamp(text).unwrap().duration_since(SystemTime::UNIX_EPOCH).unwrap();
+        let at =
+            |text| parse_timestamp(text).unwrap().duration_since(SystemTime::UNIX_EPOCH).unwrap();
         assert_eq!(at("1970-01-01T00:00:00.000001Z"), Duration::from_micros(1));
         assert_eq!(at("2000-02-29T12:00:00.000000Z"), Duration::from_secs(951_825_600));
         assert_eq!(at("2026-03-01T00:00:00.500000Z"), Duration::from_millis(1_772_323_200_500));

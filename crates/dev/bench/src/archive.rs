@@ -1,4 +1,5 @@
-//! The time that the first host takes to fetch an archive from its web server, compared with `curl | tar`.
+//! The time that the first host takes to fetch an archive from its web server, compared with `curl
+//! | tar`.
 
 use std::{
     fs::{self, File},
@@ -38,9 +39,9 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
     let is_installed = |program: &&str| Command::new(program).arg("--version").output().is_ok();
     if !["curl", "zstd", "tar"].iter().all(is_installed) {
         let mut section = run.section();
-        section
-            .notes
-            .push("curl, zstd or tar is not installed here: there is nothing to compare with.".into());
+        section.notes.push(
+            "curl, zstd or tar is not installed here: there is nothing to compare with.".into(),
+        );
         return Ok(section);
     }
     let files = run.size(2, FILES);
@@ -55,12 +56,14 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
     let mut agent_times = Samples::default();
     let mut ratios = Vec::new();
     for round in 0..rounds {
-        // Each round uses a new fleet, so that the release is not staged yet. It has one host, so that no transfer
-        // to other hosts is measured.
-        let fixture = Fixture::start(&run.dir, FleetOptions { hosts: 1, ..FleetOptions::default() }).await?;
+        // Each round uses a new fleet, so that the release is not staged yet. It has one host, so
+        // that no transfer to other hosts is measured.
+        let fixture =
+            Fixture::start(&run.dir, FleetOptions { hosts: 1, ..FleetOptions::default() }).await?;
         let url = address.clone();
         let to = dir.path().join(round.to_string());
-        let (unsynced, on_disk) = spawn_blocking(move || time_curl(&url, &to)).await.context("unpack")??;
+        let (unsynced, on_disk) =
+            spawn_blocking(move || time_curl(&url, &to)).await.context("unpack")??;
         let took = time_agent(&fixture, &address).await?;
         curl_times.push(unsynced);
         synced_times.push(on_disk);
@@ -68,8 +71,9 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
         ratios.push(took.as_secs_f64() / unsynced.as_secs_f64());
     }
     let ratio = median(ratios);
-    let label =
-        format!("{files} MB in an archive of {archive_mb} MB: time / that of `curl`, `zstd` and `tar`");
+    let label = format!(
+        "{files} MB in an archive of {archive_mb} MB: time / that of `curl`, `zstd` and `tar`"
+    );
     let figure = Figure::new(label, format!("{ratio:.2}"), rounds).number(ratio, "ratio");
     let mut table = Table::new("Times", ["measurement", "p50", "samples"]);
     for (label, times) in [
@@ -89,7 +93,8 @@ fn write_release(dir: &Path, files: usize) -> Result<PathBuf> {
     let programs = Programs::find()?;
     let recipe = Recipe::good("archived");
     let migration_log = dir.join("migrations");
-    let root = releases::write(dir, &recipe, &programs.service, &migration_log).context("write a release")?;
+    let root = releases::write(dir, &recipe, &programs.service, &migration_log)
+        .context("write a release")?;
     let mut random = BufReader::new(File::open("/dev/urandom").context("open /dev/urandom")?);
     let mut block = [b'a'; BLOCK_BYTES];
     for number in 0..files {
@@ -107,7 +112,8 @@ fn write_release(dir: &Path, files: usize) -> Result<PathBuf> {
 /// Packs the release at `root` into an archive in `dir`.
 pub(crate) fn pack(root: &Path, dir: &Path) -> Result<PathBuf> {
     let mut pack = Command::new(Programs::find()?.cli);
-    let output = pack.arg("pack").arg(root).arg("-o").arg(dir).output().context("start deployinator")?;
+    let output =
+        pack.arg("pack").arg(root).arg("-o").arg(dir).output().context("start deployinator")?;
     ensure!(output.status.success(), "pack: {}", String::from_utf8_lossy(&output.stderr));
     Ok(String::from_utf8(output.stdout).context("invalid archive name")?.trim().into())
 }
@@ -115,8 +121,10 @@ pub(crate) fn pack(root: &Path, dir: &Path) -> Result<PathBuf> {
 /// Serves an archive from memory for `times` requests. Returns its URL.
 fn serve(archive: &Path, times: usize) -> Result<String> {
     let listener = TcpListener::bind("127.0.0.1:0").context("listen as a web server")?;
-    let name = archive.file_name().and_then(|name| name.to_str()).context("invalid archive name")?;
-    let address = format!("http://{}/{name}", listener.local_addr().context("read the local address")?);
+    let name =
+        archive.file_name().and_then(|name| name.to_str()).context("invalid archive name")?;
+    let address =
+        format!("http://{}/{name}", listener.local_addr().context("read the local address")?);
     let bytes = fs::read(archive).context("read the archive")?;
     thread::spawn(move || origin::serve(&listener, &bytes, times));
     Ok(address)

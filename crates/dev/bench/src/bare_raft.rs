@@ -1,5 +1,6 @@
-//! The baseline for consensus latency: three processes that run only our Raft library, with logs on disk and a no-op
-//! state machine. The module's name means "lower bound", and is unrelated to a database's schema floor.
+//! The baseline for consensus latency: three processes that run only our Raft library, with logs on
+//! disk and a no-op state machine. The module's name means "lower bound", and is unrelated to a
+//! database's schema floor.
 
 pub(crate) mod node;
 
@@ -40,18 +41,25 @@ impl BareCluster {
     /// Starts three nodes with their files in `dir`, and waits for a leader.
     pub(crate) async fn start(dir: &Path) -> Result<Self> {
         let net: [u8; 2] = [rand_octet(), rand_octet()];
-        let address =
-            |number: u8| SocketAddr::new(IpAddr::V4(Ipv4Addr::new(127, net[0], net[1], number)), PORT);
-        let members: Vec<String> =
-            NAMES.iter().zip(1..).map(|(name, number)| format!("{name}={}", address(number))).collect();
+        let address = |number: u8| {
+            SocketAddr::new(IpAddr::V4(Ipv4Addr::new(127, net[0], net[1], number)), PORT)
+        };
+        let members: Vec<String> = NAMES
+            .iter()
+            .zip(1..)
+            .map(|(name, number)| format!("{name}={}", address(number)))
+            .collect();
         let executable = std::env::current_exe().context("find this program")?;
         let mut nodes = Vec::new();
         for name in NAMES {
             let mut command = Command::new(&executable);
             command.arg("node").args(["--name", name, "--members", &members.join(","), "--dir"]);
             command.arg(dir.join(format!("floor-{name}"))).kill_on_drop(true);
-            let mut child =
-                command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().context("start a node")?;
+            let mut child = command
+                .stdin(Stdio::piped())
+                .stdout(Stdio::piped())
+                .spawn()
+                .context("start a node")?;
             let requests = child.stdin.take();
             let responses = child.stdout.take();
             let responses = BufReader::new(responses.context("capture the node's stdout")?).lines();
@@ -66,7 +74,8 @@ impl BareCluster {
         Ok(cluster)
     }
 
-    /// Takes `times` samples on the leader. Each sample is the duration of `commits` consecutive commits.
+    /// Takes `times` samples on the leader. Each sample is the duration of `commits` consecutive
+    /// commits.
     pub(crate) async fn commits(&mut self, times: usize, commits: usize) -> Result<Samples> {
         let deadline = Instant::now() + TIMEOUT;
         loop {

@@ -1,5 +1,6 @@
-//! Compares rollouts with and without `beside` (blue-green updates), on two fleets that run concurrently. Measures
-//! the failed requests in a fleet of one host, and the rollout time when drains are long.
+//! Compares rollouts with and without `beside` (blue-green updates), on two fleets that run
+//! concurrently. Measures the failed requests in a fleet of one host, and the rollout time when
+//! drains are long.
 
 use std::time::Duration;
 
@@ -31,11 +32,17 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
 async fn start_fleet(run: &Run, hosts: usize, beside: bool) -> Result<(Fixture, &'static str)> {
     let service = if beside { format!("beside = {BESIDE_PORT}\n") } else { String::new() };
     let fixture =
-        Fixture::start(&run.dir, FleetOptions { hosts, service, ..FleetOptions::default() }).await?;
-    fixture.roll_out(0, &fixture.release("a", Service::default())?, &policy(1, Duration::ZERO)).await?;
+        Fixture::start(&run.dir, FleetOptions { hosts, service, ..FleetOptions::default() })
+            .await?;
+    fixture
+        .roll_out(0, &fixture.release("a", Service::default())?, &policy(1, Duration::ZERO))
+        .await?;
     if beside {
-        // Only a service's first blue-green update waits for the old release to drain, so run it before measuring.
-        fixture.roll_out(0, &fixture.release("a2", Service::default())?, &policy(1, Duration::ZERO)).await?;
+        // Only a service's first blue-green update waits for the old release to drain, so run it
+        // before measuring.
+        fixture
+            .roll_out(0, &fixture.release("a2", Service::default())?, &policy(1, Duration::ZERO))
+            .await?;
     }
     Ok((fixture, if beside { "with `beside`" } else { "without `beside`" }))
 }
@@ -44,7 +51,9 @@ async fn one_host(run: &Run, beside: bool) -> Result<Figure> {
     let (fixture, label) = start_fleet(run, 1, beside).await?;
     let load = Load::start(LoadOptions::new(fixture.balancer.data_address()));
     let service = Service { start: Duration::from_millis(500), ..Service::default() };
-    fixture.roll_out(0, &fixture.release("b", service)?, &policy(1, Duration::from_secs(1))).await?;
+    fixture
+        .roll_out(0, &fixture.release("b", service)?, &policy(1, Duration::from_secs(1)))
+        .await?;
     let totals = load.stop().await;
     let value = format!("{} of {}", totals.failed, totals.requests);
     let figure = Figure::new(format!("one host, {label}: failed requests"), value, 1);
@@ -65,9 +74,17 @@ async fn long_drains(run: &Run, beside: bool) -> Result<Figure> {
         ..GroupOptions::default()
     };
     fixture.balancer.configure(SERVICE, slow);
-    let took =
-        fixture.roll_out(0, &fixture.release("b", Service::default())?, &policy(1, 5 * second)).await?.took();
-    let description = format!("{hosts} hosts, one at a time, drains of {deregistration_delay:?}, {label}");
-    let figure = Figure::new(description, format!("{} s", took.as_secs()), 1).number(took.as_secs_f64(), "s");
-    Ok(if beside { figure.target(format!("< {} s", TARGET.as_secs()), took < TARGET) } else { figure })
+    let took = fixture
+        .roll_out(0, &fixture.release("b", Service::default())?, &policy(1, 5 * second))
+        .await?
+        .took();
+    let description =
+        format!("{hosts} hosts, one at a time, drains of {deregistration_delay:?}, {label}");
+    let figure = Figure::new(description, format!("{} s", took.as_secs()), 1)
+        .number(took.as_secs_f64(), "s");
+    Ok(if beside {
+        figure.target(format!("< {} s", TARGET.as_secs()), took < TARGET)
+    } else {
+        figure
+    })
 }

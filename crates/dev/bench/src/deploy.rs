@@ -1,5 +1,5 @@
-//! Times an update and a rollback behind Caddy, with the settings that `setup --domain` writes. The baseline is a
-//! script that deploys to all hosts at once, as Kamal does.
+//! Times an update and a rollback behind Caddy, with the settings that `setup --domain` writes. The
+//! baseline is a script that deploys to all hosts at once, as Kamal does.
 
 use std::{
     fs,
@@ -30,8 +30,8 @@ use crate::{
 const CHECK_PORT: u16 = 8079;
 const SITE_PORT: u16 = 8000;
 const APPLICATION: Service = Service { start: Duration::from_millis(200), stop: Duration::ZERO };
-/// The pause before each deployment. It lets the previous release's processes exit, so that a rollback has to start
-/// them again.
+/// The pause before each deployment. It lets the previous release's processes exit, so that a
+/// rollback has to start them again.
 const PAUSE: Duration = Duration::from_secs(3);
 const SCRIPTS: [(&str, &str); 2] =
     [("all-at-once.sh", include_str!("deploy/all-at-once.sh")), ("ctl", include_str!("peers/ctl"))];
@@ -46,18 +46,23 @@ struct Times {
 pub(crate) async fn measure(run: &Run) -> Result<Section> {
     let mut section = run.section();
     if std::env::var_os("BENCH_HAS_CADDY").is_none() {
-        section.notes.push("Not measured: run it with `cargo xtask bench`, which provides Caddy.".into());
+        section
+            .notes
+            .push("Not measured: run it with `cargo xtask bench`, which provides Caddy.".into());
         return Ok(section);
     }
     let rounds = run.size(1, 5);
     let ideal = (APPLICATION.start + model::policy::DEFAULTS.soak).as_secs_f64();
-    let mut table = Table::new("Medians", ["hosts", "tool", "update", "update / ideal", "rollback"]);
+    let mut table =
+        Table::new("Medians", ["hosts", "tool", "update", "update / ideal", "rollback"]);
     for hosts in [3, 10].into_iter().take(run.size(1, 2)) {
         let ours = with_agents(run, hosts, rounds).await?;
         let script = with_script(run, hosts, rounds).await?;
         let ratio = median(ours.updates.iter().copied()) / ideal;
         let label = format!("update of {hosts} hosts: wall time / ideal time");
-        section.figures.push(Figure::new(label, format!("{ratio:.2}"), rounds).number(ratio, "ratio"));
+        section
+            .figures
+            .push(Figure::new(label, format!("{ratio:.2}"), rounds).number(ratio, "ratio"));
         for (tool, times) in [("Deployinator", ours), ("script: no canary, no soak", script)] {
             let update = median(times.updates);
             let rollback = median(times.rollbacks);
@@ -97,8 +102,10 @@ async fn with_agents(run: &Run, hosts: usize, rounds: usize) -> Result<Times> {
         }}"
     );
     let (_caddy, site) = caddy(&fixture, &checks).await?;
-    let policy = v1::Policy { after_canary: v1::AfterCanary::Together.into(), ..Default::default() };
-    // Only a service's first blue-green update waits for the old release to drain, so run it before measuring.
+    let policy =
+        v1::Policy { after_canary: v1::AfterCanary::Together.into(), ..Default::default() };
+    // Only a service's first blue-green update waits for the old release to drain, so run it before
+    // measuring.
     for name in ["first", "second"] {
         sleep(PAUSE).await;
         fixture.roll_out(0, &fixture.release(name, APPLICATION)?, &policy).await?;
@@ -118,7 +125,8 @@ async fn with_agents(run: &Run, hosts: usize, rounds: usize) -> Result<Times> {
 }
 
 async fn with_script(run: &Run, hosts: usize, rounds: usize) -> Result<Times> {
-    let fixture = Fixture::unstarted(&run.dir, FleetOptions { hosts, ..FleetOptions::default() }).await?;
+    let fixture =
+        Fixture::unstarted(&run.dir, FleetOptions { hosts, ..FleetOptions::default() }).await?;
     for (name, text) in SCRIPTS {
         fs::write(fixture.dir().join(name), text)?;
     }
@@ -126,15 +134,19 @@ async fn with_script(run: &Run, hosts: usize, rounds: usize) -> Result<Times> {
     let deploy = async |release: &str, port: u16| {
         let mut script = Command::new("bash");
         script.args(["all-at-once.sh", release, &port.to_string()]).current_dir(fixture.dir());
-        timed(script.args(fixture.fleet.agents.iter().map(|agent| agent.address.ip().to_string()))).await
+        timed(script.args(fixture.fleet.agents.iter().map(|agent| agent.address.ip().to_string())))
+            .await
     };
     let first = fixture.release("first", APPLICATION)?;
     deploy(&first, SERVICE_PORT).await?;
-    // Failures are not counted: a reload of Caddy can drop a connection, which Kamal's own proxy would not.
+    // Failures are not counted: a reload of Caddy can drop a connection, which Kamal's own proxy
+    // would not.
     let _load = start_load(site);
     let mut times = Times::default();
     for round in 0..rounds {
-        times.updates.push(deploy(&fixture.release(&format!("r{round}"), APPLICATION)?, BESIDE_PORT).await?);
+        times
+            .updates
+            .push(deploy(&fixture.release(&format!("r{round}"), APPLICATION)?, BESIDE_PORT).await?);
         times.rollbacks.push(deploy(&first, SERVICE_PORT).await?);
     }
     Ok(times)
@@ -159,11 +171,13 @@ async fn timed(command: &mut Command) -> Result<f64> {
     Ok(began.elapsed().as_secs_f64())
 }
 
-/// Starts Caddy in front of both ports of all hosts. It does not retry, so that a request to a stopped process fails.
+/// Starts Caddy in front of both ports of all hosts. It does not retry, so that a request to a
+/// stopped process fails.
 async fn caddy(fixture: &Fixture, checks: &str) -> Result<(Child, SocketAddr)> {
     let ips = || fixture.fleet.agents.iter().map(|agent| agent.address.ip());
     let ip = ips().next().context("no host found")?;
-    let upstreams: Vec<_> = ips().map(|ip| format!("{ip}:{SERVICE_PORT} {ip}:{BESIDE_PORT}")).collect();
+    let upstreams: Vec<_> =
+        ips().map(|ip| format!("{ip}:{SERVICE_PORT} {ip}:{BESIDE_PORT}")).collect();
     let upstreams = upstreams.join(" ");
     let config = format!(
         "{{

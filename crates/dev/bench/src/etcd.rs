@@ -18,7 +18,8 @@ use crate::stats::Samples;
 const MEMBERS: u8 = 3;
 /// Timeout for the cluster to form.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// Delay before each unlock, so that the next client's watch is active. etcd picks up new watches every 100 ms.
+/// Delay before each unlock, so that the next client's watch is active. etcd picks up new watches
+/// every 100 ms.
 const UNLOCK_DELAY: Duration = Duration::from_millis(150);
 
 /// An etcd cluster with one lock and one client per member. Dropping it kills the members.
@@ -39,7 +40,9 @@ pub(crate) fn program() -> Option<PathBuf> {
 /// The program's name and version.
 pub(crate) fn version(program: &Path) -> String {
     let output = Command::new(program).arg("--version").output();
-    let text = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
+    let text = output
+        .map(|output| String::from_utf8_lossy(&output.stdout).into_owned())
+        .unwrap_or_default();
     text.lines().next().unwrap_or_default().replace("etcd Version: ", "etcd ")
 }
 
@@ -50,7 +53,8 @@ impl Etcd {
         let ip = |number: u8| IpAddr::V4(Ipv4Addr::new(127, net[0], net[1], number));
         let initial_cluster: Vec<String> =
             (1..=MEMBERS).map(|number| format!("m{number}=http://{}:2380", ip(number))).collect();
-        let mut etcd = Self { members: Vec::new(), clients: Vec::new(), holder: 0, key: Vec::new() };
+        let mut etcd =
+            Self { members: Vec::new(), clients: Vec::new(), holder: 0, key: Vec::new() };
         for number in 1..=MEMBERS {
             let peer_url = format!("http://{}:2380", ip(number));
             let client_url = format!("http://{}:2379", ip(number));
@@ -64,10 +68,21 @@ impl Etcd {
                 "--data-dir",
             ]);
             command.arg(dir.join(format!("etcd-{number}")));
-            command.args(["--listen-peer-urls", &peer_url, "--initial-advertise-peer-urls", &peer_url]);
-            command.args(["--listen-client-urls", &client_url, "--advertise-client-urls", &client_url]);
+            command.args([
+                "--listen-peer-urls",
+                &peer_url,
+                "--initial-advertise-peer-urls",
+                &peer_url,
+            ]);
+            command.args([
+                "--listen-client-urls",
+                &client_url,
+                "--advertise-client-urls",
+                &client_url,
+            ]);
             command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-            etcd.members.push(command.spawn().with_context(|| format!("start {}", program.display()))?);
+            etcd.members
+                .push(command.spawn().with_context(|| format!("start {}", program.display()))?);
         }
         for number in 1..=MEMBERS {
             etcd.clients.push(connect(&format!("http://{}:2379", ip(number))).await?);
@@ -82,7 +97,8 @@ impl Etcd {
         for _ in 0..times {
             let next = (self.holder + 1) % self.clients.len();
             let mut waiting = self.clients[next].clone();
-            let waiting = tokio::spawn(async move { waiting.lock().await.map(|key| (key, Instant::now())) });
+            let waiting =
+                tokio::spawn(async move { waiting.lock().await.map(|key| (key, Instant::now())) });
             sleep(UNLOCK_DELAY).await;
             let began = Instant::now();
             self.clients[self.holder].unlock(&self.key).await?;
@@ -102,7 +118,10 @@ async fn connect(url: &str) -> Result<Client> {
         match Client::connect(url).await {
             Ok(client) => return Ok(client),
             Err(error) => {
-                ensure!(Instant::now() < deadline, "waited {TIMEOUT:?} for etcd at {url}: {error:#}");
+                ensure!(
+                    Instant::now() < deadline,
+                    "waited {TIMEOUT:?} for etcd at {url}: {error:#}"
+                );
             }
         }
         sleep(Duration::from_millis(200)).await;

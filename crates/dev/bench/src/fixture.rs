@@ -67,7 +67,8 @@ impl Fixture {
         Ok(fixture)
     }
 
-    /// Like [`Self::start`], with TLS. Comparisons with other tools and traffic counts use plaintext.
+    /// Like [`Self::start`], with TLS. Comparisons with other tools and traffic counts use
+    /// plaintext.
     pub(crate) async fn start_with_tls(parent: &Path, options: FleetOptions) -> Result<Self> {
         let mut fixture = Self::create(parent, options, Fleet::new).await?;
         fixture.start_cluster().await?;
@@ -103,10 +104,12 @@ impl Fixture {
         let dir = tempfile::Builder::new().prefix("deployinator-bench-").tempdir_in(parent);
         let dir = dir.with_context(|| format!("create a directory in {}", parent.display()))?;
         let programs = Programs::find()?;
-        let groups = GroupOptions { health_interval: Duration::from_millis(50), ..GroupOptions::default() };
+        let groups =
+            GroupOptions { health_interval: Duration::from_millis(50), ..GroupOptions::default() };
         let balancer = Server::start(Options { groups, ..Options::default() }).await;
         let balancer = balancer.context("start the balancer")?;
-        let options = FleetOptions { balancer: (!options.unprobed).then(|| balancer.admin_url()), ..options };
+        let options =
+            FleetOptions { balancer: (!options.unprobed).then(|| balancer.admin_url()), ..options };
         let fleet = fleet(dir.path(), &options, programs.clone())?;
         Ok(Self { fleet, balancer, programs, dir })
     }
@@ -215,14 +218,18 @@ impl Fixture {
                 };
                 match exit_code(client, request).await {
                     // Retry, as the CLI does.
-                    Err(status) if status.code() == Code::Unavailable => eprintln!("  {}", status.message()),
+                    Err(status) if status.code() == Code::Unavailable => {
+                        eprintln!("  {}", status.message())
+                    }
                     code => return Ok(code?),
                 }
                 sleep(Duration::from_secs(1)).await;
             }
         };
         let ended = timeout(ROLLOUT_TIMEOUT, watch).await;
-        ended.with_context(|| format!("waited {ROLLOUT_TIMEOUT:?} until rollout {} ended", push.rollout))?
+        ended.with_context(|| {
+            format!("waited {ROLLOUT_TIMEOUT:?} until rollout {} ended", push.rollout)
+        })?
     }
 }
 
@@ -251,8 +258,8 @@ pub(crate) fn policy(slots: u32, soak: Duration) -> v1::Policy {
 
 impl Drop for Fixture {
     fn drop(&mut self) {
-        // Kill the agents first, because they would restart their keepers. Signal all at once, or the survivors
-        // saturate the machine while looking for a leader.
+        // Kill the agents first, because they would restart their keepers. Signal all at once, or
+        // the survivors saturate the machine while looking for a leader.
         for number in 0..self.fleet.agents.len() {
             let _ = self.fleet.signal(number, Signal::KILL);
         }
@@ -263,8 +270,12 @@ impl Drop for Fixture {
             }
         }
         reaper::kill_using_dir(self.dir.path());
-        let panics: Vec<_> =
-            self.fleet.agents.iter().flat_map(|it| demo::failure::panics(&it.log, &it.state)).collect();
+        let panics: Vec<_> = self
+            .fleet
+            .agents
+            .iter()
+            .flat_map(|it| demo::failure::panics(&it.log, &it.state))
+            .collect();
         assert!(panics.is_empty() || std::thread::panicking(), "{}", panics.join("\n"));
     }
 }

@@ -89,7 +89,9 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
 
 async fn deploy_releases(fixture: &Fixture) -> Result<()> {
     for name in RELEASES {
-        fixture.roll_out(0, &fixture.release(name, Service::default())?, &policy(1, Duration::ZERO)).await?;
+        fixture
+            .roll_out(0, &fixture.release(name, Service::default())?, &policy(1, Duration::ZERO))
+            .await?;
     }
     Ok(())
 }
@@ -101,7 +103,8 @@ async fn sample(run: &Run, fixture: &Fixture) -> Result<Sample> {
     let interval = Duration::from_secs(if run.quick { 1 } else { 20 });
     let mut agents = BTreeMap::new();
     for agent in &fixture.fleet.agents {
-        let pid = agent.pid().with_context(|| format!("the agent of {} does not run", agent.host))?;
+        let pid =
+            agent.pid().with_context(|| format!("the agent of {} does not run", agent.host))?;
         agents.insert(pid, roles[&agent.host]);
     }
     let keepers = helper_pids(fixture, "keeper");
@@ -147,9 +150,13 @@ fn compare(section: &mut Section, off: &Sample, on: &Sample) {
             samples,
         )
         .number(highest, "MB"),
-        Figure::new("resident memory with / without monitoring, worst role", format!("{worst:.3}"), samples)
-            .number(worst, "ratio")
-            .target(format!("≤ {MONITORING_RATIO}"), worst <= MONITORING_RATIO),
+        Figure::new(
+            "resident memory with / without monitoring, worst role",
+            format!("{worst:.3}"),
+            samples,
+        )
+        .number(worst, "ratio")
+        .target(format!("≤ {MONITORING_RATIO}"), worst <= MONITORING_RATIO),
     ]);
     section.tables.push(table);
     section.notes.push(format!(
@@ -159,13 +166,19 @@ fn compare(section: &mut Section, off: &Sample, on: &Sample) {
     ));
 }
 
-fn summarize(run: &Run, fixture: &Fixture, Sample { agents, keepers, usage, interval }: &Sample) -> Section {
+fn summarize(
+    run: &Run,
+    fixture: &Fixture,
+    Sample { agents, keepers, usage, interval }: &Sample,
+) -> Section {
     let mut section = run.section();
-    let usage_of =
-        |pids: &[u32]| -> Vec<Usage> { pids.iter().filter_map(|pid| usage.get(pid).copied()).collect() };
+    let usage_of = |pids: &[u32]| -> Vec<Usage> {
+        pids.iter().filter_map(|pid| usage.get(pid).copied()).collect()
+    };
     let agent_usage = usage_of(&agents.keys().copied().collect::<Vec<_>>());
     let keeper_usage = usage_of(&keepers.iter().copied().collect::<Vec<_>>());
-    let highest = |usage: &[Usage], metric: fn(&Usage) -> f64| usage.iter().map(metric).fold(0.0, f64::max);
+    let highest =
+        |usage: &[Usage], metric: fn(&Usage) -> f64| usage.iter().map(metric).fold(0.0, f64::max);
     let mut figure = |label: &str, value: f64, unit: &'static str, limit: f64, samples: usize| {
         let figure = Figure::new(label, format!("{value:.2} {unit}"), samples).number(value, unit);
         section.figures.push(figure.target(format!("≤ {limit} {unit}"), value <= limit));
@@ -177,7 +190,13 @@ fn summarize(run: &Run, fixture: &Fixture, Sample { agents, keepers, usage, inte
         AGENT_MB,
         agents.len(),
     );
-    figure("idle agent, maximum CPU use", highest(&agent_usage, |t| t.cpu), "%", AGENT_CPU, agents.len());
+    figure(
+        "idle agent, maximum CPU use",
+        highest(&agent_usage, |t| t.cpu),
+        "%",
+        AGENT_CPU,
+        agents.len(),
+    );
     figure(
         "idle supervisor, maximum resident memory",
         highest(&keeper_usage, |t| t.rss_mb),
@@ -185,7 +204,8 @@ fn summarize(run: &Run, fixture: &Fixture, Sample { agents, keepers, usage, inte
         KEEPER_MB,
         keepers.len(),
     );
-    let programs = [("deployinatord", &fixture.programs().agent), ("deployinator", &fixture.programs().cli)];
+    let programs =
+        [("deployinatord", &fixture.programs().agent), ("deployinator", &fixture.programs().cli)];
     for (name, path) in programs {
         figure(&format!("size of {name}"), size_mb(path), "MB", PROGRAM_MB, 1);
     }
@@ -208,8 +228,11 @@ fn summarize(run: &Run, fixture: &Fixture, Sample { agents, keepers, usage, inte
         ]);
     };
     for (role, name) in ROLES {
-        let pids: Vec<u32> =
-            agents.iter().filter(|(_, agent_role)| **agent_role == role).map(|(pid, _)| *pid).collect();
+        let pids: Vec<u32> = agents
+            .iter()
+            .filter(|(_, agent_role)| **agent_role == role)
+            .map(|(pid, _)| *pid)
+            .collect();
         if !pids.is_empty() {
             row(name, &usage_of(&pids));
         }
@@ -226,8 +249,12 @@ fn summarize(run: &Run, fixture: &Fixture, Sample { agents, keepers, usage, inte
 
 /// The role of each agent, by host.
 async fn roles(fixture: &Fixture) -> Result<BTreeMap<String, Role>> {
-    let cluster =
-        fixture.client(0).await?.cluster_show(v1::ClusterShowRequest::default()).await?.into_inner();
+    let cluster = fixture
+        .client(0)
+        .await?
+        .cluster_show(v1::ClusterShowRequest::default())
+        .await?
+        .into_inner();
     let voters: BTreeSet<String> = cluster.voters.into_iter().map(|member| member.host).collect();
     let role = |host: &String| match () {
         () if cluster.leader.as_ref() == Some(host) => Role::Leader,
@@ -243,13 +270,18 @@ pub(crate) fn helper_pids(fixture: &Fixture, mode: &str) -> BTreeSet<u32> {
         let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         line.split(|byte| *byte == 0).nth(1) == Some(mode.as_bytes())
     };
-    let processes = reaper::descendants().into_iter().filter(|pid| reaper::uses_dir(*pid, fixture.dir()));
+    let processes =
+        reaper::descendants().into_iter().filter(|pid| reaper::uses_dir(*pid, fixture.dir()));
     processes.map(|pid| pid.as_raw_nonzero().get().unsigned_abs()).filter(has_mode).collect()
 }
 
 /// Measures the resource usage of processes over `interval`.
-pub(crate) async fn measure_usage(pids: &[u32], interval: Duration) -> Result<BTreeMap<u32, Usage>> {
-    let times = |pids: &[u32]| pids.iter().map(|pid| cpu_time(*pid)).collect::<Result<Vec<Duration>>>();
+pub(crate) async fn measure_usage(
+    pids: &[u32],
+    interval: Duration,
+) -> Result<BTreeMap<u32, Usage>> {
+    let times =
+        |pids: &[u32]| pids.iter().map(|pid| cpu_time(*pid)).collect::<Result<Vec<Duration>>>();
     let before = times(pids)?;
     let began = Instant::now();
     sleep(interval).await;
@@ -264,13 +296,15 @@ pub(crate) async fn measure_usage(pids: &[u32], interval: Duration) -> Result<BT
     Ok(usage)
 }
 
-/// A process's CPU time, to 10 ms. The finer per-thread counters would miss threads that have exited.
+/// A process's CPU time, to 10 ms. The finer per-thread counters would miss threads that have
+/// exited.
 fn cpu_time(pid: u32) -> Result<Duration> {
     let path = format!("/proc/{pid}/stat");
     let text = fs::read_to_string(&path).with_context(|| format!("read {path}"))?;
     let (_, fields) = text.rsplit_once(") ").with_context(|| format!("parse {path}"))?;
     // utime and stime, in proc_pid_stat(5).
-    let ticks = fields.split(' ').skip(11).take(2).map(str::parse::<u64>).sum::<Result<u64, _>>()?;
+    let ticks =
+        fields.split(' ').skip(11).take(2).map(str::parse::<u64>).sum::<Result<u64, _>>()?;
     Ok(Duration::from_millis(10 * ticks))
 }
 

@@ -52,11 +52,15 @@ struct Failover {
 pub(crate) async fn measure(run: &Run) -> Result<Section> {
     let agent = "log_format = \"json\"\n".to_owned();
     let mut fixture =
-        Fixture::start(&run.dir, FleetOptions { hosts: HOSTS, agent, ..FleetOptions::default() }).await?;
+        Fixture::start(&run.dir, FleetOptions { hosts: HOSTS, agent, ..FleetOptions::default() })
+            .await?;
     let service = Service { start: START_DELAY, ..Service::default() };
     let releases = [fixture.release("a", service)?, fixture.release("b", service)?];
     for release in &releases {
-        fixture.roll_out(0, release, &policy(1, Duration::ZERO)).await.context("stage both releases")?;
+        fixture
+            .roll_out(0, release, &policy(1, Duration::ZERO))
+            .await
+            .context("stage both releases")?;
     }
     let mut section = run.section();
     let mut table = Table::new("Times", ["measurement", "p50", "maximum", "samples"]);
@@ -79,8 +83,11 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
             Loss::Killed => ("killed (SIGKILL)", ELECTION_MAX * 2),
             Loss::Stopped => ("stopped (SIGTERM)", STOP_TARGET),
         };
-        let figure =
-            Figure::new(format!("leader {label} → rollout resumes, maximum"), ms(resumed.max()), times);
+        let figure = Figure::new(
+            format!("leader {label} → rollout resumes, maximum"),
+            ms(resumed.max()),
+            times,
+        );
         section.figures.push(
             figure
                 .number(resumed.max().as_secs_f64() * 1000.0, "ms")
@@ -110,8 +117,13 @@ async fn measure_failover(fixture: &mut Fixture, release: &str, loss: Loss) -> R
     let push = fixture.push(&mut client, release, &policy(1, Duration::ZERO)).await?;
     let mut events = follow(fixture, survivor, push.after).await?;
     let mut received = Vec::new();
-    while !received.iter().any(|(_, event): &(SystemTime, v1::Event)| starts_elsewhere(event, &leader)) {
-        let event = timeout(TIMEOUT, events.recv()).await.context("wait until a host starts the release")?;
+    while !received
+        .iter()
+        .any(|(_, event): &(SystemTime, v1::Event)| starts_elsewhere(event, &leader))
+    {
+        let event = timeout(TIMEOUT, events.recv())
+            .await
+            .context("wait until a host starts the release")?;
         received.push(event.context("the event stream ended")?);
     }
     let lost_at = SystemTime::now();
@@ -125,9 +137,11 @@ async fn measure_failover(fixture: &mut Fixture, release: &str, loss: Loss) -> R
         .collect();
     let elected = new_leader(&logs, lost_at).await?;
     let resumed = loop {
-        let event = timeout(TIMEOUT, events.recv()).await.context("wait until the rollout resumes")?;
+        let event =
+            timeout(TIMEOUT, events.recv()).await.context("wait until the rollout resumes")?;
         let (arrived, event) = event.context("the event stream ended")?;
-        // An event after the election was committed by the new leader. Event times have millisecond precision.
+        // An event after the election was committed by the new leader. Event times have millisecond
+        // precision.
         if UNIX_EPOCH + Duration::from_millis(event.at_ms) > elected {
             break arrived;
         }
@@ -149,7 +163,8 @@ async fn wait_until_steady(fixture: &mut Fixture) -> Result<v1::StatusResponse> 
                 let hosts = &service.hosts;
                 service.active.is_none()
                     && hosts.iter().all(|host| {
-                        host.change.is_none() && host.availability == i32::from(v1::Availability::In)
+                        host.change.is_none()
+                            && host.availability == i32::from(v1::Availability::In)
                     })
             })
     };
@@ -159,7 +174,8 @@ async fn wait_until_steady(fixture: &mut Fixture) -> Result<v1::StatusResponse> 
 /// Whether the event shows a host other than `except` starting the new release.
 fn starts_elsewhere(event: &v1::Event, except: &str) -> bool {
     let elsewhere = event.host.as_deref().is_some_and(|host| host != except);
-    elsewhere && matches!(&event.detail, Some(Detail::HostMoved(moved)) if moved.to() == HostPhase::Starting)
+    elsewhere
+        && matches!(&event.detail, Some(Detail::HostMoved(moved)) if moved.to() == HostPhase::Starting)
 }
 
 /// Streams one agent's events, each with its arrival time.
@@ -168,7 +184,8 @@ async fn follow(
     number: usize,
     after: Option<v1::Cursor>,
 ) -> Result<mpsc::UnboundedReceiver<(SystemTime, v1::Event)>> {
-    let request = v1::EventsRequest { service: Some(SERVICE.into()), after, follow: true, with_system: true };
+    let request =
+        v1::EventsRequest { service: Some(SERVICE.into()), after, follow: true, with_system: true };
     let mut stream = fixture.client(number).await?.events(request).await?.into_inner();
     let (sender, receiver) = mpsc::unbounded_channel();
     tokio::spawn(async move {

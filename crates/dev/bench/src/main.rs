@@ -1,11 +1,13 @@
-//! `cargo xtask bench`: measures the cost of rollouts, relative to the service's own time and to baselines.
+//! `cargo xtask bench`: measures the cost of rollouts, relative to the service's own time and to
+//! baselines.
 //!
-//! Guarantees: every figure and its baseline are measured in the same run on this machine. Speed varies between
-//! machines, and over time on a shared one, so figures are ratios where possible. The service's own time comes from
-//! the service and the balancer, because an agent's events include the agent's delays.
+//! Guarantees: every figure and its baseline are measured in the same run on this machine. Speed
+//! varies between machines, and over time on a shared one, so figures are ratios where possible.
+//! The service's own time comes from the service and the balancer, because an agent's events
+//! include the agent's delays.
 //!
-//! Out of scope: instrumenting the agent, which would ship counters that only benchmarks need. The benchmarks use the
-//! agent's API, logs, signals and process statistics instead.
+//! Out of scope: instrumenting the agent, which would ship counters that only benchmarks need. The
+//! benchmarks use the agent's API, logs, signals and process statistics instead.
 
 mod agentlog;
 mod archive;
@@ -55,14 +57,15 @@ struct Arguments {
     /// How many agents `scale` starts; each takes about 5 MB.
     #[arg(long, value_name = "N", default_value_t = 1000, value_parser = clap::value_parser!(u16).range(10..=1200))]
     agents: u16,
-    /// The agents' `timers.sighting` in `scale`. A host is silent after five intervals. Raise it if idle agents
-    /// saturate the machine.
+    /// The agents' `timers.sighting` in `scale`. A host is silent after five intervals. Raise it
+    /// if idle agents saturate the machine.
     #[arg(long, value_name = "SECONDS", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=60))]
     sighting: u16,
     /// Write the result as JSON to this file as well.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
-    /// Write the result into docs/benchmarks.md, relative to the working directory. Needs a clean commit.
+    /// Write the result into docs/benchmarks.md, relative to the working directory. Needs a clean
+    /// commit.
     #[arg(long)]
     write: bool,
     /// Parent of the state directories. Choose one on the disk to measure.
@@ -221,7 +224,9 @@ fn main() -> ExitCode {
     match &arguments.role {
         Some(Role::Node(options)) => bare_raft::node::run(options),
         Some(Role::Origin(options)) => origin::run(options),
-        None => run::with_cleanup("bench", EXIT_FAILED, async { bench(arguments).await.map(|()| 0) }),
+        None => {
+            run::with_cleanup("bench", EXIT_FAILED, async { bench(arguments).await.map(|()| 0) })
+        }
     }
 }
 

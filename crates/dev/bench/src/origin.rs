@@ -40,6 +40,10 @@ fn respond(mut stream: &TcpStream, bytes: &[u8]) -> io::Result<()> {
             break;
         }
     }
-    write!(stream, "HTTP/1.1 200 OK\r\ncontent-length: {}\r\nconnection: close\r\n\r\n", bytes.len())?;
+    write!(
+        stream,
+        "HTTP/1.1 200 OK\r\ncontent-length: {}\r\nconnection: close\r\n\r\n",
+        bytes.len()
+    )?;
     stream.write_all(bytes)
 }

@@ -1,6 +1,7 @@
 //! Measures how much longer a rollout takes than the service's own steps.
 //!
-//! The times of those steps come from the service and the balancer. Any gap between two steps counts as overhead.
+//! The times of those steps come from the service and the balancer. Any gap between two steps
+//! counts as overhead.
 
 pub(crate) mod breakdown;
 
@@ -23,7 +24,8 @@ use crate::{
 /// How long an updated host must be in service before the next host gets its slot.
 const SOAK: Duration = Duration::from_millis(190);
 /// The service's startup and shutdown delays.
-const SERVICE: Service = Service { start: Duration::from_millis(150), stop: Duration::from_millis(50) };
+const SERVICE: Service =
+    Service { start: Duration::from_millis(150), stop: Duration::from_millis(50) };
 /// The duration of each long request, and so roughly of each drain.
 const REQUEST_MS: u64 = 150;
 
@@ -36,8 +38,11 @@ struct Case {
 
 pub(crate) async fn measure(run: &Run) -> Result<Section> {
     let serial = Case { hosts: run.size(3, 10), slots: 1, times: run.size(1, 3) };
-    let parallel =
-        Case { hosts: run.size(4, 30), slots: u32::try_from(run.size(2, 5))?, times: run.size(1, 3) };
+    let parallel = Case {
+        hosts: run.size(4, 30),
+        slots: u32::try_from(run.size(2, 5))?,
+        times: run.size(1, 3),
+    };
     let mut section = run.section();
     for case in [serial, parallel] {
         measure_case(&run.dir, &case, &mut section).await?;
@@ -66,8 +71,13 @@ async fn measure_case(dir: &Path, case: &Case, section: &mut Section) -> Result<
     for number in 1..=times {
         let release = fixture.release(&format!("r{number}"), SERVICE)?;
         let rollout = fixture.roll_out(0, &release, &policy).await?;
-        let breakdown =
-            Breakdown::of(&rollout, &fixture.timeline()?, &fixture.target_changes(), slots as usize, SOAK)?;
+        let breakdown = Breakdown::of(
+            &rollout,
+            &fixture.timeline()?,
+            &fixture.target_changes(),
+            slots as usize,
+            SOAK,
+        )?;
         eprintln!(
             "  {hosts} hosts, {slots} at once: {} of {} ideal",
             ms(breakdown.wall),
@@ -115,7 +125,8 @@ async fn measure_case(dir: &Path, case: &Case, section: &mut Section) -> Result<
 fn gaps(title: &str, breakdowns: &[Breakdown]) -> Table {
     let mut table = Table::new(title, ["measurement", "p50", "p99", "times", "total per rollout"]);
     for gap in Gap::ALL {
-        let samples: Samples = breakdowns.iter().flat_map(|breakdown| breakdown.gaps_of(gap)).collect();
+        let samples: Samples =
+            breakdowns.iter().flat_map(|breakdown| breakdown.gaps_of(gap)).collect();
         let rollouts = u32::try_from(breakdowns.len().max(1)).unwrap_or(1);
         let p50 = ms(samples.p50());
         let p99 = ms(samples.p99());

@@ -1,4 +1,5 @@
-//! Compares rollouts by Deployinator, a shell script and Ansible, with the same service and kind of balancer.
+//! Compares rollouts by Deployinator, a shell script and Ansible, with the same service and kind of
+//! balancer.
 
 mod tool;
 
@@ -23,7 +24,8 @@ use crate::{
 };
 
 /// The service's startup and shutdown delays.
-const SERVICE: Service = Service { start: Duration::from_millis(500), stop: Duration::from_millis(200) };
+const SERVICE: Service =
+    Service { start: Duration::from_millis(500), stop: Duration::from_millis(200) };
 /// Must match the soak time in the scripts.
 const SOAK: Duration = Duration::from_secs(1);
 
@@ -35,7 +37,9 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
             section.notes.push(format!("Ansible is `{version}`, with a local connection. It polls once a second, and makes all ten attempts even if the release has exited."));
             tools.push(Tool::Ansible);
         }
-        None => section.notes.push("Ansible was left out: it needs ansible-playbook, and a full run.".into()),
+        None => section
+            .notes
+            .push("Ansible was left out: it needs ansible-playbook, and a full run.".into()),
     }
     let mut peers = Vec::new();
     for tool in tools {
@@ -49,14 +53,24 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
             *failed += load.stop().await.failed;
         }
     }
-    let best_other = peers[1..].iter().map(|(_, ratios, _)| median(ratios.clone())).fold(f64::MAX, f64::min);
-    let head = ["tool", "rollback of a crashing release", "hosts left out after SIGKILL", "failed requests"];
+    let best_other =
+        peers[1..].iter().map(|(_, ratios, _)| median(ratios.clone())).fold(f64::MAX, f64::min);
+    let head = [
+        "tool",
+        "rollback of a crashing release",
+        "hosts left out after SIGKILL",
+        "failed requests",
+    ];
     let mut table = Table::new("Failure handling", head);
     for (mut peer, ratios, failed) in peers {
         let tool = peer.tool;
         let samples = ratios.len();
         let ratio = median(ratios);
-        let figure = Figure::new(format!("{tool:?}: wall time / ideal time"), format!("{ratio:.2}"), samples);
+        let figure = Figure::new(
+            format!("{tool:?}: wall time / ideal time"),
+            format!("{ratio:.2}"),
+            samples,
+        );
         let figure = figure.number(ratio, "ratio");
         section.figures.push(match tool {
             Tool::Deployinator => figure.target("the lowest", ratio < best_other),
@@ -97,7 +111,8 @@ async fn measure_rollout(peer: &Peer, name: &str) -> Result<f64> {
     let output = peer.command(&release).output().await?;
     let rollout = CompletedRollout { pushed, ended: SystemTime::now(), id: 0 };
     ensure!(output.status.success(), "{:?} failed: {output:?}", peer.tool);
-    Ok(Breakdown::of(&rollout, &peer.fixture.timeline()?, &peer.fixture.target_changes(), 1, SOAK)?.ratio())
+    Ok(Breakdown::of(&rollout, &peer.fixture.timeline()?, &peer.fixture.target_changes(), 1, SOAK)?
+        .ratio())
 }
 
 /// The time that the tool takes to detect a bad release and roll it back.
@@ -113,21 +128,25 @@ async fn measure_rollback(peer: &Peer) -> Result<Duration> {
     Ok(began.elapsed())
 }
 
-/// Kills the tool while a host stops its old release. Returns how many hosts then stay out of service.
+/// Kills the tool while a host stops its old release. Returns how many hosts then stay out of
+/// service.
 async fn measure_kill(peer: &mut Peer) -> Result<usize> {
     let release = peer.fixture.release("killed", SERVICE)?;
     let began = SystemTime::now();
     let mut tool = peer.command(&release).spawn()?;
     let host = loop {
         let mut marks = peer.fixture.timeline()?.into_iter();
-        if let Some(stop) = marks.find(|mark| mark.at >= began && mark.moment == Moment::Signalled) {
+        if let Some(stop) = marks.find(|mark| mark.at >= began && mark.moment == Moment::Signalled)
+        {
             break stop.host;
         }
         ensure!(tool.try_wait()?.is_none(), "{:?} ended before it stopped anything", peer.tool);
         sleep(Duration::from_millis(10)).await;
     };
-    let group =
-        tool.id().and_then(|pid| Pid::from_raw(pid.try_into().ok()?)).context("missing pid of the tool")?;
+    let group = tool
+        .id()
+        .and_then(|pid| Pid::from_raw(pid.try_into().ok()?))
+        .context("missing pid of the tool")?;
     kill_process_group(group, Signal::KILL)?;
     tool.wait().await?;
     if peer.tool == Tool::Deployinator {

@@ -16,9 +16,11 @@ use crate::{
 const HOSTS: usize = 3;
 
 pub(crate) async fn measure(run: &Run) -> Result<Section> {
-    let fixture = Fixture::start(&run.dir, FleetOptions { hosts: HOSTS, ..FleetOptions::default() }).await?;
+    let fixture =
+        Fixture::start(&run.dir, FleetOptions { hosts: HOSTS, ..FleetOptions::default() }).await?;
     let policy = policy(1, Duration::ZERO);
-    let releases = [fixture.release("a", Service::default())?, fixture.release("b", Service::default())?];
+    let releases =
+        [fixture.release("a", Service::default())?, fixture.release("b", Service::default())?];
     for release in &releases {
         fixture.roll_out(0, release, &policy).await.context("stage both releases")?;
     }
@@ -36,13 +38,17 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
         ensure!(code == 0, "rollout {} ended with exit code {code}", response.rollout);
         let out = [TargetState::Draining, TargetState::Absent];
         let target_changes = fixture.target_changes();
-        let left = target_changes.iter().find(|change| change.at >= pushed && out.contains(&change.state));
+        let left =
+            target_changes.iter().find(|change| change.at >= pushed && out.contains(&change.state));
         samples.push(since(pushed, left.context("no host left the balancer")?.at));
     }
     let mut section = run.section();
     for (name, time) in [("p50", samples.p50()), ("p99", samples.p99())] {
-        let figure =
-            Figure::new(format!("push → first host leaves the balancer, {name}"), ms(time), samples.len());
+        let figure = Figure::new(
+            format!("push → first host leaves the balancer, {name}"),
+            ms(time),
+            samples.len(),
+        );
         section.figures.push(figure.number(time.as_secs_f64() * 1000.0, "ms"));
     }
     Ok(section)

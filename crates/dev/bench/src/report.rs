@@ -178,16 +178,22 @@ impl Report {
 
     /// A section for the manual, which has only results.
     fn published(&self, section: &Section) -> String {
-        format!("{}\nMeasured with version {}.\n", section.without_diagnostics().markdown(), self.version)
+        format!(
+            "{}\nMeasured with version {}.\n",
+            section.without_diagnostics().markdown(),
+            self.version
+        )
     }
 
     /// Updates the results in the page at `path`. Sections that this run did not measure are kept.
     pub(crate) fn write(&self, path: &Path) -> anyhow::Result<()> {
         use anyhow::Context as _;
-        let before = fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?;
+        let before =
+            fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?;
         let after = self.updated_page(&before);
-        let after = after
-            .with_context(|| format!("{}: the lines {BEGIN} and {END} are not both there", path.display()))?;
+        let after = after.with_context(|| {
+            format!("{}: the lines {BEGIN} and {END} are not both there", path.display())
+        })?;
         fs::write(path, after).with_context(|| format!("write {}", path.display()))
     }
 
@@ -203,8 +209,9 @@ impl Report {
 /// The Markdown that `page` already has for the benchmark `part`, if any.
 fn existing_section(page: &str, part: Part) -> Option<String> {
     let measured = page.split_once(BEGIN)?.1.split_once(END)?.0;
-    let has_title =
-        |section: &&str| section.strip_prefix(part.title()).is_some_and(|rest| rest.starts_with('\n'));
+    let has_title = |section: &&str| {
+        section.strip_prefix(part.title()).is_some_and(|rest| rest.starts_with('\n'))
+    };
     let section = measured.split("\n### ").skip(1).find(has_title)?;
     Some(format!("\n### {}\n", section.trim_end()))
 }
@@ -232,11 +239,14 @@ impl Section {
     }
 
     fn markdown(&self) -> String {
-        let mut page =
-            format!("\n### {}\n\n| figure | result | samples |\n|---|---|---|\n", self.part.title());
+        let mut page = format!(
+            "\n### {}\n\n| figure | result | samples |\n|---|---|---|\n",
+            self.part.title()
+        );
         for Figure { what, value, target, met, samples, .. } in &self.figures {
             let verdict = if *met == Some(true) { "met" } else { "**missed**" };
-            let target = target.as_ref().map(|it| format!(" (target {it}: {verdict})")).unwrap_or_default();
+            let target =
+                target.as_ref().map(|it| format!(" (target {it}: {verdict})")).unwrap_or_default();
             let _ = writeln!(page, "| {what} | {value}{target} | {samples} |");
         }
         for table in &self.tables {
@@ -281,7 +291,9 @@ mod tests {
     #[test]
     fn only_the_terminal_shows_diagnostic_tables() {
         let page = format!("{BEGIN}\n{END}\n");
-        for (part, is_published) in [(Part::Overhead, false), (Part::Leader, false), (Part::Handoff, true)] {
+        for (part, is_published) in
+            [(Part::Overhead, false), (Part::Leader, false), (Part::Handoff, true)]
+        {
             let mut report = report(part, "one figure");
             report.sections[0].tables.push(Table::new("Times", ["measurement", "p50"]));
             report.sections[0].notes.push("A note.".into());

@@ -1,4 +1,5 @@
-//! The memory and processor time of a check responder, compared with those of a keeper on the same host.
+//! The memory and processor time of a check responder, compared with those of a keeper on the same
+//! host.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -31,12 +32,18 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
         FleetOptions { hosts: 1, unprobed: true, service, ..FleetOptions::default() },
     )
     .await?;
-    let _checks =
-        JoinSet::from_iter([check(SocketAddr::new(fixture.fleet.agents[0].address.ip(), CHECK_PORT))]);
+    let _checks = JoinSet::from_iter([check(SocketAddr::new(
+        fixture.fleet.agents[0].address.ip(),
+        CHECK_PORT,
+    ))]);
     for name in ["a", "b"] {
-        fixture.roll_out(0, &fixture.release(name, Service::default())?, &policy(1, Duration::ZERO)).await?;
+        fixture
+            .roll_out(0, &fixture.release(name, Service::default())?, &policy(1, Duration::ZERO))
+            .await?;
     }
-    let pid = |mode| idle::helper_pids(&fixture, mode).pop_first().with_context(|| format!("no {mode} runs"));
+    let pid = |mode| {
+        idle::helper_pids(&fixture, mode).pop_first().with_context(|| format!("no {mode} runs"))
+    };
     let responder = pid("responder")?;
     let keeper = pid("keeper")?;
     let seconds = run.size(1, 20) as u64;
@@ -71,7 +78,8 @@ async fn check(address: SocketAddr) {
     let mut ticks = tokio::time::interval(INTERVAL);
     loop {
         ticks.tick().await;
-        // Errors are ignored here: if the checks keep failing, the rollout does not complete, and that is reported.
+        // Errors are ignored here: if the checks keep failing, the rollout does not complete, and
+        // that is reported.
         if let Ok(mut stream) = TcpStream::connect(address).await {
             let _ = stream.write_all(b"GET / HTTP/1.0\r\n\r\n").await;
             let _ = stream.read_to_end(&mut Vec::new()).await;

@@ -46,7 +46,8 @@ async fn check_requirements() -> Result<()> {
     for tool in TOOLS {
         Command::new(tool).arg("-V").output().with_context(|| format!("run {tool}"))?;
     }
-    // Try to create a network instead of checking the user id: root in a container may lack the capabilities.
+    // Try to create a network instead of checking the user id: root in a container may lack the
+    // capabilities.
     Network::new(0).await?.limit(speed::LINK_MBIT).await
 }
 

@@ -78,7 +78,10 @@ mod tests {
         assert_eq!(samples.p99(), Duration::from_millis(99));
         assert_eq!(samples.max(), Duration::from_millis(100));
         let three: Samples = (1..=3).map(Duration::from_millis).collect();
-        assert_eq!((three.p50(), three.p99()), (Duration::from_millis(2), Duration::from_millis(3)));
+        assert_eq!(
+            (three.p50(), three.p99()),
+            (Duration::from_millis(2), Duration::from_millis(3))
+        );
         assert_eq!(Samples::default().p50(), Duration::ZERO);
     }
 

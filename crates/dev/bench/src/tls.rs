@@ -13,7 +13,8 @@ use crate::{
 };
 
 /// The service's startup and shutdown delays.
-const SERVICE: Service = Service { start: Duration::from_millis(150), stop: Duration::from_millis(50) };
+const SERVICE: Service =
+    Service { start: Duration::from_millis(150), stop: Duration::from_millis(50) };
 /// The highest acceptable ratio of the rollout time with TLS to that without.
 const TARGET: f64 = 1.02;
 

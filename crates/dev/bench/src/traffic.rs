@@ -22,8 +22,8 @@ use crate::{
 
 /// Delay before sampling, so that work after a rollout has finished.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
-/// The highest acceptable factor by which per-host traffic grows when the fleet triples. A higher factor means that
-/// the total traffic grows faster than the number of hosts.
+/// The highest acceptable factor by which per-host traffic grows when the fleet triples. A higher
+/// factor means that the total traffic grows faster than the number of hosts.
 const TARGET: f64 = 1.25;
 
 /// The traffic at one fleet size.
@@ -51,7 +51,8 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
         ["hosts", "per host and rollout", "messages", "per host and second when idle", "messages"],
     );
     for measurement in &all {
-        let Measurement { hosts, idle_bytes, idle_messages, rollout_bytes, rollout_messages } = measurement;
+        let Measurement { hosts, idle_bytes, idle_messages, rollout_bytes, rollout_messages } =
+            measurement;
         table.row([
             hosts.to_string(),
             format!("{:.1} kB", rollout_bytes / 1e3),
@@ -70,7 +71,8 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
         for (label, ratio) in ratios {
             let label = format!("{label}, {} hosts / {} hosts", large.hosts, small.hosts);
             let figure = Figure::new(label, format!("{ratio:.2}"), ROLLOUTS).number(ratio, "ratio");
-            // Going from 3 to 5 voters doubles log replication, so only fleets with 5 voters are comparable.
+            // Going from 3 to 5 voters doubles log replication, so only fleets with 5 voters are
+            // comparable.
             let comparable = small.hosts >= 5;
             section.figures.push(if comparable {
                 figure.target(format!("≤ {TARGET}"), ratio <= TARGET)
@@ -91,14 +93,16 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
 const ROLLOUTS: usize = 4;
 
 async fn measure_fleet(run: &Run, dir: &Path, hosts: usize) -> Result<Measurement> {
-    let mut fixture = Fixture::proxied(dir, FleetOptions { hosts, ..FleetOptions::default() }).await?;
+    let mut fixture =
+        Fixture::proxied(dir, FleetOptions { hosts, ..FleetOptions::default() }).await?;
     let meter = Meter::default();
     for agent in &fixture.fleet.agents {
         meter.start_proxy(agent.advertised, agent.address).await?;
     }
     fixture.start_cluster().await?;
     let policy = policy(1, Duration::ZERO);
-    let releases = [fixture.release("a", Service::default())?, fixture.release("b", Service::default())?];
+    let releases =
+        [fixture.release("a", Service::default())?, fixture.release("b", Service::default())?];
     for release in &releases {
         fixture.roll_out(0, release, &policy).await?;
     }

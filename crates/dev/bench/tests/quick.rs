@@ -1,4 +1,5 @@
-//! The quick run produces every figure, and leaves neither processes nor files behind. No time is asserted.
+//! The quick run produces every figure, and leaves neither processes nor files behind. No time is
+//! asserted.
 
 use std::{
     fs,
@@ -50,10 +51,12 @@ fn quick_run_measures_every_part_and_cleans_up() {
     let sections = report["sections"].as_array().unwrap();
     for (part, minimum) in PARTS {
         let section = sections.iter().find(|section| section["part"] == part);
-        let figures = section.unwrap_or_else(|| panic!("no part {part}"))["figures"].as_array().unwrap();
+        let figures =
+            section.unwrap_or_else(|| panic!("no part {part}"))["figures"].as_array().unwrap();
         assert!(figures.len() >= minimum, "{part}: {figures:#?}");
         for figure in figures {
-            let measured = figure["number"].as_f64().is_some_and(f64::is_finite) && figure["unit"] != "";
+            let measured =
+                figure["number"].as_f64().is_some_and(f64::is_finite) && figure["unit"] != "";
             assert!(measured && figure["samples"] != 0, "{part}: {figure}");
         }
     }
@@ -71,7 +74,11 @@ fn processes_of(dir: &Path) -> Vec<String> {
     let processes = fs::read_dir("/proc").unwrap().flatten();
     let lines = processes.filter_map(|process| {
         let cwd = fs::read_link(process.path().join("cwd")).ok()?;
-        Some(format!("{} in {}", fs::read_to_string(process.path().join("cmdline")).ok()?, cwd.display()))
+        Some(format!(
+            "{} in {}",
+            fs::read_to_string(process.path().join("cmdline")).ok()?,
+            cwd.display()
+        ))
     });
     lines.filter(|line| line.contains(dir)).collect()
 }

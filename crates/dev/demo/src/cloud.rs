@@ -1,16 +1,18 @@
-//! Runs a fleet against a fake AWS on loopback. Hosts are tagged instances behind an ALB that forwards real requests.
+//! Runs a fleet against a fake AWS on loopback. Hosts are tagged instances behind an ALB that
+//! forwards real requests.
 
 use std::{net::SocketAddr, process::Command, time::Duration};
 
 use anyhow::{Context, Result};
 use fakeaws::{
-    Control, Counters, GroupOptions, GroupView, NewBalancer, NewInstance, NewListener, Options, Server,
-    Settings, TargetType,
+    Control, Counters, GroupOptions, GroupView, NewBalancer, NewInstance, NewListener, Options,
+    Server, Settings, TargetType,
 };
 
 use crate::fleet::{Agent, SERVICE, SERVICE_PORT};
 
-/// Port of the metadata service. Each host has its own listener, so that agents on one machine get distinct identities.
+/// Port of the metadata service. Each host has its own listener, so that agents on one machine get
+/// distinct identities.
 pub const METADATA_PORT: u16 = 7102;
 
 /// The tag that makes an instance a host of the fleet.
@@ -36,7 +38,8 @@ pub struct Account {
     pub group: String,
 }
 
-/// Removes the user's `AWS_*` variables from a command's environment, so that it uses only the fake account.
+/// Removes the user's `AWS_*` variables from a command's environment, so that it uses only the fake
+/// account.
 pub fn clear_aws_env(command: &mut Command) {
     let names = std::env::vars_os().map(|(name, _)| name);
     for name in names.filter(|name| name.as_encoded_bytes().starts_with(b"AWS_")) {
@@ -59,13 +62,15 @@ impl Cloud {
     /// Starts an account with one target group behind an ALB.
     pub async fn start(options: &GroupOptions) -> Result<Self> {
         let settings = Settings { pending: Duration::ZERO, ..Settings::default() };
-        let server =
-            Server::start(Options { settings, ..Options::default() }).await.context("start fakeaws")?;
+        let server = Server::start(Options { settings, ..Options::default() })
+            .await
+            .context("start fakeaws")?;
         let control = server.control();
         let group = control.put_group(SERVICE, options).await.context("create a target group")?;
         let balancer = NewBalancer { name: "front".to_owned(), ..NewBalancer::default() };
         control.make_balancer(&balancer).await.context("create a load balancer")?;
-        let listener = NewListener { address: ([127, 0, 0, 1], 0).into(), group: SERVICE.to_owned() };
+        let listener =
+            NewListener { address: ([127, 0, 0, 1], 0).into(), group: SERVICE.to_owned() };
         let listener_address =
             control.listen(&balancer.name, &listener).await.context("create a listener")?.address;
         Ok(Self { control, listener_address, group, server })
@@ -112,7 +117,8 @@ impl Cloud {
     /// # Errors
     /// The control request fails, or there are no samples.
     pub async fn healthy_min(&self) -> Result<u32> {
-        let samples = self.control.samples(SERVICE).await.context("read the targets' state history")?;
+        let samples =
+            self.control.samples(SERVICE).await.context("read the targets' state history")?;
         samples.iter().map(|sample| sample.healthy).min().context("no samples were recorded")
     }
 }

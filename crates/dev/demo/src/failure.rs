@@ -15,8 +15,8 @@ pub fn missed_deadline(condition: impl Display) -> anyhow::Error {
     anyhow!("deadline has elapsed").context(condition.to_string())
 }
 
-/// Prints a marker that stops the runner from retrying this test. Use it for a real failure that the test has not
-/// asserted yet: if the test then times out, a retry would hide that failure.
+/// Prints a marker that stops the runner from retrying this test. Use it for a real failure that
+/// the test has not asserted yet: if the test then times out, a retry would hide that failure.
 pub fn forbid_retry(why: impl Display) {
     eprintln!("no retry: {why}");
 }

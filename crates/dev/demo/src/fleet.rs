@@ -65,7 +65,8 @@ pub struct FleetOptions {
     pub service: String,
 }
 
-/// A fleet on loopback. Dropping it kills the agents; use [`crate::reaper`] to kill their keepers and services.
+/// A fleet on loopback. Dropping it kills the agents; use [`crate::reaper`] to kill their keepers
+/// and services.
 #[derive(Debug)]
 pub struct Fleet {
     /// The agents, in host order.
@@ -79,8 +80,8 @@ pub struct Fleet {
     port: u16,
 }
 
-/// Picks random values for X and Y in a fleet's addresses, `127.X.Y.*`. The returned abstract socket acts as a lock:
-/// no other fleet gets the same values while it is open.
+/// Picks random values for X and Y in a fleet's addresses, `127.X.Y.*`. The returned abstract
+/// socket acts as a lock: no other fleet gets the same values while it is open.
 fn reserve_net() -> io::Result<([u8; 2], UnixDatagram)> {
     loop {
         let bytes = [rand::random_range(1..=250), rand::random_range(0..=250)];
@@ -93,12 +94,14 @@ fn reserve_net() -> io::Result<([u8; 2], UnixDatagram)> {
 }
 
 impl Fleet {
-    /// Writes the configuration files in `dir`, without starting agents. Random addresses keep concurrent fleets apart.
+    /// Writes the configuration files in `dir`, without starting agents. Random addresses keep
+    /// concurrent fleets apart.
     pub fn new(dir: &Path, options: &FleetOptions, programs: Programs) -> Result<Self> {
         Self::with_advertised_port(AGENT_PORT, dir, options, programs)
     }
 
-    /// Like [`Self::new`], but the agents advertise [`PROXY_PORT`]. The caller must run the proxies.
+    /// Like [`Self::new`], but the agents advertise [`PROXY_PORT`]. The caller must run the
+    /// proxies.
     pub fn proxied(dir: &Path, options: &FleetOptions, programs: Programs) -> Result<Self> {
         Self::with_advertised_port(PROXY_PORT, dir, options, programs)
     }
@@ -109,7 +112,11 @@ impl Fleet {
         options: &FleetOptions,
         programs: Programs,
     ) -> Result<Self> {
-        ensure!((1..=200).contains(&options.hosts), "a fleet has 1 to 200 hosts, not {}", options.hosts);
+        ensure!(
+            (1..=200).contains(&options.hosts),
+            "a fleet has 1 to 200 hosts, not {}",
+            options.hosts
+        );
         let (net, _reservation) = reserve_net()?;
         if !options.plaintext {
             trust::person(trust::PERSON, &dir.join(trust::PERSON))?;
@@ -124,7 +131,8 @@ impl Fleet {
             port,
         };
         let all: Vec<usize> = (1..=options.hosts).collect();
-        fleet.agents = all.iter().map(|number| fleet.configure(*number, &all)).collect::<Result<_>>()?;
+        fleet.agents =
+            all.iter().map(|number| fleet.configure(*number, &all)).collect::<Result<_>>()?;
         Ok(fleet)
     }
 
@@ -147,7 +155,11 @@ impl Fleet {
         let bootstrap_expect = self.options.hosts.min(listed.len());
         let [second, third] = self.net;
         let address = |number: usize| {
-            let first = self.options.base_address.unwrap_or(Ipv4Addr::new(127, second, third, 10)).to_bits();
+            let first = self
+                .options
+                .base_address
+                .unwrap_or(Ipv4Addr::new(127, second, third, 10))
+                .to_bits();
             IpAddr::V4(Ipv4Addr::from_bits(first + u32::try_from(number).unwrap_or_default()))
         };
         let hosts: Vec<(String, SocketAddr)> = listed
@@ -165,7 +177,15 @@ impl Fleet {
         }
         fs::write(
             &config,
-            configuration::render(&state, &tls, &host, advertised, &hosts, bootstrap_expect, &self.options),
+            configuration::render(
+                &state,
+                &tls,
+                &host,
+                advertised,
+                &hosts,
+                bootstrap_expect,
+                &self.options,
+            ),
         )
         .with_context(|| format!("write {}", config.display()))?;
         let log = self.dir.join(format!("{host}.log"));
@@ -209,8 +229,11 @@ impl Fleet {
     pub fn start(&mut self, number: usize) -> Result<()> {
         let agent = &mut self.agents[number];
         ensure!(agent.child.is_none(), "the agent of {} is already running", agent.host);
-        let log =
-            File::options().create(true).append(true).open(&agent.log).context("open the agent's log")?;
+        let log = File::options()
+            .create(true)
+            .append(true)
+            .open(&agent.log)
+            .context("open the agent's log")?;
         let program = agent.program.as_ref().unwrap_or(&self.programs.agent);
         let mut argv = agent.wrapper.iter().map(OsStr::new).chain([program.as_os_str()]);
         let mut command = Command::new(argv.next().context("missing program to run")?);
@@ -221,22 +244,27 @@ impl Fleet {
         command.args(argv).envs(agent.environment.iter().cloned());
         command.arg("run").arg("--config").arg(&agent.config).stdin(Stdio::null());
         command.stdout(log.try_clone().context("share the agent's log")?).stderr(log);
-        // A separate process group keeps Ctrl-C from the agent, so that the caller can shut the fleet down cleanly.
+        // A separate process group keeps Ctrl-C from the agent, so that the caller can shut the
+        // fleet down cleanly.
         command.process_group(0);
-        agent.child = Some(command.spawn().with_context(|| format!("start {}", program.display()))?);
+        agent.child =
+            Some(command.spawn().with_context(|| format!("start {}", program.display()))?);
         Ok(())
     }
 
     /// Kills one agent with SIGKILL. Its services keep running.
     pub fn kill(&mut self, number: usize) -> Result<ExitStatus> {
         let agent = &mut self.agents[number];
-        let mut child =
-            agent.child.take().with_context(|| format!("the agent of {} is not running", agent.host))?;
+        let mut child = agent
+            .child
+            .take()
+            .with_context(|| format!("the agent of {} is not running", agent.host))?;
         child.kill().context("kill the agent")?;
         child.wait().context("wait for the agent")
     }
 
-    /// Simulates the permanent loss of a host: kills all its processes and deletes its state directory.
+    /// Simulates the permanent loss of a host: kills all its processes and deletes its state
+    /// directory.
     ///
     /// # Errors
     /// The agent is not running, a log contains a panic, or the directory cannot be deleted.
@@ -252,8 +280,10 @@ impl Fleet {
     /// The pid of one agent.
     pub fn pid(&self, number: usize) -> Result<Pid> {
         let agent = &self.agents[number];
-        let child =
-            agent.child.as_ref().with_context(|| format!("the agent of {} is not running", agent.host))?;
+        let child = agent
+            .child
+            .as_ref()
+            .with_context(|| format!("the agent of {} is not running", agent.host))?;
         i32::try_from(child.id()).ok().and_then(Pid::from_raw).context("invalid process id")
     }
 
@@ -297,7 +327,8 @@ impl Fleet {
             .find_map(|agent| Some((agent.host.clone(), agent.child.as_mut()?.try_wait().ok()??)))
     }
 
-    /// Takes the exit status of an agent that has exited on its own, so that it can be started again.
+    /// Takes the exit status of an agent that has exited on its own, so that it can be started
+    /// again.
     pub fn take_exit_status(&mut self, number: usize) -> Option<ExitStatus> {
         let child = &mut self.agents[number].child;
         let status = child.as_mut()?.try_wait().ok()??;
@@ -342,7 +373,9 @@ impl Fleet {
                     )))
                 }
                 Err(error) if Instant::now() > deadline => {
-                    bail!(missed_deadline(format!("waited {within:?} until {description}: {error:#}")))
+                    bail!(missed_deadline(format!(
+                        "waited {within:?} until {description}: {error:#}"
+                    )))
                 }
                 Ok(_) | Err(_) => sleep(Duration::from_millis(50)).await,
             }
@@ -352,7 +385,8 @@ impl Fleet {
     /// Waits until every host has enrolled.
     pub async fn wait_until_formed(&mut self) -> Result<()> {
         let hosts = self.agents.len();
-        // The fleet level rises one log entry after the last voter enrols. With older agents, it may stay at 1.
+        // The fleet level rises one log entry after the last voter enrols. With older agents, it
+        // may stay at 1.
         let has_older_agent = self.agents.iter().any(|agent| agent.program.is_some());
         let is_formed = |status: &StatusResponse| {
             (has_older_agent || status.fleet_level != 1)

@@ -1,6 +1,8 @@
-//! Shared by the demo and the cluster tests: a sample service, a fleet of real agent processes, and a load generator.
+//! Shared by the demo and the cluster tests: a sample service, a fleet of real agent processes, and
+//! a load generator.
 //!
-//! Guarantees: the load generator counts every request without a complete, successful response, and never retries one.
+//! Guarantees: the load generator counts every request without a complete, successful response, and
+//! never retries one.
 //!
 //! Out of scope: anything that a fleet needs in production.
 

@@ -1,7 +1,8 @@
 //! A load generator that counts every failed request.
 //!
-//! Guarantees: a request that was sent and got no complete 2xx response counts as failed, and is never retried.
-//! If the server closes a keep-alive connection *between* requests, that is not a failure: the client reconnects.
+//! Guarantees: a request that was sent and got no complete 2xx response counts as failed, and is
+//! never retried. If the server closes a keep-alive connection *between* requests, that is not a
+//! failure: the client reconnects.
 
 use std::{
     collections::BTreeMap,
@@ -108,7 +109,8 @@ impl Load {
         Self { totals, stop, workers, forbids_retry: false }
     }
 
-    /// Starts the load for a test, which is [not retried](failure::forbid_retry) if a request fails.
+    /// Starts the load for a test, which is [not retried](failure::forbid_retry) if a request
+    /// fails.
     #[must_use]
     pub fn start_for_test(options: LoadOptions) -> Self {
         let mut load = Self::start(options);
@@ -153,7 +155,12 @@ enum Kind {
 }
 
 /// Sends requests and records their results until `stop` is cancelled.
-async fn work(options: Arc<LoadOptions>, kind: Kind, totals: Arc<Mutex<Totals>>, stop: CancellationToken) {
+async fn work(
+    options: Arc<LoadOptions>,
+    kind: Kind,
+    totals: Arc<Mutex<Totals>>,
+    stop: CancellationToken,
+) {
     let mut caller = Caller::new(options.target, options.max_connection_age);
     while !stop.is_cancelled() {
         let ms = if matches!(kind, Kind::Short | Kind::Post) {

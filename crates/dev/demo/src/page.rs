@@ -21,7 +21,11 @@ impl Page {
     /// The process cannot be started, or exits without printing a URL.
     pub async fn start(cli: impl Into<Command>, arguments: &[&str]) -> Result<Self> {
         let mut cli = cli.into();
-        cli.arg("ui").args(arguments).stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true);
+        cli.arg("ui")
+            .args(arguments)
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .kill_on_drop(true);
         let mut process = cli.spawn().context("run deployinator ui")?;
         let output = process.stdout.as_mut().context("read the output of deployinator ui")?;
         let url = BufReader::new(output)

@@ -10,8 +10,8 @@ use crate::service;
 
 /// An earlier version of Deployinator, for upgrade tests.
 ///
-/// A test that runs such a version is marked `#[ignore]`, with the reason "needs the last release" or "needs an older
-/// release".
+/// A test that runs such a version is marked `#[ignore]`, with the reason "needs the last release"
+/// or "needs an older release".
 #[derive(Debug, Clone, Copy)]
 pub struct Released {
     /// The abbreviated commit hash.
@@ -32,7 +32,8 @@ pub struct Programs {
 }
 
 impl Programs {
-    /// Finds the programs of the current build. Under `cargo test`, it first brings them up to date.
+    /// Finds the programs of the current build. Under `cargo test`, it first brings them up to
+    /// date.
     pub fn find() -> Result<Self> {
         rebuild::once_under_cargo_test()?;
         Self::with_service(find_binary(service::program::NAME)?)
@@ -40,7 +41,11 @@ impl Programs {
 
     /// Like [`Self::find`], with another program as the service.
     pub fn with_service(service: PathBuf) -> Result<Self> {
-        Ok(Self { agent: find_binary("deployinatord")?, cli: find_binary("deployinator")?, service })
+        Ok(Self {
+            agent: find_binary("deployinatord")?,
+            cli: find_binary("deployinator")?,
+            service,
+        })
     }
 }
 
@@ -57,10 +62,16 @@ impl Released {
     /// The path of the release's agent. Its keeper and CLI are in the same folder.
     pub fn agent(self) -> Result<PathBuf> {
         let executable = std::env::current_exe().context("find this program")?;
-        let agent_in = |dir: &Path| dir.join("released").join(self.commit).join("debug/deployinatord");
-        executable.ancestors().skip(1).map(agent_in).find(|path| path.is_file()).with_context(|| {
-            format!("find the programs of {}: build them first with `cargo xtask released`", self.commit)
-        })
+        let agent_in =
+            |dir: &Path| dir.join("released").join(self.commit).join("debug/deployinatord");
+        executable.ancestors().skip(1).map(agent_in).find(|path| path.is_file()).with_context(
+            || {
+                format!(
+                    "find the programs of {}: build them first with `cargo xtask released`",
+                    self.commit
+                )
+            },
+        )
     }
 }
 
@@ -68,7 +79,12 @@ impl Released {
 fn find_binary(name: &str) -> Result<PathBuf> {
     let command = "cargo build --workspace --bins";
     let executable = std::env::current_exe().context("find this program")?;
-    let found = executable.ancestors().skip(1).take(2).map(|dir| dir.join(name)).find(|path| path.is_file());
+    let found = executable
+        .ancestors()
+        .skip(1)
+        .take(2)
+        .map(|dir| dir.join(name))
+        .find(|path| path.is_file());
     found.with_context(|| {
         format!("find {name} beside {}: build it first with `{command}`", executable.display())
     })

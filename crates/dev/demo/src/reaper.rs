@@ -1,4 +1,5 @@
-//! Kills the descendants of this process. Keepers and services detach from their parents, so this process adopts them.
+//! Kills the descendants of this process. Keepers and services detach from their parents, so this
+//! process adopts them.
 
 use std::{
     collections::BTreeMap,
@@ -39,7 +40,8 @@ pub fn descendants() -> Vec<Pid> {
     found
 }
 
-/// Reads the parent pid from `/proc/PID/stat`, two fields after the command name. Returns `None` for a zombie.
+/// Reads the parent pid from `/proc/PID/stat`, two fields after the command name. Returns `None`
+/// for a zombie.
 fn parent(pid: i32) -> Option<i32> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace();
@@ -62,7 +64,8 @@ pub fn uses_dir(pid: Pid, dir: &Path) -> bool {
 /// Kills the descendants that use `dir`, and waits until they have exited.
 pub fn kill_using_dir(dir: &Path) {
     loop {
-        let remaining: Vec<Pid> = descendants().into_iter().filter(|pid| uses_dir(*pid, dir)).collect();
+        let remaining: Vec<Pid> =
+            descendants().into_iter().filter(|pid| uses_dir(*pid, dir)).collect();
         if remaining.is_empty() {
             return;
         }

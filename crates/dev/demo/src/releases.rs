@@ -52,9 +52,14 @@ impl Recipe {
     }
 }
 
-/// Writes a release below `dir`. `service` is the demo service's executable. Each migration run appends a line
-/// to `migration_log`.
-pub fn write(dir: &Path, recipe: &Recipe, service: &Path, migration_log: &Path) -> io::Result<PathBuf> {
+/// Writes a release below `dir`. `service` is the demo service's executable. Each migration run
+/// appends a line to `migration_log`.
+pub fn write(
+    dir: &Path,
+    recipe: &Recipe,
+    service: &Path,
+    migration_log: &Path,
+) -> io::Result<PathBuf> {
     let root = dir.join(&recipe.name);
     fs::create_dir_all(root.join("bin"))?;
     let service = service.display();

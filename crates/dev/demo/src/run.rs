@@ -1,4 +1,5 @@
-//! The entry point for programs that start a fleet. It cleans up all child processes before returning.
+//! The entry point for programs that start a fleet. It cleans up all child processes before
+//! returning.
 
 use std::{fmt::Display, future::Future, process::ExitCode, time::Duration};
 
@@ -9,8 +10,8 @@ use crate::reaper;
 /// Exit code of a program that was interrupted.
 const EXIT_INTERRUPTED: u8 = 130;
 
-/// Runs `work` until it finishes or is interrupted, then terminates all descendants. Returns the exit code from `work`,
-/// or `failure_code` on an error. Error messages are prefixed with `name`.
+/// Runs `work` until it finishes or is interrupted, then terminates all descendants. Returns the
+/// exit code from `work`, or `failure_code` on an error. Error messages are prefixed with `name`.
 pub fn with_cleanup<E: Display>(
     name: &str,
     failure_code: u8,

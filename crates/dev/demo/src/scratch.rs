@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
 
-/// A temporary directory that may contain staged releases. Those are read-only, so a plain [`TempDir`] could not
-/// delete them without root.
+/// A temporary directory that may contain staged releases. Those are read-only, so a plain
+/// [`TempDir`] could not delete them without root.
 #[derive(Debug)]
 pub struct ScratchDir(PathBuf);
 

@@ -1,4 +1,5 @@
-//! The demo's HTTP service. It reports its release and host, can respond slowly, and shuts down gracefully.
+//! The demo's HTTP service. It reports its release and host, can respond slowly, and shuts down
+//! gracefully.
 //!
 //! ```text
 //! GET /healthz     200, or 503 if configured as unhealthy
@@ -21,8 +22,8 @@ use std::{
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, combinators::UnsyncBoxBody};
 use hyper::{
-    Method, Request, Response, StatusCode, body::Incoming, header::HeaderValue, server::conn::http1,
-    service::service_fn,
+    Method, Request, Response, StatusCode, body::Incoming, header::HeaderValue,
+    server::conn::http1, service::service_fn,
 };
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::{TcpListener, TcpStream};
@@ -92,7 +93,8 @@ impl Service {
         };
         let address = listener.local_addr()?;
         let Options { release, host, healthy, fails_requests, .. } = options;
-        let state = Arc::new(State { release, host, healthy, fails_requests, requests: Mutex::default() });
+        let state =
+            Arc::new(State { release, host, healthy, fails_requests, requests: Mutex::default() });
         let stop = CancellationToken::new();
         let kill = CancellationToken::new();
         let tasks = TaskTracker::new();
@@ -115,7 +117,8 @@ impl Service {
         self.address
     }
 
-    /// Stops accepting connections, waits up to `grace` for in-flight requests, and then aborts the rest.
+    /// Stops accepting connections, waits up to `grace` for in-flight requests, and then aborts the
+    /// rest.
     pub async fn stop(self, grace: Duration) {
         self.stop.cancel();
         self.tasks.close();
@@ -161,8 +164,11 @@ async fn serve(stream: TcpStream, state: Arc<State>, stop: CancellationToken) {
         let state = state.clone();
         async move { Ok::<_, Infallible>(state.handle(request).await) }
     });
-    let mut connection =
-        pin!(http1::Builder::new().timer(TokioTimer::new()).serve_connection(TokioIo::new(stream), service));
+    let mut connection = pin!(
+        http1::Builder::new()
+            .timer(TokioTimer::new())
+            .serve_connection(TokioIo::new(stream), service)
+    );
     // A client disconnect is not a server error.
     let _ = tokio::select! {
         ended = connection.as_mut() => ended,
@@ -207,15 +213,19 @@ impl State {
 
     fn metrics(&self) -> HttpResponse {
         let requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
-        let lines =
-            requests.iter().map(|(code, count)| format!("http_requests_total{{code=\"{code}\"}} {count}\n"));
+        let lines = requests
+            .iter()
+            .map(|(code, count)| format!("http_requests_total{{code=\"{code}\"}} {count}\n"));
         let mut response = plain(StatusCode::OK, lines.collect());
-        response.headers_mut().insert("content-type", HeaderValue::from_static("text/plain; version=0.0.4"));
+        response
+            .headers_mut()
+            .insert("content-type", HeaderValue::from_static("text/plain; version=0.0.4"));
         response
     }
 
     fn slow(&self, query: Option<&str>) -> HttpResponse {
-        let requested = query.unwrap_or_default().split('&').find_map(|pair| pair.strip_prefix("ms="));
+        let requested =
+            query.unwrap_or_default().split('&').find_map(|pair| pair.strip_prefix("ms="));
         match requested.and_then(|ms| ms.parse().ok()).map(Duration::from_millis) {
             Some(time) if time <= SLOW_LIMIT => {
                 Response::new(SlowBody::new(time, self.line().into()).boxed_unsync())

@@ -1,5 +1,5 @@
-//! `deployinator-demo`: runs real agents on loopback behind a load balancer, generates load, and follows a rollout
-//! through the public API.
+//! `deployinator-demo`: runs real agents on loopback behind a load balancer, generates load, and
+//! follows a rollout through the public API.
 
 use std::{
     io::{IsTerminal as _, Write as _},
@@ -39,8 +39,8 @@ use crate::{
 /// Exit code for a failure of the demo itself, regardless of the rollout's outcome.
 const EXIT_DEMO_FAILED: u8 = 70;
 
-/// Run a rollout on this machine, with real agents, a load balancer, traffic, and a release pushed through the
-/// public API.
+/// Run a rollout on this machine, with real agents, a load balancer, traffic, and a release pushed
+/// through the public API.
 #[derive(Debug, Parser)]
 #[command(name = "cargo demo")]
 struct Arguments {
@@ -50,7 +50,8 @@ struct Arguments {
     /// Number of hosts that may be out of service at once.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=60))]
     max_unavailable: u8,
-    /// Start the new release beside the old one, so that no host leaves service. Always on with a single host.
+    /// Start the new release beside the old one, so that no host leaves service. Always on with a
+    /// single host.
     #[arg(long)]
     beside: bool,
     /// Make release 2 fail in the given way.
@@ -65,7 +66,8 @@ struct Arguments {
     /// Show the rollout on the web page too. Implies --keep.
     #[arg(long)]
     ui: bool,
-    /// Run against a local fake of AWS: hosts discover each other by EC2 tags and are deployed behind an ALB.
+    /// Run against a local fake of AWS: hosts discover each other by EC2 tags and are deployed
+    /// behind an ALB.
     #[arg(long)]
     aws: bool,
 }
@@ -84,10 +86,14 @@ enum Victim {
     Holder,
 }
 
-/// Runs the demo, or the service if invoked as `demo-service`, which is not installed as a separate executable.
+/// Runs the demo, or the service if invoked as `demo-service`, which is not installed as a separate
+/// executable.
 #[must_use]
 pub fn main() -> ExitCode {
-    if std::env::args_os().next().is_some_and(|name| Path::new(&name).ends_with(service::program::NAME)) {
+    if std::env::args_os()
+        .next()
+        .is_some_and(|name| Path::new(&name).ends_with(service::program::NAME))
+    {
         return service::program::main();
     }
     let arguments = Arguments::parse();
@@ -138,7 +144,11 @@ async fn run_demo(arguments: Arguments) -> Result<u8> {
     let first = demo.release(&Recipe::good("release-1"))?;
     let began = Instant::now();
     run_quietly(demo.push(&first).await).await.context("release 1")?;
-    announce(&format!("release 1 is in service on {} hosts ({})", arguments.hosts, seconds(began.elapsed())));
+    announce(&format!(
+        "release 1 is in service on {} hosts ({})",
+        arguments.hosts,
+        seconds(began.elapsed())
+    ));
     if arguments.uses_beside() {
         let mut restart = demo.cli().await;
         restart.args(["restart", "--service", SERVICE, "--wait", "--by", "demo"]);
@@ -232,7 +242,12 @@ async fn set_up(arguments: &Arguments) -> Result<Demo> {
         status.cluster,
         seconds(began.elapsed())
     ));
-    Ok(Demo { dir: dir.into(), programs, balancer: load_balancer, fleet: Arc::new(Mutex::new(fleet)) })
+    Ok(Demo {
+        dir: dir.into(),
+        programs,
+        balancer: load_balancer,
+        fleet: Arc::new(Mutex::new(fleet)),
+    })
 }
 
 async fn run_quietly(mut command: tokio::process::Command) -> Result<()> {
@@ -274,14 +289,15 @@ impl Demo {
         command
     }
 
-    /// Starts `deployinator ui` and prints its URL. Opens no browser, because the demo kills all its descendants on
-    /// exit.
+    /// Starts `deployinator ui` and prints its URL. Opens no browser, because the demo kills all
+    /// its descendants on exit.
     async fn serve_page(&self) -> Result<Page> {
         let page = Page::start(self.cli().await, &["--no-open"]).await?;
         announce(&format!("open the web page: {}services/{SERVICE}", page.url));
         if std::io::stdin().is_terminal() {
             announce("press Enter to start the rollout");
-            let enter = tokio::task::spawn_blocking(|| std::io::stdin().read_line(&mut String::new()));
+            let enter =
+                tokio::task::spawn_blocking(|| std::io::stdin().read_line(&mut String::new()));
             enter.await?.context("wait for Enter")?;
         }
         Ok(page)
@@ -289,16 +305,29 @@ impl Demo {
 
     async fn push(&self, release: &Path) -> tokio::process::Command {
         let mut command = self.cli().await;
-        command.arg("push").arg(release).args(["--service", SERVICE, "--wait", "--by", "demo", "--policy"]);
+        command.arg("push").arg(release).args([
+            "--service",
+            SERVICE,
+            "--wait",
+            "--by",
+            "demo",
+            "--policy",
+        ]);
         command.arg(self.dir.path().join("policy.toml"));
         command
     }
 
     /// Pushes a release, showing the CLI's output on this terminal. Returns the exit code.
     async fn push_live(&self, release: &Path) -> Result<u8> {
-        let status =
-            self.push(release).await.stdin(Stdio::null()).status().await.context("run deployinator push")?;
-        let code = status.code().with_context(|| format!("deployinator push was killed by {status}"))?;
+        let status = self
+            .push(release)
+            .await
+            .stdin(Stdio::null())
+            .status()
+            .await
+            .context("run deployinator push")?;
+        let code =
+            status.code().with_context(|| format!("deployinator push was killed by {status}"))?;
         u8::try_from(code).context("missing exit code of deployinator push")
     }
 
@@ -309,18 +338,25 @@ impl Demo {
         let address = fleet.agents[number].address;
         drop(fleet);
         let mut client = DeployinatorClient::new(trust::connect(address).await?);
-        let history =
-            client.history(HistoryRequest { service: SERVICE.to_owned(), limit: 0 }).await?.into_inner();
-        let pushed =
-            history.rollouts.iter().filter(|rollout| rollout.kind == i32::from(api::v1::RolloutKind::Push));
-        let rollout = pushed.map(|rollout| rollout.id).max().context("find the rollout in the history")?;
+        let history = client
+            .history(HistoryRequest { service: SERVICE.to_owned(), limit: 0 })
+            .await?
+            .into_inner();
+        let pushed = history
+            .rollouts
+            .iter()
+            .filter(|rollout| rollout.kind == i32::from(api::v1::RolloutKind::Push));
+        let rollout =
+            pushed.map(|rollout| rollout.id).max().context("find the rollout in the history")?;
         let times = summary::times(address, SERVICE, rollout).await?;
         println!();
         announce("summary");
         print!("{}", times.table());
         println!("  rollout time: {}", seconds(took));
         let Totals { requests, long_requests, uploads, .. } = totals;
-        println!("  requests: {requests} sent, {long_requests} of them long, {uploads} of them uploads");
+        println!(
+            "  requests: {requests} sent, {long_requests} of them long, {uploads} of them uploads"
+        );
         println!("  failed: {}", totals.failed);
         for (reason, times) in &totals.reasons {
             println!("    {times} × {reason}");
@@ -380,8 +416,8 @@ fn host_to_kill(status: &StatusResponse, victim: Victim) -> Option<String> {
     use api::v1::HostPhase::{Draining, Joining, Probing, Reverting, Soaking, Starting, Stopping};
     let hosts = status.services.iter().flat_map(|service| &service.hosts);
     let busy = [Draining, Stopping, Starting, Probing, Joining, Soaking, Reverting].map(i32::from);
-    let mut changing =
-        hosts.filter(|host| host.change.as_ref().is_some_and(|change| busy.contains(&change.phase)));
+    let mut changing = hosts
+        .filter(|host| host.change.as_ref().is_some_and(|change| busy.contains(&change.phase)));
     let holder = changing.next()?.host.clone();
     match victim {
         Victim::Holder => Some(holder),

@@ -73,7 +73,9 @@ impl Times {
     pub fn table(&self) -> String {
         let columns: Vec<_> = STEPS
             .iter()
-            .filter(|(phase, _)| self.hosts.values().any(|host| host.contains_key(&i32::from(*phase))))
+            .filter(|(phase, _)| {
+                self.hosts.values().any(|host| host.contains_key(&i32::from(*phase)))
+            })
             .collect();
         let wide = self.hosts.keys().map(String::len).max().unwrap_or_default().max(6);
         let mut table = format!("  {:<wide$}", "host");
@@ -84,8 +86,9 @@ impl Times {
         for (host, steps) in &self.hosts {
             let _ = write!(table, "  {host:<wide$}");
             for (phase, _) in &columns {
-                let text =
-                    steps.get(&i32::from(*phase)).map_or_else(|| "-".to_owned(), |spent| seconds(*spent));
+                let text = steps
+                    .get(&i32::from(*phase))
+                    .map_or_else(|| "-".to_owned(), |spent| seconds(*spent));
                 let _ = write!(table, "{text:>9}");
             }
             let _ = writeln!(table, "{:>9}", seconds(steps.values().sum()));
@@ -124,8 +127,14 @@ mod tests {
             settled,
         ];
         let times = fold(&events);
-        assert_eq!(times.hosts["h1"][&i32::from(v1::HostPhase::Draining)], Duration::from_millis(300));
-        assert_eq!(times.hosts["h1"][&i32::from(v1::HostPhase::Stopping)], Duration::from_millis(500));
+        assert_eq!(
+            times.hosts["h1"][&i32::from(v1::HostPhase::Draining)],
+            Duration::from_millis(300)
+        );
+        assert_eq!(
+            times.hosts["h1"][&i32::from(v1::HostPhase::Stopping)],
+            Duration::from_millis(500)
+        );
         assert_eq!(times.table().lines().count(), 2, "h2 should have no finished steps");
     }
 }

@@ -1,6 +1,7 @@
 //! Lifecycle events of the demo service, one per line, in a file that all its processes share.
 //!
-//! Only the service writes them. Benchmarks subtract these times from a rollout's duration to get the overhead.
+//! Only the service writes them. Benchmarks subtract these times from a rollout's duration to get
+//! the overhead.
 
 use std::{
     fs::{self, File},
@@ -63,8 +64,9 @@ impl FromStr for Mark {
     type Err = io::Error;
 
     fn from_str(line: &str) -> io::Result<Self> {
-        let malformed =
-            || io::Error::new(io::ErrorKind::InvalidData, format!("invalid timeline event {line:?}"));
+        let malformed = || {
+            io::Error::new(io::ErrorKind::InvalidData, format!("invalid timeline event {line:?}"))
+        };
         let mut fields = line.split(' ');
         let micros = fields.next().and_then(|field| field.parse().ok()).ok_or_else(malformed)?;
         let host = fields.next().ok_or_else(malformed)?.to_owned();

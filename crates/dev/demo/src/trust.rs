@@ -26,7 +26,8 @@ fn trust() -> Result<&'static Trust> {
     if let Some(trust) = TRUST.get() {
         return Ok(trust);
     }
-    let authority = Authority::new(&"demo".parse().context("invalid fleet name")?).context("create a CA")?;
+    let authority =
+        Authority::new(&"demo".parse().context("invalid fleet name")?).context("create a CA")?;
     let folder = tempfile::tempdir().context("create a directory")?;
     issue(&authority, Kind::Person, PERSON, folder.path())?;
     let person = Credentials::open(folder.path()).context("use a certificate")?;
@@ -66,6 +67,7 @@ pub async fn connect_as(credentials: Credentials, address: SocketAddr) -> Result
     let endpoint = Endpoint::from_shared(format!("http://{address}"))?
         .connect_timeout(CONNECT_TIMEOUT)
         .timeout(REQUEST_TIMEOUT);
-    let connected = endpoint.connect_with_connector(Connector::new(credentials).or_plaintext(true)).await;
+    let connected =
+        endpoint.connect_with_connector(Connector::new(credentials).or_plaintext(true)).await;
     connected.with_context(|| format!("connect to {address}"))
 }

@@ -16,7 +16,11 @@ impl ApiError {
         Self::with_status(StatusCode::BAD_REQUEST, code, message)
     }
 
-    pub(crate) fn with_status(status: StatusCode, code: &'static str, message: impl Into<String>) -> Self {
+    pub(crate) fn with_status(
+        status: StatusCode,
+        code: &'static str,
+        message: impl Into<String>,
+    ) -> Self {
         Self { code, status, message: message.into() }
     }
 

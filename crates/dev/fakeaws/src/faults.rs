@@ -40,7 +40,8 @@ impl Faults {
             matches(&active.fault.action, action)
                 && active.fault.caller.as_ref().is_none_or(|wanted| wanted == caller)
         };
-        // A fault that still has calls to skip (`after`) counts this call, and leaves it to the next matching fault.
+        // A fault that still has calls to skip (`after`) counts this call, and leaves it to the
+        // next matching fault.
         let mut matching = self.0.iter_mut().filter(|active| is_match(active));
         let fault = loop {
             let fault = &mut matching.next()?.fault;
@@ -56,7 +57,9 @@ impl Faults {
     }
 
     fn expire(&mut self, now: Uptime) {
-        self.0.retain(|active| active.fault.calls != Some(0) && active.until.is_none_or(|until| now < until));
+        self.0.retain(|active| {
+            active.fault.calls != Some(0) && active.until.is_none_or(|until| now < until)
+        });
     }
 }
 

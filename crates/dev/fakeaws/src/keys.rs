@@ -24,7 +24,8 @@ pub(crate) struct Key {
     /// The name in call counts: an instance id, or else the key id.
     pub(crate) caller: String,
     pub(crate) owner: Owner,
-    /// The unique id of the user or role. A role that is recreated under the same name gets a new id.
+    /// The unique id of the user or role. A role that is recreated under the same name gets a new
+    /// id.
     principal: String,
     pub(crate) issued: Uptime,
     pub(crate) expires: Uptime,
@@ -45,7 +46,8 @@ impl Owner {
         let is_name = |name: &String| {
             let mut letters = name.chars();
             (2..=64).contains(&name.len())
-                && letters.all(|letter| letter.is_ascii_alphanumeric() || "_+=,.@-".contains(letter))
+                && letters
+                    .all(|letter| letter.is_ascii_alphanumeric() || "_+=,.@-".contains(letter))
         };
         if !is_name(&self.name) || !self.role.as_ref().is_none_or(is_name) {
             return Err(ApiError::validation("a name has 2 to 64 letters, digits and _+=,.@-"));
@@ -87,7 +89,8 @@ impl Key {
 }
 
 impl Keys {
-    /// Sets the kind of credentials to issue. Any mode but `Valid` also expires existing session keys.
+    /// Sets the kind of credentials to issue. Any mode but `Valid` also expires existing session
+    /// keys.
     pub(crate) fn set(&mut self, mode: Credentials, now: Uptime) {
         self.mode = mode;
         if mode != Credentials::Valid {
@@ -121,7 +124,13 @@ impl Keys {
         self.add(owner, None, now, expires)
     }
 
-    fn add(&mut self, owner: Owner, caller: Option<String>, issued: Uptime, expires: Uptime) -> Key {
+    fn add(
+        &mut self,
+        owner: Owner,
+        caller: Option<String>,
+        issued: Uptime,
+        expires: Uptime,
+    ) -> Key {
         self.counter += 1;
         let kind = if owner.role.is_some() { "ASIA" } else { "AKIA" };
         let id = format!("{kind}{}", id_suffix(&format!("{} {}", owner.name, self.counter), 16));
@@ -147,8 +156,11 @@ impl Keys {
     }
 
     fn principal(&self, Owner { account, role, name }: &Owner) -> String {
-        let Some(role) = role else { return format!("AIDA{}", id_suffix(&format!("{account} {name}"), 17)) };
-        let times = self.recreated.get(&(account.clone(), role.clone())).copied().unwrap_or_default();
+        let Some(role) = role else {
+            return format!("AIDA{}", id_suffix(&format!("{account} {name}"), 17));
+        };
+        let times =
+            self.recreated.get(&(account.clone(), role.clone())).copied().unwrap_or_default();
         format!("AROA{}", id_suffix(&format!("{account} {role} {times}"), 17))
     }
 }

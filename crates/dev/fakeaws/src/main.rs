@@ -1,4 +1,5 @@
-//! `deployinator-fakeaws`: runs the fake AWS until SIGTERM or SIGINT. It prints its URLs as one line of JSON.
+//! `deployinator-fakeaws`: runs the fake AWS until SIGTERM or SIGINT. It prints its URLs as one
+//! line of JSON.
 
 use std::{net::SocketAddr, process::ExitCode};
 
@@ -45,11 +46,13 @@ fn main() -> ExitCode {
 
 #[tokio::main]
 async fn run(arguments: Arguments) -> anyhow::Result<()> {
-    let settings: Settings = serde_json::from_str(&arguments.settings).context("read --settings")?;
+    let settings: Settings =
+        serde_json::from_str(&arguments.settings).context("read --settings")?;
     let settings = Settings { region: arguments.region, ..settings };
     let Arguments { api, metadata, control, .. } = arguments;
     let mut sigterm = signal(SignalKind::terminate()).context("watch for SIGTERM")?;
-    let server = Server::start(Options { api, metadata, control, settings }).await.context("listen")?;
+    let server =
+        Server::start(Options { api, metadata, control, settings }).await.context("listen")?;
     let endpoints = json!({
         "api": server.api_url(),
         "metadata": server.metadata_url(),

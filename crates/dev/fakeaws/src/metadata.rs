@@ -1,7 +1,9 @@
-//! The instance metadata service, IMDSv2. Requests need a token, unless the instance has `tokens_optional`.
+//! The instance metadata service, IMDSv2. Requests need a token, unless the instance has
+//! `tokens_optional`.
 //!
-//! The calling instance is identified by the first of these that applies: its dedicated listener, a path that starts
-//! with its id (`/i-0123456789abcdef0/latest/...`), or the request's source address.
+//! The calling instance is identified by the first of these that applies: its dedicated listener, a
+//! path that starts with its id (`/i-0123456789abcdef0/latest/...`), or the request's source
+//! address.
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -42,7 +44,9 @@ impl Tokens {
     }
 
     fn is_valid(&self, token: &str, instance: &str, now: Uptime) -> bool {
-        self.issued.get(token).is_some_and(|(issued_to, until)| issued_to == instance && now < *until)
+        self.issued
+            .get(token)
+            .is_some_and(|(issued_to, until)| issued_to == instance && now < *until)
     }
 }
 
@@ -55,15 +59,21 @@ pub(crate) async fn handle(
 ) -> Result<Response<ResponseBody>, CloseConnection> {
     let path = request.uri().path().trim_start_matches('/').to_owned();
     let (prefix, path) = match path.split_once('/') {
-        Some((prefix, rest)) if prefix.starts_with("i-") => (Some(prefix.to_owned()), rest.to_owned()),
+        Some((prefix, rest)) if prefix.starts_with("i-") => {
+            (Some(prefix.to_owned()), rest.to_owned())
+        }
         _ => (None, path),
     };
     let now = shared.now();
     let explicit_id = listener_owner.map(|id| id.to_string()).or(prefix);
-    let by_address = || shared.lock().cloud().instance_at(from.ip(), now).map(|known| known.id.clone());
+    let by_address =
+        || shared.lock().cloud().instance_at(from.ip(), now).map(|known| known.id.clone());
     let Some(id) = explicit_id.or_else(by_address) else {
-        return Ok(text(StatusCode::NOT_FOUND, format!("{} is not the address of an instance", from.ip()))
-            .into_response());
+        return Ok(text(
+            StatusCode::NOT_FOUND,
+            format!("{} is not the address of an instance", from.ip()),
+        )
+        .into_response());
     };
     let rest = match path.split_once('/') {
         Some((version, rest)) if is_version(version) => rest,
@@ -82,7 +92,9 @@ pub(crate) async fn handle(
         Some(FaultKind::Error) => return error_response(StatusCode::INTERNAL_SERVER_ERROR),
         Some(FaultKind::Html) => return error_response(StatusCode::BAD_GATEWAY),
         Some(FaultKind::Denied) => return error_response(StatusCode::FORBIDDEN),
-        Some(FaultKind::Expired | FaultKind::Invalid) => return error_response(StatusCode::UNAUTHORIZED),
+        Some(FaultKind::Expired | FaultKind::Invalid) => {
+            return error_response(StatusCode::UNAUTHORIZED);
+        }
         Some(FaultKind::Slow { .. } | FaultKind::Stale { .. } | FaultKind::CutAnswer) | None => (),
     }
     let now = shared.now();
@@ -96,11 +108,18 @@ pub(crate) async fn handle(
 
 /// Whether a path segment is an API version: a date or `latest`. All versions serve the same data.
 fn is_version(name: &str) -> bool {
-    let is_date = || name.len() == 10 && name.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-');
+    let is_date =
+        || name.len() == 10 && name.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-');
     name == "latest" || is_date()
 }
 
-fn respond(world: &mut World, id: &str, path: &str, request: &Request<Incoming>, now: Uptime) -> Reply {
+fn respond(
+    world: &mut World,
+    id: &str,
+    path: &str,
+    request: &Request<Incoming>,
+    now: Uptime,
+) -> Reply {
     let header = |name| request.headers().get(name).and_then(|value| value.to_str().ok());
     if path == "api/token" {
         if request.method() != Method::PUT {
@@ -127,8 +146,11 @@ fn respond(world: &mut World, id: &str, path: &str, request: &Request<Incoming>,
     let Ok(instance) = instance else { return text(StatusCode::NOT_FOUND, "") };
     if path == "user-data" {
         let data = instance.spec.user_data.map(Bytes::from);
-        let data_reply =
-            |body| Reply { content_type: "application/octet-stream", body, ..text(StatusCode::OK, "") };
+        let data_reply = |body| Reply {
+            content_type: "application/octet-stream",
+            body,
+            ..text(StatusCode::OK, "")
+        };
         return data.map_or_else(|| text(StatusCode::NOT_FOUND, ""), data_reply);
     }
     let value = match path.strip_prefix("meta-data/iam/security-credentials/") {
@@ -200,7 +222,9 @@ fn look_up(world: &World, instance: &Instance, path: &str) -> Option<String> {
         "ipv6" => spec.ipv6.map(|ip| ip.to_string()),
         "mac" => Some(mac.to_owned()),
         // The AWS CLI adds a trailing slash.
-        "placement/availability-zone" | "placement/availability-zone/" => Some(instance.zone.clone()),
+        "placement/availability-zone" | "placement/availability-zone/" => {
+            Some(instance.zone.clone())
+        }
         "placement/region" => Some(settings.region.clone()),
         _ => None,
     }
@@ -234,5 +258,10 @@ fn credentials(world: &mut World, instance: &Instance, role: &str, now: Uptime) 
 }
 
 fn text(status: StatusCode, text: impl Into<String>) -> Reply {
-    Reply { status, content_type: "text/plain", headers: Vec::new(), body: Bytes::from(text.into()) }
+    Reply {
+        status,
+        content_type: "text/plain",
+        headers: Vec::new(),
+        body: Bytes::from(text.into()),
+    }
 }

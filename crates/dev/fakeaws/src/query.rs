@@ -27,7 +27,9 @@ impl Params {
     /// A required parameter.
     pub(crate) fn require(&self, name: &str) -> Result<&str, ApiError> {
         self.get(name).ok_or_else(|| {
-            ApiError::validation(format!("1 validation error detected: Value at '{name}' must not be null"))
+            ApiError::validation(format!(
+                "1 validation error detected: Value at '{name}' must not be null"
+            ))
         })
     }
 
@@ -44,19 +46,22 @@ impl Params {
         self.get(name).map(read).transpose()
     }
 
-    /// The values of a list, in the order of their numbers: `Names.member` for `Names.member.1` and so on.
+    /// The values of a list, in the order of their numbers: `Names.member` for `Names.member.1` and
+    /// so on.
     pub(crate) fn list(&self, name: &str) -> Vec<&str> {
-        self.indices(name).into_iter().filter_map(|number| self.get(&format!("{name}.{number}"))).collect()
+        self.indices(name)
+            .into_iter()
+            .filter_map(|number| self.get(&format!("{name}.{number}")))
+            .collect()
     }
 
     /// The parameters of each structure in a list.
     pub(crate) fn structures(&self, name: &str) -> Vec<Self> {
         let structure = |number: u32| {
             let prefix = format!("{name}.{number}.");
-            let fields = self
-                .0
-                .iter()
-                .filter_map(|(key, value)| Some((key.strip_prefix(&prefix)?.to_owned(), value.clone())));
+            let fields = self.0.iter().filter_map(|(key, value)| {
+                Some((key.strip_prefix(&prefix)?.to_owned(), value.clone()))
+            });
             Self(fields.collect())
         };
         self.indices(name).into_iter().map(structure).collect()

@@ -19,7 +19,8 @@ const TOKEN: u64 = 1_000_000;
 impl Rates {
     /// Replaces the limits, starting with full buckets.
     pub(crate) fn set(&mut self, rates: Vec<Rate>, now: Uptime) {
-        let bucket = |rate: Rate| Bucket { level: u64::from(rate.burst) * TOKEN, rate, refilled_at: now };
+        let bucket =
+            |rate: Rate| Bucket { level: u64::from(rate.burst) * TOKEN, rate, refilled_at: now };
         self.0 = rates.into_iter().map(bucket).collect();
     }
 
@@ -57,13 +58,16 @@ mod tests {
     #[test]
     fn bucket_allows_a_burst_then_the_refill_rate() {
         let mut rates = Rates::default();
-        rates.set(vec![Rate::new(&["elb:*"], 3, 2), Rate::new(&["elb:slow"], 1, 1)], Duration::ZERO);
+        rates
+            .set(vec![Rate::new(&["elb:*"], 3, 2), Rate::new(&["elb:slow"], 1, 1)], Duration::ZERO);
         let mut admitted = |action: &str, ms| rates.admit(action, Duration::from_millis(ms));
         assert!(admitted("ec2:any", 0));
         assert!(admitted("elb:slow", 0) && !admitted("elb:slow", 0), "its own bucket is empty");
         assert!(admitted("elb:a", 0) && admitted("elb:a", 0) && !admitted("elb:a", 0));
         assert!(!admitted("elb:a", 499) && admitted("elb:a", 500) && !admitted("elb:a", 500));
-        assert!(admitted("elb:a", 60_000) && admitted("elb:a", 60_000) && admitted("elb:a", 60_000));
+        assert!(
+            admitted("elb:a", 60_000) && admitted("elb:a", 60_000) && admitted("elb:a", 60_000)
+        );
         assert!(!admitted("elb:a", 60_000), "tokens should be capped at the burst size");
     }
 
@@ -72,7 +76,8 @@ mod tests {
         let mut rates = Rates::default();
         rates.set(Rate::aws_defaults(), Duration::ZERO);
         for second in 0..3 {
-            let admitted = (0..100).filter(|_| rates.admit("ssm:GetParameter", Duration::from_secs(second)));
+            let admitted =
+                (0..100).filter(|_| rates.admit("ssm:GetParameter", Duration::from_secs(second)));
             assert_eq!(admitted.count(), 40);
         }
     }

@@ -19,7 +19,8 @@ use crate::{
 pub struct Options {
     /// The address of the AWS APIs.
     pub api: SocketAddr,
-    /// The address of the shared metadata service, which identifies instances by source address or path prefix.
+    /// The address of the shared metadata service, which identifies instances by source address or
+    /// path prefix.
     pub metadata: SocketAddr,
     /// The address of the control API.
     pub control: SocketAddr,
@@ -57,9 +58,13 @@ impl Server {
         let control = control_socket.local_addr()?;
         let metadata = listen_for_metadata(&shared, options.metadata, None).await?;
         let state = shared.clone();
-        shared.tasks.listen(api_socket, move |request, from| api::handle(state.clone(), request, from));
+        shared
+            .tasks
+            .listen(api_socket, move |request, from| api::handle(state.clone(), request, from));
         let state = shared.clone();
-        shared.tasks.listen(control_socket, move |request, _| control::handle(state.clone(), request));
+        shared
+            .tasks
+            .listen(control_socket, move |request, _| control::handle(state.clone(), request));
         shared.tasks.spawn(shared.clone().tick());
         Ok(Self { shared, api, metadata, control })
     }
@@ -70,8 +75,8 @@ impl Server {
         format!("http://{}", self.api)
     }
 
-    /// The URL of the shared metadata service, for `AWS_EC2_METADATA_SERVICE_ENDPOINT`. If instances have no distinct
-    /// source addresses, use [`Control::open_metadata`] instead.
+    /// The URL of the shared metadata service, for `AWS_EC2_METADATA_SERVICE_ENDPOINT`. If
+    /// instances have no distinct source addresses, use [`Control::open_metadata`] instead.
     #[must_use]
     pub fn metadata_url(&self) -> String {
         format!("http://{}", self.metadata)
@@ -136,8 +141,8 @@ pub(crate) async fn listen_for_metadata(
     let socket = TcpListener::bind(address).await?;
     let address = socket.local_addr()?;
     let state = shared.clone();
-    shared
-        .tasks
-        .listen(socket, move |request, from| metadata::handle(state.clone(), owner.clone(), request, from));
+    shared.tasks.listen(socket, move |request, from| {
+        metadata::handle(state.clone(), owner.clone(), request, from)
+    });
     Ok(address)
 }

@@ -1,4 +1,5 @@
-//! State shared by all endpoints: the account and its history, faults, call counts and in-flight requests.
+//! State shared by all endpoints: the account and its history, faults, call counts and in-flight
+//! requests.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -149,7 +150,8 @@ impl Shared {
         }
     }
 
-    /// Terminates, stops, starts or forgets an instance. A terminated instance's targets start draining.
+    /// Terminates, stops, starts or forgets an instance. A terminated instance's targets start
+    /// draining.
     pub(crate) fn apply_action(&self, id: &str, act: InstanceAction) -> Result<(), ApiError> {
         let removed = self.update(|cloud, now| {
             cloud.apply_action(id, act, now)?;
@@ -166,8 +168,14 @@ impl Shared {
         Ok(())
     }
 
-    /// Counts a call, and returns the fault to apply. `is_expired` refers to the caller's credentials.
-    pub(crate) fn record_call(&self, action: &str, caller: &str, is_expired: bool) -> Option<FaultKind> {
+    /// Counts a call, and returns the fault to apply. `is_expired` refers to the caller's
+    /// credentials.
+    pub(crate) fn record_call(
+        &self,
+        action: &str,
+        caller: &str,
+        is_expired: bool,
+    ) -> Option<FaultKind> {
         let now = self.now();
         let mut world = self.lock();
         let fault = world.faults.take(action, caller, now);
@@ -191,7 +199,10 @@ impl Shared {
     /// Whether callers with an IAM role may call `action`.
     pub(crate) fn is_allowed(&self, action: &str) -> bool {
         let world = self.lock();
-        world.allowed.as_ref().is_none_or(|allowed| allowed.iter().any(|pattern| matches(pattern, action)))
+        world
+            .allowed
+            .as_ref()
+            .is_none_or(|allowed| allowed.iter().any(|pattern| matches(pattern, action)))
     }
 
     pub(crate) fn calls(&self) -> Vec<CallCount> {

@@ -23,7 +23,8 @@ pub(crate) fn basic(at: SystemTime) -> String {
 pub(crate) fn http(at: SystemTime) -> String {
     let Parts { year, month, day, weekday, hour, minute, second, .. } = parts(at);
     let day_name = ["Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed"][weekday];
-    let months = ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
+    let months =
+        ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
     let month = months[month - 1];
     format!("{day_name}, {day:02} {month} {year:04} {hour:02}:{minute:02}:{second:02} GMT")
 }
@@ -41,8 +42,8 @@ struct Parts {
     millis: u32,
 }
 
-/// Splits a time into its UTC date and time of day. An era is the Gregorian cycle of 400 years, or 146,097 days.
-/// The calculation starts each year in March, so that the leap day comes last.
+/// Splits a time into its UTC date and time of day. An era is the Gregorian cycle of 400 years, or
+/// 146,097 days. The calculation starts each year in March, so that the leap day comes last.
 fn parts(at: SystemTime) -> Parts {
     let since = at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or(Duration::ZERO);
     let days = since.as_secs() / 86_400;
@@ -50,7 +51,8 @@ fn parts(at: SystemTime) -> Parts {
     let days_since_march_of_0 = days + 719_468;
     let era = days_since_march_of_0 / 146_097;
     let day_of_era = days_since_march_of_0 % 146_097;
-    let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
+    let year_of_era =
+        (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
     let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
     let month_from_march = (5 * day_of_year + 2) / 153;
     let month = if month_from_march < 10 { month_from_march + 3 } else { month_from_march - 9 };
@@ -81,6 +83,9 @@ mod tests {
             let at = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
             assert_eq!((iso_seconds(at).as_str(), http(at).as_str()), (text, line));
         }
-        assert_eq!(iso(SystemTime::UNIX_EPOCH + Duration::from_millis(1_007)), "1970-01-01T00:00:01.007Z");
+        assert_eq!(
+            iso(SystemTime::UNIX_EPOCH + Duration::from_millis(1_007)),
+            "1970-01-01T00:00:01.007Z"
+        );
     }
 }

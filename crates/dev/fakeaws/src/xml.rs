@@ -10,7 +10,8 @@ impl Xml {
     /// A document whose root has this name and this namespace.
     pub(crate) fn document(root: &str, namespace: &str, inner: impl FnOnce(&mut Self)) -> String {
         let mut xml = Self("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n".to_owned());
-        let attribute = if namespace.is_empty() { String::new() } else { format!(" xmlns=\"{namespace}\"") };
+        let attribute =
+            if namespace.is_empty() { String::new() } else { format!(" xmlns=\"{namespace}\"") };
         xml.0.push_str(&format!("<{root}{attribute}>"));
         inner(&mut xml);
         xml.0.push_str(&format!("</{root}>"));

@@ -40,9 +40,10 @@ pub(crate) async fn handler(
     };
     let mut response = Response::new(Full::new(body));
     *response.status_mut() = status;
-    response
-        .headers_mut()
-        .insert(hyper::header::CONTENT_TYPE, hyper::header::HeaderValue::from_static("application/json"));
+    response.headers_mut().insert(
+        hyper::header::CONTENT_TYPE,
+        hyper::header::HeaderValue::from_static("application/json"),
+    );
     Ok(response)
 }
 
@@ -73,7 +74,9 @@ async fn route(shared: &Arc<Shared>, request: Request<Incoming>) -> Outcome {
         (method, ["groups", group, verb]) if is_group_name(group) => {
             with_faults(shared, || handle_target_call(shared, method, group, verb, &body)).await
         }
-        (method, _) => Err((StatusCode::NOT_FOUND, format!("no such call: {method} {}", head.uri.path()))),
+        (method, _) => {
+            Err((StatusCode::NOT_FOUND, format!("no such call: {method} {}", head.uri.path())))
+        }
     }
 }
 
@@ -103,7 +106,8 @@ fn handle_target_call(
     verb: &str,
     body: &Bytes,
 ) -> Outcome {
-    let target = || parse::<TargetName>(body).map(|TargetName { host, address }| Target { host, address });
+    let target =
+        || parse::<TargetName>(body).map(|TargetName { host, address }| Target { host, address });
     match (method, verb) {
         (&Method::GET, "targets") => json(&shared.list(group)),
         (&Method::POST, "register") => {
@@ -120,7 +124,8 @@ fn handle_target_call(
 }
 
 fn parse<T: DeserializeOwned>(body: &Bytes) -> Result<T, (StatusCode, String)> {
-    serde_json::from_slice(body).map_err(|error| (StatusCode::BAD_REQUEST, format!("read the body: {error}")))
+    serde_json::from_slice(body)
+        .map_err(|error| (StatusCode::BAD_REQUEST, format!("read the body: {error}")))
 }
 
 fn json<T: Serialize>(value: &T) -> Outcome {

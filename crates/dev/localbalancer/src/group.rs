@@ -2,7 +2,8 @@
 //!
 //! Guarantees: only in-service targets are picked, and each picked request ends exactly once.
 //!
-//! Out of scope: I/O and clocks. The caller reports health check results and expired deregistration delays.
+//! Out of scope: I/O and clocks. The caller reports health check results and expired deregistration
+//! delays.
 
 use std::{collections::VecDeque, time::SystemTime};
 
@@ -34,7 +35,8 @@ pub(crate) struct Group {
 struct Member {
     /// Stable while the target is registered or draining.
     id: MemberId,
-    /// Changes on every registration and deregistration, so that stale health checks and timers are ignored.
+    /// Changes on every registration and deregistration, so that stale health checks and timers
+    /// are ignored.
     epoch: Epoch,
     target: Target,
     phase: Phase,
@@ -95,7 +97,8 @@ impl Group {
         self.changes.iter().cloned().collect()
     }
 
-    /// Registers a target. Returns the epoch for which to start health checks, or `None` if it was already registered.
+    /// Registers a target. Returns the epoch for which to start health checks, or `None` if it was
+    /// already registered.
     pub(crate) fn register(&mut self, target: Target) -> Option<Epoch> {
         let id = self.next_id();
         let epoch = Epoch(id);
@@ -104,18 +107,29 @@ impl Group {
             if member.phase != Phase::Draining {
                 return None;
             }
-            (member.epoch, member.phase, member.passed, member.failed) = (epoch, Phase::Initial, 0, 0);
+            (member.epoch, member.phase, member.passed, member.failed) =
+                (epoch, Phase::Initial, 0, 0);
         } else {
             let id = MemberId(id);
             let phase = Phase::Initial;
             let abort = CancellationToken::new();
-            self.members.push(Member { id, epoch, target, phase, passed: 0, failed: 0, in_flight: 0, abort });
+            self.members.push(Member {
+                id,
+                epoch,
+                target,
+                phase,
+                passed: 0,
+                failed: 0,
+                in_flight: 0,
+                abort,
+            });
         }
         self.pending_changes.push((host, TargetState::Initial));
         Some(epoch)
     }
 
-    /// Deregisters a target. If this starts a drain, returns the epoch for the deregistration timer.
+    /// Deregisters a target. If this starts a drain, returns the epoch for the deregistration
+    /// timer.
     pub(crate) fn deregister(&mut self, target: &Target) -> Option<Epoch> {
         let epoch = Epoch(self.next_id());
         let index = self.members.iter().position(|member| member.target == *target)?;
@@ -154,7 +168,9 @@ impl Group {
     pub(crate) fn record_check(&mut self, epoch: Epoch, outcome: Result<(), String>) {
         let healthy = self.options.healthy_threshold;
         let unhealthy = self.options.unhealthy_threshold;
-        let Some(member) = self.members.iter_mut().find(|member| member.epoch == epoch) else { return };
+        let Some(member) = self.members.iter_mut().find(|member| member.epoch == epoch) else {
+            return;
+        };
         (member.passed, member.failed) =
             if outcome.is_ok() { (member.passed + 1, 0) } else { (0, member.failed + 1) };
         match (&member.phase, outcome) {
@@ -167,7 +183,9 @@ impl Group {
                 self.pending_changes.push((member.target.host.clone(), TargetState::Unhealthy));
             }
             (Phase::Unhealthy { .. }, Err(reason)) => member.phase = Phase::Unhealthy { reason },
-            (Phase::Initial | Phase::InService | Phase::Unhealthy { .. } | Phase::Draining, _) => (),
+            (Phase::Initial | Phase::InService | Phase::Unhealthy { .. } | Phase::Draining, _) => {
+                ()
+            }
         }
         self.count_in_service();
     }
@@ -181,7 +199,8 @@ impl Group {
             return None;
         }
         self.cursor = (self.cursor + 1) % in_service;
-        let member = self.members.iter_mut().filter(|m| m.phase == Phase::InService).nth(self.cursor)?;
+        let member =
+            self.members.iter_mut().filter(|m| m.phase == Phase::InService).nth(self.cursor)?;
         member.in_flight += 1;
         Some(Pick {
             member: member.id,
@@ -203,7 +222,8 @@ impl Group {
         let Some(index) = self.members.iter().position(|member| member.id == id) else { return };
         let member = &mut self.members[index];
         member.in_flight -= 1;
-        if member.in_flight == 0 && !self.options.drains_in_full && member.phase == Phase::Draining {
+        if member.in_flight == 0 && !self.options.drains_in_full && member.phase == Phase::Draining
+        {
             let removed = self.members.remove(index);
             self.pending_changes.push((removed.target.host, TargetState::Absent));
         }
@@ -254,7 +274,9 @@ impl Member {
             Phase::Initial => (TargetState::Initial, Some("health checks in progress".to_owned())),
             Phase::InService => (TargetState::InService, None),
             Phase::Unhealthy { reason } => (TargetState::Unhealthy, Some(reason.clone())),
-            Phase::Draining => (TargetState::Draining, Some(format!("{} in flight", self.in_flight))),
+            Phase::Draining => {
+                (TargetState::Draining, Some(format!("{} in flight", self.in_flight)))
+            }
         };
         let Target { host, address } = self.target.clone();
         TargetView { host, address, state, reason, in_flight: self.in_flight }

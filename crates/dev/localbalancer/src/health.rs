@@ -11,11 +11,15 @@ use crate::{group::Epoch, http, shared::Shared};
 /// Checks one target until it is deregistered.
 pub(crate) async fn check(shared: Arc<Shared>, group: String, epoch: Epoch, address: SocketAddr) {
     while let Some(options) = shared.check_options(&group, epoch) {
-        let outcome =
-            match tokio::time::timeout(options.health_timeout, probe(address, &options.health_path)).await {
-                Ok(outcome) => outcome,
-                Err(_) => Err(format!("no answer within {} ms", options.health_timeout.as_millis())),
-            };
+        let outcome = match tokio::time::timeout(
+            options.health_timeout,
+            probe(address, &options.health_path),
+        )
+        .await
+        {
+            Ok(outcome) => outcome,
+            Err(_) => Err(format!("no answer within {} ms", options.health_timeout.as_millis())),
+        };
         shared.record_check(&group, epoch, outcome);
         tokio::time::sleep(options.health_interval).await;
     }

@@ -10,7 +10,10 @@ use std::{
 
 use ::http::{
     HeaderMap, HeaderName, HeaderValue, Uri, Version,
-    header::{CONNECTION, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, TE, TRAILER, TRANSFER_ENCODING, UPGRADE},
+    header::{
+        CONNECTION, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, TE, TRAILER, TRANSFER_ENCODING,
+        UPGRADE,
+    },
 };
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, combinators::UnsyncBoxBody};
@@ -88,7 +91,8 @@ impl fmt::Debug for InFlight {
     }
 }
 
-/// A response extension that distinguishes a target's responses from those that the balancer generates.
+/// A response extension that distinguishes a target's responses from those that the balancer
+/// generates.
 #[derive(Debug, Clone, Copy)]
 pub struct FromTarget;
 
@@ -165,7 +169,8 @@ fn forward_response(
 fn strip_hop_by_hop(headers: &mut HeaderMap) {
     let values = headers.get_all(CONNECTION).iter().filter_map(|value| value.to_str().ok());
     let names = values.flat_map(|value| value.split(','));
-    let connection_headers: Vec<HeaderName> = names.filter_map(|name| name.trim().parse().ok()).collect();
+    let connection_headers: Vec<HeaderName> =
+        names.filter_map(|name| name.trim().parse().ok()).collect();
     for name in HOP_BY_HOP.into_iter().chain(connection_headers) {
         headers.remove(name);
     }

@@ -26,7 +26,8 @@ pub const GROUP_HEADER: &str = "x-target-group";
 /// How long in-flight requests may continue after shutdown begins.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
 
-/// Delay after a failed `accept`. The usual cause is running out of file descriptors, so an immediate retry would spin.
+/// Delay after a failed `accept`. The usual cause is running out of file descriptors, so an
+/// immediate retry would spin.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Configuration of a [`Server`].
@@ -65,9 +66,13 @@ impl Server {
         let admin = admin_listener.local_addr()?;
         let shared = Arc::new(Shared::new(options.groups));
         let state = shared.clone();
-        shared.tasks.listen(data_listener, move |request, caller| forward(state.clone(), request, caller));
+        shared
+            .tasks
+            .listen(data_listener, move |request, caller| forward(state.clone(), request, caller));
         let state = shared.clone();
-        shared.tasks.listen(admin_listener, move |request, _| admin::handler(state.clone(), request));
+        shared
+            .tasks
+            .listen(admin_listener, move |request, _| admin::handler(state.clone(), request));
         Ok(Self { shared, data, admin })
     }
 
@@ -161,8 +166,8 @@ impl Tasks {
         self.running.spawn(async move { stop.run_until_cancelled(work).await });
     }
 
-    /// Accepts connections until the server stops, and serves each with `handler`. If `handler` fails, the connection is
-    /// closed without a response.
+    /// Accepts connections until the server stops, and serves each with `handler`. If `handler`
+    /// fails, the connection is closed without a response.
     pub fn listen<H, F, B, E>(&self, listener: TcpListener, handler: H)
     where
         H: Fn(Request<Incoming>, SocketAddr) -> F + Clone + Send + Sync + 'static,

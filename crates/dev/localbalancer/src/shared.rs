@@ -43,8 +43,12 @@ pub(crate) enum InjectedFault {
 
 impl Shared {
     pub(crate) fn new(defaults: GroupOptions) -> Self {
-        let state =
-            State { groups: BTreeMap::new(), default_group: None, defaults, faults: Faults::default() };
+        let state = State {
+            groups: BTreeMap::new(),
+            default_group: None,
+            defaults,
+            faults: Faults::default(),
+        };
         Self { state: Mutex::new(state), tasks: Tasks::default() }
     }
 

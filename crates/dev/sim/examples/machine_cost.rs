@@ -6,8 +6,8 @@ use std::{fs, sync::Arc, time::Duration};
 use model::{
     Fence, HostId, Policy, Release, Revision, ServiceName, Timestamp,
     fleet::{
-        Availability, Cause, Command, Declaration, Enrolment, Fleet, Mutation, PhaseKind, Report, Request,
-        RolloutPhase, SUPPORTED_LEVEL,
+        Availability, Cause, Command, Declaration, Enrolment, Fleet, Mutation, PhaseKind, Report,
+        Request, RolloutPhase, SUPPORTED_LEVEL,
     },
     planner::{Sightings, plan},
     time::WallTime,
@@ -67,7 +67,8 @@ impl Fixture {
             declines_jobs: false,
             backs_up: false,
         };
-        let declares = self.services.iter().map(|service| (service.clone(), declaration.clone())).collect();
+        let declares =
+            self.services.iter().map(|service| (service.clone(), declaration.clone())).collect();
         self.apply(Mutation::Enrol(Enrolment {
             host: host.clone(),
             state: format!("state of {host}"),
@@ -86,7 +87,8 @@ impl Fixture {
 
     fn apply(&mut self, mutation: Mutation) {
         self.entries += 1;
-        let command = Command { proposer: "bench".into(), sequence: self.entries, at: WallTime(0), mutation };
+        let command =
+            Command { proposer: "bench".into(), sequence: self.entries, at: WallTime(0), mutation };
         let revision = Revision(self.fleet.revision.0 + 1);
         Arc::make_mut(&mut self.fleet).apply(revision, &command);
     }
@@ -134,18 +136,24 @@ impl Fixture {
     fn changing_hosts(&self, service: &ServiceName) -> Vec<(HostId, Fence)> {
         let hosts = self.fleet.hosts_declaring(service);
         hosts
-            .filter_map(|(host, host_service)| Some((host.clone(), host_service.change.as_ref()?.fence)))
+            .filter_map(|(host, host_service)| {
+                Some((host.clone(), host_service.change.as_ref()?.fence))
+            })
             .collect()
     }
 
-    /// Plans until nothing more is granted, and advances each granted host to its soak. Returns whether any host had a
-    /// grant.
+    /// Plans until nothing more is granted, and advances each granted host to its soak. Returns
+    /// whether any host had a grant.
     fn advance_to_soak(&mut self, service: &ServiceName) -> bool {
         while self.plan() > 0 {}
         let changing_hosts = self.changing_hosts(service);
         for (from, to) in STEPS {
             for (host, fence) in &changing_hosts {
-                self.report(host, service, Report::PhaseChanged { fence: *fence, from, to, reason: None });
+                self.report(
+                    host,
+                    service,
+                    Report::PhaseChanged { fence: *fence, from, to, reason: None },
+                );
             }
         }
         !changing_hosts.is_empty()
@@ -157,7 +165,8 @@ impl Fixture {
         }
     }
 
-    /// Starts a second rollout, and stops when the canary is done and a tenth of the hosts are soaking.
+    /// Starts a second rollout, and stops when the canary is done and a tenth of the hosts are
+    /// soaking.
     fn start_rollouts(&mut self, services: &[ServiceName]) {
         for service in services {
             self.push(service, "r2");
@@ -187,7 +196,13 @@ impl Fixture {
             iteration += 1;
             let cause = Cause::Infrastructure;
             let reason = "unplugged".into();
-            let report = Report::Availability { availability, cause, reason, tail: "".into(), release: None };
+            let report = Report::Availability {
+                availability,
+                cause,
+                reason,
+                tail: "".into(),
+                release: None,
+            };
             let reader = self.fleet.clone();
             self.report(host, &service, report);
             drop(reader);
@@ -227,7 +242,9 @@ fn main() {
         "| hosts | services | plan, idle | plan, one rollout | plan, all rollouts | one entry | state |"
     );
     println!("|---|---|---|---|---|---|---|");
-    for (hosts, services) in [10, 100, 1000].into_iter().flat_map(|hosts| [1, 10, 50].map(|n| (hosts, n))) {
+    for (hosts, services) in
+        [10, 100, 1000].into_iter().flat_map(|hosts| [1, 10, 50].map(|n| (hosts, n)))
+    {
         let mut fixture = Fixture::steady(hosts, services);
         let idle = fixture.plan_time();
         let entry = fixture.apply_time();

@@ -1,4 +1,5 @@
-//! Counts each phase, hold, command, refusal and fault. The simulator proves nothing about cases that never occur.
+//! Counts each phase, hold, command, refusal and fault. The simulator proves nothing about cases
+//! that never occur.
 //!
 //! Every case that was never hit is reported, unless `unmet` exempts it.
 
@@ -16,15 +17,16 @@ use model::{
 pub(crate) use self::exceptions::{EXCEPTIONS, Exception};
 pub(crate) use self::names::{ALL, ELECTED, Group, effect_label, hold_label, phase_label};
 use self::names::{
-    command_label, halt_label, outcome_label, refusal_label, report_label, request_label, rollout_label,
-    step_label,
+    command_label, halt_label, outcome_label, refusal_label, report_label, request_label,
+    rollout_label, step_label,
 };
 use self::unmet::UNMET;
 
 /// With at least this many seeds, a coverage gap is a failure.
 pub(crate) const MIN_SEEDS: u64 = 2000;
 
-/// Defines a function that labels each variant, and a list of all labels. The compiler checks that none is missing.
+/// Defines a function that labels each variant, and a list of all labels. The compiler checks that
+/// none is missing.
 macro_rules! labels {
     ($(#[$doc:meta])* $vis:vis fn $label:ident($type:ty), $all:ident: $($pattern:pat $(if $guard:expr)? => $name:literal,)+) => {
         $(#[$doc])*
@@ -55,7 +57,13 @@ impl Coverage {
     }
 
     /// Counts a log entry and its effects.
-    pub(crate) fn record_entry(&mut self, before: &Fleet, after: &Fleet, mutation: &Mutation, reply: &Reply) {
+    pub(crate) fn record_entry(
+        &mut self,
+        before: &Fleet,
+        after: &Fleet,
+        mutation: &Mutation,
+        reply: &Reply,
+    ) {
         self.hit(Group::Command, command_label(mutation));
         match mutation {
             Mutation::Report { report, .. } => self.hit(Group::Report, report_label(report)),
@@ -73,7 +81,8 @@ impl Coverage {
                 }
             }
         }
-        let new_events = after.events.iter().rev().take_while(|event| before.revision < event.revision);
+        let new_events =
+            after.events.iter().rev().take_while(|event| before.revision < event.revision);
         let mut rollout_ids: Vec<_> = new_events.filter_map(|event| event.rollout).collect();
         rollout_ids.sort();
         rollout_ids.dedup();
@@ -108,8 +117,9 @@ impl Coverage {
 
     /// One line with the count of each case, by group.
     pub(crate) fn lines(&self, all: Names) -> Vec<String> {
-        let line =
-            |(group, name): (Group, &str), count: u64| format!("{:<12} {name:<34} {count}", group.label());
+        let line = |(group, name): (Group, &str), count: u64| {
+            format!("{:<12} {name:<34} {count}", group.label())
+        };
         let known = all.iter().flat_map(|(group, names)| names.iter().map(|name| (*group, *name)));
         known.map(|key| line(key, self.count(key))).collect()
     }
@@ -120,8 +130,10 @@ impl Coverage {
 
     /// Reports the cases that were never hit, and those that were hit but are not listed.
     pub(crate) fn gaps(&self, all: Names) -> Vec<String> {
-        let known: Vec<(Group, &str)> =
-            all.iter().flat_map(|(group, names)| names.iter().map(|name| (*group, *name))).collect();
+        let known: Vec<(Group, &str)> = all
+            .iter()
+            .flat_map(|(group, names)| names.iter().map(|name| (*group, *name)))
+            .collect();
         let is_exempt = |key: (Group, &str)| {
             matches!(key.0, Group::Rare | Group::Exception)
                 || UNMET.iter().any(|(group, name, _)| (*group, *name) == key)
@@ -130,13 +142,20 @@ impl Coverage {
         let unlisted = self.counts.keys().filter(|key| !known.contains(key));
         unmet
             .map(|(group, name)| format!("never hit: {} {name:?}", group.label()))
-            .chain(unlisted.map(|(group, name)| format!("hit but not listed: {} {name:?}", group.label())))
+            .chain(
+                unlisted
+                    .map(|(group, name)| format!("hit but not listed: {} {name:?}", group.label())),
+            )
             .collect()
     }
 }
 
 fn phase(fleet: &Fleet, id: RolloutId) -> Option<&RolloutPhase> {
-    fleet.services.values().find_map(|service| service.rollouts.get(&id)).map(|rollout| &rollout.phase)
+    fleet
+        .services
+        .values()
+        .find_map(|service| service.rollouts.get(&id))
+        .map(|rollout| &rollout.phase)
 }
 
 #[cfg(test)]

@@ -1,9 +1,10 @@
-//! A deterministic simulator. It runs the shipped fleet machine, planner and host machines in virtual time, and
-//! injects faults into a simulated log, balancer, store, keepers, clocks and operators.
+//! A deterministic simulator. It runs the shipped fleet machine, planner and host machines in
+//! virtual time, and injects faults into a simulated log, balancer, store, keepers, clocks and
+//! operators.
 //!
-//! A seed reproduces its run exactly. `invariants` checks each promise at every relevant event, and the fleet must
-//! settle once the faults end. All decisions come from `model`. The async code in `agent` that executes them is
-//! covered by the cluster tests instead.
+//! A seed reproduces its run exactly. `invariants` checks each promise at every relevant event, and
+//! the fleet must settle once the faults end. All decisions come from `model`. The async code in
+//! `agent` that executes them is covered by the cluster tests instead.
 //!
 //! - `scenario` generates a run, `world` executes it, and `shrink` minimises a failure.
 //! - `forming` explores every order of events while a few hosts form a cluster.
@@ -48,7 +49,8 @@ pub(crate) type ServiceIndex = usize;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Plays a random scenario for each seed, on all cores, and stops at the first that breaks a promise.
+/// Plays a random scenario for each seed, on all cores, and stops at the first that breaks a
+/// promise.
 #[derive(Debug, Parser)]
 #[command(name = "cargo xtask sim")]
 struct Arguments {
@@ -61,8 +63,8 @@ struct Arguments {
     /// Plays one seed, and prints each step.
     #[arg(long, value_name = "SEED", conflicts_with_all = ["seeds", "from"])]
     replay: Option<u64>,
-    /// With --replay: keeps only these faults and operator actions, such as 5,8,10. The trace shows their numbers in
-    /// parentheses.
+    /// With --replay: keeps only these faults and operator actions, such as 5,8,10. The trace
+    /// shows their numbers in parentheses.
     #[arg(long, value_name = "NUMBER", value_delimiter = ',', requires = "replay")]
     items: Option<Vec<usize>>,
     /// The number of threads. Defaults to all cores.
@@ -86,8 +88,8 @@ struct Arguments {
     /// Adds scheduled jobs, wrong wall clocks and recoveries.
     #[arg(long, conflicts_with_all = ["systems", "advice", "gates", "basic", "rate"])]
     cron: bool,
-    /// Plays incidents with a modelled database, and an operator who only follows advice. Their seeds are unrelated to the
-    /// others.
+    /// Plays incidents with a modelled database, and an operator who only follows advice. Their
+    /// seeds are unrelated to the others.
     #[arg(long, conflicts_with_all = ["databases", "systems", "gates", "rate"])]
     advice: bool,
     /// Prints only the broken promise and its seed, without shrinking the scenario.
@@ -96,8 +98,8 @@ struct Arguments {
     /// Plays all seeds, and prints a line for each one that breaks a promise.
     #[arg(long)]
     keep_going: bool,
-    /// Prints how often each case occurred. A missing case is a failure from 2000 seeds on, or from 500 with --gates,
-    /// --advice or --cron.
+    /// Prints how often each case occurred. A missing case is a failure from 2000 seeds on, or
+    /// from 500 with --gates, --advice or --cron.
     #[arg(long)]
     coverage: bool,
     /// Measures fault-free rollouts per second on one core, with this many hosts.
@@ -126,7 +128,8 @@ impl Arguments {
     fn unknown_item(&self, seed: u64) -> Option<usize> {
         let requested = self.items.as_ref()?;
         let scenario = self.scenario(seed);
-        let known: Vec<usize> = (0..scenario.items.len()).map(|index| scenario.item_number(index)).collect();
+        let known: Vec<usize> =
+            (0..scenario.items.len()).map(|index| scenario.item_number(index)).collect();
         requested.iter().copied().find(|number| !known.contains(number))
     }
 }
@@ -143,7 +146,9 @@ fn main() -> ExitCode {
     }
     if let Some(seed) = arguments.replay {
         if let Some(number) = arguments.unknown_item(seed) {
-            println!("sim: seed {seed} has no item {number}; replay it without --items to see the numbers");
+            println!(
+                "sim: seed {seed} has no item {number}; replay it without --items to see the numbers"
+            );
             return ExitCode::FAILURE;
         }
         return print_trace(if arguments.systems {
@@ -162,7 +167,10 @@ fn replay(scenario: &Scenario) -> RunResult {
     for (number, service) in scenario.services.iter().enumerate() {
         println!("service {number}: {service:#?}");
     }
-    println!("{} hosts, {:?}, shared database: {:?}", scenario.hosts, scenario.noise, scenario.database);
+    println!(
+        "{} hosts, {:?}, shared database: {:?}",
+        scenario.hosts, scenario.noise, scenario.database
+    );
     world::run(scenario, true)
 }
 
@@ -206,10 +214,12 @@ fn measure_rate(hosts: usize) -> ExitCode {
     }
     let wall = began.elapsed();
     let spent = cpu_before.zip(cpu_time()).map(|(before, after)| after.saturating_sub(before));
-    let per_second =
-        |time: Duration| f64::from(u32::try_from(rollouts).unwrap_or(u32::MAX)) / time.as_secs_f64();
+    let per_second = |time: Duration| {
+        f64::from(u32::try_from(rollouts).unwrap_or(u32::MAX)) / time.as_secs_f64()
+    };
     let per_rollout = |count: u64| {
-        f64::from(u32::try_from(count).unwrap_or(u32::MAX)) / f64::from(u32::try_from(rollouts).unwrap_or(1))
+        f64::from(u32::try_from(count).unwrap_or(u32::MAX))
+            / f64::from(u32::try_from(rollouts).unwrap_or(1))
     };
     println!(
         "{:.0} rollouts over {hosts} hosts per CPU second ({:.0} per wall-clock second); {:.0} log entries and {:.0} events each",
@@ -403,6 +413,7 @@ fn report(seed: u64, violation: &Violation, arguments: &Arguments) {
         println!("  {:>6}.{:03} s  ({item}) {event:?}", at / 1000, at % 1000);
     }
     let items: Vec<String> = items.iter().map(ToString::to_string).collect();
-    let items_flag = if items.is_empty() { String::new() } else { format!(" --items {}", items.join(",")) };
+    let items_flag =
+        if items.is_empty() { String::new() } else { format!(" --items {}", items.join(",")) };
     println!("to replay: cargo xtask sim{flag} --replay {seed}{items_flag}");
 }

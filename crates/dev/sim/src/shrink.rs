@@ -5,11 +5,16 @@ use crate::{
     world::{RunResult, run},
 };
 
-/// Returns the indexes of the items that are needed to break the promise, and the result of a run with only those.
+/// Returns the indexes of the items that are needed to break the promise, and the result of a run
+/// with only those.
 pub(crate) fn shrink(scenario: &Scenario, promise: &'static str) -> (Vec<usize>, RunResult) {
     let reproduce = |items: &[usize]| {
         let result = run(&scenario.with_only_items(items), false);
-        result.violation.as_ref().is_some_and(|violation| violation.promise == promise).then_some(result)
+        result
+            .violation
+            .as_ref()
+            .is_some_and(|violation| violation.promise == promise)
+            .then_some(result)
     };
     let mut items: Vec<usize> = (0..scenario.items.len()).collect();
     let mut last = run(scenario, false);

@@ -63,7 +63,8 @@ fn advice_seeds_pass() {
     assert_seeds_pass("--advice", 20);
 }
 
-/// A change to the simulator can make these seeds generate other runs, so `model` also has a test for each case.
+/// A change to the simulator can make these seeds generate other runs, so `model` also has a test
+/// for each case.
 #[test]
 fn advice_resolves_blocked_pushes() {
     for seed in [20_992, 511_005_541, 511_005_806, 511_009_049] {
@@ -110,8 +111,11 @@ fn pushes_with_different_secrets_share_a_downtime() {
 }
 
 fn has_downtime_with_different_secrets(fleet: &Fleet) -> bool {
-    let stopped =
-        fleet.services.values().filter_map(Service::active).filter(|active| active.downtime.stopped);
+    let stopped = fleet
+        .services
+        .values()
+        .filter_map(Service::active)
+        .filter(|active| active.downtime.stopped);
     let targets: Vec<_> = stopped.filter_map(|active| active.target.as_ref()).collect();
     targets.windows(2).any(|pair| pair[0].id == pair[1].id && pair[0].secrets != pair[1].secrets)
 }
@@ -120,7 +124,8 @@ fn has_downtime_with_different_secrets(fleet: &Fleet) -> bool {
 fn listed_seeds_still_fail() {
     let lines = include_str!("../failing-seeds.txt").lines();
     for line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {
-        let (promise, arguments) = line.split_once(": ").expect("the line should be `PROMISE: ARGUMENTS`");
+        let (promise, arguments) =
+            line.split_once(": ").expect("the line should be `PROMISE: ARGUMENTS`");
         let violation = simulate(arguments).violation.map(|violation| violation.promise);
         assert_eq!(
             violation,

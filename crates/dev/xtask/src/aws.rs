@@ -17,7 +17,8 @@ pub(crate) fn compile_ahead(shell: &Shell) {
     shell.build_ahead(&build_clients_command(shell));
 }
 
-/// Lints the code behind the AWS features. Then tests the AWS clients, and agents that use them, against fakeaws.
+/// Lints the code behind the AWS features. Then tests the AWS clients, and agents that use them,
+/// against fakeaws.
 pub(crate) fn check(shell: &Shell, run: &Run) -> Result<StepResult> {
     let linted = lints::with_aws(shell)?;
     if !linted.passed() {
@@ -25,13 +26,21 @@ pub(crate) fn check(shell: &Shell, run: &Run) -> Result<StepResult> {
     }
     let mut agents = shell.cargo(["build", "--locked", "--workspace", "--bins"]);
     agents.args(["--test", "aws", "--features", WITH_AWS]);
-    testing::check_suite(shell, &Runner::new(run), Suite::Aws, vec![build_clients_command(shell), agents])
+    testing::check_suite(
+        shell,
+        &Runner::new(run),
+        Suite::Aws,
+        vec![build_clients_command(shell), agents],
+    )
 }
 
-/// Builds the tests of the crate `aws`. It builds no binaries, because running tests may be using them.
+/// Builds the tests of the crate `aws`. It builds no binaries, because running tests may be using
+/// them.
 fn build_clients_command(shell: &Shell) -> Command {
-    let mut command = shell.cargo(["build", "--locked", "--tests", "-p", "aws", "-p", features::CRATE]);
-    // Without `--lib`, Cargo compiles some build dependencies differently than for the workspace, and so the SDK twice.
+    let mut command =
+        shell.cargo(["build", "--locked", "--tests", "-p", "aws", "-p", features::CRATE]);
+    // Without `--lib`, Cargo compiles some build dependencies differently than for the workspace,
+    // and so the SDK twice.
     command.args(["--lib", "--features", WITH_AWS]);
     command
 }

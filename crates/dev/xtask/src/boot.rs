@@ -1,5 +1,5 @@
-//! The steps that run under qemu: `boot` tests the trial boots of system releases, and `guest` tests the agent on
-//! Debian.
+//! The steps that run under qemu: `boot` tests the trial boots of system releases, and `guest`
+//! tests the agent on Debian.
 
 use std::process::Command;
 
@@ -24,8 +24,8 @@ pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
 }
 
 pub(crate) fn check_guest(shell: &Shell) -> Result<StepResult> {
-    let agent =
-        build::executable_of_workspace(shell, "deployinatord")?.context("the workspace does not compile")?;
+    let agent = build::executable_of_workspace(shell, "deployinatord")?
+        .context("the workspace does not compile")?;
     let mut command = Command::new(shell.root().join("tests/guest/run"));
     command.arg(agent.parent().context("the agent's path has no parent")?);
     command.arg(Metadata::of_workspace(shell)?.target_directory.join("guest"));

@@ -27,17 +27,27 @@ pub(crate) const DIST: &str = "dist";
 /// The features that enable the AWS SDK.
 pub(crate) const WITH_AWS: &str = "agent/aws,cli/aws";
 
-/// Builds all binaries of the workspace, and returns the path of `name`. The build has the same features as the tests,
-/// so that nothing is compiled twice.
+/// Builds all binaries of the workspace, and returns the path of `name`. The build has the same
+/// features as the tests, so that nothing is compiled twice.
 pub(crate) fn executable_of_workspace(shell: &Shell, name: &str) -> Result<Option<PathBuf>> {
-    build_binary(shell, shell.cargo(["build", "--quiet", "--locked", "--workspace", "--bins"]), name)
+    build_binary(
+        shell,
+        shell.cargo(["build", "--quiet", "--locked", "--workspace", "--bins"]),
+        name,
+    )
 }
 
-/// Runs a build and returns the path of the binary `name`, or `None` if Cargo failed and printed its errors.
-pub(crate) fn build_binary(shell: &Shell, mut command: Command, name: &str) -> Result<Option<PathBuf>> {
+/// Runs a build and returns the path of the binary `name`, or `None` if Cargo failed and printed
+/// its errors.
+pub(crate) fn build_binary(
+    shell: &Shell,
+    mut command: Command,
+    name: &str,
+) -> Result<Option<PathBuf>> {
     command.arg("--message-format=json-render-diagnostics").stderr(Stdio::inherit());
     let description = describe(&command);
-    let output = shell.time_compile(|| command.output()).with_context(|| format!("start {description}"))?;
+    let output =
+        shell.time_compile(|| command.output()).with_context(|| format!("start {description}"))?;
     if !output.status.success() {
         return Ok(None);
     }
@@ -46,7 +56,8 @@ pub(crate) fn build_binary(shell: &Shell, mut command: Command, name: &str) -> R
     Ok(binary)
 }
 
-/// One line of Cargo's JSON output. Binary paths are read from it, because they depend on the user's configuration.
+/// One line of Cargo's JSON output. Binary paths are read from it, because they depend on the
+/// user's configuration.
 #[derive(Deserialize)]
 struct Message {
     target: Option<Target>,
@@ -76,7 +87,10 @@ mod tests {
             {"reason":"compiler-artifact","target":{"name":"deployinatord"},"executable":"/t/x86/debug/deployinatord"}
             {"reason":"compiler-artifact","target":{"name":"deployinator-demo"},"executable":"/t/x86/debug/deployinator-demo"}
             {"reason":"build-finished","success":true}"#;
-        assert_eq!(find(messages, "deployinator-demo"), Some("/t/x86/debug/deployinator-demo".into()));
+        assert_eq!(
+            find(messages, "deployinator-demo"),
+            Some("/t/x86/debug/deployinator-demo".into())
+        );
         assert_eq!(find(messages, "other"), None);
     }
 }

@@ -1,4 +1,5 @@
-//! Installs programs from conda-forge into a folder, for tools that Debian lacks or has in too old a version.
+//! Installs programs from conda-forge into a folder, for tools that Debian lacks or has in too old
+//! a version.
 
 use std::{
     path::Path,
@@ -25,12 +26,28 @@ impl Conda {
     }
 
     /// Creates an environment in `folder`. `size` is the disk space that it takes, for the message.
-    pub(crate) fn install(&self, shell: &Shell, folder: &Path, packages: &[&str], size: &str) -> Result<()> {
+    pub(crate) fn install(
+        &self,
+        shell: &Shell,
+        folder: &Path,
+        packages: &[&str],
+        size: &str,
+    ) -> Result<()> {
         let program = self.0;
         let names = packages.join(" and ");
-        eprintln!("installing {names} from conda-forge with {program} in {}; once, {size}", folder.display());
+        eprintln!(
+            "installing {names} from conda-forge with {program} in {}; once, {size}",
+            folder.display()
+        );
         let mut command = Command::new(program);
-        command.args(["create", "--yes", "--quiet", "--override-channels", "--channel", "conda-forge"]);
+        command.args([
+            "create",
+            "--yes",
+            "--quiet",
+            "--override-channels",
+            "--channel",
+            "conda-forge",
+        ]);
         command.arg("--prefix").arg(folder).args(packages).stdin(Stdio::null());
         let description = describe(&command);
         let result = shell.run(command)?;

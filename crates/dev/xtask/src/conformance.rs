@@ -1,6 +1,7 @@
 //! `cargo xtask conformance`: compares fakeaws with moto, an independent AWS mock.
 //!
-//! Needs Python with venv and pip, and a package index. A missing prerequisite fails the check instead of skipping it.
+//! Needs Python with venv and pip, and a package index. A missing prerequisite fails the check
+//! instead of skipping it.
 
 use std::{
     ffi::OsString,
@@ -38,7 +39,9 @@ pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
     if !result.succeeded {
         return Ok(StepResult::Failed { report: result.unprinted_output });
     }
-    Ok(StepResult::Passed { notes: result.output.lines().last().map(str::to_owned).into_iter().collect() })
+    Ok(StepResult::Passed {
+        notes: result.output.lines().last().map(str::to_owned).into_iter().collect(),
+    })
 }
 
 /// Installs Python if it is missing.
@@ -61,8 +64,12 @@ mod tests {
     #[test]
     fn requirements_are_pinned_by_version_and_hash() {
         let text = include_str!("../../fakeaws/conformance/requirements.txt");
-        let packages: Vec<&str> = text.split_inclusive("\n").filter(|line| !line.starts_with(' ')).collect();
-        assert!(packages.len() > 10 && packages.iter().all(|line| line.contains("==")), "{packages:?}");
+        let packages: Vec<&str> =
+            text.split_inclusive("\n").filter(|line| !line.starts_with(' ')).collect();
+        assert!(
+            packages.len() > 10 && packages.iter().all(|line| line.contains("==")),
+            "{packages:?}"
+        );
         assert!(text.contains("\nmoto==5.2.5 \\\n"));
         for package in text.split("==").skip(1) {
             assert!(package.contains("--hash=sha256:"), "{package}");

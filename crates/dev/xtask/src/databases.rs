@@ -1,4 +1,5 @@
-//! The step `databases`: migrations, backups and the examples with Django, Rails and proxies, on a real PostgreSQL.
+//! The step `databases`: migrations, backups and the examples with Django, Rails and proxies, on a
+//! real PostgreSQL.
 
 use std::ffi::OsString;
 
@@ -15,7 +16,8 @@ use crate::{
 const REQUIREMENTS: &str = "tests/tests/databases/requirements.txt";
 const NPM_PACKAGES: [&str; 4] = ["next@16.5.3", "react@19.3.1", "react-dom@19.3.1", "send@1.2.1"];
 
-/// Installs what is missing, and returns a `PATH` that has Caddy and Next.js. The tests find the rest themselves.
+/// Installs what is missing, and returns a `PATH` that has Caddy and Next.js. The tests find the
+/// rest themselves.
 pub(crate) fn prepare(shell: &Shell) -> Result<OsString> {
     setup::ensure("databases")?;
     let tools = Metadata::of_workspace(shell)?.target_directory.join("databases");

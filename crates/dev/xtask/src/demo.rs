@@ -18,14 +18,17 @@ const PROGRAMS: [&str; 4] = [DEMO, "deployinator", "deployinatord", "deployinato
 
 /// Builds and execs the demo. Returns only on failure.
 pub(crate) fn demo(shell: &Shell, release: bool, args: &[OsString]) -> Result<ExitCode> {
-    // With the whole workspace selected, dependencies get the same features as in `cargo test`, which reuses them.
+    // With the whole workspace selected, dependencies get the same features as in `cargo test`,
+    // which reuses them.
     let mut command = shell.cargo(["build", "--workspace"]);
     command.args(PROGRAMS.iter().flat_map(|program| ["--bin", program]));
     if release {
         command.arg("--release");
     }
     if args.iter().any(|arg| arg == AWS) {
-        eprintln!("cargo demo: building with AWS; the first time takes many minutes, and 9 GB of memory");
+        eprintln!(
+            "cargo demo: building with AWS; the first time takes many minutes, and 9 GB of memory"
+        );
         command.args(["--features", build::WITH_AWS]);
     } else {
         eprintln!("cargo demo: building; the first time takes minutes");

@@ -1,6 +1,7 @@
 //! Checks that all builds give dependencies the same features.
 //!
-//! Cargo resolves features per command. If they differ, it rebuilds the dependency and all its dependents.
+//! Cargo resolves features per command. If they differ, it rebuilds the dependency and all its
+//! dependents.
 
 use std::collections::BTreeSet;
 
@@ -16,10 +17,12 @@ use crate::{
 pub(crate) const CRATE: &str = "features";
 pub(crate) const MANIFEST: &str = "crates/dev/features/Cargo.toml";
 
-/// Checks that dependencies get the same features in a build of [`CRATE`] alone as in the whole workspace with AWS.
+/// Checks that dependencies get the same features in a build of [`CRATE`] alone as in the whole
+/// workspace with AWS.
 pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
     let tree = |packages: &[&str]| {
-        let mut command = shell.cargo(["tree", "--locked", "--prefix", "none", "--format", "{p}|{f}"]);
+        let mut command =
+            shell.cargo(["tree", "--locked", "--prefix", "none", "--format", "{p}|{f}"]);
         command.args(packages);
         shell.read(command)
     };
@@ -42,7 +45,8 @@ fn differences(smallest: &str, largest: &str) -> Vec<Problem> {
     differing.map(problem).collect()
 }
 
-/// Parses third-party crates and their features from `cargo tree`. Workspace crates are those with a path.
+/// Parses third-party crates and their features from `cargo tree`. Workspace crates are those with
+/// a path.
 fn dependencies(tree: &str) -> BTreeSet<(&str, &str)> {
     let crates = tree.lines().filter_map(|line| line.trim_end_matches(" (*)").split_once('|'));
     crates.filter(|(name, _)| !name.contains(" (/")).collect()
@@ -55,8 +59,10 @@ mod tests {
     #[test]
     fn reports_shared_dependency_with_different_features() {
         let smallest = "agent v1 (/r/agent)|\ntime v1|std\nsyn v3|full\nsyn v3|full (*)\n";
-        let largest = "agent v1 (/r/agent)|aws\ntime v1|parsing,std (*)\nsyn v3|full\naws-config v1|rt\n";
-        let found: Vec<String> = differences(smallest, largest).into_iter().map(|it| it.text).collect();
+        let largest =
+            "agent v1 (/r/agent)|aws\ntime v1|parsing,std (*)\nsyn v3|full\naws-config v1|rt\n";
+        let found: Vec<String> =
+            differences(smallest, largest).into_iter().map(|it| it.text).collect();
         assert_eq!(found, ["some builds give time v1 the features parsing,std: enable them here"]);
     }
 }

@@ -13,7 +13,8 @@ use crate::{
 pub(crate) fn fix(shell: &Shell) -> Result<ExitCode> {
     let format = ["fmt", "--all"].as_slice();
     let clippy_fix =
-        ["clippy", "--workspace", "--all-targets", "--fix", "--allow-dirty", "--allow-staged"].as_slice();
+        ["clippy", "--workspace", "--all-targets", "--fix", "--allow-dirty", "--allow-staged"]
+            .as_slice();
     // Format again at the end, because clippy's fixes are unformatted.
     for args in [format, clippy_fix, format] {
         let command = shell.cargo(args);

@@ -1,4 +1,5 @@
-//! Repository rules that the compiler cannot check. Each rule has its own file, and is a pure function of the tree.
+//! Repository rules that the compiler cannot check. Each rule has its own file, and is a pure
+//! function of the tree.
 //!
 //! Guarantees: each problem names the file, the line and the fix.
 //!

@@ -24,7 +24,8 @@ pub(crate) fn check(shell: &Shell, run: &Run) -> Result<StepResult> {
     testing::check_suite(shell, &Runner::new(run), Suite::Images, vec![build])
 }
 
-/// A Debian 12 with Python and its PostgreSQL client, from this machine's mirror. It is created on first use.
+/// A Debian 12 with Python and its PostgreSQL client, from this machine's mirror. It is created on
+/// first use.
 pub(crate) fn debian_root(shell: &Shell) -> Result<PathBuf> {
     let root = Metadata::of_workspace(shell)?.target_directory.join("debian-root");
     if root.exists() {
@@ -45,13 +46,18 @@ pub(crate) fn debian_root(shell: &Shell) -> Result<PathBuf> {
         "bookworm",
     ]);
     let output = debootstrap.arg(&draft).args(mirror()).output().context("run debootstrap")?;
-    ensure!(output.status.success(), "debootstrap failed: {}", String::from_utf8_lossy(&output.stdout));
+    ensure!(
+        output.status.success(),
+        "debootstrap failed: {}",
+        String::from_utf8_lossy(&output.stdout)
+    );
     fs::rename(&draft, &root).with_context(|| format!("create {}", root.display()))?;
     Ok(root)
 }
 
 fn mirror() -> Option<String> {
     let mut targets = Command::new("apt-get");
-    let output = targets.args(["indextargets", "--format", "$(REPO_URI)", "Label: Debian"]).output().ok()?;
+    let output =
+        targets.args(["indextargets", "--format", "$(REPO_URI)", "Label: Debian"]).output().ok()?;
     String::from_utf8(output.stdout).ok()?.lines().next().map(str::to_owned)
 }

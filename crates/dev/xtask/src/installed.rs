@@ -1,6 +1,7 @@
 //! Checks that `cargo install` builds the tested configuration.
 //!
-//! `packaging` is a separate workspace, so it must repeat some settings and the locked versions of this one.
+//! `packaging` is a separate workspace, so it must repeat some settings and the locked versions of
+//! this one.
 
 use std::{collections::BTreeSet, fs, process::Command};
 
@@ -33,7 +34,8 @@ pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
         return Ok(StepResult::from_problems(vec![Problem::in_file(LOCK, text)]));
     }
     let read = |path: &str| -> Result<Table> {
-        let text = fs::read_to_string(shell.root().join(path)).with_context(|| format!("read {path}"))?;
+        let text =
+            fs::read_to_string(shell.root().join(path)).with_context(|| format!("read {path}"))?;
         toml::from_str(&text).with_context(|| format!("parse {path}"))
     };
     let mut problems = compare_manifests(read("Cargo.toml")?, read(MANIFEST)?);
@@ -73,7 +75,11 @@ fn compare_manifests(workspace: Table, package: Table) -> Vec<Problem> {
     let problem = |(workspace_key, package_key): &(&[&str], &[&str])| {
         Problem::in_file(
             MANIFEST,
-            format!("{} differs from {} in Cargo.toml", package_key.join("."), workspace_key.join(".")),
+            format!(
+                "{} differs from {} in Cargo.toml",
+                package_key.join("."),
+                workspace_key.join(".")
+            ),
         )
     };
     mismatched.map(problem).collect()
@@ -83,16 +89,24 @@ fn compare_locks(workspace: &Table, package: &Table) -> Option<Problem> {
     let tested = versions(workspace);
     let installed = versions(package);
     // Skip the package `deployinator` itself, which the workspace's lock file does not have.
-    let mismatched = installed.difference(&tested).filter(|name| !name.starts_with("deployinator "));
+    let mismatched =
+        installed.difference(&tested).filter(|name| !name.starts_with("deployinator "));
     let mismatched: Vec<&str> = mismatched.map(String::as_str).collect();
-    let text = format!("{} not in Cargo.lock; `cargo xtask fix` regenerates the file", mismatched.join(", "));
+    let text = format!(
+        "{} not in Cargo.lock; `cargo xtask fix` regenerates the file",
+        mismatched.join(", ")
+    );
     (!mismatched.is_empty()).then(|| Problem::in_file(LOCK, text))
 }
 
 fn versions(lock: &Table) -> BTreeSet<String> {
     let packages = lock.get("package").and_then(Value::as_array).into_iter().flatten();
-    let text = |package: &Value, key| package.get(key).and_then(Value::as_str).unwrap_or_default().to_owned();
-    packages.map(|package| format!("{} {}", text(package, "name"), text(package, "version"))).collect()
+    let text = |package: &Value, key| {
+        package.get(key).and_then(Value::as_str).unwrap_or_default().to_owned()
+    };
+    packages
+        .map(|package| format!("{} {}", text(package, "name"), text(package, "version")))
+        .collect()
 }
 
 #[cfg(test)]
@@ -105,13 +119,13 @@ mod tests {
 
     #[test]
     fn manifest_mismatch_names_both_keys() {
-        let workspace = "[workspace.package]\nversion = \"0.2.0\"\n[profile.release]\nlto = \"fat\"\n";
+        let workspace =
+            "[workspace.package]\nversion = \"0.2.0\"\n[profile.release]\nlto = \"fat\"\n";
         let same = "[package]\nversion = \"0.2.0\"\n[profile.release]\nlto = \"fat\"\n";
         assert!(compare_manifests(table(workspace), table(same)).is_empty());
         let found = compare_manifests(table(workspace), table(&same.replace("0.2.0", "0.1.0")));
         let messages: Vec<String> = found.iter().map(Problem::to_string).collect();
-        let wanted =
-            "packaging/Cargo.toml: package.version differs from workspace.package.version in Cargo.toml";
+        let wanted = "packaging/Cargo.toml: package.version differs from workspace.package.version in Cargo.toml";
         assert_eq!(messages, [wanted]);
     }
 
@@ -124,9 +138,13 @@ mod tests {
             table(&packages.iter().map(package).collect::<String>())
         };
         let tested = lock(&[("serde", "1.0.1"), ("toml", "1.2.1")]);
-        assert_eq!(compare_locks(&tested, &lock(&[("deployinator", "0.1.0"), ("serde", "1.0.1")])), None);
+        assert_eq!(
+            compare_locks(&tested, &lock(&[("deployinator", "0.1.0"), ("serde", "1.0.1")])),
+            None
+        );
         let problem =
-            compare_locks(&tested, &lock(&[("deployinator", "0.1.0"), ("serde", "1.0.2")])).unwrap();
+            compare_locks(&tested, &lock(&[("deployinator", "0.1.0"), ("serde", "1.0.2")]))
+                .unwrap();
         assert!(problem.to_string().contains("serde 1.0.2 not in Cargo.lock"), "{problem}");
     }
 }

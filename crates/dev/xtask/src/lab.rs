@@ -1,7 +1,7 @@
 //! `cargo lab`: tests fleets of isolated hosts, with real Nix and a fake AWS.
 //!
-//! Each scenario is a test of the binary `lab`, and runs in its own network, PID and mount namespaces. No process
-//! outlives it, and no traffic leaves it.
+//! Each scenario is a test of the binary `lab`, and runs in its own network, PID and mount
+//! namespaces. No process outlives it, and no traffic leaves it.
 
 mod cgroups;
 mod debian;
@@ -36,7 +36,8 @@ const NIXOS_EXAMPLE: &str = "nixos_example::";
 /// Scenarios that need the programs of the last release.
 const LIFECYCLE: &str = "lifecycle::";
 /// Scenarios that need Caddy.
-const WITH_CADDY: [&str; 6] = ["https::", LIFECYCLE, TUTORIAL, "images::", "cloud_hosts::", "small_fleets::"];
+const WITH_CADDY: [&str; 6] =
+    ["https::", LIFECYCLE, TUTORIAL, "images::", "cloud_hosts::", "small_fleets::"];
 /// The scenario whose hosts run Debian 13.
 const TUTORIAL: &str = "tutorial::";
 /// The time limit of a scenario; four times that with `--full`.
@@ -124,7 +125,9 @@ pub(crate) fn lab(shell: &Shell, options: &Options) -> Result<ExitCode> {
     let profile = if options.optimised { "release" } else { "dev" };
     let programs = build_scenarios(shell, profile)?;
     let mut scenarios = programs::list(&programs);
-    scenarios.retain(|it| options.only.is_empty() || options.only.iter().any(|part| it.name.contains(part)));
+    scenarios.retain(|it| {
+        options.only.is_empty() || options.only.iter().any(|part| it.name.contains(part))
+    });
     ensure!(!scenarios.is_empty(), "no scenario has {} in its name", options.only.join(" or "));
     if options.list {
         scenarios.iter().for_each(|scenario| println!("{}", scenario.name));
@@ -160,8 +163,8 @@ pub(crate) fn check(shell: &Shell, run: &Run, area: Area) -> Result<StepResult> 
     run_scenarios(shell, runner(run), scenarios)
 }
 
-/// Scenarios are not retried. A scenario that times out has not yet checked its requests and migrations, so a retry
-/// could hide a real failure.
+/// Scenarios are not retried. A scenario that times out has not yet checked its requests and
+/// migrations, so a retry could hide a real failure.
 fn runner(run: &Run) -> Runner {
     Runner {
         jobs: JOBS.get(),
@@ -174,8 +177,13 @@ fn runner(run: &Run) -> Runner {
     }
 }
 
-fn run_scenarios(shell: &Shell, mut runner: Runner, mut scenarios: Vec<Test>) -> Result<StepResult> {
-    // Start the scenarios with Terraform or Caddy first. They take longest, and would otherwise run alone at the end.
+fn run_scenarios(
+    shell: &Shell,
+    mut runner: Runner,
+    mut scenarios: Vec<Test>,
+) -> Result<StepResult> {
+    // Start the scenarios with Terraform or Caddy first. They take longest, and would otherwise run
+    // alone at the end.
     scenarios.sort_by_key(|scenario| !(needs_terraform(scenario) || needs_caddy(scenario)));
     if scenarios.iter().any(|scenario| scenario.name.contains(LIFECYCLE)) {
         released::build(shell, released::LAST)?;
@@ -201,7 +209,8 @@ fn run_scenarios(shell: &Shell, mut runner: Runner, mut scenarios: Vec<Test>) ->
     if scenarios.iter().any(|scenario| scenario.name.contains(NIXOS_EXAMPLE)) {
         setup::ensure("nix")?;
         // `terraform::path` has written this file, which names the folder with the provider.
-        let settings = Metadata::of_workspace(shell)?.target_directory.join("terraform/terraform.tfrc");
+        let settings =
+            Metadata::of_workspace(shell)?.target_directory.join("terraform/terraform.tfrc");
         runner.environment.push(("TF_CLI_CONFIG_FILE", settings.into()));
     }
     let _cgroups = Cgroups;
@@ -219,13 +228,23 @@ fn print_result(attempt: &Attempt) {
 fn build_scenarios(shell: &Shell, profile: &str) -> Result<Vec<Program>> {
     programs::build(
         shell,
-        shell.cargo(["build", "--locked", "--workspace", "--bins", "--test", "lab", "--profile", profile]),
+        shell.cargo([
+            "build",
+            "--locked",
+            "--workspace",
+            "--bins",
+            "--test",
+            "lab",
+            "--profile",
+            profile,
+        ]),
     )
 }
 
 /// Builds the programs that these scenarios start, with AWS only if one of them needs it.
 fn build_programs(shell: &Shell, profile: &str, scenarios: &[Test]) -> Result<()> {
-    let mut command = shell.cargo(["build", "--locked", "--workspace", "--bins", "--profile", profile]);
+    let mut command =
+        shell.cargo(["build", "--locked", "--workspace", "--bins", "--profile", profile]);
     if scenarios.iter().any(|scenario| Area::of(scenario) == Area::Aws) {
         eprintln!("lab: building with AWS; the first time takes ten minutes and 9 GB of memory");
         command.args(["--features", build::WITH_AWS]);

@@ -1,6 +1,7 @@
 //! Checks the dependencies between crates against the architecture.
 //!
-//! Guarantees: an unlisted crate or dependency fails the check, including dev and build dependencies.
+//! Guarantees: an unlisted crate or dependency fails the check, including dev and build
+//! dependencies.
 //!
 //! Out of scope: exceptions. A new dependency is a change to the architecture.
 
@@ -80,7 +81,10 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "version",
         ],
     ),
-    ("provision", &["api", "atomicfile", "config", "httpclient", "model", "ports", "tls", "tomldepth"]),
+    (
+        "provision",
+        &["api", "atomicfile", "config", "httpclient", "model", "ports", "tls", "tomldepth"],
+    ),
     (
         "cli",
         &[
@@ -128,8 +132,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("base2histogram", &[]),
 ];
 
-/// Third-party crates, by name prefix, and the only crates that may use them. This limits the impact of upstream API
-/// changes.
+/// Third-party crates, by name prefix, and the only crates that may use them. This limits the
+/// impact of upstream API changes.
 const CONFINED: &[(&str, &[&str])] = &[
     ("aws-config", &["aws"]),
     ("aws-credential-types", &["aws"]),
@@ -149,7 +153,8 @@ const CONFINED: &[(&str, &[&str])] = &[
 /// Pure crates, and the only third-party crates that they may use outside tests.
 const PURE: [(&str, &[&str]); 1] = [("model", &["serde", "thiserror"])];
 
-/// Third-party crates, by name prefix, that must stay out of the default build: some take minutes to compile.
+/// Third-party crates, by name prefix, that must stay out of the default build: some take minutes
+/// to compile.
 const OPT_IN: [&str; 4] = ["aws-config", "aws-sdk-", "aws-sigv4", "aws-smithy-"];
 
 /// Checks the workspace against the tables.
@@ -161,8 +166,16 @@ pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
 
 /// Lists the crates of the default build and its tests, one per line.
 fn default_build(shell: &Shell) -> Result<String> {
-    let mut command =
-        shell.cargo(["tree", "--workspace", "--edges", "all", "--prefix", "none", "--format", "{p}"]);
+    let mut command = shell.cargo([
+        "tree",
+        "--workspace",
+        "--edges",
+        "all",
+        "--prefix",
+        "none",
+        "--format",
+        "{p}",
+    ]);
     command.arg("--locked");
     shell.read(command)
 }
@@ -189,8 +202,10 @@ fn problems(metadata: &Metadata) -> Vec<Problem> {
             problems.push(Problem::in_file(manifest, text));
             continue;
         };
-        let found =
-            package.dependencies.iter().filter_map(|dependency| violation(package, dependency, allowed));
+        let found = package
+            .dependencies
+            .iter()
+            .filter_map(|dependency| violation(package, dependency, allowed));
         problems.extend(found.map(|text| Problem::in_file(manifest, text)));
     }
     let is_gone = |name: &str| !metadata.members().any(|package| package.name == name);

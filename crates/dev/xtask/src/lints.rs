@@ -7,7 +7,8 @@ use anyhow::Result;
 use crate::{build::WITH_AWS, metadata::Metadata, shell::Shell, verify::StepResult};
 
 pub(crate) fn fmt(shell: &Shell) -> Result<StepResult> {
-    let mut result = shell.run(shell.cargo(["fmt", "--all", "--check", "--", "--color", "never"]))?;
+    let mut result =
+        shell.run(shell.cargo(["fmt", "--all", "--check", "--", "--color", "never"]))?;
     result.unprinted_output.push_str("`cargo fmt --all` formats the sources");
     Ok(result.into())
 }
@@ -38,7 +39,8 @@ fn clippy_command(shell: &Shell, arguments: &[&str]) -> Command {
 }
 
 fn doc_command(shell: &Shell, arguments: &[&str]) -> Command {
-    let mut command = shell.cargo(["doc", "--quiet", "--locked", "--workspace", "--lib", "--no-deps"]);
+    let mut command =
+        shell.cargo(["doc", "--quiet", "--locked", "--workspace", "--lib", "--no-deps"]);
     command.args(arguments).env("RUSTDOCFLAGS", "--deny warnings");
     command
 }

@@ -1,9 +1,12 @@
-//! Development tasks: checks, the demo, benchmarks, the simulator and packaging. See `cargo xtask --help`.
+//! Development tasks: checks, the demo, benchmarks, the simulator and packaging. See `cargo xtask
+//! --help`.
 //!
-//! Guarantees: CI runs the same commands as a developer. `cargo test` and `cargo verify` need only Rust; `--landing`
-//! and `--all` add steps that need other tools. `cargo verify` never modifies the source tree.
+//! Guarantees: CI runs the same commands as a developer. `cargo test` and `cargo verify` need only
+//! Rust; `--landing` and `--all` add steps that need other tools. `cargo verify` never modifies the
+//! source tree.
 //!
-//! Out of scope: async and heavy dependencies, because this crate is compiled before everything else.
+//! Out of scope: async and heavy dependencies, because this crate is compiled before everything
+//! else.
 
 mod aws;
 mod bench;
@@ -73,9 +76,11 @@ enum Task {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<OsString>,
     },
-    /// Plant bugs in a copy of `model`, one at a time, and report how many seeds the simulator needs to find each.
+    /// Plant bugs in a copy of `model`, one at a time, and report how many seeds the simulator
+    /// needs to find each.
     Mutants(mutants::Options),
-    /// Test `setup`, system releases and AWS fleets, on hosts with separate networks and disks. Needs root.
+    /// Test `setup`, system releases and AWS fleets, on hosts with separate networks and disks.
+    /// Needs root.
     Lab(lab::Options),
     /// Run mutation tests on `model`, and report the mutants that its unit tests miss.
     Survivors(survivors::Options),
@@ -126,13 +131,22 @@ fn main() -> ExitCode {
         Task::Fix => Shell::new(true).and_then(|shell| fix::fix(&shell)),
         Task::Soak(options) => Shell::new(false).and_then(|shell| soak::soak(&shell, &options)),
         Task::Sim { args } => Shell::new(true).and_then(|shell| sim::sim(&shell, &args)),
-        Task::Lab(options) => Shell::new(options.verbose).and_then(|shell| lab::lab(&shell, &options)),
-        Task::Mutants(options) => Shell::new(true).and_then(|shell| mutants::mutants(&shell, &options)),
-        Task::Survivors(options) => Shell::new(true).and_then(|shell| survivors::survivors(&shell, &options)),
+        Task::Lab(options) => {
+            Shell::new(options.verbose).and_then(|shell| lab::lab(&shell, &options))
+        }
+        Task::Mutants(options) => {
+            Shell::new(true).and_then(|shell| mutants::mutants(&shell, &options))
+        }
+        Task::Survivors(options) => {
+            Shell::new(true).and_then(|shell| survivors::survivors(&shell, &options))
+        }
         Task::Nix => Shell::new(true).and_then(|shell| nix::nix(&shell)),
-        Task::Released => Shell::new(true)
-            .and_then(|shell| released::build(&shell, &released::RELEASES).map(|()| ExitCode::SUCCESS)),
-        Task::Package(options) => Shell::new(true).and_then(|shell| package::package(&shell, &options)),
+        Task::Released => Shell::new(true).and_then(|shell| {
+            released::build(&shell, &released::RELEASES).map(|()| ExitCode::SUCCESS)
+        }),
+        Task::Package(options) => {
+            Shell::new(true).and_then(|shell| package::package(&shell, &options))
+        }
         Task::Terraform(options) => {
             Shell::new(options.verbose).and_then(|shell| terraform::terraform(&shell, &options))
         }
@@ -140,8 +154,12 @@ fn main() -> ExitCode {
         Task::Conformance { args } => {
             Shell::new(true).and_then(|shell| conformance::conformance(&shell, &args))
         }
-        Task::Demo { release, args } => Shell::new(true).and_then(|shell| demo::demo(&shell, release, &args)),
-        Task::Bench { debug, args } => Shell::new(true).and_then(|shell| bench::bench(&shell, debug, &args)),
+        Task::Demo { release, args } => {
+            Shell::new(true).and_then(|shell| demo::demo(&shell, release, &args))
+        }
+        Task::Bench { debug, args } => {
+            Shell::new(true).and_then(|shell| bench::bench(&shell, debug, &args))
+        }
     };
     result.unwrap_or_else(|error| {
         eprintln!("xtask: {error:#}");

@@ -51,14 +51,15 @@ pub(crate) fn check(shell: &Shell, run: &Run) -> Result<StepResult> {
     testing::check_suite(shell, &runner, Suite::Monitoring, vec![build])
 }
 
-/// Extracts Debian's Prometheus package, and returns the folder of its programs. Installing the package would start a
-/// system service, and conda-forge's package has no `promtool`.
+/// Extracts Debian's Prometheus package, and returns the folder of its programs. Installing the
+/// package would start a system service, and conda-forge's package has no `promtool`.
 fn unpack_prometheus(folder: &Path) -> Result<PathBuf> {
     let bin = folder.join("usr/bin");
     for program in PROMETHEUS_PROGRAMS {
         // In Debian 12, the package `prometheus` also contains `promtool`.
         if !bin.join(program).is_file() {
-            let advice = || format!("get {program} from Debian; on other systems, put it on the path");
+            let advice =
+                || format!("get {program} from Debian; on other systems, put it on the path");
             setup::unpack(program, folder).with_context(advice)?;
         }
     }

@@ -1,7 +1,8 @@
-//! `cargo xtask mutants`: plants bugs in a copy of `model`, and reports how many seeds it takes to find each.
+//! `cargo xtask mutants`: plants bugs in a copy of `model`, and reports how many seeds it takes to
+//! find each.
 //!
-//! The shipped code is never modified. All bugs are compiled into one copy in the target directory, and an environment
-//! variable enables one at a time, so a full run needs only one build.
+//! The shipped code is never modified. All bugs are compiled into one copy in the target directory,
+//! and an environment variable enables one at a time, so a full run needs only one build.
 
 mod forming;
 mod plant;
@@ -109,7 +110,8 @@ pub(crate) fn mutants(shell: &Shell, options: &Options) -> Result<ExitCode> {
     let catalogue = read(shell.root())?;
     let is_selected =
         |name: &str| options.only.is_empty() || options.only.iter().any(|part| name.contains(part));
-    let selected: Vec<&Mutant> = catalogue.mutant.iter().filter(|mutant| is_selected(&mutant.name)).collect();
+    let selected: Vec<&Mutant> =
+        catalogue.mutant.iter().filter(|mutant| is_selected(&mutant.name)).collect();
     ensure!(!selected.is_empty(), "no bug has {} in its name", options.only.join(" or "));
     let Some(binary) = build_simulator(shell, &catalogue)? else { return Ok(ExitCode::FAILURE) };
     replay::check(shell, &binary, &selected)?;
@@ -117,9 +119,9 @@ pub(crate) fn mutants(shell: &Shell, options: &Options) -> Result<ExitCode> {
     let table = table(&selected, &detections, options.seeds);
     println!("{table}");
     if !options.only.is_empty() {
-        detections
-            .iter()
-            .for_each(|(name, detection)| println!("{name}: {}{}", detection.effort, detection.trace));
+        detections.iter().for_each(|(name, detection)| {
+            println!("{name}: {}{}", detection.effort, detection.trace)
+        });
     }
     if options.write {
         let path = shell.root().join(CATALOGUE);
@@ -128,7 +130,8 @@ pub(crate) fn mutants(shell: &Shell, options: &Options) -> Result<ExitCode> {
             .iter()
             .filter_map(|(name, detection)| Some((name.as_str(), detection.seed?)))
             .collect();
-        fs::write(&path, with_seeds(&text, &seeds)).with_context(|| format!("write {}", path.display()))?;
+        fs::write(&path, with_seeds(&text, &seeds))
+            .with_context(|| format!("write {}", path.display()))?;
     }
     let missed = missed(&selected, &detections);
     if missed.is_empty() {
@@ -144,7 +147,9 @@ pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
     let catalogue = read(shell.root())?;
     let selected: Vec<&Mutant> = catalogue.mutant.iter().collect();
     let Some(binary) = build_simulator(shell, &catalogue)? else {
-        return Ok(StepResult::Failed { report: "the copy with the planted bugs was not built".to_owned() });
+        return Ok(StepResult::Failed {
+            report: "the copy with the planted bugs was not built".to_owned(),
+        });
     };
     let mut forming = Command::new(&binary);
     forming.arg("--forming").env_remove(SWITCH);
@@ -159,7 +164,9 @@ pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
         notes.push(format!("{} planted bugs, all caught", selected.len()));
         return Ok(StepResult::Passed { notes });
     }
-    Ok(StepResult::Failed { report: format!("not caught within {SEEDS} seeds: {}", missed.join(", ")) })
+    Ok(StepResult::Failed {
+        report: format!("not caught within {SEEDS} seeds: {}", missed.join(", ")),
+    })
 }
 
 fn read(root: &Path) -> Result<Catalogue> {
@@ -181,10 +188,12 @@ fn planted_sources(root: &Path, catalogue: &Catalogue) -> Result<BTreeMap<PathBu
         let path = Path::new(MODEL_SOURCES).join(file);
         let full = root.join(&path);
         let text = fs::read_to_string(&full).with_context(|| format!("read {}", full.display()))?;
-        files.insert(path, plant::plant(&text, &edits).with_context(|| format!("plant in {file}"))?);
+        files
+            .insert(path, plant::plant(&text, &edits).with_context(|| format!("plant in {file}"))?);
     }
     let lib = Path::new(MODEL_SOURCES).join("lib.rs");
-    let text = fs::read_to_string(root.join(&lib)).with_context(|| format!("read {}", lib.display()))?;
+    let text =
+        fs::read_to_string(root.join(&lib)).with_context(|| format!("read {}", lib.display()))?;
     files.insert(lib, format!("{text}\npub mod planted;\n"));
     files.insert(Path::new(MODEL_SOURCES).join("planted.rs"), plant::switch(SWITCH));
     Ok(files)
@@ -197,11 +206,15 @@ fn build_simulator(shell: &Shell, catalogue: &Catalogue) -> Result<Option<PathBu
     copy(shell.root(), &source, &planted_sources(shell.root(), catalogue)?)?;
     let mut command = shell.cargo(["build", "--quiet", "--profile", "sim", "-p", "sim"]);
     // Planted bugs may leave code unused.
-    command.current_dir(&source).env("CARGO_TARGET_DIR", target.join("build")).env("RUSTFLAGS", "-Awarnings");
+    command
+        .current_dir(&source)
+        .env("CARGO_TARGET_DIR", target.join("build"))
+        .env("RUSTFLAGS", "-Awarnings");
     build::build_binary(shell, command, sim::SIM)
 }
 
-/// Writes a workspace with only `model` and the simulator. Skips unchanged files, to avoid rebuilds.
+/// Writes a workspace with only `model` and the simulator. Skips unchanged files, to avoid
+/// rebuilds.
 fn copy(root: &Path, to: &Path, planted: &BTreeMap<PathBuf, String>) -> Result<()> {
     let mut files = BTreeMap::from([("Cargo.toml".into(), manifest(root)?)]);
     let lock = fs::read_to_string(root.join("Cargo.lock")).context("read Cargo.lock")?;
@@ -240,7 +253,9 @@ fn manifest(root: &Path) -> Result<String> {
     manifest.remove("patch");
     let workspace = manifest.get_mut("workspace").and_then(toml::Value::as_table_mut);
     let members = ["crates/model", "crates/dev/sim"].map(toml::Value::from).to_vec();
-    workspace.context("Cargo.toml has no [workspace]")?.insert("members".to_owned(), members.into());
+    workspace
+        .context("Cargo.toml has no [workspace]")?
+        .insert("members".to_owned(), members.into());
     toml::to_string(&manifest).context("write a Cargo.toml")
 }
 
@@ -251,7 +266,8 @@ fn read_sources(root: &Path, folder: &Path, files: &mut BTreeMap<PathBuf, String
         let path = folder.join(entry.file_name());
         if entry.file_type().with_context(|| format!("stat {}", path.display()))?.is_dir() {
             read_sources(root, &path, files)?;
-        } else if path.extension().is_some_and(|extension| extension == "rs" || extension == "toml") {
+        } else if path.extension().is_some_and(|extension| extension == "rs" || extension == "toml")
+        {
             let text = fs::read_to_string(entry.path());
             files.insert(path, text.with_context(|| format!("read {}", entry.path().display()))?);
         }
@@ -285,8 +301,10 @@ fn missed(selected: &[&Mutant], detections: &BTreeMap<String, Detection>) -> Vec
 }
 
 fn table(selected: &[&Mutant], detections: &BTreeMap<String, Detection>, seeds: u64) -> String {
-    let mut lines =
-        vec!["| planted bug | promise | found by | after | |".to_owned(), "|---|---|---|---|---|".to_owned()];
+    let mut lines = vec![
+        "| planted bug | promise | found by | after | |".to_owned(),
+        "|---|---|---|---|---|".to_owned(),
+    ];
     for mutant in selected {
         let Mutant { name, promise, what, .. } = mutant;
         lines.push(match detections.get(name) {

@@ -1,4 +1,5 @@
-//! `cargo xtask nix`: runs the tests that use real Nix. They need neither root nor a network, and fail without Nix.
+//! `cargo xtask nix`: runs the tests that use real Nix. They need neither root nor a network, and
+//! fail without Nix.
 
 use std::process::ExitCode;
 
@@ -15,7 +16,8 @@ use crate::{
 const TESTS: [&str; 4] = ["--test", "real", "--test", "nix"];
 
 pub(crate) fn nix(shell: &Shell) -> Result<ExitCode> {
-    let missing = setup::missing(&["nix", "nix-store", "nix-build", "nix-daemon", "mix", "dialyzer"]);
+    let missing =
+        setup::missing(&["nix", "nix-store", "nix-build", "nix-daemon", "mix", "dialyzer"]);
     if !missing.is_empty() {
         bail!(
             "{} not on the path: `cargo xtask setup nix` installs what these tests need",

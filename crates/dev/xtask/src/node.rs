@@ -16,8 +16,14 @@ use crate::{
     shell::{Shell, describe},
 };
 
-/// Installs what is missing under `tools`, and returns `path` with Node.js and the packages' programs.
-pub(crate) fn prepare(shell: &Shell, tools: &Path, packages: &[&str], path: &OsStr) -> Result<OsString> {
+/// Installs what is missing under `tools`, and returns `path` with Node.js and the packages'
+/// programs.
+pub(crate) fn prepare(
+    shell: &Shell,
+    tools: &Path,
+    packages: &[&str],
+    path: &OsStr,
+) -> Result<OsString> {
     let mut folders = vec![tools.join("npm/node_modules/.bin")];
     if !has_usable_node() {
         folders.push(install_node(shell, &tools.join("node"))?);
@@ -34,7 +40,8 @@ fn has_usable_node() -> bool {
         && version.is_ok_and(|it| runs_oxlint(&String::from_utf8_lossy(&it.stdout)))
 }
 
-/// Whether this Node.js version satisfies `engines` in Oxlint's `package.json`. Debian 12's Node.js 18 is too old.
+/// Whether this Node.js version satisfies `engines` in Oxlint's `package.json`. Debian 12's Node.js
+/// 18 is too old.
 fn runs_oxlint(node_version: &str) -> bool {
     let numbers: Vec<u32> =
         node_version.trim_start_matches('v').split('.').map_while(|it| it.parse().ok()).collect();
@@ -43,14 +50,20 @@ fn runs_oxlint(node_version: &str) -> bool {
 
 fn install_node(shell: &Shell, prefix: &Path) -> Result<PathBuf> {
     if !prefix.join("bin/npm").is_file() {
-        let conda = Conda::find()
-            .context("Node.js 22.12 or later and npm are needed: install them, or install micromamba")?;
+        let conda = Conda::find().context(
+            "Node.js 22.12 or later and npm are needed: install them, or install micromamba",
+        )?;
         conda.install(shell, prefix, &["nodejs>=22.12"], "300 MB")?;
     }
     Ok(prefix.join("bin"))
 }
 
-fn install_npm_packages(shell: &Shell, folder: &Path, packages: &[&str], path: &OsStr) -> Result<()> {
+fn install_npm_packages(
+    shell: &Shell,
+    folder: &Path,
+    packages: &[&str],
+    path: &OsStr,
+) -> Result<()> {
     let record = folder.join("installed.txt");
     let wanted = packages.join(" and ");
     if fs::read_to_string(&record).is_ok_and(|installed| installed == wanted) {

@@ -1,9 +1,10 @@
 //! `cargo xtask package`: builds a `.deb` and a tarball, with checksums and a bill of materials.
 //!
-//! Guarantees: both contain the same files, support AWS, and run with glibc [`glibc::OLDEST`] or later. Missing build
-//! tools are installed and reported.
+//! Guarantees: both contain the same files, support AWS, and run with glibc [`glibc::OLDEST`] or
+//! later. Missing build tools are installed and reported.
 //!
-//! On a Mac, only tarballs can be built: the full tarballs for Linux, and a tarball of the CLI for macOS.
+//! On a Mac, only tarballs can be built: the full tarballs for Linux, and a tarball of the CLI for
+//! macOS.
 //!
 //! Out of scope: signatures and a package repository, which are up to the publisher.
 
@@ -41,13 +42,15 @@ const IS_ON_LINUX: bool = cfg!(target_os = "linux");
 
 #[derive(Debug, Args)]
 pub(crate) struct Options {
-    /// Target triple. A target for macOS has only the command line, and needs a Mac. Arm and macOS are untried.
+    /// Target triple. A target for macOS has only the command line, and needs a Mac. Arm and macOS
+    /// are untried.
     #[arg(long, value_name = "TRIPLE", default_value = TARGET)]
     target: String,
     /// Package the debug build, which lacks AWS support and may not run on older systems.
     #[arg(long, conflicts_with = "target")]
     quick: bool,
-    /// Then install the package in a Debian container, upgrade it under load, and remove it. Needs root.
+    /// Then install the package in a Debian container, upgrade it under load, and remove it. Needs
+    /// root.
     #[arg(long = "try")]
     trial: bool,
 }
@@ -55,7 +58,10 @@ pub(crate) struct Options {
 /// Makes the packages, in `target/package`.
 pub(crate) fn package(shell: &Shell, options: &Options) -> Result<ExitCode> {
     let is_for_macos = built::is_macos(&options.target);
-    ensure!(!(is_for_macos && IS_ON_LINUX), "a package for macOS needs Apple's SDK: run this on a Mac");
+    ensure!(
+        !(is_for_macos && IS_ON_LINUX),
+        "a package for macOS needs Apple's SDK: run this on a Mac"
+    );
     ensure!(
         IS_ON_LINUX || !(options.quick || options.trial),
         "--quick and --try run the agent, which needs Linux"
@@ -66,11 +72,14 @@ pub(crate) fn package(shell: &Shell, options: &Options) -> Result<ExitCode> {
     let metadata = Metadata::of_workspace(shell)?;
     let built = match options.quick {
         true => built::debug(shell, &metadata.target_directory)?,
-        false if is_for_macos => built::for_macos(shell, &metadata.target_directory, &options.target)?,
+        false if is_for_macos => {
+            built::for_macos(shell, &metadata.target_directory, &options.target)?
+        }
         false => built::for_linux(shell, &metadata.target_directory, &options.target)?,
     };
     let Some(built) = built else { return Ok(ExitCode::FAILURE) };
-    let agent = metadata.members().find(|package| package.name == "agent").context("find the agent")?;
+    let agent =
+        metadata.members().find(|package| package.name == "agent").context("find the agent")?;
     let packages = Packager { shell, version: agent.version.clone(), date: date(shell)?, built };
     packages.make(&metadata.target_directory.join("package"))?;
     match options.trial {
@@ -113,14 +122,15 @@ struct Packager<'s> {
 }
 
 impl Packager<'_> {
-    /// Writes all packages to `folder`, and removes its other files except this version's packages for other platforms.
+    /// Writes all packages to `folder`, and removes its other files except this version's packages
+    /// for other platforms.
     fn make(&self, folder: &Path) -> Result<()> {
         contents::gather(self.shell.root(), &self.built)?;
         let version = &self.version;
         let processor = self.built.architecture();
         output::prepare(folder, version)?;
-        // A macOS tarball needs a suffix: on Linux, `install.sh` accepts any name that ends with the host's
-        // architecture.
+        // A macOS tarball needs a suffix: on Linux, `install.sh` accepts any name that ends with
+        // the host's architecture.
         let system = if self.built.is_for_macos() { "-darwin" } else { "" };
         let top = format!("deployinator-{version}");
         let tarball = folder.join(format!("{top}-{processor}{system}.tar.gz"));
@@ -128,7 +138,10 @@ impl Packager<'_> {
         output::tarball(&self.built.staging_dir(), &top, date, &tarball)?;
         if IS_ON_LINUX {
             self.deb(
-                &folder.join(format!("deployinator_{version}_{}.deb", built::debian_architecture(processor))),
+                &folder.join(format!(
+                    "deployinator_{version}_{}.deb",
+                    built::debian_architecture(processor)
+                )),
                 None,
             )?;
             self.write_sbom(folder)?;
@@ -160,7 +173,15 @@ impl Packager<'_> {
         }
         let Some(triple) = &self.built.triple else { return Ok(()) };
         let mut command = Command::new(CARGO_CYCLONEDX.install(self.shell)?);
-        command.args(["cyclonedx", "--all", "--no-build-deps", "--format", "json", "--spec-version", "1.5"]);
+        command.args([
+            "cyclonedx",
+            "--all",
+            "--no-build-deps",
+            "--format",
+            "json",
+            "--spec-version",
+            "1.5",
+        ]);
         command.args(FEATURES).args(["--target", triple]);
         command.args(["--manifest-path", MANIFEST, "--override-filename", &name]);
         self.run(command)?;

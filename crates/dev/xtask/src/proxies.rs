@@ -1,4 +1,5 @@
-//! The `proxies` step: rollouts under load behind real HAProxy, Caddy and nginx, which the tests find in `PATH`.
+//! The `proxies` step: rollouts under load behind real HAProxy, Caddy and nginx, which the tests
+//! find in `PATH`.
 
 use std::{
     env,
@@ -51,11 +52,16 @@ fn caddy_folder(shell: &Shell) -> Result<Option<PathBuf>> {
     let program = prefix.join("bin/caddy");
     if !is_recent(&program) {
         let (major, minor) = OLDEST_CADDY;
-        let advice =
-            || format!("Caddy {major}.{minor} or later is needed: install it, or install micromamba");
+        let advice = || {
+            format!("Caddy {major}.{minor} or later is needed: install it, or install micromamba")
+        };
         let package = format!("caddy>={major}.{minor}");
         Conda::find().with_context(advice)?.install(shell, &prefix, &[&package], "50 MB")?;
-        ensure!(is_recent(&program), "{} does not run, or reports an older version", program.display());
+        ensure!(
+            is_recent(&program),
+            "{} does not run, or reports an older version",
+            program.display()
+        );
     }
     Ok(Some(prefix.join("bin")))
 }

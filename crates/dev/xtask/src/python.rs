@@ -1,4 +1,5 @@
-//! Programs from PyPI, in virtual environments under the target directory. Needs Python with venv and pip.
+//! Programs from PyPI, in virtual environments under the target directory. Needs Python with venv
+//! and pip.
 
 use std::{
     fs,
@@ -16,7 +17,8 @@ use crate::{
 /// The default interpreter. `$PYTHON` overrides it.
 const PYTHON: &str = "python3";
 
-/// Checks `$PYTHON` if it is set. Otherwise runs `cargo xtask setup PART`, whose packages include Python.
+/// Checks `$PYTHON` if it is set. Otherwise runs `cargo xtask setup PART`, whose packages include
+/// Python.
 pub(crate) fn prepare(shell: &Shell, part: &str) -> Result<()> {
     match from_env() {
         Some(python) => check_interpreter(shell, &python),
@@ -24,7 +26,8 @@ pub(crate) fn prepare(shell: &Shell, part: &str) -> Result<()> {
     }
 }
 
-/// Returns the interpreter of the virtual environment in `folder`, which is recreated when `requirements` changes.
+/// Returns the interpreter of the virtual environment in `folder`, which is recreated when
+/// `requirements` changes.
 pub(crate) fn environment(shell: &Shell, requirements: &str, folder: &Path) -> Result<PathBuf> {
     let requirements_path = shell.root().join(requirements);
     let requirements_text = fs::read_to_string(&requirements_path)
@@ -40,14 +43,28 @@ pub(crate) fn environment(shell: &Shell, requirements: &str, folder: &Path) -> R
         fs::remove_dir_all(folder).with_context(|| format!("remove {}", folder.display()))?;
     }
     eprintln!("installing {requirements} in {}; once, for about 20 s", folder.display());
-    run(shell, Command::new(&system).args(["-m", "venv"]).arg(folder), "make a virtual environment")?;
-    run(shell, &mut pip(&python, "install", requirements), &format!("install {requirements} with pip"))?;
-    fs::write(&installed, requirements_text).with_context(|| format!("write {}", installed.display()))?;
+    run(
+        shell,
+        Command::new(&system).args(["-m", "venv"]).arg(folder),
+        "make a virtual environment",
+    )?;
+    run(
+        shell,
+        &mut pip(&python, "install", requirements),
+        &format!("install {requirements} with pip"),
+    )?;
+    fs::write(&installed, requirements_text)
+        .with_context(|| format!("write {}", installed.display()))?;
     Ok(python)
 }
 
 /// Downloads the wheels that `requirements` lists into `folder`, unless it exists.
-pub(crate) fn download(shell: &Shell, python: &Path, requirements: &str, folder: &Path) -> Result<()> {
+pub(crate) fn download(
+    shell: &Shell,
+    python: &Path,
+    requirements: &str,
+    folder: &Path,
+) -> Result<()> {
     if folder.exists() {
         return Ok(());
     }
@@ -78,7 +95,8 @@ fn check_interpreter(shell: &Shell, python: &Path) -> Result<()> {
 
 fn run(shell: &Shell, command: &mut Command, description: &str) -> Result<()> {
     let output = command.current_dir(shell.root()).output();
-    let output = output.with_context(|| format!("{description}: start {:?}", command.get_program()))?;
+    let output =
+        output.with_context(|| format!("{description}: start {:?}", command.get_program()))?;
     let stderr = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{description}: {}\n{}", output.status, stderr.trim());
     Ok(())
@@ -91,9 +109,14 @@ mod tests {
     #[test]
     fn missing_python_error_names_the_requirement() {
         let shell = Shell::new(false).unwrap();
-        let error = run(&shell, &mut Command::new("no-such-python"), "Python is needed").unwrap_err();
-        assert!(format!("{error:#}").starts_with("Python is needed: start \"no-such-python\""), "{error:#}");
-        let error = run(&shell, Command::new("sh").args(["-c", "echo no venv >&2; exit 1"]), "needed");
+        let error =
+            run(&shell, &mut Command::new("no-such-python"), "Python is needed").unwrap_err();
+        assert!(
+            format!("{error:#}").starts_with("Python is needed: start \"no-such-python\""),
+            "{error:#}"
+        );
+        let error =
+            run(&shell, Command::new("sh").args(["-c", "echo no venv >&2; exit 1"]), "needed");
         assert!(format!("{:#}", error.unwrap_err()).contains("no venv"));
     }
 }

@@ -1,7 +1,7 @@
 //! `cargo xtask released`: builds earlier releases for the upgrade tests.
 //!
-//! Each release is built once, from its own commit and lock file. The builds share the workspace's target directory,
-//! so dependencies with the same version and features are reused.
+//! Each release is built once, from its own commit and lock file. The builds share the workspace's
+//! target directory, so dependencies with the same version and features are reused.
 
 use std::{
     fs,
@@ -19,13 +19,14 @@ use crate::{
     shell::{Shell, describe},
 };
 
-/// The commits of the releases that can be upgraded, oldest first. `demo::programs::Released` finds their binaries.
+/// The commits of the releases that can be upgraded, oldest first. `demo::programs::Released` finds
+/// their binaries.
 pub(crate) const RELEASES: [&str; 4] = ["3e30d76", "bce44f1", "1e7fb97c", "bc1453d0"];
 pub(crate) const OLDER: &[&str] = RELEASES.split_at(RELEASES.len() - 1).0;
 pub(crate) const LAST: &[&str] = RELEASES.split_at(RELEASES.len() - 1).1;
 const PROGRAMS: [&str; 3] = ["deployinatord", "deployinatord-keeper", "deployinator"];
-/// The patched dependency of openraft. An old release must use the same relative path for it as the current workspace,
-/// or openraft would be compiled again.
+/// The patched dependency of openraft. An old release must use the same relative path for it as the
+/// current workspace, or openraft would be compiled again.
 const PATCHED: &str = "base2histogram";
 /// The crate that gives the dependencies of a release the features that they have today.
 const FEATURES: &str = "todays-features";
@@ -68,16 +69,23 @@ pub(crate) fn build(shell: &Shell, releases: &[&str]) -> Result<()> {
         create_workspace(shell.root(), &source, release)?;
         let mut command = shell.cargo(["build", "--workspace"]);
         command.args(PROGRAMS.iter().flat_map(|program| ["--bin", program])).current_dir(&source);
-        // Share intermediate artifacts, but not the binaries, whose names would collide with the current ones.
+        // Share intermediate artifacts, but not the binaries, whose names would collide with the
+        // current ones.
         command.env("CARGO_BUILD_BUILD_DIR", &target).env("CARGO_TARGET_DIR", &to);
         let command_line = describe(&command);
         let built = shell.compile(command)?;
-        ensure!(built.succeeded, "{command_line}, in {}\n{}", source.display(), built.unprinted_output);
+        ensure!(
+            built.succeeded,
+            "{command_line}, in {}\n{}",
+            source.display(),
+            built.unprinted_output
+        );
     }
     Ok(())
 }
 
-/// Extracts a commit into `to` with the commit's timestamps, because Cargo treats newer files as changed.
+/// Extracts a commit into `to` with the commit's timestamps, because Cargo treats newer files as
+/// changed.
 fn unpack(shell: &Shell, release: &str, to: &Path) -> Result<()> {
     fs::create_dir_all(to).with_context(|| format!("create {}", to.display()))?;
     let mut archive = Command::new("git");
@@ -94,9 +102,16 @@ fn unpack(shell: &Shell, release: &str, to: &Path) -> Result<()> {
 
 /// Runs a git command that needs a release's commit, and returns its output.
 fn git_output(git: &mut Command, release: &str) -> Result<Vec<u8>> {
-    let output = git.stdin(Stdio::null()).output().with_context(|| format!("start {}", describe(git)))?;
+    let output =
+        git.stdin(Stdio::null()).output().with_context(|| format!("start {}", describe(git)))?;
     let stderr = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{}: {}\n{}", describe(git), stderr.trim_end(), advice(release));
+    ensure!(
+        output.status.success(),
+        "{}: {}\n{}",
+        describe(git),
+        stderr.trim_end(),
+        advice(release)
+    );
     Ok(output.stdout)
 }
 
@@ -107,8 +122,9 @@ fn advice(release: &str) -> String {
     )
 }
 
-/// Creates a workspace whose members are nested one folder deeper than the current ones. Cargo identifies crates by
-/// their path from the workspace root, and would otherwise confuse the two versions.
+/// Creates a workspace whose members are nested one folder deeper than the current ones. Cargo
+/// identifies crates by their path from the workspace root, and would otherwise confuse the two
+/// versions.
 fn create_workspace(root: &Path, source: &Path, release: &str) -> Result<()> {
     let manifest = |path: PathBuf| -> Result<Table> {
         let text = fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
@@ -124,7 +140,8 @@ fn create_workspace(root: &Path, source: &Path, release: &str) -> Result<()> {
     for folder in [&source.join(patch), &features.join("src")] {
         fs::create_dir_all(folder).with_context(|| format!("create {}", folder.display()))?;
     }
-    let features_manifest = toml::to_string(&third_party_features(manifest(root.join(features::MANIFEST))?))?;
+    let features_manifest =
+        toml::to_string(&third_party_features(manifest(root.join(features::MANIFEST))?))?;
     let files = [
         (source.join("Cargo.toml"), nested),
         (features.join("Cargo.toml"), features_manifest),
@@ -146,29 +163,35 @@ fn patch_path(manifest: &Table) -> Result<&str> {
     path().with_context(|| format!("Cargo.toml has no path for {PATCHED} in [patch.crates-io]"))
 }
 
-/// The current `features` crate without its workspace dependencies. It is renamed, because a release may have its own.
+/// The current `features` crate without its workspace dependencies. It is renamed, because a
+/// release may have its own.
 fn third_party_features(mut manifest: Table) -> Table {
     let package = [("name", FEATURES), ("version", "0.0.0"), ("edition", "2024")];
-    manifest
-        .insert("package".to_owned(), Table::from_iter(package.map(|(k, v)| (k.into(), v.into()))).into());
+    manifest.insert(
+        "package".to_owned(),
+        Table::from_iter(package.map(|(k, v)| (k.into(), v.into()))).into(),
+    );
     if let Some(dependencies) = manifest.get_mut("dependencies").and_then(Value::as_table_mut) {
         dependencies.retain(|_, dependency| dependency.get("version").is_some());
     }
     manifest
 }
 
-/// Rewrites a release's manifest for members in `folder`. Dependencies get the current profile and features, so that
-/// they are not compiled twice. The additional features do not change behaviour.
+/// Rewrites a release's manifest for members in `folder`. Dependencies get the current profile and
+/// features, so that they are not compiled twice. The additional features do not change behaviour.
 fn nested_manifest(mut old: Table, current: &Table, folder: &str) -> Result<Table> {
     let patch = patch_path(current)?;
     old.insert("patch".to_owned(), current["patch"].clone());
-    let dependencies = |manifest: &Table| manifest.get("workspace")?.get("dependencies")?.as_table().cloned();
+    let dependencies =
+        |manifest: &Table| manifest.get("workspace")?.get("dependencies")?.as_table().cloned();
     let profiles = current.get("profile").cloned();
     let current = dependencies(current);
     let current = current.context("the current Cargo.toml has no [workspace.dependencies]")?;
     if let Some(mut profiles) = profiles {
-        // Only dependencies are shared. The release's own crates run too little to be worth optimising.
-        let packages = profiles.get_mut("dev").and_then(|dev| dev.get_mut("package")?.as_table_mut());
+        // Only dependencies are shared. The release's own crates run too little to be worth
+        // optimising.
+        let packages =
+            profiles.get_mut("dev").and_then(|dev| dev.get_mut("package")?.as_table_mut());
         if let Some(packages) = packages {
             packages.retain(|name, _| current.get(name).is_none_or(|it| it.get("path").is_none()));
         }
@@ -181,27 +204,34 @@ fn nested_manifest(mut old: Table, current: &Table, folder: &str) -> Result<Tabl
             *path = format!("{folder}/{path}");
             continue;
         }
-        let features =
-            |entry: &Value| entry.get("features").and_then(Value::as_array).cloned().unwrap_or_default();
+        let features = |entry: &Value| {
+            entry.get("features").and_then(Value::as_array).cloned().unwrap_or_default()
+        };
         let mut all = features(dependency);
         all.extend(current.get(name).map(features).unwrap_or_default());
         all.sort_by_key(ToString::to_string);
         all.dedup();
         if let Value::String(version) = dependency {
-            *dependency = Table::from_iter([("version".to_owned(), Value::from(version.as_str()))]).into();
+            *dependency =
+                Table::from_iter([("version".to_owned(), Value::from(version.as_str()))]).into();
         }
         let table = dependency.as_table_mut().with_context(|| format!("{name} is not a table"))?;
         table.insert("features".to_owned(), all.into());
     }
-    let workspace = old.get_mut("workspace").and_then(Value::as_table_mut).context("find [workspace]")?;
+    let workspace =
+        old.get_mut("workspace").and_then(Value::as_table_mut).context("find [workspace]")?;
     workspace.insert("dependencies".to_owned(), old_dependencies.into());
     for key in ["members", "exclude"] {
         for path in workspace.get_mut(key).and_then(Value::as_array_mut).into_iter().flatten() {
-            *path = format!("{folder}/{}", path.as_str().context("a workspace path is not a string")?).into();
+            *path =
+                format!("{folder}/{}", path.as_str().context("a workspace path is not a string")?)
+                    .into();
         }
     }
     let members = workspace.get_mut("members").and_then(Value::as_array_mut);
-    members.context("the release's workspace has no members")?.extend([patch.into(), FEATURES.into()]);
+    members
+        .context("the release's workspace has no members")?
+        .extend([patch.into(), FEATURES.into()]);
     Ok(old)
 }
 
@@ -211,7 +241,8 @@ mod tests {
 
     #[test]
     fn history_is_needed_only_for_unbuilt_releases() {
-        let folder = std::env::temp_dir().join(format!("deployinator-released-{}", std::process::id()));
+        let folder =
+            std::env::temp_dir().join(format!("deployinator-released-{}", std::process::id()));
         let error = check_prerequisites(&std::env::temp_dir(), &folder, &RELEASES).unwrap_err();
         assert!(error.to_string().contains("`git fetch --unshallow`"), "{error}");
         for release in RELEASES {
@@ -256,8 +287,12 @@ mod tests {
             bytes = { version = "1.1", features = [] }
             tokio = { version = "1.5", features = ["fs", "net", "time"] }
         "#;
-        let nested =
-            nested_manifest(toml::from_str(old).unwrap(), &toml::from_str(current).unwrap(), "1a2b").unwrap();
+        let nested = nested_manifest(
+            toml::from_str(old).unwrap(),
+            &toml::from_str(current).unwrap(),
+            "1a2b",
+        )
+        .unwrap();
         assert_eq!(nested, toml::from_str(expected).unwrap());
     }
 }

@@ -1,10 +1,13 @@
-//! Runs ShellCheck on the shell scripts, Flake8 and mypy on those in Python, and actionlint on the workflows.
+//! Runs ShellCheck on the shell scripts, Flake8 and mypy on those in Python, and actionlint on the
+//! workflows.
 
 use std::{fs, path::Path, process::Command};
 
 use anyhow::Result;
 
-use crate::{conda::Conda, house::Tree, metadata::Metadata, setup, shell::Shell, verify::StepResult};
+use crate::{
+    conda::Conda, house::Tree, metadata::Metadata, setup, shell::Shell, verify::StepResult,
+};
 
 /// Scripts that are skipped because they do not pass ShellCheck. Do not add any.
 const EXEMPT: [&str; 1] = ["crates/dev/bench/src/peers/ctl"];
@@ -15,7 +18,8 @@ pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
         let text = || fs::read_to_string(shell.root().join(path)).unwrap_or_default();
         is_script(path, text) && !EXEMPT.iter().any(|exempt| path == exempt)
     });
-    let python: Vec<_> = tree.paths().filter(|path| path.extension().is_some_and(|it| it == "py")).collect();
+    let python: Vec<_> =
+        tree.paths().filter(|path| path.extension().is_some_and(|it| it == "py")).collect();
     let checks: [(&str, &[&str], Vec<_>); 3] = [
         (
             "shellcheck",
@@ -42,7 +46,8 @@ fn lint_workflows(shell: &Shell) -> Result<StepResult> {
     let program = if is_on_path { "actionlint".into() } else { prefix.join("bin/actionlint") };
     if !is_on_path && !program.exists() {
         let Some(conda) = Conda::find() else {
-            let note = "the workflows were not checked: install actionlint or micromamba".to_owned();
+            let note =
+                "the workflows were not checked: install actionlint or micromamba".to_owned();
             return Ok(StepResult::Passed { notes: vec![note] });
         };
         conda.install(shell, &prefix, &["actionlint=1.7"], "12 MB")?;

@@ -1,6 +1,8 @@
-//! `cargo xtask setup`: installs the system packages that some tests and builds need, and prints their names.
+//! `cargo xtask setup`: installs the system packages that some tests and builds need, and prints
+//! their names.
 //!
-//! Tasks such as `package`, `terraform`, `cargo lab` and `cargo verify --all` also install packages through this module.
+//! Tasks such as `package`, `terraform`, `cargo lab` and `cargo verify --all` also install packages
+//! through this module.
 
 mod parts;
 
@@ -16,12 +18,15 @@ use clap::Args;
 use self::parts::{PARTS, Part};
 
 /// A script that succeeds if Python is able to install moto.
-pub(crate) const PYTHON_CHECK: &str = "import ensurepip, sys, venv; sys.exit(sys.version_info < (3, 10))";
+pub(crate) const PYTHON_CHECK: &str =
+    "import ensurepip, sys, venv; sys.exit(sys.version_info < (3, 10))";
 
-/// Only the lab's hosts run cloud-init. The marker file keeps it from starting when this machine boots.
+/// Only the lab's hosts run cloud-init. The marker file keeps it from starting when this machine
+/// boots.
 const CLOUD_INIT: &str = "cloud-init";
 const NO_CLOUD_INIT: &str = "/etc/cloud/cloud-init.disabled";
-/// Only the lab's hosts run sshd. The marker file keeps it from starting here, even during installation.
+/// Only the lab's hosts run sshd. The marker file keeps it from starting here, even during
+/// installation.
 const SSH_SERVER: &str = "openssh-server";
 const SSHD: &str = "/usr/sbin/sshd";
 const NO_SSHD: &str = "/etc/ssh/sshd_not_to_be_run";
@@ -43,7 +48,10 @@ impl Part {
         let mut missing = missing(self.programs);
         if let Some((program, args)) = self.check_command.split_first()
             && missing.is_empty()
-            && !Command::new(program).args(args).output().is_ok_and(|output| output.status.success())
+            && !Command::new(program)
+                .args(args)
+                .output()
+                .is_ok_and(|output| output.status.success())
         {
             missing.push(program);
         }
@@ -71,7 +79,11 @@ pub(crate) fn setup(options: &Options) -> Result<ExitCode> {
             println!("  already installed");
             continue;
         }
-        println!("  needs the Debian packages {} for {}", part.packages.join(", "), missing.join(", "));
+        println!(
+            "  needs the Debian packages {} for {}",
+            part.packages.join(", "),
+            missing.join(", ")
+        );
         if !options.list {
             install(part.packages)?;
         }
@@ -95,18 +107,23 @@ pub(crate) fn missing<'p>(programs: &[&'p str]) -> Vec<&'p str> {
     programs.iter().filter(is_missing).copied().collect()
 }
 
-/// Installs packages, and leaves none of their services running. A server that was already installed is not touched.
+/// Installs packages, and leaves none of their services running. A server that was already
+/// installed is not touched.
 fn install(packages: &[&str]) -> Result<()> {
-    for (package, program, marker) in [(CLOUD_INIT, CLOUD_INIT, NO_CLOUD_INIT), (SSH_SERVER, SSHD, NO_SSHD)] {
+    for (package, program, marker) in
+        [(CLOUD_INIT, CLOUD_INIT, NO_CLOUD_INIT), (SSH_SERVER, SSHD, NO_SSHD)]
+    {
         if !packages.contains(&package) || missing(&[program]).is_empty() {
             continue;
         }
         let file = Path::new(marker);
         println!("  writing {marker}, so that {package} does not start on this machine");
-        let written = fs::create_dir_all(file.parent().unwrap_or(file)).and_then(|()| fs::write(file, ""));
+        let written =
+            fs::create_dir_all(file.parent().unwrap_or(file)).and_then(|()| fs::write(file, ""));
         written.with_context(|| format!("write {marker}"))?;
     }
-    let is_new = |name: &&str| packages.contains(name) && !Path::new("/etc/init.d").join(name).exists();
+    let is_new =
+        |name: &&str| packages.contains(name) && !Path::new("/etc/init.d").join(name).exists();
     let servers: Vec<&str> = SERVERS.into_iter().filter(is_new).collect();
     apt_install(packages)?;
     servers.into_iter().try_for_each(disable_service)
@@ -117,7 +134,10 @@ fn disable_service(name: &str) -> Result<()> {
     for (program, action) in [("invoke-rc.d", "stop"), ("update-rc.d", "disable")] {
         let status = Command::new(program).args([name, action]).status();
         let status = status.with_context(|| format!("run {program}"))?;
-        ensure!(status.success(), "`{program} {name} {action}` failed with {status}: disable {name} by hand");
+        ensure!(
+            status.success(),
+            "`{program} {name} {action}` failed with {status}: disable {name} by hand"
+        );
     }
     Ok(())
 }
@@ -132,7 +152,10 @@ fn apt_install(packages: &[&str]) -> Result<()> {
     }
     println!("  updating the package index");
     if !apt_get(&["update", "--quiet"])? || !apt_get(&install)? {
-        bail!("apt-get failed to install {}: see its output above; it needs root", packages.join(" "));
+        bail!(
+            "apt-get failed to install {}: see its output above; it needs root",
+            packages.join(" ")
+        );
     }
     Ok(())
 }
@@ -141,8 +164,10 @@ fn apt_install(packages: &[&str]) -> Result<()> {
 pub(crate) fn download(package: &str, folder: &Path) -> Result<()> {
     fs::create_dir_all(folder).with_context(|| format!("create {}", folder.display()))?;
     let attempt = || {
-        let status =
-            Command::new("apt-get").args(["download", "--quiet", package]).current_dir(folder).status();
+        let status = Command::new("apt-get")
+            .args(["download", "--quiet", package])
+            .current_dir(folder)
+            .status();
         status.context("run apt-get").map(|status| status.success())
     };
     ensure!(
@@ -152,13 +177,15 @@ pub(crate) fn download(package: &str, folder: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Extracts a Debian package into `folder`, without its dependencies and without running its scripts.
+/// Extracts a Debian package into `folder`, without its dependencies and without running its
+/// scripts.
 pub(crate) fn unpack(package: &str, folder: &Path) -> Result<()> {
     println!("unpacking the Debian package {package} in {}", folder.display());
     let downloads = folder.join("downloads");
     download(package, &downloads)?;
     for file in fs::read_dir(&downloads).with_context(|| format!("list {}", downloads.display()))? {
-        let status = Command::new("dpkg-deb").arg("--extract").arg(file?.path()).arg(folder).status();
+        let status =
+            Command::new("dpkg-deb").arg("--extract").arg(file?.path()).arg(folder).status();
         ensure!(
             status.context("run dpkg-deb")?.success(),
             "cannot extract {package}: remove {}",
@@ -170,7 +197,8 @@ pub(crate) fn unpack(package: &str, folder: &Path) -> Result<()> {
 
 /// Runs `apt-get` with visible output, and returns whether it succeeded.
 fn apt_get(args: &[&str]) -> Result<bool> {
-    let status = Command::new("apt-get").args(args).env("DEBIAN_FRONTEND", "noninteractive").status();
+    let status =
+        Command::new("apt-get").args(args).env("DEBIAN_FRONTEND", "noninteractive").status();
     Ok(status.context("run apt-get")?.success())
 }
 

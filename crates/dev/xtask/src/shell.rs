@@ -39,13 +39,20 @@ pub(crate) struct CommandResult {
 impl Shell {
     /// A shell at the root of the repository that this binary was built from.
     pub(crate) fn new(verbose: bool) -> Result<Self> {
-        // Prefer the path that `cargo run` sets at run time. The compiled-in path may belong to another checkout.
-        let manifest =
-            std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
+        // Prefer the path that `cargo run` sets at run time. The compiled-in path may belong to
+        // another checkout.
+        let manifest = std::env::var_os("CARGO_MANIFEST_DIR")
+            .unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
         let root = Path::new(&manifest).join("../../..");
-        let root =
-            root.canonicalize().with_context(|| format!("find the repository at {}", root.display()))?;
-        Ok(Self { root, verbose, compile_time_ms: AtomicU64::default(), scheduled_build: Mutex::default() })
+        let root = root
+            .canonicalize()
+            .with_context(|| format!("find the repository at {}", root.display()))?;
+        Ok(Self {
+            root,
+            verbose,
+            compile_time_ms: AtomicU64::default(),
+            scheduled_build: Mutex::default(),
+        })
     }
 
     /// The root of the repository.
@@ -58,8 +65,8 @@ impl Shell {
         self.verbose
     }
 
-    /// Creates a Cargo command without the variables that `cargo run` set for this crate. Build scripts that watch
-    /// them would otherwise rerun every time.
+    /// Creates a Cargo command without the variables that `cargo run` set for this crate. Build
+    /// scripts that watch them would otherwise rerun every time.
     pub(crate) fn cargo<S: AsRef<OsStr>>(&self, args: impl IntoIterator<Item = S>) -> Command {
         let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
         for (name, _) in std::env::vars_os() {
@@ -80,11 +87,14 @@ impl Shell {
         result
     }
 
-    /// Schedules `build` to run at the lowest priority during the next tests. Errors are ignored: the step that needs
-    /// the build repeats it, and reports them.
+    /// Schedules `build` to run at the lowest priority during the next tests. Errors are ignored:
+    /// the step that needs the build repeats it, and reports them.
     pub(crate) fn build_ahead(&self, build: &Command) {
         let mut nice = Command::new("nice");
-        nice.args(["-n", "19"]).arg(build.get_program()).args(build.get_args()).current_dir(&self.root);
+        nice.args(["-n", "19"])
+            .arg(build.get_program())
+            .args(build.get_args())
+            .current_dir(&self.root);
         for (name, value) in build.get_envs() {
             match value {
                 Some(value) => nice.env(name, value),
@@ -96,7 +106,8 @@ impl Shell {
 
     /// Runs tests alongside the [scheduled build](Self::build_ahead), and waits for both.
     pub(crate) fn with_scheduled_build<T>(&self, tests: impl FnOnce() -> T) -> T {
-        let scheduled_build = self.scheduled_build.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let scheduled_build =
+            self.scheduled_build.lock().unwrap_or_else(PoisonError::into_inner).take();
         let build = scheduled_build.map(|mut build| std::thread::spawn(move || build.output()));
         let result = tests();
         if let Some(build) = build {
@@ -118,13 +129,15 @@ impl Shell {
     /// Runs a command to its end and collects its output.
     pub(crate) fn run(&self, mut command: Command) -> Result<CommandResult> {
         let command_line = describe(&command);
-        let (reader, writer) = io::pipe().with_context(|| format!("make a pipe for {command_line}"))?;
+        let (reader, writer) =
+            io::pipe().with_context(|| format!("make a pipe for {command_line}"))?;
         command
             .stdout(writer.try_clone().with_context(|| format!("make a pipe for {command_line}"))?)
             .stderr(writer);
         let mut child = command.spawn().with_context(|| format!("start {command_line}"))?;
         drop(command); // Closes our write ends, so that the reader sees EOF.
-        let output = self.collect(reader).with_context(|| format!("read the output of {command_line}"))?;
+        let output =
+            self.collect(reader).with_context(|| format!("read the output of {command_line}"))?;
         let status = child.wait().with_context(|| format!("wait for {command_line}"))?;
         let unprinted_output = if self.verbose { String::new() } else { output.clone() };
         Ok(CommandResult { succeeded: status.success(), unprinted_output, output })
@@ -171,7 +184,8 @@ impl Shell {
     }
 }
 
-/// Runs a command and captures its output in a file. A leftover child process would keep a pipe open.
+/// Runs a command and captures its output in a file. A leftover child process would keep a pipe
+/// open.
 pub(crate) fn run_to_file(mut command: Command) -> Result<(ExitStatus, String)> {
     let command_line = describe(&command);
     let mut run = || -> io::Result<_> {

@@ -15,7 +15,8 @@ use crate::{build, shell::Shell, verify::StepResult};
 pub(crate) const SIM: &str = "deployinator-sim";
 /// The recorded logs of the released fleet levels.
 const LOGS: &str = "crates/dev/sim/logs";
-/// The seed counts and options for `cargo verify`. Seeds with gates take longer, but reach their coverage sooner.
+/// The seed counts and options for `cargo verify`. Seeds with gates take longer, but reach their
+/// coverage sooner.
 const RUNS: [(&str, &[&str]); 7] = [
     ("2000", &[]),
     ("2000", &["--systems"]),
@@ -34,7 +35,8 @@ pub(crate) fn sim(shell: &Shell, args: &[OsString]) -> Result<ExitCode> {
     Err(error).with_context(|| format!("run {}", binary.display()))
 }
 
-/// Runs the seeds that every change must pass. Uses the debug build, because optimising takes longer than the run.
+/// Runs the seeds that every change must pass. Uses the debug build, because optimising takes
+/// longer than the run.
 pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
     let Some(binary) = build::executable_of_workspace(shell, SIM)? else {
         return Ok(StepResult::Failed { report: "the simulator was not built".to_owned() });

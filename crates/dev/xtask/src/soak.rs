@@ -1,4 +1,5 @@
-//! `cargo xtask soak`: runs the seeded cluster tests with many seeds, and stops at the first failure.
+//! `cargo xtask soak`: runs the seeded cluster tests with many seeds, and stops at the first
+//! failure.
 //!
 //! A scenario is a test in `faults/seeded.rs`, which reads its seed from the environment.
 
@@ -47,7 +48,8 @@ pub(crate) fn soak(shell: &Shell, options: &Options) -> Result<ExitCode> {
     eprintln!("soak: building; the first time takes minutes");
     let Some(binary) = build(shell)? else { return Ok(ExitCode::FAILURE) };
     let names = scenarios(&binary)?;
-    let names: Vec<String> = names.into_iter().filter(|name| is_selected(name, &options.only)).collect();
+    let names: Vec<String> =
+        names.into_iter().filter(|name| is_selected(name, &options.only)).collect();
     ensure!(!names.is_empty(), "no scenario has {} in its name", options.only.join(" or "));
     let seeds = options.from..options.from.saturating_add(options.seeds);
     let rounds: Vec<(u64, &String)> =
@@ -62,7 +64,11 @@ pub(crate) fn soak(shell: &Shell, options: &Options) -> Result<ExitCode> {
             Ok(ExitCode::SUCCESS)
         }
         Some(failure) => {
-            println!("{failure}\nsoak: FAILED after {} of {}, {took} s", progress.finished, rounds.len());
+            println!(
+                "{failure}\nsoak: FAILED after {} of {}, {took} s",
+                progress.finished,
+                rounds.len()
+            );
             Ok(ExitCode::FAILURE)
         }
     }
@@ -79,7 +85,8 @@ fn build(shell: &Shell) -> Result<Option<PathBuf>> {
 }
 
 fn scenarios(binary: &PathBuf) -> Result<Vec<String>> {
-    let output = Command::new(binary).args(["--list", "--format", "terse", "--include-ignored"]).output();
+    let output =
+        Command::new(binary).args(["--list", "--format", "terse", "--include-ignored"]).output();
     let output = output.with_context(|| format!("start {}", binary.display()))?;
     let listed = String::from_utf8_lossy(&output.stdout);
     let tests = listed.lines().filter_map(|line| line.strip_suffix(": test"));
@@ -159,7 +166,9 @@ mod tests {
         let report = failure(17, "kills", "one\ntwo");
         assert!(report.starts_with("one\ntwo\n") && report.contains("seed 17 failed"), "{report}");
         assert!(report.ends_with("cargo xtask soak --only kills --from 17 --seeds 1"), "{report}");
-        assert!(!failure(1, "kills", &"line\n".repeat(1000)).contains(&"line\n".repeat(TAIL_LINES + 1)));
+        assert!(
+            !failure(1, "kills", &"line\n".repeat(1000)).contains(&"line\n".repeat(TAIL_LINES + 1))
+        );
     }
 
     #[test]

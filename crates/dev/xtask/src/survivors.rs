@@ -1,7 +1,9 @@
-//! `cargo xtask survivors`: runs cargo-mutants on `model`, and reports the mutants that its unit tests miss.
+//! `cargo xtask survivors`: runs cargo-mutants on `model`, and reports the mutants that its unit
+//! tests miss.
 //!
-//! Unlike the planted bugs of `mutants`, which test the simulator, this mutates every operator and needs a build for
-//! each. The `cargo verify` step therefore tests only a sample from the last change.
+//! Unlike the planted bugs of `mutants`, which test the simulator, this mutates every operator and
+//! needs a build for each. The `cargo verify` step therefore tests only a sample from the last
+//! change.
 
 use std::{
     fs,
@@ -17,7 +19,8 @@ use crate::{metadata::Metadata, shell::Shell, verify::StepResult};
 /// The version of cargo-mutants. It is installed in the target directory if it is missing.
 const VERSION: &str = "27.1.0";
 const SOURCES: &str = "crates/model/src";
-/// A git pathspec that excludes the tests, so that a change to tests alone does not need cargo-mutants.
+/// A git pathspec that excludes the tests, so that a change to tests alone does not need
+/// cargo-mutants.
 const TESTS: &str = ":(exclude,glob)crates/model/src/**/tests/**";
 /// The number of mutants that `cargo verify` tests. Each takes about ten seconds.
 const SAMPLE_SIZE: usize = 12;
@@ -53,7 +56,10 @@ pub(crate) fn survivors(shell: &Shell, options: &Options) -> Result<ExitCode> {
         args.push("--iterate".to_owned());
     }
     let status = tool.command(shell, &args, single_job).status().context("start cargo mutants")?;
-    println!("survivors: missed mutants are in {}", tool.output.join("mutants.out/missed.txt").display());
+    println!(
+        "survivors: missed mutants are in {}",
+        tool.output.join("mutants.out/missed.txt").display()
+    );
     Ok(if status.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
@@ -68,7 +74,11 @@ pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
     }
     let tool = CargoMutants::new(shell)?;
     let mut args = tool.diff_args(shell, &since)?;
-    let listed = shell.run(tool.command(shell, &[args.clone(), vec!["--list".to_owned()]].concat(), true))?;
+    let listed = shell.run(tool.command(
+        shell,
+        &[args.clone(), vec!["--list".to_owned()]].concat(),
+        true,
+    ))?;
     ensure!(listed.succeeded, "list mutants: {}", listed.unprinted_output);
     let mutants = listed.output.lines().filter(|line| line.starts_with(SOURCES)).count();
     if mutants == 0 {
@@ -85,8 +95,14 @@ pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
 /// Selects a shard of at most [`SAMPLE_SIZE`] mutants. The shard varies with the commit.
 fn shard_args(mutants: usize, since: &str) -> Vec<String> {
     let parts = mutants.div_ceil(SAMPLE_SIZE);
-    let hash = since.bytes().fold(0_usize, |all, byte| all.wrapping_mul(31).wrapping_add(byte.into()));
-    vec!["--sharding".into(), "round-robin".into(), "--shard".into(), format!("{}/{parts}", hash % parts)]
+    let hash =
+        since.bytes().fold(0_usize, |all, byte| all.wrapping_mul(31).wrapping_add(byte.into()));
+    vec![
+        "--sharding".into(),
+        "round-robin".into(),
+        "--shard".into(),
+        format!("{}/{parts}", hash % parts),
+    ]
 }
 
 /// The merge base with main, or the parent commit when on main.
@@ -96,8 +112,8 @@ fn base_commit(shell: &Shell) -> Result<Option<String>> {
         Ok(result.succeeded.then(|| result.output.trim().to_owned()))
     };
     let head = query(&["rev-parse", "HEAD"])?;
-    let merge_base =
-        query(&["merge-base", "HEAD", "origin/main"])?.filter(|merge_base| Some(merge_base) != head.as_ref());
+    let merge_base = query(&["merge-base", "HEAD", "origin/main"])?
+        .filter(|merge_base| Some(merge_base) != head.as_ref());
     match merge_base {
         Some(merge_base) => Ok(Some(merge_base)),
         None => query(&["rev-parse", "--verify", "--quiet", "HEAD~1"]),
@@ -136,24 +152,33 @@ impl CargoMutants {
             built
         };
         if !has_pinned_version(shell, &program) {
-            let mut command =
-                shell.cargo(["install", "cargo-mutants", "--locked", "--force", "--version", VERSION]);
+            let mut command = shell.cargo([
+                "install",
+                "cargo-mutants",
+                "--locked",
+                "--force",
+                "--version",
+                VERSION,
+            ]);
             command.arg("--root").arg(output.join("tools"));
             let result = shell.run(command)?;
             ensure!(result.succeeded, "install cargo-mutants {VERSION}: {}", result.output);
         }
-        let nextest = shell.run(shell.cargo(["nextest", "--version"])).is_ok_and(|result| result.succeeded);
+        let nextest =
+            shell.run(shell.cargo(["nextest", "--version"])).is_ok_and(|result| result.succeeded);
         Ok(Self { program, output, nextest })
     }
 
     fn diff_args(&self, shell: &Shell, since: &str) -> Result<Vec<String>> {
         let path = self.output.join("change.diff");
-        fs::write(&path, diff(shell, since)?).with_context(|| format!("write {}", path.display()))?;
+        fs::write(&path, diff(shell, since)?)
+            .with_context(|| format!("write {}", path.display()))?;
         Ok(vec!["--in-diff".to_owned(), path.display().to_string()])
     }
 
-    /// Builds the cargo-mutants command. It skips the run on unmodified code, which other steps test. Parallel jobs each
-    /// build in their own copy of the tree, while a single job reuses the dependencies from its last run.
+    /// Builds the cargo-mutants command. It skips the run on unmodified code, which other steps
+    /// test. Parallel jobs each build in their own copy of the tree, while a single job reuses
+    /// the dependencies from its last run.
     fn command(&self, shell: &Shell, args: &[String], single_job: bool) -> Command {
         let mut command = Command::new(&self.program);
         command.args([
@@ -194,9 +219,14 @@ mod tests {
     #[test]
     fn large_change_is_sharded() {
         assert_eq!(shard_args(SAMPLE_SIZE, "abc").last().map(String::as_str), Some("0/1"));
-        let parts: Vec<String> =
-            ["a", "b", "c"].iter().filter_map(|since| shard_args(5 * SAMPLE_SIZE, since).pop()).collect();
+        let parts: Vec<String> = ["a", "b", "c"]
+            .iter()
+            .filter_map(|since| shard_args(5 * SAMPLE_SIZE, since).pop())
+            .collect();
         assert!(parts.iter().all(|part| part.ends_with("/5")), "{parts:?}");
-        assert!(parts.windows(2).any(|pair| pair[0] != pair[1]), "the shard should vary: {parts:?}");
+        assert!(
+            parts.windows(2).any(|pair| pair[0] != pair[1]),
+            "the shard should vary: {parts:?}"
+        );
     }
 }

@@ -1,7 +1,9 @@
-//! `cargo xtask terraform`: checks the modules in `terraform/` with real Terraform and its AWS provider.
+//! `cargo xtask terraform`: checks the modules in `terraform/` with real Terraform and its AWS
+//! provider.
 //!
-//! AWS is never contacted: module tests use a mock provider, and the examples are applied to moto, an AWS mock.
-//! Everything runs in a copy in the target directory, because Terraform writes next to its sources.
+//! AWS is never contacted: module tests use a mock provider, and the examples are applied to moto,
+//! an AWS mock. Everything runs in a copy in the target directory, because Terraform writes next to
+//! its sources.
 
 mod apply;
 mod tools;
@@ -63,7 +65,8 @@ pub(crate) fn prepare(shell: &Shell) -> Result<()> {
 pub(crate) fn path(shell: &Shell) -> Result<OsString> {
     let terraform = Terraform::find_or_install(shell, &folder(shell)?)?;
     let path = env::var_os("PATH").unwrap_or_default();
-    let search_dirs = terraform.dir().map(Path::to_owned).into_iter().chain(env::split_paths(&path));
+    let search_dirs =
+        terraform.dir().map(Path::to_owned).into_iter().chain(env::split_paths(&path));
     env::join_paths(search_dirs).context("add Terraform to PATH")
 }
 
@@ -72,7 +75,8 @@ pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
     let workspace = Workspace::new(shell)?;
     thread::scope(|scope| {
         let applied = scope.spawn(|| apply::apply(shell, &workspace));
-        let outcomes = workspace.modules.iter().map(|module| check_module(shell, &workspace, module));
+        let outcomes =
+            workspace.modules.iter().map(|module| check_module(shell, &workspace, module));
         let mut outcomes = outcomes.collect::<Result<Vec<_>>>()?;
         outcomes.push(check_format(shell, &workspace)?);
         outcomes.extend(applied.join().expect("apply thread panicked")?);
@@ -119,8 +123,10 @@ impl Workspace {
         let terraform = Terraform::find_or_install(shell, &folder)?;
         let root = folder.join("checked");
         let files = copy(shell, &root)?;
-        let modules =
-            files.iter().filter(|file| file.ends_with("versions.tf")).filter_map(|file| file.parent());
+        let modules = files
+            .iter()
+            .filter(|file| file.ends_with("versions.tf"))
+            .filter_map(|file| file.parent());
         let modules = modules.map(Path::to_owned).collect();
         Ok(Self { terraform, folder, root, modules })
     }
@@ -130,13 +136,18 @@ fn folder(shell: &Shell) -> Result<PathBuf> {
     Ok(Metadata::of_workspace(shell)?.target_directory.join("terraform"))
 }
 
-/// Copies the input files and returns their paths. Skips ignored files, such as a user's Terraform state.
+/// Copies the input files and returns their paths. Skips ignored files, such as a user's Terraform
+/// state.
 fn copy(shell: &Shell, to: &Path) -> Result<BTreeSet<PathBuf>> {
     let mut command = Command::new("git");
-    command.args(["ls-files", "-z", "--cached", "--others", "--exclude-standard", "--"]).args(INPUTS);
+    command
+        .args(["ls-files", "-z", "--cached", "--others", "--exclude-standard", "--"])
+        .args(INPUTS);
     let command_line = describe(&command);
-    let output =
-        command.current_dir(shell.root()).output().with_context(|| format!("start {command_line}"))?;
+    let output = command
+        .current_dir(shell.root())
+        .output()
+        .with_context(|| format!("start {command_line}"))?;
     ensure!(
         output.status.success(),
         "{command_line}: {}",
@@ -154,7 +165,8 @@ fn copy(shell: &Shell, to: &Path) -> Result<BTreeSet<PathBuf>> {
         let to = to.join(file);
         let folder = to.parent().context("find the parent folder")?;
         fs::create_dir_all(folder).with_context(|| format!("create {}", folder.display()))?;
-        fs::copy(&from, &to).with_context(|| format!("copy {} to {}", from.display(), to.display()))?;
+        fs::copy(&from, &to)
+            .with_context(|| format!("copy {} to {}", from.display(), to.display()))?;
     }
     Ok(files)
 }
@@ -175,8 +187,10 @@ fn check_format(shell: &Shell, workspace: &Workspace) -> Result<Outcome> {
 /// Validates a module and runs its tests.
 fn check_module(shell: &Shell, workspace: &Workspace, module: &Path) -> Result<Outcome> {
     let folder = workspace.root.join(module);
-    let mut steps =
-        vec![vec!["init", "-backend=false", "-input=false", "-no-color"], vec!["validate", "-no-color"]];
+    let mut steps = vec![
+        vec!["init", "-backend=false", "-input=false", "-no-color"],
+        vec!["validate", "-no-color"],
+    ];
     if folder.join("tests").is_dir() {
         steps.push(vec!["test", "-no-color"]);
     }
@@ -193,8 +207,13 @@ fn check_module(shell: &Shell, workspace: &Workspace, module: &Path) -> Result<O
                 result.unprinted_output
             )));
         }
-        last =
-            result.output.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or_default().to_owned();
+        last = result
+            .output
+            .lines()
+            .rev()
+            .find(|line| !line.trim().is_empty())
+            .unwrap_or_default()
+            .to_owned();
     }
     let last = last.trim_start_matches("Success! ");
     Ok(Outcome::Passed(format!("{}: {last}", module.display())))

@@ -1,8 +1,11 @@
-//! Runs the Rust tests: builds their programs, selects by [`Group`], and starts each test as a process of its own.
+//! Runs the Rust tests: builds their programs, selects by [`Group`], and starts each test as a
+//! process of its own.
 //!
-//! Guarantees: every test in the sources belongs to one [`Suite`], and fails that suite's step if it was not built.
+//! Guarantees: every test in the sources belongs to one [`Suite`], and fails that suite's step if
+//! it was not built.
 //!
-//! Out of scope: nextest. It would be one more tool to install, and cannot retry by the cause of a failure.
+//! Out of scope: nextest. It would be one more tool to install, and cannot retry by the cause of a
+//! failure.
 
 mod failure;
 mod group;
@@ -30,7 +33,8 @@ use crate::{
 /// The step `test`: all that `cargo test` runs.
 pub(crate) fn check_standard(shell: &Shell, run: &Run) -> Result<StepResult> {
     if !matches!(run.tier, Tier::Quick(_)) {
-        let result = shell.compile(shell.cargo(["test", "--quiet", "--locked", "--workspace", "--doc"]))?;
+        let result =
+            shell.compile(shell.cargo(["test", "--quiet", "--locked", "--workspace", "--doc"]))?;
         if !result.succeeded {
             return Ok(result.into());
         }
@@ -61,7 +65,8 @@ pub(crate) fn check(shell: &Shell, run: &Run, group: Group) -> Result<StepResult
     if group == Group::Extended { shell.with_scheduled_build(run_tests) } else { run_tests() }
 }
 
-/// Runs all tests of a suite that needs more than Rust. The builds may include the programs of other suites.
+/// Runs all tests of a suite that needs more than Rust. The builds may include the programs of
+/// other suites.
 pub(crate) fn check_suite(
     shell: &Shell,
     runner: &Runner,

@@ -1,4 +1,5 @@
-//! Pinned versions of tools that are written in Rust. Each is installed once, under the target directory.
+//! Pinned versions of tools that are written in Rust. Each is installed once, under the target
+//! directory.
 
 use std::path::PathBuf;
 
@@ -13,7 +14,8 @@ use crate::{
 pub(crate) const CARGO_CYCLONEDX: Tool =
     Tool { name: "cargo-cyclonedx", version: "0.5.10", is_in_conda: false };
 pub(crate) const CARGO_DEB: Tool = Tool { name: "cargo-deb", version: "3.8.0", is_in_conda: false };
-pub(crate) const CARGO_DENY: Tool = Tool { name: "cargo-deny", version: "0.19.0", is_in_conda: true };
+pub(crate) const CARGO_DENY: Tool =
+    Tool { name: "cargo-deny", version: "0.19.0", is_in_conda: true };
 pub(crate) const MDBOOK: Tool = Tool { name: "mdbook", version: "0.5.2", is_in_conda: true };
 
 pub(crate) struct Tool {
@@ -27,7 +29,8 @@ impl Tool {
     /// Installs the tool if it is missing, and returns its path.
     pub(crate) fn install(&self, shell: &Shell) -> Result<PathBuf> {
         let Self { name, version, is_in_conda } = *self;
-        let folder = Metadata::of_workspace(shell)?.target_directory.join(format!("tools/{name}-{version}"));
+        let folder =
+            Metadata::of_workspace(shell)?.target_directory.join(format!("tools/{name}-{version}"));
         let program = folder.join("bin").join(name);
         if program.is_file() {
             return Ok(program);

@@ -1,4 +1,5 @@
-//! `cargo verify`: runs the checks in order, and prints a line for each. Only a failed step shows its output.
+//! `cargo verify`: runs the checks in order, and prints a line for each. Only a failed step shows
+//! its output.
 
 mod changes;
 mod plan;
@@ -36,11 +37,12 @@ pub(crate) struct Options {
     /// Check only formatting, lints and the tests of the crates that have changed.
     #[arg(long, group = "tier")]
     quick: bool,
-    /// Check as CI does after `cargo test`: add one share of the slow steps, and those of the changed files. Needs
-    /// root, and installs tools.
+    /// Check as CI does after `cargo test`: add one share of the slow steps, and those of the
+    /// changed files. Needs root, and installs tools.
     #[arg(long, group = "tier")]
     landing: bool,
-    /// Check everything, in a copy of HEAD, and continue after failures. Needs root, and installs tools.
+    /// Check everything, in a copy of HEAD, and continue after failures. Needs root, and installs
+    /// tools.
     #[arg(long, group = "tier")]
     all: bool,
     /// Repeat the steps and tests that the last --all failed or did not reach, in a copy of HEAD.
@@ -49,7 +51,8 @@ pub(crate) struct Options {
     /// Run only these steps, separated by commas.
     #[arg(long, value_name = "STEP", value_delimiter = ',', conflicts_with_all = ["all", "failed", "landing"])]
     only: Vec<String>,
-    /// The commit to compare with [default: HEAD for --quick; for --landing, the last commit 4 hours before HEAD].
+    /// The commit to compare with [default: HEAD for --quick; for --landing, the last commit 4
+    /// hours before HEAD].
     #[arg(long, value_name = "COMMIT", requires = "by_changes", conflicts_with_all = ["all", "failed"])]
     since: Option<String>,
     /// With --landing: run this share instead of the commit's.
@@ -58,7 +61,8 @@ pub(crate) struct Options {
     /// With --landing: leave out a step for changed files if it would end later than this.
     #[arg(long, value_name = "N", default_value_t = 45, requires = "landing", conflicts_with_all = ["quick", "all", "failed"], overrides_with = "minutes")]
     minutes: u32,
-    /// List the steps and run none: all of them, or those of --quick, --landing, --all or --failed.
+    /// List the steps and run none: all of them, or those of --quick, --landing, --all or
+    /// --failed.
     #[arg(long)]
     list: bool,
     /// Continue after a failed test or step.
@@ -129,8 +133,11 @@ pub(crate) fn verify(shell: &Shell, options: &Options) -> Result<ExitCode> {
             );
             continue;
         }
-        let result =
-            run_step(shell, step, &Run { tier: &tier, keep_going, repeat: &progress.open[step.name] })?;
+        let result = run_step(
+            shell,
+            step,
+            &Run { tier: &tier, keep_going, repeat: &progress.open[step.name] },
+        )?;
         steps_run.push(step.name);
         if is_all {
             progress.record(step.name, &result);
@@ -151,7 +158,9 @@ pub(crate) fn verify(shell: &Shell, options: &Options) -> Result<ExitCode> {
     }
     if progress.commits.len() > 1 {
         let commits = Vec::from_iter(progress.commits).join(", ");
-        println!("note: this result combines the commits {commits}; `cargo verify --all` checks one");
+        println!(
+            "note: this result combines the commits {commits}; `cargo verify --all` checks one"
+        );
     }
     let total = seconds(started.elapsed());
     if failed.is_empty() {
@@ -167,8 +176,11 @@ pub(crate) fn verify(shell: &Shell, options: &Options) -> Result<ExitCode> {
 
 fn list(steps: &[&Step], tier: &Tier) {
     for step in steps {
-        let label =
-            if plan::has_time(step, tier, Duration::ZERO) { step.when.label() } else { "if time".to_owned() };
+        let label = if plan::has_time(step, tier, Duration::ZERO) {
+            step.when.label()
+        } else {
+            "if time".to_owned()
+        };
         // Ignore a closed pipe, as with `| head`.
         let _ = writeln!(io::stdout(), "{:<14}{label:<11}{}", step.name, step.about);
     }
@@ -180,7 +192,10 @@ fn tier(shell: &Shell, options: &Options) -> Result<Tier> {
         let since = options.since.as_deref().unwrap_or("HEAD");
         let changes = Changes::since(shell, since)?;
         let names = changes.packages().collect::<Vec<_>>().join(", ");
-        println!("crates changed since {since}: {}", if names.is_empty() { "none" } else { &names });
+        println!(
+            "crates changed since {since}: {}",
+            if names.is_empty() { "none" } else { &names }
+        );
         return Ok(Tier::Quick(changes));
     }
     if options.landing {

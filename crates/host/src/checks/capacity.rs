@@ -1,11 +1,15 @@
-//! Checks that a second copy of a service fits beside the running one: its ports are free, and there is enough memory.
+//! Checks that a second copy of a service fits beside the running one: its ports are free, and
+//! there is enough memory.
 
 use std::{collections::BTreeSet, fs, net::SocketAddr, ops::RangeInclusive, path::Path};
 
 use super::listeners::{is_taken, listeners_at, with_owner};
 
 /// Why a copy of these processes cannot start at these addresses, if it cannot.
-pub(crate) fn second_copy_obstacle(addresses: &[SocketAddr], pids: BTreeSet<u32>) -> Option<String> {
+pub(crate) fn second_copy_obstacle(
+    addresses: &[SocketAddr],
+    pids: BTreeSet<u32>,
+) -> Option<String> {
     let Some(taken) = addresses.iter().find(|address| is_taken(**address)) else {
         return memory_obstacle(Path::new("/proc"), pids);
     };
@@ -22,8 +26,8 @@ pub(crate) fn outgoing_ports() -> Option<RangeInclusive<u16>> {
     Some(ends.next()??..=ends.next()??)
 }
 
-/// Returns a message if a second copy of these processes would not fit in memory. Ignores mapped files, which the
-/// kernel can evict and counts as available.
+/// Returns a message if a second copy of these processes would not fit in memory. Ignores mapped
+/// files, which the kernel can evict and counts as available.
 fn memory_obstacle(proc: &Path, pids: BTreeSet<u32>) -> Option<String> {
     let free = read_proc_field(&proc.join("meminfo"), "MemAvailable:")?;
     // Skip the scan of `/proc` if even a second copy of every process on the host would fit.
@@ -31,11 +35,13 @@ fn memory_obstacle(proc: &Path, pids: BTreeSet<u32>) -> Option<String> {
         return None;
     }
     // Use the proportional set size (PSS), because forked workers share pages.
-    let memory_of = |pid: &u32| read_proc_field(&proc.join(format!("{pid}/smaps_rollup")), "Pss_Anon:");
+    let memory_of =
+        |pid: &u32| read_proc_field(&proc.join(format!("{pid}/smaps_rollup")), "Pss_Anon:");
     let used: u64 = with_descendants(proc, pids).iter().filter_map(memory_of).sum();
     // The message has no figures, because every distinct reason adds an entry to the log.
     (free < used).then(|| {
-        "the service uses more memory than is available for a second copy: free some memory".to_owned()
+        "the service uses more memory than is available for a second copy: free some memory"
+            .to_owned()
     })
 }
 
@@ -71,17 +77,22 @@ mod tests {
             fs::write(dir.join("smaps_rollup"), "Pss:  900 kB\nPss_Anon:  100 kB\n").unwrap();
         }
         for (free, lacks) in [(299, true), (300, false)] {
-            fs::write(proc.path().join("meminfo"), format!("MemAvailable: {free} kB\nAnonPages: 400 kB\n"))
-                .unwrap();
+            fs::write(
+                proc.path().join("meminfo"),
+                format!("MemAvailable: {free} kB\nAnonPages: 400 kB\n"),
+            )
+            .unwrap();
             assert_eq!(memory_obstacle(proc.path(), [20].into()).is_some(), lacks, "{free} kB");
         }
     }
 
     #[test]
     fn kernel_provides_capacity_statistics() {
-        for (file, key) in
-            [("meminfo", "MemAvailable:"), ("meminfo", "AnonPages:"), ("self/smaps_rollup", "Pss_Anon:")]
-        {
+        for (file, key) in [
+            ("meminfo", "MemAvailable:"),
+            ("meminfo", "AnonPages:"),
+            ("self/smaps_rollup", "Pss_Anon:"),
+        ] {
             assert!(read_proc_field(&Path::new("/proc").join(file), key) > Some(0), "{key}");
         }
     }

@@ -1,4 +1,5 @@
-//! Checks a release's definition of a service against this host's settings, its balancer and its other services.
+//! Checks a release's definition of a service against this host's settings, its balancer and its
+//! other services.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,7 +19,8 @@ use crate::{
     writable::Folders,
 };
 
-/// The details of a push that affect the checks. Checks that run later, such as before a start, use `default()`.
+/// The details of a push that affect the checks. Checks that run later, such as before a start, use
+/// `default()`.
 #[derive(Debug, Default)]
 pub struct PushOptions {
     /// The new value of the policy key `beside`, if the push changes it.
@@ -29,7 +31,8 @@ pub struct PushOptions {
 }
 
 impl PushOptions {
-    /// Whether the release is meant for this service. An image without a manifest matches all services of its push.
+    /// Whether the release is meant for this service. An image without a manifest matches all
+    /// services of its push.
     pub(super) fn includes(&self, release: &Release, service: &ServiceName) -> bool {
         self.services.contains(service) || release.services().any(|it| it.name == *service)
     }
@@ -48,21 +51,28 @@ pub fn obstacle(
         Ok(definition) => definition,
         Err(why) => return Some(why),
     };
-    if release.definition.is_some() && release.service(name).is_none() && host.programs.command.is_none() {
+    if release.definition.is_some()
+        && release.service(name).is_none()
+        && host.programs.command.is_none()
+    {
         return Some(format!(
             "{} has no [service.{name}]; add that table, or leave {name} out of the push",
             manifest::FILE
         ));
     }
-    if let Some(why) =
-        release.id.is_image().then(|| image::host_obstacle(&host.with_placement(&definition))).flatten()
+    if let Some(why) = release
+        .id
+        .is_image()
+        .then(|| image::host_obstacle(&host.with_placement(&definition)))
+        .flatten()
     {
         return Some(why);
     }
     let has_definitions =
         |ledger: &Ledger| ledger.releases().chain([release]).any(|it| it.definition.is_some());
-    let ledger =
-        ledger::load(&ledger::service_dir(&settings.agent.state_dir, name)).ok().filter(has_definitions);
+    let ledger = ledger::load(&ledger::service_dir(&settings.agent.state_dir, name))
+        .ok()
+        .filter(has_definitions);
     let problem = host.conflict(&definition).or_else(|| {
         let ledger = ledger?;
         let current = with_release_placement(host, name, ledger.front_release());
@@ -86,7 +96,8 @@ pub fn obstacle(
         let sharing = || crate::sharing::obstacles::find(settings, name, release, push);
         move_problem.or_else(port_problem).or_else(limit_problem).or_else(sharing).or_else(folders)
     })?;
-    let lacks_port = definition.probe.is_some() && host.with_placement(&definition).port().is_none();
+    let lacks_port =
+        definition.probe.is_some() && host.with_placement(&definition).port().is_none();
     Some(match release.service(name) {
         Some(_) if release.services().next().is_none() && lacks_port => format!(
             "the image exposes only low ports, but it cannot listen below {}; make it listen on PORT, and set a port \
@@ -98,13 +109,15 @@ pub fn obstacle(
             "the image has no {} that defines {name}, so its EXPOSE applies: {problem}",
             manifest::FILE
         ),
-        Some(service) => format!("{}: line {}: service.{name}: {problem}", manifest::FILE, service.line),
+        Some(service) => {
+            format!("{}: line {}: service.{name}: {problem}", manifest::FILE, service.line)
+        }
         None => format!("the release does not define {name}, and {problem}"),
     })
 }
 
-/// Refuses a port other than the one that `setup --domain` has configured Caddy for. Only a push is checked: a rollback
-/// must work after the port has moved.
+/// Refuses a port other than the one that `setup --domain` has configured Caddy for. Only a push is
+/// checked: a rollback must work after the port has moved.
 #[must_use]
 pub fn https_port_obstacle(
     config_dir: &Path,
@@ -123,12 +136,14 @@ pub fn https_port_obstacle(
     })
 }
 
-/// Warns if the release asks for several instances while the host sets a memory or process limit. The limit applies
-/// per instance, so the release multiplies the total.
+/// Warns if the release asks for several instances while the host sets a memory or process limit.
+/// The limit applies per instance, so the release multiplies the total.
 #[must_use]
 pub fn limits_warning(host: &Service, name: &ServiceName, release: &Release) -> Option<String> {
-    let instances =
-        Definition::of(release, name, &host.host_keys).ok()?.instances.filter(|count| *count > 1)?;
+    let instances = Definition::of(release, name, &host.host_keys)
+        .ok()?
+        .instances
+        .filter(|count| *count > 1)?;
     let limits = host.programs.limits;
     (limits.memory_bytes.is_some() || limits.processes.is_some()).then(|| {
         format!(
@@ -138,8 +153,8 @@ pub fn limits_warning(host: &Service, name: &ServiceName, release: &Release) -> 
     })
 }
 
-/// Names the keys of the release's definition that the host sets to other values. The text is printed after the host's
-/// name.
+/// Names the keys of the release's definition that the host sets to other values. The text is
+/// printed after the host's name.
 #[must_use]
 pub fn override_warning(host: &Service, name: &ServiceName, release: &Release) -> Option<String> {
     let keys = host.overrides(&Definition::of(release, name, &Default::default()).ok()?);
@@ -153,15 +168,21 @@ pub fn override_warning(host: &Service, name: &ServiceName, release: &Release) -
 
 /// The host's settings, with the port and instances of the release.
 #[must_use]
-pub fn with_release_placement(host: &Service, name: &ServiceName, release: Option<&Release>) -> Service {
-    let definition = release.and_then(|release| Definition::of(release, name, &host.host_keys).ok());
+pub fn with_release_placement(
+    host: &Service,
+    name: &ServiceName,
+    release: Option<&Release>,
+) -> Service {
+    let definition =
+        release.and_then(|release| Definition::of(release, name, &host.host_keys).ok());
     host.with_placement(&definition.unwrap_or_default())
 }
 
 /// Like [`with_release_placement`], for the release in this host's ledger.
 #[must_use]
 pub fn serving_settings(settings: &Settings, name: &ServiceName, host: &Service) -> Service {
-    let ledger = ledger::load(&ledger::service_dir(&settings.agent.state_dir, name)).unwrap_or_default();
+    let ledger =
+        ledger::load(&ledger::service_dir(&settings.agent.state_dir, name)).unwrap_or_default();
     with_release_placement(host, name, ledger.front_release())
 }
 
@@ -180,8 +201,8 @@ fn instance_ports(first: u16, service: &Service) -> impl Iterator<Item = u16> {
     (first..=u16::MAX).take(service.instances.into())
 }
 
-/// Why the service's port, instances or socket cannot change from `current` to `next`. `overlaps` is set if both
-/// releases run at the same time.
+/// Why the service's port, instances or socket cannot change from `current` to `next`. `overlaps`
+/// is set if both releases run at the same time.
 fn move_obstacle(
     name: &ServiceName,
     host: &Service,
@@ -193,14 +214,18 @@ fn move_obstacle(
         ("instances", current.instances != next.instances),
         ("socket", current.programs.holds_socket != next.programs.holds_socket),
     ];
-    // Allow any change if `current` is itself invalid. That happens if the port was removed from the host's files
-    // before any release defined it.
+    // Allow any change if `current` is itself invalid. That happens if the port was removed from
+    // the host's files before any release defined it.
     let (key, _) = changes
         .into_iter()
         .find(|(_, differs)| *differs && current.conflict(&Definition::default()).is_none())?;
     let fixed_reason = match &host.balancer {
-        Some(Balancer::Check(_)) if key != "socket" => Some("the balancer has a fixed list of ports"),
-        Some(Balancer::Aws { groups }) if key == "port" && groups.iter().any(|group| group.port != 0) => {
+        Some(Balancer::Check(_)) if key != "socket" => {
+            Some("the balancer has a fixed list of ports")
+        }
+        Some(Balancer::Aws { groups })
+            if key == "port" && groups.iter().any(|group| group.port != 0) =>
+        {
             Some("a target group has its own port")
         }
         _ => None,
@@ -224,8 +249,9 @@ fn taken_port(
     added: &[SocketAddr],
 ) -> Option<String> {
     let mut reserved = BTreeMap::from([(settings.agent.listen.port(), "the agent".to_owned())]);
-    reserved
-        .extend(settings.metrics.map(|metrics| (metrics.listen.port(), "the agent's metrics".to_owned())));
+    reserved.extend(
+        settings.metrics.map(|metrics| (metrics.listen.port(), "the agent's metrics".to_owned())),
+    );
     reserved.extend(
         next.beside
             .into_iter()
@@ -236,10 +262,13 @@ fn taken_port(
         if let Some(Balancer::Check(check)) = &host.balancer {
             reserved.insert(check.listen.port(), format!("the health check of {other}"));
         }
-        let pushed =
-            push.includes(release, other).then(|| with_release_placement(host, other, Some(release)));
-        for service in
-            pushed.into_iter().chain([serving_settings(settings, other, host)]).filter(|_| other != name)
+        let pushed = push
+            .includes(release, other)
+            .then(|| with_release_placement(host, other, Some(release)));
+        for service in pushed
+            .into_iter()
+            .chain([serving_settings(settings, other, host)])
+            .filter(|_| other != name)
         {
             let ports = assigned_ports(&service).into_iter();
             reserved.extend(ports.map(|port| (port, format!("the service {other}"))));
@@ -248,17 +277,20 @@ fn taken_port(
     let keepers = ledger::service_dir(&settings.agent.state_dir, name);
     let listener = || {
         let foreign = listeners_at(added).into_iter().map(with_owner).find(|candidate| {
-            candidate.service().as_ref() != Some(name) && !candidate.is_passed_to_service(Some(&keepers))
+            candidate.service().as_ref() != Some(name)
+                && !candidate.is_passed_to_service(Some(&keepers))
         })?;
         Some((foreign.address.port(), foreign.to_string()))
     };
-    let (port, holder) =
-        added.iter().find_map(|it| Some((it.port(), reserved.get(&it.port())?.clone()))).or_else(listener)?;
+    let (port, holder) = added
+        .iter()
+        .find_map(|it| Some((it.port(), reserved.get(&it.port())?.clone())))
+        .or_else(listener)?;
     Some(format!("port {port} is taken by {holder}; choose another port"))
 }
 
-/// Why the release cannot get its persistent folders. `runs_twice` is set if the old release still runs when the new
-/// one starts.
+/// Why the release cannot get its persistent folders. `runs_twice` is set if the old release still
+/// runs when the new one starts.
 fn folder_obstacle(
     settings: &Settings,
     (name, host): (&ServiceName, &Service),
@@ -281,7 +313,8 @@ fn folder_obstacle(
     if let Runtime::Container(image) = resolver.runtime(release, &resolver.staged(release)).ok()? {
         return image.folders(check);
     }
-    let login = account::resolve(host.programs.user.as_deref(), host.programs.group.as_deref()).ok()?;
+    let login =
+        account::resolve(host.programs.user.as_deref(), host.programs.group.as_deref()).ok()?;
     let account = login.as_ref().map(|login| &login.account);
     check(&Folders { state: &settings.agent.state_dir, service: name, account, image: None })
 }

@@ -40,8 +40,8 @@ pub(super) fn check(file: &Path, name: &str, context: &ExecContext<'_>) -> Findi
 }
 
 fn check_file(file: &Path, name: &str, context: &ExecContext<'_>, depth_left: usize) -> Findings {
-    // A problem with the release's own file is only a warning, because the store repairs a modified release before it
-    // runs. Nothing repairs an interpreter, so there it is an obstacle.
+    // A problem with the release's own file is only a warning, because the store repairs a modified
+    // release before it runs. Nothing repairs an interpreter, so there it is an obstacle.
     let problem = if depth_left == MAX_SCRIPT_DEPTH {
         Findings::warning::<String>
     } else {
@@ -90,7 +90,9 @@ fn is_missing(error: &std::io::Error) -> bool {
 fn check_script(line: &[u8], name: &str, context: &ExecContext<'_>, depth_left: usize) -> Findings {
     let end_of_file = (line.len() + "#!".len() < HEAD_BYTES).then_some(line.len());
     let Some(end) = line.iter().position(|byte| *byte == b'\n').or(end_of_file) else {
-        return Findings::warning(format!("the first line of {name} is longer than the kernel reads"));
+        return Findings::warning(format!(
+            "the first line of {name} is longer than the kernel reads"
+        ));
     };
     let is_space = |byte: &u8| matches!(byte, b' ' | b'\t');
     let line = &line[..end];
@@ -99,7 +101,9 @@ fn check_script(line: &[u8], name: &str, context: &ExecContext<'_>, depth_left: 
     let end = line.iter().position(is_space).unwrap_or(line.len());
     let (interpreter, rest) = line.split_at(end);
     if interpreter.is_empty() {
-        return Findings::obstacle(format!("the first line of {name} names no interpreter after #!"));
+        return Findings::obstacle(format!(
+            "the first line of {name} names no interpreter after #!"
+        ));
     }
     let path = context.directory.join(std::ffi::OsStr::from_bytes(interpreter));
     let interpreter_name = String::from_utf8_lossy(interpreter).into_owned();
@@ -110,8 +114,11 @@ fn check_script(line: &[u8], name: &str, context: &ExecContext<'_>, depth_left: 
         && let Some(command) = env_command(&String::from_utf8_lossy(rest))
         && !is_on_path(&command, context.path)
     {
-        let path =
-            if command.ends_with('\r') { String::new() } else { format!(" in PATH ({})", context.path) };
+        let path = if command.ends_with('\r') {
+            String::new()
+        } else {
+            format!(" in PATH ({})", context.path)
+        };
         return Findings::obstacle(missing_interpreter(name, &command) + &path);
     }
     if rest.ends_with(b"\r") {
@@ -121,9 +128,12 @@ fn check_script(line: &[u8], name: &str, context: &ExecContext<'_>, depth_left: 
         return if refuses_cr(&path) { Findings::obstacle(text) } else { Findings::warning(text) };
     }
     match depth_left.checked_sub(1) {
-        Some(left) => {
-            check_file(&path, &format!("{interpreter_name}, the interpreter of {name},"), context, left)
-        }
+        Some(left) => check_file(
+            &path,
+            &format!("{interpreter_name}, the interpreter of {name},"),
+            context,
+            left,
+        ),
         None => Findings::default(),
     }
 }
@@ -134,7 +144,9 @@ fn missing_interpreter(name: &str, interpreter: &str) -> String {
             "the first line of {name} ends with CR LF (a Windows line ending), so the CR becomes part of the name of the interpreter \
              {intended:?}, which is then not found; save it with LF line endings"
         ),
-        None => format!("{interpreter}, the interpreter in the first line of {name}, was not found"),
+        None => {
+            format!("{interpreter}, the interpreter in the first line of {name}, was not found")
+        }
     }
 }
 
@@ -151,8 +163,9 @@ fn env_command(arguments: &str) -> Option<String> {
         Some(split) => split.split_ascii_whitespace().next()?,
         None => arguments,
     };
-    let is_plain =
-        !word.is_empty() && !word.starts_with('-') && !word.contains(['=', '/', '\\', '$', '"', '\'']);
+    let is_plain = !word.is_empty()
+        && !word.starts_with('-')
+        && !word.contains(['=', '/', '\\', '$', '"', '\'']);
     is_plain.then(|| word.to_owned())
 }
 
@@ -164,14 +177,17 @@ fn is_on_path(command: &str, path: &str) -> bool {
 
 fn check_elf(file: &File, head: &[u8], name: &str) -> Findings {
     let read_u16 = |at: usize| Some(u16::from_le_bytes(head.get(at..at + 2)?.try_into().ok()?));
-    // Only 64-bit little-endian ELF is checked. Other formats are rare, and any problem shows when the program starts.
+    // Only 64-bit little-endian ELF is checked. Other formats are rare, and any problem shows when
+    // the program starts.
     let is_known = head.get(4..6) == Some(&[2, 1]);
     if let (Some(machine), Some((native, compatible))) = (read_u16(18), MACHINE)
         && machine != native
         && machine != compatible
     {
-        let text =
-            format!("{name} was built for another CPU architecture; this host is {}", std::env::consts::ARCH);
+        let text = format!(
+            "{name} was built for another CPU architecture; this host is {}",
+            std::env::consts::ARCH
+        );
         return if may_emulate() { Findings::warning(text) } else { Findings::obstacle(text) };
     }
     match loader(file, head).filter(|_| is_known) {
@@ -200,8 +216,9 @@ fn loader(file: &File, head: &[u8]) -> Option<PathBuf> {
         if entry[..4] != [3, 0, 0, 0] {
             return None;
         }
-        let length =
-            usize::try_from(read_u64(&entry, 32)?).ok().filter(|length| (2..=4096).contains(length))?;
+        let length = usize::try_from(read_u64(&entry, 32)?)
+            .ok()
+            .filter(|length| (2..=4096).contains(length))?;
         let mut path = vec![0; length];
         file.read_exact_at(&mut path, read_u64(&entry, 8)?).ok()?;
         let path = path.split(|byte| *byte == 0).next()?;
@@ -209,12 +226,15 @@ fn loader(file: &File, head: &[u8]) -> Option<PathBuf> {
     })
 }
 
-/// Whether the system may run foreign formats through `binfmt_misc`. Assumes so if that is not mounted, as in most containers.
+/// Whether the system may run foreign formats through `binfmt_misc`. Assumes so if that is not
+/// mounted, as in most containers.
 fn may_emulate() -> bool {
     let folder = Path::new("/proc/sys/fs/binfmt_misc");
     let Ok(mut formats) = fs::read_dir(folder) else { return false };
     !folder.join("status").exists()
         || formats.any(|entry| {
-            entry.is_ok_and(|entry| !matches!(entry.file_name().to_str(), Some("register" | "status")))
+            entry.is_ok_and(|entry| {
+                !matches!(entry.file_name().to_str(), Some("register" | "status"))
+            })
         })
 }

@@ -1,8 +1,9 @@
 //! Checks the ports that an image exposes, other than `PORT`.
 //!
-//! Images share the host's network. If an image's php-fpm cannot bind its port, the image's nginx connects to another
-//! application's php-fpm instead, and still passes its probe. But `EXPOSE` is only a hint, and an image cannot remove a
-//! port that its base image exposes. So `container.unused_ports` lists the ports to leave out of this check.
+//! Images share the host's network. If an image's php-fpm cannot bind its port, the image's nginx
+//! connects to another application's php-fpm instead, and still passes its probe. But `EXPOSE` is
+//! only a hint, and an image cannot remove a port that its base image exposes. So
+//! `container.unused_ports` lists the ports to leave out of this check.
 
 use std::collections::BTreeSet;
 
@@ -26,15 +27,16 @@ pub struct PortFindings {
     pub warnings: Vec<String>,
 }
 
-/// The image's exposed ports. Its own default for `PORT` is left out, because the service's port replaces it.
+/// The image's exposed ports. Its own default for `PORT` is left out, because the service's port
+/// replaces it.
 pub(crate) fn of_image(mut config: ociimage::Config) -> BTreeSet<u16> {
     let default = config.environment.get("PORT").and_then(|port| port.parse().ok());
     config.ports.retain(|port| Some(*port) != default);
     config.ports
 }
 
-/// Reports the ports in `exposed` that are not assigned to the service, and the programs that listen on them. Does
-/// blocking I/O.
+/// Reports the ports in `exposed` that are not assigned to the service, and the programs that
+/// listen on them. Does blocking I/O.
 #[must_use]
 pub fn check(
     settings: &Settings,
@@ -46,8 +48,14 @@ pub fn check(
     let run = || {
         let host = settings.services.get(name)?;
         let definition = Definition::of(release, name, &host.host_keys).ok()?;
-        let check =
-            Check { settings, name, release, push, service: host.with_placement(&definition), definition };
+        let check = Check {
+            settings,
+            name,
+            release,
+            push,
+            service: host.with_placement(&definition),
+            definition,
+        };
         let ignored = check.ignored(exposed);
         (!ignored.is_empty()).then(|| check.findings(&ignored))
     };
@@ -74,13 +82,16 @@ enum Holder {
 impl Check<'_> {
     fn ignored(&self, exposed: &BTreeSet<u16>) -> BTreeSet<u16> {
         // EXPOSE describes the image's server, not a worker with a command of its own.
-        let has_command = self.definition.command.is_some() || self.service.programs.command.is_some();
+        let has_command =
+            self.definition.command.is_some() || self.service.programs.command.is_some();
         if has_command && self.service.port().is_none() {
             return BTreeSet::new();
         }
         let tables = self.release.services();
         let mut known = assigned_ports(&self.service);
-        known.extend(tables.filter_map(|it| Definition::from_keys(&it.keys, &BTreeSet::new()).ok()?.port));
+        known.extend(
+            tables.filter_map(|it| Definition::from_keys(&it.keys, &BTreeSet::new()).ok()?.port),
+        );
         known.extend(&self.definition.unused_ports);
         exposed - &known
     }
@@ -92,7 +103,8 @@ impl Check<'_> {
             PortFindings { obstacle: None, warnings: vec![self.ignored_warning(ignored, lowest)] };
         let ledger = self.ledger(name);
         let is_running = ledger.releases().any(|it| it.id == self.release.id);
-        let overlaps = self.service.beside.is_some() && self.push.beside.unwrap_or(ledger.policy.beside);
+        let overlaps =
+            self.service.beside.is_some() && self.push.beside.unwrap_or(ledger.policy.beside);
         let listeners: Vec<_> = all_listeners().collect();
         for &port in ignored.range(lowest..) {
             // The address on which the image would listen is unknown, so any listener counts.
@@ -127,8 +139,10 @@ impl Check<'_> {
             Some(port) => format!("{name} must listen on PORT, which is {port}"),
             None => format!("{name} has no port"),
         };
-        let mut sentences = vec![format!("ignores the image's exposed {}: {rule}", format_ports(ignored))];
-        let (low, usable): (BTreeSet<u16>, BTreeSet<u16>) = ignored.iter().partition(|port| **port < lowest);
+        let mut sentences =
+            vec![format!("ignores the image's exposed {}: {rule}", format_ports(ignored))];
+        let (low, usable): (BTreeSet<u16>, BTreeSet<u16>) =
+            ignored.iter().partition(|port| **port < lowest);
         if !low.is_empty() {
             sentences.push(format!("An image cannot listen below {lowest}"));
         }
@@ -145,20 +159,23 @@ impl Check<'_> {
         sentences.join(". ")
     }
 
-    /// The relation of the listener's owner to this service, and the owner's name. The name omits the pid, so that all
-    /// hosts report the same text.
+    /// The relation of the listener's owner to this service, and the owner's name. The name omits
+    /// the pid, so that all hosts report the same text.
     fn holder(&self, listener: &Listener) -> Option<(Holder, String)> {
         let holds_socket = |name: &&ServiceName| {
             let keepers = ledger::service_dir(&self.settings.agent.state_dir, name);
             listener.owner.is_some() && listener.is_passed_to_service(Some(&keepers))
         };
-        let service =
-            listener.service().or_else(|| self.settings.services.keys().find(holds_socket).cloned());
+        let service = listener
+            .service()
+            .or_else(|| self.settings.services.keys().find(holds_socket).cloned());
         let Some(service) = service else {
             // Without an owner, the listener may just have been closed.
-            let is_open = listener.owner.is_some() || all_listeners().any(|it| it.socket == listener.socket);
+            let is_open =
+                listener.owner.is_some() || all_listeners().any(|it| it.socket == listener.socket);
             let program = listener.owner.as_ref().map_or("another program", |owner| &owner.name);
-            return is_open.then(|| (Holder::OtherApplication, model::output::sanitize(program).to_string()));
+            return is_open
+                .then(|| (Holder::OtherApplication, model::output::sanitize(program).to_string()));
         };
         let relation = if service == *self.name {
             Holder::SameService
@@ -179,6 +196,7 @@ impl Check<'_> {
     }
 
     fn ledger(&self, service: &ServiceName) -> Ledger {
-        ledger::load(&ledger::service_dir(&self.settings.agent.state_dir, service)).unwrap_or_default()
+        ledger::load(&ledger::service_dir(&self.settings.agent.state_dir, service))
+            .unwrap_or_default()
     }
 }

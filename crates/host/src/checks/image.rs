@@ -26,7 +26,8 @@ pub(super) fn lowest_port() -> u16 {
     lowest.and_then(|text| text.trim().parse().ok()).unwrap_or(config::FIRST_UNPRIVILEGED_PORT)
 }
 
-/// Why this host cannot run any image for the service: it cannot run containers, or the service's port is privileged.
+/// Why this host cannot run any image for the service: it cannot run containers, or the service's
+/// port is privileged.
 pub(super) fn host_obstacle(service: &Service) -> Option<String> {
     let lowest = lowest_port();
     let low = service.port().into_iter().chain(service.beside).find(|port| *port < lowest);
@@ -37,19 +38,25 @@ pub(super) fn host_obstacle(service: &Service) -> Option<String> {
 }
 
 /// Checks an unpacked image, and then has runc create its container without starting the program.
-pub(super) fn check(service: &ResolvedService, image: &Image, migrates: bool) -> Result<(), String> {
+pub(super) fn check(
+    service: &ResolvedService,
+    image: &Image,
+    migrates: bool,
+) -> Result<(), String> {
     if let Some(obstacle) = obstacle(image, &service.programs, &service.definition) {
         return Err(obstacle);
     }
     // Pass only `PATH`: runc needs no other variable, and its messages could quote a secret.
     let variables = BTreeMap::from([("PATH".to_owned(), service.search_path())]);
     let mut container = image.container(service)?;
-    // Skip missing mounts: a persistent folder is created only when the service first starts with it.
+    // Skip missing mounts: a persistent folder is created only when the service first starts with
+    // it.
     container.mounts.retain(|mount| mount.source.exists());
     let spec = Spec::new(container, service.working_directory(), Mode::Trial);
     let serve = service.argv(Program::Serve).map_err(|error| error.to_string())?;
     try_create_container(&spec, &serve, &variables)?;
-    // Do not require a migration command: another service of the release may be the one that migrates.
+    // Do not require a migration command: another service of the release may be the one that
+    // migrates.
     match service.argv(Program::Migrate) {
         Ok(migrate) if migrates && migrate.first() != serve.first() => {
             try_create_container(&spec, &migrate, &variables)
@@ -85,8 +92,10 @@ fn mount_obstacle(Mount { source, is_writable, .. }: &Mount, image: &Image) -> O
     };
     let is_own = |id: u32| (image.first_id..image.first_id + Container::IDS).contains(&id);
     let (needed, verb) = if *is_writable { (0o2, "write to") } else { (0o7, "use") };
-    let has_access =
-        is_own(metadata.uid()) || is_own(metadata.gid()) || metadata.mode() & needed != 0 || has_acl(source);
+    let has_access = is_own(metadata.uid())
+        || is_own(metadata.gid())
+        || metadata.mode() & needed != 0
+        || has_acl(source);
     (!has_access).then(|| {
         format!(
             "the image cannot {verb} {path}, because its user has the id {0} on this host; run `chown -R {1} {path}`, or \
@@ -106,9 +115,13 @@ fn try_create_container(
         init.arg(container::SUBCOMMAND).args(argv).env_clear().envs(spec.environment(variables)?);
         init.stdin(Stdio::null()).output()
     };
-    // Ignore a failure to spawn, as from a lack of memory or processes. The real start will report it.
+    // Ignore a failure to spawn, as from a lack of memory or processes. The real start will report
+    // it.
     let Some(output) = run().ok().filter(|output| !output.status.success()) else { return Ok(()) };
     let stderr = String::from_utf8_lossy(&output.stderr);
-    let reason = stderr.lines().last().and_then(|line| line.strip_prefix(container::init::ERROR_PREFIX));
-    reason.map_or(Ok(()), |why| Err(format!("the image cannot be started: {}", model::output::sanitize(why))))
+    let reason =
+        stderr.lines().last().and_then(|line| line.strip_prefix(container::init::ERROR_PREFIX));
+    reason.map_or(Ok(()), |why| {
+        Err(format!("the image cannot be started: {}", model::output::sanitize(why)))
+    })
 }

@@ -1,8 +1,9 @@
-//! Detects, during a blue-green update, that the new copy of a service may depend on an internal port of the old copy.
-//! For example, the new nginx uses the old php-fpm if its own php-fpm could not bind the port.
+//! Detects, during a blue-green update, that the new copy of a service may depend on an internal
+//! port of the old copy. For example, the new nginx uses the old php-fpm if its own php-fpm could
+//! not bind the port.
 //!
-//! The new copy then passes its probe only until the old copy stops. Internal ports may be random or derived from
-//! `PORT`, so this compares only how many each copy listens on.
+//! The new copy then passes its probe only until the old copy stops. Internal ports may be random
+//! or derived from `PORT`, so this compares only how many each copy listens on.
 
 use std::{collections::BTreeSet, fs, path::Path};
 
@@ -11,12 +12,22 @@ use super::{
     listeners::{all_listeners, open_sockets, parent},
 };
 
-/// Describes the difference if the processes `new` and their descendants listen on fewer ports than `old`.
-pub(crate) fn missing_ports(old: BTreeSet<u32>, new: BTreeSet<u32>, assigned: &[u16]) -> Option<String> {
-    let listeners: Vec<_> = all_listeners().filter(|it| !assigned.contains(&it.address.port())).collect();
+/// Describes the difference if the processes `new` and their descendants listen on fewer ports than
+/// `old`.
+pub(crate) fn missing_ports(
+    old: BTreeSet<u32>,
+    new: BTreeSet<u32>,
+    assigned: &[u16],
+) -> Option<String> {
+    let listeners: Vec<_> =
+        all_listeners().filter(|it| !assigned.contains(&it.address.port())).collect();
     let [old, new] = [old, new].map(|pids| -> BTreeSet<u16> {
         let sockets = sockets_of(pids);
-        listeners.iter().filter(|it| sockets.contains(&it.socket)).map(|it| it.address.port()).collect()
+        listeners
+            .iter()
+            .filter(|it| sockets.contains(&it.socket))
+            .map(|it| it.address.port())
+            .collect()
     });
     let missing: Vec<String> = old.difference(&new).map(u16::to_string).collect();
     (new.len() < old.len()).then(|| {
@@ -30,7 +41,8 @@ pub(crate) fn missing_ports(old: BTreeSet<u32>, new: BTreeSet<u32>, assigned: &[
 fn sockets_of(pids: BTreeSet<u32>) -> BTreeSet<u64> {
     // Start at the keepers, which adopt a process that has become a daemon.
     let is_keeper = |pid: &u32| {
-        fs::read_to_string(format!("/proc/{pid}/cmdline")).is_ok_and(|it| it.contains("\0keeper\0--dir\0"))
+        fs::read_to_string(format!("/proc/{pid}/cmdline"))
+            .is_ok_and(|it| it.contains("\0keeper\0--dir\0"))
     };
     let roots = pids.into_iter().map(|pid| parent(pid).filter(is_keeper).unwrap_or(pid)).collect();
     open_sockets(with_descendants(Path::new("/proc"), roots))

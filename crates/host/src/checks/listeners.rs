@@ -37,22 +37,24 @@ impl fmt::Display for Listener {
 }
 
 impl Listener {
-    /// The service that the owner belongs to, from its environment. Also searches the owner's ancestors, because nginx
-    /// and php-fpm overwrite their environment.
+    /// The service that the owner belongs to, from its environment. Also searches the owner's
+    /// ancestors, because nginx and php-fpm overwrite their environment.
     pub(super) fn service(&self) -> Option<ServiceName> {
         let mut ancestors = iter::successors(Some(self.owner.as_ref()?.pid), |pid| parent(*pid));
         ancestors.find_map(|pid| process_variable(pid, "DEPLOYINATOR_SERVICE"))?.parse().ok()
     }
 
-    /// Whether this socket may be held for the service, to be passed to it when it starts. With `socket = "held"`, the
-    /// holder is a keeper whose directory is below `keepers`; otherwise it is systemd. Only root can see the sockets of
-    /// those processes, so a socket with an unknown owner counts if root created it.
+    /// Whether this socket may be held for the service, to be passed to it when it starts. With
+    /// `socket = "held"`, the holder is a keeper whose directory is below `keepers`; otherwise
+    /// it is systemd. Only root can see the sockets of those processes, so a socket with an
+    /// unknown owner counts if root created it.
     pub(crate) fn is_passed_to_service(&self, keepers: Option<&Path>) -> bool {
         match (&self.owner, keepers) {
             (None, _) => self.by_root,
             (Some(owner), None) => owner.pid == 1,
             (Some(owner), Some(keepers)) => {
-                let line = fs::read_to_string(format!("/proc/{}/cmdline", owner.pid)).unwrap_or_default();
+                let line =
+                    fs::read_to_string(format!("/proc/{}/cmdline", owner.pid)).unwrap_or_default();
                 let dir = line.trim_end_matches('\0').split_once("\0keeper\0--dir\0");
                 dir.is_some_and(|(_, dir)| Path::new(dir).starts_with(keepers))
             }
@@ -60,22 +62,26 @@ impl Listener {
     }
 }
 
-/// The listeners that block one of these addresses, including wildcard listeners. Does not look up their owners.
+/// The listeners that block one of these addresses, including wildcard listeners. Does not look up
+/// their owners.
 pub(crate) fn listeners_at(addresses: &[SocketAddr]) -> Vec<Listener> {
     if addresses.is_empty() {
-        // Skip the read: the kernel may scan its whole connection table, which takes 30 ms on a host with 24 GiB.
+        // Skip the read: the kernel may scan its whole connection table, which takes 30 ms on a
+        // host with 24 GiB.
         return Vec::new();
     }
     let conflicts = |listener: &Listener| {
-        addresses.iter().filter(|address| listener.address.port() == address.port()).any(|address| {
-            let bound_ip = listener.address.ip();
-            let wanted_ip = address.ip().to_canonical();
-            // An IPv6 wildcard listener may cover IPv4 too. Only a test bind can tell.
-            let is_same_kind = bound_ip.is_ipv4() == wanted_ip.is_ipv4();
-            bound_ip == wanted_ip
-                || (bound_ip.is_unspecified()
-                    && (is_same_kind || is_taken(SocketAddr::new(wanted_ip, address.port()))))
-        })
+        addresses.iter().filter(|address| listener.address.port() == address.port()).any(
+            |address| {
+                let bound_ip = listener.address.ip();
+                let wanted_ip = address.ip().to_canonical();
+                // An IPv6 wildcard listener may cover IPv4 too. Only a test bind can tell.
+                let is_same_kind = bound_ip.is_ipv4() == wanted_ip.is_ipv4();
+                bound_ip == wanted_ip
+                    || (bound_ip.is_unspecified()
+                        && (is_same_kind || is_taken(SocketAddr::new(wanted_ip, address.port()))))
+            },
+        )
     };
     all_listeners().filter(conflicts).collect()
 }
@@ -89,7 +95,13 @@ pub(super) fn all_listeners() -> impl Iterator<Item = Listener> {
 pub(super) fn open_sockets(pids: impl IntoIterator<Item = u32>) -> BTreeSet<u64> {
     let folders = pids.into_iter().filter_map(|pid| fs::read_dir(format!("/proc/{pid}/fd")).ok());
     let inode = |file: fs::DirEntry| {
-        fs::read_link(file.path()).ok()?.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok()
+        fs::read_link(file.path())
+            .ok()?
+            .to_str()?
+            .strip_prefix("socket:[")?
+            .strip_suffix(']')?
+            .parse()
+            .ok()
     };
     folders.flatten().flatten().filter_map(inode).collect()
 }
@@ -106,7 +118,8 @@ pub(super) fn format_ports(ports: &BTreeSet<u16>) -> String {
 /// Reads a variable from a process's initial environment.
 pub(crate) fn process_variable(pid: u32, name: &str) -> Option<String> {
     let environ = fs::read(format!("/proc/{pid}/environ")).ok()?;
-    let entries = environ.split(|byte| *byte == 0).filter_map(|entry| std::str::from_utf8(entry).ok());
+    let entries =
+        environ.split(|byte| *byte == 0).filter_map(|entry| std::str::from_utf8(entry).ok());
     entries
         .filter_map(|entry| entry.split_once('='))
         .find(|(key, _)| *key == name)
@@ -123,8 +136,8 @@ pub(super) fn is_taken(address: SocketAddr) -> bool {
     bound.is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
 }
 
-/// The listeners in `/proc/net/tcp` or `tcp6`. Stops at the first connection: listeners come first, and a busy host has
-/// megabytes of connections.
+/// The listeners in `/proc/net/tcp` or `tcp6`. Stops at the first connection: listeners come first,
+/// and a busy host has megabytes of connections.
 pub(super) fn listeners(table: impl io::BufRead) -> impl Iterator<Item = Listener> {
     table.lines().skip(1).map_while(|line| parse(&line.ok()?))
 }
@@ -145,7 +158,8 @@ pub fn owner_of(from: SocketAddr, to: SocketAddr) -> Option<u32> {
     find_connection(from, to, |fields| fields.get(7)?.parse().ok())
 }
 
-/// How many retransmissions or probes in a row the remote end of a local socket has not acknowledged.
+/// How many retransmissions or probes in a row the remote end of a local socket has not
+/// acknowledged.
 pub fn unanswered_packets(from: SocketAddr, to: SocketAddr) -> Option<u32> {
     find_connection(from, to, |fields| {
         let retransmissions = u32::from_str_radix(fields.get(6)?, 16).ok()?;
@@ -154,19 +168,24 @@ pub fn unanswered_packets(from: SocketAddr, to: SocketAddr) -> Option<u32> {
 }
 
 /// Reads a value from the row of the local socket connected `from` one address `to` another.
-fn find_connection(from: SocketAddr, to: SocketAddr, read: fn(&[&str]) -> Option<u32>) -> Option<u32> {
+fn find_connection(
+    from: SocketAddr,
+    to: SocketAddr,
+    read: fn(&[&str]) -> Option<u32>,
+) -> Option<u32> {
     let wanted = [from, to].map(|end| Some(SocketAddr::new(end.ip().to_canonical(), end.port())));
-    let tables =
-        ["tcp", "tcp6"].into_iter().filter_map(|name| fs::File::open(format!("/proc/self/net/{name}")).ok());
-    tables.flat_map(|table| io::BufRead::lines(io::BufReader::new(table)).map_while(Result::ok)).find_map(
-        |line| {
+    let tables = ["tcp", "tcp6"]
+        .into_iter()
+        .filter_map(|name| fs::File::open(format!("/proc/self/net/{name}")).ok());
+    tables
+        .flat_map(|table| io::BufRead::lines(io::BufReader::new(table)).map_while(Result::ok))
+        .find_map(|line| {
             let fields: Vec<&str> = line.split_ascii_whitespace().collect();
             // A socket that its process has closed has inode 0, and is listed as root's.
-            let is_match =
-                [address(fields.get(1)?), address(fields.get(2)?)] == wanted && *fields.get(9)? != "0";
+            let is_match = [address(fields.get(1)?), address(fields.get(2)?)] == wanted
+                && *fields.get(9)? != "0";
             is_match.then(|| read(&fields))?
-        },
-    )
+        })
 }
 
 /// Fills in the listener's owner, if this process is allowed to see it.
@@ -174,10 +193,13 @@ pub(crate) fn with_owner(mut listener: Listener) -> Listener {
     let wanted = format!("socket:[{}]", listener.socket);
     let has_socket = |pid: &u32| {
         let mut files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
-        files.any(|file| fs::read_link(file.path()).is_ok_and(|to| to.as_os_str() == wanted.as_str()))
+        files.any(|file| {
+            fs::read_link(file.path()).is_ok_and(|to| to.as_os_str() == wanted.as_str())
+        })
     };
     let all = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let mut pids: Vec<u32> = all.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
+    let mut pids: Vec<u32> =
+        all.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
     pids.sort_unstable();
     // Several processes can share a socket, such as systemd and the service that it activated.
     listener.owner = pids.into_iter().find(has_socket).map(|pid| {

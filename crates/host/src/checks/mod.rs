@@ -1,8 +1,8 @@
-//! Checks that run before a service's program starts. `deployinatord check`, dry runs, staging and the last check
-//! before a host leaves service all use them, and so report the same messages.
+//! Checks that run before a service's program starts. `deployinatord check`, dry runs, staging and
+//! the last check before a host leaves service all use them, and so report the same messages.
 //!
-//! An obstacle is certain to make the start fail; anything less certain is a warning. The checks change nothing, and
-//! the host machine decides what to do with the result.
+//! An obstacle is certain to make the start fail; anything less certain is a warning. The checks
+//! change nothing, and the host machine decides what to do with the result.
 
 mod capacity;
 pub mod definition;
@@ -88,9 +88,14 @@ pub(crate) fn check_host(programs: &Programs, directories: &Directories) -> Find
     let mut findings = match account::resolve(programs.user.as_deref(), programs.group.as_deref()) {
         Ok(login) => {
             let account = login.map(|login| login.account);
-            let limits = limits::obstacle(&programs.limits, account.as_ref()).map(Findings::warning);
-            check_access(account.as_ref(), nearest_existing(&directories.releases), "releases are below it")
-                .and(limits.unwrap_or_default())
+            let limits =
+                limits::obstacle(&programs.limits, account.as_ref()).map(Findings::warning);
+            check_access(
+                account.as_ref(),
+                nearest_existing(&directories.releases),
+                "releases are below it",
+            )
+            .and(limits.unwrap_or_default())
         }
         // The user database may be available again at the next attempt.
         Err(error @ AccountError::LookUp { .. }) => Findings::warning(Chain(&error).to_string()),
@@ -104,13 +109,15 @@ pub(crate) fn check_host(programs: &Programs, directories: &Directories) -> Find
         findings = findings.and(Findings::obstacle(text));
     }
     if let Err(error) = environment::read(&programs.environment_files) {
-        let text = format!("{}; fix the file, or change service.NAME.environment_files", Chain(&error));
+        let text =
+            format!("{}; fix the file, or change service.NAME.environment_files", Chain(&error));
         findings = findings.and(Findings::obstacle(text));
     }
     findings
 }
 
-/// Checks the directories that all services share: releases must be executable, and the state directory needs free space.
+/// Checks the directories that all services share: releases must be executable, and the state
+/// directory needs free space.
 pub(crate) fn check_directories(directories: &Directories) -> Findings {
     check_exec_mount(&directories.releases).and(disk::check_space(&directories.state))
 }
@@ -123,33 +130,43 @@ pub(crate) fn port_taken_message(listener: &Listener) -> String {
     )
 }
 
-/// Resolves a program that a release names. A bare name that is not in the release's root is left for a search of `PATH`.
+/// Resolves a program that a release names. A bare name that is not in the release's root is left
+/// for a search of `PATH`.
 pub(crate) fn defined_program(root: &Path, program: &str) -> PathBuf {
     let in_release = root.join(program);
     if program.contains('/') || is_executable(&in_release) { in_release } else { program.into() }
 }
 
-/// Checks that the release in `root` can serve and, if `migrates` is set, that it can migrate. A release that is not
-/// staged yet passes.
-pub(crate) fn check_release(resolver: &Resolver, release: &Release, root: &Path, migrates: bool) -> Findings {
+/// Checks that the release in `root` can serve and, if `migrates` is set, that it can migrate. A
+/// release that is not staged yet passes.
+pub(crate) fn check_release(
+    resolver: &Resolver,
+    release: &Release,
+    root: &Path,
+    migrates: bool,
+) -> Findings {
     let service = match resolver.resolve(release, root) {
         Ok(service) => service,
         Err(ResolveError::Image(why)) => return Findings::obstacle(why),
-        // `definition::obstacle` reports an invalid definition, and the store verifies the files before a start.
-        Err(ResolveError::Definition(_) | ResolveError::NotUnpacked | ResolveError::Variables(_)) => {
+        // `definition::obstacle` reports an invalid definition, and the store verifies the files
+        // before a start.
+        Err(
+            ResolveError::Definition(_) | ResolveError::NotUnpacked | ResolveError::Variables(_),
+        ) => {
             return Findings::default();
         }
     };
     match &service.runtime {
         Runtime::Host { .. } => check_programs(&service, migrates),
-        Runtime::Container(image) => {
-            image::check(&service, image, migrates).err().map(Findings::obstacle).unwrap_or_default()
-        }
+        Runtime::Container(image) => image::check(&service, image, migrates)
+            .err()
+            .map(Findings::obstacle)
+            .unwrap_or_default(),
     }
 }
 
-/// Checks the programs of a release that is not an image. Ignores which users may execute them, because the store sets
-/// the permissions before a start.
+/// Checks the programs of a release that is not an image. Ignores which users may execute them,
+/// because the store sets the permissions before a start.
 fn check_programs(service: &ResolvedService, migrates: bool) -> Findings {
     let ResolvedService { release, staged: root, definition, tasks, programs, .. } = service;
     if !root.is_dir() {
@@ -163,7 +180,8 @@ fn check_programs(service: &ResolvedService, migrates: bool) -> Findings {
     let defined = definition.command.as_ref().and_then(|argv| argv.first());
     let check = |name: &str| executable::check(&root.join(name), name, &context);
     let serve = match (programs.command.as_ref().and_then(|argv| argv.first()), defined) {
-        // The store checks only that a release has `bin/serve`, so the host's own command may be missing.
+        // The store checks only that a release has `bin/serve`, so the host's own command may be
+        // missing.
         (Some(name), _) if !is_executable(&root.join(name)) => Findings::obstacle(format!(
             "the release has no executable {name}; service.NAME.command must name a program that both the current and the next release have"
         )),
@@ -186,7 +204,8 @@ fn check_programs(service: &ResolvedService, migrates: bool) -> Findings {
 
 fn check_defined(root: &Path, name: &str, context: &executable::ExecContext<'_>) -> Findings {
     let program = defined_program(root, name);
-    let mut searched = context.path.split(':').map(|folder| context.directory.join(folder).join(&program));
+    let mut searched =
+        context.path.split(':').map(|folder| context.directory.join(folder).join(&program));
     match searched.find(|candidate| is_executable(candidate)) {
         Some(file) => executable::check(&file, name, context),
         None => Findings::obstacle(format!(
@@ -201,7 +220,8 @@ fn check_defined(root: &Path, name: &str, context: &executable::ExecContext<'_>)
     }
 }
 
-/// Checks that the account can reach a path. A group or an ACL may grant access that the mode bits for others deny.
+/// Checks that the account can reach a path. A group or an ACL may grant access that the mode bits
+/// for others deny.
 fn check_access(account: Option<&Account>, path: &Path, why: &str) -> Findings {
     let Some(account) = account else { return Findings::default() };
     let Some(barrier) = account::access_problem(account, path) else { return Findings::default() };
@@ -209,29 +229,35 @@ fn check_access(account: Option<&Account>, path: &Path, why: &str) -> Findings {
     if is_closed(account, path) { Findings::obstacle(text) } else { Findings::warning(text) }
 }
 
-/// Whether a directory on the path is accessible only to its owner, and the account is not that owner.
+/// Whether a directory on the path is accessible only to its owner, and the account is not that
+/// owner.
 fn is_closed(account: &Account, path: &Path) -> bool {
     let Ok(path) = fs::canonicalize(path) else { return false };
     let closed = |step: &Path| {
-        fs::metadata(step).is_ok_and(|stats| stats.uid() != account.uid && stats.mode() & 0o011 == 0)
+        fs::metadata(step)
+            .is_ok_and(|stats| stats.uid() != account.uid && stats.mode() & 0o011 == 0)
     };
     account.uid != 0 && path.ancestors().any(|step| closed(step) && !has_acl(step))
 }
 
 pub(crate) fn has_acl(path: &Path) -> bool {
     let lists = ["system.posix_acl_access", "system.nfs4_acl"];
-    lists.iter().any(|list| rustix::fs::getxattr(path, *list, &mut [0_u8; 0][..]).is_ok_and(|size| size > 0))
+    lists.iter().any(|list| {
+        rustix::fs::getxattr(path, *list, &mut [0_u8; 0][..]).is_ok_and(|size| size > 0)
+    })
 }
 
 /// Checks that the file system of the releases is not mounted `noexec`.
 fn check_exec_mount(releases: &Path) -> Findings {
     let existing = nearest_existing(releases);
     match rustix::fs::statvfs(existing) {
-        Ok(stats) if stats.f_flag.contains(StatVfsMountFlags::NOEXEC) => Findings::obstacle(format!(
-            "releases are stored in {}, on a file system that is mounted noexec, so they cannot be run; mount it with \
+        Ok(stats) if stats.f_flag.contains(StatVfsMountFlags::NOEXEC) => {
+            Findings::obstacle(format!(
+                "releases are stored in {}, on a file system that is mounted noexec, so they cannot be run; mount it with \
              exec, or move agent.state_dir",
-            releases.display()
-        )),
+                releases.display()
+            ))
+        }
         _ => Findings::default(),
     }
 }

@@ -17,7 +17,8 @@ use super::{
 /// The text that marks a probe failure in which the image listens on another address than expected.
 pub const ELSEWHERE_MARKER: &str = "the image listens on ";
 
-/// Says where the instance with the main process `pid` listens, if that is not at `expected`. Does blocking I/O.
+/// Says where the instance with the main process `pid` listens, if that is not at `expected`. Does
+/// blocking I/O.
 pub(crate) fn listens_elsewhere(pid: u32, expected: SocketAddr) -> Option<String> {
     let sockets = open_sockets(instance_processes(pid)?);
     if sockets.is_empty() {
@@ -30,7 +31,8 @@ pub(crate) fn listens_elsewhere(pid: u32, expected: SocketAddr) -> Option<String
 fn describe_mismatch(actual: &[SocketAddr], expected: SocketAddr) -> Option<String> {
     let port = expected.port();
     let on_port = || actual.iter().filter(|address| address.port() == port);
-    if actual.is_empty() || on_port().any(|it| it.ip().is_unspecified() || it.ip() == expected.ip()) {
+    if actual.is_empty() || on_port().any(|it| it.ip().is_unspecified() || it.ip() == expected.ip())
+    {
         return None;
     }
     if let Some(address) = on_port().next() {
@@ -47,7 +49,8 @@ pub struct Instances {
     pub assigned: BTreeSet<u16>,
 }
 
-/// The result of a scan for ports that services open to the network in addition to their assigned ports.
+/// The result of a scan for ports that services open to the network in addition to their assigned
+/// ports.
 #[derive(Debug, Clone, Default)]
 pub struct PortScan {
     services: BTreeMap<ServiceName, Instances>,
@@ -57,28 +60,35 @@ pub struct PortScan {
 }
 
 impl PortScan {
-    /// Scans again, with blocking I/O. A busy service has many open files, so they are read only if a listener or a
-    /// process has changed.
+    /// Scans again, with blocking I/O. A busy service has many open files, so they are read only if
+    /// a listener or a process has changed.
     #[must_use]
     pub fn updated(self, services: BTreeMap<ServiceName, Instances>) -> Self {
         if services.is_empty() {
             return Self::default();
         }
-        let listeners: Vec<_> = all_listeners().filter(|it| !it.address.ip().is_loopback()).collect();
+        let listeners: Vec<_> =
+            all_listeners().filter(|it| !it.address.ip().is_loopback()).collect();
         if services == self.services && listeners == self.listeners {
             return self;
         }
-        let notices = services.iter().filter_map(|(name, it)| notice(name, it, &listeners)).collect();
+        let notices =
+            services.iter().filter_map(|(name, it)| notice(name, it, &listeners)).collect();
         Self { services, listeners, notices }
     }
 }
 
 fn notice(name: &ServiceName, instances: &Instances, listeners: &[Listener]) -> Option<String> {
-    let sockets = open_sockets(instances.pids.iter().copied().filter_map(instance_processes).flatten());
-    let open_ports = listeners.iter().filter(|it| sockets.contains(&it.socket)).map(|it| it.address.port());
+    let sockets =
+        open_sockets(instances.pids.iter().copied().filter_map(instance_processes).flatten());
+    let open_ports =
+        listeners.iter().filter(|it| sockets.contains(&it.socket)).map(|it| it.address.port());
     // The settings may have changed since the processes were started.
-    let start_ports: Vec<u16> =
-        instances.pids.iter().filter_map(|pid| process_variable(*pid, "PORT")?.parse().ok()).collect();
+    let start_ports: Vec<u16> = instances
+        .pids
+        .iter()
+        .filter_map(|pid| process_variable(*pid, "PORT")?.parse().ok())
+        .collect();
     let random_ports = outgoing_ports();
     let (random, fixed): (BTreeSet<u16>, BTreeSet<u16>) = open_ports
         .filter(|port| !instances.assigned.contains(port) && !start_ports.contains(port))
@@ -87,7 +97,8 @@ fn notice(name: &ServiceName, instances: &Instances, listeners: &[Listener]) -> 
         (0, 0) => return None,
         (0, _) => format_ports(&random),
         (_, 0) => format_ports(&fixed),
-        // Only count random ports, which Erlang and JMX open. Their numbers would make each host's notice different.
+        // Only count random ports, which Erlang and JMX open. Their numbers would make each host's
+        // notice different.
         (_, more) => format!("{} and {more} more (see `ss -ltnp`)", format_ports(&fixed)),
     };
     Some(format!(

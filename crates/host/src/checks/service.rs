@@ -23,8 +23,9 @@ pub fn directory_warnings(settings: &Settings) -> Vec<String> {
 #[must_use]
 pub fn warnings(settings: &Settings, cgroups: Result<&Delegation, &CgroupError>) -> Vec<String> {
     let service_warnings = |(name, service)| {
-        let findings =
-            check_service(settings, name, service).all().chain(signatures::warnings(settings, name));
+        let findings = check_service(settings, name, service)
+            .all()
+            .chain(signatures::warnings(settings, name));
         let findings = findings.chain(beside_warnings(service, super::outgoing_ports()));
         let findings = findings.map(|text| format!("service {name}: {text}"));
         findings.chain(limit_warnings(name, &service.programs, cgroups)).collect::<Vec<_>>()
@@ -40,7 +41,12 @@ pub fn warnings(settings: &Settings, cgroups: Result<&Delegation, &CgroupError>)
 
 /// The first problem that is certain to keep this host from starting the release in `root`.
 #[must_use]
-pub fn obstacle(settings: &Settings, name: &ServiceName, root: &Path, release: &Release) -> Option<String> {
+pub fn obstacle(
+    settings: &Settings,
+    name: &ServiceName,
+    root: &Path,
+    release: &Release,
+) -> Option<String> {
     let service = settings.services.get(name)?;
     let release = check_release(settings, name, service, (release, root), release.migrates);
     let findings = super::check_directories(&directories(settings))
@@ -72,11 +78,17 @@ fn check_release(
     (release, root): (&Release, &Path),
     migrates: bool,
 ) -> Findings {
-    let findings = super::check_release(&Resolver::new(settings, name, service), release, root, migrates);
+    let findings =
+        super::check_release(&Resolver::new(settings, name, service), release, root, migrates);
     findings.and(
-        super::definition::obstacle(settings, name, release, &super::definition::PushOptions::default())
-            .map(Findings::obstacle)
-            .unwrap_or_default(),
+        super::definition::obstacle(
+            settings,
+            name,
+            release,
+            &super::definition::PushOptions::default(),
+        )
+        .map(Findings::obstacle)
+        .unwrap_or_default(),
     )
 }
 
@@ -92,14 +104,17 @@ fn check_service(settings: &Settings, name: &ServiceName, service: &Service) -> 
             findings.and(check_release(settings, name, service, (release, &root), false))
         }
         None if ledger.change.is_none() => {
-            let taken = super::listeners_at(&addresses(service)).into_iter().map(super::with_owner).next();
-            let probes_port =
-                matches!(&service.probe, Some(probe) if !matches!(probe, ProbeSpec::Command { .. }));
-            let needs_port = probes_port || service.programs.holds_socket || service.balancer.is_some();
+            let taken =
+                super::listeners_at(&addresses(service)).into_iter().map(super::with_owner).next();
+            let probes_port = matches!(&service.probe, Some(probe) if !matches!(probe, ProbeSpec::Command { .. }));
+            let needs_port =
+                probes_port || service.programs.holds_socket || service.balancer.is_some();
             findings.and(match taken {
                 Some(listener)
                     if needs_port
-                        && !listener.is_passed_to_service(service.programs.holds_socket.then_some(&dir)) =>
+                        && !listener.is_passed_to_service(
+                            service.programs.holds_socket.then_some(&dir),
+                        ) =>
                 {
                     Findings::obstacle(super::port_taken_message(&listener))
                 }
@@ -111,13 +126,14 @@ fn check_service(settings: &Settings, name: &ServiceName, service: &Service) -> 
     }
 }
 
-/// Warns of problems with a second port that would only show later. `outgoing` is the kernel's ephemeral port range.
+/// Warns of problems with a second port that would only show later. `outgoing` is the kernel's
+/// ephemeral port range.
 fn beside_warnings(service: &Service, outgoing: Option<RangeInclusive<u16>>) -> Vec<String> {
     let Some(beside) = service.beside else { return Vec::new() };
     let port = service.address.port();
-    let names_port = |arg: &String| arg.split(|c: char| !c.is_ascii_digit()).any(|it| it == port.to_string());
-    let has_fixed_port =
-        matches!(&service.probe, Some(ProbeSpec::Command { argv, .. }) if argv.iter().any(names_port));
+    let names_port =
+        |arg: &String| arg.split(|c: char| !c.is_ascii_digit()).any(|it| it == port.to_string());
+    let has_fixed_port = matches!(&service.probe, Some(ProbeSpec::Command { argv, .. }) if argv.iter().any(names_port));
     let probe_warning = has_fixed_port.then(|| {
         format!("the probe's command names port {port}, so the old release would answer the new one's probe: use $PORT in a script, or under sh -c")
     });
@@ -137,18 +153,24 @@ fn limit_warnings(
     cgroups: Result<&Delegation, &CgroupError>,
 ) -> Vec<String> {
     let (enforced, unenforced) = cgroup::enforceable(&programs.limits, cgroups);
-    let uncounted = enforced.processes.is_some() && !cgroups.is_ok_and(Delegation::counts_processes);
+    let uncounted =
+        enforced.processes.is_some() && !cgroups.is_ok_and(Delegation::counts_processes);
     let uncounted = uncounted.then(|| process_limit_warning(programs)).flatten();
     unenforced.into_iter().chain(uncounted).map(|text| format!("service {name}: {text}")).collect()
 }
 
-/// Explains the effect of `limits.processes` when no cgroup counts the service's processes. `None` if the service has its own user.
+/// Explains the effect of `limits.processes` when no cgroup counts the service's processes. `None`
+/// if the service has its own user.
 fn process_limit_warning(programs: &Programs) -> Option<String> {
     let login = account::resolve(programs.user.as_deref(), programs.group.as_deref()).ok()?;
-    let uid = login.as_ref().map_or_else(|| rustix::process::geteuid().as_raw(), |login| login.account.uid);
+    let uid = login
+        .as_ref()
+        .map_or_else(|| rustix::process::geteuid().as_raw(), |login| login.account.uid);
     let why = match uid {
         0 => "is not enforced: without a cgroup, the kernel does not limit the processes of root",
-        _ if login.is_none() => "counts all processes of the agent's user, including the agent itself",
+        _ if login.is_none() => {
+            "counts all processes of the agent's user, including the agent itself"
+        }
         _ => return None,
     };
     Some(format!("limits.processes {why}; give the service its own user"))
@@ -161,7 +183,8 @@ mod tests {
     use super::*;
 
     fn settings(state_dir: &Path, service: &str) -> Settings {
-        let text = format!("[agent]\nstate_dir = {state_dir:?}\n[service.web]\nport = 9\n{service}");
+        let text =
+            format!("[agent]\nstate_dir = {state_dir:?}\n[service.web]\nport = 9\n{service}");
         let sources = [
             ("1.toml".to_owned(), config::EXAMPLE.replace("user = \"web\"\n", "")),
             ("2.toml".to_owned(), text),
@@ -172,7 +195,8 @@ mod tests {
     #[test]
     fn ephemeral_second_port_and_fixed_probe_port_warn() {
         let warnings_for = |beside: u16, script: &str| {
-            let settings = settings(Path::new("/state"), &format!("beside = {beside}\ninstances = 2"));
+            let settings =
+                settings(Path::new("/state"), &format!("beside = {beside}\ninstances = 2"));
             let argv = ["/bin/sh", "-c", script].map(String::from).into();
             let probe = Some(ProbeSpec::Command { argv, timeout: Duration::from_secs(1) });
             let web = settings.services[&"web".parse::<ServiceName>().unwrap()].clone();
@@ -187,11 +211,14 @@ mod tests {
     #[test]
     fn unenforced_limits_are_reported() {
         let dir = tempfile::tempdir().unwrap();
-        let settings = settings(dir.path(), "limits = { memory_bytes = 1073741824, processes = 9 }\n");
-        let (name, service) = settings.services.iter().find(|(name, _)| name.as_str() == "web").unwrap();
+        let settings =
+            settings(dir.path(), "limits = { memory_bytes = 1073741824, processes = 9 }\n");
+        let (name, service) =
+            settings.services.iter().find(|(name, _)| name.as_str() == "web").unwrap();
         let findings = limit_warnings(name, &service.programs, Err(&CgroupError::Missing));
         let [memory, processes] = &findings[..] else { panic!("{findings:?}") };
-        let message = "service web: limits.memory_bytes is not enforced: this system does not have cgroup v2";
+        let message =
+            "service web: limits.memory_bytes is not enforced: this system does not have cgroup v2";
         assert_eq!(memory, message);
         let advice = "give the service its own user";
         assert!(
@@ -210,7 +237,8 @@ mod tests {
         let warnings_for = |user: &str| {
             let settings =
                 settings(dir.path(), &format!("limits = {{ processes = 9 }}\nuser = \"{user}\"\n"));
-            let (name, service) = settings.services.iter().find(|(name, _)| name.as_str() == "web").unwrap();
+            let (name, service) =
+                settings.services.iter().find(|(name, _)| name.as_str() == "web").unwrap();
             limit_warnings(name, &service.programs, Err(&CgroupError::Missing))
         };
         let message = warnings_for("root");

@@ -1,5 +1,5 @@
-//! Compares the pre-start checks with real starts. If a check reports an obstacle, the program must really fail to
-//! start. A program that starts must have no obstacle.
+//! Compares the pre-start checks with real starts. If a check reports an obstacle, the program must
+//! really fail to start. A program that starts must have no obstacle.
 
 use std::{
     io,
@@ -66,8 +66,11 @@ impl Release {
         command.process_group(0).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         loop {
             match command.status() {
-                // Another test forked while the file was open for writing, and its child has not called exec yet.
-                Err(error) if error.kind() == io::ErrorKind::ExecutableFileBusy => std::thread::yield_now(),
+                // Another test forked while the file was open for writing, and its child has not
+                // called exec yet.
+                Err(error) if error.kind() == io::ErrorKind::ExecutableFileBusy => {
+                    std::thread::yield_now()
+                }
                 status => return Ok(status?.success()),
             }
         }
@@ -79,7 +82,8 @@ fn assert_obstacle(release: &Release, expected: &[&str]) {
     let started = release.run();
     assert!(!matches!(started, Ok(true)), "the start should fail: {started:?}");
     let found = release.findings().obstacles;
-    let message = found.first().unwrap_or_else(|| panic!("no obstacle found; start result: {started:?}"));
+    let message =
+        found.first().unwrap_or_else(|| panic!("no obstacle found; start result: {started:?}"));
     assert!(expected.iter().all(|part| message.contains(part)), "{message}");
 }
 
@@ -105,7 +109,10 @@ fn missing_interpreter_is_reported() {
         &Release::new(b"#!/opt/none/python3\n"),
         &["/opt/none/python3", "the first line of bin/serve"],
     );
-    assert_obstacle(&Release::new(b"#!/usr/bin/env no-such-program\n"), &["no-such-program", "PATH"]);
+    assert_obstacle(
+        &Release::new(b"#!/usr/bin/env no-such-program\n"),
+        &["no-such-program", "PATH"],
+    );
     assert_obstacle(&Release::new(b"#!\nexit 0\n"), &["names no interpreter"]);
     assert_obstacle(&Release::new(b"#!"), &["names no interpreter"]);
 }
@@ -114,7 +121,10 @@ fn missing_interpreter_is_reported() {
 fn crlf_shebang_is_detected() {
     assert_obstacle(&Release::new(b"#!/bin/sh\r\nexit 0\r\n"), &["CR LF", "\"/bin/sh\""]);
     assert_obstacle(&Release::new(b"#!/usr/bin/env sh\r\nexit 0\r\n"), &["CR LF", "\"sh\""]);
-    assert_obstacle(&Release::new(b"#!/bin/sh -e\r\nexit 0\r\n"), &["CR LF", "an option that ends with CR"]);
+    assert_obstacle(
+        &Release::new(b"#!/bin/sh -e\r\nexit 0\r\n"),
+        &["CR LF", "an option that ends with CR"],
+    );
 }
 
 #[test]
@@ -156,7 +166,10 @@ fn foreign_binary_is_an_obstacle() {
     if let Some(at) = test_binary.windows(loader.len()).position(|window| window == loader) {
         let mut altered = test_binary;
         altered[at..at + 6].copy_from_slice(b"/lib65");
-        assert_obstacle(&Release::new(&altered), &["/lib65/ld-linux-x86-64.so.2", "another system"]);
+        assert_obstacle(
+            &Release::new(&altered),
+            &["/lib65/ld-linux-x86-64.so.2", "another system"],
+        );
     }
 }
 
@@ -184,14 +197,18 @@ fn configured_files_and_accounts_must_exist() {
     let file = |name: &str, optional| EnvironmentFile { path: dir.path().join(name), optional };
     fs::write(dir.path().join("no-equals"), "A=1\nB\n").unwrap();
     let obstacles = |programs: Programs| check_host(&programs, &directories).obstacles;
-    let with_file = |file| obstacles(Programs { environment_files: vec![file], ..Programs::default() });
+    let with_file =
+        |file| obstacles(Programs { environment_files: vec![file], ..Programs::default() });
     assert_eq!(obstacles(Programs::default()), [""; 0]);
     assert_eq!(with_file(file("gone", true)), [""; 0], "an optional file may be missing");
     let cases = [
         (with_file(file("gone", false)), "read environment file"),
         (with_file(file("no-equals", false)), "line 2: has no `=`"),
         (
-            obstacles(Programs { working_directory: Some("/no/such".into()), ..Programs::default() }),
+            obstacles(Programs {
+                working_directory: Some("/no/such".into()),
+                ..Programs::default()
+            }),
             "working_directory /no/such",
         ),
         (
@@ -217,7 +234,10 @@ fn owner_only_directory_blocks_and_group_directory_warns() {
         check_access(Some(&other), dir.path(), "releases are below it")
     };
     let found = with_mode(0o700);
-    assert!(found.obstacles[0].starts_with("user www (3999999999:3999999999) may not enter"), "{found:?}");
+    assert!(
+        found.obstacles[0].starts_with("user www (3999999999:3999999999) may not enter"),
+        "{found:?}"
+    );
     assert!(found.obstacles[0].ends_with("chmod o+x"), "{found:?}");
     let found = with_mode(0o710);
     assert_eq!((found.obstacles.len(), found.warnings.len()), (0, 1), "{found:?}");
@@ -238,19 +258,25 @@ fn a_conflicting_listener_is_found_with_its_pid() {
     );
     let other_address = SocketAddr::new([127, 0, 0, 2].into(), address.port());
     assert_eq!(listeners_at(&[other_address]), [], "another address is not affected");
-    // Closing is not enough: a process that another test is starting may still hold a copy of the socket.
+    // Closing is not enough: a process that another test is starting may still hold a copy of the
+    // socket.
     Socket::from(listener).shutdown(std::net::Shutdown::Both).unwrap();
     assert_eq!(listeners_at(&[address]), []);
     let wildcard = TcpListener::bind("0.0.0.0:0").unwrap();
     let port = wildcard.local_addr().unwrap().port();
     assert_eq!(listeners_at(&[SocketAddr::new([127, 0, 0, 1].into(), port)]).len(), 1);
-    assert_eq!(listeners_at(&[SocketAddr::new(Ipv6Addr::LOCALHOST.into(), port)]), [], "IPv6 is free");
+    assert_eq!(
+        listeners_at(&[SocketAddr::new(Ipv6Addr::LOCALHOST.into(), port)]),
+        [],
+        "IPv6 is free"
+    );
 }
 
 #[test]
 fn socket_table_scan_stops_at_first_connection() {
     let line = |state| format!("0: 00000000:1F90 00000000:0000 {state} 0:0 00:0 0 0 0 4711 1\n");
-    let text = ["sl local_address\n".to_owned(), line("0A"), line("0A"), line("01"), line("06")].concat();
+    let text =
+        ["sl local_address\n".to_owned(), line("0A"), line("0A"), line("01"), line("06")].concat();
     let mut table = text.as_bytes();
     assert_eq!(listeners::listeners(&mut table).count(), 2);
     assert_eq!(table, line("06").as_bytes());

@@ -1,8 +1,9 @@
-//! Chooses the releases of a service that share their static assets, so that each can serve the others' files.
+//! Chooses the releases of a service that share their static assets, so that each can serve the
+//! others' files.
 //!
-//! Sharing is part of the prestart checks, which precede the report that a release is staged. So no host switches to a
-//! release until all hosts serve its assets (promise P9). That holds even if they already had the release, as in a
-//! rollback.
+//! Sharing is part of the prestart checks, which precede the report that a release is staged. So no
+//! host switches to a release until all hosts serve its assets (promise P9). That holds even if
+//! they already had the release, as in a rollback.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,9 +27,12 @@ use crate::{
 const ATTEMPTED: &str = "share the assets";
 
 impl World {
-    /// Shares the assets, and returns the releases that a failure blocks. Only new releases are blocked, because a
-    /// rollback must proceed even if assets are missing.
-    pub(super) async fn assets_obstacles(&self, releases: &[Release]) -> BTreeMap<ReleaseId, String> {
+    /// Shares the assets, and returns the releases that a failure blocks. Only new releases are
+    /// blocked, because a rollback must proceed even if assets are missing.
+    pub(super) async fn assets_obstacles(
+        &self,
+        releases: &[Release],
+    ) -> BTreeMap<ReleaseId, String> {
         let Err(fault) = self.try_share_assets(None).await else { return BTreeMap::new() };
         warn!(error = %Chain(&fault), "some assets may be missing");
         let assigned = self.context.assignments.borrow().clone();
@@ -72,10 +76,12 @@ impl World {
             }
             releases.clear();
         }
-        let in_use: BTreeSet<ReleaseId> = releases.iter().map(|release| release.id.clone()).collect();
+        let in_use: BTreeSet<ReleaseId> =
+            releases.iter().map(|release| release.id.clone()).collect();
         let share = async {
             let guard = self.context.sharing_assets.clone().lock_owned().await;
-            // `staged` omits releases that lack signatures, or are from a source that the service may not use.
+            // `staged` omits releases that lack signatures, or are from a source that the service
+            // may not use.
             let staged = self.store.staged().await?;
             releases.retain(|release| staged.contains(&release.id));
             for release in earlier.into_iter().filter(|release| !staged.contains(&release.id)) {
@@ -85,13 +91,15 @@ impl World {
             let shared = spawn_blocking(move || {
                 let _guard = guard;
                 // Without an assignment, the releases in use are unknown, so expire nothing.
-                let expired = if is_assigned { assets.expire(&in_use, SystemTime::now()) } else { Ok(()) };
+                let expired =
+                    if is_assigned { assets.expire(&in_use, SystemTime::now()) } else { Ok(()) };
                 assets.share(&world.sources(releases), starting.as_ref()).and(expired)
             });
             let shared = shared.await.unwrap_or_else(|error| Err(error.into()));
             shared.map_err(|error| Fault::new(FaultKind::Transient, ATTEMPTED, error))
         };
-        let unfinished = |_| Err(Fault::new(FaultKind::Transient, ATTEMPTED, "they are still being copied"));
+        let unfinished =
+            |_| Err(Fault::new(FaultKind::Transient, ATTEMPTED, "they are still being copied"));
         timeout(CHECK_TIMEOUT, share).await.unwrap_or_else(unfinished)
     }
 
@@ -102,12 +110,14 @@ impl World {
 
     fn rollback_targets(&self, service: &ServiceName) -> Vec<Release> {
         let assigned = self.context.assignments.borrow();
-        let spares = assigned.spares.iter().filter(|(name, _)| name == service).map(|(_, release)| release);
+        let spares =
+            assigned.spares.iter().filter(|(name, _)| name == service).map(|(_, release)| release);
         spares.filter(|release| assigned.completed.contains(&release.id)).cloned().collect()
     }
 
-    /// Stages an earlier release in the background, so that its assets can be shared. Tries once per release. A new
-    /// host has a copy of the previous release, but has neither unpacked it nor checked its source.
+    /// Stages an earlier release in the background, so that its assets can be shared. Tries once
+    /// per release. A new host has a copy of the previous release, but has neither unpacked it
+    /// nor checked its source.
     fn stage_for_assets(&self, release: Release) {
         if self.assets_folder(&release).is_none() || !self.resolver().staged(&release).exists() {
             return;
@@ -123,26 +133,30 @@ impl World {
         }
     }
 
-    /// Finds the assets folder of each release. A release that does not set `assets` is assumed to have them in the
-    /// folder that another release of the same application names. Does blocking I/O.
+    /// Finds the assets folder of each release. A release that does not set `assets` is assumed to
+    /// have them in the folder that another release of the same application names. Does
+    /// blocking I/O.
     fn sources(&self, mut releases: Vec<Release>) -> Vec<Source> {
         let resolver = self.resolver();
-        // Skip releases whose definition in the fleet's record differs from their `deployinator.toml`. Signatures cover
-        // only that file, so a forged record could name a folder of secrets as `assets`.
+        // Skip releases whose definition in the fleet's record differs from their
+        // `deployinator.toml`. Signatures cover only that file, so a forged record could
+        // name a folder of secrets as `assets`.
         releases.retain(|release| {
             resolver.release_variables.check_definition(release, &resolver.staged(release)).is_ok()
         });
         let source = |release: &Release| {
             let own_folder = self.assets_folder(release);
-            let mut related = releases.iter().filter(|other| other.application() == release.application());
-            let folder =
-                own_folder.clone().or_else(|| related.find_map(|other| self.assets_folder(other)))?;
+            let mut related =
+                releases.iter().filter(|other| other.application() == release.application());
+            let folder = own_folder
+                .clone()
+                .or_else(|| related.find_map(|other| self.assets_folder(other)))?;
             let staged = resolver.staged(release);
             let (root, folder, target) = match resolver.runtime(release, &staged).ok()? {
                 Runtime::Host { .. } => (staged, folder, own_folder),
                 Runtime::Container(image) => {
-                    let folder =
-                        Directory(&image.root).resolve(&image.config.working_directory.join(folder))?;
+                    let folder = Directory(&image.root)
+                        .resolve(&image.config.working_directory.join(folder))?;
                     (image.root, folder, own_folder.map(|_| assets::FOLDER.into()))
                 }
             };

@@ -9,16 +9,21 @@ pub(super) fn fault(fault: &Fault) -> ObservedFault {
     ObservedFault { kind: fault.kind, text: Chain(fault).to_string() }
 }
 
-/// Whether the process has reported that it is ready. If the notification may have been lost, the result is unknown
-/// rather than a failure.
-pub(super) fn readiness(process: &Process, masked: impl Fn(&str) -> String) -> Result<(), ProbeError> {
-    let Process::Running { ready, status, readiness_unknown: may_have_missed_ready, .. } = process else {
+/// Whether the process has reported that it is ready. If the notification may have been lost, the
+/// result is unknown rather than a failure.
+pub(super) fn readiness(
+    process: &Process,
+    masked: impl Fn(&str) -> String,
+) -> Result<(), ProbeError> {
+    let Process::Running { ready, status, readiness_unknown: may_have_missed_ready, .. } = process
+    else {
         return Err(ProbeError::Service("the service is not running".to_owned()));
     };
     if *ready {
         return Ok(());
     }
-    let suffix = status.as_ref().map_or(String::new(), |status| format!(" (STATUS: {})", masked(status)));
+    let suffix =
+        status.as_ref().map_or(String::new(), |status| format!(" (STATUS: {})", masked(status)));
     if *may_have_missed_ready {
         let text = "the service has not sent READY=1 since its supervisor was replaced, and an earlier notification may have been lost";
         return Err(ProbeError::NotRun(format!("{text}{suffix}")));
@@ -28,7 +33,11 @@ pub(super) fn readiness(process: &Process, masked: impl Fn(&str) -> String) -> R
 
 pub(super) fn probe_error(failure: ProbeFailure, mask: &crate::masking::Mask) -> ProbeError {
     let printable = |message: &str| {
-        mask.excerpt(message).chars().filter(|letter| !letter.is_control()).take(MAX_REASON_CHARS).collect()
+        mask.excerpt(message)
+            .chars()
+            .filter(|letter| !letter.is_control())
+            .take(MAX_REASON_CHARS)
+            .collect()
     };
     match failure {
         ProbeFailure::Failed(message) => ProbeError::Service(printable(&message)),

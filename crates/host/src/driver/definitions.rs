@@ -1,5 +1,5 @@
-//! Applies each release's own definition to its processes. During a change, the old and the new release are started,
-//! probed and admitted to the balancer with their own settings.
+//! Applies each release's own definition to its processes. During a change, the old and the new
+//! release are started, probed and admitted to the balancer with their own settings.
 
 use std::{
     collections::BTreeSet,
@@ -33,8 +33,8 @@ type Probe = (Arc<dyn Prober>, ProbeSpec);
 /// Reads the host's configuration files, as the next change would apply them.
 pub type ReadSettings = Arc<dyn Fn() -> Arc<Settings> + Send + Sync>;
 
-/// The kinds of health check that any of a service's releases on this host defines. The host machine needs to know
-/// them when it is created.
+/// The kinds of health check that any of a service's releases on this host defines. The host
+/// machine needs to know them when it is created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct DefinedChecks {
     pub probes: bool,
@@ -47,8 +47,8 @@ impl DefinedChecks {
         name: &ServiceName,
         configured: &config::Service,
     ) -> Self {
-        let definitions =
-            releases.filter_map(|release| Definition::of(release, name, &configured.host_keys).ok());
+        let definitions = releases
+            .filter_map(|release| Definition::of(release, name, &configured.host_keys).ok());
         definitions.fold(Self::default(), |checks, definition| Self {
             probes: checks.probes || definition.probe.is_some(),
             notifies: checks.notifies || definition.readiness == Some(Readiness::Notify),
@@ -64,9 +64,11 @@ pub struct Definitions {
     pub(crate) checks: DefinedChecks,
     pub(crate) make_prober: Option<MakeProber>,
     pub(crate) read_settings: Option<ReadSettings>,
-    /// The ledger's releases, starting with the one that [`Self::front`] returns. Sides A and B share the list.
+    /// The ledger's releases, starting with the one that [`Self::front`] returns. Sides A and B
+    /// share the list.
     pub(crate) in_use: Arc<Mutex<Vec<(Release, Definition)>>>,
-    /// During a change of secrets: its fence, and the release with the old secrets, which older processes still run.
+    /// During a change of secrets: its fence, and the release with the old secrets, which older
+    /// processes still run.
     pub(crate) before_secrets_change: Arc<Mutex<Option<(Fence, Release)>>>,
 }
 
@@ -106,19 +108,23 @@ impl Definitions {
             })
     }
 
-    /// The release that the selected instances run. A batch changes together, so they all run the same one.
+    /// The release that the selected instances run. A batch changes together, so they all run the
+    /// same one.
     pub(super) fn running(
         &self,
         observation: &Observation,
         selected: &Selection,
     ) -> Option<(Release, Definition)> {
-        let (id, fence) = selected.of(observation.processes()).find_map(|(_, process)| match process {
-            Process::Running { release, fence, .. } => Some((release, fence)),
-            Process::Stopped | Process::Exited { .. } => None,
-        })?;
+        let (id, fence) =
+            selected.of(observation.processes()).find_map(|(_, process)| match process {
+                Process::Running { release, fence, .. } => Some((release, fence)),
+                Process::Stopped | Process::Exited { .. } => None,
+            })?;
         let (release, definition) = self.lock().iter().find(|(it, _)| it.id == *id).cloned()?;
-        let before_secrets_change =
-            self.before_secrets_change().clone().filter(|(change, old)| fence < change && old.id == *id);
+        let before_secrets_change = self
+            .before_secrets_change()
+            .clone()
+            .filter(|(change, old)| fence < change && old.id == *id);
         Some((before_secrets_change.map_or(release, |(_, old)| old), definition))
     }
 
@@ -132,18 +138,23 @@ impl Definitions {
         )
     }
 
-    /// Why an exposed port keeps the image that is staged in `root` from starting, if so. Does blocking I/O.
+    /// Why an exposed port keeps the image that is staged in `root` from starting, if so. Does
+    /// blocking I/O.
     pub(super) fn exposed_port_obstacle(&self, release: &Release, root: &Path) -> Option<String> {
         let service = self.service.as_ref()?;
-        Definition::of(release, service, &self.host_keys).ok().filter(|definition| definition.container)?;
+        Definition::of(release, service, &self.host_keys)
+            .ok()
+            .filter(|definition| definition.container)?;
         let exposed = exposed_ports::of_image(ociimage::Config::read(root).ok()?);
         let settings = self.read_settings.as_ref()?();
-        exposed_ports::check(&settings, service, release, &PushOptions::default(), &exposed).obstacle
+        exposed_ports::check(&settings, service, release, &PushOptions::default(), &exposed)
+            .obstacle
     }
 }
 
 impl World {
-    /// Records the ledger's releases. Call it before any effect that follows a change of the ledger.
+    /// Records the ledger's releases. Call it before any effect that follows a change of the
+    /// ledger.
     pub(crate) fn track_releases(&self, ledger: &Ledger) {
         let resolver = self.resolver();
         let mut in_use: Vec<(Release, Definition)> = Vec::new();
@@ -154,7 +165,9 @@ impl World {
             }
         }
         if let Some(responder) = &self.responder {
-            responder.set_default_probe(in_use.first().and_then(|(_, definition)| definition.probe.clone()));
+            responder.set_default_probe(
+                in_use.first().and_then(|(_, definition)| definition.probe.clone()),
+            );
         }
         *self.definitions.lock() = in_use;
         *self.definitions.before_secrets_change() = ledger.change.as_ref().and_then(|change| {
@@ -163,10 +176,14 @@ impl World {
         });
     }
 
-    /// The host's probe, or else that of the release. A command probe that the release defines runs with the release's
-    /// working directory and variables.
-    pub(super) fn prober_of(&self, running: Option<&(Release, Definition)>) -> Result<Option<Probe>, String> {
-        let (Some((release, definition)), Some(make)) = (running, &self.definitions.make_prober) else {
+    /// The host's probe, or else that of the release. A command probe that the release defines runs
+    /// with the release's working directory and variables.
+    pub(super) fn prober_of(
+        &self,
+        running: Option<&(Release, Definition)>,
+    ) -> Result<Option<Probe>, String> {
+        let (Some((release, definition)), Some(make)) = (running, &self.definitions.make_prober)
+        else {
             return Ok(self.prober.clone());
         };
         let mut spec = match (&self.prober, &definition.probe) {
@@ -180,7 +197,8 @@ impl World {
         let mut service = resolver.host_only(release);
         let mut container = None;
         if let (ProbeSpec::Command { argv, .. }, None) = (&mut spec, &self.prober) {
-            service = resolver.resolve(release, &service.staged).map_err(|error| error.to_string())?;
+            service =
+                resolver.resolve(release, &service.staged).map_err(|error| error.to_string())?;
             let directory = service.working_directory();
             match &service.runtime {
                 Runtime::Host { root } => {
@@ -188,34 +206,44 @@ impl World {
                     service.programs.working_directory = Some(directory);
                 }
                 Runtime::Container(image) => {
-                    container = Some(Spec::new(image.container(&service)?, directory, Mode::Streams));
+                    container =
+                        Some(Spec::new(image.container(&service)?, directory, Mode::Streams));
                 }
             }
         }
-        let context = ProbeContext { environment: service.variables, programs: service.programs, container };
+        let context =
+            ProbeContext { environment: service.variables, programs: service.programs, container };
         Ok(Some((make(self.selected.clone(), &context), spec)))
     }
 
-    /// Makes each application's files inaccessible to other applications. A failure does not stop the start; `status`
-    /// reports it.
+    /// Makes each application's files inaccessible to other applications. A failure does not stop
+    /// the start; `status` reports it.
     pub(super) async fn isolate(&self, release: &Release) {
-        let Definitions { read_settings: Some(read), service: Some(service), .. } = self.definitions.clone()
+        let Definitions { read_settings: Some(read), service: Some(service), .. } =
+            self.definitions.clone()
         else {
             return;
         };
         let release = release.id.clone();
-        let _ =
-            tokio::task::spawn_blocking(move || isolation::update(&read(), Some((&service, &release)))).await;
+        let _ = tokio::task::spawn_blocking(move || {
+            isolation::update(&read(), Some((&service, &release)))
+        })
+        .await;
     }
 
-    /// Removes the mirrors of releases that are no longer needed. A failure is retried at the next collection.
+    /// Removes the mirrors of releases that are no longer needed. A failure is retried at the next
+    /// collection.
     pub(super) async fn collect_mirrors(&self, keep: &BTreeSet<ReleaseId>) {
         let Some(service) = self.definitions.service.clone() else { return };
         let state = self.context.directories.state.clone();
         let mut keep = keep.clone();
         keep.extend(self.definitions.lock().iter().map(|(it, _)| it.id.clone()));
         let remove = move || {
-            writable::remove_mirrors(&state, &service, &(&keep | &crate::runs::releases_in_use(&state)?))
+            writable::remove_mirrors(
+                &state,
+                &service,
+                &(&keep | &crate::runs::releases_in_use(&state)?),
+            )
         };
         if let Ok(Err(error)) = tokio::task::spawn_blocking(remove).await {
             tracing::warn!(%error, "cannot remove the writable folders of old releases");

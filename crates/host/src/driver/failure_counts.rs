@@ -10,7 +10,8 @@ use model::{
 pub struct FailureCounts {
     /// Failed probes, including those of a process that is still starting.
     pub probe: u64,
-    /// Failed probes, not counting those between a start by the agent and the process's first passed probe.
+    /// Failed probes, not counting those between a start by the agent and the process's first
+    /// passed probe.
     pub probe_after_start: u64,
     /// Failed calls to the load balancer.
     pub balancer: u64,
@@ -21,11 +22,11 @@ pub struct FailureCounts {
 }
 
 impl FailureCounts {
-    /// `before` is the machine's status before the event. `is_restoring` is set while the machine starts the service
-    /// outside a change, as after a reboot.
+    /// `before` is the machine's status before the event. `is_restoring` is set while the machine
+    /// starts the service outside a change, as after a reboot.
     pub(super) fn record(&mut self, event: &Event, before: Option<&Sighting>, is_restoring: bool) {
-        // The phase alone does not show whether processes are still starting, because it is not reset for each batch
-        // of instances.
+        // The phase alone does not show whether processes are still starting, because it is not
+        // reset for each batch of instances.
         let last_probe = before.and_then(|it| it.health.probe.as_ref());
         self.has_passed = last_probe.is_some_and(|probe| probe.passed || self.has_passed);
         let is_steady = !is_restoring && before.is_some_and(|it| it.phase == PhaseKind::Steady);

@@ -25,10 +25,13 @@ impl World {
     ) -> Result<Container, Fault> {
         let may_take_over = self.may_take_over(&service.definition).await;
         create_folders(image, &service.definition, Phase::Start { may_take_over }).await?;
-        image.container(service).map_err(|why| Fault::new(FaultKind::Permanent, "prepare the container", why))
+        image
+            .container(service)
+            .map_err(|why| Fault::new(FaultKind::Permanent, "prepare the container", why))
     }
 
-    /// Creates the `writable` folders of a staged image now, so that copying their content does not prolong its start.
+    /// Creates the `writable` folders of a staged image now, so that copying their content does not
+    /// prolong its start.
     pub(super) async fn prepare_staged(&self, release: &Release) -> Result<(), Fault> {
         let unreadable = |error| Fault::new(FaultKind::Permanent, "read the image", error);
         let resolver = self.resolver();
@@ -60,9 +63,14 @@ async fn create_folders(image: &Image, definition: &Definition, phase: Phase) ->
             }
         })
     };
-    let created = tokio::task::spawn_blocking(create).await.unwrap_or_else(|error| Err(error.into()));
+    let created =
+        tokio::task::spawn_blocking(create).await.unwrap_or_else(|error| Err(error.into()));
     created.map_err(|error| {
-        let kind = if error.kind() == ErrorKind::Other { FaultKind::Permanent } else { FaultKind::Transient };
+        let kind = if error.kind() == ErrorKind::Other {
+            FaultKind::Permanent
+        } else {
+            FaultKind::Transient
+        };
         Fault::new(kind, "create the service's writable folders", error)
     })
 }

@@ -49,7 +49,8 @@ impl World {
         root: PathBuf,
         purpose: Purpose<'_>,
     ) -> Result<Launch, Fault> {
-        // A release must not be able to redirect or disable its own backup, by variables or by files in the working directory.
+        // A release must not be able to redirect or disable its own backup, by variables or by
+        // files in the working directory.
         let is_backup = matches!(purpose, Purpose::Task(step) if step.task.is_backup());
         let service = if is_backup {
             self.resolver().host_only(release)
@@ -68,7 +69,9 @@ impl World {
                     self.prepare_folders(&service, root, &mut login).await?;
                 }
             }
-            Runtime::Container(image) => container = Some(self.prepare_container(&service, image).await?),
+            Runtime::Container(image) => {
+                container = Some(self.prepare_container(&service, image).await?)
+            }
         }
         if purpose == Purpose::Serve && service.definition.assets.is_some() {
             self.share_assets(Some(&release.id)).await;
@@ -81,11 +84,16 @@ impl World {
         if let Some(file) = self.secrets_file(release).filter(|file| !file.path.exists()) {
             let assigned = self.context.assignments.borrow().clone();
             let why = match &self.definitions.service {
-                Some(service) if assigned.secrets.get(service).is_some_and(|it| !it.is_granted) => format!(
-                    "this host has no grant. If you trust it: `deployinator secrets grant {} --service {service}`",
-                    self.environment.get("DEPLOYINATOR_HOST").map_or("HOST", String::as_str)
+                Some(service) if assigned.secrets.get(service).is_some_and(|it| !it.is_granted) => {
+                    format!(
+                        "this host has no grant. If you trust it: `deployinator secrets grant {} --service {service}`",
+                        self.environment.get("DEPLOYINATOR_HOST").map_or("HOST", String::as_str)
+                    )
+                }
+                _ => format!(
+                    "{} is missing; the agent fetches it from other hosts",
+                    file.path.display()
                 ),
-                _ => format!("{} is missing; the agent fetches it from other hosts", file.path.display()),
             };
             return Err(Fault::new(FaultKind::Transient, "read the secrets", why));
         }
@@ -164,10 +172,15 @@ impl World {
         let may_take_over = self.may_take_over(&definition).await;
         let prepare = move || {
             let account = updated_login.as_ref().map(|login| login.account.clone());
-            let folders =
-                Folders { state: &state, service: &service, account: account.as_ref(), image: None };
-            if let Some(login) =
-                updated_login.as_mut().filter(|login| !login.home.as_deref().is_some_and(Path::is_dir))
+            let folders = Folders {
+                state: &state,
+                service: &service,
+                account: account.as_ref(),
+                image: None,
+            };
+            if let Some(login) = updated_login
+                .as_mut()
+                .filter(|login| !login.home.as_deref().is_some_and(Path::is_dir))
             {
                 login.home = Some(folders.home()?);
             }
@@ -181,18 +194,24 @@ impl World {
         };
         let attempted = "create the service's writable folders";
         let prepared = tokio::task::spawn_blocking(prepare).await;
-        let prepared = prepared.map_err(|error| Fault::new(FaultKind::Transient, attempted, error))?;
+        let prepared =
+            prepared.map_err(|error| Fault::new(FaultKind::Transient, attempted, error))?;
         *login = prepared.map_err(|error| Fault::new(FaultKind::Permanent, attempted, error))?;
         Ok(())
     }
 
-    /// Whether the persistent folders may be given to another owner, which requires that no process of the service runs.
+    /// Whether the persistent folders may be given to another owner, which requires that no process
+    /// of the service runs.
     pub(super) async fn may_take_over(&self, definition: &Definition) -> bool {
-        // The owner needs to change only if the service has had an image, because images get their own user ids.
-        if definition.persistent.is_empty() || self.images().and_then(|images| images.ids()).is_none() {
+        // The owner needs to change only if the service has had an image, because images get their
+        // own user ids.
+        if definition.persistent.is_empty()
+            || self.images().and_then(|images| images.ids()).is_none()
+        {
             return false;
         }
-        let Ok(observation) = self.call_keeper(Duration::ZERO, self.supervisor.observe()).await else {
+        let Ok(observation) = self.call_keeper(Duration::ZERO, self.supervisor.observe()).await
+        else {
             return false;
         };
         let mut processes =
@@ -212,21 +231,29 @@ impl World {
         Err(Fault::new(FaultKind::Permanent, format!("run {}", step.task), why))
     }
 
-    /// Looks up the service's account. This happens at every start, and can block for as long as the user database does.
+    /// Looks up the service's account. This happens at every start, and can block for as long as
+    /// the user database does.
     async fn login(&self) -> Result<Option<Login>, Fault> {
         let user = self.programs.user.clone();
         let group = self.programs.group.clone();
         let attempted = "find the service's account";
-        let lookup = tokio::task::spawn_blocking(move || account::resolve(user.as_deref(), group.as_deref()));
+        let lookup = tokio::task::spawn_blocking(move || {
+            account::resolve(user.as_deref(), group.as_deref())
+        });
         match lookup.await {
-            Ok(result) => result.map_err(|error| Fault::new(FaultKind::Permanent, attempted, error)),
+            Ok(result) => {
+                result.map_err(|error| Fault::new(FaultKind::Permanent, attempted, error))
+            }
             Err(error) => Err(Fault::new(FaultKind::Transient, attempted, error)),
         }
     }
 }
 
 /// The program and its arguments.
-fn command(service: &ResolvedService, purpose: Purpose<'_>) -> Result<(PathBuf, Vec<String>), Fault> {
+fn command(
+    service: &ResolvedService,
+    purpose: Purpose<'_>,
+) -> Result<(PathBuf, Vec<String>), Fault> {
     let argv = match purpose {
         Purpose::Serve => service.argv(Program::Serve),
         Purpose::Task(step) => match step.task {
@@ -240,7 +267,8 @@ fn command(service: &ResolvedService, purpose: Purpose<'_>) -> Result<(PathBuf, 
             service.argv(Program::Other(&[&[program.to_owned()], arguments].concat()))
         }
     };
-    let argv = argv.map_err(|error| Fault::new(FaultKind::Permanent, "prepare the container", error))?;
+    let argv =
+        argv.map_err(|error| Fault::new(FaultKind::Permanent, "prepare the container", error))?;
     let mut args = argv.into_iter();
     Ok((args.next().unwrap_or_default().into(), args.collect()))
 }
@@ -252,7 +280,8 @@ fn add_task_variables(
     environment: &mut BTreeMap<String, String>,
 ) {
     environment.insert("DEPLOYINATOR_FENCE".into(), fence.to_string());
-    // A release can define any command for these tasks, so the keeper cannot identify them by the program's name.
+    // A release can define any command for these tasks, so the keeper cannot identify them by the
+    // program's name.
     if release.definition.is_some() && !step.task.is_backup() {
         let task = if step.task == Task::Migrate { "migrate" } else { "contract" };
         environment.insert("DEPLOYINATOR_TASK".into(), task.into());
@@ -272,8 +301,8 @@ pub(super) fn add_login_defaults(
     environment: &mut BTreeMap<String, String>,
 ) {
     let names = [("USER", Some(account.user.clone())), ("LOGNAME", Some(account.user.clone()))];
-    let paths =
-        [("HOME", home), ("SHELL", shell)].map(|(name, path)| (name, path.as_deref().map(path_string)));
+    let paths = [("HOME", home), ("SHELL", shell)]
+        .map(|(name, path)| (name, path.as_deref().map(path_string)));
     for (name, value) in names.into_iter().chain(paths) {
         if let Some(value) = value {
             environment.entry(name.to_owned()).or_insert(value);

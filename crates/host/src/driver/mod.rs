@@ -1,6 +1,8 @@
-//! Runs one host machine: feeds it events and performs its effects. The machine makes all decisions.
+//! Runs one host machine: feeds it events and performs its effects. The machine makes all
+//! decisions.
 //!
-//! Each effect runs in its own task, except for a ledger write, which completes before any later effect begins.
+//! Each effect runs in its own task, except for a ledger write, which completes before any later
+//! effect begins.
 
 mod assets;
 mod convert;
@@ -93,7 +95,8 @@ pub trait Reconfigure: Send {
     fn changed(&mut self) -> impl Future<Output = ()> + Send;
     /// Whether the machine must stop at this point.
     fn should_stop_machine(&mut self, ledger: &Ledger, point: ReloadPoint) -> bool;
-    /// Whether the host should decline a blue-green update, because its new settings apply only after a stop.
+    /// Whether the host should decline a blue-green update, because its new settings apply only
+    /// after a stop.
     fn awaits_stop(&self) -> bool;
 }
 
@@ -143,19 +146,24 @@ pub async fn run(
     let mut next = Event::Booted;
     let mut last_warning = None;
     'events: loop {
-        // Recheck the settings on a grant: the configuration files may have changed since the last prestart check.
-        let is_granted = matches!(&next, Event::Assigned { assignment, .. } if assignment.change.is_some());
+        // Recheck the settings on a grant: the configuration files may have changed since the last
+        // prestart check.
+        let is_granted =
+            matches!(&next, Event::Assigned { assignment, .. } if assignment.change.is_some());
         if is_granted && settings.should_stop_machine(machine.ledger(), ReloadPoint::Preparation) {
             break;
         }
         if let Event::PrestartChecked { obstacles: prestart, .. } = &mut next
             && settings.awaits_stop()
         {
-            prestart.beside =
-                Some("its new port, instances or socket apply only after the old release has stopped".into());
+            prestart.beside = Some(
+                "its new port, instances or socket apply only after the old release has stopped"
+                    .into(),
+            );
         }
         let is_restoring = machine.ledger().returning;
-        failures.send_modify(|counts| counts.record(&next, sighting.borrow().as_ref(), is_restoring));
+        failures
+            .send_modify(|counts| counts.record(&next, sighting.borrow().as_ref(), is_restoring));
         for effect in machine.handle(next, clock::now()) {
             if reload_point_of(&effect)
                 .is_some_and(|point| settings.should_stop_machine(machine.ledger(), point))
@@ -170,7 +178,8 @@ pub async fn run(
                 }
                 Effect::Log(text) => info!(%service, "{text}"),
                 Effect::Propose { id, report } => {
-                    // The handoff benchmark matches this message, which means that a report is being sent.
+                    // The handoff benchmark matches this message, which means that a report is
+                    // being sent.
                     debug!(%service, ?report, "reports");
                     let reporter = reporter.clone();
                     let event_tx = event_tx.clone();
@@ -249,7 +258,8 @@ pub async fn run(
             () = clock::sleep_until(machine.deadline()) => Event::DeadlinePassed,
             Some(joined) = running.join_next() => {
                 if let Err(error) = joined && error.is_panic() {
-                    // The task's event will never arrive. A new run resumes from the ledger and the observed state.
+                    // The task's event will never arrive. A new run resumes from the ledger and the
+                    // observed state.
                     std::panic::resume_unwind(error.into_panic());
                 }
                 Event::DeadlinePassed
@@ -272,12 +282,12 @@ async fn watch_process(world: Arc<World>, event_tx: mpsc::UnboundedSender<Event>
             Ok(observation) => {
                 last_change = Some(observation.change_count);
                 if let Some(secrets) = &world.secrets
-                    && [Side::A, Side::B]
-                        .into_iter()
-                        .any(|side| matches!(observation.side(side).process, Process::Exited { .. }))
+                    && [Side::A, Side::B].into_iter().any(|side| {
+                        matches!(observation.side(side).process, Process::Exited { .. })
+                    })
                 {
-                    // A rotated secret may have caused the exit. The keeper restarts the service itself, with the
-                    // values cached by then.
+                    // A rotated secret may have caused the exit. The keeper restarts the service
+                    // itself, with the values cached by then.
                     if let Err(fault) = secrets.after_exit() {
                         warn!(error = %Chain(&fault), "cannot refresh the secrets");
                     }

@@ -1,7 +1,8 @@
-//! Verifies a release while its host drains. A large closure is slow to verify, and doing it after the drain would keep
-//! the host out of service for that long.
+//! Verifies a release while its host drains. A large closure is slow to verify, and doing it after
+//! the drain would keep the host out of service for that long.
 //!
-//! The cost: a change on disk between the beginning of the drain and the start goes unnoticed, for at most 15 minutes.
+//! The cost: a change on disk between the beginning of the drain and the start goes unnoticed, for
+//! at most 15 minutes.
 
 use std::{
     path::PathBuf,
@@ -13,7 +14,8 @@ use model::{ReleaseId, Timestamp};
 use ports::{ReleaseStore, fault::Chain};
 use tokio_util::task::AbortOnDropHandle;
 
-/// The age after which a release is verified again. It exceeds a balancer's default drain time (300 s).
+/// The age after which a release is verified again. It exceeds a balancer's default drain time (300
+/// s).
 const MAX_AGE: Duration = Duration::from_secs(900);
 
 /// The latest verification that was started ahead of its use.
@@ -37,7 +39,8 @@ impl Verification {
 }
 
 impl PreVerification {
-    /// Starts verifying the release, unless that has already begun: a host may be told to leave repeatedly.
+    /// Starts verifying the release, unless that has already begun: a host may be told to leave
+    /// repeatedly.
     pub(super) fn begin(&self, store: Arc<dyn ReleaseStore>, release: &ReleaseId, now: Timestamp) {
         let mut last = self.lock();
         if last.as_ref().is_some_and(|last| last.is_valid_for(release, now)) {
@@ -46,7 +49,8 @@ impl PreVerification {
         let wanted = release.clone();
         let task = tokio::spawn(async move {
             let verified = store.verify(&wanted).await;
-            // After a failure the release is verified again before the start, and that result counts.
+            // After a failure the release is verified again before the start, and that result
+            // counts.
             verified
                 .inspect_err(
                     |fault| tracing::warn!(release = %wanted, error = %Chain(fault), "verification during the drain failed"),
@@ -57,7 +61,8 @@ impl PreVerification {
         *last = Some(Verification { release: release.clone(), began: now, task });
     }
 
-    /// The release's root, if it was verified recently. Waits for a running verification. Each result is used for one start only.
+    /// The release's root, if it was verified recently. Waits for a running verification. Each
+    /// result is used for one start only.
     pub(super) async fn end(&self, release: &ReleaseId, now: Timestamp) -> Option<PathBuf> {
         let last = self.lock().take().filter(|last| last.is_valid_for(release, now))?;
         last.task.await.ok().flatten()
@@ -136,7 +141,8 @@ mod tests {
     async fn repeated_begin_does_not_restart_verification() {
         let (store, [a, b]) = store().await;
         let preverification = PreVerification::default();
-        let verified = || store.calls().iter().filter(|call| matches!(call, Call::Verify(_))).count();
+        let verified =
+            || store.calls().iter().filter(|call| matches!(call, Call::Verify(_))).count();
         for ms in 0..3 {
             preverification.begin(store.clone(), &a, after(Duration::from_millis(ms)));
         }

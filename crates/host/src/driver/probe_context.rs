@@ -25,27 +25,34 @@ impl ProbeContext {
         let Programs { user, group, environment_files, working_directory, .. } = &self.programs;
         let login = match self.container {
             Some(_) => None,
-            None => account::resolve(user.as_deref(), group.as_deref()).map_err(|error| message(&error))?,
+            None => account::resolve(user.as_deref(), group.as_deref())
+                .map_err(|error| message(&error))?,
         };
         let mut environment = self.environment.clone();
         if let Some(login) = &login {
             add_login_defaults(login, &mut environment);
         }
-        environment
-            .extend(supervisor::environment::read(environment_files).map_err(|error| message(&error))?);
+        environment.extend(
+            supervisor::environment::read(environment_files).map_err(|error| message(&error))?,
+        );
         Ok(match &self.container {
             Some(spec) => CommandContext {
                 environment: spec.environment(&environment).map_err(|error| message(&error))?,
                 launcher: Some(Launcher {
                     program: own_program::keeper(),
                     argument: container::SUBCOMMAND,
-                    start_failure: (container::init::EXIT_NOT_STARTED, container::init::ERROR_PREFIX),
+                    start_failure: (
+                        container::init::EXIT_NOT_STARTED,
+                        container::init::ERROR_PREFIX,
+                    ),
                 }),
                 ..CommandContext::default()
             },
             None => CommandContext {
                 environment,
-                account: login.map(|login| login.account).filter(|account| !account::is_own(account)),
+                account: login
+                    .map(|login| login.account)
+                    .filter(|account| !account::is_own(account)),
                 working_directory: working_directory.clone(),
                 launcher: None,
             },

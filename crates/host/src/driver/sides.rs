@@ -1,4 +1,5 @@
-//! Routes each effect to the [`World`] of its side or instances, and checks that a second release can run beside the first.
+//! Routes each effect to the [`World`] of its side or instances, and checks that a second release
+//! can run beside the first.
 
 use std::{
     collections::BTreeSet,
@@ -32,12 +33,14 @@ pub struct Worlds {
     /// Side B.
     pub second: Option<Arc<World>>,
     select: Select,
-    /// Side B is still in use, although `beside` is no longer configured, so the next start is on side A.
+    /// Side B is still in use, although `beside` is no longer configured, so the next start is on
+    /// side A.
     returns_to_a: bool,
-    /// Whether the ports of one side's removed instances, which it still deregisters from the balancer, now belong to
-    /// the other side.
+    /// Whether the ports of one side's removed instances, which it still deregisters from the
+    /// balancer, now belong to the other side.
     ports_collide: bool,
-    /// When the balancer was last asked whether it supports two targets on a host, and the obstacle that it reported.
+    /// When the balancer was last asked whether it supports two targets on a host, and the
+    /// obstacle that it reported.
     balancer_obstacle: Mutex<Option<(Timestamp, Option<String>)>>,
 }
 
@@ -50,7 +53,14 @@ impl Worlds {
         returns_to_a: bool,
         ports_collide: bool,
     ) -> Self {
-        Self { first, second, select, returns_to_a, ports_collide, balancer_obstacle: Mutex::default() }
+        Self {
+            first,
+            second,
+            select,
+            returns_to_a,
+            ports_collide,
+            balancer_obstacle: Mutex::default(),
+        }
     }
 
     fn of(&self, side: Side) -> &World {
@@ -62,7 +72,8 @@ impl Worlds {
 
     /// The number of instances that serve.
     pub(super) fn serving(&self, machine: &Host) -> u32 {
-        let World { last_checks, prober, balancer, definitions, .. } = self.of(machine.ledger().front());
+        let World { last_checks, prober, balancer, definitions, .. } =
+            self.of(machine.ledger().front());
         last_checks.count_serving(
             &machine.stable_instances(clock::now()),
             prober.is_some() || definitions.front_is_probed(),
@@ -77,9 +88,12 @@ impl Worlds {
             }
             (None, effect) => effect.by_side(),
         };
-        let beside = if let Effect::PrestartCheck { beside, .. } = &effect { *beside } else { None };
+        let beside =
+            if let Effect::PrestartCheck { beside, .. } = &effect { *beside } else { None };
         let mut event = self.of(side).perform(effect).await?;
-        if let (Event::PrestartChecked { obstacles: prestart, .. }, Some(age)) = (&mut event, beside) {
+        if let (Event::PrestartChecked { obstacles: prestart, .. }, Some(age)) =
+            (&mut event, beside)
+        {
             let (capacity, balancer) = tokio::join!(
                 timeout(CHECK_TIMEOUT, self.capacity_obstacle(side)),
                 self.balancer_obstacle(age)
@@ -89,15 +103,17 @@ impl Worlds {
                 .flatten()
                 .or(balancer)
                 .or(self.ports_collide.then(|| PORT_COLLISION.to_owned()));
-            prestart.beside = obstacle.map(|why| format!("{why}, or use a policy with beside = false"));
+            prestart.beside =
+                obstacle.map(|why| format!("{why}, or use a policy with beside = false"));
         }
         if let (Event::PrestartChecked { obstacles: prestart, .. }, Side::B, true) =
             (&mut event, side, self.returns_to_a)
         {
-            prestart.host = prestart
-                .host
-                .take()
-                .or(timeout(CHECK_TIMEOUT, self.capacity_obstacle(side)).await.ok().flatten());
+            prestart.host =
+                prestart
+                    .host
+                    .take()
+                    .or(timeout(CHECK_TIMEOUT, self.capacity_obstacle(side)).await.ok().flatten());
         }
         if let Event::Probed { result: result @ Ok(()), .. } = &mut event
             && let Ok(Some(why)) = timeout(CHECK_TIMEOUT, self.missing_ports(side)).await
@@ -107,35 +123,45 @@ impl Worlds {
         Some(event)
     }
 
-    /// Returns a message if the new copy of the service, on `side`, listens on fewer ports than the old copy. Checks
-    /// this only if the change's grant sets `compares_ports`.
+    /// Returns a message if the new copy of the service, on `side`, listens on fewer ports than the
+    /// old copy. Checks this only if the change's grant sets `compares_ports`.
     async fn missing_ports(&self, side: Side) -> Option<String> {
         let assignment = self.first.context.assignments.borrow().clone();
-        let grant = assignment.services.get(self.first.definitions.service.as_ref()?)?.change.as_ref();
-        let grant = grant.filter(|grant| grant.compares_ports && grant.phase <= PhaseKind::Probing)?;
+        let grant =
+            assignment.services.get(self.first.definitions.service.as_ref()?)?.change.as_ref();
+        let grant =
+            grant.filter(|grant| grant.compares_ports && grant.phase <= PhaseKind::Probing)?;
         let observation = self.first.supervisor.observe().await.ok()?;
-        if !matches!(observation.side(side).process, Process::Running { fence, .. } if fence == grant.fence) {
+        if !matches!(observation.side(side).process, Process::Running { fence, .. } if fence == grant.fence)
+        {
             return None;
         }
         let [old, new] = [side.other(), side].map(|side| pids_of(observation.side(side)));
-        let addresses = self.first.context.addresses.iter().chain(&self.second.as_ref()?.context.addresses);
+        let addresses =
+            self.first.context.addresses.iter().chain(&self.second.as_ref()?.context.addresses);
         let assigned: Vec<u16> = addresses.map(SocketAddr::port).collect();
-        tokio::task::spawn_blocking(move || checks::missing_ports(old, new, &assigned)).await.ok()?
+        tokio::task::spawn_blocking(move || checks::missing_ports(old, new, &assigned))
+            .await
+            .ok()?
     }
 
     /// Why the service cannot start on the side opposite `serving`, if it cannot.
     async fn capacity_obstacle(&self, serving: Side) -> Option<String> {
         let observation = self.first.supervisor.observe().await.ok()?;
-        // Skip the port check if the service still has a process there: it is stopped before the start.
+        // Skip the port check if the service still has a process there: it is stopped before the
+        // start.
         let is_empty = observation.side(serving.other()).nothing_runs();
         let addresses =
             if is_empty { self.of(serving.other()).context.addresses.clone() } else { Vec::new() };
-        let pids = if self.returns_to_a { BTreeSet::new() } else { pids_of(observation.side(serving)) };
-        tokio::task::spawn_blocking(move || checks::second_copy_obstacle(&addresses, pids)).await.ok()?
+        let pids =
+            if self.returns_to_a { BTreeSet::new() } else { pids_of(observation.side(serving)) };
+        tokio::task::spawn_blocking(move || checks::second_copy_obstacle(&addresses, pids))
+            .await
+            .ok()?
     }
 
-    /// Why the balancer cannot have two targets on one host, cached for at most `age`. If the call fails, returns the
-    /// previous result.
+    /// Why the balancer cannot have two targets on one host, cached for at most `age`. If the call
+    /// fails, returns the previous result.
     async fn balancer_obstacle(&self, age: Duration) -> Option<String> {
         let (balancer, _) = self.first.balancer.as_ref()?;
         let cache = || self.balancer_obstacle.lock().unwrap_or_else(PoisonError::into_inner);
@@ -156,10 +182,11 @@ impl Worlds {
 }
 
 fn pids_of(observation: &Observation) -> BTreeSet<u32> {
-    let pids =
-        observation.instances.iter().chain([&observation.process]).filter_map(|process| match process {
+    let pids = observation.instances.iter().chain([&observation.process]).filter_map(|process| {
+        match process {
             Process::Running { pid, .. } => Some(*pid),
             Process::Stopped | Process::Exited { .. } => None,
-        });
+        }
+    });
     pids.collect()
 }

@@ -1,4 +1,5 @@
-//! Passes staging progress from the store, which reports it often, to status reports, which are sent less often.
+//! Passes staging progress from the store, which reports it often, to status reports, which are
+//! sent less often.
 
 use std::{
     sync::{Arc, Mutex, PoisonError},
@@ -29,7 +30,8 @@ impl Default for StagingProgress {
 }
 
 impl StagingProgress {
-    /// Returns the callback through which the store reports on this release. Only one release is staged at a time.
+    /// Returns the callback through which the store reports on this release. Only one release is
+    /// staged at a time.
     pub(crate) fn begin(&self, release: &ReleaseId) -> Progress {
         let last = self.last.clone();
         let release = release.clone();
@@ -71,7 +73,8 @@ mod tests {
         let one = "r1".parse().unwrap();
         let two = "r2".parse().unwrap();
         let mut listener = staging.subscribe();
-        let so_far = |bytes_done| StageProgress { bytes_done, bytes: 9, ..StageProgress::default() };
+        let so_far =
+            |bytes_done| StageProgress { bytes_done, bytes: 9, ..StageProgress::default() };
         let progress = staging.begin(&one);
         progress.report(so_far(1));
         assert!(listener.has_changed().unwrap());

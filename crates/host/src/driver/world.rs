@@ -40,7 +40,8 @@ pub struct World {
     pub balancer: Option<(Arc<dyn Balancer>, Target)>,
     pub store: Arc<dyn ReleaseStore>,
     pub supervisor: Arc<dyn Supervisor>,
-    /// The prober, and the probe from the host's configuration. If the host sets no probe, a release may define one.
+    /// The prober, and the probe from the host's configuration. If the host sets no probe, a
+    /// release may define one.
     pub prober: Option<(Arc<dyn Prober>, ProbeSpec)>,
     /// The last results of the prober and the balancer for each instance.
     pub last_checks: Arc<LastChecks>,
@@ -94,7 +95,8 @@ impl World {
         Some(Store::of(&self.context.directories.state, self.definitions.service.as_ref()?))
     }
 
-    /// The file with the fleet's secrets for this release. It overrides the host's environment files.
+    /// The file with the fleet's secrets for this release. It overrides the host's environment
+    /// files.
     pub(super) fn secrets_file(&self, release: &Release) -> Option<EnvironmentFile> {
         Some(self.secret_store()?.file(release.secrets?))
     }
@@ -122,7 +124,8 @@ pub struct SideContext {
     /// The keepers' directory, if they hold the service's sockets.
     pub(crate) keepers: Option<PathBuf>,
     pub(super) foreign: Mutex<ForeignListeners>,
-    /// Held while the prestart checks run. A hung check outlives its timeout, and a second check would only hang too.
+    /// Held while the prestart checks run. A hung check outlives its timeout, and a second check
+    /// would only hang too.
     pub(super) check_running: Arc<tokio::sync::Mutex<()>>,
     /// Held while assets are shared, for the same reason.
     pub(super) sharing_assets: Arc<tokio::sync::Mutex<()>>,
@@ -136,14 +139,16 @@ pub struct SideContext {
 pub(super) struct ForeignListeners {
     /// Whether the service had never run on this host at the last prestart check.
     pub(super) is_first_start: bool,
-    /// The addresses that were new at the last prestart check: the service had not yet been started on them.
+    /// The addresses that were new at the last prestart check: the service had not yet been
+    /// started on them.
     pub(super) new_addresses: Vec<SocketAddr>,
     /// The foreign listeners right before the last start.
     pub(super) before_start: Vec<Listener>,
 }
 
 impl SideContext {
-    /// Treats any listener that exists before the next start as foreign. Call it when the service has moved to new ports.
+    /// Treats any listener that exists before the next start as foreign. Call it when the service
+    /// has moved to new ports.
     pub fn distrust_listeners(&self) {
         self.lock().new_addresses.clone_from(&self.addresses);
     }

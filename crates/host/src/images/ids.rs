@@ -1,7 +1,8 @@
 //! Gives each service a range of user and group ids that nothing else on the host uses.
 //!
-//! If a release makes several services share a persistent folder, they all unpack that release with one service's
-//! range. Their other releases keep their ids, so a rollback does not have to unpack anything again.
+//! If a release makes several services share a persistent folder, they all unpack that release with
+//! one service's range. Their other releases keep their ids, so a rollback does not have to unpack
+//! anything again.
 
 use std::{
     fs, io,
@@ -17,7 +18,8 @@ use super::{IMAGES, Images, RELEASES};
 use crate::sharing::Sharing;
 
 const FILE: &str = "first-id";
-/// Above the default ranges of `useradd`, systemd-nspawn and SSSD, and below 2^31, which some programs read as negative.
+/// Above the default ranges of `useradd`, systemd-nspawn and SSSD, and below 2^31, which some
+/// programs read as negative.
 const FIRST_ID: u32 = 0x7800_0000;
 const RANGES: u32 = 2000;
 
@@ -49,9 +51,14 @@ impl Images {
         all
     }
 
-    /// Chooses the first id of the range with which to unpack `release`. `pushed` lists the services that get the
-    /// release. If they share a folder, the range that already owns the folder is preferred.
-    pub(super) fn choose_ids(&self, release: &ReleaseId, pushed: &[ServiceName]) -> io::Result<u32> {
+    /// Chooses the first id of the range with which to unpack `release`. `pushed` lists the
+    /// services that get the release. If they share a folder, the range that already owns the
+    /// folder is preferred.
+    pub(super) fn choose_ids(
+        &self,
+        release: &ReleaseId,
+        pushed: &[ServiceName],
+    ) -> io::Result<u32> {
         let own = self.allocate_ids()?;
         let sharing = Sharing::staged(&self.state, release, pushed)?;
         let group = sharing.group(&self.service);
@@ -59,27 +66,37 @@ impl Images {
         let mut owners = group.iter().flat_map(|name| sharing.owners(&self.state, name));
         match unpacked.or_else(|| owners.find_map(|owner| self.range_with(owner))) {
             Some(ids) => Ok(ids.start),
-            None => group.first().map_or(Ok(own), |name| Self::of(&self.state, name).allocate_ids()),
+            None => {
+                group.first().map_or(Ok(own), |name| Self::of(&self.state, name).allocate_ids())
+            }
         }
     }
 
-    /// Reserves the service's range if needed, and returns its first id. The range is derived from the service's name,
-    /// so it is usually the same on every host.
+    /// Reserves the service's range if needed, and returns its first id. The range is derived from
+    /// the service's name, so it is usually the same on every host.
     fn allocate_ids(&self) -> io::Result<u32> {
         if let Some(ids) = self.ids() {
             return Ok(ids.start);
         }
         fs::DirBuilder::new().recursive(true).mode(0o700).create(self.dir())?;
-        let others = fs::read_dir(self.state.join(IMAGES))?.flatten().filter_map(|entry| read(&entry.path()));
-        let files = ["/etc/passwd", "/etc/group", "/etc/subuid", "/etc/subgid"].map(fs::read_to_string);
+        let others = fs::read_dir(self.state.join(IMAGES))?
+            .flatten()
+            .filter_map(|entry| read(&entry.path()));
+        let files =
+            ["/etc/passwd", "/etc/group", "/etc/subuid", "/etc/subgid"].map(fs::read_to_string);
         let taken = others.map(|first| span(first.into(), Container::IDS.into()));
-        let taken: Vec<_> = taken.chain(files.iter().flatten().flat_map(|text| ranges_in(text))).collect();
+        let taken: Vec<_> =
+            taken.chain(files.iter().flatten().flat_map(|text| ranges_in(text))).collect();
         let first = first_free(self.service.as_str(), &taken).ok_or_else(|| {
             io::Error::other(format!(
                 "the accounts and /etc/subuid leave no free range of ids above {FIRST_ID}"
             ))
         })?;
-        atomicfile::replace(&self.dir().join(FILE), format!("{first}\n").as_bytes(), atomicfile::PUBLIC)?;
+        atomicfile::replace(
+            &self.dir().join(FILE),
+            format!("{first}\n").as_bytes(),
+            atomicfile::PUBLIC,
+        )?;
         Ok(first)
     }
 }
@@ -104,7 +121,8 @@ fn ranges_in(text: &str) -> impl Iterator<Item = Range<u64>> {
 
 fn first_free(service: &str, taken: &[Range<u64>]) -> Option<u32> {
     let preferred = u32::from_str_radix(dirstore::digest(service.as_bytes()).get(..6)?, 16).ok()?;
-    let mut candidates = (0..RANGES).map(|step| FIRST_ID + (preferred + step) % RANGES * Container::IDS);
+    let mut candidates =
+        (0..RANGES).map(|step| FIRST_ID + (preferred + step) % RANGES * Container::IDS);
     candidates.find(|first| {
         let own = span((*first).into(), Container::IDS.into());
         taken.iter().all(|other| other.end <= own.start || own.end <= other.start)
@@ -125,7 +143,11 @@ mod tests {
             (format!("ann:{}:1", first - 1), Some(first)),
             (format!("containers:{FIRST_ID}:2147483648"), None),
         ] {
-            assert_eq!(first_free("web", &ranges_in(&line).collect::<Vec<_>>()), expected, "{line}");
+            assert_eq!(
+                first_free("web", &ranges_in(&line).collect::<Vec<_>>()),
+                expected,
+                "{line}"
+            );
         }
         assert_ne!(first_free("worker", &[]), Some(first));
     }

@@ -42,11 +42,12 @@ pub fn platform() -> String {
     Platform::native().to_string()
 }
 
-/// Deletes the files that exited containers have left, as after a power cut. If that fails, the next garbage
-/// collection tries again. Does blocking I/O.
+/// Deletes the files that exited containers have left, as after a power cut. If that fails, the
+/// next garbage collection tries again. Does blocking I/O.
 pub fn remove_unused_roots(state: &Path) {
     let services = fs::read_dir(state.join(IMAGES)).into_iter().flatten().flatten();
-    // Skip the `.draft` folder. It holds files from an image, which may be links that must not be followed.
+    // Skip the `.draft` folder. It holds files from an image, which may be links that must not be
+    // followed.
     let services =
         services.filter(|entry| entry.file_name().to_string_lossy().parse::<ServiceName>().is_ok());
     for roots in services.map(|service| service.path().join(ROOTS)).filter(|roots| roots.is_dir()) {
@@ -129,7 +130,8 @@ impl Image {
         })
     }
 
-    /// The service's container. A mount in the host's configuration replaces a writable folder with the same target.
+    /// The service's container. A mount in the host's configuration replaces a writable folder with
+    /// the same target.
     pub(crate) fn container(&self, service: &ResolvedService) -> Result<Container, String> {
         let folders = self.folders(|folders| folders.image_mounts(self, &service.definition));
         let mut mounts = folders.map_err(|error| error.to_string())?;
@@ -158,15 +160,17 @@ impl Image {
         variables
     }
 
-    /// Adds the image's stop settings to the definition. As with Docker, only the main process gets the signal.
+    /// Adds the image's stop settings to the definition. As with Docker, only the main process gets
+    /// the signal.
     pub(crate) fn with_defaults(
         &self,
         mut definition: Definition,
         host_keys: &BTreeSet<String>,
     ) -> Definition {
         if !host_keys.contains("stop_signal") {
-            definition.stop_signal =
-                definition.stop_signal.or_else(|| StopSignal::named(&self.config.stop_signal_name()?));
+            definition.stop_signal = definition
+                .stop_signal
+                .or_else(|| StopSignal::named(&self.config.stop_signal_name()?));
         }
         if !host_keys.contains("kill_mode") {
             definition.kill_mode.get_or_insert(KillMode::Mixed);

@@ -22,8 +22,10 @@ pub fn runtime() -> Result<PathBuf, String> {
         );
     }
     let path = env::var_os("PATH").unwrap_or_default();
-    let folders = env::split_paths(&path).filter(|folder| folder.is_absolute()).chain([NIXOS_BIN.into()]);
-    let found = folders.map(|folder| folder.join("runc")).find(|file| manifest::is_executable(file));
+    let folders =
+        env::split_paths(&path).filter(|folder| folder.is_absolute()).chain([NIXOS_BIN.into()]);
+    let found =
+        folders.map(|folder| folder.join("runc")).find(|file| manifest::is_executable(file));
     found.ok_or_else(|| format!("runc is not installed; {}", how_to_install()))
 }
 

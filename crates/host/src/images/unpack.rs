@@ -1,6 +1,7 @@
 //! Writes an image's files with the service's ids, and removes those that no release needs.
 //!
-//! Every path comes from an [`ociimage::Tree`], whose parents are all directories. So no link is ever followed.
+//! Every path comes from an [`ociimage::Tree`], whose parents are all directories. So no link is
+//! ever followed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,7 +21,8 @@ use rustix::fs::{self as at, AtFlags, FileType, Gid, Mode, OFlags, Timespec, Tim
 
 use super::{IMAGES, Images, LAYERS, RELEASES, ROOTS, staged};
 
-/// The temporary folder for files that are being written or removed. No service's name starts with a dot.
+/// The temporary folder for files that are being written or removed. No service's name starts with
+/// a dot.
 const DRAFT: &str = ".draft";
 /// The owner of a file whose own id is out of range.
 const NOBODY: u32 = 65_534;
@@ -30,8 +32,8 @@ const ROOT: Metadata = Metadata { mode: 0o755, uid: 0, gid: 0, mtime_secs: 0 };
 static LOCK: Mutex<()> = Mutex::new(());
 
 impl Images {
-    /// Unpacks a verified release, unless it is already unpacked. `pushed` lists all services that get the release on
-    /// this host. Does blocking I/O.
+    /// Unpacks a verified release, unless it is already unpacked. `pushed` lists all services that
+    /// get the release on this host. Does blocking I/O.
     pub(crate) fn unpack(
         &self,
         release: &ReleaseId,
@@ -51,8 +53,10 @@ impl Images {
             ));
         }
         let source = staged(&self.state, release.as_str());
-        let read = Config::read(&source).and_then(|config| Ok((Tree::read(&source, &config)?, config)));
-        let (tree, config) = read.map_err(|error| Fault::new(FaultKind::Permanent, attempted(), error))?;
+        let read =
+            Config::read(&source).and_then(|config| Ok((Tree::read(&source, &config)?, config)));
+        let (tree, config) =
+            read.map_err(|error| Fault::new(FaultKind::Permanent, attempted(), error))?;
         // The client has checked this, unless the release was made by hand.
         let checked = manifest::check_image(&source, &config, &tree);
         checked.map_err(|why| Fault::new(FaultKind::Permanent, attempted(), why))?;
@@ -64,7 +68,10 @@ impl Images {
             layers.filter(|(layer, _)| !self.layer(layer, first_id).exists()).collect();
         let files = || missing.values().flat_map(|index| tree.files_of(*index));
         let folders = tree.entries().filter(|(_, entry)| entry.kind == Kind::Directory).count();
-        store.make_room(files().count() + folders, files().map(|(content, _)| content.bytes).sum())?;
+        store.make_room(
+            files().count() + folders,
+            files().map(|(content, _)| content.bytes).sum(),
+        )?;
         let draft = self.state.join(IMAGES).join(DRAFT);
         let written = self.write(release, first_id, (&tree, &config), &missing, &draft);
         // A failure to clean up is retried before the next write.
@@ -72,7 +79,8 @@ impl Images {
         written.map_err(|error| Fault::new(FaultKind::Transient, attempted(), error))
     }
 
-    /// The folder of a layer. If `first_id` belongs to another service's range, the folder's name ends in `.FIRST_ID`.
+    /// The folder of a layer. If `first_id` belongs to another service's range, the folder's name
+    /// ends in `.FIRST_ID`.
     fn layer(&self, layer: &str, first_id: u32) -> PathBuf {
         let path = self.dir().join(LAYERS).join(layer);
         if self.ids().is_some_and(|own| own.start == first_id) {
@@ -82,7 +90,8 @@ impl Images {
         }
     }
 
-    /// Writes the `missing` layers and the root into `draft`, flushes them, and moves them into place.
+    /// Writes the `missing` layers and the root into `draft`, flushes them, and moves them into
+    /// place.
     fn write(
         &self,
         release: &ReleaseId,
@@ -98,8 +107,9 @@ impl Images {
         }
         let writer = Writer { first_id };
         for (layer, index) in missing {
-            let archive =
-                File::open(staged(&self.state, release.as_str()).join(ociimage::layer_path(layer)))?;
+            let archive = File::open(
+                staged(&self.state, release.as_str()).join(ociimage::layer_path(layer)),
+            )?;
             writer.layer(archive, tree.files_of(*index), &draft.join(layer))?;
         }
         let open = |layer: &String| match missing.contains_key(layer.as_str()) {
@@ -109,7 +119,9 @@ impl Images {
         let layers = config.layers.iter().map(open).collect::<io::Result<Vec<_>>>()?;
         writer.root(tree, &layers, &draft.join(release.as_str()))?;
         at::syncfs(File::open(draft)?)?;
-        missing.keys().try_for_each(|layer| fs::rename(draft.join(layer), self.layer(layer, first_id)))?;
+        missing
+            .keys()
+            .try_for_each(|layer| fs::rename(draft.join(layer), self.layer(layer, first_id)))?;
         fs::rename(draft.join(release.as_str()), self.root(release))?;
         atomicfile::sync_parent(&self.root(release))
     }
@@ -125,7 +137,8 @@ impl Writer {
         let folder = File::open(to)?;
         for (content, metadata) in files {
             let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-            let mut file = File::from(at::openat(&folder, content.offset.to_string(), flags, Mode::RUSR)?);
+            let mut file =
+                File::from(at::openat(&folder, content.offset.to_string(), flags, Mode::RUSR)?);
             archive.seek(SeekFrom::Start(content.offset))?;
             if io::copy(&mut (&archive).take(content.bytes), &mut file)? != content.bytes {
                 return Err(io::ErrorKind::UnexpectedEof.into());
@@ -155,8 +168,10 @@ impl Writer {
             };
             created.map_err(|errno| io::Error::other(format!("create {path:?}: {errno}")))?;
         }
-        // Set the metadata last, because creating an entry changes the modification time of its directory.
-        for (path, entry) in tree.entries().filter(|(_, it)| !matches!(it.kind, Kind::File(_) | Kind::Device))
+        // Set the metadata last, because creating an entry changes the modification time of its
+        // directory.
+        for (path, entry) in
+            tree.entries().filter(|(_, it)| !matches!(it.kind, Kind::File(_) | Kind::Device))
         {
             self.set_metadata(&root, path, &entry.metadata, matches!(entry.kind, Kind::Link(_)))?;
         }
@@ -179,19 +194,21 @@ impl Writer {
     }
 
     fn owner(&self, metadata: &Metadata) -> (Option<Uid>, Option<Gid>) {
-        let map =
-            |id: u64| self.first_id + u32::try_from(id).ok().filter(|id| *id <= MAX_ID).unwrap_or(NOBODY);
+        let map = |id: u64| {
+            self.first_id + u32::try_from(id).ok().filter(|id| *id <= MAX_ID).unwrap_or(NOBODY)
+        };
         (Some(Uid::from_raw(map(metadata.uid))), Some(Gid::from_raw(map(metadata.gid))))
     }
 }
 
 fn times(metadata: &Metadata) -> Timestamps {
-    let time = Timespec { tv_sec: i64::try_from(metadata.mtime_secs).unwrap_or_default(), tv_nsec: 0 };
+    let time =
+        Timespec { tv_sec: i64::try_from(metadata.mtime_secs).unwrap_or_default(), tv_nsec: 0 };
     Timestamps { last_access: time, last_modification: time }
 }
 
-/// Removes the unpacked releases that are no longer in the store, and then their layers. Covers all services, including
-/// removed ones. Does blocking I/O.
+/// Removes the unpacked releases that are no longer in the store, and then their layers. Covers all
+/// services, including removed ones. Does blocking I/O.
 pub(crate) fn collect(state: &Path, keep: &BTreeSet<ReleaseId>) -> io::Result<()> {
     let _guard = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     let draft = state.join(IMAGES).join(DRAFT);
@@ -204,9 +221,15 @@ pub(crate) fn collect(state: &Path, keep: &BTreeSet<ReleaseId>) -> io::Result<()
                 source if !source.try_exists()? && keep.iter().all(|id| release != id.as_str()) => {
                     discard(&dir.join(RELEASES).join(release), &draft)?;
                 }
-                // If the config is unreadable, its layers are removed. That is safe: the release has hard links.
-                source => needed
-                    .extend(Config::read(&source).unwrap_or_default().layers.into_iter().map(OsString::from)),
+                // If the config is unreadable, its layers are removed. That is safe: the release
+                // has hard links.
+                source => needed.extend(
+                    Config::read(&source)
+                        .unwrap_or_default()
+                        .layers
+                        .into_iter()
+                        .map(OsString::from),
+                ),
             }
         }
         let mut unused = names(&dir.join(LAYERS))?
@@ -218,13 +241,17 @@ pub(crate) fn collect(state: &Path, keep: &BTreeSet<ReleaseId>) -> io::Result<()
 }
 
 impl Images {
-    /// Deletes the unpacked files. The ids stay reserved, because they may still own other files of the service.
+    /// Deletes the unpacked files. The ids stay reserved, because they may still own other files of
+    /// the service.
     pub(crate) fn remove(&self) -> io::Result<()> {
         let _guard = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         let draft = self.state.join(IMAGES).join(DRAFT);
         remove_tree(&draft)?;
         let folders = [RELEASES, LAYERS, ROOTS].map(|name| self.dir().join(name));
-        folders.iter().filter(|folder| folder.exists()).try_for_each(|folder| discard(folder, &draft))
+        folders
+            .iter()
+            .filter(|folder| folder.exists())
+            .try_for_each(|folder| discard(folder, &draft))
     }
 }
 

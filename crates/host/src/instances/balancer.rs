@@ -8,7 +8,8 @@ use tracing::{info, warn};
 
 use super::{Count, Selection, address_of};
 
-/// Admits and drains the selected instances together, and deregisters removed ones. Callers pass the target of the first instance.
+/// Admits and drains the selected instances together, and deregisters removed ones. Callers pass
+/// the target of the first instance.
 pub struct Balancers {
     balancer: Arc<dyn Balancer>,
     count: Arc<Count>,
@@ -33,7 +34,10 @@ impl Balancers {
     }
 
     fn targets(first: &Target, instances: impl Iterator<Item = usize>) -> Vec<Target> {
-        let target = |number| Target { host: first.host.clone(), address: address_of(first.address, number) };
+        let target = |number| Target {
+            host: first.host.clone(),
+            address: address_of(first.address, number),
+        };
         instances.map(target).collect()
     }
 
@@ -44,7 +48,8 @@ impl Balancers {
         Ok(drain_times.into_iter().flatten().max())
     }
 
-    /// Deregisters the targets of removed instances. A failure is retried at the next join or health query.
+    /// Deregisters the targets of removed instances. A failure is retried at the next join or
+    /// health query.
     async fn deregister_removed(&self, first: &Target) {
         let behind = self.count.stale_targets();
         if behind.is_empty() {
@@ -72,7 +77,8 @@ impl Balancer for Balancers {
         joined.into_iter().collect()
     }
 
-    /// Deregisters every target that may be registered, including those left by a start with another count.
+    /// Deregisters every target that may be registered, including those left by a start with
+    /// another count.
     async fn leave(&self, target: &Target) -> Result<Option<Duration>, Fault> {
         self.leave_all(&Self::targets(target, self.numbers(self.count.upper_bound()))).await
     }
@@ -82,20 +88,30 @@ impl Balancer for Balancers {
     }
 
     /// The returned age is that of the oldest response.
-    async fn health_within(&self, target: &Target, age: Duration) -> Result<(TargetHealth, Duration), Fault> {
+    async fn health_within(
+        &self,
+        target: &Target,
+        age: Duration,
+    ) -> Result<(TargetHealth, Duration), Fault> {
         self.deregister_removed(target).await;
         let targets = Self::targets(target, self.numbers(self.count.current()));
-        let responses = join_all(targets.iter().map(|target| self.balancer.health_within(target, age))).await;
+        let responses =
+            join_all(targets.iter().map(|target| self.balancer.health_within(target, age))).await;
         let responses = responses.into_iter().collect::<Result<Vec<_>, Fault>>()?;
         for (number, (health, _)) in self.numbers(self.count.current()).zip(&responses) {
             self.count.last_checks.record_balancer(number, *health == TargetHealth::InService);
         }
         let oldest = responses.iter().map(|(_, age)| *age).max().unwrap_or_default();
-        let with_label =
-            |(number, (health, _)): (usize, (TargetHealth, Duration))| (format!("instance {number}"), health);
+        let with_label = |(number, (health, _)): (usize, (TargetHealth, Duration))| {
+            (format!("instance {number}"), health)
+        };
         Ok((
             combine_health(
-                &self.numbers(self.count.current()).zip(responses).map(with_label).collect::<Vec<_>>(),
+                &self
+                    .numbers(self.count.current())
+                    .zip(responses)
+                    .map(with_label)
+                    .collect::<Vec<_>>(),
             ),
             oldest,
         ))

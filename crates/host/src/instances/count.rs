@@ -1,4 +1,5 @@
-//! Tracks how many instances a service has on this host, and how many may still be registered with the balancer.
+//! Tracks how many instances a service has on this host, and how many may still be registered with
+//! the balancer.
 
 use std::{
     ops::Range,
@@ -79,13 +80,15 @@ impl Count {
         self.wanted
     }
 
-    /// An upper bound on the number of instances, now and after the next start. Constant while the agent runs.
+    /// An upper bound on the number of instances, now and after the next start. Constant while the
+    /// agent runs.
     #[must_use]
     pub fn upper_bound(&self) -> usize {
         self.upper_bound
     }
 
-    /// Switches to the configured count, and stores it before returning. All instances must be stopped.
+    /// Switches to the configured count, and stores it before returning. All instances must be
+    /// stopped.
     ///
     /// # Errors
     /// The file cannot be written. The count is then unchanged.
@@ -100,7 +103,8 @@ impl Count {
         Ok(())
     }
 
-    /// Removed instances whose targets may still be registered. After a reboot with a lower count, they were never drained.
+    /// Removed instances whose targets may still be registered. After a reboot with a lower count,
+    /// they were never drained.
     pub(super) fn stale_targets(&self) -> Range<usize> {
         self.current().max(self.wanted)..self.max_registered.load(Ordering::Acquire)
     }
@@ -127,7 +131,11 @@ mod tests {
     fn the_started_count_survives_a_configuration_change() {
         let dir = tempfile::tempdir().unwrap();
         let first = Count::open(dir.path(), 3).unwrap();
-        assert_eq!((first.current(), first.upper_bound()), (1, 3), "the new count should not apply yet");
+        assert_eq!(
+            (first.current(), first.upper_bound()),
+            (1, 3),
+            "the new count should not apply yet"
+        );
         first.apply_wanted().unwrap();
         let second = Count::open(dir.path(), 2).unwrap();
         assert_eq!((second.current(), second.wanted(), second.upper_bound()), (3, 2, 3));

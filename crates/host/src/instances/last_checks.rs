@@ -1,4 +1,5 @@
-//! Keeps each instance's last check results for the status. The host machine sees only the worst result of all instances.
+//! Keeps each instance's last check results for the status. The host machine sees only the worst
+//! result of all instances.
 
 use std::{
     collections::BTreeMap,
@@ -26,9 +27,15 @@ impl LastChecks {
         self.lock().entry(instance).or_default().is_in_balancer = is_in_service;
     }
 
-    /// Counts the `running` instances that passed their checks. Discards the probe result of each instance that is not
-    /// running, because the result says nothing about that instance's next process.
-    pub(crate) fn count_serving(&self, running: &Instances, has_probe: bool, has_balancer: bool) -> u32 {
+    /// Counts the `running` instances that passed their checks. Discards the probe result of each
+    /// instance that is not running, because the result says nothing about that instance's next
+    /// process.
+    pub(crate) fn count_serving(
+        &self,
+        running: &Instances,
+        has_probe: bool,
+        has_balancer: bool,
+    ) -> u32 {
         let mut all = self.lock();
         for (instance, results) in all.iter_mut() {
             results.is_healthy &= running.iter().any(|it| *it as usize == *instance);

@@ -1,10 +1,13 @@
-//! Keeps the latest observation of each keeper, so that responses that arrive out of order do not mix two points in time.
+//! Keeps the latest observation of each keeper, so that responses that arrive out of order do not
+//! mix two points in time.
 //!
-//! Several calls query all keepers concurrently, and each call sums the keepers' change counters. Without this module,
-//! two calls could get the same sum for different states, or a smaller sum after a larger one.
+//! Several calls query all keepers concurrently, and each call sums the keepers' change counters.
+//! Without this module, two calls could get the same sum for different states, or a smaller sum
+//! after a larger one.
 //!
-//! The sum still decreases if a keeper has lost its record and restarted its counter. Such a response is not out of
-//! order, so it is accepted. When the host machine sees the smaller sum, it requests a fresh observation.
+//! The sum still decreases if a keeper has lost its record and restarted its counter. Such a
+//! response is not out of order, so it is accepted. When the host machine sees the smaller sum, it
+//! requests a fresh observation.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -39,7 +42,8 @@ impl LatestObservations {
         LogicalTime(state.now)
     }
 
-    /// Records the response to a request made at `requested_at`. Returns it, or a newer observation that overtook it.
+    /// Records the response to a request made at `requested_at`. Returns it, or a newer observation
+    /// that overtook it.
     pub(super) fn record_response(
         &self,
         number: usize,

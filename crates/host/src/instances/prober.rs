@@ -18,7 +18,11 @@ pub struct Probers<P> {
 impl<P: Prober> Probers<P> {
     /// Creates a prober for each possible instance.
     pub fn new(make: impl FnMut(usize) -> P, count: Arc<Count>) -> Self {
-        Self { probers: (0..count.upper_bound()).map(make).collect(), count, selected: Selection::default() }
+        Self {
+            probers: (0..count.upper_bound()).map(make).collect(),
+            count,
+            selected: Selection::default(),
+        }
     }
 
     /// The same probers, limited to `selected`.
@@ -47,9 +51,11 @@ impl<P: Prober> Prober for Probers<P> {
             _ => format!("instance {number}: {message}"),
         };
         let probed = join_all(probes).await.into_iter();
-        let failed: Vec<_> = probed.filter_map(|(number, probed)| Some((number, probed.err()?))).collect();
+        let failed: Vec<_> =
+            probed.filter_map(|(number, probed)| Some((number, probed.err()?))).collect();
         // A failed probe is more informative than one that could not be run.
-        let is_failed = |(_, failure): &&(usize, ProbeFailure)| matches!(failure, ProbeFailure::Failed(_));
+        let is_failed =
+            |(_, failure): &&(usize, ProbeFailure)| matches!(failure, ProbeFailure::Failed(_));
         match failed.iter().find(is_failed).or(failed.first()).cloned() {
             None => Ok(()),
             Some((number, ProbeFailure::Failed(message))) => {

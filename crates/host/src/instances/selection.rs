@@ -16,7 +16,9 @@ impl Selection {
     /// Whether the call applies to this instance.
     #[must_use]
     pub fn contains(&self, number: usize) -> bool {
-        self.0.as_ref().is_none_or(|only| u32::try_from(number).is_ok_and(|number| only.contains(&number)))
+        self.0
+            .as_ref()
+            .is_none_or(|only| u32::try_from(number).is_ok_and(|number| only.contains(&number)))
     }
 
     /// Whether the call applies to all instances.

@@ -118,7 +118,12 @@ impl<S: Supervisor> Supervisor for SideSupervisor<S> {
         self.with_other_side(self.selected().stop_migration(fence, grace).await?).await
     }
 
-    async fn tail(&self, fence: Fence, migration: bool, limit: usize) -> Result<String, SupervisorError> {
+    async fn tail(
+        &self,
+        fence: Fence,
+        migration: bool,
+        limit: usize,
+    ) -> Result<String, SupervisorError> {
         self.selected().tail(fence, migration, limit).await
     }
 }

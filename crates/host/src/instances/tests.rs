@@ -71,7 +71,8 @@ async fn after_a_reboot_with_fewer_instances_none_stays_registered() {
     let balancer = FakeBalancer::new();
     (0..3).for_each(|number| balancer.set_healthy(&target(number), true));
     Balancers::new(Arc::new(balancer.clone()), count.clone()).join(&first_target()).await.unwrap();
-    // After a reboot nothing runs, nothing was drained, and the next start has one instance. The balancer is throttling.
+    // After a reboot nothing runs, nothing was drained, and the next start has one instance. The
+    // balancer is throttling.
     count.apply_wanted().unwrap();
     let balancers = Balancers::new(Arc::new(balancer.clone()), count);
     balancer.outage(Some(ports::FaultKind::Throttled));
@@ -103,8 +104,9 @@ async fn probe_requires_all_instances_and_names_failure() {
     let fake = FakeProber::new();
     let probers = Probers::new(|_| fake.clone(), count.clone());
     let spec = ProbeSpec::Tcp { timeout: Duration::from_secs(1) };
-    let probe =
-        async || probers.probe(&spec, instance_address(0)).await.map_err(|failure| failure.to_string());
+    let probe = async || {
+        probers.probe(&spec, instance_address(0)).await.map_err(|failure| failure.to_string())
+    };
     (0..3).for_each(|number| fake.pass(instance_address(number)));
     assert_eq!(probe().await, Ok(()));
     fake.fail(instance_address(2), "GET / answered 503");

@@ -47,8 +47,8 @@ fn only_rotated_values_are_evicted() {
     assert!(!parts.contains(&format!("0-{:0100}", 0)));
 }
 
-/// The secret values use at most three letters, so they overlap and contain each other. The other output has none of
-/// those letters, so a letter that remains after masking is part of a secret.
+/// The secret values use at most three letters, so they overlap and contain each other. The other
+/// output has none of those letters, so a letter that remains after masking is part of a secret.
 #[test]
 fn no_part_of_a_value_survives_cuts_or_erasure() {
     const LETTERS: [char; 3] = ['A', 'B', 'Ä'];
@@ -58,26 +58,32 @@ fn no_part_of_a_value_survives_cuts_or_erasure() {
     for seed in 0..200 {
         let mut random = StdRng::seed_from_u64(seed);
         let letter_count = random.random_range(1..=3);
-        let source: Vec<char> = (0..120).map(|_| LETTERS[random.random_range(0..letter_count)]).collect();
+        let source: Vec<char> =
+            (0..120).map(|_| LETTERS[random.random_range(0..letter_count)]).collect();
         let mut random_range = || {
             let start = random.random_range(0..60);
             start..start + random.random_range(8..60)
         };
         let ranges = vec![random_range(), random_range(), random_range(), random_range()];
-        let texts =
-            |ranges: Vec<Range<usize>>| ranges.into_iter().map(|range| String::from_iter(&source[range]));
+        let texts = |ranges: Vec<Range<usize>>| {
+            ranges.into_iter().map(|range| String::from_iter(&source[range]))
+        };
         let values: Vec<String> = texts(ranges.clone()).collect();
-        let output = values.iter().cloned().chain(texts(merge(ranges))).collect::<Vec<_>>().join(" and ");
+        let output =
+            values.iter().cloned().chain(texts(merge(ranges))).collect::<Vec<_>>().join(" and ");
         let mask_of = |values| load(&Masks::default(), dir.path().join("env"), values);
         let all = mask_of(&values);
         assert!(!all.apply(&output, false).contains(LETTERS), "seed {seed}");
 
         let start = random.random_range(0..output.len());
-        let cut =
-            String::from_utf8_lossy(&output.as_bytes()[start..random.random_range(start..=output.len())]);
+        let cut = String::from_utf8_lossy(
+            &output.as_bytes()[start..random.random_range(start..=output.len())],
+        );
         let masked = all.apply(&cut, true);
         assert!(
-            masked.split(|letter| !LETTERS.contains(&letter)).all(|run| run.len() < 2 * EDGE_BYTES - 1),
+            masked
+                .split(|letter| !LETTERS.contains(&letter))
+                .all(|run| run.len() < 2 * EDGE_BYTES - 1),
             "seed {seed}"
         );
 

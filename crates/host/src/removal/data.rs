@@ -22,9 +22,12 @@ pub(super) fn list(state: &Path, service: &ServiceName) -> Vec<String> {
     used.map(|folder| folder.display().to_string()).collect()
 }
 
-/// Deletes the data, except folders that other services use. Linked or mounted folders stay too, because other hosts
-/// may share them. Returns a description of each folder that is kept.
-pub(super) fn delete_unused(settings: &Settings, service: &ServiceName) -> Result<Vec<String>, RemovalError> {
+/// Deletes the data, except folders that other services use. Linked or mounted folders stay too,
+/// because other hosts may share them. Returns a description of each folder that is kept.
+pub(super) fn delete_unused(
+    settings: &Settings,
+    service: &ServiceName,
+) -> Result<Vec<String>, RemovalError> {
     let used = used_paths(settings, service);
     let mut kept = folders_of_removed_services(settings, service);
     for folder in folders(&settings.agent.state_dir, service).into_iter().filter(|it| it.exists()) {
@@ -41,13 +44,20 @@ pub(super) fn delete_unused(settings: &Settings, service: &ServiceName) -> Resul
                 kept.push(format!("{} (used by {other})", entry.display()));
                 continue;
             }
-            let is_outside =
-                |target: &PathBuf| folder.parent().is_some_and(|parent| !target.starts_with(parent));
+            let is_outside = |target: &PathBuf| {
+                folder.parent().is_some_and(|parent| !target.starts_with(parent))
+            };
             kept.extend(
-                entry.canonicalize().ok().filter(is_outside).map(|it| format!("{} (linked)", it.display())),
+                entry
+                    .canonicalize()
+                    .ok()
+                    .filter(is_outside)
+                    .map(|it| format!("{} (linked)", it.display())),
             );
             match delete(&entry) {
-                Err(RemovalError::Delete { source, .. }) if source.kind() == ErrorKind::ResourceBusy => {
+                Err(RemovalError::Delete { source, .. })
+                    if source.kind() == ErrorKind::ResourceBusy =>
+                {
                     kept.push(format!("{} (mounted)", entry.display()));
                 }
                 deleted => deleted?,
@@ -59,8 +69,8 @@ pub(super) fn delete_unused(settings: &Settings, service: &ServiceName) -> Resul
     Ok(kept)
 }
 
-/// Describes the shared folders that `service` links to, but that are stored under another removed service. They are
-/// deleted only with that other service's data.
+/// Describes the shared folders that `service` links to, but that are stored under another removed
+/// service. They are deleted only with that other service's data.
 fn folders_of_removed_services(settings: &Settings, service: &ServiceName) -> Vec<String> {
     let state = &settings.agent.state_dir;
     let own = state.join(data::FOLDER).join(service.as_str());
@@ -73,14 +83,14 @@ fn folders_of_removed_services(settings: &Settings, service: &ServiceName) -> Ve
     entries(&own).into_iter().chain(entries(&own.join(data::SHARED))).filter_map(describe).collect()
 }
 
-/// Detects a mount point by trying to remove the folder, because device numbers would not reveal a bind mount. As a
-/// side effect, an ordinary empty folder is removed.
+/// Detects a mount point by trying to remove the folder, because device numbers would not reveal a
+/// bind mount. As a side effect, an ordinary empty folder is removed.
 fn is_mount_point(folder: &Path) -> bool {
     fs::remove_dir(folder).is_err_and(|error| error.kind() == ErrorKind::ResourceBusy)
 }
 
-/// The persistent folders and mounts of all other services, with every link on the way to them. A service counts until
-/// its own data is deleted, even if it is stopped or removed.
+/// The persistent folders and mounts of all other services, with every link on the way to them. A
+/// service counts until its own data is deleted, even if it is stopped or removed.
 fn used_paths(settings: &Settings, removed: &ServiceName) -> Vec<(String, PathBuf)> {
     let folders = entries(&settings.agent.state_dir.join(data::FOLDER));
     let mut starts = Vec::new();
@@ -88,16 +98,24 @@ fn used_paths(settings: &Settings, removed: &ServiceName) -> Vec<(String, PathBu
         let name = folder.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let shared = entries(&folder.join(data::SHARED));
         starts.extend(
-            entries(&folder).into_iter().chain(shared).chain([folder]).map(|path| (name.clone(), path)),
+            entries(&folder)
+                .into_iter()
+                .chain(shared)
+                .chain([folder])
+                .map(|path| (name.clone(), path)),
         );
     }
     for (name, service) in &settings.services {
-        starts.extend(service.programs.mounts.iter().map(|mount| (name.to_string(), mount.source.clone())));
+        starts.extend(
+            service.programs.mounts.iter().map(|mount| (name.to_string(), mount.source.clone())),
+        );
     }
-    let follow = |link: &PathBuf| Some(with_real_parent(&link.parent()?.join(link.read_link().ok()?)));
+    let follow =
+        |link: &PathBuf| Some(with_real_parent(&link.parent()?.join(link.read_link().ok()?)));
     let mut used = Vec::new();
     for (name, start) in starts {
-        let chain = std::iter::successors(Some(with_real_parent(&start)), follow).take(data::MAX_LINKS);
+        let chain =
+            std::iter::successors(Some(with_real_parent(&start)), follow).take(data::MAX_LINKS);
         used.extend(chain.map(|path| (name.clone(), path)));
     }
     used

@@ -33,8 +33,8 @@ pub struct JobOptions {
 }
 
 impl PreparedJob {
-    /// Does all slow preparation before [`Self::start`]. Uses the grant's release and secrets, whatever this host is
-    /// serving.
+    /// Does all slow preparation before [`Self::start`]. Uses the grant's release and secrets,
+    /// whatever this host is serving.
     pub async fn new(
         world: &World,
         service: &ServiceName,
@@ -51,8 +51,9 @@ impl PreparedJob {
             return Err(Fault::new(FaultKind::Permanent, "check the release", why).into());
         }
         let root = world.store.verify(&release.id).await?;
-        let mut launch =
-            world.prepare_launch(grant.fence, release, root, Purpose::Command(program, arguments)).await?;
+        let mut launch = world
+            .prepare_launch(grant.fence, release, root, Purpose::Command(program, arguments))
+            .await?;
         launch.environment.extend([
             ("DEPLOYINATOR_RUN".into(), grant.id()),
             ("DEPLOYINATOR_JOB".into(), grant.job.to_string()),
@@ -60,11 +61,15 @@ impl PreparedJob {
         ]);
 
         let parent = dir(&world.context.directories.state, service);
-        let assigned = world.context.assignments.borrow().jobs.get(service).cloned().unwrap_or_default();
+        let assigned =
+            world.context.assignments.borrow().jobs.get(service).cloned().unwrap_or_default();
         make_room(&parent, |info| {
-            let reported =
-                info.job.as_ref().filter(|old| assigned.runs.iter().all(|it| it.id() != old.id()))?;
-            // Group finished runs by job. Runs of jobs that the release no longer defines share one group.
+            let reported = info
+                .job
+                .as_ref()
+                .filter(|old| assigned.runs.iter().all(|it| it.id() != old.id()))?;
+            // Group finished runs by job. Runs of jobs that the release no longer defines share one
+            // group.
             Some(release.jobs(service).position(|job| job.name == reported.job))
         })?;
         let info = RunInfo {
@@ -91,7 +96,9 @@ impl PreparedJob {
 
 /// The service's running jobs, with their grants.
 pub fn running(state_dir: &Path, service: &ServiceName) -> io::Result<Vec<(Run, JobRun)>> {
-    let runs = runs::list(&dir(state_dir, service))?.into_iter().filter(|(_, status)| status.exit.is_none());
+    let runs = runs::list(&dir(state_dir, service))?
+        .into_iter()
+        .filter(|(_, status)| status.exit.is_none());
     Ok(runs.filter_map(|(run, status)| Some((run, status.about.job?))).collect())
 }
 
@@ -100,11 +107,15 @@ pub fn running(state_dir: &Path, service: &ServiceName) -> io::Result<Vec<(Run, 
 pub fn end_of(status: &Status) -> Option<JobEnd> {
     Some(match status.exit.as_ref()? {
         _ if status.timed_out => JobEnd::TimedOut,
-        _ if status.stopped && status.has_rebooted => JobEnd::Failed { reason: "its host shut down".into() },
+        _ if status.stopped && status.has_rebooted => {
+            JobEnd::Failed { reason: "its host shut down".into() }
+        }
         _ if status.stopped => JobEnd::Stopped,
         Exit::Code(0) => JobEnd::Succeeded,
         Exit::Code(code) => JobEnd::Failed { reason: format!("exit code {code}") },
         Exit::Signal(signal) => JobEnd::Failed { reason: format!("killed by signal {signal}") },
-        Exit::Unknown => JobEnd::Unknown { reason: "its host rebooted, or its supervisor died".into() },
+        Exit::Unknown => {
+            JobEnd::Unknown { reason: "its host rebooted, or its supervisor died".into() }
+        }
     })
 }

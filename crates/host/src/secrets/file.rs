@@ -29,9 +29,12 @@ impl SecretsFile {
         let head: BTreeSet<&str> = text.lines().next().unwrap_or_default().split(' ').collect();
         let file = EnvironmentFile { path: self.file.clone(), optional: true };
         let mut cached = supervisor::environment::read(&[file]).unwrap_or_default();
-        // Discard a value if its variable now refers to another secret. The first line records each value's source.
+        // Discard a value if its variable now refers to another secret. The first line records each
+        // value's source.
         cached.retain(|name, _| {
-            self.wanted.get(name).is_some_and(|secret| head.contains(format!("{name}={secret}").as_str()))
+            self.wanted
+                .get(name)
+                .is_some_and(|secret| head.contains(format!("{name}={secret}").as_str()))
         });
         Ok(cached)
     }
@@ -43,12 +46,15 @@ impl SecretsFile {
         Ok(missing.map(|(_, secret)| secret.without_key()).collect())
     }
 
-    /// Stores all variables of one secret at once, so that values that belong together change together. A variable that fails keeps its cached value.
+    /// Stores all variables of one secret at once, so that values that belong together change
+    /// together. A variable that fails keeps its cached value.
     pub(super) fn store(&self, whole_secret: &Secret, text: &str) -> Result<(), Fault> {
         let cached = self.read()?;
         let mut values = cached.clone();
         let mut result = Ok(());
-        for (name, secret) in self.wanted.iter().filter(|(_, secret)| secret.without_key() == *whole_secret) {
+        for (name, secret) in
+            self.wanted.iter().filter(|(_, secret)| secret.without_key() == *whole_secret)
+        {
             match value(secret, text) {
                 Ok(value) => drop(values.insert(name.clone(), value)),
                 Err(fault) => result = Err(fault),
@@ -58,12 +64,17 @@ impl SecretsFile {
             && let Err(error) = self.write(&values)
         {
             let _ = fs::remove_file(self.temporary());
-            return Err(Fault::new(FaultKind::Transient, format!("write {}", self.file.display()), error));
+            return Err(Fault::new(
+                FaultKind::Transient,
+                format!("write {}", self.file.display()),
+                error,
+            ));
         }
         result
     }
 
-    /// Creates the directory and checks its owner and mode. Outside `/run`, another user could have created it.
+    /// Creates the directory and checks its owner and mode. Outside `/run`, another user could have
+    /// created it.
     fn ensure_private_dir(&self) -> Result<(), Fault> {
         let attempted = || format!("store secrets in {}", self.root.display());
         match DirBuilder::new().mode(0o700).create(&self.root) {
@@ -73,11 +84,17 @@ impl SecretsFile {
             _ => (),
         }
         let metadata = fs::symlink_metadata(&self.root);
-        let metadata = metadata.map_err(|error| Fault::new(FaultKind::Transient, attempted(), error))?;
-        if metadata.is_dir() && metadata.uid() == geteuid().as_raw() && metadata.mode() & 0o077 == 0 {
+        let metadata =
+            metadata.map_err(|error| Fault::new(FaultKind::Transient, attempted(), error))?;
+        if metadata.is_dir() && metadata.uid() == geteuid().as_raw() && metadata.mode() & 0o077 == 0
+        {
             return Ok(());
         }
-        Err(Fault::new(FaultKind::Permanent, attempted(), "other users can read or change it: remove it"))
+        Err(Fault::new(
+            FaultKind::Permanent,
+            attempted(),
+            "other users can read or change it: remove it",
+        ))
     }
 
     fn temporary(&self) -> PathBuf {
@@ -85,12 +102,17 @@ impl SecretsFile {
     }
 
     fn write(&self, values: &BTreeMap<String, String>) -> io::Result<()> {
-        DirBuilder::new().recursive(true).mode(0o700).create(self.file.parent().unwrap_or(&self.root))?;
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(self.file.parent().unwrap_or(&self.root))?;
         let temporary = self.temporary();
         // An earlier run may have left a temporary file behind.
         let _ = fs::remove_file(&temporary);
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
-        let addresses = values.keys().filter_map(|name| Some(format!(" {name}={}", self.wanted.get(name)?)));
+        let mut file =
+            OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
+        let addresses =
+            values.keys().filter_map(|name| Some(format!(" {name}={}", self.wanted.get(name)?)));
         writeln!(file, "#{}", addresses.collect::<String>())?;
         for (name, value) in values {
             writeln!(file, "{name}=\"{}\"", quoted(value))?;
@@ -101,8 +123,11 @@ impl SecretsFile {
 
 /// Extracts a variable's value from the whole secret.
 fn value(secret: &Secret, content: &str) -> Result<String, Fault> {
-    let Provider::SecretsManager { key: Some(key) } = &secret.provider else { return Ok(content.to_owned()) };
-    let invalid = |message: &str| Fault::new(FaultKind::Permanent, format!("read {secret}"), message);
+    let Provider::SecretsManager { key: Some(key) } = &secret.provider else {
+        return Ok(content.to_owned());
+    };
+    let invalid =
+        |message: &str| Fault::new(FaultKind::Permanent, format!("read {secret}"), message);
     // The error must not quote the content, which is secret.
     let values: Value = serde_json::from_str(content).map_err(|_| invalid("it is not JSON"))?;
     match &values[key] {
@@ -137,7 +162,11 @@ mod tests {
             ((*name).to_owned(), address.parse().expect("the address should be valid"))
         };
         let root = dir.join("a");
-        SecretsFile { wanted: wanted.iter().map(secret).collect(), file: root.join("b/web.env"), root }
+        SecretsFile {
+            wanted: wanted.iter().map(secret).collect(),
+            file: root.join("b/web.env"),
+            root,
+        }
     }
 
     fn store(cache: &SecretsFile, address: &str, text: &str) -> Result<(), Fault> {
@@ -145,7 +174,12 @@ mod tests {
     }
 
     fn missing(cache: &SecretsFile) -> Vec<String> {
-        cache.missing().expect("the cache should be readable").iter().map(ToString::to_string).collect()
+        cache
+            .missing()
+            .expect("the cache should be readable")
+            .iter()
+            .map(ToString::to_string)
+            .collect()
     }
 
     fn read(cache: &SecretsFile) -> BTreeMap<String, String> {
@@ -185,6 +219,8 @@ mod tests {
         let cache = cache(dir.path(), &[("PASSWORD", "ssm:/web")]);
         DirBuilder::new().mode(0o755).create(&cache.root).unwrap();
         let fault = cache.read().expect_err("other users can read it");
-        assert!(Chain(&fault).to_string().ends_with("other users can read or change it: remove it"));
+        assert!(
+            Chain(&fault).to_string().ends_with("other users can read or change it: remove it")
+        );
     }
 }

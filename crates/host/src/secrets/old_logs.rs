@@ -1,4 +1,5 @@
-//! Overwrites deleted secrets in a service's log files, because a restarted agent could no longer mask them.
+//! Overwrites deleted secrets in a service's log files, because a restarted agent could no longer
+//! mask them.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -19,17 +20,25 @@ use crate::{
 
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// Overwrites the `deleted` values in all logs below the directory `service`. If a `known` secret overlaps a deleted
-/// value, it is overwritten too, because its remaining part could no longer be recognized and masked.
+/// Overwrites the `deleted` values in all logs below the directory `service`. If a `known` secret
+/// overlaps a deleted value, it is overwritten too, because its remaining part could no longer be
+/// recognized and masked.
 pub(crate) fn erase(service: &Path, deleted: &Mask, known: &Mask) -> io::Result<()> {
     let sides = [service.to_owned(), instances::beside_dir(service)];
     let keepers = sides.iter().flat_map(|side| instances::dirs_in(side).into_values());
-    let entries = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
-    let folders = keepers.map(|keeper| keeper.join("logs")).chain(entries(service.join(runs::FOLDER)));
-    for path in folders.flat_map(entries).filter(|path| path.extension().is_some_and(|it| it == "log")) {
+    let entries =
+        |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    let folders =
+        keepers.map(|keeper| keeper.join("logs")).chain(entries(service.join(runs::FOLDER)));
+    for path in
+        folders.flat_map(entries).filter(|path| path.extension().is_some_and(|it| it == "log"))
+    {
         match erase_in(&path, deleted, known) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(io::Error::new(error.kind(), format!("overwrite {}: {error}", path.display())));
+                return Err(io::Error::new(
+                    error.kind(),
+                    format!("overwrite {}: {error}", path.display()),
+                ));
             }
             _ => (),
         }
@@ -37,7 +46,8 @@ pub(crate) fn erase(service: &Path, deleted: &Mask, known: &Mask) -> io::Result<
     Ok(())
 }
 
-/// Keeps all offsets and line breaks, because the program may still append, and readers hold positions.
+/// Keeps all offsets and line breaks, because the program may still append, and readers hold
+/// positions.
 fn erase_in(path: &Path, deleted: &Mask, known: &Mask) -> io::Result<()> {
     let file = OpenOptions::new().read(true).write(true).open(path)?;
     let metadata = file.metadata()?;
@@ -73,7 +83,9 @@ fn find_in(file: &File, mask: &Mask) -> io::Result<Vec<Range<usize>>> {
         let read = file.read_at(&mut buffer, start)?;
         let mut offset = usize::try_from(start).map_err(io::Error::other)?;
         for text in buffer[..read].utf8_chunks() {
-            found.extend(mask.find(text.valid(), false).iter().map(|it| offset + it.start..offset + it.end));
+            found.extend(
+                mask.find(text.valid(), false).iter().map(|it| offset + it.start..offset + it.end),
+            );
             offset += text.valid().len() + text.invalid().len();
         }
     }
@@ -99,7 +111,10 @@ mod tests {
         let text = |value: &[u8]| [&vec![b'.'; CHUNK_BYTES - 4], value, b"\n\xff", value].concat();
         let log = logs.join("serve.log");
         let hole = 1 << 16;
-        fs::File::create(&log).unwrap().write_all_at(&text(b"hunter2-hunter2"), hole as u64).unwrap();
+        fs::File::create(&log)
+            .unwrap()
+            .write_all_at(&text(b"hunter2-hunter2"), hole as u64)
+            .unwrap();
         erase(dir.path(), &mask, &mask).unwrap();
         assert!(fs::read(log).unwrap()[hole..] == text(b"[secret]       "));
     }

@@ -12,7 +12,8 @@ use tokio::time::Instant;
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// Concurrent reads of one service.
 const CONCURRENCY: usize = 8;
-/// Concurrent reads while no start is waiting. Services share one queue, so more would delay another service's start.
+/// Concurrent reads while no start is waiting. Services share one queue, so more would delay
+/// another service's start.
 const BACKGROUND_CONCURRENCY: usize = 2;
 
 #[derive(Debug)]
@@ -83,14 +84,15 @@ impl Schedule {
         Some(secret.clone())
     }
 
-    /// Records a read's result. A throttled read is due again at once; other failures wait for the next request.
+    /// Records a read's result. A throttled read is due again at once; other failures wait for the
+    /// next request.
     pub(super) fn finish(&mut self, secret: &Secret, fault: Option<&Fault>, missing: bool) {
         let Some(entry) = self.entries.get_mut(secret) else { return };
         entry.in_flight = false;
         entry.missing = missing;
         entry.due |= fault.is_some_and(|fault| fault.kind == FaultKind::Throttled);
-        entry.fault =
-            fault.map(|fault| (fault.kind, fault.attempted.clone(), Chain(&*fault.source).to_string()));
+        entry.fault = fault
+            .map(|fault| (fault.kind, fault.attempted.clone(), Chain(&*fault.source).to_string()));
     }
 
     pub(super) fn is_missing(&self, secret: &Secret) -> bool {
@@ -109,12 +111,20 @@ impl Schedule {
         self.entries.values().any(|entry| entry.missing && entry.is_pending())
     }
 
-    /// Fails if a value is missing. Of several faults, reports a permanent one first, because an operator must fix it.
+    /// Fails if a value is missing. Of several faults, reports a permanent one first, because an
+    /// operator must fix it.
     pub(super) fn ensure_complete(&self) -> Result<(), Fault> {
-        let faults =
-            self.entries.values().filter(|entry| entry.missing).filter_map(|entry| entry.fault.as_ref());
-        match faults.min_by_key(|(kind, ..)| (*kind != FaultKind::Permanent, *kind == FaultKind::Throttled)) {
-            Some((kind, attempted, cause)) => Err(Fault::new(*kind, attempted.clone(), cause.clone())),
+        let faults = self
+            .entries
+            .values()
+            .filter(|entry| entry.missing)
+            .filter_map(|entry| entry.fault.as_ref());
+        match faults
+            .min_by_key(|(kind, ..)| (*kind != FaultKind::Permanent, *kind == FaultKind::Throttled))
+        {
+            Some((kind, attempted, cause)) => {
+                Err(Fault::new(*kind, attempted.clone(), cause.clone()))
+            }
             None if self.missing() == 0 => Ok(()),
             // Omit any progress count, because each change of this text is reported to the fleet.
             None => Err(Fault::new(

@@ -1,7 +1,8 @@
 //! This host's copy of the secrets that the fleet distributes for one service.
 //!
-//! `values.json` has each value by batch and name. Each complete version also has an environment file, which the keeper
-//! reads at every start. Both are on disk, so that a host can reboot while the cluster is down.
+//! `values.json` has each value by batch and name. Each complete version also has an environment
+//! file, which the keeper reads at every start. Both are on disk, so that a host can reboot while
+//! the cluster is down.
 
 #[cfg(test)]
 mod tests;
@@ -32,7 +33,8 @@ const VALUES: &str = "values.json";
 const UNCLAIMED_MS: u64 = 10 * 60 * 1000;
 const MAX_UNCLAIMED: usize = 16;
 
-/// Serializes changes to the files, which come from both operators' calls and the background synchronization.
+/// Serializes changes to the files, which come from both operators' calls and the background
+/// synchronization.
 static LOCK: Mutex<()> = Mutex::new(());
 
 /// Values by batch and name.
@@ -43,10 +45,11 @@ struct Content {
     values: Values,
     /// The batches that no assignment has named yet, with the time of their arrival.
     unclaimed: BTreeMap<BatchId, WallTime>,
-    /// The revision of the last assignment that changed the content. An older assignment must not delete anything.
+    /// The revision of the last assignment that changed the content. An older assignment must not
+    /// delete anything.
     revision: Revision,
-    /// Set while the host's new cluster has not granted it the secrets. The host may have the only copy, so it deletes
-    /// nothing.
+    /// Set while the host's new cluster has not granted it the secrets. The host may have the only
+    /// copy, so it deletes nothing.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     awaits_grant: bool,
 }
@@ -59,12 +62,15 @@ impl Content {
     /// The values that an assignment has named.
     fn claimed(&self) -> impl Iterator<Item = (&BatchId, &String, &String)> {
         let batches = self.values.iter().filter(|(batch, _)| !self.unclaimed.contains_key(*batch));
-        batches.flat_map(|(batch, values)| values.iter().map(move |(name, value)| (batch, name, value)))
+        batches.flat_map(|(batch, values)| {
+            values.iter().map(move |(name, value)| (batch, name, value))
+        })
     }
 
     /// The environment file of a version, if all its values are here.
     fn render(&self, entries: &Entries) -> Option<Result<String, String>> {
-        let values = entries.iter().map(|(name, entry)| Some((name, self.get(&entry.batch, name)?)));
+        let values =
+            entries.iter().map(|(name, entry)| Some((name, self.get(&entry.batch, name)?)));
         let values: Vec<_> = values.collect::<Option<_>>()?;
         if values.iter().map(|(_, value)| value.len()).sum::<usize>() > MAX_TOTAL_BYTES {
             return Some(Err(format!(
@@ -72,7 +78,10 @@ impl Content {
                 MAX_TOTAL_BYTES >> 10
             )));
         }
-        Some(Ok(values.into_iter().map(|(name, value)| format!("{name}=\"{}\"\n", quoted(value))).collect()))
+        Some(Ok(values
+            .into_iter()
+            .map(|(name, value)| format!("{name}=\"{}\"\n", quoted(value)))
+            .collect()))
     }
 }
 
@@ -105,7 +114,8 @@ impl Store {
         paths.map(|path| EnvironmentFile { path, optional: true }).collect()
     }
 
-    /// Stores values, and keeps them for a while even if no assignment names them. A known value never changes.
+    /// Stores values, and keeps them for a while even if no assignment names them. A known value
+    /// never changes.
     ///
     /// # Errors
     /// The file cannot be written.
@@ -126,8 +136,10 @@ impl Store {
     #[must_use]
     pub fn would_overflow(&self, new: &Values) -> bool {
         let content = self.read().unwrap_or_default();
-        let claimed = content.values.iter().filter(|(batch, _)| !content.unclaimed.contains_key(*batch));
-        let by_name: BTreeMap<&String, &String> = claimed.chain(new).flat_map(|(_, values)| values).collect();
+        let claimed =
+            content.values.iter().filter(|(batch, _)| !content.unclaimed.contains_key(*batch));
+        let by_name: BTreeMap<&String, &String> =
+            claimed.chain(new).flat_map(|(_, values)| values).collect();
         by_name.values().map(|value| value.len()).sum::<usize>() > MAX_TOTAL_BYTES
     }
 
@@ -149,7 +161,8 @@ impl Store {
         Ok(found)
     }
 
-    /// Keeps all values until the host is granted the secrets again. Call it before the host joins a cluster.
+    /// Keeps all values until the host is granted the secrets again. Call it before the host joins
+    /// a cluster.
     ///
     /// # Errors
     /// The file cannot be changed.
@@ -165,8 +178,9 @@ impl Store {
         self.write(VALUES, &serde_json::to_vec(&content)?)
     }
 
-    /// Adds the names of this host's secrets to `holdings`, where its checkpoint lacks them. In a partial checkpoint,
-    /// values that belong to no version are recorded as staged changes, so that they are not deleted.
+    /// Adds the names of this host's secrets to `holdings`, where its checkpoint lacks them. In a
+    /// partial checkpoint, values that belong to no version are recorded as staged changes, so
+    /// that they are not deleted.
     ///
     /// # Errors
     /// The values cannot be read.
@@ -176,7 +190,8 @@ impl Store {
         let checkpoint = &mut holdings.checkpoint;
         let entry = |batch: &BatchId| Entry { batch: batch.clone(), by: "unknown".into(), at: now };
         let identify = |(name, value): (String, String)| {
-            let (batch, ..) = content.claimed().find(|known| *known.1 == name && *known.2 == value)?;
+            let (batch, ..) =
+                content.claimed().find(|known| *known.1 == name && *known.2 == value)?;
             Some((name, entry(batch)))
         };
         if let Some(id) = holdings.running.as_ref().and_then(|release| release.secrets)
@@ -187,7 +202,8 @@ impl Store {
             checkpoint.versions.push(Version { id, entries }.into());
         }
         for (batch, name, _) in content.claimed() {
-            let mut entries = checkpoint.versions.iter().filter_map(|version| version.entries.get(name));
+            let mut entries =
+                checkpoint.versions.iter().filter_map(|version| version.entries.get(name));
             if checkpoint.is_partial && entries.all(|entry| entry.batch != *batch) {
                 checkpoint.summary.staged_secrets.insert(name.clone(), Some(entry(batch)));
             }
@@ -195,7 +211,8 @@ impl Store {
         Ok(())
     }
 
-    /// Deletes the values that are not assigned, and the versions that are neither assigned nor `in_use`.
+    /// Deletes the values that are not assigned, and the versions that are neither assigned nor
+    /// `in_use`.
     ///
     /// # Errors
     /// A file cannot be changed.
@@ -212,13 +229,16 @@ impl Store {
         if revision < before.revision || (before.awaits_grant && !assigned.is_granted) {
             return Ok(());
         }
-        let versions = assigned.versions.iter().filter(|_| assigned.is_granted).map(|version| version.id);
+        let versions =
+            assigned.versions.iter().filter(|_| assigned.is_granted).map(|version| version.id);
         let kept: Vec<PathBuf> =
             versions.chain(in_use.iter().copied()).map(|id| self.file(id).path).collect();
-        let (kept, old): (Vec<_>, Vec<_>) = self.files().into_iter().partition(|it| kept.contains(&it.path));
+        let (kept, old): (Vec<_>, Vec<_>) =
+            self.files().into_iter().partition(|it| kept.contains(&it.path));
         let mask_of = |files| Masks::default().add_files(files);
         if !old.is_empty()
-            && let Some((service, mask)) = self.0.parent().zip(mask_of(&old).without(&mask_of(&kept)))
+            && let Some((service, mask)) =
+                self.0.parent().zip(mask_of(&old).without(&mask_of(&kept)))
         {
             old_logs::erase(service, &mask, &masks.add_files(&self.files()))?;
         }
@@ -235,7 +255,9 @@ impl Store {
                 && wanted.iter().all(|(other, _)| *other != batch)
         });
         content.values.retain(|batch, values| {
-            values.retain(|name, _| content.unclaimed.contains_key(batch) || wanted.contains(&(batch, name)));
+            values.retain(|name, _| {
+                content.unclaimed.contains_key(batch) || wanted.contains(&(batch, name))
+            });
             !values.is_empty()
         });
         if content == before {
@@ -244,8 +266,8 @@ impl Store {
         self.write(VALUES, &serde_json::to_vec(&Content { revision, ..content })?)
     }
 
-    /// Writes the file of each assigned version whose values are all here, and returns what this host has. Without
-    /// `may_add`, it writes no new version.
+    /// Writes the file of each assigned version whose values are all here, and returns what this
+    /// host has. Without `may_add`, it writes no new version.
     #[must_use]
     pub fn assemble(&self, assigned: &AssignedSecrets, may_add: bool) -> StoredSecrets {
         let _guard = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
@@ -256,12 +278,13 @@ impl Store {
         }
         for version in &assigned.versions {
             let path = self.file(version.id).path;
-            let written = content.render(&version.entries).filter(|_| may_add).map(|text| match text? {
-                text if fs::read(&path).is_ok_and(|old| old == text.as_bytes()) => Ok(()),
-                text => self
-                    .write(&format!("{}.env", version.id), text.as_bytes())
-                    .map_err(|error| error.to_string()),
-            });
+            let written =
+                content.render(&version.entries).filter(|_| may_add).map(|text| match text? {
+                    text if fs::read(&path).is_ok_and(|old| old == text.as_bytes()) => Ok(()),
+                    text => self
+                        .write(&format!("{}.env", version.id), text.as_bytes())
+                        .map_err(|error| error.to_string()),
+                });
             match written {
                 Some(Err(error)) => available.fetch_error = Some(error),
                 _ => available.versions.extend(path.exists().then_some(version.id)),
@@ -276,8 +299,8 @@ impl Store {
         available
     }
 
-    /// A damaged file counts as empty, because other hosts have the values. The parse error is dropped, because it
-    /// could quote a secret.
+    /// A damaged file counts as empty, because other hosts have the values. The parse error is
+    /// dropped, because it could quote a secret.
     fn read(&self) -> io::Result<Content> {
         match fs::read(self.0.join(VALUES)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Content::default()),
@@ -294,6 +317,8 @@ impl Store {
             }
             atomicfile::replace(&path, text, atomicfile::PRIVATE)
         };
-        write().map_err(|error| io::Error::new(error.kind(), format!("write {}: {error}", path.display())))
+        write().map_err(|error| {
+            io::Error::new(error.kind(), format!("write {}: {error}", path.display()))
+        })
     }
 }

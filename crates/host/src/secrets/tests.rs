@@ -40,7 +40,8 @@ impl Source {
 }
 
 fn secrets(dir: &TempDir, count: usize) -> (Secrets, Arc<Source>) {
-    let wanted = (0..count).map(|n| (format!("S{n}"), format!("ssm:/{n:03}").parse().unwrap())).collect();
+    let wanted =
+        (0..count).map(|n| (format!("S{n}"), format!("ssm:/{n:03}").parse().unwrap())).collect();
     let root = dir.path().join("run");
     let cache = SecretsFile { wanted, file: root.join("web.env"), root };
     let source = Arc::<Source>::default();
@@ -109,7 +110,8 @@ async fn reload_prioritises_new_secret_and_stops_old_reader() {
 async fn throttled_read_is_retried_at_once_and_a_refused_one_later() {
     let dir = tempfile::tempdir().unwrap();
     let (secrets, source) = secrets(&dir, 2);
-    *source.faults.lock().unwrap() = vec![("/000", FaultKind::Throttled), ("/001", FaultKind::Permanent)];
+    *source.faults.lock().unwrap() =
+        vec![("/000", FaultKind::Throttled), ("/001", FaultKind::Permanent)];
     for _ in 0..2 {
         let fault = secrets.check().await.expect_err("one secret should be missing");
         assert_eq!(Chain(&fault).to_string(), "read ssm:/001: refused");

@@ -23,8 +23,8 @@ pub(crate) fn find(
     let state = &settings.agent.state_dir;
     let mut sharing = Sharing::of(release);
     sharing.folders_of(service).first()?;
-    // Find the services of other applications. A service that gets this release is not among them: it moves to the
-    // release's application, as when an application is renamed.
+    // Find the services of other applications. A service that gets this release is not among them:
+    // it moves to the release's application, as when an application is renamed.
     let foreign = settings.services.keys().filter(|name| {
         *name != service
             && !pushed.contains(name)
@@ -32,8 +32,11 @@ pub(crate) fn find(
             && sharing.is_other_application(state, name)
     });
     let foreign: Vec<_> = foreign.collect();
-    sharing.services.retain(|(name, _)| settings.services.contains_key(name) && !foreign.contains(&name));
-    sharing.working_directory = config_of(state, &release.id).map(|config| config.working_directory);
+    sharing
+        .services
+        .retain(|(name, _)| settings.services.contains_key(name) && !foreign.contains(&name));
+    sharing.working_directory =
+        config_of(state, &release.id).map(|config| config.working_directory);
 
     let check = Check { state, service, release: &release.id, pushed, sharing };
     if is_serving(state, service, &release.id) {
@@ -51,14 +54,15 @@ struct Check<'a> {
     state: &'a Path,
     service: &'a ServiceName,
     release: &'a ReleaseId,
-    /// The services that get the release, in the order of the push. Empty in checks that run after the push.
+    /// The services that get the release, in the order of the push. Empty in checks that run after
+    /// the push.
     pushed: &'a [ServiceName],
     sharing: Sharing,
 }
 
 impl Check<'_> {
-    /// Detects a service that runs the release without its links. Only a start creates them, and pushing the running
-    /// release causes no start.
+    /// Detects a service that runs the release without its links. Only a start creates them, and
+    /// pushing the running release causes no start.
     fn running_unshared(&self) -> Option<String> {
         let Self { state, service, sharing, .. } = self;
         let mut partners =
@@ -79,8 +83,9 @@ impl Check<'_> {
         let Self { state, service, sharing, .. } = self;
         let data = sharing.data(state, service);
         let names = sharing.folders_of(service);
-        let mut links =
-            names.iter().flat_map(|name| [data.shared().locate(names, name), data.locate(names, name)]);
+        let mut links = names
+            .iter()
+            .flat_map(|name| [data.shared().locate(names, name), data.locate(names, name)]);
         links.find_map(|link| {
             let holder = holder_of(state, &link.read_link().ok()?).filter(|holder| foreign.contains(&holder))?;
             Some(format!(
@@ -91,8 +96,9 @@ impl Check<'_> {
         })
     }
 
-    /// Detects a service that lists the same folder, but is not in the push. Sharing must begin with a push to both
-    /// services, which shows that it is intended, and starts both with the same folder.
+    /// Detects a service that lists the same folder, but is not in the push. Sharing must begin
+    /// with a push to both services, which shows that it is intended, and starts both with the
+    /// same folder.
     fn missing_partner(&self) -> Option<String> {
         let Self { state, service, sharing, pushed, .. } = self;
         pushed.first()?;
@@ -103,8 +109,8 @@ impl Check<'_> {
             })
         };
         let mut partners = sharing.partners(service).into_iter();
-        let (folder, other) =
-            partners.find(|(folder, other)| !pushed.contains(other) && !shares_already(folder, other))?;
+        let (folder, other) = partners
+            .find(|(folder, other)| !pushed.contains(other) && !shares_already(folder, other))?;
         Some(format!(
             "{other} names the persistent folder {} too, but is not in this push. If {service} and {other} are to share \
              their data, push them together. To keep it apart, push {service} with a --manifest that has no \
@@ -115,9 +121,11 @@ impl Check<'_> {
 
     fn different_metadata(&self, settings: &Settings) -> Option<String> {
         let service = self.service;
-        let is_blocked = |name: &ServiceName| settings.services[name].programs.metadata == Some(false);
+        let is_blocked =
+            |name: &ServiceName| settings.services[name].programs.metadata == Some(false);
         let mut partners = self.sharing.partners(service).into_iter();
-        let (folder, other) = partners.find(|(_, other)| is_blocked(other) != is_blocked(service))?;
+        let (folder, other) =
+            partners.find(|(_, other)| is_blocked(other) != is_blocked(service))?;
         Some(format!(
             "{service} and {other} share the persistent folder {}, and so their user ids, but only one has metadata = false; \
              set it for both on the hosts, or list the folder for only one",
@@ -130,13 +138,13 @@ impl Check<'_> {
             return None;
         }
         let mut folders = self.sharing.folders_of(self.service).iter();
-        let conflict =
-            folders.find_map(|folder| self.sharing.locate(self.state, self.service, folder).err())?;
+        let conflict = folders
+            .find_map(|folder| self.sharing.locate(self.state, self.service, folder).err())?;
         Some(conflict.to_string())
     }
 
-    /// Detects a push order that would cause a [`takeover_obstacle`]. `user` is the new image's user, if known. The
-    /// start checks again.
+    /// Detects a push order that would cause a [`takeover_obstacle`]. `user` is the new image's
+    /// user, if known. The start checks again.
     fn wrong_order(&self, user: Option<&str>) -> Option<String> {
         let Self { state, service, sharing, release, .. } = self;
         let later = &self.pushed[self.pushed.iter().position(|name| name == *service)? + 1..];
@@ -152,8 +160,8 @@ impl Check<'_> {
     }
 }
 
-/// Why `service` must not change the owner of `path`: the service that stores the folder still uses it, and a failed
-/// start would not restore the owner.
+/// Why `service` must not change the owner of `path`: the service that stores the folder still uses
+/// it, and a failed start would not restore the owner.
 pub(crate) fn takeover_obstacle(
     state: &Path,
     service: &ServiceName,
@@ -179,10 +187,9 @@ fn definition_using(state: &Path, service: &ServiceName, path: &Path) -> Option<
     let definition = Definition::of(&serving(state, service)?, service, &BTreeSet::new()).ok()?;
     let path = path.canonicalize().ok()?;
     let data = Data::of(state, service);
-    let is_used = definition
-        .persistent
-        .iter()
-        .any(|name| data.locate_for(&definition, name).canonicalize().is_ok_and(|used| used == path));
+    let is_used = definition.persistent.iter().any(|name| {
+        data.locate_for(&definition, name).canonicalize().is_ok_and(|used| used == path)
+    });
     is_used.then_some(definition)
 }
 

@@ -1,7 +1,8 @@
-//! Drains and stops all services when the host shuts down. It runs after the agent has exited, and needs no other host.
+//! Drains and stops all services when the host shuts down. It runs after the agent has exited, and
+//! needs no other host.
 //!
-//! No ledger is written and nothing is reported. So the next agent resumes as after a power cut: it starts what the
-//! ledger allows (P14), and registers it again.
+//! No ledger is written and nothing is reported. So the next agent resumes as after a power cut: it
+//! starts what the ledger allows (P14), and registers it again.
 
 mod order;
 
@@ -21,8 +22,8 @@ use crate::{
     runs::jobs,
 };
 
-/// The time for all drains and running migrations. `TimeoutStopSec` in the agent's unit must exceed this plus
-/// [`STOP_LIMIT`].
+/// The time for all drains and running migrations. `TimeoutStopSec` in the agent's unit must exceed
+/// this plus [`STOP_LIMIT`].
 const DRAIN_LIMIT: Duration = Duration::from_secs(60);
 /// The time for running jobs to finish. The rest of [`DRAIN_LIMIT`] is for stopping them.
 const JOB_LIMIT: Duration = Duration::from_secs(45);
@@ -44,21 +45,24 @@ pub struct Service {
 
 /// Drains all services at once, and then stops them in order. Returns whether all have stopped.
 pub async fn run(services: &[Service]) -> bool {
-    let drains = services.iter().flat_map(|service| service.sides().map(|side| service.drain(side)));
+    let drains =
+        services.iter().flat_map(|service| service.sides().map(|side| service.drain(side)));
     tokio::join!(
         join_all(drains),
         join_all(services.iter().map(Service::await_migration)),
         join_all(services.iter().map(Service::end_jobs))
     );
 
-    let waves = order::waves(services.iter().map(|service| (&service.name, &service.after)).collect());
+    let waves =
+        order::waves(services.iter().map(|service| (&service.name, &service.after)).collect());
     let deadline = Instant::now() + STOP_LIMIT;
     let mut all_stopped = true;
     for (done, wave) in waves.iter().enumerate() {
         let waves_left = u32::try_from(waves.len() - done).unwrap_or(u32::MAX);
         let limit = deadline.saturating_duration_since(Instant::now()) / waves_left;
         let members = services.iter().filter(|service| wave.contains(&&service.name));
-        let stops = members.flat_map(|service| service.sides().map(move |side| service.stop(side, limit)));
+        let stops =
+            members.flat_map(|service| service.sides().map(move |side| service.stop(side, limit)));
         all_stopped &= !join_all(stops).await.contains(&false);
     }
     all_stopped
@@ -68,8 +72,12 @@ impl Service {
     /// Undoes a shutdown's drain, for a service that was started although the agent cannot run.
     pub async fn rejoin(&self) {
         let front = self.sides().find(|side| side.context.side == self.ledger.front());
-        let Some((balancer, target)) = front.and_then(|side| side.balancer.as_ref()) else { return };
-        if let Err(fault) = with_timeout(JOIN_TIMEOUT, "join the balancer", balancer.join(target)).await {
+        let Some((balancer, target)) = front.and_then(|side| side.balancer.as_ref()) else {
+            return;
+        };
+        if let Err(fault) =
+            with_timeout(JOIN_TIMEOUT, "join the balancer", balancer.join(target)).await
+        {
             warn!(service = %self.name, error = %Chain(&fault), "the service may get no requests until the agent runs");
         }
     }
@@ -87,16 +95,24 @@ impl Service {
         let policy = &self.ledger.policy;
         let deadline = Instant::now() + DRAIN_LIMIT;
         info!(service = %self.name, "draining for the shutdown");
-        match with_timeout(policy.deadlines.drain.min(DRAIN_LIMIT), "drain", leave(&**balancer, target)).await
+        match with_timeout(
+            policy.deadlines.drain.min(DRAIN_LIMIT),
+            "drain",
+            leave(&**balancer, target),
+        )
+        .await
         {
-            Ok(()) => sleep(policy.settle.min(deadline.saturating_duration_since(Instant::now()))).await,
+            Ok(()) => {
+                sleep(policy.settle.min(deadline.saturating_duration_since(Instant::now()))).await
+            }
             Err(fault) => {
                 warn!(service = %self.name, error = %Chain(&fault), "stopping without a complete drain");
             }
         }
     }
 
-    /// Waits for a running migration. If it ends in time, the keeper records the result, and the next agent reports it.
+    /// Waits for a running migration. If it ends in time, the keeper records the result, and the
+    /// next agent reports it.
     async fn await_migration(&self) {
         let migrates = |observation: Observation| {
             matches!(observation.migration, Some((_, MigrationRun::Running { .. })))
@@ -111,11 +127,12 @@ impl Service {
         }
     }
 
-    /// Waits for running jobs, and stops them after [`JOB_LIMIT`]. Jobs must end before the services that they may use.
-    /// The next agent reports their results.
+    /// Waits for running jobs, and stops them after [`JOB_LIMIT`]. Jobs must end before the
+    /// services that they may use. The next agent reports their results.
     async fn end_jobs(&self) {
         let began = Instant::now();
-        while let Ok(running) = jobs::running(&self.worlds.first.context.directories.state, &self.name)
+        while let Ok(running) =
+            jobs::running(&self.worlds.first.context.directories.state, &self.name)
             && !running.is_empty()
             && began.elapsed() < DRAIN_LIMIT
         {
@@ -133,7 +150,8 @@ impl Service {
         let grace = self.ledger.policy.stop_grace.min(limit);
         let stop = async {
             let observation = observe(side).await?;
-            let Some(fence) = observation.fence.max(self.ledger.fence).filter(|_| !is_stopped(&observation))
+            let Some(fence) =
+                observation.fence.max(self.ledger.fence).filter(|_| !is_stopped(&observation))
             else {
                 return Ok(());
             };
@@ -153,7 +171,8 @@ impl Service {
     }
 }
 
-/// Deregisters the target, and waits until the balancer has drained it or its own drain time has passed.
+/// Deregisters the target, and waits until the balancer has drained it or its own drain time has
+/// passed.
 async fn leave(balancer: &dyn Balancer, target: &Target) -> Result<(), Fault> {
     let drain_time = loop {
         match balancer.leave(target).await {
@@ -170,12 +189,16 @@ async fn leave(balancer: &dyn Balancer, target: &Target) -> Result<(), Fault> {
         }
         Ok(())
     };
-    with_timeout(drain_time.map_or(DRAIN_LIMIT, |time| time + 2 * POLL_INTERVAL), "drain", drained).await
+    with_timeout(drain_time.map_or(DRAIN_LIMIT, |time| time + 2 * POLL_INTERVAL), "drain", drained)
+        .await
 }
 
 async fn observe(side: &World) -> Result<Observation, Fault> {
     let observed = async { side.supervisor.observe().await.map_err(keeper_fault) };
-    Ok(with_timeout(KEEPER_TIMEOUT, "call the supervisor", observed).await?.side(side.context.side).clone())
+    Ok(with_timeout(KEEPER_TIMEOUT, "call the supervisor", observed)
+        .await?
+        .side(side.context.side)
+        .clone())
 }
 
 /// A process that has exited does not count, because its keeper may restart it.
@@ -193,6 +216,10 @@ async fn with_timeout<T>(
     call: impl Future<Output = Result<T, Fault>>,
 ) -> Result<T, Fault> {
     timeout(limit, call).await.unwrap_or_else(|_| {
-        Err(Fault::new(FaultKind::Transient, attempted, format!("not finished within {} s", limit.as_secs())))
+        Err(Fault::new(
+            FaultKind::Transient,
+            attempted,
+            format!("not finished within {} s", limit.as_secs()),
+        ))
     })
 }

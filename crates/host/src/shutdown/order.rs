@@ -2,11 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Groups services, given with their dependencies, into waves. Each stops after all services that depend on it.
+/// Groups services, given with their dependencies, into waves. Each stops after all services that
+/// depend on it.
 pub(super) fn waves<'a, N: Ord>(mut remaining: BTreeMap<&'a N, &BTreeSet<N>>) -> Vec<Vec<&'a N>> {
     let mut waves = Vec::new();
     while !remaining.is_empty() {
-        let is_needed = |name: &N| remaining.values().any(|dependencies| dependencies.contains(name));
+        let is_needed =
+            |name: &N| remaining.values().any(|dependencies| dependencies.contains(name));
         let mut wave: Vec<&N> = remaining.keys().copied().filter(|name| !is_needed(name)).collect();
         if wave.is_empty() {
             // A cycle has no order.
@@ -29,8 +31,10 @@ mod tests {
             [("", ""), ("a b", "ab"), ("a ba cb d", "cd b a"), ("ax", "a"), ("ab ba ca", "c ab")]
         {
             let parse = |word: &str| (word.chars().next().unwrap(), word.chars().skip(1).collect());
-            let parsed: BTreeMap<char, BTreeSet<char>> = services.split_whitespace().map(parse).collect();
-            let found: Vec<_> = waves(parsed.iter().collect()).into_iter().map(String::from_iter).collect();
+            let parsed: BTreeMap<char, BTreeSet<char>> =
+                services.split_whitespace().map(parse).collect();
+            let found: Vec<_> =
+                waves(parsed.iter().collect()).into_iter().map(String::from_iter).collect();
             assert_eq!(found.join(" "), expected, "{services}");
         }
     }

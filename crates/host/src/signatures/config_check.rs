@@ -48,11 +48,13 @@ pub fn warnings(settings: &Settings, service: &ServiceName) -> Vec<String> {
     problems
 }
 
-/// Warns if `ssh-keygen` crashes on a sample signature. Checking its version is not enough, because some builds of 8.7
-/// are patched.
+/// Warns if `ssh-keygen` crashes on a sample signature. Checking its version is not enough, because
+/// some builds of 8.7 are patched.
 fn crash_warning() -> Option<String> {
     let [signers, signature] = [SAMPLE_SIGNERS, SAMPLE_SIGNATURE].map(|text| {
-        let file = TempFile(env::temp_dir().join(format!("deployinator-{}", uuid::Uuid::new_v4().simple())));
+        let file = TempFile(
+            env::temp_dir().join(format!("deployinator-{}", uuid::Uuid::new_v4().simple())),
+        );
         fs::write(&file.0, text).is_ok().then_some(file)
     });
     let signers = signers?;
@@ -66,8 +68,10 @@ fn crash_warning() -> Option<String> {
 fn running_release_warning(settings: &Settings, service: &ServiceName) -> Option<String> {
     let dir = ledger::service_dir(&settings.agent.state_dir, service);
     let release = ledger::load(&dir).ok()?.serving?.id;
-    let admitted: Vec<AdmittedRelease> = state_file::read(&dir.join(FILE)).ok()?.unwrap_or_default();
-    let is_signed = admitted.iter().any(|entry| entry.release == release && !entry.people.is_empty());
+    let admitted: Vec<AdmittedRelease> =
+        state_file::read(&dir.join(FILE)).ok()?.unwrap_or_default();
+    let is_signed =
+        admitted.iter().any(|entry| entry.release == release && !entry.people.is_empty());
     (!is_signed).then(|| {
         format!(
             "{release} was started before signatures were required, and keeps running here, but a new host needs signatures for it. If it is not signed yet, run `deployinator sign {release} --service {service} --key FILE`"
@@ -81,10 +85,13 @@ fn signer_warnings(rule: &Signatures, text: &str) -> io::Result<Vec<String>> {
     let mut problems = Vec::new();
     let mut eligible = Vec::new();
     for line in signers::lines(text) {
-        let namespaces = line.rest.split_once("namespaces=\"").and_then(|(_, list)| list.split('"').next());
+        let namespaces =
+            line.rest.split_once("namespaces=\"").and_then(|(_, list)| list.split('"').next());
         if !is_key(line.rest)? {
             problems.push(format!("{file}, line {}: must be a name and a public key", line.number));
-        } else if namespaces.is_none_or(|list| list.contains(NAMESPACE) || list.contains(['*', '?'])) {
+        } else if namespaces
+            .is_none_or(|list| list.contains(NAMESPACE) || list.contains(['*', '?']))
+        {
             eligible.push(line);
         }
     }
@@ -103,7 +110,11 @@ fn signer_warnings(rule: &Signatures, text: &str) -> io::Result<Vec<String>> {
 /// Whether this is a public key, with or without options before it.
 fn is_key(text: &str) -> io::Result<bool> {
     let mut command = Command::new(PROGRAM);
-    command.args(["-l", "-f", "-"]).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+    command
+        .args(["-l", "-f", "-"])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null());
     let mut child = command.spawn()?;
     let written = child.stdin.take().is_some_and(|mut stdin| writeln!(stdin, "{text}").is_ok());
     Ok(child.wait()?.success() && written)

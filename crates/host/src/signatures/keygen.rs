@@ -1,4 +1,5 @@
-//! Verifies signatures with `ssh-keygen`, as Git does. It handles expiry, certificates and hardware keys.
+//! Verifies signatures with `ssh-keygen`, as Git does. It handles expiry, certificates and hardware
+//! keys.
 
 use std::{
     fs, io,
@@ -40,11 +41,16 @@ pub(super) fn read_signers(signers: &Path) -> Result<String, Fault> {
         Ok(String::from_utf8_lossy(&fs::read(signers)?).into_owned())
     };
     read().map_err(|error| {
-        Fault::new(FaultKind::Permanent, format!("read the signers in {}", signers.display()), error)
+        Fault::new(
+            FaultKind::Permanent,
+            format!("read the signers in {}", signers.display()),
+            error,
+        )
     })
 }
 
-/// Returns the statement's signer, or why the signature does not count. The outer error means that it could not be checked.
+/// Returns the statement's signer, or why the signature does not count. The outer error means that
+/// it could not be checked.
 pub async fn verify(
     signers: &Path,
     dir: &Path,
@@ -60,8 +66,9 @@ pub async fn verify(
     }
     let signer = |names: Vec<String>, fingerprint: String| {
         let own: Aliases = names.iter().chain(&first_names).cloned().chain([fingerprint]).collect();
-        let listed =
-            signers::people(signers::lines(&list)).into_iter().filter(|person| !person.is_disjoint(&own));
+        let listed = signers::people(signers::lines(&list))
+            .into_iter()
+            .filter(|person| !person.is_disjoint(&own));
         let aliases = listed.flatten().chain(own.clone()).collect();
         Signer { names, aliases }
     };
@@ -81,7 +88,8 @@ pub async fn verify(
 
 /// The names for the signature's key on the first line that has it and has not expired.
 async fn principals(signers: &Path, signature: &TempFile) -> Result<Vec<String>, Fault> {
-    let output = run(command(&["find-principals"], signers, signature), "").await?.unwrap_or_default();
+    let output =
+        run(command(&["find-principals"], signers, signature), "").await?.unwrap_or_default();
     Ok(output.lines().filter(|name| !name.is_empty()).map(str::to_owned).collect())
 }
 

@@ -1,9 +1,11 @@
 //! Keeps a host from running a release that too few people have signed.
 //!
-//! Such a release does not count as staged, so the host machine stops nothing for it, and the fleet does not count it
-//! as failed. Every start of `bin/serve` or `bin/migrate` goes through [`ReleaseStore::prepare_start`], which also refuses it.
+//! Such a release does not count as staged, so the host machine stops nothing for it, and the fleet
+//! does not count it as failed. Every start of `bin/serve` or `bin/migrate` goes through
+//! [`ReleaseStore::prepare_start`], which also refuses it.
 //!
-//! Only the signatures come from the fleet. The rule, the signers, the cluster's name and the content digest come from this host.
+//! Only the signatures come from the fleet. The rule, the signers, the cluster's name and the
+//! content digest come from this host.
 
 mod config_check;
 mod guard;
@@ -37,8 +39,8 @@ impl<R: ReleaseStore> ReleaseStore for GuardedStore<R> {
 
     async fn stage(&self, release: &Release, progress: &Progress) -> Result<(), Fault> {
         let Some(guard) = &self.guard else { return self.store.stage(release, progress).await };
-        // Check the signatures first. Staging reads the whole release, which is too costly to repeat on every retry
-        // while signatures are missing, possibly for days.
+        // Check the signatures first. Staging reads the whole release, which is too costly to
+        // repeat on every retry while signatures are missing, possibly for days.
         if self.store.staged().await?.contains(&release.id)
             && let Ok(content) = self.content_digest(&release.id).await
         {

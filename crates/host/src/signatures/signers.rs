@@ -1,4 +1,5 @@
-//! Parses OpenSSH's allowed signers file, to tell which names belong to one person. `ssh-keygen` decides whether a signature is valid.
+//! Parses OpenSSH's allowed signers file, to tell which names belong to one person. `ssh-keygen`
+//! decides whether a signature is valid.
 
 use std::collections::BTreeSet;
 
@@ -37,8 +38,8 @@ pub(super) fn lines(text: &str) -> impl Iterator<Item = Line<'_>> {
     })
 }
 
-/// Finds the lines that list one of `names`, and returns the later lines with the same keys. A `cert-authority` line
-/// has patterns instead of names, so it is always treated as a match.
+/// Finds the lines that list one of `names`, and returns the later lines with the same keys. A
+/// `cert-authority` line has patterns instead of names, so it is always treated as a match.
 pub(super) fn repeats<'a>(text: &'a str, names: &[String]) -> Vec<&'a str> {
     let mut keys = BTreeSet::new();
     let mut repeats = Vec::new();
@@ -46,7 +47,9 @@ pub(super) fn repeats<'a>(text: &'a str, names: &[String]) -> Vec<&'a str> {
         let Some(key) = line.key() else { continue };
         if keys.contains(key) {
             repeats.push(line.text);
-        } else if line.is_authority() || names.iter().any(|name| line.names.contains(&name.as_str())) {
+        } else if line.is_authority()
+            || names.iter().any(|name| line.names.contains(&name.as_str()))
+        {
             keys.insert(key.to_owned());
         }
     }
@@ -58,7 +61,8 @@ pub(super) type Aliases = BTreeSet<String>;
 
 /// The people in the list. Lines that share a name or a key are one person, transitively.
 pub(super) fn people<'a>(lines: impl Iterator<Item = Line<'a>>) -> Vec<Aliases> {
-    let aliases = |line: Line| line.names.iter().copied().chain(line.key()).map(str::to_owned).collect();
+    let aliases =
+        |line: Line| line.names.iter().copied().chain(line.key()).map(str::to_owned).collect();
     merged(lines.filter(|line| !line.is_authority()).map(aliases))
 }
 
@@ -66,7 +70,8 @@ pub(super) fn people<'a>(lines: impl Iterator<Item = Line<'a>>) -> Vec<Aliases> 
 pub(super) fn merged(sets: impl IntoIterator<Item = Aliases>) -> Vec<Aliases> {
     let mut people: Vec<Aliases> = Vec::new();
     for mut person in sets {
-        let same: Vec<Aliases> = people.extract_if(.., |other| !other.is_disjoint(&person)).collect();
+        let same: Vec<Aliases> =
+            people.extract_if(.., |other| !other.is_disjoint(&person)).collect();
         person.extend(same.into_iter().flatten());
         people.push(person);
     }

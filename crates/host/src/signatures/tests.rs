@@ -12,8 +12,8 @@ use tokio::sync::watch;
 
 use super::*;
 
-/// The statement that is signed. It is a literal, because its format must not change: existing signatures must stay
-/// valid.
+/// The statement that is signed. It is a literal, because its format must not change: existing
+/// signatures must stay valid.
 const TEXT: &str = "cluster prod\nservice web\nrelease a\ncontent a\n";
 
 struct Fixture {
@@ -45,7 +45,8 @@ impl Fixture {
         let text = format!(
             "agent.state_dir = {state:?}\ncluster.name = \"prod\"\nservice.web.signatures = {{ people = 2, signers = {signers:?} }}"
         );
-        let sources = [("1.toml".to_owned(), config::EXAMPLE.to_owned()), ("2.toml".to_owned(), text)];
+        let sources =
+            [("1.toml".to_owned(), config::EXAMPLE.to_owned()), ("2.toml".to_owned(), text)];
         let fixture = Self { dir, settings: config::parse("test", &sources).unwrap() };
         for key in ["ann", "laptop", "bob", "old", "eve"] {
             fixture.keygen(&["-t", "ed25519", "-N", "", "-f", key]);
@@ -75,7 +76,8 @@ impl Fixture {
 
     fn allow(&self, lines: &[(&str, &str)]) {
         let public = |key| fs::read_to_string(self.path(&format!("{key}.pub"))).unwrap();
-        let text: String = lines.iter().map(|(name, key)| format!("{name} {}", public(key))).collect();
+        let text: String =
+            lines.iter().map(|(name, key)| format!("{name} {}", public(key))).collect();
         fs::write(self.path("signers"), text).unwrap();
         fs::set_permissions(self.path("signers"), fs::Permissions::from_mode(0o644)).unwrap();
     }
@@ -88,7 +90,8 @@ impl Fixture {
         Signature { content: "a".into(), armored }
     }
 
-    /// A new run of the agent. The store has the release, and the fleet says that it is staged and runs.
+    /// A new run of the agent. The store has the release, and the fleet says that it is staged and
+    /// runs.
     async fn start(&self, ledger: &Ledger, signatures: Vec<Signature>) -> GuardedStore<FakeStore> {
         let assignment = ServiceAssignment {
             held_by_system: false,
@@ -107,11 +110,14 @@ impl Fixture {
             availability: Availability::In,
             policy: Policy::default(),
         };
-        let assigned =
-            Assignment { services: [("web".parse().unwrap(), assignment)].into(), ..Assignment::default() };
+        let assigned = Assignment {
+            services: [("web".parse().unwrap(), assignment)].into(),
+            ..Assignment::default()
+        };
         let (_, assigned) = watch::channel(Arc::new(assigned));
         let guard =
-            Guard::open(&self.settings, &"web".parse().unwrap(), self.dir.path(), ledger, assigned).unwrap();
+            Guard::open(&self.settings, &"web".parse().unwrap(), self.dir.path(), ledger, assigned)
+                .unwrap();
         let store = Arc::new(FakeStore::new(3));
         store.offer(&release());
         store.stage(&release(), &Progress::ignored()).await.unwrap();
@@ -120,7 +126,8 @@ impl Fixture {
 
     async fn may_run(&self, ledger: &Ledger, signatures: Vec<Signature>) -> Result<(), String> {
         let store = self.start(ledger, signatures).await;
-        let result = store.prepare_start(&release().id).await.map_err(|fault| Chain(&fault).to_string());
+        let result =
+            store.prepare_start(&release().id).await.map_err(|fault| Chain(&fault).to_string());
         assert_eq!(store.staged().await.unwrap().contains(&release().id), result.is_ok());
         result
     }
@@ -135,10 +142,13 @@ async fn only_distinct_signers_of_same_statement_count() {
     let mut signatures =
         ["ann", "laptop", "old", "eve"].map(|key| fixture.sign(key, NAMESPACE, TEXT)).to_vec();
     signatures.extend(
-        TEXT.lines().map(|line| fixture.sign("bob", NAMESPACE, &TEXT.replace(line, &format!("{line}2")))),
+        TEXT.lines()
+            .map(|line| fixture.sign("bob", NAMESPACE, &TEXT.replace(line, &format!("{line}2")))),
     );
-    signatures
-        .extend([fixture.sign("bob", "git", TEXT), Signature { armored: ann.armored[..90].into(), ..ann }]);
+    signatures.extend([
+        fixture.sign("bob", "git", TEXT),
+        Signature { armored: ann.armored[..90].into(), ..ann },
+    ]);
     let error = fixture.may_run(&ledger, signatures.clone()).await.unwrap_err();
     assert!(error.starts_with("too few signatures: 1 of 2 people signed (ann/anna); "), "{error}");
     signatures.push(fixture.sign("bob", NAMESPACE, TEXT));
@@ -148,7 +158,8 @@ async fn only_distinct_signers_of_same_statement_count() {
 
     fixture.allow(&[("ann", "ann"), ("bob", "bob")]);
     let store = fixture.start(&ledger, signatures).await;
-    let error = store.guard.as_ref().unwrap().admit(&release().id, "other".into()).await.unwrap_err();
+    let error =
+        store.guard.as_ref().unwrap().admit(&release().id, "other".into()).await.unwrap_err();
     assert!(Chain(&error).to_string().contains("it is for other content"), "{error:?}");
     assert!(store.staged().await.unwrap().is_empty());
 }
@@ -167,7 +178,8 @@ async fn git_only_entry_does_not_shadow_later_entries() {
         ("eve namespaces=\"file\"", "eve"),
         ("bob cert-authority", "old"),
     ]);
-    let mut signatures = ["ann", "laptop", "eve"].map(|key| fixture.sign(key, NAMESPACE, TEXT)).to_vec();
+    let mut signatures =
+        ["ann", "laptop", "eve"].map(|key| fixture.sign(key, NAMESPACE, TEXT)).to_vec();
     let error = fixture.may_run(&Ledger::default(), signatures.clone()).await.unwrap_err();
     assert!(error.starts_with("too few signatures: 1 of 2 people signed (ann); "), "{error}");
     signatures.push(fixture.sign("bob-cert.pub", NAMESPACE, TEXT));
@@ -187,7 +199,10 @@ async fn running_release_is_exempt_only_when_first_enabled() {
     fixture.settings = enabled;
     assert_eq!(fixture.may_run(&ledger, Vec::new()).await, Ok(()));
     let guard = fixture.start(&ledger, Vec::new()).await.guard.unwrap();
-    assert!(guard.admit(&release().id, "other".into()).await.is_err(), "changed content should be rejected");
+    assert!(
+        guard.admit(&release().id, "other".into()).await.is_err(),
+        "changed content should be rejected"
+    );
 }
 
 #[test]
@@ -196,7 +211,12 @@ fn check_reports_an_unusable_signers_file() {
     let Some(fixture) = Fixture::new() else { return };
     let messages = || warnings(&fixture.settings, &"web".parse().unwrap()).join("\n");
     assert_eq!(messages(), "");
-    fixture.allow(&[("ann", "ann"), ("ann", "laptop"), ("bob namespaces=\"git\"", "bob"), ("", "eve")]);
+    fixture.allow(&[
+        ("ann", "ann"),
+        ("ann", "laptop"),
+        ("bob namespaces=\"git\"", "bob"),
+        ("", "eve"),
+    ]);
     assert!(
         messages().contains("line 4: must be a name") && messages().contains("lets only 1 sign"),
         "{}",

@@ -1,9 +1,9 @@
 //! Orders the first start of a host's services after a boot.
 //!
-//! A stopped service waits until each of its dependencies is healthy or has nothing to run, or until its timeout
-//! expires. A service that is already running, or has nothing to run, does not wait. So restarting the agent delays no
-//! service, and rollouts of different services stay independent. The host machine is unaware of the wait, and none of
-//! its deadlines runs meanwhile.
+//! A stopped service waits until each of its dependencies is healthy or has nothing to run, or
+//! until its timeout expires. A service that is already running, or has nothing to run, does not
+//! wait. So restarting the agent delays no service, and rollouts of different services stay
+//! independent. The host machine is unaware of the wait, and none of its deadlines runs meanwhile.
 //!
 //! Stops and later starts are not ordered: a service must tolerate the restart of a dependency.
 
@@ -25,8 +25,8 @@ use tracing::{info, warn};
 
 /// Time between two updates of the remaining wait.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// Timeout for querying the keeper's process state. After a timeout the service does not wait, and the host machine
-/// queries again.
+/// Timeout for querying the keeper's process state. After a timeout the service does not wait, and
+/// the host machine queries again.
 const OBSERVE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The latest status of each service on this host.
@@ -43,11 +43,13 @@ impl Order {
     /// Selects the service's configured dependencies from `all` services of this host.
     pub fn new(service: &ServiceName, configured: &Service, all: &ServiceSightings) -> Self {
         let dependencies = all.iter().filter(|(name, _)| configured.after.contains(name));
-        let dependencies = dependencies.map(|(name, sighting)| (name.clone(), sighting.clone())).collect();
+        let dependencies =
+            dependencies.map(|(name, sighting)| (name.clone(), sighting.clone())).collect();
         Self { service: service.clone(), dependencies, limit: configured.after_limit }
     }
 
-    /// Returns when the service's host machine may run. Until then, calls `report` repeatedly with the reason for the wait.
+    /// Returns when the service's host machine may run. Until then, calls `report` repeatedly with
+    /// the reason for the wait.
     pub async fn wait(
         mut self,
         ledger: &Ledger,
@@ -110,7 +112,8 @@ impl Order {
 /// Whether a dependency is usable, or need not be waited for.
 fn is_satisfied(sighting: &Sighting) -> bool {
     let healthy = sighting.health.probe.as_ref().is_some_and(|probe| probe.passed);
-    // Availability is `Unknown` until the first observation, and then `Out` if there is nothing to run.
+    // Availability is `Unknown` until the first observation, and then `Out` if there is nothing to
+    // run.
     let runs_nothing = sighting.release.is_none() && sighting.availability == Availability::Out;
     healthy
         || sighting.availability == Availability::In

@@ -61,7 +61,8 @@ fn serving() -> Ledger {
 type StatusSender = watch::Sender<Option<Sighting>>;
 
 fn order_after(dependencies: &[&str], limit: Duration) -> (Order, Vec<StatusSender>) {
-    let (senders, receivers): (Vec<_>, Vec<_>) = dependencies.iter().map(|_| watch::channel(None)).unzip();
+    let (senders, receivers): (Vec<_>, Vec<_>) =
+        dependencies.iter().map(|_| watch::channel(None)).unzip();
     let dependencies = dependencies.iter().map(|other| name(other)).zip(receivers).collect();
     (Order { service: name("web"), dependencies, limit }, senders)
 }
@@ -77,7 +78,11 @@ fn dependency_is_satisfied_when_healthy_or_not_meant_to_run() {
         (sighting(Unknown, Some("a"), None), false, "it was just found"),
         (sighting(Out, Some("a"), None), false, "it starts"),
         (sighting(Out, Some("a"), Some(false)), false, "it is unhealthy"),
-        (Sighting { phase: PhaseKind::Parked, ..sighting(Out, Some("a"), None) }, true, "maintenance"),
+        (
+            Sighting { phase: PhaseKind::Parked, ..sighting(Out, Some("a"), None) },
+            true,
+            "maintenance",
+        ),
     ] {
         assert_eq!(is_satisfied(&status), expected, "{why}");
     }
@@ -98,11 +103,18 @@ async fn start_waits_for_and_lists_all_dependencies() {
             order.wait(&serving(), &FakeSupervisor::new(), report).await;
         }
     });
-    let both = received.wait_for(|text| text.starts_with("cache and db to be healthy, for at most 3"));
-    timeout(TIMEOUT, both).await.expect("both dependencies should be listed").expect("the wait ended early");
+    let both =
+        received.wait_for(|text| text.starts_with("cache and db to be healthy, for at most 3"));
+    timeout(TIMEOUT, both)
+        .await
+        .expect("both dependencies should be listed")
+        .expect("the wait ended early");
     senders[0].send_replace(Some(sighting(Availability::In, Some("a"), None)));
     let one = received.wait_for(|text| text.starts_with("db to be healthy, for "));
-    timeout(TIMEOUT, one).await.expect("one dependency should remain").expect("the wait ended early");
+    timeout(TIMEOUT, one)
+        .await
+        .expect("one dependency should remain")
+        .expect("the wait ended early");
     assert!(!waiting.is_finished());
     senders[1].send_replace(Some(sighting(Availability::Out, Some("a"), Some(true))));
     timeout(TIMEOUT, waiting).await.expect("the wait should end").unwrap();
@@ -113,7 +125,9 @@ async fn dependency_wait_times_out() {
     let (order, _senders) = order_after(&["db"], Duration::from_millis(30));
     let ledger = serving();
     let supervisor = FakeSupervisor::new();
-    timeout(TIMEOUT, order.wait(&ledger, &supervisor, |_| ())).await.expect("the wait should time out");
+    timeout(TIMEOUT, order.wait(&ledger, &supervisor, |_| ()))
+        .await
+        .expect("the wait should time out");
 }
 
 #[tokio::test]

@@ -13,13 +13,15 @@ use crate::{
 };
 
 impl HostStore {
-    /// The exposed ports of an image that this host has, even if it is not staged yet. Does blocking I/O.
+    /// The exposed ports of an image that this host has, even if it is not staged yet. Does
+    /// blocking I/O.
     #[must_use]
     pub fn exposed_ports(&self, release: &ReleaseId) -> BTreeSet<u16> {
         self.image_config(release).map(exposed_ports::of_image).unwrap_or_default()
     }
 
-    /// The image's configuration. `None` unless the release is an image that this host has. Does blocking I/O.
+    /// The image's configuration. `None` unless the release is an image that this host has. Does
+    /// blocking I/O.
     #[must_use]
     pub fn image_config(&self, release: &ReleaseId) -> Option<ociimage::Config> {
         match &self.kind {
@@ -30,8 +32,10 @@ impl HostStore {
 
     /// The service's [`Images`], if `release` is an image that is not yet unpacked there.
     pub(super) fn to_unpack(&self, release: &ReleaseId) -> Option<Images> {
-        let images =
-            Images::of(&self.state_dir, &self.consumer.as_ref().filter(|_| release.is_image())?.service);
+        let images = Images::of(
+            &self.state_dir,
+            &self.consumer.as_ref().filter(|_| release.is_image())?.service,
+        );
         (!images.root(release).exists()).then_some(images)
     }
 

@@ -1,4 +1,5 @@
-//! Resolves the release that a channel names. The leader does this, even if its own host accepts no system releases.
+//! Resolves the release that a channel names. The leader does this, even if its own host accepts no
+//! system releases.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -23,14 +24,18 @@ impl Lookup {
 
     async fn store(&self) -> Result<&Archives, Fault> {
         let open = || async {
-            Ok(Archives::new(dirstore::Store::for_system(self.dir.clone(), 0)?, self.origin.clone()))
+            Ok(Archives::new(
+                dirstore::Store::for_system(self.dir.clone(), 0)?,
+                self.origin.clone(),
+            ))
         };
         self.store.get_or_try_init(open).await
     }
 }
 
 impl HostStore {
-    /// Resolves a source for any service. Returns `None` if an archive is still being fetched after `max_wait`.
+    /// Resolves a source for any service. Returns `None` if an archive is still being fetched after
+    /// `max_wait`.
     ///
     /// # Errors
     /// As [`ReleaseStore::resolve`].

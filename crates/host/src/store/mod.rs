@@ -59,7 +59,8 @@ struct Consumer {
     user: Option<String>,
     group: Option<String>,
     sources: Vec<String>,
-    /// The releases that the service has run, or staged from one of its sources. The rest belong to other services.
+    /// The releases that the service has run, or staged from one of its sources. The rest belong
+    /// to other services.
     own_releases: Arc<Mutex<BTreeSet<ReleaseId>>>,
 }
 
@@ -68,7 +69,8 @@ impl Consumer {
         self.own_releases.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Rechecks the source, because the agent that accepted the push might not know this service's allowed sources.
+    /// Rechecks the source, because the agent that accepted the push might not know this service's
+    /// allowed sources.
     fn admit(&self, release: &Release) -> Result<(), Fault> {
         let mut own_releases = self.own_releases();
         match sources::rejection_reason(&self.sources, &self.service, &release.source) {
@@ -82,12 +84,15 @@ impl Consumer {
         }
     }
 
-    /// The service's uid, or `None` for the agent's own. Looked up each time, because the user may be created while the agent runs.
+    /// The service's uid, or `None` for the agent's own. Looked up each time, because the user may
+    /// be created while the agent runs.
     async fn uid(&self) -> Result<Option<u32>, Fault> {
         let user = self.user.clone();
         let group = self.group.clone();
         let attempted = "find the service's account";
-        let lookup = tokio::task::spawn_blocking(move || account::resolve(user.as_deref(), group.as_deref()));
+        let lookup = tokio::task::spawn_blocking(move || {
+            account::resolve(user.as_deref(), group.as_deref())
+        });
         match lookup.await {
             Ok(Ok(login)) => Ok(login.map(|login| login.account.uid)),
             Ok(Err(error)) => Err(Fault::new(FaultKind::Permanent, attempted, error)),
@@ -97,8 +102,8 @@ impl Consumer {
 }
 
 impl HostStore {
-    /// Opens the configured store, with release directories in `releases` or Nix GC roots in `nix`. With `[system]`, also opens the
-    /// system's store: see [`Self::of`].
+    /// Opens the configured store, with release directories in `releases` or Nix GC roots in `nix`.
+    /// With `[system]`, also opens the system's store: see [`Self::of`].
     ///
     /// # Errors
     /// The store's directories are unusable.
@@ -119,7 +124,9 @@ impl HostStore {
                     };
                     Kind::Directory(dirstore::Archives::new(store?, lookup.origin.clone()))
                 }
-                Store::Nix(settings) => Kind::Nix(nixstore::Store::open(options(settings, target, nix))?),
+                Store::Nix(settings) => {
+                    Kind::Nix(nixstore::Store::open(options(settings, target, nix))?)
+                }
             };
             Ok::<_, Fault>(Self {
                 kind,
@@ -132,8 +139,9 @@ impl HostStore {
         let mut store = open(&settings.store, Target::Service, releases, nix)?;
         if let Some(system) = &settings.system {
             let dir = state_dir.join(SYSTEM_DIR);
-            store.system =
-                Some(open(&system.store, Target::System, dir.join("releases"), &dir.join("nix"))?.into());
+            store.system = Some(
+                open(&system.store, Target::System, dir.join("releases"), &dir.join("nix"))?.into(),
+            );
         }
         Ok(store)
     }
@@ -145,7 +153,9 @@ impl HostStore {
     pub fn of(&self, name: &ServiceName) -> Result<&Self, Fault> {
         let store = if name.is_system() { self.system.as_deref() } else { Some(self) };
         let why = "this agent was started without [system]";
-        store.ok_or_else(|| Fault::new(FaultKind::Permanent, "use the store of system releases", why))
+        store.ok_or_else(|| {
+            Fault::new(FaultKind::Permanent, "use the store of system releases", why)
+        })
     }
 
     /// The digest that people sign, for a release in either store.
@@ -156,14 +166,20 @@ impl HostStore {
         if release.is_image() || release.as_str().starts_with(ReleaseId::DIRECTORY_PREFIX) {
             return Ok(release.to_string());
         }
-        let with_nix = self.system.as_deref().into_iter().chain([self]).find(|store| store.nix().is_some());
-        let no_nix =
-            || Fault::new(FaultKind::Permanent, format!("read {release}"), "this host takes no store paths");
+        let with_nix =
+            self.system.as_deref().into_iter().chain([self]).find(|store| store.nix().is_some());
+        let no_nix = || {
+            Fault::new(
+                FaultKind::Permanent,
+                format!("read {release}"),
+                "this host takes no store paths",
+            )
+        };
         with_nix.ok_or_else(no_nix)?.content_digest(release).await
     }
 
-    /// Looks up the system `name` in an index, a release that lists several systems. `None` if this host lacks the
-    /// index, or the index lacks the name.
+    /// Looks up the system `name` in an index, a release that lists several systems. `None` if this
+    /// host lacks the index, or the index lacks the name.
     #[must_use]
     pub fn member(&self, index: &ReleaseId, name: &str) -> Option<Release> {
         nixstore::system_release(&self.nix()?.index(index).ok()??.systems.get(name)?.path)
@@ -215,14 +231,19 @@ impl HostStore {
     ) -> Arc<Self> {
         let user = configured.programs.user.clone();
         let group = configured.programs.group.clone();
-        // Count the granted release as the service's own. A grant can change the service's settings, and this view is
-        // then rebuilt before the ledger lists the release.
-        let granted =
-            assignments.borrow().services.get(service).and_then(|it| it.change.as_ref()?.to.clone());
-        let granted = granted
-            .filter(|it| sources::rejection_reason(&configured.sources, service, &it.source).is_none());
-        let own_releases =
-            Arc::new(Mutex::new(ledger.release_history().cloned().chain(granted.map(|it| it.id)).collect()));
+        // Count the granted release as the service's own. A grant can change the service's
+        // settings, and this view is then rebuilt before the ledger lists the release.
+        let granted = assignments
+            .borrow()
+            .services
+            .get(service)
+            .and_then(|it| it.change.as_ref()?.to.clone());
+        let granted = granted.filter(|it| {
+            sources::rejection_reason(&configured.sources, service, &it.source).is_none()
+        });
+        let own_releases = Arc::new(Mutex::new(
+            ledger.release_history().cloned().chain(granted.map(|it| it.id)).collect(),
+        ));
         let consumer = Consumer {
             service: service.clone(),
             assignments,
@@ -232,7 +253,8 @@ impl HostStore {
             sources: configured.sources.clone(),
             own_releases,
         };
-        let is_read_only = consumer.user.as_deref().is_some_and(|name| !["root", "0"].contains(&name));
+        let is_read_only =
+            consumer.user.as_deref().is_some_and(|name| !["root", "0"].contains(&name));
         let kind = match &self.kind {
             Kind::Directory(store) => Kind::Directory(store.used_by(service, is_read_only)),
             nix @ Kind::Nix(_) => nix.clone(),
@@ -319,10 +341,12 @@ impl ReleaseStore for HostStore {
         })
     }
 
-    /// Removes failed and unfinished releases before completed ones, which an operator may want to roll back to.
+    /// Removes failed and unfinished releases before completed ones, which an operator may want to
+    /// roll back to.
     async fn collect(&self, keep: &BTreeSet<ReleaseId>) -> Result<Vec<ReleaseId>, Fault> {
-        let in_use = crate::runs::releases_in_use(&self.state_dir)
-            .map_err(|error| Fault::new(FaultKind::Transient, "list the running commands", error))?;
+        let in_use = crate::runs::releases_in_use(&self.state_dir).map_err(|error| {
+            Fault::new(FaultKind::Transient, "list the running commands", error)
+        })?;
         let keep = &(keep | &in_use);
         let completed =
             self.consumer.as_ref().map(|consumer| consumer.assignments.borrow().completed.clone());

@@ -4,8 +4,8 @@ use dirstore::Archive;
 use model::{Release, ServiceName};
 use ports::{Fault, ReleaseStore, fault::Chain, parcels::PeerSource, store::Progress};
 
-/// Uploads and archives come from other hosts first, so that an archive's server is read once. Directories and store paths come from
-/// other hosts only if their source fails.
+/// Uploads and archives come from other hosts first, so that an archive's server is read once.
+/// Directories and store paths come from other hosts only if their source fails.
 pub(super) async fn stage(
     store: &dyn ReleaseStore,
     peers: &dyn PeerSource,

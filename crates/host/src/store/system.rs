@@ -9,18 +9,22 @@ use std::{
 use config::Settings;
 use model::{Release, ReleaseId, ServiceName, fleet::Assignment, system::ledger::Ledger};
 use nixstore::Index;
-use ports::{Fault, FaultKind, ReleaseStore as _, fault::Chain, parcels::PeerSource, store::Progress};
+use ports::{
+    Fault, FaultKind, ReleaseStore as _, fault::Chain, parcels::PeerSource, store::Progress,
+};
 use tokio::sync::watch;
 
 use super::{Consumer, HostStore, SYSTEM_DIR};
 use crate::{signatures::Guard, state_file::FileError};
 
-/// Stages this host's systems, under the rules for sources and signatures. A *system* is a store path, or the id of a script release.
+/// Stages this host's systems, under the rules for sources and signatures. A *system* is a store
+/// path, or the id of a script release.
 pub struct SystemStore {
     store: HostStore,
     consumer: Consumer,
     guard: Option<Guard>,
-    /// The name under which an index, a release that lists several systems, lists this host's system.
+    /// The name under which an index, a release that lists several systems, lists this host's
+    /// system.
     name: String,
     /// The directory that has each release under its id.
     releases: PathBuf,
@@ -45,16 +49,28 @@ impl SystemStore {
             store.system.as_deref().zip(settings.system.as_ref()).expect("the host has [system]");
         let service = ServiceName::system();
         let dir = store.state_dir.join(SYSTEM_DIR);
-        // The release on trial may bring stricter signature rules, but it has already passed those of the old system.
+        // The release on trial may bring stricter signature rules, but it has already passed those
+        // of the old system.
         let on_trial = ledger.change.iter().flat_map(|change| &change.to);
         let earlier = ledger.history.iter().filter_map(|(release, _)| release.clone());
-        let ran: BTreeSet<ReleaseId> =
-            on_trial.chain(&ledger.current).map(|release| release.id.clone()).chain(earlier).collect();
-        let guard = Guard::with_history(settings, &service, &dir, ran.clone(), assignments.clone())?;
+        let ran: BTreeSet<ReleaseId> = on_trial
+            .chain(&ledger.current)
+            .map(|release| release.id.clone())
+            .chain(earlier)
+            .collect();
+        let guard =
+            Guard::with_history(settings, &service, &dir, ran.clone(), assignments.clone())?;
         let sources = system.sources.clone();
         let own_releases = Arc::new(Mutex::new(ran));
-        let consumer =
-            Consumer { service, assignments, peers, user: None, group: None, sources, own_releases };
+        let consumer = Consumer {
+            service,
+            assignments,
+            peers,
+            user: None,
+            group: None,
+            sources,
+            own_releases,
+        };
         let releases = match &system.store {
             config::Store::Nix(nix) => nix.store_dir.clone(),
             config::Store::Directory { .. } => dir.join("releases"),
@@ -63,16 +79,21 @@ impl SystemStore {
         Ok(Self { store, consumer, guard, name: system.name.clone(), releases })
     }
 
-    /// Fetches and pins a release. Returns this host's system, or `None` if an index does not name the host. Does not read the files of
-    /// a system that is already staged.
+    /// Fetches and pins a release. Returns this host's system, or `None` if an index does not name
+    /// the host. Does not read the files of a system that is already staged.
     ///
     /// # Errors
     /// The release cannot be fetched, its source is not allowed, or it lacks signatures.
-    pub async fn stage(&self, release: &Release, progress: &Progress) -> Result<Option<String>, Fault> {
+    pub async fn stage(
+        &self,
+        release: &Release,
+        progress: &Progress,
+    ) -> Result<Option<String>, Fault> {
         let id = &release.id;
         self.consumer.admit(release)?;
         if let Some(guard) = &self.guard {
-            // Records the content of releases that ran before signatures were required, before other content can be fetched.
+            // Records the content of releases that ran before signatures were required, before
+            // other content can be fetched.
             guard.admitted(&self.store).await?;
         }
         let is_index = Index::is_index(id);
@@ -87,14 +108,17 @@ impl SystemStore {
                 Some(member.source)
             }
             None if is_index => None,
-            None if self.store.nix().is_some() => Some(self.root(id.as_str()).display().to_string()),
+            None if self.store.nix().is_some() => {
+                Some(self.root(id.as_str()).display().to_string())
+            }
             None => Some(id.to_string()),
         };
         self.check_signatures(id).await?;
         Ok(system)
     }
 
-    /// Checks every file and the signatures of a staged release, and restores modified files of a script release.
+    /// Checks every file and the signatures of a staged release, and restores modified files of a
+    /// script release.
     ///
     /// # Errors
     /// The release lacks signatures, or is damaged. [`Self::stage`] then repairs it.
@@ -115,7 +139,8 @@ impl SystemStore {
         self.releases.join(system)
     }
 
-    /// Keeps durable GC roots for exactly these systems, which need not be releases. Does nothing for script releases.
+    /// Keeps durable GC roots for exactly these systems, which need not be releases. Does nothing
+    /// for script releases.
     ///
     /// # Errors
     /// A root cannot be written.
@@ -124,8 +149,8 @@ impl SystemStore {
         store.pin(systems).await
     }
 
-    /// Removes old releases, except `releases`, `systems` and the members of the remaining indexes. To keep a store
-    /// path that was never staged, [pin](Self::pin) it.
+    /// Removes old releases, except `releases`, `systems` and the members of the remaining indexes.
+    /// To keep a store path that was never staged, [pin](Self::pin) it.
     ///
     /// # Errors
     /// The store cannot be read or changed.
@@ -150,13 +175,15 @@ impl SystemStore {
         Ok(member.and_then(|member| Some((nixstore::system_release(&member.path)?, member.digest))))
     }
 
-    /// Stages an index member from the caches, or else from other hosts. An error has both causes, because the index
-    /// does not say whether the member was uploaded.
+    /// Stages an index member from the caches, or else from other hosts. An error has both causes,
+    /// because the index does not say whether the member was uploaded.
     async fn stage_member(&self, member: &Release, progress: &Progress) -> Result<(), Fault> {
         if self.is_staged(&member.id).await? {
             return Ok(());
         }
-        let Err(from_caches) = self.store.backend().stage(member, progress).await else { return Ok(()) };
+        let Err(from_caches) = self.store.backend().stage(member, progress).await else {
+            return Ok(());
+        };
         let Some(peers) = &self.consumer.peers else { return Err(from_caches) };
         peers.fetch(&self.consumer.service, member, progress).await.map_err(|from_peers| {
             let why = format!("{}; {}", Chain(&from_caches), Chain(&from_peers));

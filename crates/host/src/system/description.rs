@@ -1,4 +1,5 @@
-//! Queries a new system's agent for its identity and settings, and compares them with the running agent's.
+//! Queries a new system's agent for its identity and settings, and compares them with the running
+//! agent's.
 
 use std::{
     collections::BTreeSet,
@@ -21,7 +22,8 @@ use super::program;
 /// A NixOS system's configuration files.
 const ETC: &str = "etc/deployinator";
 
-/// The output of `deployinatord check --describe`. Agents of other releases read it, so new fields need defaults.
+/// The output of `deployinatord check --describe`. Agents of other releases read it, so new fields
+/// need defaults.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Description {
     cluster: ClusterId,
@@ -42,7 +44,8 @@ impl Description {
     /// Describes this program with these settings.
     #[must_use]
     pub fn of(settings: &Settings) -> Self {
-        let is_admin = |person: &config::Person| person.role == Role::Admin && person.services.is_empty();
+        let is_admin =
+            |person: &config::Person| person.role == Role::Admin && person.services.is_empty();
         Self {
             cluster: settings.cluster.name.clone(),
             host: settings.agent.host.clone(),
@@ -53,16 +56,21 @@ impl Description {
             system: settings.system.as_ref().map(|system| (system.kind, system.name.clone())),
             has_admin: settings.transport.tls.is_none() || settings.people.values().any(is_admin),
             services: settings.services.keys().cloned().collect(),
-            ignore_units: settings.system.iter().flat_map(|system| system.ignore_units.clone()).collect(),
+            ignore_units: settings
+                .system
+                .iter()
+                .flat_map(|system| system.ignore_units.clone())
+                .collect(),
         }
     }
 
     /// Runs `agent` on the configuration in `dir`.
     pub(super) async fn query(agent: &Path, dir: &Path) -> Result<Self, String> {
-        let arguments = ["check".as_ref(), "--describe".as_ref(), "--config".as_ref(), dir.as_os_str()];
+        let arguments =
+            ["check".as_ref(), "--describe".as_ref(), "--config".as_ref(), dir.as_os_str()];
         let output = program::run("its `deployinatord check`", agent, &arguments).await;
-        let output =
-            output.map_err(|problems| problems.replace(&*dir.to_string_lossy(), &format!("/{ETC}")))?;
+        let output = output
+            .map_err(|problems| problems.replace(&*dir.to_string_lossy(), &format!("/{ETC}")))?;
         serde_json::from_slice(&output)
             .map_err(|error| format!("its agent's description is unreadable: {error}"))
     }
@@ -71,7 +79,8 @@ impl Description {
     pub(super) fn check_successor(&self, new: &Self, assigned: &Assignment) -> Result<(), String> {
         if new.system.as_ref().map(|(kind, _)| kind) != self.system.as_ref().map(|(kind, _)| kind) {
             return Err(
-                "it drops [system] or changes system.kind, so its agent could not finish the trial".into()
+                "it drops [system] or changes system.kind, so its agent could not finish the trial"
+                    .into(),
             );
         }
         if let Some(((key, old), (_, new))) =
@@ -89,14 +98,16 @@ impl Description {
         }
         if !new.trial_formats.contains(&trial::FORMAT) {
             return Err(
-                "its agent cannot work with this version's guard; upgrade one release at a time".into()
+                "its agent cannot work with this version's guard; upgrade one release at a time"
+                    .into(),
             );
         }
         if self.has_admin && !new.has_admin {
             return Err("it has no admin; set people.NAME.role = \"admin\"".into());
         }
         let runs = |it: &ServiceAssignment| {
-            it.current.is_some() && it.change.as_ref().is_none_or(|it| it.phase != PhaseKind::Parked)
+            it.current.is_some()
+                && it.change.as_ref().is_none_or(|it| it.phase != PhaseKind::Parked)
         };
         match assigned
             .services
@@ -121,9 +132,14 @@ impl Description {
     }
 }
 
-/// Fills `dir` with links to the files that the agent would read under the system `new`: that system's, and those in `current` that
-/// do not belong to the system `old`.
-pub(super) fn link_configuration(dir: &Path, current: &Path, old: &Path, new: &Path) -> io::Result<()> {
+/// Fills `dir` with links to the files that the agent would read under the system `new`: that
+/// system's, and those in `current` that do not belong to the system `old`.
+pub(super) fn link_configuration(
+    dir: &Path,
+    current: &Path,
+    old: &Path,
+    new: &Path,
+) -> io::Result<()> {
     let list = |dir: &Path| match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         entries => entries?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>(),
@@ -163,8 +179,9 @@ mod tests {
             (Description { trial_formats: vec![2], ..old.clone() }, "guard"),
             (Description { has_admin: false, ..old.clone() }, "no admin"),
         ] {
-            let refusal =
-                Description { has_admin: true, ..old.clone() }.check_successor(&new, &assigned).unwrap_err();
+            let refusal = Description { has_admin: true, ..old.clone() }
+                .check_successor(&new, &assigned)
+                .unwrap_err();
             assert!(refusal.contains(expected), "{refusal}");
         }
     }
@@ -172,14 +189,19 @@ mod tests {
     #[test]
     fn new_configuration_replaces_only_the_old_systems_files() {
         let root = tempfile::tempdir().unwrap();
-        let [merged, host, old, new] = ["merged", "host", "old", "new"].map(|name| root.path().join(name));
-        for (dir, names) in [(&host, &["a", "gone", "own"][..]), (&old, &["a", "gone"]), (&new, &["a"])] {
+        let [merged, host, old, new] =
+            ["merged", "host", "old", "new"].map(|name| root.path().join(name));
+        for (dir, names) in
+            [(&host, &["a", "gone", "own"][..]), (&old, &["a", "gone"]), (&new, &["a"])]
+        {
             fs::create_dir_all(dir.join(ETC)).unwrap();
             names.iter().for_each(|name| fs::write(dir.join(ETC).join(name), "").unwrap());
         }
         link_configuration(&merged, &host.join(ETC), &old, &new).unwrap();
-        let targets: BTreeSet<_> =
-            fs::read_dir(merged).unwrap().map(|it| fs::read_link(it.unwrap().path()).unwrap()).collect();
+        let targets: BTreeSet<_> = fs::read_dir(merged)
+            .unwrap()
+            .map(|it| fs::read_link(it.unwrap().path()).unwrap())
+            .collect();
         assert_eq!(targets, [new.join(ETC).join("a"), host.join(ETC).join("own")].into());
     }
 }

@@ -87,11 +87,13 @@ impl Driver {
         let deps = &*self.deps;
         let dir = self.deps.dir();
         let is_changing = self.machine.ledger().change.is_some();
-        // The order of these reads matters: the guard sets the boot default, then records the trial's result, then exits.
+        // The order of these reads matters: the guard sets the boot default, then records the
+        // trial's result, then exits.
         let guard_runs = is_changing && guard::is_running(&dir);
         let trial = if is_changing { guard::read_trial(&dir)? } else { None };
         let running = (deps.system.kind == Kind::Nixos).then(guard::nixos::running).flatten();
-        let installed = running.filter(|running| guard::nixos::boot_default().as_ref() == Some(running));
+        let installed =
+            running.filter(|running| guard::nixos::boot_default().as_ref() == Some(running));
         let assignment = deps.assignments.borrow().clone();
         let dependencies = deps.agent.services();
         let staged = self.staged.borrow().clone();
@@ -151,11 +153,14 @@ impl Driver {
             Effect::Signal(signal) => atomicfile::blocking(|| guard::write_signal(&dir, &signal))?,
             Effect::Prepare(fence, goal) => {
                 let ledger = self.machine.ledger().clone();
-                self.running
-                    .spawn(async move { EffectResult::Prepared(fence, deps.prepare(goal, &ledger).await) });
+                self.running.spawn(async move {
+                    EffectResult::Prepared(fence, deps.prepare(goal, &ledger).await)
+                });
             }
             Effect::Witness(fence, step) => {
-                self.running.spawn(async move { EffectResult::Witnessed(fence, step, deps.confirm().await) });
+                self.running.spawn(async move {
+                    EffectResult::Witnessed(fence, step, deps.confirm().await)
+                });
             }
             Effect::Report(report) => {
                 self.running.spawn(async move {

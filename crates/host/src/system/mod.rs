@@ -1,4 +1,5 @@
-//! Stages and checks system releases, and runs the system machine of `model`. The guard, in `supervisor`, makes the change itself.
+//! Stages and checks system releases, and runs the system machine of `model`. The guard, in
+//! `supervisor`, makes the change itself.
 
 mod description;
 mod driver;
@@ -20,7 +21,8 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 pub use self::{
-    description::Description, driver::run, nixos::precheck, prepare::pending_reboot, suspensions::Suspensions,
+    description::Description, driver::run, nixos::precheck, prepare::pending_reboot,
+    suspensions::Suspensions,
 };
 use crate::{
     driver::Reporter,
@@ -31,7 +33,8 @@ use crate::{
 const LEDGER_FILE: &str = "ledger.json";
 const CONFIRMATION_FILE: &str = "confirmation.json";
 
-/// The checks that confirm a host. They are saved before the trial, so that a new system cannot weaken them.
+/// The checks that confirm a host. They are saved before the trial, so that a new system cannot
+/// weaken them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Confirmation {
     /// Whether another machine must reach the host.
@@ -50,12 +53,20 @@ mod logins {
     use config::SshLogin;
     use serde::{Deserialize, Deserializer, Serializer};
 
-    pub(super) fn serialize<S: Serializer>(logins: &[SshLogin], serializer: S) -> Result<S::Ok, S::Error> {
+    pub(super) fn serialize<S: Serializer>(
+        logins: &[SshLogin],
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
         serializer.collect_seq(logins.iter().map(|login| (&login.user, &login.key)))
     }
 
-    pub(super) fn deserialize<'d, D: Deserializer<'d>>(deserializer: D) -> Result<Vec<SshLogin>, D::Error> {
-        Ok(Vec::deserialize(deserializer)?.into_iter().map(|(user, key)| SshLogin { user, key }).collect())
+    pub(super) fn deserialize<'d, D: Deserializer<'d>>(
+        deserializer: D,
+    ) -> Result<Vec<SshLogin>, D::Error> {
+        Ok(Vec::deserialize(deserializer)?
+            .into_iter()
+            .map(|(user, key)| SshLogin { user, key })
+            .collect())
     }
 }
 

@@ -1,4 +1,5 @@
-//! Inspects a NixOS system's files to see whether it fits this host and needs a reboot. Runs none of its programs.
+//! Inspects a NixOS system's files to see whether it fits this host and needs a reboot. Runs none
+//! of its programs.
 
 use std::{
     collections::BTreeMap,
@@ -12,7 +13,8 @@ use model::{ReleaseId, system::Kind};
 use serde::Deserialize;
 use supervisor::guard::{self, nixos::MANIFEST};
 
-/// `switch-to-configuration test` skips these mounts, so a mistake in them would show only at the next boot.
+/// `switch-to-configuration test` skips these mounts, so a mistake in them would show only at the
+/// next boot.
 const BOOT_MOUNTS: [&str; 2] = ["/", "/nix"];
 
 /// The file that the NixOS module adds to a system.
@@ -41,8 +43,8 @@ pub(super) fn check_files(name: &str, old: &Path, new: &Path) -> Result<Manifest
     let text = fs::read(new.join(MANIFEST)).map_err(|_| {
         format!("it has no {MANIFEST}, so it may be a default configuration; build it with services.deployinator.settings.system")
     })?;
-    let manifest: Manifest =
-        serde_json::from_slice(&text).map_err(|error| format!("its {MANIFEST} is invalid: {error}"))?;
+    let manifest: Manifest = serde_json::from_slice(&text)
+        .map_err(|error| format!("its {MANIFEST} is invalid: {error}"))?;
     if let Some(other) = manifest.name.as_ref().filter(|other| *other != name) {
         return Err(format!(
             "it is the system {other}, but this host takes {name}; combine several with `deployinator system pack NAME=PATH`"
@@ -71,7 +73,8 @@ pub(super) fn check_boot_space(boot: &Path, old: &Path, new: &Path) -> Result<()
         return Ok(());
     };
     let changed = ["kernel", "initrd"].into_iter().filter(|file| differs(old, new, file));
-    let needed: u64 = changed.filter_map(|file| Some(fs::metadata(new.join(file)).ok()?.len())).sum();
+    let needed: u64 =
+        changed.filter_map(|file| Some(fs::metadata(new.join(file)).ok()?.len())).sum();
     let free = stats.f_bavail.saturating_mul(stats.f_frsize);
     if free < needed {
         let needed = needed.div_ceil(1 << 20);
@@ -86,7 +89,8 @@ pub(super) fn check_boot_space(boot: &Path, old: &Path, new: &Path) -> Result<()
     Ok(())
 }
 
-/// The part of `new` that needs a reboot to take effect, given that the host has booted `booted` and runs `current`.
+/// The part of `new` that needs a reboot to take effect, given that the host has booted `booted`
+/// and runs `current`.
 pub(super) fn reboot_reason(booted: &Path, current: &Path, new: &Path) -> Option<String> {
     let files = [
         "kernel",
@@ -98,10 +102,14 @@ pub(super) fn reboot_reason(booted: &Path, current: &Path, new: &Path) -> Option
         "append-initrd-secrets",
     ];
     let inhibitors = |system| {
-        serde_json::from_str::<BTreeMap<String, serde_json::Value>>(&read(system, "switch-inhibitors"))
-            .unwrap_or_default()
+        serde_json::from_str::<BTreeMap<String, serde_json::Value>>(&read(
+            system,
+            "switch-inhibitors",
+        ))
+        .unwrap_or_default()
     };
-    // `switch-to-configuration` compares inhibitors with the current system, which may have more than the booted one.
+    // `switch-to-configuration` compares inhibitors with the current system, which may have more
+    // than the booted one.
     let before = [booted, current].map(inhibitors);
     let file = files.into_iter().find(|file| differs(booted, new, file)).map(str::to_owned);
     let inhibitor = inhibitors(new)
@@ -124,8 +132,9 @@ fn read(system: &Path, file: &str) -> String {
 fn device(system: &Path, mount: &str) -> Option<String> {
     read(system, "etc/fstab").lines().find_map(|line| {
         let mut fields = line.split_whitespace();
-        let device =
-            fields.next().filter(|device| !device.starts_with('#') && fields.next() == Some(mount))?;
+        let device = fields
+            .next()
+            .filter(|device| !device.starts_with('#') && fields.next() == Some(mount))?;
         Some(match device.split_once('=') {
             Some((tag, value)) => format!("/dev/disk/by-{}/{value}", tag.to_lowercase()),
             None => device.to_owned(),

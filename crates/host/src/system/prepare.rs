@@ -17,10 +17,13 @@ use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 use uuid::Uuid;
 
-use super::{CONFIRMATION_FILE, Confirmation, Description, SystemDeps, description, nixos, program};
+use super::{
+    CONFIRMATION_FILE, Confirmation, Description, SystemDeps, description, nixos, program,
+};
 use crate::state_file;
 
-/// How long to wait for dpkg's lock. After that the host gives up its slot, so that `status` shows the reason, and retries.
+/// How long to wait for dpkg's lock. After that the host gives up its slot, so that `status` shows
+/// the reason, and retries.
 const PACKAGE_MANAGER_WAIT: Duration = Duration::from_secs(10);
 
 fn running() -> Result<String, String> {
@@ -30,30 +33,40 @@ fn running() -> Result<String, String> {
 }
 
 fn reboot_reason(system: &str) -> Option<String> {
-    nixos::reboot_reason(Path::new(&guard::nixos::booted()?), Path::new(&running().ok()?), Path::new(system))
+    nixos::reboot_reason(
+        Path::new(&guard::nixos::booted()?),
+        Path::new(&running().ok()?),
+        Path::new(system),
+    )
 }
 
 /// Why this host needs a reboot to finish an update, if it does.
 #[must_use]
 pub fn pending_reboot(kind: Kind) -> Option<String> {
     let reason = match kind {
-        Kind::Script => {
-            guard::debian::newer_kernel().map(|kernel| format!("the newer kernel {kernel} is installed"))
-        }
+        Kind::Script => guard::debian::newer_kernel()
+            .map(|kernel| format!("the newer kernel {kernel} is installed")),
         Kind::Nixos => guard::nixos::boot_default()
             .and_then(|default| reboot_reason(&default))
             .map(|changed| format!("the boot default differs in {changed}")),
     };
-    reason.or_else(|| guard::debian::is_reboot_requested().then(|| "/run/reboot-required exists".to_owned()))
+    reason.or_else(|| {
+        guard::debian::is_reboot_requested().then(|| "/run/reboot-required exists".to_owned())
+    })
 }
 
 /// Runs the checks that a switch would run, but that the trial's boot entry skips.
 async fn check_for_boot(new: &Path, pre_switch_checks: Option<&Path>) -> Result<(), String> {
     if let Some(checks) = pre_switch_checks {
-        program::run("one of its system.preSwitchChecks", checks, &[new.as_os_str(), "boot".as_ref()])
-            .await?;
+        program::run(
+            "one of its system.preSwitchChecks",
+            checks,
+            &[new.as_os_str(), "boot".as_ref()],
+        )
+        .await?;
     }
-    // Test this here: for a non-default entry, boot loader installers only warn if they cannot add the initrd secrets.
+    // Test this here: for a non-default entry, boot loader installers only warn if they cannot add
+    // the initrd secrets.
     let appender = new.join("append-initrd-secrets");
     if appender.exists() {
         program::run("adding its boot.initrd.secrets", &appender, &["/dev/null".as_ref()]).await?;
@@ -73,8 +86,8 @@ async fn await_package_manager() -> Result<(), String> {
 }
 
 impl SystemDeps {
-    /// Checks that this host can switch to `system`. This runs that system's agent, so verify its signatures first.
-    /// Returns the system's own `system.ignore_units`.
+    /// Checks that this host can switch to `system`. This runs that system's agent, so verify its
+    /// signatures first. Returns the system's own `system.ignore_units`.
     pub(super) async fn check(&self, system: &str, ledger: &Ledger) -> Result<Vec<String>, String> {
         atomicfile::blocking(guard::check_host)?;
         if self.system.kind == Kind::Script {
@@ -87,13 +100,18 @@ impl SystemDeps {
         if let Some(changed) = reboot_reason(system) {
             self.check_boot_loader(old, &changed)?;
             // An earlier system's checks must not block a rollback to it.
-            check_for_boot(new, manifest.pre_switch_checks.as_deref().filter(|_| !ledger.has_run(system)))
-                .await?;
+            check_for_boot(
+                new,
+                manifest.pre_switch_checks.as_deref().filter(|_| !ledger.has_run(system)),
+            )
+            .await?;
         }
         let dir = self.dir().join(format!("check-{}", Uuid::new_v4().simple()));
         let successor = match description::link_configuration(&dir, &self.config_path, old, new) {
             Ok(()) => Description::query(&manifest.agent, &dir).await,
-            Err(error) => Err(format!("cannot collect its configuration in {}: {error}", dir.display())),
+            Err(error) => {
+                Err(format!("cannot collect its configuration in {}: {error}", dir.display()))
+            }
         };
         let _ = atomicfile::remove_tree(&dir);
         let successor = successor?;
@@ -113,8 +131,13 @@ impl SystemDeps {
         })
     }
 
-    /// Runs the checks, and plans the trial. Returns `None` for a conditional reboot that is not needed.
-    pub(super) async fn prepare(&self, goal: Goal, ledger: &Ledger) -> Result<Option<Plan>, String> {
+    /// Runs the checks, and plans the trial. Returns `None` for a conditional reboot that is not
+    /// needed.
+    pub(super) async fn prepare(
+        &self,
+        goal: Goal,
+        ledger: &Ledger,
+    ) -> Result<Option<Plan>, String> {
         atomicfile::blocking(guard::check_host)?;
         let mut ignored_units = self.system.ignore_units.clone();
         let (method, new, old) = match goal {
@@ -168,13 +191,16 @@ impl SystemDeps {
         if let Some(release) = release {
             self.verify(release).await?;
         }
-        // A damaged previous release only causes a warning, because deploying a new release is the only way to replace it.
+        // A damaged previous release only causes a warning, because deploying a new release is the
+        // only way to replace it.
         if let Some(previous) = ledger.current.as_ref().filter(|_| self.system.kind == Kind::Script)
             && let Err(fault) = self.verify(previous).await
         {
             warn!(error = %Chain(&fault), "the previous bin/apply is damaged, so going back may fail");
         }
-        self.store.pin(&self.systems_in_use(ledger).into_iter().chain([system.to_owned()]).collect()).await
+        self.store
+            .pin(&self.systems_in_use(ledger).into_iter().chain([system.to_owned()]).collect())
+            .await
     }
 
     /// Verifies a release, and fetches it again if it is damaged.
@@ -190,8 +216,8 @@ impl SystemDeps {
         pending_reboot(self.system.kind).is_some()
     }
 
-    /// Runs the confirmation checks on the current system, and saves them. A check that already fails would fail every
-    /// trial, and reboot the host.
+    /// Runs the confirmation checks on the current system, and saves them. A check that already
+    /// fails would fail every trial, and reboot the host.
     async fn confirm_old_system(&self) -> Result<(), String> {
         let config::System { needs_witness, ssh, ssh_port, .. } = self.system.clone();
         let mut checks = Confirmation { needs_witness, ssh, ssh_port, host_keys: Vec::new() };
@@ -208,6 +234,9 @@ impl SystemDeps {
     pub(super) async fn confirm(&self) -> Result<(), String> {
         let checks = state_file::read(&self.dir().join(CONFIRMATION_FILE))
             .map_err(|error| Chain(&error).to_string())?;
-        self.agent.confirm(&checks.ok_or_else(|| format!("{CONFIRMATION_FILE} is missing"))?).await.map(drop)
+        self.agent
+            .confirm(&checks.ok_or_else(|| format!("{CONFIRMATION_FILE} is missing"))?)
+            .await
+            .map(drop)
     }
 }

@@ -45,7 +45,8 @@ impl SystemDeps {
         let mut previous = None::<ServiceAssignment>;
         loop {
             let ledger = ledgers.borrow_and_update().clone();
-            let assigned = assignments.borrow_and_update().services.get(&ServiceName::system()).cloned();
+            let assigned =
+                assignments.borrow_and_update().services.get(&ServiceName::system()).cloned();
             let mut wake = None;
             // During a trial, checks and garbage collection must not rely on the running system.
             if let Some(assigned) = assigned.filter(|_| ledger.change.is_none()) {
@@ -85,8 +86,9 @@ impl SystemDeps {
             staged.send_modify(|staged| staged.in_progress = Some(id.clone()));
             let progress = staged.borrow().progress.clone();
             let verdict = self.stage(release, ledger, &progress).await;
-            let pause =
-                retries.remove(id).map_or(MIN_RETRY_DELAY, |(_, pause)| MAX_RETRY_DELAY.min(pause * 2));
+            let pause = retries
+                .remove(id)
+                .map_or(MIN_RETRY_DELAY, |(_, pause)| MAX_RETRY_DELAY.min(pause * 2));
             if matches!(verdict, Verdict::Refused(_) | Verdict::Unavailable(_)) {
                 retries.insert(id.clone(), (clock::now() + pause, pause));
             }
@@ -97,21 +99,32 @@ impl SystemDeps {
         }
     }
 
-    async fn stage(&self, release: &Release, ledger: &Ledger, progress: &StagingProgress) -> Verdict {
-        let fetched = timeout(STAGE_TIMEOUT, self.store.stage(release, &progress.begin(&release.id))).await;
+    async fn stage(
+        &self,
+        release: &Release,
+        ledger: &Ledger,
+        progress: &StagingProgress,
+    ) -> Verdict {
+        let fetched =
+            timeout(STAGE_TIMEOUT, self.store.stage(release, &progress.begin(&release.id))).await;
         progress.end();
         let system = match fetched {
             Ok(Ok(Some(system))) => system,
             Ok(Ok(None)) => return Verdict::Unnamed,
             Ok(Err(fault)) => {
-                return Verdict::Unavailable(model::output::redact(&Chain(&fault).to_string()).to_string());
+                return Verdict::Unavailable(
+                    model::output::redact(&Chain(&fault).to_string()).to_string(),
+                );
             }
             Err(_) => return Verdict::Unavailable("fetching it timed out".into()),
         };
-        // The kernel of an earlier system is in /boot already, and a full /boot must not block a rollback.
+        // The kernel of an earlier system is in /boot already, and a full /boot must not block a
+        // rollback.
         let is_new = self.system.kind == Kind::Nixos && !ledger.has_run(&system);
         let has_room = || match guard::nixos::running().filter(|_| is_new) {
-            Some(old) => nixos::check_boot_space(Path::new("/boot"), Path::new(&old), Path::new(&system)),
+            Some(old) => {
+                nixos::check_boot_space(Path::new("/boot"), Path::new(&old), Path::new(&system))
+            }
             None => Ok(()),
         };
         let checked = self.check(&system, ledger).await.and_then(|_| has_room());
@@ -124,7 +137,8 @@ impl SystemDeps {
         let is_kept = |id: &ReleaseId| {
             assigned.services.get(&ServiceName::system()).is_none_or(|it| it.keep.contains(id))
         };
-        let earlier = ledger.history.iter().filter(|(release, _)| release.as_ref().is_none_or(is_kept));
+        let earlier =
+            ledger.history.iter().filter(|(release, _)| release.as_ref().is_none_or(is_kept));
         let running = guard::nixos::running().filter(|_| self.system.kind == Kind::Nixos);
         earlier.map(|(_, system)| system).chain(&ledger.system).cloned().chain(running).collect()
     }

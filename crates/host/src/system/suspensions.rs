@@ -8,7 +8,8 @@ use tokio::sync::watch;
 /// The connection between the system machine and the services' machines. Clones share it.
 #[derive(Debug, Clone, Default)]
 pub struct Suspensions {
-    /// The services that must be down. `None` until that is known, so that a restarted agent does not start them too early.
+    /// The services that must be down. `None` until that is known, so that a restarted agent does
+    /// not start them too early.
     pub(crate) requests: watch::Sender<Option<BTreeMap<ServiceName, Fence>>>,
     pub(super) statuses: watch::Sender<BTreeMap<ServiceName, ServiceStatus>>,
 }
@@ -20,7 +21,8 @@ impl Suspensions {
     }
 
     pub(crate) fn report(&self, service: &ServiceName, status: &ServiceStatus) {
-        self.statuses
-            .send_if_modified(|all| all.insert(service.clone(), status.clone()).as_ref() != Some(status));
+        self.statuses.send_if_modified(|all| {
+            all.insert(service.clone(), status.clone()).as_ref() != Some(status)
+        });
     }
 }

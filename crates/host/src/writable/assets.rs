@@ -1,8 +1,9 @@
-//! Adds the assets of a service's releases to each other's mirrors, so that any host can serve the assets of a page
-//! that another release has rendered.
+//! Adds the assets of a service's releases to each other's mirrors, so that any host can serve the
+//! assets of a page that another release has rendered.
 //!
-//! Each release's assets are saved in `mirrors/SERVICE/.deployinator-assets/RELEASE`, where they outlive the release.
-//! Mirrors get hard links to them, so a file appears complete or not at all. No symbolic link is followed or shared.
+//! Each release's assets are saved in `mirrors/SERVICE/.deployinator-assets/RELEASE`, where they
+//! outlive the release. Mirrors get hard links to them, so a file appears complete or not at all.
+//! No symbolic link is followed or shared.
 
 #[cfg(test)]
 mod tests;
@@ -23,11 +24,13 @@ use model::{ApplicationName, ReleaseId, ServiceName};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    DRAFT, Folders, LOCK, MIRRORS, copy_file, create_below, create_folder, replace_with_folder, with_path,
+    DRAFT, Folders, LOCK, MIRRORS, copy_file, create_below, create_folder, replace_with_folder,
+    with_path,
 };
 use crate::state_file;
 
-/// Next to a service's mirrors, this folder holds the saved assets. In an image's mirror, it is the mounted folder.
+/// Next to a service's mirrors, this folder holds the saved assets. In an image's mirror, it is the
+/// mounted folder.
 pub(crate) const FOLDER: &str = ".deployinator-assets";
 const INDEX: &str = ".index.json";
 /// How long open browser tabs can load the assets of a release that the host no longer needs.
@@ -45,7 +48,8 @@ pub(crate) struct Source {
     pub(crate) root: PathBuf,
     /// Relative to `root`.
     pub(crate) folder: PathBuf,
-    /// The folder in the release's mirror that gets other releases' assets. `None` if its definition has no `assets`.
+    /// The folder in the release's mirror that gets other releases' assets. `None` if its
+    /// definition has no `assets`.
     pub(crate) target: Option<PathBuf>,
 }
 
@@ -76,8 +80,8 @@ impl Assets {
         self.dir.exists()
     }
 
-    /// Saves the assets of new `sources`, and links missing assets into all mirrors. The mirror of the `starting`
-    /// release may have just been created, so it is checked file by file.
+    /// Saves the assets of new `sources`, and links missing assets into all mirrors. The mirror of
+    /// the `starting` release may have just been created, so it is checked file by file.
     pub(crate) fn share(&self, sources: &[Source], starting: Option<&ReleaseId>) -> io::Result<()> {
         self.update(|index| {
             if let Some(saved) = starting.and_then(|release| index.get_mut(release)) {
@@ -104,12 +108,14 @@ impl Assets {
         self.update(|index| {
             let mut unused = Vec::new();
             for (release, saved) in index.iter_mut() {
-                saved.unused_since = (!in_use.contains(release)).then_some(saved.unused_since.unwrap_or(now));
+                saved.unused_since =
+                    (!in_use.contains(release)).then_some(saved.unused_since.unwrap_or(now));
                 unused.extend(saved.unused_since.map(|since| (Reverse(since), release.clone())));
             }
             unused.sort();
             for (newer, (Reverse(since), release)) in unused.into_iter().enumerate() {
-                if newer >= MAX_UNUSED || now.duration_since(since).is_ok_and(|age| age >= MAX_AGE) {
+                if newer >= MAX_UNUSED || now.duration_since(since).is_ok_and(|age| age >= MAX_AGE)
+                {
                     self.unlink(index, &release)?;
                     index.remove(&release);
                 }
@@ -118,12 +124,15 @@ impl Assets {
         })
     }
 
-    /// Applies `change` to the index, and writes it if it differs. A damaged index is rebuilt from the staged releases.
+    /// Applies `change` to the index, and writes it if it differs. A damaged index is rebuilt from
+    /// the staged releases.
     fn update(&self, change: impl FnOnce(&mut Index) -> io::Result<()>) -> io::Result<()> {
         let _guard = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         let file = self.dir.join(INDEX);
         let before: Index = match state_file::read(&file) {
-            Err(state_file::FileError::Read { source, .. }) => return Err(with_path(&file)(source)),
+            Err(state_file::FileError::Read { source, .. }) => {
+                return Err(with_path(&file)(source));
+            }
             read => read.ok().flatten().unwrap_or_default(),
         };
         let mut index = before.clone();
@@ -205,18 +214,25 @@ impl Assets {
         for (release, saved) in index.iter_mut().filter(|(release, _)| others.contains(release)) {
             saved.linked.remove(expired);
             if let Some(target) = self.target(release, saved) {
-                files.iter().try_for_each(|file| remove_file(&target, file)).map_err(with_path(&target))?;
+                files
+                    .iter()
+                    .try_for_each(|file| remove_file(&target, file))
+                    .map_err(with_path(&target))?;
             }
         }
         Ok(())
     }
 }
 
-fn of_application(index: &Index, name: Option<ApplicationName>) -> impl Iterator<Item = &ReleaseId> {
+fn of_application(
+    index: &Index,
+    name: Option<ApplicationName>,
+) -> impl Iterator<Item = &ReleaseId> {
     index.iter().filter(move |(_, saved)| saved.application == name).map(|(release, _)| release)
 }
 
-/// Links or copies the assets. They must be world-readable, because the next release may run under another account.
+/// Links or copies the assets. They must be world-readable, because the next release may run under
+/// another account.
 fn save_files(from: &Path, to: &Path) -> io::Result<()> {
     let mut has_copies = false;
     for file in shared_files(from)? {
@@ -247,7 +263,8 @@ fn remove_file(base: &Path, file: &Path) -> io::Result<()> {
     }
     fs::remove_file(&path)?;
     // This fails at the first folder that has other files.
-    let _ = path.ancestors().skip(1).take_while(|folder| *folder != base).try_for_each(fs::remove_dir);
+    let _ =
+        path.ancestors().skip(1).take_while(|folder| *folder != base).try_for_each(fs::remove_dir);
     Ok(())
 }
 
@@ -270,23 +287,28 @@ fn shared_files(root: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// Whether other releases get this path. Hidden files and asset manifests are excluded, because Rails' Sprockets uses
-/// the first `.sprockets-manifest-HASH.json` or `manifest-HASH.json` that it finds. PHP files are excluded, because a
-/// web server would run them, and another release's code may not match the database schema.
+/// Whether other releases get this path. Hidden files and asset manifests are excluded, because
+/// Rails' Sprockets uses the first `.sprockets-manifest-HASH.json` or `manifest-HASH.json` that it
+/// finds. PHP files are excluded, because a web server would run them, and another release's code
+/// may not match the database schema.
 fn is_shared(path: &Path) -> bool {
     let is_hidden = path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
-    let suffix = path.to_str().and_then(|name| name.strip_prefix("manifest")?.strip_suffix(".json"));
+    let suffix =
+        path.to_str().and_then(|name| name.strip_prefix("manifest")?.strip_suffix(".json"));
     let is_manifest = suffix.is_some_and(|suffix| {
         suffix.is_empty() || suffix.strip_prefix('-').is_some_and(|hash| hash.len() == 32)
     });
     !is_hidden
         && !is_manifest
-        && path.extension().is_none_or(|extension| ["php", "phtml", "phar"].iter().all(|it| extension != *it))
+        && path
+            .extension()
+            .is_none_or(|extension| ["php", "phtml", "phar"].iter().all(|it| extension != *it))
 }
 
 /// The folder `relative` in `base`, if it exists and is reached without a link.
 fn real_folder(base: &Path, relative: &Path) -> Option<PathBuf> {
-    let is_folder = |part: &Path| base.join(part).symlink_metadata().is_ok_and(|metadata| metadata.is_dir());
+    let is_folder =
+        |part: &Path| base.join(part).symlink_metadata().is_ok_and(|metadata| metadata.is_dir());
     (relative.is_relative() && relative.ancestors().all(is_folder)).then(|| base.join(relative))
 }
 

@@ -1,5 +1,5 @@
-//! The writable folders of a container image. They are mounted into the container, so the image's mirror directory
-//! holds only those folders and its assets.
+//! The writable folders of a container image. They are mounted into the container, so the image's
+//! mirror directory holds only those folders and its assets.
 
 use std::{
     collections::HashMap,
@@ -15,22 +15,31 @@ use ociimage::{Directory, Files as _};
 use ports::supervisor::Mount;
 
 use super::{
-    Folders, LOCK, assets, copy_file, create_below, create_folder, mirror_of, replace_with_folder, with_path,
+    Folders, LOCK, assets, copy_file, create_below, create_folder, mirror_of, replace_with_folder,
+    with_path,
 };
 use crate::{data::flat_name, images::Image, sharing::Sharing};
 
-/// Writable even in an image with a read-only root. Like a host's `/tmp`, it is on disk and shared with command probes.
+/// Writable even in an image with a read-only root. Like a host's `/tmp`, it is on disk and shared
+/// with command probes.
 const TMP_DIR: &str = "/tmp";
 
 impl Folders<'_> {
-    pub(crate) fn image_mounts(&self, image: &Image, definition: &Definition) -> io::Result<Vec<Mount>> {
+    pub(crate) fn image_mounts(
+        &self,
+        image: &Image,
+        definition: &Definition,
+    ) -> io::Result<Vec<Mount>> {
         let mirror = mirror_of(self.state, self.service, &image.release);
         let writable = writable_targets(image, definition)?;
-        let is_outermost =
-            |target: &&PathBuf| !writable.iter().any(|outer| outer != *target && target.starts_with(outer));
+        let is_outermost = |target: &&PathBuf| {
+            !writable.iter().any(|outer| outer != *target && target.starts_with(outer))
+        };
         let mount = |source, target| Mount { source, target, is_writable: true };
-        let writable =
-            writable.iter().filter(is_outermost).map(|it| Ok(mount(mirror.join(flat_name(it)), it.clone())));
+        let writable = writable
+            .iter()
+            .filter(is_outermost)
+            .map(|it| Ok(mount(mirror.join(flat_name(it)), it.clone())));
         let persistent = definition
             .persistent
             .iter()
@@ -38,16 +47,20 @@ impl Folders<'_> {
         writable.chain(persistent).collect()
     }
 
-    /// The mount for a copy of the image's assets. Other releases' assets are added while the container runs, which is
-    /// not allowed in the image itself, the lower layer of an overlay.
-    pub(crate) fn assets_mount(&self, image: &Image, definition: &Definition) -> io::Result<Option<Mount>> {
+    /// The mount for a copy of the image's assets. Other releases' assets are added while the
+    /// container runs, which is not allowed in the image itself, the lower layer of an overlay.
+    pub(crate) fn assets_mount(
+        &self,
+        image: &Image,
+        definition: &Definition,
+    ) -> io::Result<Option<Mount>> {
         let Some(folder) = &definition.assets else { return Ok(None) };
         let source = mirror_of(self.state, self.service, &image.release).join(assets::FOLDER);
         Ok(Some(Mount { source, target: target_of(image, folder)?, is_writable: false }))
     }
 
-    /// Creates the missing folders, with the image's content, as Docker does for a volume. Persistent folders are
-    /// created only if `is_starting`.
+    /// Creates the missing folders, with the image's content, as Docker does for a volume.
+    /// Persistent folders are created only if `is_starting`.
     pub(crate) fn create_for_image(
         &self,
         image: &Image,
@@ -56,7 +69,8 @@ impl Folders<'_> {
     ) -> io::Result<()> {
         let _guard = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         if is_starting
-            && let Some(obstacle) = self.obstacle(definition).or_else(|| self.order_obstacle(definition))
+            && let Some(obstacle) =
+                self.obstacle(definition).or_else(|| self.order_obstacle(definition))
         {
             return Err(io::Error::other(obstacle));
         }
@@ -65,9 +79,12 @@ impl Folders<'_> {
         if !mirror.exists() {
             create_folder(&mirror, 0o700).map_err(with_path(&mirror))?;
         }
-        if let Some(mount) = self.assets_mount(image, definition)?.filter(|mount| !mount.source.exists()) {
+        if let Some(mount) =
+            self.assets_mount(image, definition)?.filter(|mount| !mount.source.exists())
+        {
             replace_with_folder(&mount.source, |draft| {
-                let in_image = image.root.join(mount.target.strip_prefix("/").unwrap_or(&mount.target));
+                let in_image =
+                    image.root.join(mount.target.strip_prefix("/").unwrap_or(&mount.target));
                 FolderCopy::default().copy_contents(&in_image, draft)?;
                 fs::set_permissions(draft, Permissions::from_mode(0o755))?;
                 Ok(rustix::fs::syncfs(File::open(draft)?)?)
@@ -88,13 +105,16 @@ impl Folders<'_> {
             if is_writable && !source.exists() {
                 source = self.place_writable(&source, &target, &image.release, definition)?;
             } else if is_writable && is_starting {
-                // If the move fails, the folder is used in place, and `Data::preserve_mirror` saves its data later.
+                // If the move fails, the folder is used in place, and `Data::preserve_mirror` saves
+                // its data later.
                 let _ = self.retain_existing(&source, &target, &image.release, definition);
             }
             if (is_writable || is_starting) && source.symlink_metadata().is_err() {
                 Self::create_parents(&source)?;
-                // Keep the image's mode only if other accounts cannot reach the folder. Only root can enter the mirror.
-                let is_hidden = if is_writable { source.starts_with(&mirror) } else { self.close_parent()? };
+                // Keep the image's mode only if other accounts cannot reach the folder. Only root
+                // can enter the mirror.
+                let is_hidden =
+                    if is_writable { source.starts_with(&mirror) } else { self.close_parent()? };
                 let mask = if is_hidden { 0o3777 } else { 0o770 };
                 replace_with_folder(&source, |draft| {
                     self.fill_from_image(draft, (image, &target), definition, mask)
@@ -123,7 +143,8 @@ impl Folders<'_> {
         let mode = metadata.as_ref().map_or(0o755, |metadata| metadata.mode() | 0o700);
         let mode = if target == Path::new(TMP_DIR) { 0o1777 } else { mode };
         fs::set_permissions(draft, Permissions::from_mode(mode & mask))?;
-        // Keep the image's owner where possible: a program that starts as root may switch to that user.
+        // Keep the image's owner where possible: a program that starts as root may switch to that
+        // user.
         match metadata.filter(|metadata| {
             self.uid() == image.first_id || (definition.container && self.can_write(metadata))
         }) {
@@ -137,18 +158,21 @@ impl Folders<'_> {
 /// The absolute path in the image. It has no links, so it is safe to open below the image's root.
 fn target_of(image: &Image, folder: &Path) -> io::Result<PathBuf> {
     let resolved = Directory(&image.root).resolve(&image.config.working_directory.join(folder));
-    let resolved = resolved
-        .ok_or_else(|| io::Error::other(format!("{} is a loop of links in the image", folder.display())))?;
+    let resolved = resolved.ok_or_else(|| {
+        io::Error::other(format!("{} is a loop of links in the image", folder.display()))
+    })?;
     Ok(Path::new("/").join(resolved))
 }
 
 fn writable_targets(image: &Image, definition: &Definition) -> io::Result<Vec<PathBuf>> {
-    // With `container`, the whole root is writable and is reset at each start. A mounted folder would not be reset.
+    // With `container`, the whole root is writable and is reset at each start. A mounted folder
+    // would not be reset.
     if definition.container {
         return Ok(Vec::new());
     }
     let folders = definition.writable.iter().map(PathBuf::as_path).chain([Path::new(TMP_DIR)]);
-    let mut targets = folders.map(|folder| target_of(image, folder)).collect::<io::Result<Vec<_>>>()?;
+    let mut targets =
+        folders.map(|folder| target_of(image, folder)).collect::<io::Result<Vec<_>>>()?;
     targets.sort();
     targets.dedup();
     Ok(targets)

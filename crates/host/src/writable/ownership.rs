@@ -1,7 +1,8 @@
-//! Decides who may use a persistent folder, and changes its owner when a release runs as a different user.
+//! Decides who may use a persistent folder, and changes its owner when a release runs as a
+//! different user.
 //!
-//! An image's user ids belong to one application, so the agent can safely change a folder's owner to or from them.
-//! Any other change of owner is left to the operator.
+//! An image's user ids belong to one application, so the agent can safely change a folder's owner
+//! to or from them. Any other change of owner is left to the operator.
 
 use std::{
     fs::{self, Metadata},
@@ -31,8 +32,9 @@ impl Folders<'_> {
     /// Why the service cannot get one of its persistent folders.
     pub(super) fn ownership_obstacle(&self, definition: &Definition) -> Option<String> {
         let user = &self.account.filter(|account| account.uid != 0)?.user;
-        let (path, _) =
-            self.inaccessible_folders(definition).find(|(path, owner)| !self.may_take(path, *owner))?;
+        let (path, _) = self
+            .inaccessible_folders(definition)
+            .find(|(path, owner)| !self.may_take(path, *owner))?;
         let path = path.display();
         Some(match self.image.is_some() {
             true => format!(
@@ -52,27 +54,38 @@ impl Folders<'_> {
             .map(|(path, _)| path)
     }
 
-    /// Why the service must not start before another service that shares one of its folders. Staging cannot check this,
-    /// because the other service may still be updated first.
+    /// Why the service must not start before another service that shares one of its folders.
+    /// Staging cannot check this, because the other service may still be updated first.
     pub(super) fn order_obstacle(&self, definition: &Definition) -> Option<String> {
         let release = &self.image?.release;
-        self.inaccessible_folders(definition)
-            .find_map(|(path, _)| obstacles::takeover_obstacle(self.state, self.service, release, &path))
+        self.inaccessible_folders(definition).find_map(|(path, _)| {
+            obstacles::takeover_obstacle(self.state, self.service, release, &path)
+        })
     }
 
-    /// Gives this account the files of the service's previous user. No process of the service may be running.
+    /// Gives this account the files of the service's previous user. No process of the service may
+    /// be running.
     pub(crate) fn take_over(&self, definition: &Definition) -> io::Result<()> {
         let _guard = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
-        let gid = self.account.map_or_else(|| rustix::process::getegid().as_raw(), |account| account.gid);
-        for (path, owner) in
-            self.inaccessible_folders(definition).filter(|(path, owner)| self.may_take(path, *owner))
+        let gid =
+            self.account.map_or_else(|| rustix::process::getegid().as_raw(), |account| account.gid);
+        for (path, owner) in self
+            .inaccessible_folders(definition)
+            .filter(|(path, owner)| self.may_take(path, *owner))
         {
             let change = || {
-                let folder = rustix::fs::open(&path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
+                let folder =
+                    rustix::fs::open(&path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
                 let device = fstat(&folder)?.st_dev;
                 if let Some((old, image)) = self.other_range(owner).zip(self.image) {
-                    let shift = |id| if old.contains(&id) { id - old.start + image.first_id } else { id };
-                    change_owners(&folder, device, &|(uid, gid)| (shift(uid), shift(gid)), MAX_DEPTH)?;
+                    let shift =
+                        |id| if old.contains(&id) { id - old.start + image.first_id } else { id };
+                    change_owners(
+                        &folder,
+                        device,
+                        &|(uid, gid)| (shift(uid), shift(gid)),
+                        MAX_DEPTH,
+                    )?;
                 }
                 let top = path.metadata()?;
                 if self.may_use(&path, &top, definition) {
@@ -87,11 +100,15 @@ impl Folders<'_> {
     }
 
     /// The persistent folders that this account cannot use as they are, with their owners.
-    fn inaccessible_folders(&self, definition: &Definition) -> impl Iterator<Item = (PathBuf, u32)> {
+    fn inaccessible_folders(
+        &self,
+        definition: &Definition,
+    ) -> impl Iterator<Item = (PathBuf, u32)> {
         // The links to shared folders do not exist before the first start.
         let image = self.image.filter(|_| definition.container);
-        let sharing =
-            image.and_then(|image| Sharing::staged(self.state, &image.release, &[]).ok()).unwrap_or_default();
+        let sharing = image
+            .and_then(|image| Sharing::staged(self.state, &image.release, &[]).ok())
+            .unwrap_or_default();
         definition.persistent.iter().filter_map(move |folder| {
             let shared = sharing.locate(self.state, self.service, folder).ok().flatten();
             let path = shared.unwrap_or_else(|| self.locate(definition, folder));
@@ -108,10 +125,12 @@ impl Folders<'_> {
         if ids.is_none() && self.image.is_none() {
             return metadata.mode() & 0o022 != 0;
         }
-        // An image's user is in none of the host's groups, so only the bit for others matters. If the parent denies
-        // others access, that bit was copied from the image, and does not mean that an operator has opened the folder.
+        // An image's user is in none of the host's groups, so only the bit for others matters. If
+        // the parent denies others access, that bit was copied from the image, and does not
+        // mean that an operator has opened the folder.
         let is_world_writable = metadata.mode() & 0o002 != 0 && !parent::hides(path);
-        let owning_image = self.image.filter(|image| ids.is_some_and(|ids| ids.start == image.first_id));
+        let owning_image =
+            self.image.filter(|image| ids.is_some_and(|ids| ids.start == image.first_id));
         // The root user of an image can use the folders of all its users.
         is_world_writable
             || owning_image.is_some_and(|image| {
@@ -126,22 +145,25 @@ impl Folders<'_> {
 
     fn may_take(&self, path: &Path, owner: u32) -> bool {
         if data::link_to_other_service(self.state, path).is_some() {
-            // Take another service's folder only in a rollback from an image, whose ids still own the shared folder.
-            return self.image.is_none() && self.images().all_ids().iter().any(|ids| ids.contains(&owner));
+            // Take another service's folder only in a rollback from an image, whose ids still own
+            // the shared folder.
+            return self.image.is_none()
+                && self.images().all_ids().iter().any(|ids| ids.contains(&owner));
         }
-        self.image.is_some() || (self.images().ids().is_some() && self.images().range_with(owner).is_some())
+        self.image.is_some()
+            || (self.images().ids().is_some() && self.images().range_with(owner).is_some())
     }
 
-    /// The image id range that contains `owner`, unless this account is in the same range. A service's range changes
-    /// when it starts or stops sharing a folder.
+    /// The image id range that contains `owner`, unless this account is in the same range. A
+    /// service's range changes when it starts or stops sharing a folder.
     fn other_range(&self, owner: u32) -> Option<Range<u32>> {
         self.images().range_with(owner).filter(|ids| !ids.contains(&self.uid()))
     }
 }
 
-/// Maps the owners of a tree's entries on `device`. The old user may still be modifying the tree, so each entry is
-/// opened once, without following links. A folder changes after its contents, so after an interruption the top folder
-/// still has its old owner, and the next start tries again.
+/// Maps the owners of a tree's entries on `device`. The old user may still be modifying the tree,
+/// so each entry is opened once, without following links. A folder changes after its contents, so
+/// after an interruption the top folder still has its old owner, and the next start tries again.
 fn change_owners(
     entry: &OwnedFd,
     device: Dev,
@@ -153,7 +175,8 @@ fn change_owners(
         return Ok(());
     }
     if FileType::from_raw_mode(metadata.st_mode) == FileType::Directory && depth > 0 {
-        for child in Dir::new(openat(entry, ".", OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())?)? {
+        for child in Dir::new(openat(entry, ".", OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())?)?
+        {
             let child = child?;
             if ![c".", c".."].contains(&child.file_name()) {
                 let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
@@ -167,7 +190,13 @@ fn change_owners(
     }
     let (uid, gid) = map((metadata.st_uid, metadata.st_gid));
     if uid != metadata.st_uid || gid != metadata.st_gid {
-        chownat(entry, "", Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)), AtFlags::EMPTY_PATH)?;
+        chownat(
+            entry,
+            "",
+            Some(Uid::from_raw(uid)),
+            Some(Gid::from_raw(gid)),
+            AtFlags::EMPTY_PATH,
+        )?;
     }
     Ok(())
 }

@@ -23,11 +23,14 @@ impl Fixture {
         let service = |name: &str| ServiceDefinition {
             name: name.parse().unwrap(),
             line: 1,
-            keys: [("writable".into(), writable.into()), ("persistent".into(), persistent.into())].into(),
+            keys: [("writable".into(), writable.into()), ("persistent".into(), persistent.into())]
+                .into(),
             soak: Default::default(),
         };
-        let definition =
-            record::Definition { services: ["web", "worker"].map(service).into(), ..Default::default() };
+        let definition = record::Definition {
+            services: ["web", "worker"].map(service).into(),
+            ..Default::default()
+        };
         Release {
             id: id.parse().unwrap(),
             source: String::new(),
@@ -54,24 +57,29 @@ impl Fixture {
 fn writable_folders_reset_and_persistent_ones_survive() {
     let fixture = Fixture::new();
     let files = ["app.rb", "storage/logs/old.log", "storage/app/public/.keep"];
-    let [one, two] =
-        ["one", "two"].map(|id| fixture.release(id, &files, "['storage', 'tmp/pids']", "['storage/app']"));
+    let [one, two] = ["one", "two"]
+        .map(|id| fixture.release(id, &files, "['storage', 'tmp/pids']", "['storage/app']"));
     let first = fixture.mirror("web", &one).unwrap();
     assert!(!first.join("storage/logs/old.log").exists());
     for file in ["storage/logs/new.log", "storage/app/public/photo", "tmp/pids/pid"] {
         fs::write(first.join(file), "").unwrap();
     }
-    assert!(fixture.mirror("web", &one).unwrap().join("storage/logs/new.log").exists(), "a restart keeps it");
+    assert!(
+        fixture.mirror("web", &one).unwrap().join("storage/logs/new.log").exists(),
+        "a restart keeps it"
+    );
     for service in ["web", "worker"] {
         let second = fixture.mirror(service, &two).unwrap();
         assert_eq!(fs::read_to_string(second.join("app.rb")).unwrap(), "two");
         assert!(
-            second.join("storage/app/public/photo").exists() && !second.join("storage/logs/new.log").exists()
+            second.join("storage/app/public/photo").exists()
+                && !second.join("storage/logs/new.log").exists()
         );
     }
     remove_mirrors(fixture.dir.path(), &"web".parse().unwrap(), &[two.id.clone()].into()).unwrap();
     assert!(
-        !first.exists() && fixture.mirror("web", &two).unwrap().join("storage/app/public/photo").exists()
+        !first.exists()
+            && fixture.mirror("web", &two).unwrap().join("storage/app/public/photo").exists()
     );
     assert!(
         !fixture.root("one").join("tmp").exists()
@@ -108,7 +116,8 @@ fn a_persistent_folder_at_another_depth_is_refused() {
     let fixture = Fixture::new();
     fixture.mirror("web", &fixture.release("one", &["app.rb"], "[]", "['storage/app']")).unwrap();
     for folders in ["['storage']", "['storage/app/public']"] {
-        let error = fixture.mirror("web", &fixture.release("two", &["app.rb"], "[]", folders)).unwrap_err();
+        let error =
+            fixture.mirror("web", &fixture.release("two", &["app.rb"], "[]", folders)).unwrap_err();
         assert!(error.to_string().contains("would hide the data"), "{error}");
     }
 }
@@ -137,10 +146,13 @@ fn a_changed_link_is_restored() {
 fn a_folder_that_became_writable_outlives_its_release() {
     let fixture = Fixture::new();
     let web = "web".parse().unwrap();
-    let first = fixture.mirror("web", &fixture.release("one", &["app.rb"], "[]", "['storage/app']")).unwrap();
+    let first = fixture
+        .mirror("web", &fixture.release("one", &["app.rb"], "[]", "['storage/app']"))
+        .unwrap();
     fs::write(first.join("storage/app/old"), "").unwrap();
-    let second =
-        fixture.mirror("web", &fixture.release("two", &["app.rb"], "['storage', 'tmp']", "[]")).unwrap();
+    let second = fixture
+        .mirror("web", &fixture.release("two", &["app.rb"], "['storage', 'tmp']", "[]"))
+        .unwrap();
     let files = ["storage/new", "tmp/cache"].map(|file| {
         fs::write(second.join(file), "").unwrap();
         second.join(file).canonicalize().unwrap()
@@ -167,14 +179,18 @@ fn data_of_an_image_is_adopted_but_never_merged() {
     assert!(fixture.mirror("web", &release).unwrap().join("storage/photo").exists());
     let storage = ["storage".into()];
     assert!(data.dropped(&[app], &storage).is_empty());
-    assert_eq!(data.dropped(&storage, std::slice::from_ref(&rails))[0].successor, Some(data.path_of(&rails)));
+    assert_eq!(
+        data.dropped(&storage, std::slice::from_ref(&rails))[0].successor,
+        Some(data.path_of(&rails))
+    );
 }
 
 #[test]
 fn files_written_after_a_rollback_to_a_writable_folder_are_kept() {
     let fixture = Fixture::new();
     let web = "web".parse().unwrap();
-    let first = fixture.mirror("web", &fixture.release("one", &["app.rb"], "['storage']", "[]")).unwrap();
+    let first =
+        fixture.mirror("web", &fixture.release("one", &["app.rb"], "['storage']", "[]")).unwrap();
     fixture.mirror("web", &fixture.release("two", &["app.rb"], "[]", "['storage']")).unwrap();
     fs::write(first.join("storage/photo"), "").unwrap();
     remove_mirrors(fixture.dir.path(), &web, &BTreeSet::new()).unwrap();

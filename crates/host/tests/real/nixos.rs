@@ -1,5 +1,5 @@
-//! NixOS system releases, and indexes, which name a system (a member) for each kind of host. One Nix store acts as the
-//! builder and then as each host, and is emptied in between.
+//! NixOS system releases, and indexes, which name a system (a member) for each kind of host. One
+//! Nix store acts as the builder and then as each host, and is emptied in between.
 
 use std::{
     collections::BTreeSet,
@@ -29,18 +29,21 @@ fn system() -> Recipe {
     Recipe { script, migrate: "true".into(), ..Recipe::default() }
 }
 
-/// Adds an index to the store. Each member is a name, a store path, and the path whose digest the index records. A test
-/// gets a wrong digest by passing two different paths.
+/// Adds an index to the store. Each member is a name, a store path, and the path whose digest the
+/// index records. A test gets a wrong digest by passing two different paths.
 async fn index(nix: &TestNix, members: &[(&str, &str, &str)]) -> String {
-    let store =
-        Store::open(Options { store_dir: nix.store_dir(), ..Options::in_folder(&nix.path("client")) })
-            .unwrap();
+    let store = Store::open(Options {
+        store_dir: nix.store_dir(),
+        ..Options::in_folder(&nix.path("client"))
+    })
+    .unwrap();
     let mut index = Index::default();
     for &(name, path, hashed) in members {
         let hashes = store.hashes(&system_release(hashed).unwrap().id).await.unwrap();
-        index
-            .systems
-            .insert(name.into(), Member { path: path.into(), digest: dirstore::digest(hashes.as_bytes()) });
+        index.systems.insert(
+            name.into(),
+            Member { path: path.into(), digest: dirstore::digest(hashes.as_bytes()) },
+        );
     }
     store.add_index(&index).await.unwrap()
 }
@@ -54,7 +57,10 @@ async fn systems_and_services_are_distinguished() {
         let service = make(&nix, &Recipe::default());
         assert_fails(host.stores.resolve(&path).await, "is a system release");
         assert_fails(host.store().resolve(&service).await, "is a service's release");
-        assert_fails(host.stage(&system_release(&service).unwrap()).await, "is a service's release");
+        assert_fails(
+            host.stage(&system_release(&service).unwrap()).await,
+            "is a service's release",
+        );
         let release = host.resolve(&path).await;
         assert!(!release.migrates);
         assert_eq!(host.stage(&release).await.unwrap(), Some(path));
@@ -118,13 +124,19 @@ async fn uploaded_members_survive_collection_and_reach_their_hosts() {
     let parcel = |release: &Release| Box::new(File::create(nix.path(release.id.as_str())).unwrap());
     for release in &releases {
         let key = nix.path("cache-1.sec");
-        let local = LocalClosure::open(&release.source, Some(&key), &nix.path("client")).await.unwrap();
+        let local =
+            LocalClosure::open(&release.source, Some(&key), &nix.path("client")).await.unwrap();
         local
-            .write_parcel(std::slice::from_ref(&release.source), parcel(release), Progress::ignored())
+            .write_parcel(
+                std::slice::from_ref(&release.source),
+                parcel(release),
+                Progress::ignored(),
+            )
             .await
             .unwrap();
     }
-    let parcels = |host: &TestHost| Arc::new(Parcels { dir: nix.path(""), store: host.store().clone() });
+    let parcels =
+        |host: &TestHost| Arc::new(Parcels { dir: nix.path(""), store: host.store().clone() });
     let seed = TestHost::new(&nix, WEB);
     for release in &releases {
         nix.collect_garbage();
@@ -137,7 +149,8 @@ async fn uploaded_members_survive_collection_and_reach_their_hosts() {
     fs::remove_dir_all(nix.path("state")).unwrap();
     nix.collect_garbage();
 
-    let host = TestHost::new(&nix, &format!("{}\nsystem.sources = ['upload']", WEB.replace("web", "db")));
+    let host =
+        TestHost::new(&nix, &format!("{}\nsystem.sources = ['upload']", WEB.replace("web", "db")));
     let uploaded = Release { source: releases[3].id.upload_source(), ..releases[3].clone() };
     let store = host.open(&Ledger::default(), Some(parcels(&host)));
     assert_eq!(store.stage(&uploaded, &Progress::ignored()).await.unwrap(), Some(db));

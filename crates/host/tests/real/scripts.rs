@@ -63,7 +63,8 @@ async fn packed_releases_are_uploaded_only_to_their_own_kind_of_store() {
     let archive = nix.path("one.tar.zst");
     let system = release(&nix, "one", &["apply"]);
     let service = release(&nix, "web", &["serve"]);
-    dirstore::pack(Path::new(&system), &|_, _| true, File::create(&archive).unwrap(), drop).unwrap();
+    dirstore::pack(Path::new(&system), &|_, _| true, File::create(&archive).unwrap(), drop)
+        .unwrap();
     let upload = async |path: &Path, target| {
         let unpacked = nix.path("home/release");
         atomicfile::remove_tree(&unpacked).expect("the test owns this folder");
@@ -73,10 +74,17 @@ async fn packed_releases_are_uploaded_only_to_their_own_kind_of_store() {
         })?;
         let mut parcel = Vec::new();
         local.write_parcel(None, &mut parcel, drop)?;
-        host.store().parcels().import(&local.id(), &[], Box::new(Cursor::new(parcel))).await?.release
+        host.store()
+            .parcels()
+            .import(&local.id(), &[], Box::new(Cursor::new(parcel)))
+            .await?
+            .release
     };
     let uploaded = upload(&archive, Target::System).await.unwrap();
-    assert_eq!(host.stage(&uploaded).await.unwrap().unwrap(), host.resolve(&system).await.id.as_str());
+    assert_eq!(
+        host.stage(&uploaded).await.unwrap().unwrap(),
+        host.resolve(&system).await.id.as_str()
+    );
     assert_fails(upload(&archive, Target::Service).await, "for `deployinator system push PATH`");
     assert_fails(upload(Path::new(&service), Target::Service).await, "for `deployinator push`");
     assert_fails(upload(&nix.path("web/bin/serve"), Target::System).await, "a single executable");
@@ -113,7 +121,10 @@ async fn collection_keeps_the_named_releases_and_systems() {
         ids.push(release.id);
     }
     host.system().collect(&[ids[0].clone()].into(), &[ids[1].to_string()].into()).await.unwrap();
-    assert_eq!(host.store().staged().await.unwrap(), ids.into_iter().take(2).collect::<BTreeSet<_>>());
+    assert_eq!(
+        host.store().staged().await.unwrap(),
+        ids.into_iter().take(2).collect::<BTreeSet<_>>()
+    );
 }
 
 #[tokio::test]

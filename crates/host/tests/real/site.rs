@@ -48,11 +48,16 @@ impl TestHost {
             "agent.state_dir = {state:?}\ncluster.name = 'prod'\n{extra_settings}\n[store]\nkind = 'nix'\nkeep_releases = 2\n\
              store_dir = {dir:?}\nsubstituters = [{cache:?}]\ntrusted_public_keys = [{key:?}]"
         );
-        let files = [("1.toml".to_owned(), config::EXAMPLE.to_owned()), ("2.toml".to_owned(), overrides)];
+        let files =
+            [("1.toml".to_owned(), config::EXAMPLE.to_owned()), ("2.toml".to_owned(), overrides)];
         let settings = config::parse("test", &files).unwrap();
-        let stores =
-            HostStore::open(&settings, state.join("releases"), &state.join("nix"), Arc::new(NoServers))
-                .unwrap();
+        let stores = HostStore::open(
+            &settings,
+            state.join("releases"),
+            &state.join("nix"),
+            Arc::new(NoServers),
+        )
+        .unwrap();
         Self { settings, stores, assignment: watch::Sender::default() }
     }
 
@@ -61,7 +66,8 @@ impl TestHost {
     }
 
     pub(crate) fn open(&self, ledger: &Ledger, peers: Option<Arc<dyn PeerSource>>) -> SystemStore {
-        SystemStore::open(&self.stores, &self.settings, ledger, self.assignment.subscribe(), peers).unwrap()
+        SystemStore::open(&self.stores, &self.settings, ledger, self.assignment.subscribe(), peers)
+            .unwrap()
     }
 
     pub(crate) fn system(&self) -> SystemStore {
@@ -76,19 +82,25 @@ impl TestHost {
         self.system().stage(release, &Progress::ignored()).await
     }
 
-    /// Signs a statement about `service` with the key of [`signature_rule`], and submits it as a signature for the system.
+    /// Signs a statement about `service` with the key of [`signature_rule`], and submits it as a
+    /// signature for the system.
     pub(crate) async fn sign(&self, nix: &TestNix, service: &str, release: &Release) {
         let id = release.id.as_str();
         let file = nix.path(service);
         let content = self.stores.content_to_sign(&release.id).await.unwrap();
-        fs::write(&file, format!("cluster prod\nservice {service}\nrelease {id}\ncontent {content}\n"))
-            .unwrap();
+        fs::write(
+            &file,
+            format!("cluster prod\nservice {service}\nrelease {id}\ncontent {content}\n"),
+        )
+        .unwrap();
         nix.run(
             "ssh-keygen",
             &["-Y", "sign", "-n", NAMESPACE, "-f", path_str(&nix.path("ann")), path_str(&file)],
         );
-        let signature =
-            Signature { content, armored: fs::read_to_string(file.with_extension("sig")).unwrap().into() };
+        let signature = Signature {
+            content,
+            armored: fs::read_to_string(file.with_extension("sig")).unwrap().into(),
+        };
         let assigned = serde_json::json!({
             "stage": [], "keep": [], "staged": [], "availability": Availability::In, "policy": Policy::default(),
             "signatures": { id: [signature] },
@@ -108,7 +120,10 @@ pub(crate) fn signature_rule(nix: &TestNix) -> String {
 }
 
 #[track_caller]
-pub(crate) fn assert_fails(result: Result<impl Debug, impl std::error::Error + 'static>, expected: &str) {
+pub(crate) fn assert_fails(
+    result: Result<impl Debug, impl std::error::Error + 'static>,
+    expected: &str,
+) {
     let error = Chain(&result.unwrap_err()).to_string();
     assert!(error.contains(expected), "{error}");
 }

@@ -36,7 +36,15 @@ impl EventWriter {
         let index = u32::try_from(self.events.len()).unwrap_or(u32::MAX);
         let service = service.cloned();
         let host = host.cloned();
-        self.events.push(Event { revision: self.revision, index, at: self.at, service, rollout, host, kind });
+        self.events.push(Event {
+            revision: self.revision,
+            index,
+            at: self.at,
+            service,
+            rollout,
+            host,
+            kind,
+        });
     }
 }
 
@@ -63,7 +71,8 @@ impl ServiceContext<'_> {
             return Ok(work(self));
         }
         let Some(index) = self.others.iter().position(|(other, _)| *other == name) else {
-            let declared = self.others.iter().map(|(other, _)| *other).chain([self.name]).cloned().collect();
+            let declared =
+                self.others.iter().map(|(other, _)| *other).chain([self.name]).cloned().collect();
             return Err(Refusal::UnknownService { service: name.clone(), declared });
         };
         let swap = |this: &mut Self| {
@@ -81,7 +90,8 @@ impl ServiceContext<'_> {
         &mut self,
         work: impl FnOnce(&mut Self) -> Result<T, Refusal>,
     ) -> Result<T, Refusal> {
-        let others: Vec<Service> = self.others.iter().map(|(_, service)| (**service).clone()).collect();
+        let others: Vec<Service> =
+            self.others.iter().map(|(_, service)| (**service).clone()).collect();
         let service = self.service.clone();
         let hosts = self.hosts.clone();
         let events = self.writer.events.len();
@@ -93,7 +103,12 @@ impl ServiceContext<'_> {
     }
 
     /// Writes an event of this service, and marks the service as changed.
-    pub(super) fn emit(&mut self, rollout: Option<RolloutId>, host: Option<&HostId>, kind: EventKind) {
+    pub(super) fn emit(
+        &mut self,
+        rollout: Option<RolloutId>,
+        host: Option<&HostId>,
+        kind: EventKind,
+    ) {
         self.touch();
         self.writer.emit(Some(self.name), rollout, host, kind);
     }
@@ -112,8 +127,8 @@ impl ServiceContext<'_> {
 
     pub(super) fn host_mut(&mut self, host: &HostId) -> Result<&mut HostService, Refusal> {
         let record = self.hosts.get_mut(host).filter(|record| record.departed.is_none());
-        let host_service =
-            record.and_then(|record| Arc::make_mut(record).services.get_mut(self.name).map(Box::as_mut));
+        let host_service = record
+            .and_then(|record| Arc::make_mut(record).services.get_mut(self.name).map(Box::as_mut));
         host_service.ok_or_else(|| Refusal::UnknownHost { host: host.clone() })
     }
 

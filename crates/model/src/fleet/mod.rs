@@ -1,9 +1,10 @@
-//! The replicated state machine. Every voter has a copy, which changes only through [`Fleet::apply`].
+//! The replicated state machine. Every voter has a copy, which changes only through
+//! [`Fleet::apply`].
 //!
-//! Guarantees: the same log produces the same state on every replica. Any command that would violate P1 (capacity),
-//! P2 (migrate once), P3 (migrated first), P5 (evidence frees a lock) or P6 (a failed release stays failed) is refused.
-//! Out of scope: clocks, randomness, hash maps and errors. Commands carry durations and timestamps, and a refusal is
-//! an ordinary reply.
+//! Guarantees: the same log produces the same state on every replica. Any command that would
+//! violate P1 (capacity), P2 (migrate once), P3 (migrated first), P5 (evidence frees a lock) or P6
+//! (a failed release stays failed) is refused. Out of scope: clocks, randomness, hash maps and
+//! errors. Commands carry durations and timestamps, and a refusal is an ordinary reply.
 
 mod access;
 mod assignment;
@@ -61,14 +62,14 @@ pub use self::{
         step::Step,
     },
     database::{
-        BACKUPS_KEPT, Backup, Contract, Database, Downtime, Floor, History, Obstacle, Program, Recovery,
-        Restore, RevertPath, Task, Unfinished,
+        BACKUPS_KEPT, Backup, Contract, Database, Downtime, Floor, History, Obstacle, Program,
+        Recovery, Restore, RevertPath, Task, Unfinished,
     },
     event::{
         ChangeOutcome, Event, EventKind,
         outbox::{
-            EndedRollout, MESSAGES_KEPT, Message, Outbox, OutboxChange, Problem, QueuedMessage, Stamp,
-            Subscription, Target,
+            EndedRollout, MESSAGES_KEPT, Message, Outbox, OutboxChange, Problem, QueuedMessage,
+            Stamp, Subscription, Target,
         },
         retention::{EVENTS_KEPT, FLAPS_KEPT},
     },
@@ -109,8 +110,8 @@ use crate::{ClusterId, HostId, Incarnation, Revision, ServiceName};
 
 /// The replicated state of the fleet.
 ///
-/// The `raft` crate clones this whenever a reader still holds the previous state. Large parts are therefore behind
-/// `Arc`s, and are copied only on write.
+/// The `raft` crate clones this whenever a reader still holds the previous state. Large parts are
+/// therefore behind `Arc`s, and are copied only on write.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct Fleet {
     /// The last log entry applied.
@@ -154,7 +155,8 @@ pub struct Fleet {
 }
 
 impl Fleet {
-    /// Applies one log entry. Every command gets a reply, and a refused one only consumes its ticket.
+    /// Applies one log entry. Every command gets a reply, and a refused one only consumes its
+    /// ticket.
     pub fn apply(&mut self, revision: Revision, command: &Command) -> Reply {
         self.revision = revision;
         if let Some(reply) = self.proposals.cached_reply(command) {
@@ -170,8 +172,13 @@ impl Fleet {
         reply
     }
 
-    /// Consumes a signed call's ticket first, so that the forwarding agent cannot replay the call even if it is refused.
-    fn dispatch_once(&mut self, command: &Command, writer: &mut EventWriter) -> Result<Reply, Refusal> {
+    /// Consumes a signed call's ticket first, so that the forwarding agent cannot replay the call
+    /// even if it is refused.
+    fn dispatch_once(
+        &mut self,
+        command: &Command,
+        writer: &mut EventWriter,
+    ) -> Result<Reply, Refusal> {
         let ticket = command.mutation.by().and_then(|by| by.caller.as_ref()?.ticket.as_ref());
         if let Some(ticket) = ticket.filter(|_| self.supports_keyring()) {
             self.calls.check("signed call", ticket)?;
@@ -297,6 +304,7 @@ impl Fleet {
         &'a self,
         service: &'a ServiceName,
     ) -> impl Iterator<Item = (&'a HostId, &'a HostService)> {
-        self.present().filter_map(move |(id, host)| Some((id, host.services.get(service)?.as_ref())))
+        self.present()
+            .filter_map(move |(id, host)| Some((id, host.services.get(service)?.as_ref())))
     }
 }

@@ -1,6 +1,8 @@
-//! Removes a service from hosts that no longer declare it, and from the fleet once none does (fleet level 5).
+//! Removes a service from hosts that no longer declare it, and from the fleet once none does (fleet
+//! level 5).
 //!
-//! A host deletes a service's files only on this request, never because the service has left its configuration.
+//! A host deletes a service's files only on this request, never because the service has left its
+//! configuration.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +24,8 @@ pub struct RemovalRequest {
     pub deletes_data: bool,
 }
 
-/// The removal of a service from one host. The record is deleted once none of the service's files remain there.
+/// The removal of a service from one host. The record is deleted once none of the service's files
+/// remain there.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Removal {
     /// The revision of the request.
@@ -63,7 +66,8 @@ impl Removal {
 }
 
 impl Service {
-    /// Makes a service that a host declares again usable, and cancels the deletion of its files there.
+    /// Makes a service that a host declares again usable, and cancels the deletion of its files
+    /// there.
     pub(super) fn cancel_removal(&mut self, host: &HostId) {
         self.removals.remove(host);
         if std::mem::take(&mut self.is_removed) {
@@ -82,14 +86,15 @@ impl Fleet {
         self.services.iter().filter(|(_, service)| !service.is_removed)
     }
 
-    /// Checks that the named hosts exist. Adds a record for an unknown service, which may date from a cluster whose log
-    /// was lost, so that its files can be deleted.
+    /// Checks that the named hosts exist. Adds a record for an unknown service, which may date from
+    /// a cluster whose log was lost, so that its files can be deleted.
     pub(super) fn prepare_removal(
         &mut self,
         name: &ServiceName,
         request: &RemovalRequest,
     ) -> Result<(), Refusal> {
-        let is_absent = |host: &&HostId| self.hosts.get(*host).is_none_or(|it| it.departed.is_some());
+        let is_absent =
+            |host: &&HostId| self.hosts.get(*host).is_none_or(|it| it.departed.is_some());
         if let Some(host) = request.hosts.iter().find(is_absent) {
             return Err(Refusal::UnknownHost { host: host.clone() });
         }
@@ -99,14 +104,21 @@ impl Fleet {
         Ok(())
     }
 
-    pub(super) fn assigned_removals(&self, host: &HostId) -> BTreeMap<ServiceName, AssignedRemoval> {
+    pub(super) fn assigned_removals(
+        &self,
+        host: &HostId,
+    ) -> BTreeMap<ServiceName, AssignedRemoval> {
         let mut assigned = BTreeMap::new();
         for (name, service) in &self.services {
-            let Some(removal) = service.removals.get(host).filter(|it| !it.is_done()) else { continue };
+            let Some(removal) = service.removals.get(host).filter(|it| !it.is_done()) else {
+                continue;
+            };
             let pushed = service.rollouts.values().filter_map(|rollout| rollout.target.as_ref());
-            let releases = pushed.chain(&service.completed).map(|release| release.id.clone()).collect();
+            let releases =
+                pushed.chain(&service.completed).map(|release| release.id.clone()).collect();
             let keep = self.releases_needed_on(host);
-            assigned.insert(name.clone(), AssignedRemoval { removal: removal.clone(), releases, keep });
+            assigned
+                .insert(name.clone(), AssignedRemoval { removal: removal.clone(), releases, keep });
         }
         assigned
     }
@@ -115,7 +127,8 @@ impl Fleet {
         let Some(record) = self.hosts.get(host) else { return BTreeSet::new() };
         let own = record.services.keys().filter_map(|name| self.services.get(name));
         let completed = own.flat_map(|service| &service.completed);
-        // Keep the targets of all services' open rollouts, because this host may have the only copy of an upload.
+        // Keep the targets of all services' open rollouts, because this host may have the only copy
+        // of an upload.
         let pushed = self.services.values().flat_map(Service::open_targets);
         let mut needed = self.releases_to_keep(&record.services);
         needed.extend(completed.chain(pushed).map(|release| release.id.clone()));
@@ -124,11 +137,20 @@ impl Fleet {
 }
 
 impl ServiceContext<'_> {
-    pub(super) fn remove(&mut self, request: &RemovalRequest, by: &Operator) -> Result<Reply, Refusal> {
+    pub(super) fn remove(
+        &mut self,
+        request: &RemovalRequest,
+        by: &Operator,
+    ) -> Result<Reply, Refusal> {
         self.check_idle()?;
-        let is_selected = |host: &&HostId| request.hosts.is_empty() || request.hosts.contains(*host);
+        let is_selected =
+            |host: &&HostId| request.hosts.is_empty() || request.hosts.contains(*host);
         if let Some(host) = self.members().map(|(host, _)| host).find(is_selected) {
-            return Err(Rejection::StillDeclared { service: self.name.clone(), host: host.clone() }.into());
+            return Err(Rejection::StillDeclared {
+                service: self.name.clone(),
+                host: host.clone(),
+            }
+            .into());
         }
         self.view().check_no_jobs((self.name, self.service), |run| is_selected(&&run.host))?;
         let is_last = self.members().next().is_none();
@@ -141,21 +163,30 @@ impl ServiceContext<'_> {
             deletes_data: request.deletes_data,
             state: RemovalState::Pending,
         };
-        let present = self.hosts.iter().filter(|(_, host)| host.departed.is_none()).map(|(host, _)| host);
-        self.service.removals.extend(present.filter(is_selected).map(|host| (host.clone(), removal.clone())));
-        let scope =
-            if is_last { "the fleet".to_owned() } else { list(request.hosts.iter().map(HostId::as_str)) };
+        let present =
+            self.hosts.iter().filter(|(_, host)| host.departed.is_none()).map(|(host, _)| host);
+        self.service
+            .removals
+            .extend(present.filter(is_selected).map(|host| (host.clone(), removal.clone())));
+        let scope = if is_last {
+            "the fleet".to_owned()
+        } else {
+            list(request.hosts.iter().map(HostId::as_str))
+        };
         let data = if request.deletes_data { ", with its data" } else { "" };
         self.emit(
             None,
             None,
-            EventKind::OperatorAction { action: format!("remove from {scope}{data}"), by: by.clone() },
+            EventKind::OperatorAction {
+                action: format!("remove from {scope}{data}"),
+                by: by.clone(),
+            },
         );
         Ok(Reply::Done)
     }
 
-    /// Marks the service as removed, and clears its deployment state. Keeps the policy, the history, and everything
-    /// that protects the database (P2, P6, P14).
+    /// Marks the service as removed, and clears its deployment state. Keeps the policy, the
+    /// history, and everything that protects the database (P2, P6, P14).
     fn clear_deployment(&mut self, by: &Operator) {
         let service = &mut *self.service;
         service.contract.take_if(|it| it.state == MigrationState::Never);
@@ -174,12 +205,14 @@ impl ServiceContext<'_> {
         service.is_restored = false;
     }
 
-    /// Refuses the removal while a contract is pending and other services share the database. They would wait forever,
-    /// because no host could run the contract.
+    /// Refuses the removal while a contract is pending and other services share the database. They
+    /// would wait forever, because no host could run the contract.
     fn check_no_contract(&self) -> Result<(), Rejection> {
         let partners = &self.service.database.partners;
-        let is_awaited =
-            self.hosts.values().any(|host| partners.iter().any(|it| host.services.contains_key(it)));
+        let is_awaited = self
+            .hosts
+            .values()
+            .any(|host| partners.iter().any(|it| host.services.contains_key(it)));
         if self.service.contract.is_some() && is_awaited {
             return Err(Rejection::RemovalBeforeContract { service: self.name.clone() });
         }
@@ -195,7 +228,9 @@ impl ServiceContext<'_> {
 
     pub(super) fn on_removal(&mut self, host: &HostId, id: Revision, state: &RemovalState) {
         let removals = &mut self.service.removals;
-        let Some(removal) = removals.get_mut(host).filter(|it| it.id == id && !it.is_done()) else { return };
+        let Some(removal) = removals.get_mut(host).filter(|it| it.id == id && !it.is_done()) else {
+            return;
+        };
         removal.state = state.clone();
         if matches!(state, RemovalState::Done { kept } if kept.is_empty()) {
             removals.remove(host);

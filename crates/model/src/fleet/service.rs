@@ -11,8 +11,8 @@ use crate::{
     ApplicationName, HostId, JobName, Policy, Release, ReleaseId, Revision, RolloutId,
     fleet::{
         Adoption, ChannelState, Contract, Database, EventKind, HostService, Job, MigrationLock,
-        MigrationState, Migrations, Operator, Quarantine, Refusal, Removal, Reply, Retreat, Rollout,
-        RolloutKind, RolloutPhase, Secrets, Submission, context::ServiceContext,
+        MigrationState, Migrations, Operator, Quarantine, Refusal, Removal, Reply, Retreat,
+        Rollout, RolloutKind, RolloutPhase, Secrets, Submission, context::ServiceContext,
     },
     policy::MigratePer,
 };
@@ -40,7 +40,8 @@ pub struct Service {
     /// Migration records by release. Kept permanently, so that no migration starts twice.
     pub migrations: BTreeMap<ReleaseId, Arc<Migrations>>,
     pub migration_lock: Option<MigrationLock>,
-    /// An abort or a lost log left hosts on different releases, so they do not converge to the last completed one.
+    /// An abort or a lost log left hosts on different releases, so they do not converge to the
+    /// last completed one.
     pub mixed: bool,
     /// The state of each channel, by address.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -48,14 +49,15 @@ pub struct Service {
     /// Signatures of the releases that are in use or have completed, oldest first.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub signatures: BTreeMap<ReleaseId, Arc<Vec<Submission>>>,
-    /// The git revisions of releases, which outlast the history of their pushes. Recorded from fleet level 5 on.
+    /// The git revisions of releases, which outlast the history of their pushes. Recorded from
+    /// fleet level 5 on.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub git_revs: BTreeMap<ReleaseId, String>,
     /// The second ports on which an overlap has succeeded.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub overlapped: BTreeSet<u16>,
-    /// The rollout whose release failed beside the old one, but worked alone. While this is set, hosts with
-    /// `beside_fallback` stop the old release first.
+    /// The rollout whose release failed beside the old one, but worked alone. While this is set,
+    /// hosts with `beside_fallback` stop the old release first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stops_first: Option<RolloutId>,
     /// The operator who stopped the service. No host runs it while this is set.
@@ -66,17 +68,19 @@ pub struct Service {
     /// The pending `bin/contract`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub contract: Option<Contract>,
-    /// For `@system`: the fleet level that an operator has allowed, even though the systems that hosts would roll back
-    /// to contain agents that are too old for it.
+    /// For `@system`: the fleet level that an operator has allowed, even though the systems that
+    /// hosts would roll back to contain agents that are too old for it.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub allowed_level: u32,
     /// The releases that the service has gone back from. Recorded from fleet level 4 on.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub retreats: BTreeMap<ReleaseId, Retreat>,
-    /// The releases that need a migration which a restore has undone. Recorded from fleet level 4 on.
+    /// The releases that need a migration which a restore has undone. Recorded from fleet level 4
+    /// on.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub ahead: BTreeSet<ReleaseId>,
-    /// A restore was recorded during the current stop, and outside a rollout. A rollback may then end the stop.
+    /// A restore was recorded during the current stop, and outside a rollout. A rollback may then
+    /// end the stop.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub is_restored: bool,
     #[serde(default, skip_serializing_if = "crate::is_default")]
@@ -87,15 +91,18 @@ pub struct Service {
     /// An admin has removed the service, and no host has declared it since.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub is_removed: bool,
-    /// The application whose data stayed on the hosts when the service was removed. Relevant until a release completes.
+    /// The application whose data stayed on the hosts when the service was removed. Relevant until
+    /// a release completes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data_owner: Option<ApplicationName>,
-    /// After the service's removal: the hosts that must still delete its files, or that have kept some of them.
+    /// After the service's removal: the hosts that must still delete its files, or that have kept
+    /// some of them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub removals: BTreeMap<HostId, Removal>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub jobs: BTreeMap<JobName, Arc<Job>>,
-    /// The hosts that may still be running jobs whose grants were lost when the cluster was recovered.
+    /// The hosts that may still be running jobs whose grants were lost when the cluster was
+    /// recovered.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub unreported_job_hosts: BTreeSet<HostId>,
 }
@@ -146,13 +153,20 @@ impl Service {
             }
         }
         let contract = self.contract.as_ref().map(|contract| &contract.release);
-        wanted.extend(contract.filter(|release| !wanted.iter().any(|it| it.has_same_code(release))));
+        wanted
+            .extend(contract.filter(|release| !wanted.iter().any(|it| it.has_same_code(release))));
         wanted
     }
 
     /// P9 and P23: whether the host has the release and its secrets.
-    pub(crate) fn is_staged(&self, host: &HostId, host_service: &HostService, release: &Release) -> bool {
-        host_service.staged.contains(&release.id) && self.secrets.check(host, host_service, release).is_ok()
+    pub(crate) fn is_staged(
+        &self,
+        host: &HostId,
+        host_service: &HostService,
+        release: &Release,
+    ) -> bool {
+        host_service.staged.contains(&release.id)
+            && self.secrets.check(host, host_service, release).is_ok()
     }
 
     /// Whether `release` migrates once per fleet or per host. Fixed by its first grant.
@@ -171,14 +185,15 @@ impl Service {
             .map_or(MigrationState::Never, |migrations| migrations.state_for(host).clone())
     }
 
-    /// The rollout to use when a caller names none: the active one, or else the latest. If that undoes another rollout,
-    /// returns the original, whose outcome covers both (P12).
+    /// The rollout to use when a caller names none: the active one, or else the latest. If that
+    /// undoes another rollout, returns the original, whose outcome covers both (P12).
     #[must_use]
     pub fn default_rollout(&self) -> Option<RolloutId> {
         // A queued push is older than the rollback that it waits for, but ends later.
         let last = self.rollouts.values().rfind(|rollout| !rollout.is_undo());
-        let completed =
-            last.filter(|it| it.outcome() == Some(&crate::fleet::Outcome::Completed)).map(|it| it.id);
+        let completed = last
+            .filter(|it| it.outcome() == Some(&crate::fleet::Outcome::Completed))
+            .map(|it| it.id);
         let id = self.active.or(completed).or_else(|| self.rollouts.keys().next_back().copied())?;
         let cause = match self.rollouts.get(&id)?.kind {
             RolloutKind::RollbackOf { rollout, .. } => Some(rollout),
@@ -195,7 +210,11 @@ impl ServiceContext<'_> {
             self.disarm_changed(policy);
             self.service.policy = policy.clone();
             self.service.stops_first.take_if(|_| !policy.beside);
-            self.emit(None, None, EventKind::OperatorAction { action: "new policy".into(), by: by.clone() });
+            self.emit(
+                None,
+                None,
+                EventKind::OperatorAction { action: "new policy".into(), by: by.clone() },
+            );
             self.revoke_over_budget();
             self.recheck_first_grants();
         }

@@ -1,13 +1,16 @@
-//! The fixed texts that `apply` writes into the replicated state for refusals, bans and similar values.
+//! The fixed texts that `apply` writes into the replicated state for refusals, bans and similar
+//! values.
 //!
-//! Voters of different releases must store the same bytes, so these texts never change, even where their wording is
-//! dated. They duplicate the `Display` messages on purpose, so that those can be reworded without a new fleet level.
+//! Voters of different releases must store the same bytes, so these texts never change, even where
+//! their wording is dated. They duplicate the `Display` messages on purpose, so that those can be
+//! reworded without a new fleet level.
 
 use super::{Ambiguity, Ban, Obstacle, Refusal, Rejection, Verdict};
 use crate::HostId;
 
 impl Refusal {
-    /// The text in a channel's state, and in replies below fleet level 4. `None` if the refusal is never stored as text.
+    /// The text in a channel's state, and in replies below fleet level 4. `None` if the refusal is
+    /// never stored as text.
     pub(super) fn recorded_text(&self) -> Option<String> {
         Some(match self {
             Self::BelowFloor { release, generation, floor, .. } => format!(
@@ -17,7 +20,9 @@ impl Refusal {
                 "its migration needs schema generation {tolerates} or later, but {host} runs the \
              older {running} of {service}"
             ),
-            Self::Quarantined { release, reason } => format!("release {release} is quarantined: {reason}"),
+            Self::Quarantined { release, reason } => {
+                format!("release {release} is quarantined: {reason}")
+            }
             Self::Rejected(rejection) => rejection_text(rejection),
             _ => return None,
         })
@@ -58,9 +63,15 @@ pub(super) fn rejection_text(rejection: &Rejection) -> String {
         Rejection::NothingToSign { release } => {
             format!("{release} is in no rollout and has not completed: push it first")
         }
-        Rejection::TicketReused { kind } => format!("this {kind} was used before, and counts only once"),
-        Rejection::HostBelowLevel { host, level } => format!("host {host} supports level {level} only"),
-        Rejection::SystemBelowLevel => "a host may have to go back to a system with an older agent".into(),
+        Rejection::TicketReused { kind } => {
+            format!("this {kind} was used before, and counts only once")
+        }
+        Rejection::HostBelowLevel { host, level } => {
+            format!("host {host} supports level {level} only")
+        }
+        Rejection::SystemBelowLevel => {
+            "a host may have to go back to a system with an older agent".into()
+        }
         // "Give way to" means that this cluster would be replaced by the other.
         Rejection::ClusterInUse { service, to } => {
             format!("{service} was rolled out in this cluster, which does not give way to {to}")
@@ -77,7 +88,9 @@ pub(super) fn rejection_text(rejection: &Rejection) -> String {
         Rejection::NoContract => "no bin/contract is waiting".into(),
         Rejection::NotStopping { rollout, host } => format!("{rollout} does not stop {host} now"),
         Rejection::MigrationAwaitsVerdict => "the migration must be resolved first".into(),
-        Rejection::CannotSwap { host, replaces } => format!("{host} cannot take the turn of {replaces}"),
+        Rejection::CannotSwap { host, replaces } => {
+            format!("{host} cannot take the turn of {replaces}")
+        }
         Rejection::NoMigrationToUndo { service, release } => {
             format!("{service} has no fleet-wide migration of {release} to undo")
         }
@@ -94,9 +107,15 @@ pub(super) fn rejection_text(rejection: &Rejection) -> String {
         Rejection::UnknownGate { service, gate, known } => {
             format!("{service} has no gate or alarm {gate:?}; it has {}", known.join(", "))
         }
-        Rejection::UnknownRollout { service, rollout } => format!("{service} has no rollout {rollout}"),
-        Rejection::RolloutEnded { rollout, phase } => format!("{rollout} is no longer under way: {phase}"),
-        Rejection::RollbackHasNoGates { rollout } => format!("{rollout} is a rollback, which no gate holds"),
+        Rejection::UnknownRollout { service, rollout } => {
+            format!("{service} has no rollout {rollout}")
+        }
+        Rejection::RolloutEnded { rollout, phase } => {
+            format!("{rollout} is no longer under way: {phase}")
+        }
+        Rejection::RollbackHasNoGates { rollout } => {
+            format!("{rollout} is a rollback, which no gate holds")
+        }
         Rejection::NoApprovalGates { service } => format!("no gate of {service} needs approvals"),
         Rejection::UnknownApprovalGate { gate, known } => {
             format!("no gate {gate:?} needs approvals; these do: {}", known.join(", "))
@@ -112,22 +131,36 @@ pub(super) fn rejection_text(rejection: &Rejection) -> String {
                 .into()
         }
         Rejection::SelfApproval { person, rollout } => {
-            format!("{person} is the pusher of this release ({rollout}), so another deployer must approve it")
+            format!(
+                "{person} is the pusher of this release ({rollout}), so another deployer must approve it"
+            )
         }
         Rejection::Frozen { by, reason } => format!("{by} has frozen the fleet: {reason}"),
-        Rejection::OperatorRequired { action } => format!("the role operator is required to {action}"),
-        Rejection::InvalidPolicy { setting, problem } => format!("invalid policy: {setting}: {problem}"),
+        Rejection::OperatorRequired { action } => {
+            format!("the role operator is required to {action}")
+        }
+        Rejection::InvalidPolicy { setting, problem } => {
+            format!("invalid policy: {setting}: {problem}")
+        }
         Rejection::ClientDropsGates => {
             "the stored policy has gates or alarms, which this client would drop; upgrade \
              it, or push without a policy"
                 .into()
         }
-        Rejection::ApprovalsMissing { gate, service } => format!("gate {gate} of {service} lacks approvals"),
+        Rejection::ApprovalsMissing { gate, service } => {
+            format!("gate {gate} of {service} lacks approvals")
+        }
         Rejection::NotAtStart { rollout } => format!("{rollout} is not at its start gates"),
-        Rejection::AlarmNotArmed { alarm, rollout } => format!("alarm {alarm} is not armed for {rollout}"),
-        Rejection::MigrationNeverStarted { release } => format!("no migration of {release} was ever started"),
+        Rejection::AlarmNotArmed { alarm, rollout } => {
+            format!("alarm {alarm} is not armed for {rollout}")
+        }
+        Rejection::MigrationNeverStarted { release } => {
+            format!("no migration of {release} was ever started")
+        }
         // "A word" is an operator's verdict from `migration resolve`.
-        Rejection::NothingToResolve { release } => format!("no migration of {release} waits for a word"),
+        Rejection::NothingToResolve { release } => {
+            format!("no migration of {release} waits for a word")
+        }
         Rejection::LeaveAfterMigration => {
             "new hosts would start the old release on the migrated database; push a fix, or \
              roll back"
@@ -141,7 +174,9 @@ pub(super) fn rejection_text(rejection: &Rejection) -> String {
         Rejection::CanContinue => "it can go on".into(),
         Rejection::HostsNotRestored => "not every host came back".into(),
         Rejection::NoHostChanged => "no host has changed".into(),
-        Rejection::CannotAdopt => "the canary wave has not soaked, or the host takes part already".into(),
+        Rejection::CannotAdopt => {
+            "the canary wave has not soaked, or the host takes part already".into()
+        }
         Rejection::MigrationResultUnknown { target, service } => format!(
             "the end of the migration is unknown; say how it ended: `deployinator migration \
              resolve {target} succeeded|failed|retry --service {service} --reason WHY`"
@@ -215,13 +250,18 @@ pub(super) fn rejection_text(rejection: &Rejection) -> String {
             format!("the release to quarantine is ambiguous: {}", ambiguity_text(*why))
         }
         Rejection::RollbackNeedsDowntime { release } => {
-            format!("the migration of {release} has not succeeded, and running it may need downtime")
+            format!(
+                "the migration of {release} has not succeeded, and running it may need downtime"
+            )
         }
         Rejection::RollbacksDiffer { plans, .. } => {
             format!("these services cannot roll back together: {}", plans.join("; "))
         }
         Rejection::SeparateDatabases { services } => {
-            format!("{} cannot roll back together: they are not known to share a database", list(services))
+            format!(
+                "{} cannot roll back together: they are not known to share a database",
+                list(services)
+            )
         }
         Rejection::Banned { person } => format!("{person} is banned"),
         Rejection::UnknownBackup { service, backup } => format!("{service} has no backup {backup}"),
@@ -244,7 +284,9 @@ pub(super) fn rejection_text(rejection: &Rejection) -> String {
             format!("{service} belongs to the application {owner}, not to {application}")
         }
         Rejection::StillDeclared { service, host } => format!("{host} still declares {service}"),
-        Rejection::RemovalBeforeContract { service } => format!("the contract of {service} has not run"),
+        Rejection::RemovalBeforeContract { service } => {
+            format!("the contract of {service} has not run")
+        }
         Rejection::ServiceRemoved { service } => format!("{service} was removed"),
         Rejection::UrgentPush => "only a rollback can be urgent".into(),
         Rejection::TooManySecrets { service, limit } => {
@@ -254,14 +296,20 @@ pub(super) fn rejection_text(rejection: &Rejection) -> String {
             format!("{rollout} of {service} has not ended")
         }
         Rejection::SecretsWhileMixed { service } => {
-            format!("the hosts of {service} run different releases, and a restart would change their code")
+            format!(
+                "the hosts of {service} run different releases, and a restart would change their code"
+            )
         }
         Rejection::GrantedToAllHosts { service } => {
             format!("the secrets of {service} are granted to every host that declares it")
         }
-        Rejection::SecretIsStaged { service, name } => format!("{service} has a staged change of {name}"),
+        Rejection::SecretIsStaged { service, name } => {
+            format!("{service} has a staged change of {name}")
+        }
         Rejection::SecretsOutdated { service } => {
-            format!("the cluster was recovered without the last changes to the secrets of {service}")
+            format!(
+                "the cluster was recovered without the last changes to the secrets of {service}"
+            )
         }
     }
 }
@@ -269,10 +317,14 @@ pub(super) fn rejection_text(rejection: &Rejection) -> String {
 fn obstacle_text(obstacle: &Obstacle) -> String {
     match obstacle {
         Obstacle::OldRelease { host, service, release } => {
-            format!("{host} may still run {release} of {service}, which the schema change would break")
+            format!(
+                "{host} may still run {release} of {service}, which the schema change would break"
+            )
         }
         Obstacle::BelowFloor { release, generation, floor } => {
-            format!("{release} has schema generation {generation}, but the database needs at least {floor}")
+            format!(
+                "{release} has schema generation {generation}, but the database needs at least {floor}"
+            )
         }
         Obstacle::ContractPending { generation, .. } => {
             format!("bin/contract of schema generation {generation} has not succeeded yet")

@@ -60,7 +60,10 @@ impl<'a> View<'a> {
             .filter(|(name, _)| *name == self.name || self.service.database.partners.contains(name))
     }
 
-    pub(super) fn members(&self, name: &ServiceName) -> impl Iterator<Item = (&'a HostId, &'a HostService)> {
+    pub(super) fn members(
+        &self,
+        name: &ServiceName,
+    ) -> impl Iterator<Item = (&'a HostId, &'a HostService)> {
         let present = self.hosts.iter().filter(|(_, host)| host.departed.is_none());
         present.filter_map(move |(id, host)| Some((id, &**host.services.get(name)?)))
     }
@@ -74,7 +77,8 @@ impl<'a> View<'a> {
         &self,
         name: &ServiceName,
     ) -> impl Iterator<Item = (&'a HostId, &'a HostService)> {
-        self.members(name)
-            .filter(|(_, host_service)| host_service.excluded.is_none() && host_service.parked.is_none())
+        self.members(name).filter(|(_, host_service)| {
+            host_service.excluded.is_none() && host_service.parked.is_none()
+        })
     }
 }

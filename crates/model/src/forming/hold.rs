@@ -4,14 +4,18 @@ use std::{collections::BTreeMap, net::SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
-use super::{FormingMachine, FormingState, Gone, PeerState, Refusal, Roster, StateUuid, machine::Attempt};
+use super::{
+    FormingMachine, FormingState, Gone, PeerState, Refusal, Roster, StateUuid, machine::Attempt,
+};
 use crate::{
     ClusterId, HostId, Timestamp,
     advice::{Advice, Remedy, advice},
 };
 
 /// A reason why the cluster has not formed yet. [`FormingHold::ends_when`] describes how it clears.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, thiserror::Error)]
+#[derive(
+    Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, thiserror::Error,
+)]
 #[serde(rename_all = "snake_case")]
 pub enum FormingHold {
     /// The inventory has not listed this host.
@@ -110,7 +114,9 @@ impl FormingHold {
         match self {
             Self::NotListed => advice!["the inventory lists this host"],
             Self::WaitingForHosts { needed, .. } => {
-                advice![format!("{needed} hosts are listed, or bootstrap_expect is lowered on all hosts")]
+                advice![format!(
+                    "{needed} hosts are listed, or bootstrap_expect is lowered on all hosts"
+                )]
             }
             Self::NoAnswer { host, .. } => {
                 let other_conditions = "the inventory reports it terminated, or enough other hosts time out waiting for it \
@@ -130,14 +136,19 @@ impl FormingHold {
                 ]
             }
             Self::Misnamed { listed, .. } => {
-                advice![format!("{listed} answers at its address; or continue without it: "), without(listed)]
+                advice![
+                    format!("{listed} answers at its address; or continue without it: "),
+                    without(listed)
+                ]
             }
             Self::SharedState { hosts, .. } => {
                 advice![format!("you empty the state directory of {}", hosts[1])]
             }
             Self::Bound { host, .. } => advice![format!("{host} joins a cluster or withdraws")],
             Self::Disagrees { host, .. } => advice![format!("{host} accepts the next member list")],
-            Self::WaitingForProposal { .. } => advice!["one of them proposes, or its turn times out"],
+            Self::WaitingForProposal { .. } => {
+                advice!["one of them proposes, or its turn times out"]
+            }
             Self::HeadStart { oldest, .. } => {
                 advice![format!("{oldest} starts it, or its turn times out")]
             }
@@ -147,7 +158,9 @@ impl FormingHold {
             Self::Withdrawing { .. } => {
                 advice!["all remaining members withdraw, or one of them has a cluster"]
             }
-            Self::Initialising { .. } => advice!["the cluster's state is written to this host's disk"],
+            Self::Initialising { .. } => {
+                advice!["the cluster's state is written to this host's disk"]
+            }
             Self::Joining { .. } => advice!["the leader adds this host"],
             Self::TwoGroups([(_, _), (host, _)]) => {
                 advice![
@@ -156,7 +169,9 @@ impl FormingHold {
                     without(host)
                 ]
             }
-            Self::Excluded { .. } => advice!["the other hosts form a cluster, which this host then joins"],
+            Self::Excluded { .. } => {
+                advice!["the other hosts form a cluster, which this host then joins"]
+            }
         }
     }
 }
@@ -164,7 +179,8 @@ impl FormingHold {
 /// The maximum number of host names in one message.
 const MAX_NAMES: usize = 10;
 
-/// Formats the holds, and pairs each line with its hold. A long list of unresponsive hosts is merged into one line.
+/// Formats the holds, and pairs each line with its hold. A long list of unresponsive hosts is
+/// merged into one line.
 #[must_use]
 pub fn format_holds(holds: &[FormingHold]) -> Vec<(String, &FormingHold)> {
     let silent: Vec<(&FormingHold, &str)> = holds
@@ -178,7 +194,8 @@ pub fn format_holds(holds: &[FormingHold]) -> Vec<(String, &FormingHold)> {
         return holds.iter().map(|hold| (hold.to_string(), hold)).collect();
     }
     let others = holds.iter().filter(|hold| !matches!(hold, FormingHold::NoAnswer { .. }));
-    let mut lines: Vec<(String, &FormingHold)> = others.map(|hold| (hold.to_string(), hold)).collect();
+    let mut lines: Vec<(String, &FormingHold)> =
+        others.map(|hold| (hold.to_string(), hold)).collect();
     let names = abbreviate_names(silent.iter().map(|(_, host)| *host));
     lines.push((format!("{} hosts have not answered: {names}", silent.len()), silent[0].0));
     lines
@@ -207,7 +224,10 @@ impl FormingMachine {
                     Attempt::Failed { problem } => Some(problem.clone()),
                     Attempt::NotBegun | Attempt::Running => None,
                 };
-                return vec![FormingHold::Initialising { cluster: roster.cluster.clone(), problem }];
+                return vec![FormingHold::Initialising {
+                    cluster: roster.cluster.clone(),
+                    problem,
+                }];
             }
             FormingState::Agreed(roster) => self.agreed_holds(roster),
             FormingState::Withdrawn(roster) => {
@@ -258,9 +278,8 @@ impl FormingMachine {
                 needed: self.min_roster_size(),
             });
         }
-        let listed_twice = |(host, addresses): (&HostId, &[SocketAddr; 2])| FormingHold::ListedTwice {
-            host: host.clone(),
-            addresses: *addresses,
+        let listed_twice = |(host, addresses): (&HostId, &[SocketAddr; 2])| {
+            FormingHold::ListedTwice { host: host.clone(), addresses: *addresses }
         };
         holds.extend(self.duplicates.iter().map(listed_twice));
         holds.extend(self.shared_states());
@@ -274,7 +293,10 @@ impl FormingMachine {
         for (host, peer) in &self.peer_states {
             let PeerState::NoGroup { state, .. } = peer else { continue };
             if let Some(other) = owners.insert(*state, host).filter(|other| *other != host) {
-                holds.push(FormingHold::SharedState { hosts: [other.clone(), host.clone()], state: *state });
+                holds.push(FormingHold::SharedState {
+                    hosts: [other.clone(), host.clone()],
+                    state: *state,
+                });
             }
         }
         holds
@@ -294,9 +316,11 @@ impl PeerState {
             Self::Misnamed { answered } => {
                 Some(FormingHold::Misnamed { listed: host, answered: answered.clone() })
             }
-            Self::NoGroup { .. } | Self::Group { .. } | Self::Agreed | Self::Refused(_) | Self::Withdrawn => {
-                None
-            }
+            Self::NoGroup { .. }
+            | Self::Group { .. }
+            | Self::Agreed
+            | Self::Refused(_)
+            | Self::Withdrawn => None,
         }
     }
 }

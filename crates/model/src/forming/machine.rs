@@ -18,19 +18,21 @@ use crate::{ClusterId, HostId, Timestamp};
 /// A host's settings for forming a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Options {
-    /// The minimum number of hosts to form a cluster. Must be more than half of the fleet, so that any two sufficient
-    /// host lists overlap.
+    /// The minimum number of hosts to form a cluster. Must be more than half of the fleet, so that
+    /// any two sufficient host lists overlap.
     pub expected: NonZeroUsize,
     /// The interval between requests to a host that has not given the required response.
     pub retry: Duration,
-    /// How long younger hosts wait for each older one to propose, and for the oldest voter to initialise.
+    /// How long younger hosts wait for each older one to propose, and for the oldest voter to
+    /// initialise.
     pub head_start: Duration,
-    /// How long to wait for an unresponsive host if enough others respond. With `None`, this host waits indefinitely
-    /// and refuses rosters that omit a host, as older agents do.
+    /// How long to wait for an unresponsive host if enough others respond. With `None`, this host
+    /// waits indefinitely and refuses rosters that omit a host, as older agents do.
     #[serde(rename = "patience")]
     pub peer_timeout: Option<Duration>,
-    /// The largest difference in [`Listing::launched`] between hosts that count as launched together. None of those
-    /// hosts is assumed to have had time to form a cluster alone. `None` if `launched` is a rank rather than a time.
+    /// The largest difference in [`Listing::launched`] between hosts that count as launched
+    /// together. None of those hosts is assumed to have had time to form a cluster alone.
+    /// `None` if `launched` is a rank rather than a time.
     #[serde(rename = "together")]
     pub launch_window: Option<u64>,
 }
@@ -51,8 +53,8 @@ pub enum Event {
         #[serde(rename = "answer")]
         response: ResponseMessage,
     },
-    /// A Raft message arrived. The caller may deliver it only if [`FormingMachine::cluster`] returns that cluster after
-    /// the effects have been performed.
+    /// A Raft message arrived. The caller may deliver it only if [`FormingMachine::cluster`]
+    /// returns that cluster after the effects have been performed.
     #[serde(rename = "contacted")]
     RaftMessage { cluster: ClusterId, from: HostId },
     /// [`FormingMachine::deadline`] has passed.
@@ -63,12 +65,13 @@ pub enum Event {
     InitialiseFailed { problem: String },
     /// The cluster has added this host.
     Joined { cluster: ClusterId },
-    /// An operator asks to form without some hosts, and asserts that they neither have nor will form a cluster.
+    /// An operator asks to form without some hosts, and asserts that they neither have nor will
+    /// form a cluster.
     Bootstrap { without: BTreeSet<HostId>, reason: String },
 }
 
-/// An action for the agent to perform, in order. An [`Effect::Persist`] must be durable before the next effect starts.
-/// If it fails, the agent stops.
+/// An action for the agent to perform, in order. An [`Effect::Persist`] must be durable before the
+/// next effect starts. If it fails, the agent stops.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Effect {
@@ -84,8 +87,8 @@ pub enum Effect {
         #[serde(rename = "ask")]
         request: RequestMessage,
     },
-    /// Initialise the cluster with exactly this roster's voters. Safe to repeat, here or on other voters. If the
-    /// cluster already exists, the result is also [`Event::Initialised`].
+    /// Initialise the cluster with exactly this roster's voters. Safe to repeat, here or on other
+    /// voters. If the cluster already exists, the result is also [`Event::Initialised`].
     Initialise(Roster),
     /// Ask a cluster to add this host.
     Join {
@@ -98,7 +101,9 @@ pub enum Effect {
 }
 
 /// Why an event was refused.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, thiserror::Error)]
+#[derive(
+    Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, thiserror::Error,
+)]
 #[serde(rename_all = "snake_case")]
 pub enum EventError {
     /// This host already has a cluster.
@@ -107,7 +112,8 @@ pub enum EventError {
     /// A host cannot exclude itself.
     #[error("{host} cannot form a cluster without itself: use another host's agent")]
     ExcludesItself { host: HostId },
-    /// The operator named an unknown host. Excluding it would only lower the required number of hosts.
+    /// The operator named an unknown host. Excluding it would only lower the required number of
+    /// hosts.
     #[error("unknown host {host}: the inventory never listed it")]
     UnknownHost { host: HostId },
     /// The operator gave no reason.
@@ -130,8 +136,8 @@ pub struct FormingMachine {
     pub(super) me: Identity,
     pub(super) options: Options,
     pub(super) record: Record,
-    /// Every host that the inventory or a roster has listed since the agent started, including the stored roster. Hosts
-    /// that are gone are removed.
+    /// Every host that the inventory or a roster has listed since the agent started, including the
+    /// stored roster. Hosts that are gone are removed.
     pub(super) known: BTreeMap<HostId, Listing>,
     /// Hosts that appear twice in the latest list, with two of their addresses.
     #[serde(rename = "doubled")]
@@ -147,7 +153,8 @@ pub struct FormingMachine {
     /// The refusal that ended the last roster, for display as a hold.
     #[serde(rename = "disagreed")]
     pub(super) last_refusal: Option<(HostId, Refusal)>,
-    /// When this host became ready to propose or initialise. Older hosts' head starts count from this time.
+    /// When this host became ready to propose or initialise. Older hosts' head starts count from
+    /// this time.
     #[serde(rename = "ready")]
     pub(super) ready_at: Option<Timestamp>,
     /// The time of the last state transition.
@@ -192,8 +199,9 @@ impl FormingMachine {
         }
     }
 
-    /// Normalises the state for a model checker that lets any time pass between events, so that equivalent states
-    /// compare equal. Resets the clock to one retry before the next poll, and drops scheduling and diagnostic data.
+    /// Normalises the state for a model checker that lets any time pass between events, so that
+    /// equivalent states compare equal. Resets the clock to one retry before the next poll, and
+    /// drops scheduling and diagnostic data.
     #[must_use]
     pub fn without_timestamps(mut self) -> Self {
         self.due = Timestamp(0) + self.options.retry;
@@ -207,8 +215,8 @@ impl FormingMachine {
         self
     }
 
-    /// The cluster that this host belongs to or is initialising. Only this cluster's Raft messages may be delivered.
-    /// Never changes once set.
+    /// The cluster that this host belongs to or is initialising. Only this cluster's Raft messages
+    /// may be delivered. Never changes once set.
     #[must_use]
     pub fn cluster(&self) -> Option<&ClusterId> {
         self.record.cluster()
@@ -224,7 +232,8 @@ impl FormingMachine {
     #[must_use]
     pub fn deadline(&self) -> Option<Timestamp> {
         match (&self.record.state, &self.attempt) {
-            (FormingState::Member { .. }, _) | (FormingState::Initialising(_), Attempt::Running) => None,
+            (FormingState::Member { .. }, _)
+            | (FormingState::Initialising(_), Attempt::Running) => None,
             (FormingState::Initialising(_), _) => Some(self.due),
             _ => Some(self.head_start_ends().map_or(self.due, |ends| ends.min(self.due))),
         }
@@ -248,7 +257,9 @@ impl FormingMachine {
                 self.handle_inventory(listings, now);
                 Ok(())
             }
-            Event::Request(request) => return vec![Effect::Reply(self.handle_request(request, now))],
+            Event::Request(request) => {
+                return vec![Effect::Reply(self.handle_request(request, now))];
+            }
             Event::Response { to, response } => self.handle_response(&to, response, now),
             Event::RaftMessage { cluster, from } => self.handle_raft_message(&cluster, &from, now),
             Event::DeadlinePassed => Ok(()),
@@ -308,7 +319,8 @@ impl FormingMachine {
         if !without.is_empty() && reason.trim().is_empty() {
             return Err(EventError::NoReason);
         }
-        let is_known = |host: &HostId| self.known.contains_key(host) || self.record.gone.contains_key(host);
+        let is_known =
+            |host: &HostId| self.known.contains_key(host) || self.record.gone.contains_key(host);
         if let Some(host) = without.iter().find(|host| !is_known(host)) {
             return Err(EventError::UnknownHost { host: host.clone() });
         }

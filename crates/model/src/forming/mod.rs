@@ -1,17 +1,19 @@
 //! Forms a new cluster: agrees on its hosts and voters, and prevents a second cluster from forming.
 //!
-//! Every host runs a [`FormingMachine`] until it belongs to a cluster (a Raft *group*). Hosts poll each other
-//! ([`RequestMessage`]), and persist each promise ([`Record`]) before they send it ([`ResponseMessage`]). The cluster
-//! starts only when every host of a [`Roster`] has agreed. The `quorum` module decides when a roster may omit
-//! unresponsive hosts.
+//! Every host runs a [`FormingMachine`] until it belongs to a cluster (a Raft *group*). Hosts poll
+//! each other ([`RequestMessage`]), and persist each promise ([`Record`]) before they send it
+//! ([`ResponseMessage`]). The cluster starts only when every host of a [`Roster`] has agreed. The
+//! `quorum` module decides when a roster may omit unresponsive hosts.
 //!
-//! Guarantees: two clusters never form from rosters that share a host, unless that host was terminated or excluded by
-//! an operator. This holds despite reordered, delayed, lost or duplicated messages, crashes between any two effects,
-//! and host lists that differ. `crates/dev/sim/mutants.toml` lists the rules that this depends on, and how two clusters
+//! Guarantees: two clusters never form from rosters that share a host, unless that host was
+//! terminated or excluded by an operator. This holds despite reordered, delayed, lost or duplicated
+//! messages, crashes between any two effects, and host lists that differ.
+//! `crates/dev/sim/mutants.toml` lists the rules that this depends on, and how two clusters
 //! form without each.
 //!
-//! Out of scope: I/O, clocks, randomness, membership changes after forming, and disjoint host lists. Two sets of hosts
-//! that are unaware of each other cannot detect the split, so `bootstrap_expect` must be more than half of the hosts.
+//! Out of scope: I/O, clocks, randomness, membership changes after forming, and disjoint host
+//! lists. Two sets of hosts that are unaware of each other cannot detect the split, so
+//! `bootstrap_expect` must be more than half of the hosts.
 
 mod hold;
 mod machine;

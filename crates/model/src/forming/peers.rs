@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    EventError, FormingMachine, FormingState, Gone, Listing, Refusal, ResponseBody, ResponseMessage,
-    StateUuid,
+    EventError, FormingMachine, FormingState, Gone, Listing, Refusal, ResponseBody,
+    ResponseMessage, StateUuid,
 };
 use crate::{ClusterId, HostId, Timestamp};
 
@@ -42,14 +42,17 @@ impl FormingMachine {
         if self.cluster().is_some() {
             return;
         }
-        let (terminated, present): (Vec<_>, Vec<_>) = listings.into_iter().partition(|l| l.terminated);
+        let (terminated, present): (Vec<_>, Vec<_>) =
+            listings.into_iter().partition(|l| l.terminated);
         self.set_gone(terminated.into_iter().map(|l| (l.host, Gone::Terminated)).collect(), now);
         let mut listed: BTreeMap<HostId, Listing> = BTreeMap::new();
         if !present.is_empty() {
             self.duplicates.clear();
         }
         for listing in present {
-            if let Some(other) = listed.get(&listing.host).filter(|other| other.address != listing.address) {
+            if let Some(other) =
+                listed.get(&listing.host).filter(|other| other.address != listing.address)
+            {
                 self.duplicates.insert(listing.host.clone(), [other.address, listing.address]);
             } else {
                 listed.insert(listing.host.clone(), listing);
@@ -63,11 +66,13 @@ impl FormingMachine {
         self.add_hosts(listed.into_values(), now);
     }
 
-    /// Adds unknown hosts that are not gone, and schedules an immediate poll. Existing entries are kept, because this
-    /// host's inventory is more reliable than a peer's.
+    /// Adds unknown hosts that are not gone, and schedules an immediate poll. Existing entries are
+    /// kept, because this host's inventory is more reliable than a peer's.
     pub(super) fn add_hosts(&mut self, listings: impl Iterator<Item = Listing>, now: Timestamp) {
         for listing in listings {
-            if !self.record.gone.contains_key(&listing.host) && !self.known.contains_key(&listing.host) {
+            if !self.record.gone.contains_key(&listing.host)
+                && !self.known.contains_key(&listing.host)
+            {
                 self.known.insert(listing.host.clone(), listing);
                 self.ready_at = None;
                 self.due = now;
@@ -75,8 +80,9 @@ impl FormingMachine {
         }
     }
 
-    /// Permanently removes hosts from forming. Discards the withdrawals received so far, because a peer that did not
-    /// know of the removal may since have accepted a message from a removed host.
+    /// Permanently removes hosts from forming. Discards the withdrawals received so far, because a
+    /// peer that did not know of the removal may since have accepted a message from a removed
+    /// host.
     pub(super) fn set_gone(&mut self, gone: BTreeMap<HostId, Gone>, now: Timestamp) {
         for (host, why) in gone {
             if self.record.gone.contains_key(&host) {
@@ -106,7 +112,8 @@ impl FormingMachine {
         self.check_not_gone(to)?;
         self.silent.remove(to);
         if response.from.host != *to {
-            self.peer_states.insert(to.clone(), PeerState::Misnamed { answered: response.from.host });
+            self.peer_states
+                .insert(to.clone(), PeerState::Misnamed { answered: response.from.host });
             return Ok(());
         }
         if self.detect_changed_state_dir(to, response.from.state) {
@@ -124,7 +131,8 @@ impl FormingMachine {
         }
     }
 
-    /// Detects and records a state directory that differs from the one in the roster or in the host's last response.
+    /// Detects and records a state directory that differs from the one in the roster or in the
+    /// host's last response.
     pub(super) fn detect_changed_state_dir(&mut self, host: &HostId, current: StateUuid) -> bool {
         let in_roster = self
             .record
@@ -135,7 +143,10 @@ impl FormingMachine {
             (Some(state), _) => Some(state),
             (
                 None,
-                Some(PeerState::NoGroup { state, .. } | PeerState::StateDirChanged { current: state, .. }),
+                Some(
+                    PeerState::NoGroup { state, .. }
+                    | PeerState::StateDirChanged { current: state, .. },
+                ),
             ) => Some(*state),
             (None, _) => None,
         };
@@ -169,7 +180,8 @@ impl FormingMachine {
                 if own_roster.cluster == cluster =>
             {
                 if let Refusal::LeavesOut(hosts) = &why {
-                    // Restart the timeout of the omitted hosts, because the peer would refuse an immediate retry too.
+                    // Restart the timeout of the omitted hosts, because the peer would refuse an
+                    // immediate retry too.
                     for host in hosts {
                         self.silent.entry(host.host.clone()).and_modify(|since| *since = now);
                     }

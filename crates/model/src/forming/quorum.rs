@@ -1,18 +1,19 @@
-//! Decides when a roster has enough hosts to omit unresponsive ones. Those join the cluster later, like new hosts.
+//! Decides when a roster has enough hosts to omit unresponsive ones. Those join the cluster later,
+//! like new hosts.
 //!
-//! A host that never started is indistinguishable from an unreachable member of a cluster. The conditions therefore
-//! count the participants, not the silent hosts:
+//! A host that never started is indistinguishable from an unreachable member of a cluster. The
+//! conditions therefore count the participants, not the silent hosts:
 //!
-//! 1. The roster has `bootstrap_expect` hosts, with no reduction for hosts that an operator excluded. Any two
-//!    majorities share a host, and a host agrees to only one roster at a time.
-//! 2. `bootstrap_expect` is more than half of all known hosts, including those that are gone. Otherwise it does not
-//!    ensure a majority, and every host must respond.
-//! 3. The roster includes the oldest host, unless all hosts were launched together. The fleet and `bootstrap_expect`
-//!    may have grown since a cluster formed, possibly from a single host. The new hosts could then reach the number
-//!    alone, while only the old ones know of the cluster.
+//! 1. The roster has `bootstrap_expect` hosts, with no reduction for hosts that an operator
+//!    excluded. Any two majorities share a host, and a host agrees to only one roster at a time.
+//! 2. `bootstrap_expect` is more than half of all known hosts, including those that are gone.
+//!    Otherwise it does not ensure a majority, and every host must respond.
+//! 3. The roster includes the oldest host, unless all hosts were launched together. The fleet and
+//!    `bootstrap_expect` may have grown since a cluster formed, possibly from a single host. The
+//!    new hosts could then reach the number alone, while only the old ones know of the cluster.
 //!
-//! Each host checks all three conditions against its own view before it agrees. Older agents refuse any roster that
-//! omits a known host, so with them every host must respond.
+//! Each host checks all three conditions against its own view before it agrees. Older agents refuse
+//! any roster that omits a known host, so with them every host must respond.
 //!
 //! A second cluster can still form in two cases, both only if no member of the first responds for
 //! [`Options::peer_timeout`](super::Options::peer_timeout):
@@ -33,7 +34,8 @@ impl FormingMachine {
         self.options.peer_timeout.is_some_and(|timeout| self.is_silent_for(timeout, host, now))
     }
 
-    /// Whether a host may have gone down since it responded. A roster that included it could be neither started nor withdrawn.
+    /// Whether a host may have gone down since it responded. A roster that included it could be
+    /// neither started nor withdrawn.
     pub(super) fn is_suspect(&self, host: &HostId, now: Timestamp) -> bool {
         self.options.peer_timeout.is_some_and(|timeout| self.is_silent_for(timeout / 2, host, now))
     }

@@ -13,12 +13,13 @@ use crate::{ClusterId, HostId};
 /// A host's durable forming state. It is persisted before any message or action that depends on it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Record {
-    /// The highest round that this host has agreed to or permanently refused. It agrees only to later rounds.
+    /// The highest round that this host has agreed to or permanently refused. It agrees only to
+    /// later rounds.
     pub round: u64,
     #[serde(rename = "standing")]
     pub state: FormingState,
-    /// Hosts that are permanently gone, and whose messages are ignored. Stored because clouds eventually stop listing
-    /// them.
+    /// Hosts that are permanently gone, and whose messages are ignored. Stored because clouds
+    /// eventually stop listing them.
     pub gone: BTreeMap<HostId, Gone>,
     /// The clusters that the current one was rebuilt from, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -34,7 +35,8 @@ pub enum FormingState {
     Free,
     /// The host has agreed to this roster exclusively.
     Agreed(Roster),
-    /// The host will not start this roster, but stays bound until all of the roster's other hosts have withdrawn too.
+    /// The host will not start this roster, but stays bound until all of the roster's other hosts
+    /// have withdrawn too.
     Withdrawn(Roster),
     /// The host is starting this roster's cluster, or has started it. Irreversible.
     Initialising(Roster),
@@ -77,7 +79,9 @@ impl Record {
     pub fn bound_roster(&self) -> Option<&Roster> {
         match &self.state {
             FormingState::Agreed(roster) | FormingState::Withdrawn(roster) => Some(roster),
-            FormingState::Free | FormingState::Initialising(_) | FormingState::Member { .. } => None,
+            FormingState::Free | FormingState::Initialising(_) | FormingState::Member { .. } => {
+                None
+            }
         }
     }
 
@@ -92,6 +96,11 @@ impl Record {
 
     /// The hosts of a roster that are gone.
     pub(super) fn gone_from<'a>(&'a self, roster: &'a Roster) -> BTreeSet<&'a HostId> {
-        roster.members.iter().map(|s| &s.identity.host).filter(|h| self.gone.contains_key(*h)).collect()
+        roster
+            .members
+            .iter()
+            .map(|s| &s.identity.host)
+            .filter(|h| self.gone.contains_key(*h))
+            .collect()
     }
 }

@@ -1,13 +1,17 @@
 //! Handles incoming forming requests, and Raft messages from an existing cluster.
 
 use super::{
-    EventError, FormingMachine, FormingState, Listing, PeerState, Refusal, RequestBody, RequestMessage,
-    ResponseBody, ResponseMessage, Roster,
+    EventError, FormingMachine, FormingState, Listing, PeerState, Refusal, RequestBody,
+    RequestMessage, ResponseBody, ResponseMessage, Roster,
 };
 use crate::{ClusterId, HostId, Timestamp};
 
 impl FormingMachine {
-    pub(super) fn handle_request(&mut self, request: RequestMessage, now: Timestamp) -> ResponseMessage {
+    pub(super) fn handle_request(
+        &mut self,
+        request: RequestMessage,
+        now: Timestamp,
+    ) -> ResponseMessage {
         if self.cluster().is_none() {
             self.set_gone(request.gone, now);
             self.detect_changed_state_dir(&request.from.host, request.from.state);
@@ -20,7 +24,9 @@ impl FormingMachine {
                 agreed: self.record.bound_roster().map(|roster| roster.cluster.clone()),
             },
             (None, RequestBody::Agree(roster)) => self.handle_agree(roster, now),
-            (None, RequestBody::Withdraw { cluster, round }) => self.handle_withdraw(cluster, round, now),
+            (None, RequestBody::Withdraw { cluster, round }) => {
+                self.handle_withdraw(cluster, round, now)
+            }
         };
         ResponseMessage { from: self.me.clone(), gone: self.record.gone.clone(), body: response }
     }
@@ -61,12 +67,13 @@ impl FormingMachine {
         if let Some((host, cluster)) = self.reported_clusters().next() {
             return Some(Refusal::KnowsGroup { host: host.clone(), cluster: cluster.clone() });
         }
-        // Only the hosts in `roster.without` may be missing: the proposer has waited for them. It has never contacted
-        // any other missing host, which might belong to a cluster.
+        // Only the hosts in `roster.without` may be missing: the proposer has waited for them. It
+        // has never contacted any other missing host, which might belong to a cluster.
         let may_omit = self.may_omit_hosts(roster);
         let is_omitted = |host: &HostId| may_omit && roster.without.contains_key(host);
         let missing = self.known.values().filter(|known| roster.member(&known.host).is_none());
-        let missing: Vec<Listing> = missing.filter(|known| !is_omitted(&known.host)).cloned().collect();
+        let missing: Vec<Listing> =
+            missing.filter(|known| !is_omitted(&known.host)).cloned().collect();
         (!missing.is_empty()).then_some(Refusal::LeavesOut(missing))
     }
 
@@ -74,7 +81,8 @@ impl FormingMachine {
         roster.member(&self.me.host).is_some_and(|member| member.identity.state == self.me.state)
     }
 
-    /// Promises never to start a roster. Withdraws if bound to that roster, and otherwise only raises the round.
+    /// Promises never to start a roster. Withdraws if bound to that roster, and otherwise only
+    /// raises the round.
     fn handle_withdraw(&mut self, cluster: ClusterId, round: u64, now: Timestamp) -> ResponseBody {
         match &self.record.state {
             FormingState::Agreed(own_roster) if own_roster.cluster == cluster => {
@@ -86,8 +94,8 @@ impl FormingMachine {
         ResponseBody::Withdrawn { cluster }
     }
 
-    /// Handles a Raft message. It commits this host to the cluster if the host agreed to form it or was joining it.
-    /// This also applies during a withdrawal, which can no longer succeed.
+    /// Handles a Raft message. It commits this host to the cluster if the host agreed to form it or
+    /// was joining it. This also applies during a withdrawal, which can no longer succeed.
     pub(super) fn handle_raft_message(
         &mut self,
         cluster: &ClusterId,
@@ -102,7 +110,8 @@ impl FormingMachine {
         }
         self.check_not_gone(from)?;
         if self.record.bound_roster().is_some_and(|roster| roster.cluster == *cluster) {
-            // The sender's address is in the roster. A voter initialises the same cluster; other hosts become members.
+            // The sender's address is in the roster. A voter initialises the same cluster; other
+            // hosts become members.
             self.peer_states.insert(from.clone(), PeerState::Group { cluster: cluster.clone() });
             self.due = now;
             if !self.is_voter() {

@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 use super::{Candidate, Listing, choose_voters};
 use crate::{ClusterId, HostId};
 
-/// The random id of a state directory. Peers treat a host that lost its disk as a different host, because it has also
-/// lost its promises.
+/// The random id of a state directory. Peers treat a host that lost its disk as a different host,
+/// because it has also lost its promises.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct StateUuid(pub u128);
@@ -83,15 +83,17 @@ pub struct RosterMember {
     pub voter: bool,
 }
 
-/// The initial members of a cluster. A roster is immutable; changing the list requires a new roster with a higher
-/// round.
+/// The initial members of a cluster. A roster is immutable; changing the list requires a new roster
+/// with a higher round.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Roster {
-    /// The new cluster's id, made of the round and the proposer's state UUID. It also identifies the roster.
+    /// The new cluster's id, made of the round and the proposer's state UUID. It also identifies
+    /// the roster.
     pub cluster: ClusterId,
     /// Higher than every round that the proposer knew of.
     pub round: u64,
-    /// The hosts, oldest first. Shared, because the roster is cloned into a request for every host.
+    /// The hosts, oldest first. Shared, because the roster is cloned into a request for every
+    /// host.
     #[serde(rename = "seats")]
     pub members: Arc<Vec<RosterMember>>,
     /// Known hosts that are omitted, with the reason: excluded by an operator, or unresponsive.
@@ -99,7 +101,9 @@ pub struct Roster {
 }
 
 /// Why a roster is invalid.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, thiserror::Error)]
+#[derive(
+    Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, thiserror::Error,
+)]
 #[serde(rename_all = "snake_case")]
 pub enum Malformed {
     #[error("it has no hosts")]
@@ -119,7 +123,8 @@ pub enum Malformed {
 }
 
 impl Roster {
-    /// Builds the roster that `proposer` proposes in `round`. Returns `None` if it would be [`Malformed`].
+    /// Builds the roster that `proposer` proposes in `round`. Returns `None` if it would be
+    /// [`Malformed`].
     #[must_use]
     pub fn new(
         proposer: StateUuid,
@@ -142,8 +147,12 @@ impl Roster {
         for member in &mut members {
             member.voter = voters.contains(&member.identity.host);
         }
-        let roster =
-            Self { cluster: cluster_id(round, proposer)?, round, members: Arc::new(members), without };
+        let roster = Self {
+            cluster: cluster_id(round, proposer)?,
+            round,
+            members: Arc::new(members),
+            without,
+        };
         roster.check().is_ok().then_some(roster)
     }
 
@@ -167,10 +176,14 @@ impl Roster {
             return Err(Malformed::SharedState);
         }
         let voters = initial_voters(&self.members);
-        if self.members.iter().any(|member| member.voter != voters.contains(&member.identity.host)) {
+        if self.members.iter().any(|member| member.voter != voters.contains(&member.identity.host))
+        {
             return Err(Malformed::Voters);
         }
-        if !states.iter().any(|state| cluster_id(self.round, *state).as_ref() == Some(&self.cluster)) {
+        if !states
+            .iter()
+            .any(|state| cluster_id(self.round, *state).as_ref() == Some(&self.cluster))
+        {
             return Err(Malformed::Cluster);
         }
         Ok(())
@@ -211,8 +224,8 @@ fn initial_voters(members: &[RosterMember]) -> BTreeSet<HostId> {
     choose_voters(&candidates, &BTreeSet::new(), &BTreeSet::new())
 }
 
-/// Derives a roster's cluster id. The id is unique, because state UUIDs are unique, and a proposer persists each round
-/// before use and never reuses it.
+/// Derives a roster's cluster id. The id is unique, because state UUIDs are unique, and a proposer
+/// persists each round before use and never reuses it.
 fn cluster_id(round: u64, proposer: StateUuid) -> Option<ClusterId> {
     format!("c{round}-{proposer}").parse().ok()
 }

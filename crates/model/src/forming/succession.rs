@@ -48,7 +48,8 @@ impl Succession {
 }
 
 impl Record {
-    /// The cluster that this host is in, is starting, or has agreed to form, and those that it was rebuilt from.
+    /// The cluster that this host is in, is starting, or has agreed to form, and those that it was
+    /// rebuilt from.
     #[must_use]
     pub fn succession(&self) -> Option<Succession> {
         let agreed = self.bound_roster().map(|roster| &roster.cluster);
@@ -56,7 +57,8 @@ impl Record {
         Some(Succession { cluster, predecessors: self.predecessors.clone() })
     }
 
-    /// The record after this host has switched to a rebuilt cluster. The host never returns to its previous cluster.
+    /// The record after this host has switched to a rebuilt cluster. The host never returns to its
+    /// previous cluster.
     #[must_use]
     pub fn switched_to(&self, to: Succession) -> Self {
         let Succession { cluster, predecessors } = to;
@@ -70,7 +72,10 @@ mod tests {
 
     fn succession(cluster: &str, predecessors: &str) -> Succession {
         let id = |name: &str| name.parse().unwrap();
-        Succession { cluster: id(cluster), predecessors: predecessors.split_whitespace().map(id).collect() }
+        Succession {
+            cluster: id(cluster),
+            predecessors: predecessors.split_whitespace().map(id).collect(),
+        }
     }
 
     #[test]

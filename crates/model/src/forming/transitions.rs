@@ -67,8 +67,8 @@ impl FormingMachine {
         self.head_start_ends().is_some_and(|ends| ends <= now)
     }
 
-    /// When this host may propose or initialise. The oldest host acts immediately and younger ones wait, to avoid
-    /// conflicts.
+    /// When this host may propose or initialise. The oldest host acts immediately and younger ones
+    /// wait, to avoid conflicts.
     pub(super) fn head_start_ends(&self) -> Option<Timestamp> {
         let ready = self.ready_at?;
         let rank = match &self.record.state {
@@ -77,7 +77,9 @@ impl FormingMachine {
             }
             _ => self.older_hosts(),
         };
-        Some(ready + self.options.head_start.saturating_mul(u32::try_from(rank).unwrap_or(u32::MAX)))
+        Some(
+            ready + self.options.head_start.saturating_mul(u32::try_from(rank).unwrap_or(u32::MAX)),
+        )
     }
 
     /// The number of known hosts that are older than this one.
@@ -86,26 +88,32 @@ impl FormingMachine {
         self.known.values().filter(|other| Some((other.launched, &other.host)) < mine).count()
     }
 
-    /// Whether this host is a voter, and a peer has started the roster's cluster. That required every host's agreement,
-    /// so it is safe to initialise here too.
+    /// Whether this host is a voter, and a peer has started the roster's cluster. That required
+    /// every host's agreement, so it is safe to initialise here too.
     fn cluster_started(&self, roster: &Roster) -> bool {
         self.is_voter() && self.reported_clusters().any(|(_, cluster)| *cluster == roster.cluster)
     }
 
-    /// Whether a roster can no longer be started, because a host is gone, has refused, or has another cluster.
+    /// Whether a roster can no longer be started, because a host is gone, has refused, or has
+    /// another cluster.
     fn has_failed(&self, roster: &Roster) -> bool {
         !self.record.gone_from(roster).is_empty()
             || self.reported_clusters().any(|(_, cluster)| *cluster != roster.cluster)
-            || self.peer_states.values().any(|peer_state| matches!(peer_state, PeerState::Refused(_)))
+            || self
+                .peer_states
+                .values()
+                .any(|peer_state| matches!(peer_state, PeerState::Refused(_)))
     }
 
     fn is_unanimous(&self, roster: &Roster) -> bool {
-        let agrees =
-            |member: &RosterMember| self.peer_states.get(&member.identity.host) == Some(&PeerState::Agreed);
+        let agrees = |member: &RosterMember| {
+            self.peer_states.get(&member.identity.host) == Some(&PeerState::Agreed)
+        };
         self.is_voter() && self.others(roster).all(agrees)
     }
 
-    /// Whether no host can start the roster any more. A member of another cluster counts as withdrawn.
+    /// Whether no host can start the roster any more. A member of another cluster counts as
+    /// withdrawn.
     fn all_withdrew(&self, roster: &Roster) -> bool {
         self.others(roster).all(|member| match self.peer_states.get(&member.identity.host) {
             Some(PeerState::Withdrawn) => true,
@@ -114,8 +122,8 @@ impl FormingMachine {
         })
     }
 
-    /// The roster that this host could propose now. Every known host must have reported that it has neither a cluster
-    /// nor a roster, unless it has timed out and may be omitted.
+    /// The roster that this host could propose now. Every known host must have reported that it has
+    /// neither a cluster nor a roster, unless it has timed out and may be omitted.
     fn proposal(&self, now: Timestamp) -> Option<Roster> {
         let mut hosts: Vec<(Listing, StateUuid)> = Vec::new();
         let mut omitted: BTreeMap<HostId, String> = BTreeMap::new();
@@ -175,7 +183,8 @@ impl FormingMachine {
         true
     }
 
-    /// Enters a state, and discards the responses for the previous one. Reports of a cluster stay valid and are kept.
+    /// Enters a state, and discards the responses for the previous one. Reports of a cluster stay
+    /// valid and are kept.
     fn enter(&mut self, state: FormingState, now: Timestamp) -> bool {
         self.record.state = state;
         self.peer_states.retain(|_, peer_state| matches!(peer_state, PeerState::Group { .. }));
@@ -195,11 +204,14 @@ impl FormingMachine {
         self.ready_at = None;
     }
 
-    /// The cluster to join, and its known members. `None` if joining would conflict with this host's roster.
+    /// The cluster to join, and its known members. `None` if joining would conflict with this
+    /// host's roster.
     pub(super) fn joinable(&self) -> Option<(ClusterId, BTreeMap<HostId, SocketAddr>)> {
-        let clusters: BTreeSet<&ClusterId> = self.reported_clusters().map(|(_, cluster)| cluster).collect();
+        let clusters: BTreeSet<&ClusterId> =
+            self.reported_clusters().map(|(_, cluster)| cluster).collect();
         let (Some(cluster), 1) = (clusters.first(), clusters.len()) else { return None };
-        let fits_roster = self.record.bound_roster().is_none_or(|roster| roster.cluster == **cluster);
+        let fits_roster =
+            self.record.bound_roster().is_none_or(|roster| roster.cluster == **cluster);
         let with_address = |host: &HostId| Some((host.clone(), self.known.get(host)?.address));
         let via: BTreeMap<_, _> =
             self.reported_clusters().filter_map(|(host, _)| with_address(host)).collect();

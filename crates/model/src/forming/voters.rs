@@ -25,10 +25,12 @@ pub fn voters_wanted(hosts: usize) -> usize {
     }
 }
 
-/// Chooses the voters among `hosts`, given the `current` voters and the hosts that are permanently `gone`.
+/// Chooses the voters among `hosts`, given the `current` voters and the hosts that are permanently
+/// `gone`.
 ///
-/// Only voters that are gone are removed. A voter stays even if `hosts` omits it (the list may be partial), or if the
-/// fleet has shrunk. Each vacancy goes to the oldest host in the zones with the fewest voters.
+/// Only voters that are gone are removed. A voter stays even if `hosts` omits it (the list may be
+/// partial), or if the fleet has shrunk. Each vacancy goes to the oldest host in the zones with the
+/// fewest voters.
 #[must_use]
 pub fn choose_voters(
     hosts: &[Candidate],
@@ -47,7 +49,8 @@ pub fn choose_voters(
         }
     }
     while voters.len() < voters_wanted(host_count) {
-        let voters_in_zone = |c: &Candidate| voters_per_zone.get(&c.zone.as_deref()).copied().unwrap_or(0);
+        let voters_in_zone =
+            |c: &Candidate| voters_per_zone.get(&c.zone.as_deref()).copied().unwrap_or(0);
         let Some(next) =
             non_voters.values().copied().min_by_key(|c| (voters_in_zone(c), c.launched, &c.host))
         else {
@@ -60,8 +63,8 @@ pub fn choose_voters(
     voters
 }
 
-/// Like [`choose_voters`], but replaces voters that are about to leave. A voter without a replacement stays, because
-/// fewer voters would tolerate fewer failures.
+/// Like [`choose_voters`], but replaces voters that are about to leave. A voter without a
+/// replacement stays, because fewer voters would tolerate fewer failures.
 #[must_use]
 pub fn replace_leaving_voters(
     hosts: &[Candidate],
@@ -87,7 +90,10 @@ pub fn replace_leaving_voters(
 /// The oldest host of `non_voters` in the zones with the fewest voters.
 fn best_replacement(voters: &[&Candidate], non_voters: &[&Candidate]) -> Option<HostId> {
     let voters_in_zone = |c: &Candidate| voters.iter().filter(|voter| voter.zone == c.zone).count();
-    non_voters.iter().min_by_key(|c| (voters_in_zone(c), c.launched, &c.host)).map(|c| c.host.clone())
+    non_voters
+        .iter()
+        .min_by_key(|c| (voters_in_zone(c), c.launched, &c.host))
+        .map(|c| c.host.clone())
 }
 
 #[cfg(test)]
@@ -112,7 +118,11 @@ mod tests {
         ];
         for (listed, current, leaving, expected) in table {
             let chosen = replace_leaving_voters(&hosts(listed), &set(current), &set(leaving));
-            assert_eq!(chosen, set(expected), "hosts {listed}, current {current}, leaving {leaving}");
+            assert_eq!(
+                chosen,
+                set(expected),
+                "hosts {listed}, current {current}, leaving {leaving}"
+            );
             let again = replace_leaving_voters(&hosts(listed), &chosen, &set(leaving));
             assert_eq!(again, chosen, "choosing twice changed the voters of {listed}");
         }
@@ -129,7 +139,8 @@ mod tests {
     /// `"h1/a h2/b h3"`: hosts in launch order, with zones.
     fn hosts(text: &str) -> Vec<Candidate> {
         let parse_host = |(launched, word): (usize, &str)| {
-            let (name, zone) = word.split_once('/').map_or((word, None), |(n, z)| (n, Some(z.to_owned())));
+            let (name, zone) =
+                word.split_once('/').map_or((word, None), |(n, z)| (n, Some(z.to_owned())));
             Candidate { host: id(name), zone, launched: launched as u64 }
         };
         text.split_whitespace().enumerate().map(parse_host).collect()

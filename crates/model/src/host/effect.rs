@@ -8,15 +8,16 @@ use crate::{
     fleet::{Report, TaskStep},
 };
 
-/// An action to execute. Effects with a ticket may run in any order. The caller must respond to each with the named
-/// event and the same ticket, and must turn a timeout into a fault.
+/// An action to execute. Effects with a ticket may run in any order. The caller must respond to
+/// each with the named event and the same ticket, and must turn a timeout into a fault.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Effect {
     /// Write the ledger durably *before* anything after it in the list begins.
     Persist(Box<Ledger>),
     /// Query the supervisor for the state of the processes. Answered by `Observed`.
     Observe { ticket: Ticket },
-    /// Query the balancer for the target's health. Answered by `TargetHealthRead`. Never sent without a balancer.
+    /// Query the balancer for the target's health. Answered by `TargetHealthRead`. Never sent
+    /// without a balancer.
     QueryTargetHealth {
         ticket: Ticket,
         /// Maximum age of a cached response. Zero requires a new request.
@@ -33,14 +34,16 @@ pub enum Effect {
     },
     /// Remove old releases, except those in `keep`. Answered by `Collected`.
     Collect { ticket: Ticket, keep: BTreeSet<ReleaseId> },
-    /// Run the read-only checks for conditions that are certain to fail a start. Answered by `PrestartChecked`.
+    /// Run the read-only checks for conditions that are certain to fail a start. Answered by
+    /// `PrestartChecked`.
     PrestartCheck {
         ticket: Ticket,
         /// The releases that may be started; each is staged.
         releases: Vec<Release>,
         /// The service does not run here yet, so any listener on its port is another program.
         first: bool,
-        /// Set if the start would be on the other side: the maximum age of the balancer's cached settings.
+        /// Set if the start would be on the other side: the maximum age of the balancer's cached
+        /// settings.
         beside: Option<Duration>,
     },
     /// Deregister. Answered by `Left`.
@@ -60,14 +63,16 @@ pub enum Effect {
         /// Close the listening socket, because no new process will accept its connections.
         close_socket: bool,
     },
-    /// Verify the staged release, unless that was done during the drain, and start its `bin/serve`. The keeper does not
-    /// restart the process until `KeepRunning` enables that. Answered by `Started`.
+    /// Verify the staged release, unless that was done during the drain, and start its `bin/serve`.
+    /// The keeper does not restart the process until `KeepRunning` enables that. Answered by
+    /// `Started`.
     VerifyAndStart { ticket: Ticket, fence: Fence, release: Release },
     /// Enable or disable automatic restarts of the process. Answered by `KeepRunningSet`.
     KeepRunning { ticket: Ticket, fence: Fence, auto_restart: bool },
     /// Probe the service once. Answered by `Probed`. Never sent if no probe is configured.
     Probe { ticket: Ticket },
-    /// Verify the staged release and start its `bin/migrate`, unless it was started under this grant. Answered by `MigrateCalled`.
+    /// Verify the staged release and start its `bin/migrate`, unless it was started under this
+    /// grant. Answered by `MigrateCalled`.
     Migrate {
         ticket: Ticket,
         fence: Fence,
@@ -82,20 +87,23 @@ pub enum Effect {
         /// The time between SIGTERM and SIGKILL.
         grace: Duration,
     },
-    /// Read the last [`super::TAIL_LIMIT_BYTES`] of the output under a fence. Answered by `TailRead`.
+    /// Read the last [`super::TAIL_LIMIT_BYTES`] of the output under a fence. Answered by
+    /// `TailRead`.
     ReadTail {
         ticket: Ticket,
         fence: Fence,
         /// Read the output of `bin/migrate` instead of `bin/serve`.
         migration: bool,
     },
-    /// Propose a report, and retry until the fleet responds. At most one is in flight. Answered by `ReportAnswered`.
+    /// Propose a report, and retry until the fleet responds. At most one is in flight. Answered by
+    /// `ReportAnswered`.
     Propose { id: ReportId, report: Report },
     /// Write a line to the agent's log.
     Log(String),
     /// Execute the inner effect with the ports, keepers and targets of side B.
     Beside(Box<Effect>),
-    /// Execute the inner effect for these instances only. An observation in the response still covers all instances.
+    /// Execute the inner effect for these instances only. An observation in the response still
+    /// covers all instances.
     Only(Instances, Box<Effect>),
 }
 

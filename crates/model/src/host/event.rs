@@ -15,7 +15,9 @@ use crate::{Fence, ReleaseId, Revision, fleet::ServiceAssignment};
 pub struct Ticket(pub u64);
 
 /// Identifies a report of this host and service. Keeps increasing across agent restarts.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
+)]
 pub struct ReportId(pub u64);
 
 #[derive(Debug, Clone, PartialEq)]
@@ -36,8 +38,9 @@ pub enum Event {
     ReportAnswered {
         id: ReportId,
         answer: Answer,
-        /// The time from the `Propose` effect to the response, on the boot-time clock. The driver measures it, because
-        /// the driver handles retries and a response may be queued for a long time.
+        /// The time from the `Propose` effect to the response, on the boot-time clock. The driver
+        /// measures it, because the driver handles retries and a response may be queued
+        /// for a long time.
         took: Duration,
     },
     /// A change notification from the supervisor's `changed`. The caller must forward these.
@@ -111,7 +114,8 @@ pub struct PrestartResult {
 pub enum ProbeError {
     /// The probe ran, and the service is unhealthy.
     Service(String),
-    /// The probe could not run, for example because the keeper is unreachable or the probe program is missing.
+    /// The probe could not run, for example because the keeper is unreachable or the probe program
+    /// is missing.
     NotRun(String),
 }
 

@@ -1,4 +1,5 @@
-//! The host machine's persistent state, which survives agent restarts and reboots. It contains no observations.
+//! The host machine's persistent state, which survives agent restarts and reboots. It contains no
+//! observations.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -24,7 +25,8 @@ pub struct Ledger {
     /// Earlier releases, oldest first, as far back as `rollback` can go.
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
     pub served_before: VecDeque<ReleaseId>,
-    /// The service was restarted outside a change and is not in service yet. It joins the balancer without a grant.
+    /// The service was restarted outside a change and is not in service yet. It joins the balancer
+    /// without a grant.
     pub returning: bool,
     /// The policy from the latest assignment.
     pub policy: Policy,
@@ -54,7 +56,8 @@ impl Ledger {
         [self.fence, change, migration].into_iter().flatten().max().map(|fence| fence.incarnation)
     }
 
-    /// The release that may be started after a reboot if the ledger is not writable. `None` during a change or a drain.
+    /// The release that may be started after a reboot if the ledger is not writable. `None` during
+    /// a change or a drain.
     #[must_use]
     pub fn last_served(&self) -> Option<&Release> {
         self.serving.as_ref().filter(|_| self.change.is_none())
@@ -108,8 +111,11 @@ impl Ledger {
         }
         let current = self.migration.as_ref().map(|entry| &entry.release.id);
         let mut seen: BTreeSet<_> = current.cloned().into_iter().collect();
-        let newest =
-            self.migrated_before.drain(..).rev().filter(|(_, release)| seen.insert(release.id.clone()));
+        let newest = self
+            .migrated_before
+            .drain(..)
+            .rev()
+            .filter(|(_, release)| seen.insert(release.id.clone()));
         let mut kept: VecDeque<_> = newest.take(MIGRATIONS_KEPT - 1).collect();
         kept.make_contiguous().reverse();
         self.migrated_before = kept;
@@ -164,9 +170,13 @@ pub struct Change {
 }
 
 impl Change {
-    /// Whether the host is still parked although its slot was force-released, the maintenance has ended, and it has no
-    /// new grant. Always false for an assignment that predates the change.
-    pub(super) fn is_parked_without_grant(&self, revision: Revision, assigned: &ServiceAssignment) -> bool {
+    /// Whether the host is still parked although its slot was force-released, the maintenance has
+    /// ended, and it has no new grant. Always false for an assignment that predates the change.
+    pub(super) fn is_parked_without_grant(
+        &self,
+        revision: Revision,
+        assigned: &ServiceAssignment,
+    ) -> bool {
         let newer = self.fence.revision <= revision;
         self.phase == Phase::Parked
             && newer
@@ -186,7 +196,8 @@ impl Change {
         self.rejoins.unwrap_or(self.fence)
     }
 
-    /// The fence that the processes must run under. `None` in a batched rollback, where untouched instances keep an older one.
+    /// The fence that the processes must run under. `None` in a batched rollback, where untouched
+    /// instances keep an older one.
     pub(super) fn required_fence(&self) -> Option<Fence> {
         (self.batches.is_none() || self.phase.is_updating()).then(|| self.process_fence())
     }
@@ -202,14 +213,15 @@ impl Change {
         (self.drain_limit, self.stalls) = (None, Stalls::default());
     }
 
-    /// The phase as reported to the fleet. In an overlap, clearing the empty side counts as starting.
+    /// The phase as reported to the fleet. In an overlap, clearing the empty side counts as
+    /// starting.
     pub(super) fn kind_of(&self, phase: &Phase) -> PhaseKind {
         phase.kind().max(self.order.first())
     }
 
-    /// Whether the current drain may not be aborted. This is the case if a process of the new release was lost after
-    /// the host had joined, and there is no old release to restart. An abort would leave the new release's remaining
-    /// processes running.
+    /// Whether the current drain may not be aborted. This is the case if a process of the new
+    /// release was lost after the host had joined, and there is no old release to restart. An
+    /// abort would leave the new release's remaining processes running.
     pub(super) fn must_finish_drain(&self, revert_path: RevertPath) -> bool {
         matches!(self.phase, Phase::Updating { step } if step < Step::Stopping)
             && matches!(self.reported_phase, PhaseKind::Joining | PhaseKind::Soaking)
@@ -218,7 +230,8 @@ impl Change {
     }
 }
 
-/// The number and total duration of a host's stalls: periods in which the agent did not run, as in a paused VM.
+/// The number and total duration of a host's stalls: periods in which the agent did not run, as in
+/// a paused VM.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Stalls {
     pub times: u32,
@@ -265,9 +278,11 @@ pub struct PendingReport {
 pub enum Stored {
     /// The first format.
     V1(Box<Ledger>),
-    /// Written while side B is in use. An agent without support for sides would start a second copy, so it must reject the file.
+    /// Written while side B is in use. An agent without support for sides would start a second
+    /// copy, so it must reject the file.
     V2(Box<Ledger>),
-    /// Written during a batched change. An agent without support for batches would stop instances that have not drained.
+    /// Written during a batched change. An agent without support for batches would stop instances
+    /// that have not drained.
     V3(Box<Ledger>),
     /// Written while a release has secrets. An older agent would start it without them.
     V4(Box<Ledger>),
@@ -291,7 +306,9 @@ impl From<Ledger> for Stored {
 impl From<Stored> for Ledger {
     fn from(stored: Stored) -> Self {
         match stored {
-            Stored::V1(ledger) | Stored::V2(ledger) | Stored::V3(ledger) | Stored::V4(ledger) => *ledger,
+            Stored::V1(ledger) | Stored::V2(ledger) | Stored::V3(ledger) | Stored::V4(ledger) => {
+                *ledger
+            }
         }
     }
 }

@@ -1,10 +1,11 @@
-//! Runs `bin/migrate`, `bin/contract` or the backup at most once per grant, even if the supervisor's record is inconclusive.
+//! Runs `bin/migrate`, `bin/contract` or the backup at most once per grant, even if the
+//! supervisor's record is inconclusive.
 
 use std::time::Duration;
 
 use super::{
-    Denied, Effect, Exit, FaultKind, Host, MigrationEntry, MigrationProgress, MigrationRun, Observation,
-    Stalls, Ticket, format_duration,
+    Denied, Effect, Exit, FaultKind, Host, MigrationEntry, MigrationProgress, MigrationRun,
+    Observation, Stalls, Ticket, format_duration,
     retries::{KEEPER_BACKOFF, STAGE_BACKOFF},
 };
 use crate::{
@@ -46,10 +47,13 @@ impl Host {
         self.assigned.as_ref()?.1.migrate.as_ref()
     }
 
-    /// The supervisor's record of this migration. A record for another release or fence counts as not started.
+    /// The supervisor's record of this migration. A record for another release or fence counts as
+    /// not started.
     fn migration_record(&self, entry: &MigrationEntry) -> MigrationRun {
         match self.latest.observed.as_ref().and_then(|observed| observed.migration.as_ref()) {
-            Some((release, run)) if *release == entry.release.id && fence_of(*run) == Some(entry.fence) => {
+            Some((release, run))
+                if *release == entry.release.id && fence_of(*run) == Some(entry.fence) =>
+            {
                 *run
             }
             _ => MigrationRun::NotStarted,
@@ -70,7 +74,10 @@ impl Host {
         match (entry.state, self.migration_record(&entry)) {
             (MigrationProgress::Ended, _) => {}
             (MigrationProgress::Called, MigrationRun::NotStarted) => self.call_migrate(&entry, now),
-            (MigrationProgress::Called, MigrationRun::Running { .. } | MigrationRun::Ended { .. }) => {
+            (
+                MigrationProgress::Called,
+                MigrationRun::Running { .. } | MigrationRun::Ended { .. },
+            ) => {
                 self.push_report(Report::MigrationStarted { fence: entry.fence }, None, now);
                 self.set_migration_state(MigrationProgress::Started, now);
                 self.migrate(now);
@@ -79,7 +86,9 @@ impl Host {
                 self.handle_missing_record(now);
             }
             (MigrationProgress::Started, MigrationRun::Running { .. }) => self.watch_migration(now),
-            (MigrationProgress::Overdue, MigrationRun::Running { .. }) => self.stop_migration(&entry, now),
+            (MigrationProgress::Overdue, MigrationRun::Running { .. }) => {
+                self.stop_migration(&entry, now)
+            }
             (MigrationProgress::Started, MigrationRun::Ended { exit, .. }) => {
                 self.end_migration(result_of(exit), now);
             }
@@ -89,9 +98,11 @@ impl Host {
         }
     }
 
-    /// Extends the migration's deadline by the duration of a host stall, unless the host has stalled too often.
+    /// Extends the migration's deadline by the duration of a host stall, unless the host has
+    /// stalled too often.
     pub(super) fn extend_migration_deadline(&mut self, gap: Duration) {
-        let is_active = |state| matches!(state, MigrationProgress::Called | MigrationProgress::Started);
+        let is_active =
+            |state| matches!(state, MigrationProgress::Called | MigrationProgress::Started);
         let entry = self.ledger.migration.as_ref();
         if entry.is_none_or(|entry| !is_active(entry.state) || entry.stalls.are_too_many()) {
             return;
@@ -104,7 +115,8 @@ impl Host {
 
     fn resume_migration(&mut self, now: Timestamp) {
         if !self.migration.resumed {
-            let prior_elapsed = self.ledger.migration.as_ref().map_or(Duration::ZERO, |entry| entry.elapsed);
+            let prior_elapsed =
+                self.ledger.migration.as_ref().map_or(Duration::ZERO, |entry| entry.elapsed);
             self.migration = Run::new(now, prior_elapsed);
         }
     }
@@ -118,7 +130,8 @@ impl Host {
         let entry = MigrationEntry {
             fence: grant.fence,
             release: grant.release.clone(),
-            // If the fleet already knows of a start, never start again: only the supervisor's record can give the result.
+            // If the fleet already knows of a start, never start again: only the supervisor's
+            // record can give the result.
             state: if started { MigrationProgress::Started } else { MigrationProgress::Called },
             elapsed: Duration::ZERO,
             stalls: Stalls::default(),
@@ -142,8 +155,8 @@ impl Host {
         self.calls.stop_migration.schedule(now);
     }
 
-    /// Rebuilds the final report of a migration whose result the fleet has lost, for example in a cluster rebuild.
-    /// The result is unknown if this host has accepted another grant since.
+    /// Rebuilds the final report of a migration whose result the fleet has lost, for example in a
+    /// cluster rebuild. The result is unknown if this host has accepted another grant since.
     pub(super) fn lost_migration_report(&self) -> Option<Report> {
         let grant = self.migration_grant()?;
         let entry = self.ledger.migration.as_ref()?;
@@ -153,7 +166,9 @@ impl Host {
         if (grant.fence, &grant.release.id) != (entry.fence, &entry.release.id) {
             let release = &entry.release.id;
             let fence = entry.fence;
-            let reason = format!("this host knows of {release} under fence {fence}, and no more of this one");
+            let reason = format!(
+                "this host knows of {release} under fence {fence}, and no more of this one"
+            );
             let end = MigrationEnd::Unknown { reason };
             return Some(Report::MigrationEnded { fence: grant.fence, end, tail: "".into() });
         }
@@ -168,20 +183,24 @@ impl Host {
             MigrationRun::Ended { exit, .. } => result_of(exit),
             MigrationRun::Running { .. } => return None,
             MigrationRun::NotStarted => {
-                let reason = "the supervisor has no record of it, and its end was lost with the old cluster"
-                    .to_owned();
+                let reason =
+                    "the supervisor has no record of it, and its end was lost with the old cluster"
+                        .to_owned();
                 MigrationEnd::Unknown { reason }
             }
         };
         Some(Report::MigrationEnded { fence: entry.fence, end, tail: "".into() })
     }
 
-    /// Starts the migration once its release is staged and no other migration is running, if the grant still holds.
+    /// Starts the migration once its release is staged and no other migration is running, if the
+    /// grant still holds.
     fn call_migrate(&mut self, entry: &MigrationEntry, now: Timestamp) {
         let fence = entry.fence;
         let limit = self.policy().deadlines.stage;
-        // A restarted replica may lag behind the grant. Its assignment does not prove that the lock was revoked.
-        let is_caught_up = self.assigned.as_ref().is_some_and(|(revision, _)| fence.revision <= *revision);
+        // A restarted replica may lag behind the grant. Its assignment does not prove that the lock
+        // was revoked.
+        let is_caught_up =
+            self.assigned.as_ref().is_some_and(|(revision, _)| fence.revision <= *revision);
         let step = match self.migration_grant() {
             Some(grant) if grant.fence == fence && !grant.started => grant.step,
             Some(grant) if grant.fence == fence => return self.handle_missing_record(now),
@@ -196,7 +215,9 @@ impl Host {
         } else {
             None
         };
-        if limit <= self.migration.elapsed(now) && !self.calls.migrate.is_in_flight() && self.latest.confirmed
+        if limit <= self.migration.elapsed(now)
+            && !self.calls.migrate.is_in_flight()
+            && self.latest.confirmed
         {
             let why = waits_for
                 .as_deref()
@@ -217,8 +238,8 @@ impl Host {
         }
     }
 
-    /// Handles a migration that was started, but of which the supervisor has no record. If a direct query confirms that
-    /// the record is missing, the result is reported as unknown.
+    /// Handles a migration that was started, but of which the supervisor has no record. If a direct
+    /// query confirms that the record is missing, the result is reported as unknown.
     fn handle_missing_record(&mut self, now: Timestamp) {
         if self.latest.confirmed {
             let reason = "it was started, and the supervisor has no record of it".to_owned();
@@ -246,16 +267,22 @@ impl Host {
         if self.calls.stop_migration.is_due(now) {
             let ticket = self.ticket();
             self.calls.stop_migration.sent(ticket);
-            self.emit(Effect::StopMigration { ticket, fence: entry.fence, grace: self.policy().stop_grace });
+            self.emit(Effect::StopMigration {
+                ticket,
+                fence: entry.fence,
+                grace: self.policy().stop_grace,
+            });
         }
     }
 
-    /// The result after a timeout is unknown, because a database may still commit a statement whose client is gone.
+    /// The result after a timeout is unknown, because a database may still commit a statement whose
+    /// client is gone.
     fn timeout_result(&self, stalls: Stalls) -> MigrationEnd {
         let deadline = format_duration(self.policy().deadlines.migrate);
         let is_backup = self.migration_grant().is_some_and(|grant| grant.step.task.is_backup());
         let risk = if is_backup { "" } else { ", but may still commit" };
-        let reason = format!("deadline of {deadline} passed{}; it was stopped{risk}", stalls.suffix());
+        let reason =
+            format!("deadline of {deadline} passed{}; it was stopped{risk}", stalls.suffix());
         MigrationEnd::Unknown { reason }
     }
 
@@ -291,14 +318,19 @@ impl Host {
                         && self.migration_record(entry) == MigrationRun::NotStarted
                 });
                 if unrecorded {
-                    self.retry_migrate("the supervisor has no record of the migration yet".to_owned(), now);
+                    self.retry_migrate(
+                        "the supervisor has no record of the migration yet".to_owned(),
+                        now,
+                    );
                 }
             }
             Err(Denied::Stale { newest }) => {
                 let reason = format!("the supervisor has seen fence {newest}, which is newer");
                 self.end_migration(MigrationEnd::NotStarted { reason }, now);
             }
-            Err(Denied::Exec { text }) => self.end_migration(MigrationEnd::Failed { reason: text }, now),
+            Err(Denied::Exec { text }) => {
+                self.end_migration(MigrationEnd::Failed { reason: text }, now)
+            }
             Err(Denied::Fault(fault)) if fault.kind == FaultKind::Permanent => {
                 self.calls.query_staged.schedule(now);
                 self.end_migration(MigrationEnd::NotStarted { reason: fault.text }, now);
@@ -308,7 +340,8 @@ impl Host {
         }
     }
 
-    /// Schedules a retry, and queries the supervisor first: the failed call may have started the migration.
+    /// Schedules a retry, and queries the supervisor first: the failed call may have started the
+    /// migration.
     fn retry_migrate(&mut self, error: String, now: Timestamp) {
         self.latest.confirmed = false;
         self.calls.observe.schedule(now);
@@ -359,7 +392,9 @@ fn result_of(exit: Exit) -> MigrationEnd {
     match exit {
         Exit::Code(0) => MigrationEnd::Succeeded,
         Exit::Code(code) => MigrationEnd::Failed { reason: format!("exit code {code}") },
-        Exit::Signal(signal) => MigrationEnd::Failed { reason: format!("killed by signal {signal}") },
+        Exit::Signal(signal) => {
+            MigrationEnd::Failed { reason: format!("killed by signal {signal}") }
+        }
         Exit::Unknown => {
             MigrationEnd::Unknown { reason: "it was started, and nobody saw its end".to_owned() }
         }

@@ -1,12 +1,15 @@
-//! The host machine: changes the release of one service on one host, and monitors the service between changes.
+//! The host machine: changes the release of one service on one host, and monitors the service
+//! between changes.
 //!
 //! Guarantees:
 //! - Every change and every rollback takes its steps in the order of P4.
 //! - The service is disrupted only under a grant that the fleet has just confirmed.
 //! - A change that has begun finishes without any response from the fleet.
-//! - After a crash at any point, the machine resumes from the [`Ledger`] and from new observations (P8).
+//! - After a crash at any point, the machine resumes from the [`Ledger`] and from new observations
+//!   (P8).
 //!
-//! Out of scope: I/O, clocks, randomness, async. The agent calls [`Host::handle`] and executes the [`Effect`]s.
+//! Out of scope: I/O, clocks, randomness, async. The agent calls [`Host::handle`] and executes the
+//! [`Effect`]s.
 
 mod beside;
 mod change;
@@ -49,7 +52,8 @@ use crate::{Policy, Release, Revision, Timestamp, fleet::ServiceAssignment};
 /// Maximum size of the program output attached to a report.
 pub const TAIL_LIMIT_BYTES: usize = 16 * 1024;
 
-/// Maximum time for the fleet to confirm a grant. After a slower response, the host requests confirmation again.
+/// Maximum time for the fleet to confirm a grant. After a slower response, the host requests
+/// confirmation again.
 pub const MAX_GRANT_AGE: Duration = Duration::from_secs(3);
 
 /// The service's settings from the host's configuration.
@@ -97,7 +101,8 @@ pub struct Host {
 }
 
 impl Host {
-    /// Creates a machine from the stored ledger, or from an empty one. The first event must be [`Event::Booted`].
+    /// Creates a machine from the stored ledger, or from an empty one. The first event must be
+    /// [`Event::Booted`].
     #[must_use]
     pub fn new(setup: Setup, ledger: Ledger) -> Self {
         Self {
@@ -132,7 +137,8 @@ impl Host {
         self.setup
     }
 
-    /// Handles an event and returns the effects to execute. [`Effect::Persist`] must finish before later effects begin.
+    /// Handles an event and returns the effects to execute. [`Effect::Persist`] must finish before
+    /// later effects begin.
     #[must_use]
     pub fn handle(&mut self, event: Event, now: Timestamp) -> Vec<Effect> {
         if self.has_stalled(now) {
@@ -151,13 +157,15 @@ impl Host {
         std::mem::take(&mut self.outbox)
     }
 
-    /// The time at which the caller must deliver [`Event::DeadlinePassed`], unless another event arrives first.
+    /// The time at which the caller must deliver [`Event::DeadlinePassed`], unless another event
+    /// arrives first.
     #[must_use]
     pub fn deadline(&self) -> Option<Timestamp> {
         let monitors = self.monitors.values().flat_map(Monitor::calls);
         let calls = self.calls.all().into_iter().chain(monitors).filter_map(Call::deadline);
         let steps = self.change_deadlines().into_iter().chain(self.migration_deadlines()).flatten();
-        let others = self.staging_deadlines().chain(self.reports.deadlines()).chain(self.heartbeat());
+        let others =
+            self.staging_deadlines().chain(self.reports.deadlines()).chain(self.heartbeat());
         calls
             .chain(self.retirement_deadline())
             .chain(steps)
@@ -175,7 +183,9 @@ impl Host {
             Event::DeadlinePassed => {}
             Event::Suspend(fence) => self.request_suspension(fence),
             Event::Assigned { revision, assignment } => self.assign(revision, *assignment, now),
-            Event::ReportAnswered { id, answer, took } => self.on_report_answered(id, answer, took, now),
+            Event::ReportAnswered { id, answer, took } => {
+                self.on_report_answered(id, answer, took, now)
+            }
             Event::ProcessChanged(observed) => self.on_process_changed(observed, now),
             Event::Observed { ticket, result } => self.on_observed(ticket, result, now),
             Event::TargetHealthRead { ticket, result, .. }
@@ -189,7 +199,8 @@ impl Host {
             Event::Stopped { ticket, result } if self.calls.other_action.answered(ticket) => {
                 self.on_other_stopped(result, now);
             }
-            // The call was sent before the sides were swapped. Its response only unblocks the next call.
+            // The call was sent before the sides were swapped. Its response only unblocks the next
+            // call.
             Event::Joined { ticket, .. } | Event::Started { ticket, .. }
                 if self.calls.other_action.answered(ticket) => {}
             Event::TargetHealthRead { ticket, age, result } => {
@@ -198,21 +209,27 @@ impl Host {
             Event::StagedRead { ticket, result } => self.on_staged_read(ticket, result, now),
             Event::StageEnded { ticket, result } => self.on_stage_ended(ticket, result, now),
             Event::Collected { ticket, result } => self.on_collected(ticket, result, now),
-            Event::PrestartChecked { ticket, obstacles } => self.on_prestart_checked(ticket, obstacles, now),
+            Event::PrestartChecked { ticket, obstacles } => {
+                self.on_prestart_checked(ticket, obstacles, now)
+            }
             Event::Left { ticket, result } => self.on_left(ticket, result, now),
             Event::Joined { ticket, result } => self.on_joined(ticket, result, now),
             Event::Stopped { ticket, result } => self.on_stopped(ticket, result, now),
             Event::Started { ticket, result } => self.on_started(ticket, result, now),
-            Event::KeepRunningSet { ticket, result } => self.on_keep_running_set(ticket, result, now),
+            Event::KeepRunningSet { ticket, result } => {
+                self.on_keep_running_set(ticket, result, now)
+            }
             Event::Probed { ticket, result } => self.on_probed(ticket, result, now),
             Event::MigrateCalled { ticket, result } => self.on_migrate_called(ticket, result, now),
-            Event::MigrationStopped { ticket, result } => self.on_migration_stopped(ticket, result, now),
+            Event::MigrationStopped { ticket, result } => {
+                self.on_migration_stopped(ticket, result, now)
+            }
             Event::TailRead { ticket, result } => self.on_tail_read(ticket, result),
         }
     }
 
-    /// Schedules the initial queries. The balancer is not among them, so a service can start after a reboot even if
-    /// the balancer is unreachable.
+    /// Schedules the initial queries. The balancer is not among them, so a service can start after
+    /// a reboot even if the balancer is unreachable.
     fn boot(&mut self, now: Timestamp) {
         self.wait = Wait::new(now);
         self.calls.observe.schedule(now);
@@ -258,7 +275,8 @@ impl Host {
             && let Some(change) = &mut self.ledger_mut().change
         {
             change.park = false;
-            // Without a grant, the fleet cannot withdraw a quarantined release, so the host clears the goal itself (P6).
+            // Without a grant, the fleet cannot withdraw a quarantined release, so the host clears
+            // the goal itself (P6).
             change.goal.take_if(|_| !revert_path.restores());
         }
         if self.needs_store_refresh(&assignment) {
@@ -271,7 +289,8 @@ impl Host {
         }
     }
 
-    /// Whether the assignment has a new release to stage or different grants, so the store must be listed again.
+    /// Whether the assignment has a new release to stage or different grants, so the store must be
+    /// listed again.
     fn needs_store_refresh(&self, assignment: &ServiceAssignment) -> bool {
         let Some((_, before)) = &self.assigned else { return true };
         let is_new = |release: &Release| !before.stage.contains(release);
@@ -288,7 +307,8 @@ impl Host {
         self.update_soak_timer(now);
         self.follow_suspension(now);
         self.merge_for_maintenance(now);
-        // The bound is never reached: a change has at most a dozen steps, and one event never repeats a step.
+        // The bound is never reached: a change has at most a dozen steps, and one event never
+        // repeats a step.
         for _ in 0..32 {
             let Some(outcome) = self.step_outcome(now) else { break };
             self.proceed(outcome, now);
@@ -319,7 +339,10 @@ impl Host {
             let ticket = self.ticket();
             self.calls.target_health.sent(ticket);
             self.wait.query_sent_at = now;
-            self.emit_front(Effect::QueryTargetHealth { ticket, age: self.max_target_health_age(now) });
+            self.emit_front(Effect::QueryTargetHealth {
+                ticket,
+                age: self.max_target_health_age(now),
+            });
         }
         if self.setup.probe && self.calls.probe.is_due(now) {
             let ticket = self.ticket();
@@ -368,7 +391,11 @@ pub(crate) fn format_duration(duration: Duration) -> String {
     let minutes = ms / 60_000;
     let hours = ms / 3_600_000;
     let two_units = |large: u128, unit: &str, small: u128, small_unit: &str| {
-        if small == 0 { format!("{large}{unit}") } else { format!("{large}{unit} {small}{small_unit}") }
+        if small == 0 {
+            format!("{large}{unit}")
+        } else {
+            format!("{large}{unit} {small}{small_unit}")
+        }
     };
     match () {
         () if hours > 0 => two_units(hours, "h", minutes % 60, "m"),

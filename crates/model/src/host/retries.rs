@@ -1,4 +1,5 @@
-//! Schedules calls to external systems. At most one call of each kind is in flight; failed calls are retried with backoff.
+//! Schedules calls to external systems. At most one call of each kind is in flight; failed calls
+//! are retried with backoff.
 
 use std::time::Duration;
 
@@ -22,8 +23,9 @@ pub(super) fn jittered(backoff: Backoff, failures: u32, seed: u64) -> Duration {
 
 /// A deterministic pseudo-random number from 80 to 120.
 fn jitter_percent(seed: u64, round: u32) -> u32 {
-    let mixed =
-        (seed ^ u64::from(round)).wrapping_add(0x9e37_79b9_7f4a_7c15).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let mixed = (seed ^ u64::from(round))
+        .wrapping_add(0x9e37_79b9_7f4a_7c15)
+        .wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let mixed = (mixed ^ (mixed >> 29)).wrapping_mul(0x94d0_49bb_1331_11eb);
     80 + u32::try_from((mixed >> 33) % 41).unwrap_or(20)
 }
@@ -93,7 +95,9 @@ impl Call {
             State::InFlight(ticket) => {
                 State::Superseded { ticket, until: now + SUPERSEDED_TIMEOUT, next_due: None }
             }
-            State::Superseded { ticket, until, .. } => State::Superseded { ticket, until, next_due: None },
+            State::Superseded { ticket, until, .. } => {
+                State::Superseded { ticket, until, next_due: None }
+            }
             State::Idle | State::Due(_) => State::Idle,
         };
         *self = Self { state, ..Self::default() };
@@ -155,7 +159,13 @@ impl Call {
     }
 
     /// Records a failure and schedules a retry.
-    pub(super) fn failed(&mut self, last_error: String, now: Timestamp, backoff: Backoff, seed: u64) {
+    pub(super) fn failed(
+        &mut self,
+        last_error: String,
+        now: Timestamp,
+        backoff: Backoff,
+        seed: u64,
+    ) {
         self.state = State::Due(now + jittered(backoff, self.failures, seed));
         self.failures += 1;
         self.last_error = Some(last_error);
@@ -237,7 +247,10 @@ mod tests {
         let pauses: Vec<_> = (0..8).map(|n| jittered(STAGE_BACKOFF, n, 7).as_millis()).collect();
         for (n, pause) in pauses.iter().enumerate() {
             let plain = (1000 << n).min(30_000);
-            assert!((plain * 8 / 10..=plain * 12 / 10).contains(pause), "after {n} failures: {pause} ms");
+            assert!(
+                (plain * 8 / 10..=plain * 12 / 10).contains(pause),
+                "after {n} failures: {pause} ms"
+            );
         }
         let other: Vec<_> = (0..8).map(|n| jittered(STAGE_BACKOFF, n, 8).as_millis()).collect();
         assert_ne!(pauses, other);

@@ -49,12 +49,14 @@ impl Host {
         match result {
             Ok(staged) => {
                 self.calls.query_staged.succeeded();
-                // An attempt may fail after it has stored the release. Forget that failure: if the release cannot be
-                // started, the prestart check reports it.
+                // An attempt may fail after it has stored the release. Forget that failure: if the
+                // release cannot be started, the prestart check reports it.
                 self.staging.failed.retain(|release, _| !staged.contains(release));
                 self.latest.staged = Some(staged);
             }
-            Err(fault) => self.calls.query_staged.failed(fault.text, now, STAGE_BACKOFF, self.setup.seed),
+            Err(fault) => {
+                self.calls.query_staged.failed(fault.text, now, STAGE_BACKOFF, self.setup.seed)
+            }
         }
     }
 
@@ -82,19 +84,26 @@ impl Host {
             Err(fault) => {
                 let before = self.staging.failed.remove(&release);
                 let failures = before.as_ref().map_or(0, |before| before.failures);
-                let retry_at =
-                    if signed { now } else { now + jittered(STAGE_BACKOFF, failures, self.setup.seed) };
-                let reported = before.is_some_and(|before| before.reported && before.reason == fault.text);
-                let failure = StageFailure { failures: failures + 1, reason: fault.text, retry_at, reported };
+                let retry_at = if signed {
+                    now
+                } else {
+                    now + jittered(STAGE_BACKOFF, failures, self.setup.seed)
+                };
+                let reported =
+                    before.is_some_and(|before| before.reported && before.reason == fault.text);
+                let failure =
+                    StageFailure { failures: failures + 1, reason: fault.text, retry_at, reported };
                 self.staging.failed.insert(release, failure);
             }
         }
     }
 
-    /// Retries staging immediately when a release gets a new signature, because the signer is waiting for the result.
+    /// Retries staging immediately when a release gets a new signature, because the signer is
+    /// waiting for the result.
     pub(super) fn retry_newly_signed(&mut self, assignment: &ServiceAssignment, now: Timestamp) {
         for (release, signatures) in &assignment.signatures {
-            let before = self.assigned.as_ref().and_then(|(_, before)| before.signatures.get(release));
+            let before =
+                self.assigned.as_ref().and_then(|(_, before)| before.signatures.get(release));
             if before == Some(signatures) {
                 continue;
             }
@@ -105,7 +114,8 @@ impl Host {
         }
     }
 
-    /// The releases to stage: first the one that the host needs to recover, in case the store lost it, then the assigned ones.
+    /// The releases to stage: first the one that the host needs to recover, in case the store lost
+    /// it, then the assigned ones.
     pub(super) fn required_releases(&self) -> impl Iterator<Item = &Release> {
         let assigned = self.assigned.iter().flat_map(|(_, assigned)| &assigned.stage);
         self.recovery_release().into_iter().chain(assigned)
@@ -133,7 +143,8 @@ impl Host {
 
     pub(super) fn stage(&mut self, now: Timestamp) {
         if self.assigned.is_some() && !self.staging.failed.is_empty() {
-            let wanted: BTreeSet<_> = self.required_releases().map(|release| release.id.clone()).collect();
+            let wanted: BTreeSet<_> =
+                self.required_releases().map(|release| release.id.clone()).collect();
             self.staging.failed.retain(|id, _| wanted.contains(id));
         }
         if self.calls.stage.is_in_flight() || self.calls.collect.is_in_flight() {
@@ -152,7 +163,8 @@ impl Host {
         }
     }
 
-    /// Removes old releases after a change, except those that the fleet or this host may still need.
+    /// Removes old releases after a change, except those that the fleet or this host may still
+    /// need.
     fn collect(&mut self) {
         // Without an assignment, the releases to keep are unknown.
         let Some((_, assigned)) = &self.assigned else { return };
@@ -161,10 +173,16 @@ impl Host {
         keep.extend(self.ledger.other().map(|other| other.release.clone()));
         // After a failed batched rollback, instances may run a release that is not in the ledger.
         keep.extend(self.processes().filter_map(|(_, process)| Some(process.started()?.1.clone())));
-        let change = self.ledger.change.iter().flat_map(|change| [&change.goal, &change.from]).flatten();
+        let change =
+            self.ledger.change.iter().flat_map(|change| [&change.goal, &change.from]).flatten();
         let migration = self.ledger.migration.iter().map(|entry| &entry.release);
         keep.extend(
-            self.ledger.serving.iter().chain(change).chain(migration).map(|release| release.id.clone()),
+            self.ledger
+                .serving
+                .iter()
+                .chain(change)
+                .chain(migration)
+                .map(|release| release.id.clone()),
         );
         let ticket = self.ticket();
         self.calls.collect.sent(ticket);
@@ -188,7 +206,9 @@ impl Host {
                     staged.retain(|release| !removed.contains(release));
                 }
             }
-            Err(fault) => self.calls.collect.failed(fault.text, now, STAGE_BACKOFF, self.setup.seed),
+            Err(fault) => {
+                self.calls.collect.failed(fault.text, now, STAGE_BACKOFF, self.setup.seed)
+            }
         }
     }
 

@@ -20,7 +20,8 @@ const MAX_PROBE_FAILURES: u32 = 3;
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// The shorter interval after an out-of-service reading, which may be stale.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// Minimum time between the responses behind two readings, so that one cached response is not counted twice.
+/// Minimum time between the responses behind two readings, so that one cached response is not
+/// counted twice.
 const MIN_READING_GAP: Duration = Duration::from_secs(1);
 /// The number of consecutive out-of-service readings after which the host counts as unavailable.
 const MAX_BAD_READINGS: u32 = 2;
@@ -32,7 +33,8 @@ pub(super) struct Watch {
     pub(super) availability: Option<Availability>,
     /// The cause of the current availability, and its description.
     pub(super) why: Option<(Cause, String)>,
-    /// The host was reported unavailable, but the failure was attributed to a stall of the host, not to the release.
+    /// The host was reported unavailable, but the failure was attributed to a stall of the host,
+    /// not to the release.
     blamed_on_stall: bool,
     pub(super) restarts: Restarts,
 }
@@ -50,7 +52,8 @@ fn unavailable(cause: Cause, reason: String) -> Option<Assessment> {
 }
 
 impl Host {
-    /// Starts monitoring after a change. Like the fleet, assumes that a host with a release is in service.
+    /// Starts monitoring after a change. Like the fleet, assumes that a host with a release is in
+    /// service.
     pub(super) fn begin_watch(&mut self, now: Timestamp) {
         self.begin_wait(now);
         let serves = self.ledger.serving.is_some();
@@ -59,12 +62,12 @@ impl Host {
         self.schedule_checks(now);
     }
 
-    /// After an agent restart or a reboot, adopts the running process (P8), or starts the service without a grant.
+    /// After an agent restart or a reboot, adopts the running process (P8), or starts the service
+    /// without a grant.
     pub(super) fn resume_steady(&mut self, now: Timestamp) {
         self.schedule_checks(now);
         let Some(serving) = &self.ledger.serving else { return };
-        let replaced =
-            matches!(self.process(), Some(Process::Running { release, .. }) if *release != serving.id);
+        let replaced = matches!(self.process(), Some(Process::Running { release, .. }) if *release != serving.id);
         if !replaced && self.liveness(&serving.id, None) != Liveness::Running {
             self.begin_return_to_service(now);
         } else if self.ledger.returning {
@@ -86,33 +89,43 @@ impl Host {
         self.calls.action.schedule_by(now);
     }
 
-    /// Enables automatic restarts and probes once the service has been started outside a change, as after a reboot.
+    /// Enables automatic restarts and probes once the service has been started outside a change, as
+    /// after a reboot.
     pub(super) fn on_restarted(&mut self, now: Timestamp) {
         self.calls.keep_running.schedule_by(now);
         self.calls.probe.schedule_by(now);
     }
 
-    /// The next action to bring the service back outside a change: start it, then register it once it is healthy.
+    /// The next action to bring the service back outside a change: start it, then register it once
+    /// it is healthy.
     pub(super) fn returning_action(&self, ticket: Ticket) -> Option<Effect> {
         let release = self.ledger.serving.clone().filter(|_| self.ledger.returning)?;
         if self.liveness(&release.id, None) == Liveness::Running {
-            return (self.setup.has_balancer && self.is_healthy()).then_some(Effect::Join { ticket });
+            return (self.setup.has_balancer && self.is_healthy())
+                .then_some(Effect::Join { ticket });
         }
-        let start = Effect::VerifyAndStart { ticket, fence: self.newest_fence(self.ledger.front()), release };
+        let start = Effect::VerifyAndStart {
+            ticket,
+            fence: self.newest_fence(self.ledger.front()),
+            release,
+        };
         let lost = self.lost_instances();
         Some(if lost.is_empty() { start } else { start.only(lost) })
     }
 
-    /// Instances that are stopped while others run under an older fence, as after a batched rollback. They must be started
-    /// separately, because the supervisor would refuse to start all instances.
+    /// Instances that are stopped while others run under an older fence, as after a batched
+    /// rollback. They must be started separately, because the supervisor would refuse to start
+    /// all instances.
     fn lost_instances(&self) -> Instances {
-        let others_run = self.ledger.sides.is_none() && self.process().is_some_and(Process::is_running);
+        let others_run =
+            self.ledger.sides.is_none() && self.process().is_some_and(Process::is_running);
         self.instances_where(|process| others_run && *process == Process::Stopped)
     }
 
     /// The newest fence used on this side, which no keeper rejects as stale.
     pub(super) fn newest_fence(&self, side: Side) -> Fence {
-        let observed_fence = self.latest.observed.as_ref().and_then(|observed| observed.side(side).fence);
+        let observed_fence =
+            self.latest.observed.as_ref().and_then(|observed| observed.side(side).fence);
         let initial = Fence { incarnation: Incarnation::default(), revision: Revision(0) };
         observed_fence.max(self.ledger.fence).unwrap_or(initial)
     }
@@ -156,10 +169,12 @@ impl Host {
     }
 
     pub(super) fn availability_report(&self, availability: Availability) -> Report {
-        let (cause, reason) = self.watch.why.clone().unwrap_or((Cause::Infrastructure, String::new()));
-        // Never blame the release during a system change. The fleet cannot decide this itself, because the report may
-        // arrive after that change has ended.
-        let is_on_trial = self.assigned.as_ref().is_some_and(|(_, assigned)| assigned.held_by_system);
+        let (cause, reason) =
+            self.watch.why.clone().unwrap_or((Cause::Infrastructure, String::new()));
+        // Never blame the release during a system change. The fleet cannot decide this itself,
+        // because the report may arrive after that change has ended.
+        let is_on_trial =
+            self.assigned.as_ref().is_some_and(|(_, assigned)| assigned.held_by_system);
         let cause = if is_on_trial { Cause::Infrastructure } else { cause };
         let release_id = self.ledger.serving.as_ref().map(|release| release.id.clone());
         Report::Availability { availability, cause, reason, tail: "".into(), release: release_id }
@@ -203,14 +218,19 @@ impl Host {
                     format!("{}{}", self.describe_process_exit(exit), stalls.suffix()),
                 );
             }
-            Liveness::Missing => return unavailable(Cause::Infrastructure, "it does not run".to_owned()),
+            Liveness::Missing => {
+                return unavailable(Cause::Infrastructure, "it does not run".to_owned());
+            }
             Liveness::Unconfirmed => return None,
         }
         if self.wait.probe_failures >= MAX_PROBE_FAILURES {
             let why = self.wait.probe_error.as_deref().unwrap_or("no answer");
-            let text =
-                format!("the probe failed {MAX_PROBE_FAILURES} times in a row: {why}{}", stalls.suffix());
-            // A service that was restarted, for example after a reboot, may be slow to become healthy.
+            let text = format!(
+                "the probe failed {MAX_PROBE_FAILURES} times in a row: {why}{}",
+                stalls.suffix()
+            );
+            // A service that was restarted, for example after a reboot, may be slow to become
+            // healthy.
             let cause = if self.ledger.returning { Cause::Infrastructure } else { Cause::Release };
             return unavailable(stalls.attribute(cause, limit, now), text);
         }
@@ -254,7 +274,8 @@ impl Host {
             .change
             .as_ref()
             .is_some_and(|change| change.reported_phase == crate::fleet::PhaseKind::Stuck);
-        let Some(process_fence) = process_fence.filter(|_| stuck || self.ledger.change.is_none()) else {
+        let Some(process_fence) = process_fence.filter(|_| stuck || self.ledger.change.is_none())
+        else {
             return self.calls.keep_running.reset();
         };
         let ticket = self.ticket();
@@ -272,7 +293,12 @@ impl Host {
         self.emit(effect);
     }
 
-    pub(super) fn on_keep_running_set(&mut self, ticket: Ticket, result: Result<(), Denied>, now: Timestamp) {
+    pub(super) fn on_keep_running_set(
+        &mut self,
+        ticket: Ticket,
+        result: Result<(), Denied>,
+        now: Timestamp,
+    ) {
         if !self.calls.keep_running.answered(ticket) {
             return;
         }
@@ -297,9 +323,9 @@ impl Host {
         }
     }
 
-    /// The maximum age of a cached balancer response. During and right after a change, the response must be fresh.
-    /// Steady hosts all make the same query, so each accepts a response that was fetched for another host, provided
-    /// that it is newer than its own last reading.
+    /// The maximum age of a cached balancer response. During and right after a change, the response
+    /// must be fresh. Steady hosts all make the same query, so each accepts a response that was
+    /// fetched for another host, provided that it is newer than its own last reading.
     pub(super) fn max_target_health_age(&self, now: Timestamp) -> Duration {
         let is_steady = self.ledger.change.is_none() && !self.ledger.returning;
         let last = self.wait.read_at.filter(|_| is_steady).unwrap_or(now);

@@ -1,4 +1,5 @@
-//! Tracks how many more hosts a plan may take out of service. The fleet machine checks the limits again.
+//! Tracks how many more hosts a plan may take out of service. The fleet machine checks the limits
+//! again.
 
 use super::Member;
 use crate::{
@@ -27,21 +28,32 @@ pub(super) enum CapacityLimit {
 
 impl CapacityBudget {
     pub(super) fn new(members: &[Member<'_>], service: &Service) -> Self {
-        let counted: Vec<_> =
-            members.iter().filter(|(_, host_service)| host_service.counts_toward_capacity()).collect();
+        let counted: Vec<_> = members
+            .iter()
+            .filter(|(_, host_service)| host_service.counts_toward_capacity())
+            .collect();
         let unavailable = counted
             .iter()
             .filter(|(_, host_service)| host_service.is_out())
             .map(|(host, host_service)| ((*host).clone(), unavailable_reason(host_service)));
-        let holders = counted
-            .iter()
-            .filter_map(|(host, host_service)| Some(((*host).clone(), host_service.change.as_ref()?.phase)));
+        let holders = counted.iter().filter_map(|(host, host_service)| {
+            Some(((*host).clone(), host_service.change.as_ref()?.phase))
+        });
         let limit = service.policy.unavailable_limit(counted.len());
-        Self { unavailable: unavailable.collect(), holders: holders.collect(), limit, refused: Vec::new() }
+        Self {
+            unavailable: unavailable.collect(),
+            holders: holders.collect(),
+            limit,
+            refused: Vec::new(),
+        }
     }
 
     /// Records a refusal. Returns whether it is the first of its kind for this rollout.
-    pub(super) fn record_refusal(&mut self, rollout: Option<RolloutId>, limit: CapacityLimit) -> bool {
+    pub(super) fn record_refusal(
+        &mut self,
+        rollout: Option<RolloutId>,
+        limit: CapacityLimit,
+    ) -> bool {
         let is_first = !self.refused.contains(&(rollout, limit));
         if is_first {
             self.refused.push((rollout, limit));
@@ -49,15 +61,21 @@ impl CapacityBudget {
         is_first
     }
 
-    /// Checks that a slot is free and, if the host may be in service, that the budget allows taking it out.
-    pub(super) fn check(&self, host_service: &HostService, slots: u32) -> Result<(), CapacityLimit> {
+    /// Checks that a slot is free and, if the host may be in service, that the budget allows taking
+    /// it out.
+    pub(super) fn check(
+        &self,
+        host_service: &HostService,
+        slots: u32,
+    ) -> Result<(), CapacityLimit> {
         if !host_service.counts_toward_capacity() {
             return Ok(());
         }
         if slots as usize <= self.holders.len() {
             return Err(CapacityLimit::Slots);
         }
-        // A host of unknown availability already counts as unavailable, but may still be in service.
+        // A host of unknown availability already counts as unavailable, but may still be in
+        // service.
         let may_serve = host_service.availability != Availability::Out;
         let others = self.unavailable.len() - usize::from(host_service.is_out());
         if may_serve && self.limit as usize <= others {

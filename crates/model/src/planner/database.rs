@@ -6,19 +6,24 @@ use super::{HoldReason, ServicePlanner};
 use crate::{
     HostId, Release, ServiceName,
     fleet::{
-        Contract, LEVEL_3, MigrationState, Obstacle, PhaseKind, Rollout, RolloutPhase, Step, Task, Timer,
+        Contract, LEVEL_3, MigrationState, Obstacle, PhaseKind, Rollout, RolloutPhase, Step, Task,
+        Timer,
     },
     policy::MigratePer,
 };
 
-/// How often a contract's elapsed wait is committed. The wait takes hours, so losing this much on failover is harmless.
+/// How often a contract's elapsed wait is committed. The wait takes hours, so losing this much on
+/// failover is harmless.
 const CONTRACT_CHECKPOINT: Duration = Duration::from_secs(60);
 
 impl ServicePlanner<'_> {
-    /// In the current wave, replaces a host that waits for capacity with a stopped or stuck host from outside the wave.
-    /// The latter counts against `max_unavailable` until it is updated, so the wave would otherwise never end.
+    /// In the current wave, replaces a host that waits for capacity with a stopped or stuck host
+    /// from outside the wave. The latter counts against `max_unavailable` until it is updated,
+    /// so the wave would otherwise never end.
     pub(super) fn swap_in_stopped(&mut self, rollout: &Rollout) {
-        let Some(replaces) = self.next.hosts.last().filter(|_| !self.name.is_system()) else { return };
+        let Some(replaces) = self.next.hosts.last().filter(|_| !self.name.is_system()) else {
+            return;
+        };
         let has_budget = self
             .host_service(replaces)
             .is_none_or(|host_service| self.budget.check(host_service, u32::MAX).is_ok());
@@ -42,7 +47,11 @@ impl ServicePlanner<'_> {
     }
 
     /// Returns whether the check passed. Otherwise records the obstacle as a hold.
-    pub(super) fn is_unblocked(&mut self, rollout: Option<&Rollout>, checked: Result<(), Obstacle>) -> bool {
+    pub(super) fn is_unblocked(
+        &mut self,
+        rollout: Option<&Rollout>,
+        checked: Result<(), Obstacle>,
+    ) -> bool {
         checked.map_err(|obstacle| self.hold(rollout, HoldReason::Blocked { obstacle })).is_ok()
     }
 
@@ -54,17 +63,23 @@ impl ServicePlanner<'_> {
         {
             return self.migrate_on(Some(rollout), host, target);
         }
-        if !self.is_unblocked(Some(rollout), self.view.check_stop(rollout)) || !self.may_stop_hosts(rollout) {
+        if !self.is_unblocked(Some(rollout), self.view.check_stop(rollout))
+            || !self.may_stop_hosts(rollout)
+        {
             return false;
         }
         for (host, host_service) in self.members() {
-            if host_service.awaits_stop() && !self.is_silent(host) && self.may_leave(host, host_service) {
+            if host_service.awaits_stop()
+                && !self.is_silent(host)
+                && self.may_leave(host, host_service)
+            {
                 self.steps.push(Step::StopHost { rollout: rollout.id, host: host.clone() });
             }
         }
         // A host that is stopping already has its own hold.
-        let is_stopping =
-            |host| self.host_service(host).is_some_and(|host_service| self.is_changing(host_service));
+        let is_stopping = |host| {
+            self.host_service(host).is_some_and(|host_service| self.is_changing(host_service))
+        };
         if !matches!(&running, Obstacle::OldRelease { host, .. } if is_stopping(host))
             && self.steps.is_empty()
         {
@@ -73,18 +88,22 @@ impl ServicePlanner<'_> {
         false
     }
 
-    /// Whether the downtime may stop hosts. A new leader must first learn which hosts are silent, and system changes
-    /// must finish, because they would prolong the downtime.
+    /// Whether the downtime may stop hosts. A new leader must first learn which hosts are silent,
+    /// and system changes must finish, because they would prolong the downtime.
     fn may_stop_hosts(&mut self, rollout: &Rollout) -> bool {
         let companions = self.view.companions(rollout);
-        let hosts =
-            companions.iter().flat_map(|it| self.fleet.hosts_declaring(&it.service)).map(|(host, _)| host);
+        let hosts = companions
+            .iter()
+            .flat_map(|it| self.fleet.hosts_declaring(&it.service))
+            .map(|(host, _)| host);
         let hosts: Vec<&HostId> = hosts.collect();
-        if !rollout.downtime.stopped && !hosts.iter().all(|host| self.is_free_of_system(Some(rollout), host))
+        if !rollout.downtime.stopped
+            && !hosts.iter().all(|host| self.is_free_of_system(Some(rollout), host))
         {
             return false;
         }
-        let left = self.sightings.first_report_wait(hosts, self.now).filter(|_| !rollout.downtime.stopped);
+        let left =
+            self.sightings.first_report_wait(hosts, self.now).filter(|_| !rollout.downtime.stopped);
         if left.is_some() {
             self.hold_until(None, HoldReason::LeaderLearning, left);
         }
@@ -105,18 +124,20 @@ impl ServicePlanner<'_> {
         }
     }
 
-    /// Chooses the host that runs the migration for `host`: `host` itself, unless only another host can make the
-    /// backup.
+    /// Chooses the host that runs the migration for `host`: `host` itself, unless only another host
+    /// can make the backup.
     pub(super) fn migrator_for(&self, host: &HostId, release: &Release) -> HostId {
         if self.check_backs_up(host, release).is_ok() {
             return host.clone();
         }
-        let mut eligible = self.members().filter(|(_, it)| it.declaration.backs_up && it.excluded.is_none());
+        let mut eligible =
+            self.members().filter(|(_, it)| it.declaration.backs_up && it.excluded.is_none());
         eligible.find(|(other, _)| !self.is_silent(other)).map_or(host, |(other, _)| other).clone()
     }
 
-    /// In a push to several services, checks that this service is the one to run the migration. That is the push's
-    /// first service or, if a backup is required, the first service that can make it.
+    /// In a push to several services, checks that this service is the one to run the migration.
+    /// That is the push's first service or, if a backup is required, the first service that can
+    /// make it.
     pub(super) fn check_migrator(&self, rollout: &Rollout) -> Result<(), Obstacle> {
         let is_eligible = |it: &&Rollout| {
             it.phase == RolloutPhase::Migrating
@@ -134,13 +155,14 @@ impl ServicePlanner<'_> {
         let Some(contract) = &self.service.contract else { return };
         let lock = self.service.migration_lock.as_ref();
         match &contract.state {
-            state @ (MigrationState::Failed { reason, .. } | MigrationState::Unknown { reason, .. }) => {
+            state @ (MigrationState::Failed { reason, .. }
+            | MigrationState::Unknown { reason, .. }) => {
                 let release = contract.release.id.clone();
                 let reason = format!("{state}: {reason}");
                 self.hold(None, HoldReason::ContractFailed { release, reason });
             }
-            _ if let Some(lock) =
-                lock.filter(|lock| matches!(lock.task, Task::Contract | Task::BackupForContract)) =>
+            _ if let Some(lock) = lock
+                .filter(|lock| matches!(lock.task, Task::Contract | Task::BackupForContract)) =>
             {
                 self.hold(None, self.why_locked(&lock.host));
             }
@@ -158,8 +180,13 @@ impl ServicePlanner<'_> {
         let is_committed_as_due =
             contract.due_in(&self.service.policy, contract.waited) == Some(Duration::ZERO);
         if !is_committed_as_due && (left.is_zero() || uncommitted >= CONTRACT_CHECKPOINT) {
-            let elapsed_ms = u64::try_from(waited.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
-            self.steps.push(Step::Elapsed { rollout: contract.rollout, timer: Timer::Contract, elapsed_ms });
+            let elapsed_ms =
+                u64::try_from(waited.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
+            self.steps.push(Step::Elapsed {
+                rollout: contract.rollout,
+                timer: Timer::Contract,
+                elapsed_ms,
+            });
         } else if !left.is_zero() {
             self.wake_in(left.min(CONTRACT_CHECKPOINT.saturating_sub(uncommitted)));
         }
@@ -171,16 +198,17 @@ impl ServicePlanner<'_> {
         if is_taken {
             return;
         }
-        // Continue even if a gate holds the contract, so that an operator sees any other obstacles, and can remove them
-        // before the gate's window opens.
+        // Continue even if a gate holds the contract, so that an operator sees any other obstacles,
+        // and can remove them before the gate's window opens.
         let is_held = self.is_contract_held();
         if !self.is_unblocked(None, self.view.check_task(Task::Contract, release)) {
             return;
         }
         let included = self.members().filter(|(_, host_service)| host_service.excluded.is_none());
         let best = included.min_by_key(|(host, host_service)| {
-            let is_unavailable =
-                self.changes_system(host) || self.is_silent(host) || !self.sightings.has_reported(host);
+            let is_unavailable = self.changes_system(host)
+                || self.is_silent(host)
+                || !self.sightings.has_reported(host);
             (
                 self.check_backs_up(host, release).is_err(),
                 is_unavailable,
@@ -189,7 +217,8 @@ impl ServicePlanner<'_> {
             )
         });
         let Some((host, host_service)) = best else { return self.hold(None, HoldReason::NoHosts) };
-        if !self.is_unblocked(None, self.check_backs_up(host, release)) || !self.may_leave(host, host_service)
+        if !self.is_unblocked(None, self.check_backs_up(host, release))
+            || !self.may_leave(host, host_service)
         {
             return;
         }

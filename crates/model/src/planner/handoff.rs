@@ -1,7 +1,8 @@
-//! Chooses the next hosts in advance, so that the log entry that frees a slot also grants it. This saves one commit per
-//! host.
+//! Chooses the next hosts in advance, so that the log entry that frees a slot also grants it. This
+//! saves one commit per host.
 //!
-//! The choice is not replicated, so a new leader grants slots only to hosts that have reported to it.
+//! The choice is not replicated, so a new leader grants slots only to hosts that have reported to
+//! it.
 
 use std::collections::BTreeMap;
 
@@ -41,7 +42,8 @@ impl Successors {
 impl ServicePlanner<'_> {
     /// While the last host of a wave changes, plans the next wave as if that host had succeeded.
     pub(super) fn preplan_next_wave(&mut self, rollout: &Rollout, later: Vec<&HostId>) {
-        let changing = rollout.parts.values().filter(|part| part.state == PartState::Changing).count();
+        let changing =
+            rollout.parts.values().filter(|part| part.state == PartState::Changing).count();
         if changing != 1
             || later.is_empty()
             || !self.service.policy.wave_soak.is_zero()
@@ -54,8 +56,14 @@ impl ServicePlanner<'_> {
             part.state = PartState::Changed;
         }
         // Use a scratch planner, because these holds and steps do not apply yet.
-        let mut scratch =
-            ServicePlanner::new(self.fleet, self.name, self.service, self.sightings, self.index, self.now);
+        let mut scratch = ServicePlanner::new(
+            self.fleet,
+            self.name,
+            self.service,
+            self.sightings,
+            self.index,
+            self.now,
+        );
         scratch.next_wave(&assumed, later);
         for step in scratch.steps {
             match step {

@@ -12,7 +12,9 @@ use serde::{Deserialize, Serialize};
 pub use self::{gates::GateWait, system::SystemWait};
 use crate::{
     HostId, ReleaseId, RolloutId, ServiceName,
-    fleet::{Fleet, Halt, MissingSecrets, Obstacle, PhaseKind, Recovery, Rollout, Service, Task, View},
+    fleet::{
+        Fleet, Halt, MissingSecrets, Obstacle, PhaseKind, Recovery, Rollout, Service, Task, View,
+    },
 };
 
 /// A reason why a service is waiting.
@@ -27,8 +29,8 @@ pub struct Hold {
     /// Whether `restart` would give a stuck or failed host another try.
     #[serde(default)]
     pub restartable: bool,
-    /// Whether neither a deadline nor work in progress will clear the hold. Set by [`plan`](super::plan), because it
-    /// depends on the fleet's state.
+    /// Whether neither a deadline nor work in progress will clear the hold. Set by
+    /// [`plan`](super::plan), because it depends on the fleet's state.
     #[serde(default)]
     pub needs_person: bool,
     pub why: HoldReason,
@@ -53,7 +55,8 @@ impl Hold {
     pub(crate) fn new(view: &View<'_>, rollout: Option<&Rollout>, why: HoldReason) -> Self {
         let service = view.name;
         let state = view.service;
-        let migrates = |host: &HostId| state.migration_lock.as_ref().is_some_and(|lock| lock.host == *host);
+        let migrates =
+            |host: &HostId| state.migration_lock.as_ref().is_some_and(|lock| lock.host == *host);
         let why = match why {
             // The migration lock is force-released with a different command than a slot.
             HoldReason::HostSilent { host, holds_slot: true } if migrates(&host) => {
@@ -72,8 +75,10 @@ impl Hold {
             service: service.clone(),
             rollout: rollout.map(|rollout| rollout.id),
             abortable,
-            restartable: matches!(why, HoldReason::HostStuck { .. } | HoldReason::HostFailed { .. })
-                && view.may_restart(),
+            restartable: matches!(
+                why,
+                HoldReason::HostStuck { .. } | HoldReason::HostFailed { .. }
+            ) && view.may_restart(),
             needs_person: false,
             why,
         }
@@ -88,9 +93,10 @@ impl Hold {
             (Halt::MigrationUnknown { host }, Some(release)) => {
                 HoldReason::MigrationUnknown { host: host.clone(), release: release.clone() }
             }
-            _ if view.lacks_revert_path(rollout) => {
-                HoldReason::NoRevertPath { reason: halt.to_string(), recovery: view.recovery().into() }
-            }
+            _ if view.lacks_revert_path(rollout) => HoldReason::NoRevertPath {
+                reason: halt.to_string(),
+                recovery: view.recovery().into(),
+            },
             _ => {
                 let quarantined = target.filter(|target| state.quarantine.contains_key(*target));
                 HoldReason::Halted {
@@ -163,7 +169,8 @@ pub enum HoldReason {
         limit: u32,
         /// The hosts that hold a slot, with their phases.
         holders: Vec<(HostId, PhaseKind)>,
-        /// The holders that an operator has drained. They keep their slots until they are admitted.
+        /// The holders that an operator has drained. They keep their slots until they are
+        /// admitted.
         drained: Vec<HostId>,
     },
     /// `max_unavailable` is reached (P1).
@@ -181,7 +188,8 @@ pub enum HoldReason {
     HostStuck { host: HostId, reason: String },
     /// The release has already failed on this host, and is not retried there.
     HostFailed { host: HostId, reason: String },
-    /// The host abandoned a change for a reason other than the release, and will retry after a backoff.
+    /// The host abandoned a change for a reason other than the release, and will retry after a
+    /// backoff.
     RetryLater { host: HostId, reason: String },
     /// The wave must stay in service for `wave_soak`.
     WaveSoak { wave: u32 },
@@ -281,7 +289,9 @@ impl fmt::Display for HoldReason {
             Self::Staging { host, error: Some(error) } => {
                 write!(f, "{host} cannot fetch the release: {error}")
             }
-            Self::Unsigned { host, signed, .. } => write!(f, "{host} needs more signatures: {signed}"),
+            Self::Unsigned { host, signed, .. } => {
+                write!(f, "{host} needs more signatures: {signed}")
+            }
             Self::Secrets { host, missing } => write!(f, "{host} {missing}"),
             Self::Migrating { host } => write!(f, "{host} is running bin/migrate"),
             Self::MigrationUnknown { host, release } => {
@@ -297,13 +307,17 @@ impl fmt::Display for HoldReason {
             Self::Retiring { host, release } => write!(f, "{release} is still draining on {host}"),
             Self::NoFreeSlot { limit, holders, .. } => {
                 let taken = holders.len();
-                let holders = holders.iter().map(|(host, phase)| format!("{host} ({})", phase.label()));
+                let holders =
+                    holders.iter().map(|(host, phase)| format!("{host} ({})", phase.label()));
                 let holders = holders.collect::<Vec<_>>().join(", ");
                 write!(f, "no free slot ({taken} of {limit} held): {holders}")
             }
             Self::BudgetSpent { out, limit } => {
-                let out =
-                    out.iter().map(|(host, why)| format!("{host}: {why}")).collect::<Vec<_>>().join("; ");
+                let out = out
+                    .iter()
+                    .map(|(host, why)| format!("{host}: {why}"))
+                    .collect::<Vec<_>>()
+                    .join("; ");
                 write!(f, "max_unavailable ({limit}) is reached; out of service: {out}")
             }
             Self::HostSilent { host, holds_slot: true } => {
@@ -312,11 +326,15 @@ impl fmt::Display for HoldReason {
             Self::HostSilent { host, holds_slot: false } => {
                 write!(f, "{host} is unreachable, and counts as out of service")
             }
-            Self::MigratorSilent { host } => write!(f, "{host} is unreachable and holds the migration lock"),
+            Self::MigratorSilent { host } => {
+                write!(f, "{host} is unreachable and holds the migration lock")
+            }
             Self::HostStuck { host, reason } => {
                 write!(f, "{host} failed to roll back, and keeps its slot: {reason}")
             }
-            Self::HostFailed { host, reason } => write!(f, "the release already failed on {host}: {reason}"),
+            Self::HostFailed { host, reason } => {
+                write!(f, "the release already failed on {host}: {reason}")
+            }
             Self::RetryLater { host, reason } => {
                 write!(f, "{host} abandoned its update, and will retry: {reason}")
             }
@@ -330,7 +348,9 @@ impl fmt::Display for HoldReason {
             Self::ContractFailed { release, reason } => {
                 write!(f, "bin/contract of {release} is recorded as {reason}")
             }
-            Self::Halted { reason, .. } | Self::NoRevertPath { reason, .. } => write!(f, "halted: {reason}"),
+            Self::Halted { reason, .. } | Self::NoRevertPath { reason, .. } => {
+                write!(f, "halted: {reason}")
+            }
             Self::Queued { behind } => write!(f, "queued behind {behind}"),
             Self::ConfigurationDiffers { key, values } => {
                 let values = values

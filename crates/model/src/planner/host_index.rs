@@ -1,7 +1,7 @@
 //! Facts about the hosts that the planners of all services need, collected once per plan.
 //!
-//! A planner reads its service's hosts several times. Searching every host's record for the service each time would take
-//! most of a large plan's time.
+//! A planner reads its service's hosts several times. Searching every host's record for the service
+//! each time would take most of a large plan's time.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,7 @@
 //! Decides which jobs are due, and on which hosts they run.
 //!
-//! This is the only plan that depends on the wall clock, so the leader makes it apart from [`plan`](super::plan).
+//! This is the only plan that depends on the wall clock, so the leader makes it apart from
+//! [`plan`](super::plan).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,8 +15,8 @@ use crate::{
 
 /// Clocks that differ by more than this count as wrong.
 pub const MAX_CLOCK_SKEW_MS: u64 = 120_000;
-/// A removed job's record is kept this long. If a push defines the job again, it then does not run a second time for
-/// a due time that was already handled.
+/// A removed job's record is kept this long. If a push defines the job again, it then does not run
+/// a second time for a due time that was already handled.
 const RETENTION_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// The due times around a moment.
@@ -67,7 +68,11 @@ impl JobPlanner<'_> {
                 let record = service.jobs.get(job).cloned().unwrap_or_default();
                 let forecast = self.forecast(&view, job, &record);
                 if let Some(step) = self.step(&view, job, &record, &forecast) {
-                    plan.mutations.push(Mutation::Job { service: name.clone(), job: job.clone(), step });
+                    plan.mutations.push(Mutation::Job {
+                        service: name.clone(),
+                        job: job.clone(),
+                        step,
+                    });
                 }
                 plan.forecasts.insert((name.clone(), job.clone()), forecast);
             }
@@ -77,11 +82,14 @@ impl JobPlanner<'_> {
 
     fn forecast(&self, view: &View<'_>, job: &JobName, record: &Job) -> JobForecast {
         let wait = self.choose_host(view, job).err();
-        let Some(schedule) = view.wanted_schedule(job) else { return JobForecast { next: None, wait } };
+        let Some(schedule) = view.wanted_schedule(job) else {
+            return JobForecast { next: None, wait };
+        };
         let handled_until = view.job_handled_until(job);
         match (self.calendar)(schedule, self.wall.max(handled_until)) {
             Ok(times) => {
-                let can_be_due = record.schedule.as_ref() == Some(schedule) && record.running().is_none();
+                let can_be_due =
+                    record.schedule.as_ref() == Some(schedule) && record.running().is_none();
                 let due = times.latest.filter(|latest| can_be_due && *latest > handled_until);
                 JobForecast { next: due.or(times.next), wait }
             }
@@ -89,9 +97,18 @@ impl JobPlanner<'_> {
         }
     }
 
-    fn step(&self, view: &View<'_>, job: &JobName, record: &Job, forecast: &JobForecast) -> Option<JobStep> {
+    fn step(
+        &self,
+        view: &View<'_>,
+        job: &JobName,
+        record: &Job,
+        forecast: &JobForecast,
+    ) -> Option<JobStep> {
         if let Some(run) = record.lock.as_ref().filter(|run| !run.started) {
-            return view.check_job_start(run).is_err().then_some(JobStep::Revoke { fence: run.fence });
+            return view
+                .check_job_start(run)
+                .is_err()
+                .then_some(JobStep::Revoke { fence: run.fence });
         }
         if !self.is_clock_confirmed() {
             return None;
@@ -105,8 +122,8 @@ impl JobPlanner<'_> {
                 .then_some(JobStep::Forget);
         }
         let due = forecast.next.filter(|next| *next <= self.wall)?;
-        // Skip a due time that fell within the last run. This is decided only after the run, because a job on a silent
-        // host may have ended long ago.
+        // Skip a due time that fell within the last run. This is decided only after the run,
+        // because a job on a silent host may have ended long ago.
         if record.last.as_ref().is_some_and(|last| due > last.began && due < last.ended) {
             return Some(JobStep::Skip { due });
         }
@@ -115,7 +132,8 @@ impl JobPlanner<'_> {
     }
 
     fn choose_host<'v>(&self, view: &View<'v>, job: &JobName) -> Result<&'v HostId, JobWait> {
-        // A host that has not reported to a new leader yet is eligible too. If it is down, its grant is revoked later.
+        // A host that has not reported to a new leader yet is eligible too. If it is down, its
+        // grant is revoked later.
         let host = view.choose_job_host(job, |host| !self.sightings.is_silent(host, self.now))?;
         if !self.is_clock_confirmed() {
             Err(JobWait::Clock)
@@ -128,23 +146,28 @@ impl JobPlanner<'_> {
         }
     }
 
-    /// Whether a schema change is waiting for running jobs. It takes priority over new runs, because overlapping jobs
-    /// could block it forever. A schema change that a gate or a freeze also holds gets no priority.
+    /// Whether a schema change is waiting for running jobs. It takes priority over new runs,
+    /// because overlapping jobs could block it forever. A schema change that a gate or a freeze
+    /// also holds gets no priority.
     fn is_database_waiting(&self, view: &View<'_>) -> bool {
         let is_gated = |hold: &Hold| {
-            let mut gates = self.holds.iter().filter(|other| matches!(other.why, HoldReason::Gate { .. }));
+            let mut gates =
+                self.holds.iter().filter(|other| matches!(other.why, HoldReason::Gate { .. }));
             gates.any(|gate| gate.service == hold.service && gate.rollout == hold.rollout)
         };
         self.holds.iter().any(|hold| match &hold.why {
-            HoldReason::Blocked { obstacle: Obstacle::JobRunning { service, .. } } if !is_gated(hold) => {
+            HoldReason::Blocked { obstacle: Obstacle::JobRunning { service, .. } }
+                if !is_gated(hold) =>
+            {
                 view.database_services().any(|(name, _)| name == service || *name == hold.service)
             }
             _ => false,
         })
     }
 
-    /// Whether a majority of voters agree with the leader's clock. A leader whose clock is ahead would mark future due
-    /// times as handled, and the jobs would not run when those times really come.
+    /// Whether a majority of voters agree with the leader's clock. A leader whose clock is ahead
+    /// would mark future due times as handled, and the jobs would not run when those times
+    /// really come.
     fn is_clock_confirmed(&self) -> bool {
         let voters = self.sightings.voters();
         let agrees = |voter: &&HostId| {
@@ -172,7 +195,8 @@ impl ServicePlanner<'_> {
         }
         for host in &service.unreported_job_hosts {
             if self.is_silent(host) {
-                let obstacle = Obstacle::JobsUnreported { service: self.name.clone(), host: host.clone() };
+                let obstacle =
+                    Obstacle::JobsUnreported { service: self.name.clone(), host: host.clone() };
                 self.hold(None, HoldReason::Blocked { obstacle });
             }
         }

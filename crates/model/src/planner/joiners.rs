@@ -7,31 +7,38 @@ use crate::{
 };
 
 impl ServicePlanner<'_> {
-    /// Moves hosts that are outside the active rollout to the last completed release. Once the rollout's canary wave
-    /// has soaked and no gate holds it, such hosts are added to the rollout instead.
+    /// Moves hosts that are outside the active rollout to the last completed release. Once the
+    /// rollout's canary wave has soaked and no gate holds it, such hosts are added to the
+    /// rollout instead.
     pub(super) fn plan_joiners(&mut self) {
         let idle_release = self.service.last_completed().filter(|_| self.service.active.is_none());
-        let schema_check = idle_release.map_or(Ok(()), |completed| self.service.check_not_ahead(completed));
+        let schema_check =
+            idle_release.map_or(Ok(()), |completed| self.service.check_not_ahead(completed));
         if !self.is_unblocked(None, schema_check) || self.service.stopped.is_some() {
             return;
         }
-        let active =
-            self.service.active().filter(|active| active.paused.is_none() && active.accepts_joiners());
+        let active = self
+            .service
+            .active()
+            .filter(|active| active.paused.is_none() && active.accepts_joiners());
         let unfinished = active.into_iter().flat_map(Self::unfinished_wave_hosts);
         if self.sightings.first_report_wait(unfinished.clone(), self.now).is_some() {
             return; // The hold is already recorded.
         }
-        // A silent host may stall the wave for a long time. Meanwhile, joiners get the last completed release, if any.
+        // A silent host may stall the wave for a long time. Meanwhile, joiners get the last
+        // completed release, if any.
         let stalled = unfinished.clone().any(|host| self.is_silent(host));
-        let is_down =
-            self.service.is_down() || self.steps.iter().any(|step| matches!(step, Step::StopHost { .. }));
-        // After a database restore, joiners must wait: they would migrate it again while the other hosts roll back.
+        let is_down = self.service.is_down()
+            || self.steps.iter().any(|step| matches!(step, Step::StopHost { .. }));
+        // After a database restore, joiners must wait: they would migrate it again while the other
+        // hosts roll back.
         let is_restored = self.service.active.is_some()
             && self.service.last_completed().is_some_and(|it| self.service.is_migration_undone(it));
         let is_held = self.service.active().is_some_and(|active| self.is_held(active));
         let is_progressing = !(stalled || is_held);
         let lacks_fallback = is_down || self.service.last_completed().is_none();
-        // A rollout without hosts adopts joiners even while held. Otherwise it would never reach its gate and report the hold.
+        // A rollout without hosts adopts joiners even while held. Otherwise it would never reach
+        // its gate and report the hold.
         let adopting_rollout =
             active.filter(|rollout| is_progressing || rollout.has_no_hosts() || lacks_fallback);
         for (host, host_service) in self.members() {
@@ -47,15 +54,18 @@ impl ServicePlanner<'_> {
                 continue;
             }
             let needs_new_release = self.is_down_and_quarantined(host_service);
-            // Do not skip a host that a downtime left without a release, so that the floor check below reports its hold.
+            // Do not skip a host that a downtime left without a release, so that the floor check
+            // below reports its hold.
             let is_stranded = host_service.current.is_none()
                 && idle_release.is_some_and(|completed| !self.service.allows(completed));
             let keeps_release =
                 self.service.mixed && host_service.counted && !needs_new_release && !is_stranded;
             let is_skipped = keeps_release || is_down || is_restored;
             let Some(wanted) = self.service.last_completed().filter(|_| !is_skipped) else {
-                if let Some(behind) =
-                    self.service.active.filter(|_| needs_new_release || host_service.current.is_none())
+                if let Some(behind) = self
+                    .service
+                    .active
+                    .filter(|_| needs_new_release || host_service.current.is_none())
                 {
                     self.hold(None, HoldReason::Queued { behind });
                 } else {
@@ -88,7 +98,11 @@ impl ServicePlanner<'_> {
             }
             if let Some(left) = self.sightings.retry_in(self.name, host, self.now) {
                 let reason = host_service.abandoned_reason.clone().unwrap_or_default();
-                self.hold_until(None, HoldReason::RetryLater { host: host.clone(), reason }, Some(left));
+                self.hold_until(
+                    None,
+                    HoldReason::RetryLater { host: host.clone(), reason },
+                    Some(left),
+                );
             } else if !self.is_staged(host, wanted) {
                 self.hold(None, self.why_not_staged(host, wanted));
             } else if self.has_drained(None, host, Some(wanted))
@@ -104,19 +118,22 @@ impl ServicePlanner<'_> {
         }
     }
 
-    /// Records a hold for a host that is still out of service after a failed release. This happens when a stuck host
-    /// has lost its slot: the slot was force-released, or a later rollout took it over and that grant was revoked.
+    /// Records a hold for a host that is still out of service after a failed release. This happens
+    /// when a stuck host has lost its slot: the slot was force-released, or a later rollout
+    /// took it over and that grant was revoked.
     fn hold_if_failed(&mut self, host: &HostId, host_service: &HostService) {
         let out = host_service.availability == Availability::Out && host_service.current.is_some();
         let failure = host_service.failed.as_ref().map(|(_, failure)| &failure.reason);
-        if let Some(reason) =
-            failure.or(host_service.out_reason.as_ref().filter(|_| host_service.was_stuck)).filter(|_| out)
+        if let Some(reason) = failure
+            .or(host_service.out_reason.as_ref().filter(|_| host_service.was_stuck))
+            .filter(|_| out)
         {
             self.hold(None, HoldReason::HostFailed { host: host.clone(), reason: reason.clone() });
         }
     }
 
-    /// Whether the host is out of service on a quarantined release, so that only another release can restore it.
+    /// Whether the host is out of service on a quarantined release, so that only another release
+    /// can restore it.
     fn is_down_and_quarantined(&self, host_service: &HostService) -> bool {
         let current = host_service.current_id();
         host_service.availability == Availability::Out

@@ -8,13 +8,16 @@ use crate::{
     fleet::{Fleet, HostService, LEVEL_3, Mutation, Step},
 };
 
-/// Plans the drains that cover several services of a host. Each host gets all the slots that it needs, or none.
+/// Plans the drains that cover several services of a host. Each host gets all the slots that it
+/// needs, or none.
 pub(super) fn drain_hosts(fleet: &Fleet, planners: &mut [ServicePlanner]) -> Vec<Mutation> {
-    let hosts: BTreeSet<HostId> = planners.iter().flat_map(|planner| planner.joint_drains.clone()).collect();
+    let hosts: BTreeSet<HostId> =
+        planners.iter().flat_map(|planner| planner.joint_drains.clone()).collect();
     let mut mutations = Vec::new();
     for host in hosts {
         let services = fleet.awaiting_drain(&host);
-        let mut affected: Vec<_> = planners.iter_mut().filter(|it| services.contains(&it.name)).collect();
+        let mut affected: Vec<_> =
+            planners.iter_mut().filter(|it| services.contains(&it.name)).collect();
         // Do not short-circuit, so that every service records its hold.
         let ready = affected
             .iter_mut()
@@ -41,10 +44,12 @@ impl ServicePlanner<'_> {
                     self.steps.push(Step::Park { host: host.clone() });
                 }
             } else if host_service.parked.is_none() || host_service.change.is_some() {
-                // The host is not being drained, already has its slot, or must finish another change first.
+                // The host is not being drained, already has its slot, or must finish another
+                // change first.
             } else if self.fleet.level >= LEVEL_3 && self.fleet.awaiting_drain(host).len() > 1 {
                 self.joint_drains.push(host.clone());
-            } else if self.may_leave(host, host_service) && self.reserve_capacity(None, host, slots) {
+            } else if self.may_leave(host, host_service) && self.reserve_capacity(None, host, slots)
+            {
                 self.steps.push(Step::Park { host: host.clone() });
             }
         }
@@ -52,13 +57,15 @@ impl ServicePlanner<'_> {
 
     /// Whether the host could get a slot now. Reserves nothing.
     fn could_drain(&mut self, host: &HostId) -> bool {
-        let Some(host_service) = self.host_service(host).filter(|host_service| host_service.change.is_none())
+        let Some(host_service) =
+            self.host_service(host).filter(|host_service| host_service.change.is_none())
         else {
             return false;
         };
         let slots = self.budget.limit;
         self.may_leave(host, host_service)
-            && (self.budget.check(host_service, slots).is_ok() || self.reserve_capacity(None, host, slots))
+            && (self.budget.check(host_service, slots).is_ok()
+                || self.reserve_capacity(None, host, slots))
     }
 
     /// Whether the host is responsive and not in a retry backoff. Otherwise records a hold.

@@ -21,7 +21,10 @@ impl ServicePlanner<'_> {
             pending.map(|(host, _)| host).partition(|host| self.is_silent(host));
         if hosts.is_empty() && !silent.is_empty() {
             for host in silent {
-                self.hold(Some(rollout), HoldReason::HostSilent { host: host.clone(), holds_slot: false });
+                self.hold(
+                    Some(rollout),
+                    HoldReason::HostSilent { host: host.clone(), holds_slot: false },
+                );
             }
             return;
         }
@@ -33,16 +36,24 @@ impl ServicePlanner<'_> {
         if !self.is_unblocked(Some(rollout), self.check_migrator(rollout)) {
             return;
         }
-        let eligible: Vec<&HostId> =
-            hosts.iter().copied().filter(|host| self.check_backs_up(host, target).is_ok()).collect();
+        let eligible: Vec<&HostId> = hosts
+            .iter()
+            .copied()
+            .filter(|host| self.check_backs_up(host, target).is_ok())
+            .collect();
         for host in if eligible.is_empty() { hosts } else { eligible } {
             self.migrate_on(Some(rollout), host, target);
         }
     }
 
-    /// Returns whether the host may start the release. If a migration must finish first, grants the migration lock or
-    /// records a hold.
-    pub(super) fn migrate_on(&mut self, rollout: Option<&Rollout>, host: &HostId, release: &Release) -> bool {
+    /// Returns whether the host may start the release. If a migration must finish first, grants the
+    /// migration lock or records a hold.
+    pub(super) fn migrate_on(
+        &mut self,
+        rollout: Option<&Rollout>,
+        host: &HostId,
+        release: &Release,
+    ) -> bool {
         let state = self.service.migration(release, host);
         let why = match &state {
             MigrationState::NotNeeded | MigrationState::Succeeded => return true,
@@ -80,8 +91,8 @@ impl ServicePlanner<'_> {
         if self.is_migration_frozen(rollout) || !self.is_responsive(rollout, host) {
             return;
         }
-        // A migration must be compatible with the release in service, but may break an older one that is still
-        // retiring.
+        // A migration must be compatible with the release in service, but may break an older one
+        // that is still retiring.
         let retiring = self.members().find_map(|(other, host_service)| {
             let shares = other == host || self.service.policy.migrate == MigratePer::Fleet;
             let counts = shares && host_service.excluded.is_none() && !self.is_silent(other);
@@ -102,7 +113,11 @@ impl ServicePlanner<'_> {
         let backoff = self.sightings.retry_in(self.name, host, self.now);
         match granted {
             _ if backoff.is_some() => {
-                self.hold_until(rollout, HoldReason::RetryLater { host: host.clone(), reason }, backoff);
+                self.hold_until(
+                    rollout,
+                    HoldReason::RetryLater { host: host.clone(), reason },
+                    backoff,
+                );
             }
             Some(host) => self.hold(rollout, HoldReason::Migrating { host }),
             None if !self.is_staged(host, release) => {
@@ -114,7 +129,9 @@ impl ServicePlanner<'_> {
             {
                 self.hold(rollout, HoldReason::Blocked { obstacle });
             }
-            None => self.steps.push(Step::GrantMigration { host: host.clone(), release: release.id.clone() }),
+            None => self
+                .steps
+                .push(Step::GrantMigration { host: host.clone(), release: release.id.clone() }),
         }
     }
 
@@ -125,7 +142,8 @@ impl ServicePlanner<'_> {
         let mut any = false;
         for (_, state) in migrations.states() {
             if let MigrationState::Unknown { host, .. } = state {
-                let why = HoldReason::MigrationUnknown { host: host.clone(), release: target.id.clone() };
+                let why =
+                    HoldReason::MigrationUnknown { host: host.clone(), release: target.id.clone() };
                 self.hold(Some(rollout), why);
                 any = true;
             }

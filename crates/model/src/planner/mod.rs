@@ -1,10 +1,11 @@
-//! Chooses the fleet's next steps. The leader calls [`plan`] after every state change, and at the plan's wake-up time.
+//! Chooses the fleet's next steps. The leader calls [`plan`] after every state change, and at the
+//! plan's wake-up time.
 //!
-//! Guarantees: steps follow the policy and its order (canary wave, later waves, unhealthy hosts first, joiners), and
-//! every wait has a [`Hold`] that explains it (P10).
+//! Guarantees: steps follow the policy and its order (canary wave, later waves, unhealthy hosts
+//! first, joiners), and every wait has a [`Hold`] that explains it (P10).
 //!
-//! Out of scope: safety (the fleet machine checks every step again), I/O and clocks. State that outlives a call is kept
-//! in [`Sightings`].
+//! Out of scope: safety (the fleet machine checks every step again), I/O and clocks. State that
+//! outlives a call is kept in [`Sightings`].
 
 mod budget;
 mod database;
@@ -33,8 +34,8 @@ use self::{
 };
 pub use self::{
     gates::{
-        AlarmQuery, AlarmReading, AlarmStatus, GateState, GateStatus, WINDOW_READING_TTL, WindowReading,
-        gate_statuses, wanted_alarms, wanted_windows,
+        AlarmQuery, AlarmReading, AlarmStatus, GateState, GateStatus, WINDOW_READING_TTL,
+        WindowReading, gate_statuses, wanted_alarms, wanted_windows,
     },
     handoff::Successors,
     hold::{GateWait, Hold, HoldReason, SystemWait, TimedHold},
@@ -44,8 +45,8 @@ pub use self::{
 use crate::{
     HostId, Release, ServiceName, Timestamp,
     fleet::{
-        Availability, Fleet, HANDOFF_LEVEL, HostService, LEVEL_4, Mutation, PhaseKind, Rollout, RolloutPhase,
-        Service, Step, Timer, View, supported_level,
+        Availability, Fleet, HANDOFF_LEVEL, HostService, LEVEL_4, Mutation, PhaseKind, Rollout,
+        RolloutPhase, Service, Step, Timer, View, supported_level,
     },
 };
 
@@ -68,8 +69,12 @@ pub fn plan(fleet: &Fleet, sightings: &Sightings, now: Timestamp) -> Plan {
     let mut plan = Plan { wake: sightings.next_silence(fleet, now), ..Plan::default() };
     let index = HostIndex::new(fleet, sightings, now);
     for host in &index.silent {
-        let host_services = fleet.hosts.get(host).into_iter().flat_map(|host| host.services.values());
-        if host_services.into_iter().any(|host_service| host_service.availability != Availability::Unknown) {
+        let host_services =
+            fleet.hosts.get(host).into_iter().flat_map(|host| host.services.values());
+        if host_services
+            .into_iter()
+            .any(|host_service| host_service.availability != Availability::Unknown)
+        {
             plan.mutations.push(Mutation::MarkSilent { host: host.clone() });
         }
     }
@@ -83,7 +88,8 @@ pub fn plan(fleet: &Fleet, sightings: &Sightings, now: Timestamp) -> Plan {
             None => plan.mutations.push(Mutation::RaiseLevel { level }),
         }
     }
-    let planner = |(name, service)| ServicePlanner::new(fleet, name, service, sightings, &index, now);
+    let planner =
+        |(name, service)| ServicePlanner::new(fleet, name, service, sightings, &index, now);
     let mut planners: Vec<ServicePlanner> = fleet.services.iter().map(planner).collect();
     planners.iter_mut().for_each(ServicePlanner::plan_rollouts_and_drains);
     let drains = maintenance::drain_hosts(fleet, &mut planners);
@@ -93,15 +99,17 @@ pub fn plan(fleet: &Fleet, sightings: &Sightings, now: Timestamp) -> Plan {
         let service = planner.service;
         plan.wake = earliest(plan.wake, planner.wake);
         plan.holds.extend(planner.take_holds());
-        if let Some(active) =
-            service.active.filter(|_| fleet.level >= HANDOFF_LEVEL && !planner.next.hosts.is_empty())
+        if let Some(active) = service
+            .active
+            .filter(|_| fleet.level >= HANDOFF_LEVEL && !planner.next.hosts.is_empty())
         {
             plan.successors.0.insert(name.clone(), (active, planner.next));
         }
-        // A rollback that was deferred starts when the next log entry is applied, so propose even an empty plan.
-        let awaits_undo = service
-            .active()
-            .is_some_and(|active| fleet.level >= LEVEL_4 && planner.view.ended_member(active).is_some());
+        // A rollback that was deferred starts when the next log entry is applied, so propose even
+        // an empty plan.
+        let awaits_undo = service.active().is_some_and(|active| {
+            fleet.level >= LEVEL_4 && planner.view.ended_member(active).is_some()
+        });
         if !planner.steps.is_empty() || awaits_undo {
             plan.mutations.push(Mutation::Plan {
                 service: name.clone(),
@@ -110,7 +118,8 @@ pub fn plan(fleet: &Fleet, sightings: &Sightings, now: Timestamp) -> Plan {
             });
         }
     }
-    // Drains go last, because they modify their services and would invalidate those services' plans.
+    // Drains go last, because they modify their services and would invalidate those services'
+    // plans.
     plan.mutations.extend(drains);
     plan
 }
@@ -203,10 +212,13 @@ impl<'a> ServicePlanner<'a> {
                 }
                 _ => None,
             };
-            // Prefer the hold whose advice lists the steps of the restore, so that `status` keeps showing them.
+            // Prefer the hold whose advice lists the steps of the restore, so that `status` keeps
+            // showing them.
             let why = why.filter(|why| matches!(why, HoldReason::NoRevertPath { .. }));
-            return self
-                .hold(Some(rollout), why.unwrap_or_else(|| HoldReason::Stopped { by: by.attribution() }));
+            return self.hold(
+                Some(rollout),
+                why.unwrap_or_else(|| HoldReason::Stopped { by: by.attribution() }),
+            );
         }
         let is_rolling = rollout.phase == RolloutPhase::Rolling && rollout.paused.is_none();
         if !is_rolling && self.stop_for_alarm(rollout) {
@@ -226,7 +238,9 @@ impl<'a> ServicePlanner<'a> {
                     self.hold(Some(rollout), hold.why);
                 }
             }
-            RolloutPhase::Queued | RolloutPhase::RollingBack { .. } | RolloutPhase::Ended { .. } => (),
+            RolloutPhase::Queued
+            | RolloutPhase::RollingBack { .. }
+            | RolloutPhase::Ended { .. } => (),
         }
     }
 
@@ -256,7 +270,12 @@ impl<'a> ServicePlanner<'a> {
         self.hold_until(rollout, why, None);
     }
 
-    fn hold_until(&mut self, rollout: Option<&Rollout>, why: HoldReason, ends_in: Option<Duration>) {
+    fn hold_until(
+        &mut self,
+        rollout: Option<&Rollout>,
+        why: HoldReason,
+        ends_in: Option<Duration>,
+    ) {
         let hold = Hold::new(&self.view, rollout, why);
         if !self.seen_holds.insert(hold.clone()) {
             return;
@@ -271,7 +290,8 @@ impl<'a> ServicePlanner<'a> {
         self.wake = earliest(self.wake, Some(self.now + after.max(Duration::from_millis(1))));
     }
 
-    /// Records a hold while a new leader waits for first status reports, which takes at most `silent_after`.
+    /// Records a hold while a new leader waits for first status reports, which takes at most
+    /// `silent_after`.
     fn hold_for_first_reports(&mut self) {
         if self.service.active.is_none() {
             return;
@@ -282,8 +302,9 @@ impl<'a> ServicePlanner<'a> {
         }
     }
 
-    /// Whether the host has recently reported to this leader and is not blocked by a system change. Otherwise records a
-    /// hold. A host that has not reported may be down, and a grant to it would block the others.
+    /// Whether the host has recently reported to this leader and is not blocked by a system change.
+    /// Otherwise records a hold. A host that has not reported may be down, and a grant to it
+    /// would block the others.
     fn is_responsive(&mut self, rollout: Option<&Rollout>, host: &HostId) -> bool {
         if !self.is_free_of_system(rollout, host) {
             return false;
@@ -303,10 +324,17 @@ impl<'a> ServicePlanner<'a> {
         has_reported
     }
 
-    /// Whether the host has no retiring release that blocks a change to `to`. Otherwise records a hold.
-    fn has_drained(&mut self, rollout: Option<&Rollout>, host: &HostId, to: Option<&Release>) -> bool {
-        let Some(release) =
-            self.host_service(host).and_then(|host_service| host_service.drains_before(self.service, to))
+    /// Whether the host has no retiring release that blocks a change to `to`. Otherwise records a
+    /// hold.
+    fn has_drained(
+        &mut self,
+        rollout: Option<&Rollout>,
+        host: &HostId,
+        to: Option<&Release>,
+    ) -> bool {
+        let Some(release) = self
+            .host_service(host)
+            .and_then(|host_service| host_service.drains_before(self.service, to))
         else {
             return true;
         };
@@ -314,7 +342,8 @@ impl<'a> ServicePlanner<'a> {
         false
     }
 
-    /// Periodically commits the elapsed time of the rollout's timers, so that a new leader can resume them.
+    /// Periodically commits the elapsed time of the rollout's timers, so that a new leader can
+    /// resume them.
     fn checkpoint(&mut self, rollout: &Rollout) {
         const INTERVAL: Duration = Duration::from_secs(10);
         for timer in timers(rollout) {

@@ -1,7 +1,7 @@
 //! Decides which holds need a person: those that no deadline and no work in progress will end.
 //!
-//! A hold that only waits for another rollout or service does not need a person. If the other rollout is blocked, only
-//! its own hold is flagged, so that one cause raises one alert.
+//! A hold that only waits for another rollout or service does not need a person. If the other
+//! rollout is blocked, only its own hold is flagged, so that one cause raises one alert.
 
 use std::time::Duration;
 
@@ -9,17 +9,20 @@ use super::{Hold, HoldReason, ServicePlanner, SystemWait};
 use crate::{
     HostId, Policy, ReleaseId, ServiceName,
     fleet::{
-        Availability, HostService, MissingSecrets, Obstacle, PartState, PhaseKind, RolloutPhase, Service,
+        Availability, HostService, MissingSecrets, Obstacle, PartState, PhaseKind, RolloutPhase,
+        Service,
     },
 };
 
-/// Abandoned updates are retried without limit. After this many in a row, the cause is unlikely to be transient.
+/// Abandoned updates are retried without limit. After this many in a row, the cause is unlikely to
+/// be transient.
 const PERSISTENT_FAILURES: u32 = 5;
 
 impl Hold {
-    /// Whether the host has been joining the balancer for more than twice its deadline, which also needs a person. This
-    /// can happen because a host suspends that deadline while its target group is unused. The caller takes `phase` and
-    /// `elapsed` from the host's status report, which the planner does not see.
+    /// Whether the host has been joining the balancer for more than twice its deadline, which also
+    /// needs a person. This can happen because a host suspends that deadline while its target
+    /// group is unused. The caller takes `phase` and `elapsed` from the host's status report,
+    /// which the planner does not see.
     #[must_use]
     pub fn is_stalled(&self, policy: &Policy, phase: PhaseKind, elapsed: Duration) -> bool {
         matches!(self.why, HoldReason::Changing { .. })
@@ -66,7 +69,8 @@ impl ServicePlanner<'_> {
             HoldReason::Secrets { missing: MissingSecrets::FetchFailed(_), .. } => !has_deadline,
             HoldReason::Secrets { missing, .. } => *missing != MissingSecrets::Fetching,
             HoldReason::RetryLater { host, .. } => self.keeps_failing(host),
-            // Each retry passes through these phases. Keep the flag set during them, so that an alert's timer is not reset.
+            // Each retry passes through these phases. Keep the flag set during them, so that an
+            // alert's timer is not reset.
             HoldReason::Changing { host, phase } => {
                 matches!(phase, PhaseKind::Granted | PhaseKind::Draining | PhaseKind::Aborting)
                     && self.keeps_failing(host)
@@ -93,9 +97,16 @@ impl ServicePlanner<'_> {
             Obstacle::JobHostSilent { host, .. } | Obstacle::JobsUnreported { host, .. } => {
                 self.is_missing(host)
             }
-            Obstacle::OldRelease { host, service, release } => self.keeps_release(service, host, release),
-            // A deadlock: the contract waits for this service's hosts, whose rollout waits for the contract.
-            Obstacle::ContractPending { generation, .. } if self.keeps_generation_below(*generation) => true,
+            Obstacle::OldRelease { host, service, release } => {
+                self.keeps_release(service, host, release)
+            }
+            // A deadlock: the contract waits for this service's hosts, whose rollout waits for the
+            // contract.
+            Obstacle::ContractPending { generation, .. }
+                if self.keeps_generation_below(*generation) =>
+            {
+                true
+            }
             Obstacle::ContractPending { service, .. } => {
                 self.fleet.services.get(service).is_some_and(|service| {
                     let due_in = service
@@ -110,10 +121,9 @@ impl ServicePlanner<'_> {
 
     fn keeps_generation_below(&self, generation: u32) -> bool {
         self.members().any(|(host, host_service)| {
-            host_service
-                .current
-                .as_ref()
-                .is_some_and(|it| it.generation() < generation && self.keeps_release(self.name, host, &it.id))
+            host_service.current.as_ref().is_some_and(|it| {
+                it.generation() < generation && self.keeps_release(self.name, host, &it.id)
+            })
         })
     }
 
@@ -135,9 +145,10 @@ impl ServicePlanner<'_> {
     }
 
     fn awaits_takeover(&self, host: &HostId) -> bool {
-        let mut open = [self.service.active(), self.service.next().filter(|_| self.view.may_stage_next())]
-            .into_iter()
-            .flatten();
+        let mut open =
+            [self.service.active(), self.service.next().filter(|_| self.view.may_stage_next())]
+                .into_iter()
+                .flatten();
         self.host_service(host).is_some_and(|host_service| {
             open.any(|it| {
                 it.has_host(host)
@@ -149,10 +160,12 @@ impl ServicePlanner<'_> {
     }
 
     fn keeps_failing(&self, host: &HostId) -> bool {
-        self.host_service(host).is_some_and(|host_service| host_service.abandoned >= PERSISTENT_FAILURES)
+        self.host_service(host)
+            .is_some_and(|host_service| host_service.abandoned >= PERSISTENT_FAILURES)
     }
 
-    /// Whether at least `limit` of these hosts will still be unavailable after all healthy changes have finished.
+    /// Whether at least `limit` of these hosts will still be unavailable after all healthy changes
+    /// have finished.
     fn stays_full<'h>(
         &self,
         name: &ServiceName,
@@ -168,7 +181,8 @@ impl ServicePlanner<'_> {
             return self.is_missing(host) || name != self.name || !self.awaits_takeover(host);
         }
         if let Some(change) = &host_service.change {
-            return change.phase == PhaseKind::Parked && host_service.is_drained_or_stopped(service);
+            return change.phase == PhaseKind::Parked
+                && host_service.is_drained_or_stopped(service);
         }
         let is_granted_now =
             name == self.name && self.budget.holders.iter().any(|(holder, _)| holder == host);
@@ -197,10 +211,15 @@ impl ServicePlanner<'_> {
                 // The downtime may itself be waiting for the work that this host blocks.
                 match self.fleet.view(name, service).check_stop(active) {
                     Err(Obstacle::OtherService { service: first }) => {
-                        first == *self.name && name != self.name && self.service.migration_lock.is_none()
+                        first == *self.name
+                            && name != self.name
+                            && self.service.migration_lock.is_none()
                     }
                     stop => {
-                        matches!(stop, Err(Obstacle::OldRelease { .. } | Obstacle::ContractPending { .. }))
+                        matches!(
+                            stop,
+                            Err(Obstacle::OldRelease { .. } | Obstacle::ContractPending { .. })
+                        )
                     }
                 }
             }
@@ -211,10 +230,11 @@ impl ServicePlanner<'_> {
             }
             _ => {
                 // A release that has failed on a host is not retried there.
-                let has_failed =
-                    |id: &ReleaseId| host_service.failed.as_ref().is_some_and(|(failed, _)| failed == id);
-                // Possible deadlock: stuck hosts keep the slots that this host needs, and wait for a rollout that this
-                // host's old release blocks.
+                let has_failed = |id: &ReleaseId| {
+                    host_service.failed.as_ref().is_some_and(|(failed, _)| failed == id)
+                };
+                // Possible deadlock: stuck hosts keep the slots that this host needs, and wait for
+                // a rollout that this host's old release blocks.
                 let stuck = self
                     .fleet
                     .hosts_declaring(name)
@@ -239,7 +259,9 @@ impl ServicePlanner<'_> {
     fn is_missing(&self, host: &HostId) -> bool {
         let system = self.fleet.hosts.get(host).and_then(|record| record.system());
         self.is_silent(host)
-            && system.and_then(|system| self.time_until_lost(host, system)).is_none_or(|left| left.is_zero())
+            && system
+                .and_then(|system| self.time_until_lost(host, system))
+                .is_none_or(|left| left.is_zero())
     }
 
     fn service_on(&self, name: &ServiceName, host: &HostId) -> Option<(&Service, &HostService)> {

@@ -1,7 +1,8 @@
 //! Previews a push by simulating it on a copy of the fleet.
 //!
-//! Guarantees: the simulation runs the real [`Fleet::apply`] and [`super::plan`], so it cannot drift from real
-//! rollouts. Only the hosts are simulated: those that are not silent complete every step at once, and alarms are quiet.
+//! Guarantees: the simulation runs the real [`Fleet::apply`] and [`super::plan`], so it cannot
+//! drift from real rollouts. Only the hosts are simulated: those that are not silent complete every
+//! step at once, and alarms are quiet.
 //!
 //! Out of scope: predicting durations or failures.
 
@@ -18,14 +19,15 @@ use super::{GateStatus, Hold, Sightings, gate_statuses};
 use crate::{
     HostId, Policy, Release, Revision, RolloutId, ServiceName, Timestamp,
     fleet::{
-        Command, Fleet, MigrationState, Mutation, Operator, PartState, PushOptions, Refusal, Reply, Request,
-        Rights, Rollout, Service, Warning,
+        Command, Fleet, MigrationState, Mutation, Operator, PartState, PushOptions, Refusal, Reply,
+        Request, Rights, Rollout, Service, Warning,
     },
     time::WallTime,
 };
 
-/// The amount of work after which a preview is truncated. Each simulation step costs one unit per host. The limit
-/// amounts to a second or two, and is enough for any fleet that rolls out within a day.
+/// The amount of work after which a preview is truncated. Each simulation step costs one unit per
+/// host. The limit amounts to a second or two, and is enough for any fleet that rolls out within a
+/// day.
 const WORK_LIMIT: usize = 6_000_000;
 
 /// The result of simulating a push.
@@ -35,7 +37,8 @@ pub struct Preview {
     /// The gates and alarms that would apply, in their current state.
     pub gates: Vec<GateStatus>,
     pub warnings: Vec<Warning>,
-    /// The holds that the rollout would encounter, in order, each with the time until its deadline if it has one.
+    /// The holds that the rollout would encounter, in order, each with the time until its deadline
+    /// if it has one.
     pub holds: Vec<(Hold, Option<Duration>)>,
 }
 
@@ -55,7 +58,8 @@ pub fn preview(
     preview_with_limit(WORK_LIMIT, fleet, sightings, now, push, service)
 }
 
-/// Like [`preview`], with all options of a push. Returns one preview for each of its services, in their order.
+/// Like [`preview`], with all options of a push. Returns one preview for each of its services, in
+/// their order.
 ///
 /// # Errors
 /// Returns the refusal if the push would be rejected.
@@ -66,7 +70,9 @@ pub fn preview_each(
     push: Push<'_>,
 ) -> Result<Vec<Preview>, Refusal> {
     let services = [push.service].into_iter().chain(&push.options.also);
-    services.map(|service| preview_with_limit(WORK_LIMIT, fleet, sightings, now, push, service)).collect()
+    services
+        .map(|service| preview_with_limit(WORK_LIMIT, fleet, sightings, now, push, service))
+        .collect()
 }
 
 /// The push to preview.
@@ -150,7 +156,9 @@ fn start(
     match before.active {
         _ if !accepted => Start::Joins { rollout },
         None => Start::Now,
-        Some(active) if after.may_stage_next(service) || after.services[service].active == Some(rollout) => {
+        Some(active)
+            if after.may_stage_next(service) || after.services[service].active == Some(rollout) =>
+        {
             Start::Supersedes { rollout: active }
         }
         Some(active) => Start::Waits { rollout: active },
@@ -202,15 +210,18 @@ impl Sandbox<'_> {
         let takes_part = |host: &HostId| part(host).is_some_and(|part| part != PartState::Dropped);
         let open = |host: &HostId| part(host).is_some_and(|part| part != PartState::Changed);
         let members = || self.fleet.hosts_declaring(self.service);
-        let to_fetch = members()
-            .filter(|(host, host_service)| takes_part(host) && !host_service.staged.contains(&release.id));
-        let busy = members()
-            .filter_map(|(host, host_service)| Some((host.clone(), host_service.change.as_ref()?.phase)));
+        let to_fetch = members().filter(|(host, host_service)| {
+            takes_part(host) && !host_service.staged.contains(&release.id)
+        });
+        let busy = members().filter_map(|(host, host_service)| {
+            Some((host.clone(), host_service.change.as_ref()?.phase))
+        });
         let has_ended = self.rollout(rollout).is_some_and(|rollout| rollout.outcome().is_some());
         let migrated = members().filter(|(host, _)| open(host) && !has_ended);
         let mut states = migrated.map(|(host, _)| service.migration(release, host));
-        let out = members()
-            .filter(|(_, host_service)| host_service.counts_toward_capacity() && host_service.is_out());
+        let out = members().filter(|(_, host_service)| {
+            host_service.counts_toward_capacity() && host_service.is_out()
+        });
         let up_to_date = members().filter(|(host, host_service)| {
             part(host) == Some(PartState::Changed) && host_service.current_id() == Some(&release.id)
         });
@@ -222,14 +233,18 @@ impl Sandbox<'_> {
             downtime: self.rollout(rollout).is_some_and(|it| it.downtime.requested && !has_ended),
             max_unavailable: self.fleet.max_unavailable(self.service),
             unavailable: out
-                .map(|(host, host_service)| (host.clone(), super::budget::unavailable_reason(host_service)))
+                .map(|(host, host_service)| {
+                    (host.clone(), super::budget::unavailable_reason(host_service))
+                })
                 .collect(),
             busy: busy.collect(),
             up_to_date: up_to_date.map(|(host, _)| host.clone()).collect(),
             fetch: to_fetch.filter(|_| !has_ended).map(|(host, _)| host.clone()).collect(),
             migration: match release.migrates {
                 false => MigrationForecast::NotNeeded,
-                true if states.all(|state| state == MigrationState::Succeeded) => MigrationForecast::Done,
+                true if states.all(|state| state == MigrationState::Succeeded) => {
+                    MigrationForecast::Done
+                }
                 true => MigrationForecast::NotReached,
             },
             waves: Vec::new(),

@@ -3,7 +3,9 @@
 use super::{HoldReason, ServicePlanner, budget::CapacityLimit, handoff::MAX_SUCCESSORS};
 use crate::{
     HostId,
-    fleet::{Advance, Availability, HostService, PartState, PhaseKind, Rollout, RolloutKind, Step, Timer},
+    fleet::{
+        Advance, Availability, HostService, PartState, PhaseKind, Rollout, RolloutKind, Step, Timer,
+    },
     policy::HostOrder,
 };
 
@@ -11,7 +13,8 @@ use crate::{
 pub(super) fn wave_is_done(rollout: &Rollout) -> bool {
     let wave = rollout.waves.checked_sub(1);
     let mut parts = rollout.parts.values().filter(|part| part.wave == wave);
-    wave.is_some() && !parts.any(|part| matches!(part.state, PartState::Pending | PartState::Changing))
+    wave.is_some()
+        && !parts.any(|part| matches!(part.state, PartState::Pending | PartState::Changing))
 }
 
 impl<'a> ServicePlanner<'a> {
@@ -24,7 +27,8 @@ impl<'a> ServicePlanner<'a> {
         {
             return;
         }
-        let above_floor = rollout.target.as_ref().map_or(Ok(()), |target| self.view.check_floor(target));
+        let above_floor =
+            rollout.target.as_ref().map_or(Ok(()), |target| self.view.check_floor(target));
         if !self.is_unblocked(Some(rollout), self.view.check_turn(rollout).and(above_floor)) {
             return;
         }
@@ -61,10 +65,12 @@ impl<'a> ServicePlanner<'a> {
         if later.is_empty() && !(is_gated && rollout.is_proven()) {
             return self.finish(rollout);
         }
-        // Each host has already soaked individually, so the last wave soaks only to give alarms time to fire.
+        // Each host has already soaked individually, so the last wave soaks only to give alarms
+        // time to fire.
         let soaks = rollout.has_canary() && !(later.is_empty() && policy.alarms.is_empty());
         let wave = rollout.waves.saturating_sub(1);
-        let elapsed = self.sightings.elapsed(self.name, rollout.id, Timer::WaveSoak(wave), self.now);
+        let elapsed =
+            self.sightings.elapsed(self.name, rollout.id, Timer::WaveSoak(wave), self.now);
         let left = policy.wave_soak.saturating_sub(elapsed);
         if soaks && !left.is_zero() {
             return self.hold_until(Some(rollout), HoldReason::WaveSoak { wave }, Some(left));
@@ -76,10 +82,11 @@ impl<'a> ServicePlanner<'a> {
         }
     }
 
-    /// Under `order = "zone"`, keeps only the first zone's hosts. Unavailable hosts are kept too, because they use up
-    /// the budget.
+    /// Under `order = "zone"`, keeps only the first zone's hosts. Unavailable hosts are kept too,
+    /// because they use up the budget.
     fn keep_first_zone(&self, hosts: &mut Vec<&HostId>) {
-        let zone = |host: &HostId| self.fleet.hosts.get(host).and_then(|record| record.zone.as_ref());
+        let zone =
+            |host: &HostId| self.fleet.hosts.get(host).and_then(|record| record.zone.as_ref());
         let is_out = |host: &HostId| {
             self.has_unavailable_service(host)
                 || self.host_service(host).is_some_and(|host_service| {
@@ -91,18 +98,21 @@ impl<'a> ServicePlanner<'a> {
         hosts.retain(|host| is_out(host) || Some(zone(host)) == first);
     }
 
-    /// Sorts hosts into update order. Unhealthy hosts go first, because updating them costs no capacity and shows early
-    /// whether the release fixes them. In a rollback, hosts on the failed release precede them. Hosts that are busy
-    /// with an older change go later, because they have to wait anyway.
+    /// Sorts hosts into update order. Unhealthy hosts go first, because updating them costs no
+    /// capacity and shows early whether the release fixes them. In a rollback, hosts on the
+    /// failed release precede them. Hosts that are busy with an older change go later, because
+    /// they have to wait anyway.
     fn in_order<'h>(&self, rollout: &Rollout, mut hosts: Vec<&'h HostId>) -> Vec<&'h HostId> {
         let failed = match rollout.kind {
             RolloutKind::RollbackOf { rollout, .. } => self.service.rollouts.get(&rollout),
             _ => None,
         };
         let failed = failed.and_then(|failed| failed.target.as_ref());
-        // Reuse the canary host of an earlier push, because the wave gates would apply to an additional canary.
-        let reuses_canary =
-            rollout.waves == 0 && self.service.policy.is_gated() && !self.service.is_exempt(rollout);
+        // Reuse the canary host of an earlier push, because the wave gates would apply to an
+        // additional canary.
+        let reuses_canary = rollout.waves == 0
+            && self.service.policy.is_gated()
+            && !self.service.is_exempt(rollout);
         hosts.sort_by_cached_key(|host| {
             let host_service = self.host_service(host);
             let serves = host_service
@@ -118,7 +128,8 @@ impl<'a> ServicePlanner<'a> {
             let is_reusable = |host_service: &HostService| {
                 self.service.runs_unapproved(host_service) && !host_service.is_stuck()
             };
-            let adds_canary = reuses_canary && (serves || busy) && !host_service.is_some_and(is_reusable);
+            let adds_canary =
+                reuses_canary && (serves || busy) && !host_service.is_some_and(is_reusable);
             (
                 self.is_silent(host),
                 !self.sightings.has_reported(host),
@@ -138,11 +149,17 @@ impl<'a> ServicePlanner<'a> {
             self.finish(rollout);
             return;
         }
-        let mut candidates: Vec<&HostId> =
-            self.in_order(rollout, later.clone()).into_iter().filter(|host| !self.is_silent(host)).collect();
+        let mut candidates: Vec<&HostId> = self
+            .in_order(rollout, later.clone())
+            .into_iter()
+            .filter(|host| !self.is_silent(host))
+            .collect();
         if candidates.is_empty() {
             for host in later {
-                self.hold(Some(rollout), HoldReason::HostSilent { host: host.clone(), holds_slot: false });
+                self.hold(
+                    Some(rollout),
+                    HoldReason::HostSilent { host: host.clone(), holds_slot: false },
+                );
             }
             return;
         }
@@ -152,7 +169,8 @@ impl<'a> ServicePlanner<'a> {
         let canaries = self.system_canaries(rollout, &candidates);
         let size = match rollout.waves {
             _ if canaries.is_some() => Some(self.service.policy.canary.get()),
-            // If no host has passed the canary wave, the release is untested, so the next wave is a canary too.
+            // If no host has passed the canary wave, the release is untested, so the next wave is a
+            // canary too.
             waves if rollout.has_canary() && (waves == 0 || !rollout.is_proven()) => {
                 Some(self.service.policy.canary.get())
             }
@@ -161,11 +179,14 @@ impl<'a> ServicePlanner<'a> {
         };
         let candidates = canaries.unwrap_or(candidates);
         let size = size.map_or(usize::MAX, |size| size as usize);
-        // Later waves wait for every host of this wave. Unless this is the last wave, it must not include a host that
-        // has not reported and may be down.
+        // Later waves wait for every host of this wave. Unless this is the last wave, it must not
+        // include a host that has not reported and may be down.
         let unreported = candidates.iter().find(|host| !self.sightings.has_reported(host)).copied();
-        let reported_count = candidates.iter().filter(|host| self.sightings.has_reported(host)).count();
-        if let Some(unreported) = unreported.filter(|_| reported_count < size && size < candidates.len()) {
+        let reported_count =
+            candidates.iter().filter(|host| self.sightings.has_reported(host)).count();
+        if let Some(unreported) =
+            unreported.filter(|_| reported_count < size && size < candidates.len())
+        {
             self.is_responsive(Some(rollout), unreported);
             return;
         }
@@ -180,7 +201,8 @@ impl<'a> ServicePlanner<'a> {
         }
     }
 
-    /// Grants as many slots as capacity allows. Returns whether all hosts are blocked by capacity alone.
+    /// Grants as many slots as capacity allows. Returns whether all hosts are blocked by capacity
+    /// alone.
     fn grant_each(&mut self, rollout: &Rollout, wave: u32, hosts: &[&HostId]) -> bool {
         let slots = rollout.slots(&self.service.policy, self.budget.limit);
         let only_serving = self.only_serving_host();
@@ -190,7 +212,8 @@ impl<'a> ServicePlanner<'a> {
                 .is_some_and(|host_service| self.view.pace(rollout, wave, host_service).together)
         };
         let mut hosts: Vec<_> = hosts.iter().map(|host| (host, is_together(host))).collect();
-        // Hosts that change together go first, because their grants would revoke those of the other hosts.
+        // Hosts that change together go first, because their grants would revoke those of the other
+        // hosts.
         hosts.sort_by_key(|(_, together)| !together);
         let mut free_overlaps = self.free_overlaps(rollout);
         for (host, together) in hosts {
@@ -210,7 +233,9 @@ impl<'a> ServicePlanner<'a> {
                     self.steps.push(Step::Grant { rollout: rollout.id, host: (*host).clone() });
                 }
                 blocked = false;
-            } else if rollout.takes_over(host_service) || self.reserve_capacity(Some(rollout), host, slots) {
+            } else if rollout.takes_over(host_service)
+                || self.reserve_capacity(Some(rollout), host, slots)
+            {
                 self.steps.push(Step::Grant { rollout: rollout.id, host: (*host).clone() });
                 blocked = false;
             } else if self.next.hosts.len() < MAX_SUCCESSORS {
@@ -220,9 +245,9 @@ impl<'a> ServicePlanner<'a> {
         blocked
     }
 
-    /// How many more hosts may run the old and the new release side by side right now. Only a rollback needs this limit:
-    /// it puts all hosts into one wave, so that no host delays the others, but must still respect the policy's wave
-    /// size.
+    /// How many more hosts may run the old and the new release side by side right now. Only a
+    /// rollback needs this limit: it puts all hosts into one wave, so that no host delays the
+    /// others, but must still respect the policy's wave size.
     fn free_overlaps(&self, rollout: &Rollout) -> usize {
         let limit = rollout.wave_size(&self.service.policy).filter(|_| !rollout.has_canary());
         let Some(limit) = limit else { return usize::MAX };
@@ -234,8 +259,9 @@ impl<'a> ServicePlanner<'a> {
         (limit as usize).saturating_sub(self.members().filter(is_overlapping).count())
     }
 
-    /// If this plan lets `next` supersede the active rollout, drops the plan's grants to stuck hosts, so that `next` can
-    /// take those hosts over. Superseding would revoke the new grants, and leave the hosts without a slot.
+    /// If this plan lets `next` supersede the active rollout, drops the plan's grants to stuck
+    /// hosts, so that `next` can take those hosts over. Superseding would revoke the new
+    /// grants, and leave the hosts without a slot.
     pub(super) fn drop_superseded_takeovers(&mut self, next: &Rollout) {
         if self
             .steps
@@ -262,7 +288,11 @@ impl<'a> ServicePlanner<'a> {
         }
         if let Some(left) = self.sightings.retry_in(self.name, host, self.now) {
             let reason = host_service.abandoned_reason.clone().unwrap_or_default();
-            self.hold_until(Some(rollout), HoldReason::RetryLater { host: host.clone(), reason }, Some(left));
+            self.hold_until(
+                Some(rollout),
+                HoldReason::RetryLater { host: host.clone(), reason },
+                Some(left),
+            );
             return false;
         }
         let Some(target) = &rollout.target else { return true };
@@ -274,21 +304,27 @@ impl<'a> ServicePlanner<'a> {
     }
 
     fn only_serving_host(&self) -> Option<&'a HostId> {
-        let mut serving =
-            self.members().filter(|(_, host_service)| host_service.availability == Availability::In);
+        let mut serving = self
+            .members()
+            .filter(|(_, host_service)| host_service.availability == Availability::In);
         let (host, _) = serving.next()?;
         serving.next().is_none().then_some(host)
     }
 
-    /// Whether `host`, the only host in service, must wait for a new host that is about to enter service. A new host
-    /// does not count against `max_unavailable`, so both could otherwise be out at once. A rollback does not wait.
+    /// Whether `host`, the only host in service, must wait for a new host that is about to enter
+    /// service. A new host does not count against `max_unavailable`, so both could otherwise be
+    /// out at once. A rollback does not wait.
     fn awaits_new_host(&self, rollout: &Rollout, host: &HostId) -> bool {
         let mut others = self.members().filter(|(other, _)| *other != host);
         let is_starting = |(other, new): (&HostId, &HostService)| {
-            let is_granted =
-                || self.steps.iter().any(|step| matches!(step, Step::Grant { host, .. } if host == other));
-            let is_moving =
-                |phase| !matches!(phase, PhaseKind::Parked | PhaseKind::Reverting | PhaseKind::Stuck);
+            let is_granted = || {
+                self.steps
+                    .iter()
+                    .any(|step| matches!(step, Step::Grant { host, .. } if host == other))
+            };
+            let is_moving = |phase| {
+                !matches!(phase, PhaseKind::Parked | PhaseKind::Reverting | PhaseKind::Stuck)
+            };
             !new.counted
                 && new.excluded.is_none()
                 && !self.is_silent(other)
@@ -298,7 +334,12 @@ impl<'a> ServicePlanner<'a> {
     }
 
     /// Reserves a slot and budget for the host, or records a hold. Returns whether it succeeded.
-    pub(super) fn reserve_capacity(&mut self, rollout: Option<&Rollout>, host: &HostId, slots: u32) -> bool {
+    pub(super) fn reserve_capacity(
+        &mut self,
+        rollout: Option<&Rollout>,
+        host: &HostId,
+        slots: u32,
+    ) -> bool {
         let Some(host_service) = self.host_service(host) else { return false };
         if self.budget.check(host_service, slots).is_ok()
             && !self.may_take_host_down(rollout, host, host_service)
@@ -342,7 +383,9 @@ impl<'a> ServicePlanner<'a> {
                 }
                 return;
             }
-            (false, _) if rollout.is_proven() && !self.may_advance(rollout, Advance::Done) => return,
+            (false, _) if rollout.is_proven() && !self.may_advance(rollout, Advance::Done) => {
+                return;
+            }
             (false, _) if rollout.is_proven() => Step::Complete { rollout: rollout.id },
             (false, true) => Step::GiveUp { rollout: rollout.id },
             (false, false) => return self.hold(Some(rollout), HoldReason::NoHosts),
@@ -350,7 +393,8 @@ impl<'a> ServicePlanner<'a> {
         self.steps.push(step);
     }
 
-    /// Fails a rollback whose capacity is entirely held by stuck hosts, because it would otherwise wait forever.
+    /// Fails a rollback whose capacity is entirely held by stuck hosts, because it would otherwise
+    /// wait forever.
     fn fail_blocked_rollback(&mut self, rollout: &Rollout, blocked: bool) {
         let any = |state| rollout.parts.values().any(|part| part.state == state);
         let stuck = any(PartState::Failed) && !any(PartState::Changing);
@@ -359,13 +403,16 @@ impl<'a> ServicePlanner<'a> {
             let part = rollout.parts.get(host).map(|part| part.state);
             host_service.change.is_none() && part == Some(PartState::Pending)
         };
-        let out = self
-            .members()
-            .filter(|(_, host_service)| host_service.counts_toward_capacity() && host_service.is_out());
+        let out = self.members().filter(|(_, host_service)| {
+            host_service.counts_toward_capacity() && host_service.is_out()
+        });
         let mut blockers = out.filter(|(host, host_service)| !waits(host, host_service));
         // A system rollback may instead be waiting for a service or a voter, which is temporary.
         let blocked = blocked && !(self.name.is_system() && self.budget.holders.is_empty());
-        if rollout.is_undo() && stuck && blocked && blockers.all(|(_, host_service)| host_service.is_stuck())
+        if rollout.is_undo()
+            && stuck
+            && blocked
+            && blockers.all(|(_, host_service)| host_service.is_stuck())
         {
             self.steps.push(Step::GiveUp { rollout: rollout.id });
         }

@@ -1,5 +1,5 @@
-//! The leader's local state: report times and timers. It is not replicated. A new leader rebuilds it, and resumes the
-//! timers from their committed checkpoints.
+//! The leader's local state: report times and timers. It is not replicated. A new leader rebuilds
+//! it, and resumes the timers from their committed checkpoints.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -73,7 +73,8 @@ impl Sightings {
         }
     }
 
-    /// Sets the cluster's voters, which are not part of the fleet's state. Call it before each plan.
+    /// Sets the cluster's voters, which are not part of the fleet's state. Call it before each
+    /// plan.
     pub fn set_voters(&mut self, leader: HostId, voters: BTreeSet<HostId>) {
         (self.leader, self.voters) = (Some(leader), voters);
     }
@@ -82,8 +83,9 @@ impl Sightings {
         &self.voters
     }
 
-    /// The time until which raising the fleet level must wait for all voters to enrol, and so report the level that they
-    /// support. A voter whose agent is too old would stop at the log entry that raises the level.
+    /// The time until which raising the fleet level must wait for all voters to enrol, and so
+    /// report the level that they support. A voter whose agent is too old would stop at the log
+    /// entry that raises the level.
     pub(super) fn awaits_voters(&self, fleet: &Fleet, now: Timestamp) -> Option<Timestamp> {
         let deadline = self.elected_at + self.silent_after;
         (now < deadline && self.voters.iter().any(|voter| !fleet.hosts.contains_key(voter)))
@@ -105,14 +107,15 @@ impl Sightings {
         self.clocks.retain(|host, _| self.voters.contains(host));
     }
 
-    /// Estimates the host's current wall-clock time from its last report. The leader's own wall clock is not used,
-    /// because it may have been adjusted since then.
+    /// Estimates the host's current wall-clock time from its last report. The leader's own wall
+    /// clock is not used, because it may have been adjusted since then.
     pub(super) fn clock_of(&self, host: &HostId, now: Timestamp) -> Option<WallTime> {
         let (wall, at) = self.clocks.get(host)?;
         Some(WallTime(wall.0.saturating_add(now.0.saturating_sub(at.0))))
     }
 
-    /// Whether a host lacks signatures. Signing may take days, so it does not count against the staging deadline.
+    /// Whether a host lacks signatures. Signing may take days, so it does not count against the
+    /// staging deadline.
     fn awaits_signatures(
         &self,
         fleet: &Fleet,
@@ -121,8 +124,10 @@ impl Sightings {
         now: Timestamp,
     ) -> bool {
         fleet.hosts_declaring(service).any(|(host, host_service)| {
-            let error =
-                rollout.target.as_ref().and_then(|target| host_service.staging_errors.get(&target.id));
+            let error = rollout
+                .target
+                .as_ref()
+                .and_then(|target| host_service.staging_errors.get(&target.id));
             error.is_some_and(|why| crate::signature::shortfall(why).is_some())
                 && host_service.excluded.is_none()
                 && !self.is_silent(host, now)
@@ -133,17 +138,21 @@ impl Sightings {
     fn awaits_gates(&self, fleet: &Fleet, rollout: &Rollout, now: Timestamp) -> bool {
         !GateCheck::new(fleet, self, now, rollout).current_waits().is_empty()
             && fleet.hosts_declaring(&rollout.service).all(|(host, host_service)| {
-                let is_staged = rollout
-                    .target
-                    .as_ref()
-                    .zip(fleet.services.get(&rollout.service))
-                    .is_some_and(|(target, service)| service.is_staged(host, host_service, target));
+                let is_staged =
+                    rollout.target.as_ref().zip(fleet.services.get(&rollout.service)).is_some_and(
+                        |(target, service)| service.is_staged(host, host_service, target),
+                    );
                 is_staged || !rollout.has_host(host) || self.is_silent(host, now)
             })
     }
 
     /// Whether the timer is paused.
-    pub(super) fn is_stopped(&self, service: &ServiceName, rollout: RolloutId, timer: Timer) -> bool {
+    pub(super) fn is_stopped(
+        &self,
+        service: &ServiceName,
+        rollout: RolloutId,
+        timer: Timer,
+    ) -> bool {
         self.stopwatches
             .get(&(service.clone(), rollout, timer))
             .is_some_and(|watch| watch.running_since.is_none())
@@ -167,8 +176,10 @@ impl Sightings {
                             && (self.awaits_signatures(fleet, name, rollout, now)
                                 || self.awaits_gates(fleet, rollout, now)));
                     let fresh = Stopwatch::new(rollout.elapsed(timer), None);
-                    let watch = self.stopwatches.entry((name.clone(), rollout.id, timer)).or_insert(fresh);
-                    // The committed time has decreased, so the rollout was halted and resumed between two plans.
+                    let watch =
+                        self.stopwatches.entry((name.clone(), rollout.id, timer)).or_insert(fresh);
+                    // The committed time has decreased, so the rollout was halted and resumed
+                    // between two plans.
                     if std::mem::replace(&mut watch.committed, fresh.committed) > fresh.committed {
                         *watch = fresh;
                     }
@@ -202,14 +213,19 @@ impl Sightings {
                 record.services.iter().filter(|(_, host_service)| host_service.abandoned > 0)
             {
                 let key = (name.clone(), host.clone());
-                if self.abandoned.get(&key).is_none_or(|(times, _)| *times != host_service.abandoned) {
+                if self
+                    .abandoned
+                    .get(&key)
+                    .is_none_or(|(times, _)| *times != host_service.abandoned)
+                {
                     self.abandoned.insert(key, (host_service.abandoned, now));
                 }
             }
         }
     }
 
-    /// The timer's elapsed time, including the time committed by earlier leaders and excluding pauses.
+    /// The timer's elapsed time, including the time committed by earlier leaders and excluding
+    /// pauses.
     #[must_use]
     pub fn elapsed(
         &self,
@@ -230,21 +246,24 @@ impl Sightings {
         self.last_report.contains_key(host)
     }
 
-    /// The time since the host's last report or, if there was none, since this leader first saw the host.
+    /// The time since the host's last report or, if there was none, since this leader first saw the
+    /// host.
     #[must_use]
     pub fn since_last_report(&self, host: &HostId, now: Timestamp) -> Duration {
         let last_seen = self.last_report.get(host).or_else(|| self.first_seen.get(host));
         last_seen.map_or(Duration::ZERO, |since| now.since((*since).max(self.elected_at)))
     }
 
-    /// The time until those of `hosts` that have not reported all count as silent, or `None` if no report is awaited.
+    /// The time until those of `hosts` that have not reported all count as silent, or `None` if no
+    /// report is awaited.
     pub(super) fn first_report_wait<'a>(
         &self,
         hosts: impl IntoIterator<Item = &'a HostId>,
         now: Timestamp,
     ) -> Option<Duration> {
         let unreported = hosts.into_iter().filter(|host| !self.has_reported(host));
-        let left = unreported.map(|host| self.silent_after.saturating_sub(self.since_last_report(host, now)));
+        let left = unreported
+            .map(|host| self.silent_after.saturating_sub(self.since_last_report(host, now)));
         left.max().filter(|left| !left.is_zero())
     }
 
@@ -257,7 +276,11 @@ impl Sightings {
     /// The fleet's silent hosts.
     #[must_use]
     pub fn silent(&self, fleet: &Fleet, now: Timestamp) -> BTreeSet<HostId> {
-        fleet.present().filter(|(host, _)| self.is_silent(host, now)).map(|(host, _)| host.clone()).collect()
+        fleet
+            .present()
+            .filter(|(host, _)| self.is_silent(host, now))
+            .map(|(host, _)| host.clone())
+            .collect()
     }
 
     /// The silent hosts, with the time since each last reported.
@@ -277,18 +300,30 @@ impl Sightings {
         quiet.max().map(|quiet| now + self.silent_after.saturating_sub(quiet))
     }
 
-    /// The remaining backoff after an abandoned change. It starts at one second, and doubles up to one minute.
-    pub(super) fn retry_in(&self, service: &ServiceName, host: &HostId, now: Timestamp) -> Option<Duration> {
+    /// The remaining backoff after an abandoned change. It starts at one second, and doubles up to
+    /// one minute.
+    pub(super) fn retry_in(
+        &self,
+        service: &ServiceName,
+        host: &HostId,
+        now: Timestamp,
+    ) -> Option<Duration> {
         let (times, since) = self.abandoned.get(&(service.clone(), host.clone()))?;
-        let pause = Duration::from_secs(1 << times.saturating_sub(1).min(6)).min(Duration::from_secs(60));
+        let pause =
+            Duration::from_secs(1 << times.saturating_sub(1).min(6)).min(Duration::from_secs(60));
         let left = pause.saturating_sub(now.since(*since));
         (!left.is_zero()).then_some(left)
     }
 
     /// Adds each hold's age. Holds are matched across plans by service, rollout, name and host.
-    pub fn time_holds(&mut self, holds: &[(Hold, Option<Duration>)], now: Timestamp) -> Vec<TimedHold> {
-        let key =
-            |hold: &Hold| (hold.service.clone(), hold.rollout, hold.why.name(), hold.why.host().cloned());
+    pub fn time_holds(
+        &mut self,
+        holds: &[(Hold, Option<Duration>)],
+        now: Timestamp,
+    ) -> Vec<TimedHold> {
+        let key = |hold: &Hold| {
+            (hold.service.clone(), hold.rollout, hold.why.name(), hold.why.host().cloned())
+        };
         let present: BTreeSet<_> = holds.iter().map(|(hold, _)| key(hold)).collect();
         self.holds.retain(|key, _| present.contains(key));
         let timed = holds.iter().map(|(hold, ends_in)| {

@@ -8,13 +8,16 @@ use crate::{
 };
 
 impl ServicePlanner<'_> {
-    /// Ends staging when every host has the release, or at the deadline by dropping the silent hosts. `may_end` is
-    /// false while the rollout waits behind another one.
+    /// Ends staging when every host has the release, or at the deadline by dropping the silent
+    /// hosts. `may_end` is false while the rollout waits behind another one.
     pub(super) fn stage(&mut self, rollout: &Rollout, may_end: bool) {
         let Some(target) = &rollout.target else { return };
-        let participants = rollout.parts.iter().filter(|(_, part)| part.state != PartState::Dropped);
-        let hosts: Vec<&HostId> =
-            participants.map(|(host, _)| host).filter(|host| self.host_service(host).is_some()).collect();
+        let participants =
+            rollout.parts.iter().filter(|(_, part)| part.state != PartState::Dropped);
+        let hosts: Vec<&HostId> = participants
+            .map(|(host, _)| host)
+            .filter(|host| self.host_service(host).is_some())
+            .collect();
         if let Some(why) = self.wrong_system(&hosts, target) {
             return self.steps.push(Step::Halt { rollout: rollout.id, why });
         }
@@ -22,9 +25,10 @@ impl ServicePlanner<'_> {
             hosts.iter().copied().filter(|host| !self.is_staged(host, target)).collect();
         let (silent, fetching): (Vec<&HostId>, Vec<&HostId>) =
             missing.iter().partition(|host| self.is_silent(host));
-        let (unsigned, fetching): (Vec<&HostId>, Vec<&HostId>) = fetching
-            .iter()
-            .partition(|host| matches!(self.why_not_staged(host, target), HoldReason::Unsigned { .. }));
+        let (unsigned, fetching): (Vec<&HostId>, Vec<&HostId>) =
+            fetching.iter().partition(|host| {
+                matches!(self.why_not_staged(host, target), HoldReason::Unsigned { .. })
+            });
         for host in &unsigned {
             self.hold(Some(rollout), self.why_not_staged(host, target));
         }
@@ -32,8 +36,10 @@ impl ServicePlanner<'_> {
         if may_end && fetching.is_empty() && !self.may_start(rollout) {
             return;
         }
-        // A host that is silent at the deadline is dropped even if it has the release, because it may not return soon.
-        let all_silent: Vec<&HostId> = hosts.iter().copied().filter(|host| self.is_silent(host)).collect();
+        // A host that is silent at the deadline is dropped even if it has the release, because it
+        // may not return soon.
+        let all_silent: Vec<&HostId> =
+            hosts.iter().copied().filter(|host| self.is_silent(host)).collect();
 
         let elapsed = self.sightings.elapsed(self.name, rollout.id, Timer::Staging, self.now);
         let left = self.service.policy.deadlines.stage.saturating_sub(elapsed);
@@ -83,9 +89,11 @@ impl ServicePlanner<'_> {
     pub(super) fn why_not_staged(&self, host: &HostId, release: &Release) -> HoldReason {
         let (host, error) = (host.clone(), self.staging_error(host, release));
         match error.as_deref().and_then(signature::shortfall) {
-            Some(signed) => {
-                HoldReason::Unsigned { host, release: release.id.clone(), signed: signed.to_owned() }
-            }
+            Some(signed) => HoldReason::Unsigned {
+                host,
+                release: release.id.clone(),
+                signed: signed.to_owned(),
+            },
             None => match self.missing_secrets(&host, release) {
                 Some(missing) if error.is_none() => HoldReason::Secrets { host, missing },
                 _ => HoldReason::Staging { host, error },
@@ -97,8 +105,8 @@ impl ServicePlanner<'_> {
         self.service.secrets.check(host, self.host_service(host)?, release).err()
     }
 
-    /// Whether all hosts declare the same port, probe and balancer. Each mismatch is a configuration error, and gets a
-    /// hold.
+    /// Whether all hosts declare the same port, probe and balancer. Each mismatch is a
+    /// configuration error, and gets a hold.
     fn configurations_agree(&mut self, rollout: &Rollout) -> bool {
         // Excluded hosts are not in the rollout, so their configuration is ignored.
         let included = self.members().filter(|(_, host_service)| host_service.excluded.is_none());
@@ -110,16 +118,31 @@ impl ServicePlanner<'_> {
         let text = |value: &Option<String>| value.clone().unwrap_or_else(|| "none".to_owned());
         let mut agree = true;
         let keys: [(&str, Vec<(HostId, String)>); 3] = [
-            ("port", declarations.iter().map(|(host, it)| ((*host).clone(), it.port.to_string())).collect()),
-            ("probe", declarations.iter().map(|(host, it)| ((*host).clone(), text(&it.probe))).collect()),
+            (
+                "port",
+                declarations
+                    .iter()
+                    .map(|(host, it)| ((*host).clone(), it.port.to_string()))
+                    .collect(),
+            ),
+            (
+                "probe",
+                declarations.iter().map(|(host, it)| ((*host).clone(), text(&it.probe))).collect(),
+            ),
             (
                 "balancer",
-                declarations.iter().map(|(host, it)| ((*host).clone(), text(&it.balancer))).collect(),
+                declarations
+                    .iter()
+                    .map(|(host, it)| ((*host).clone(), text(&it.balancer)))
+                    .collect(),
             ),
         ];
         for (key, values) in keys {
             if values.windows(2).any(|pair| pair[0].1 != pair[1].1) {
-                self.hold(Some(rollout), HoldReason::ConfigurationDiffers { key: key.to_owned(), values });
+                self.hold(
+                    Some(rollout),
+                    HoldReason::ConfigurationDiffers { key: key.to_owned(), values },
+                );
                 agree = false;
             }
         }

@@ -14,8 +14,8 @@ impl ServicePlanner<'_> {
         self.index.changing_system.contains(host)
     }
 
-    /// For `@system`: whether one of the host's services is unavailable. Such a host uses up the budget that a healthy
-    /// canary would need.
+    /// For `@system`: whether one of the host's services is unavailable. Such a host uses up the
+    /// budget that a healthy canary would need.
     pub(super) fn has_unavailable_service(&self, host: &HostId) -> bool {
         let record = if self.name.is_system() { self.fleet.hosts.get(host) } else { None };
         record.into_iter().flat_map(|record| record.services.values()).any(|host_service| {
@@ -34,15 +34,17 @@ impl ServicePlanner<'_> {
         is_free
     }
 
-    /// Whether a service must wait for a new host to install the last completed system. If the host cannot install it,
-    /// the service starts anyway.
+    /// Whether a service must wait for a new host to install the last completed system. If the host
+    /// cannot install it, the service starts anyway.
     pub(super) fn awaits_system(&mut self, host: &HostId, host_service: &HostService) -> bool {
         let Some((system, record)) =
             self.fleet.services.get(&ServiceName::system()).zip(self.fleet.hosts.get(host))
         else {
             return false;
         };
-        let Some((wanted, host_system)) = system.last_completed().zip(record.system()) else { return false };
+        let Some((wanted, host_system)) = system.last_completed().zip(record.system()) else {
+            return false;
+        };
         let is_new = !self.name.is_system() && !host_service.counted && !host_system.counted;
         let can_install = host_system.excluded.is_none()
             && host_system.failed.is_none()
@@ -55,7 +57,8 @@ impl ServicePlanner<'_> {
         is_new && can_install
     }
 
-    /// For `@system`: whether the services' capacity and the quorum allow taking the host down now. Otherwise records a hold.
+    /// For `@system`: whether the services' capacity and the quorum allow taking the host down now.
+    /// Otherwise records a hold.
     pub(super) fn may_take_host_down(
         &mut self,
         rollout: Option<&Rollout>,
@@ -63,15 +66,20 @@ impl ServicePlanner<'_> {
         host_service: &HostService,
     ) -> bool {
         let to = rollout.map_or(self.service.last_completed(), |rollout| rollout.target.as_ref());
-        if !self.name.is_system() || host_service.keeps_system(to, rollout.is_some_and(Rollout::is_rollback))
+        if !self.name.is_system()
+            || host_service.keeps_system(to, rollout.is_some_and(Rollout::is_rollback))
         {
             return true;
         }
-        // Grant at most once per plan, because the checks do not see earlier steps. The grant triggers the next plan.
-        if self.steps.iter().any(|step| matches!(step, Step::Grant { .. } | Step::Converge { .. })) {
+        // Grant at most once per plan, because the checks do not see earlier steps. The grant
+        // triggers the next plan.
+        if self.steps.iter().any(|step| matches!(step, Step::Grant { .. } | Step::Converge { .. }))
+        {
             return false;
         }
-        self.check_host_slot(host).map_err(|wait| self.hold(rollout, HoldReason::System { wait })).is_ok()
+        self.check_host_slot(host)
+            .map_err(|wait| self.hold(rollout, HoldReason::System { wait }))
+            .is_ok()
     }
 
     pub(super) fn check_host_slot(&self, host: &HostId) -> Result<(), SystemWait> {
@@ -82,16 +90,22 @@ impl ServicePlanner<'_> {
                 active.has_host(host)
                     && active.paused.is_none()
                     && matches!(active.phase, RolloutPhase::Migrating | RolloutPhase::Rolling)
-                    // A gate can hold a rollout for days, and that must not block a system rollback.
+                    // A gate can hold a rollout for days, and that must not block a system
+                    // rollback.
                     && !self.is_held_at_gate(active)
             });
             let stops = service.stopped.is_some() && host_service.awaits_stop();
-            if rolls || stops || host_service.is_busy(host, service) || host_service.awaits_drain(service) {
+            if rolls
+                || stops
+                || host_service.is_busy(host, service)
+                || host_service.awaits_drain(service)
+            {
                 return Err(SystemWait::ServicesFirst(name.clone()));
             }
             let budget = CapacityBudget::new(self.index.members(name), service);
             if host_service.change.is_none() && budget.check(host_service, budget.limit).is_err() {
-                let out: Vec<HostId> = budget.unavailable.into_iter().map(|(host, _)| host).collect();
+                let out: Vec<HostId> =
+                    budget.unavailable.into_iter().map(|(host, _)| host).collect();
                 return Err(match out.iter().find(|other| self.changes_system(other)) {
                     Some(other) => SystemWait::Changing(other.clone()),
                     None => SystemWait::ServiceCapacity { service: name.clone(), out },
@@ -101,22 +115,23 @@ impl ServicePlanner<'_> {
         self.check_voters(host)
     }
 
-    /// P17: changes one voter at a time, and only if the other reachable voters are a majority. With fewer than three
-    /// voters that is impossible, so the majority is not required.
+    /// P17: changes one voter at a time, and only if the other reachable voters are a majority.
+    /// With fewer than three voters that is impossible, so the majority is not required.
     fn check_voters(&self, host: &HostId) -> Result<(), SystemWait> {
         let voters = self.sightings.voters();
         if !voters.contains(host) {
-            // A host needs a leader to confirm its new system. With fewer than three voters, there is no leader while a
-            // voter changes its own system.
+            // A host needs a leader to confirm its new system. With fewer than three voters, there
+            // is no leader while a voter changes its own system.
             let needed = voters.iter().find(|voter| voters.len() < 3 && self.changes_system(voter));
             return needed.map_or(Ok(()), |voter| Err(SystemWait::Changing(voter.clone())));
         }
         let mut changing =
             self.fleet.present().map(|(other, _)| other).filter(|other| self.changes_system(other));
-        let is_included =
-            |other: &HostId| self.fleet.hosts[other].system().is_some_and(|system| system.excluded.is_none());
-        if let Some(other) =
-            changing.find(|other| is_included(other) && (voters.len() < 3 || voters.contains(*other)))
+        let is_included = |other: &HostId| {
+            self.fleet.hosts[other].system().is_some_and(|system| system.excluded.is_none())
+        };
+        if let Some(other) = changing
+            .find(|other| is_included(other) && (voters.len() < 3 || voters.contains(*other)))
         {
             return Err(SystemWait::Changing(other.clone()));
         }
@@ -134,7 +149,11 @@ impl ServicePlanner<'_> {
     }
 
     /// The time until a host that fell silent during its system change counts as lost.
-    pub(super) fn time_until_lost(&self, host: &HostId, host_service: &HostService) -> Option<Duration> {
+    pub(super) fn time_until_lost(
+        &self,
+        host: &HostId,
+        host_service: &HostService,
+    ) -> Option<Duration> {
         host_service
             .change
             .as_ref()
@@ -154,16 +173,21 @@ impl ServicePlanner<'_> {
             return false;
         }
         let is_lost = |(host, host_service): &(&HostId, &HostService)| {
-            rollout.has_host(host) && self.time_until_lost(host, host_service) == Some(Duration::ZERO)
+            rollout.has_host(host)
+                && self.time_until_lost(host, host_service) == Some(Duration::ZERO)
         };
         let Some((host, _)) = self.members().find(is_lost) else { return false };
-        let reason = "it has not come back from its trial; reset the machine, or check its console".into();
-        self.steps.push(Step::Halt { rollout: rollout.id, why: Halt::Trial { host: host.clone(), reason } });
+        let reason =
+            "it has not come back from its trial; reset the machine, or check its console".into();
+        self.steps.push(Step::Halt {
+            rollout: rollout.id,
+            why: Halt::Trial { host: host.clone(), reason },
+        });
         true
     }
 
-    /// Halts the rollout if a host refuses the system after staging. A rollback fails on that host instead. Returns
-    /// whether a host refused.
+    /// Halts the rollout if a host refuses the system after staging. A rollback fails on that host
+    /// instead. Returns whether a host refused.
     pub(super) fn halt_if_refused(&mut self, rollout: &Rollout) -> bool {
         let Some(target) = rollout.target.as_ref().filter(|_| self.name.is_system()) else {
             return false;
@@ -172,8 +196,10 @@ impl ServicePlanner<'_> {
             if let Some(Verdict::Refused(reason)) =
                 self.host_service(host).and_then(|host_service| host_service.verdict(target))
             {
-                let why =
-                    Halt::Trial { host: host.clone(), reason: format!("it refuses this system: {reason}") };
+                let why = Halt::Trial {
+                    host: host.clone(),
+                    reason: format!("it refuses this system: {reason}"),
+                };
                 self.steps.push(Step::Halt { rollout: rollout.id, why });
                 return true;
             }
@@ -181,8 +207,8 @@ impl ServicePlanner<'_> {
         false
     }
 
-    /// The reason to halt if one of `hosts` refuses the system, or if the release is an index of several systems that
-    /// has no entry for any of the hosts.
+    /// The reason to halt if one of `hosts` refuses the system, or if the release is an index of
+    /// several systems that has no entry for any of the hosts.
     pub(super) fn wrong_system(&self, hosts: &[&HostId], target: &Release) -> Option<Halt> {
         let verdict = |host: &HostId| self.host_service(host)?.verdict(target);
         let names_none = hosts.iter().all(|host| verdict(host) == Some(&Verdict::Unnamed));
@@ -196,21 +222,24 @@ impl ServicePlanner<'_> {
         })
     }
 
-    /// Finds the first system that no host has run successfully yet, and returns those of `hosts` that would get it.
-    /// A release can be an index of several systems, and each of them needs its own canary.
+    /// Finds the first system that no host has run successfully yet, and returns those of `hosts`
+    /// that would get it. A release can be an index of several systems, and each of them needs
+    /// its own canary.
     pub(super) fn system_canaries<'h>(
         &self,
         rollout: &Rollout,
         hosts: &[&'h HostId],
     ) -> Option<Vec<&'h HostId>> {
-        let target = rollout.target.as_ref().filter(|_| self.name.is_system() && rollout.has_canary())?;
+        let target =
+            rollout.target.as_ref().filter(|_| self.name.is_system() && rollout.has_canary())?;
         let system = |host: &HostId| match self.host_service(host)?.verdict(target)? {
             Verdict::Ready { system } => Some(system),
             _ => None,
         };
         let changed = rollout.parts.iter().filter(|(_, part)| part.state == PartState::Changed);
         let proven: BTreeSet<&String> = changed.filter_map(|(host, _)| system(host)).collect();
-        let unproven = hosts.iter().filter_map(|host| system(host)).find(|path| !proven.contains(path))?;
+        let unproven =
+            hosts.iter().filter_map(|host| system(host)).find(|path| !proven.contains(path))?;
         Some(hosts.iter().copied().filter(|host| system(host) == Some(unproven)).collect())
     }
 }

@@ -1,4 +1,5 @@
-//! Gates and alarms as a policy states them. Windows, addresses and queries stay text here; the leader evaluates them.
+//! Gates and alarms as a policy states them. Windows, addresses and queries stay text here; the
+//! leader evaluates them.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -19,7 +20,8 @@ pub const GATES_LIMIT: usize = 16;
 /// The maximum number of approvals that a gate may require.
 pub const APPROVALS_LIMIT: u32 = 10;
 const NAME_LIMIT: usize = 64;
-/// The maximum size in bytes of a window or an alarm source. Limited because the policy is replicated.
+/// The maximum size in bytes of a window or an alarm source. Limited because the policy is
+/// replicated.
 const TEXT_LIMIT: usize = 8192;
 
 /// A condition for a rollout to proceed. If it has both approvals and a window, both must be met.
@@ -83,7 +85,8 @@ pub struct Alarm {
     pub name: String,
     /// The source that the leader reads.
     pub source: AlarmSource,
-    /// How long the alarm must fire to stop the rollout, and how long it must be quiet after a wave.
+    /// How long the alarm must fire to stop the rollout, and how long it must be quiet after a
+    /// wave.
     pub lasting: Duration,
     /// The action once the alarm has fired for `lasting`.
     pub then: AlarmAction,
@@ -146,13 +149,14 @@ impl Policy {
         !self.gates.is_empty() || !self.alarms.is_empty()
     }
 
-    /// Validates gates, alarms and percentages, and returns each error with its key. Does not check the syntax of
-    /// windows and sources. `apply` stores the first error in the replicated state, so the rules and their wording must
-    /// never change.
+    /// Validates gates, alarms and percentages, and returns each error with its key. Does not check
+    /// the syntax of windows and sources. `apply` stores the first error in the replicated
+    /// state, so the rules and their wording must never change.
     #[must_use]
     pub fn problems(&self) -> Vec<(String, String)> {
         let mut problems = Vec::new();
-        for (key, percent) in [("max_unavailable", self.max_unavailable_percent), ("wave", self.wave_percent)]
+        for (key, percent) in
+            [("max_unavailable", self.max_unavailable_percent), ("wave", self.wave_percent)]
         {
             if percent.is_some_and(|percent| !(1..=100).contains(&percent)) {
                 problems.push((key.to_owned(), "must be between 1% and 100%".to_owned()));
@@ -160,14 +164,18 @@ impl Policy {
         }
         for (key, count) in [("gate", self.gates.len()), ("alarm", self.alarms.len())] {
             if count > GATES_LIMIT {
-                problems.push((key.to_owned(), format!("at most {GATES_LIMIT} are allowed, not {count}")));
+                problems.push((
+                    key.to_owned(),
+                    format!("at most {GATES_LIMIT} are allowed, not {count}"),
+                ));
             }
         }
         let gates = self.gates.iter().map(|gate| ("gate", &gate.name, gate.problem()));
         let alarms = self.alarms.iter().map(|alarm| ("alarm", &alarm.name, alarm.problem()));
         let mut names = BTreeSet::new();
         for (table, name, problem) in gates.chain(alarms) {
-            let duplicate = (!names.insert(name)).then(|| "another gate or alarm has this name".to_owned());
+            let duplicate =
+                (!names.insert(name)).then(|| "another gate or alarm has this name".to_owned());
             let key = format!("{table}.{}", name.escape_debug());
             let found = [name_problem(name), duplicate, problem].into_iter().flatten();
             problems.extend(found.map(|text| (key.clone(), text)));
@@ -176,7 +184,8 @@ impl Policy {
     }
 }
 
-/// Validates a name. Names appear in commands that people copy, so they must not need quoting or look like a flag.
+/// Validates a name. Names appear in commands that people copy, so they must not need quoting or
+/// look like a flag.
 fn name_problem(name: &str) -> Option<String> {
     if name == FREEZE {
         return Some("this name is reserved; choose another".into());
@@ -217,7 +226,9 @@ impl Alarm {
             AlarmSource::Program { name } => vec![("program", name)],
         };
         match texts.iter().find(|(_, text)| text.trim().is_empty() || text.len() > TEXT_LIMIT) {
-            Some((key, _)) => Some(format!("{key} must not be empty or longer than {TEXT_LIMIT} bytes")),
+            Some((key, _)) => {
+                Some(format!("{key} must not be empty or longer than {TEXT_LIMIT} bytes"))
+            }
             None => (self.lasting > WAIT_LIMIT).then(|| "lasting must be at most 24h".into()),
         }
     }

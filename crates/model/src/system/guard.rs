@@ -1,10 +1,11 @@
 //! Switches a host to a new system, and reverts unless the new system is confirmed.
 //!
-//! Guarantees: only a system that has soaked becomes the boot default (P15). As long as the kernel runs, a trial ends
-//! even without the agent or the network, and reverts with at most one reboot (P16).
+//! Guarantees: only a system that has soaked becomes the boot default (P15). As long as the kernel
+//! runs, a trial ends even without the agent or the network, and reverts with at most one reboot
+//! (P16).
 //!
-//! The caller loops: call [`Guard::advance`], persist the record if it changed, and perform [`Guard::action`]. Every
-//! action is idempotent.
+//! The caller loops: call [`Guard::advance`], persist the record if it changed, and perform
+//! [`Guard::action`]. Every action is idempotent.
 
 use super::trial::{Blame, Fault, Method, Outcome, Signal, Stage, Trial};
 use crate::{Timestamp, host::format_duration};
@@ -56,7 +57,9 @@ impl ActionResult {
     fn fault(self) -> Option<Fault> {
         match self {
             Self::Done | Self::NeedsReboot => None,
-            Self::Busy => Some(Fault::new(Blame::Unknown, "another switch-to-configuration is running")),
+            Self::Busy => {
+                Some(Fault::new(Blame::Unknown, "another switch-to-configuration is running"))
+            }
             Self::Failed(fault) => Some(fault),
         }
     }
@@ -66,7 +69,8 @@ impl ActionResult {
 #[derive(Debug)]
 pub struct Guard {
     trial: Trial,
-    /// The step at which this run began. An earlier run may already have performed that step's action.
+    /// The step at which this run began. An earlier run may already have performed that step's
+    /// action.
     first_step: u32,
     /// The host has booted since the agent was last restarted, so the confirmation gets more time.
     has_booted: bool,
@@ -99,7 +103,8 @@ impl Guard {
         }
     }
 
-    /// Takes at most one step, given the result of the last action. Returns whether the record has changed.
+    /// Takes at most one step, given the result of the last action. Returns whether the record has
+    /// changed.
     pub fn advance(&mut self, facts: &Facts<'_>, result: Option<ActionResult>) -> bool {
         let next = match (self.trial.stage, result) {
             (Stage::Ended(_), _) => None,
@@ -108,7 +113,9 @@ impl Guard {
             (Stage::Rebooting, _) => None,
             (_, Some(result)) if self.trial.fault.is_some() => Some(self.after_undo(result)),
             (_, Some(result)) => Some(self.after_action(result, facts)),
-            (_, None) => self.wait_result(facts).map(|wait_result| self.after_wait(wait_result, facts)),
+            (_, None) => {
+                self.wait_result(facts).map(|wait_result| self.after_wait(wait_result, facts))
+            }
         };
         next.inspect(|stage| self.enter(*stage, facts)).is_some()
     }
@@ -146,7 +153,9 @@ impl Guard {
                 format!("the services did not drain within {}", format_duration(plan.limits.drain)),
             ),
             Stage::Confirming => Fault::new(Blame::Release, "the host was not confirmed in time"),
-            Stage::Soaking => Fault::new(Blame::Release, "the agent did not confirm the soak in time"),
+            Stage::Soaking => {
+                Fault::new(Blame::Release, "the agent did not confirm the soak in time")
+            }
             _ => return None,
         };
         match facts.signal.filter(|signal| (signal.fence, signal.step) == (*fence, *step)) {
@@ -164,7 +173,8 @@ impl Guard {
             (Stage::Confirming, Err(_)) if is_reverting => {
                 self.reboot_to_revert().unwrap_or(Stage::Ended(Outcome::Unconfirmed))
             }
-            // The revert continues after a failed drain, because the new system may have caused the failure.
+            // The revert continues after a failed drain, because the new system may have caused the
+            // failure.
             (Stage::DrainingToReboot, _) if is_reverting => Stage::Rebooting,
             _ if is_reverting => self.next_undo(),
             (Stage::Preparing, Err(fault)) => self.give_up(fault),
@@ -178,7 +188,8 @@ impl Guard {
             (Stage::Confirming, _) => Stage::Soaking,
             _ if !self.is_nixos() => Stage::Ended(Outcome::Kept),
             _ if self.runs_new(facts) => Stage::Committing,
-            _ => self.fail(Fault::new(Blame::Unknown, "another system was activated during the trial")),
+            _ => self
+                .fail(Fault::new(Blame::Unknown, "another system was activated during the trial")),
         }
     }
 
@@ -188,9 +199,9 @@ impl Guard {
         match (self.trial.stage, result.fault()) {
             (Stage::Activating, Some(fault)) if is_untouched => self.give_up(fault),
             (_, Some(fault)) => self.fail(fault),
-            (Stage::Activating, _) if self.is_nixos() && !self.runs_new(facts) => {
-                self.fail(Fault::new(Blame::Release, "the activation did not change /run/current-system"))
-            }
+            (Stage::Activating, _) if self.is_nixos() && !self.runs_new(facts) => self.fail(
+                Fault::new(Blame::Release, "the activation did not change /run/current-system"),
+            ),
             (Stage::Activating, _) if !needs_reboot => Stage::RestartingAgent,
             (Stage::Activating | Stage::ArmingBoot, _) => self.reboot(),
             (Stage::Committing, _) => Stage::Ended(Outcome::Kept),
@@ -213,7 +224,10 @@ impl Guard {
             Stage::Created | Stage::Preparing => {
                 self.give_up(Fault::new(Blame::Unknown, "the host restarted before the trial"))
             }
-            _ => self.fail(Fault::new(Blame::Unknown, "the host crashed or lost power during the trial")),
+            _ => self.fail(Fault::new(
+                Blame::Unknown,
+                "the host crashed or lost power during the trial",
+            )),
         }
     }
 
@@ -241,8 +255,9 @@ impl Guard {
         } else if plan.old.is_none() {
             self.leave_damaged("there is no previous bin/apply".into())
         } else if plan.method == Method::TrialBoot {
-            self.reboot_to_revert()
-                .unwrap_or_else(|| self.leave_damaged("the host booted the new system again".into()))
+            self.reboot_to_revert().unwrap_or_else(|| {
+                self.leave_damaged("the host booted the new system again".into())
+            })
         } else if progress.served && !progress.drained {
             Stage::DrainingToRevert
         } else {

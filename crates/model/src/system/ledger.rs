@@ -1,4 +1,5 @@
-//! The system machine's ledger. An older agent reads it after a revert, so new fields need defaults.
+//! The system machine's ledger. An older agent reads it after a revert, so new fields need
+//! defaults.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -7,7 +8,8 @@ use serde::{Deserialize, Serialize};
 use super::End;
 use crate::{Fence, Release, ReleaseId, ServiceName};
 
-/// The number of earlier systems to remember. Allows for several superseded pushes between two completed ones.
+/// The number of earlier systems to remember. Allows for several superseded pushes between two
+/// completed ones.
 const HISTORY_KEPT: usize = 8;
 
 /// The durable state of a host's system machine.
@@ -36,7 +38,8 @@ pub struct Change {
     pub fence: Fence,
     /// The target release.
     pub to: Option<Release>,
-    /// The services that were in service before the change. Only their failures count against the new system.
+    /// The services that were in service before the change. Only their failures count against the
+    /// new system.
     pub required: BTreeSet<ServiceName>,
     /// The fleet level that the agent supported when the change began.
     pub level: u32,
@@ -52,7 +55,10 @@ impl Ledger {
     /// The newest grant that was acted on.
     #[must_use]
     pub fn fence(&self) -> Option<Fence> {
-        self.change.as_ref().map(|change| change.fence).or(self.ended.as_ref().map(|(fence, _)| *fence))
+        self.change
+            .as_ref()
+            .map(|change| change.fence)
+            .or(self.ended.as_ref().map(|(fence, _)| *fence))
     }
 
     /// The systems to protect from garbage collection.
@@ -65,8 +71,8 @@ impl Ledger {
         self.systems().any(|known| known == system)
     }
 
-    /// The system that the host had under `release`. A host that never had that release, because it joined later or was
-    /// excluded, goes back to its last system before the `undone` releases.
+    /// The system that the host had under `release`. A host that never had that release, because it
+    /// joined later or was excluded, goes back to its last system before the `undone` releases.
     pub(super) fn system_under(
         &self,
         release: Option<&Release>,
@@ -76,7 +82,9 @@ impl Ledger {
         let recorded = self.history.iter().find(|(other, _)| other.as_ref() == id);
         let earlier = || {
             self.current.as_ref().filter(|current| undone.contains(&current.id))?;
-            self.history.iter().rfind(|(other, _)| other.as_ref().is_none_or(|other| !undone.contains(other)))
+            self.history
+                .iter()
+                .rfind(|(other, _)| other.as_ref().is_none_or(|other| !undone.contains(other)))
         };
         recorded.or_else(earlier).map(|(_, system)| system)
     }

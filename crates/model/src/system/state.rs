@@ -16,7 +16,8 @@ use crate::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Kind {
-    /// A NixOS system, or an *index*: a set of NixOS systems from which each host selects its own by name.
+    /// A NixOS system, or an *index*: a set of NixOS systems from which each host selects its own
+    /// by name.
     #[default]
     Nixos,
     /// A directory with `bin/apply`.
@@ -87,14 +88,16 @@ pub struct SystemState {
 pub struct SystemAssignment {
     /// The host's last report.
     pub state: SystemState,
-    /// The grant includes the slots of all services. Without them, the host may only confirm that it has nothing to do.
+    /// The grant includes the slots of all services. Without them, the host may only confirm that
+    /// it has nothing to do.
     pub has_services: bool,
     /// The grant is for a reboot.
     pub reboot: Option<Reboot>,
     /// The grant is for a rollback.
     pub rolls_back: bool,
-    /// The releases that the rollback undoes. Set only if the rollback's target is an index without an entry for this
-    /// host, which must then find its earlier system in its own history.
+    /// The releases that the rollback undoes. Set only if the rollback's target is an index
+    /// without an entry for this host, which must then find its earlier system in its own
+    /// history.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub undone: BTreeSet<ReleaseId>,
     /// How long the host may be silent during this change before it counts as lost.

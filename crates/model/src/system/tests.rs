@@ -1,5 +1,5 @@
-//! Format tests. During an upgrade the guard and the agent have different versions, so their files must stay
-//! compatible.
+//! Format tests. During an upgrade the guard and the agent have different versions, so their files
+//! must stay compatible.
 
 mod guard;
 mod machine;
@@ -97,6 +97,9 @@ fn unknown_index_undoes_only_newer_releases() {
         ("index", "d", None),
     ] {
         let undone = undone.split_whitespace().map(|name| release(name).id).collect();
-        assert_eq!(ledger.system_under(Some(&release(target)), &undone).map(String::as_str), system);
+        assert_eq!(
+            ledger.system_under(Some(&release(target)), &undone).map(String::as_str),
+            system
+        );
     }
 }

@@ -1,7 +1,7 @@
 //! The guard's record, and the agent's signal to the guard.
 //!
-//! The guard's binary comes from the old system and the agent's may come from the new one, so both formats must stay
-//! compatible across versions.
+//! The guard's binary comes from the old system and the agent's may come from the new one, so both
+//! formats must stay compatible across versions.
 
 use std::time::Duration;
 
@@ -11,7 +11,8 @@ use crate::{Fence, Policy, Timestamp, fleet::Assignment};
 
 /// The format version of [`Trial`] and [`Signal`].
 pub const FORMAT: u32 = 1;
-/// Added to the guard's deadlines, so that the services time out first and report a more specific error.
+/// Added to the guard's deadlines, so that the services time out first and report a more specific
+/// error.
 const MARGIN: Duration = Duration::from_secs(10);
 
 /// How a trial changes the host.
@@ -46,12 +47,21 @@ pub struct Limits {
 impl Limits {
     /// Combines the host's limits with those of its services' policies.
     #[must_use]
-    pub fn new(activate: Duration, confirm: Duration, boot: Duration, assigned: &Assignment) -> Self {
-        let services =
-            assigned.services.iter().filter(|(name, _)| !name.is_system()).map(|(_, it)| &it.policy);
+    pub fn new(
+        activate: Duration,
+        confirm: Duration,
+        boot: Duration,
+        assigned: &Assignment,
+    ) -> Self {
+        let services = assigned
+            .services
+            .iter()
+            .filter(|(name, _)| !name.is_system())
+            .map(|(_, it)| &it.policy);
         let leave = |it: &Policy| it.deadlines.drain + it.settle + it.stop_grace;
         // Sum the times, because the services' `after` settings can make them start one by one.
-        let start: Duration = services.clone().map(|it| it.deadlines.healthy + it.deadlines.join).sum();
+        let start: Duration =
+            services.clone().map(|it| it.deadlines.healthy + it.deadlines.join).sum();
         let soak: Duration = assigned.services.values().map(|it| it.policy.soak).sum();
         let drain = services.map(leave).max().unwrap_or_default() + MARGIN;
         Self { activate, confirm, boot, drain, soak: start + soak + confirm + MARGIN }

@@ -1,6 +1,7 @@
 //! The contract test that every [`Balancer`] must pass, including the fake.
 //!
-//! Each implementation's test supplies a [`Fixture`], which controls target health and the passing of time.
+//! Each implementation's test supplies a [`Fixture`], which controls target health and the passing
+//! of time.
 
 use std::future::Future;
 
@@ -14,8 +15,10 @@ pub const MAX_POLLS: u32 = 1_000;
 pub trait Fixture: Sync {
     /// The balancer under test.
     type Balancer: Balancer;
-    /// The kinds of fault that [`Self::fail_next`] can cause. They include `Transient` and `Permanent`.
-    const FAULTS: &[FaultKind] = &[FaultKind::Throttled, FaultKind::Transient, FaultKind::Permanent];
+    /// The kinds of fault that [`Self::fail_next`] can cause. They include `Transient` and
+    /// `Permanent`.
+    const FAULTS: &[FaultKind] =
+        &[FaultKind::Throttled, FaultKind::Transient, FaultKind::Permanent];
     /// Whether a target stays in service after `leave`, until the balancer notices.
     const LEAVES_LATE: bool = false;
     /// The balancer under test.
@@ -61,14 +64,22 @@ async fn checking_changes_nothing<S: Fixture>(fixture: &S, target: &Target) {
     check().await;
     assert_eq!(health(fixture, target).await, TargetHealth::InService, "after a check in service");
     fixture.fail_next(FaultKind::Permanent).await;
-    fixture.balancer().check(target).await.expect_err("the check passed although the balancer refused it");
+    fixture
+        .balancer()
+        .check(target)
+        .await
+        .expect_err("the check passed although the balancer refused it");
     leave_and_drain(fixture, target).await;
 }
 
 async fn joins_and_leaves<S: Fixture>(fixture: &S, target: &Target) {
     assert_eq!(health(fixture, target).await, TargetHealth::Absent, "before it joined");
     leave(fixture, target).await;
-    assert_eq!(health(fixture, target).await, TargetHealth::Absent, "after it left without having joined");
+    assert_eq!(
+        health(fixture, target).await,
+        TargetHealth::Absent,
+        "after it left without having joined"
+    );
     join(fixture, target).await;
     assert_ne!(health(fixture, target).await, TargetHealth::Absent, "after it joined");
     wait_until(fixture, target, "joining", |s| *s == TargetHealth::InService).await;
@@ -113,7 +124,10 @@ async fn health_follows_checks<S: Fixture>(fixture: &S, target: &Target) {
     fixture.set_healthy(target, true).await;
     wait_until(fixture, target, "getting healthy", |s| *s == TargetHealth::InService).await;
     fixture.set_healthy(target, false).await;
-    wait_until(fixture, target, "getting unhealthy", |s| matches!(s, TargetHealth::Unhealthy { .. })).await;
+    wait_until(fixture, target, "getting unhealthy", |s| {
+        matches!(s, TargetHealth::Unhealthy { .. })
+    })
+    .await;
     fixture.set_healthy(target, true).await;
     leave_and_drain(fixture, target).await;
 }
@@ -124,7 +138,11 @@ async fn drain_waits_for_requests<S: Fixture>(fixture: &S, target: &Target) {
     fixture.begin_request(target).await;
     leave(fixture, target).await;
     for _ in 0..3 {
-        assert_eq!(health(fixture, target).await, TargetHealth::Draining, "while a request is in flight");
+        assert_eq!(
+            health(fixture, target).await,
+            TargetHealth::Draining,
+            "while a request is in flight"
+        );
         fixture.pass_time().await;
     }
     fixture.end_request(target).await;
@@ -136,7 +154,11 @@ async fn joining_ends_a_drain<S: Fixture>(fixture: &S, target: &Target) {
     wait_until(fixture, target, "joining", |s| *s == TargetHealth::InService).await;
     fixture.begin_request(target).await;
     leave(fixture, target).await;
-    assert_eq!(health(fixture, target).await, TargetHealth::Draining, "while a request is in flight");
+    assert_eq!(
+        health(fixture, target).await,
+        TargetHealth::Draining,
+        "while a request is in flight"
+    );
     join(fixture, target).await;
     wait_until(fixture, target, "joining again", |s| *s == TargetHealth::InService).await;
     fixture.end_request(target).await;
@@ -176,7 +198,8 @@ async fn join<S: Fixture>(fixture: &S, target: &Target) {
 async fn leave<S: Fixture>(fixture: &S, target: &Target) {
     fixture.balancer().leave(target).await.expect("leave");
     if S::LEAVES_LATE {
-        wait_until(fixture, target, "in service after it left", |s| *s != TargetHealth::InService).await;
+        wait_until(fixture, target, "in service after it left", |s| *s != TargetHealth::InService)
+            .await;
     }
 }
 

@@ -1,4 +1,5 @@
-//! An in-memory balancer for tests. It passes the same contract test as the real ones, and supports fault injection.
+//! An in-memory balancer for tests. It passes the same contract test as the real ones, and supports
+//! fault injection.
 //!
 //! It has no clock. A health query returns the target's current state, and then advances it.
 
@@ -51,7 +52,8 @@ enum Phase {
 }
 
 impl FakeBalancer {
-    /// Creates a balancer with no targets, no requests in flight and no failures. Targets are healthy by default.
+    /// Creates a balancer with no targets, no requests in flight and no failures. Targets are
+    /// healthy by default.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -72,7 +74,8 @@ impl FakeBalancer {
         self.lock().in_flight.insert(target.clone(), count);
     }
 
-    /// Sets the drain time that the balancer reports, if any. A drain still ends as soon as no request is in flight.
+    /// Sets the drain time that the balancer reports, if any. A drain still ends as soon as no
+    /// request is in flight.
     pub fn set_drain_time(&self, drain: Option<Duration>) {
         self.lock().drain = drain;
     }
@@ -92,7 +95,8 @@ impl FakeBalancer {
         self.lock().outage = kind;
     }
 
-    /// Makes the next `count` calls take effect but lose their responses, which shows as a transient fault.
+    /// Makes the next `count` calls take effect but lose their responses, which shows as a
+    /// transient fault.
     pub fn lose_answers(&self, count: u32) {
         self.lock().lost_answers = count;
     }
@@ -195,7 +199,11 @@ impl Balancer for FakeBalancer {
     }
 
     async fn check(&self, target: &Target) -> Result<(), Fault> {
-        self.call(format!("check that {} can be admitted", target.host), Call::Check(target.clone()), |_| ())
+        self.call(
+            format!("check that {} can be admitted", target.host),
+            Call::Check(target.clone()),
+            |_| (),
+        )
     }
 }
 

@@ -126,6 +126,9 @@ mod tests {
         let inventory = FakeInventory::new(vec![listed("h1"), listed("h2")]);
         inventory.terminate(&listed("h1").host);
         inventory.forget(&listed("h2").host);
-        assert_eq!(list(&inventory), Ok(vec![ListedHost { state: ListedState::Terminated, ..listed("h1") }]));
+        assert_eq!(
+            list(&inventory),
+            Ok(vec![ListedHost { state: ListedState::Terminated, ..listed("h1") }])
+        );
     }
 }

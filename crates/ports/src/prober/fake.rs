@@ -8,7 +8,8 @@ use std::{
 
 use super::{ProbeFailure, ProbeSpec, Prober};
 
-/// An in-memory prober. Clones share their state. An address without a scripted result refuses the connection.
+/// An in-memory prober. Clones share their state. An address without a scripted result refuses the
+/// connection.
 #[derive(Debug, Clone, Default)]
 pub struct FakeProber {
     state: Arc<Mutex<State>>,

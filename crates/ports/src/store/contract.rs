@@ -83,14 +83,21 @@ async fn stages_and_verifies<S: Fixture>(fixture: &S) {
             let ended = (last.paths_done, last.bytes_done) == (last.paths, last.bytes);
             assert!(ended, "{attempt} staging ended, and its last progress was {last:?}");
         }
-        assert_eq!(staged(fixture).await, BTreeSet::from([release.id.clone()]), "after {attempt} staging");
+        assert_eq!(
+            staged(fixture).await,
+            BTreeSet::from([release.id.clone()]),
+            "after {attempt} staging"
+        );
     }
     let root = store.verify(&release.id).await.expect("a staged release verifies");
     assert_eq!(store.verify(&release.id).await.expect("twice"), root, "its root moved");
     assert!(root.is_absolute(), "{} is not absolute", root.display());
     fixture.withdraw(&source).await;
     store.verify(&release.id).await.expect("a staged release does not need its source");
-    store.stage(&release, &Progress::ignored()).await.expect("a staged release is not fetched again");
+    store
+        .stage(&release, &Progress::ignored())
+        .await
+        .expect("a staged release is not fetched again");
 }
 
 async fn a_failed_attempt_leaves_nothing<S: Fixture>(fixture: &S) {
@@ -116,7 +123,10 @@ async fn tampering_is_refused_and_staging_repairs_it<S: Fixture>(fixture: &S) {
     assert!(!staged(fixture).await.contains(&release.id), "a modified release counts as staged");
     store.stage(&release, &Progress::ignored()).await.expect("staging again");
     store.verify(&release.id).await.expect("a restaged release is intact");
-    assert!(staged(fixture).await.contains(&release.id), "a restaged release does not count as staged");
+    assert!(
+        staged(fixture).await.contains(&release.id),
+        "a restaged release does not count as staged"
+    );
 }
 
 async fn collects<S: Fixture>(fixture: &S) {
@@ -133,7 +143,11 @@ async fn collects<S: Fixture>(fixture: &S) {
     let keep = BTreeSet::from([releases[0].id.clone()]);
     let removed = store.collect(&keep).await.expect("collecting");
     let (first, rest) = removed.split_at(before.len().min(removed.len()));
-    assert_eq!(first.iter().cloned().collect::<BTreeSet<_>>(), before, "the oldest were not removed first");
+    assert_eq!(
+        first.iter().cloned().collect::<BTreeSet<_>>(),
+        before,
+        "the oldest were not removed first"
+    );
     let oldest = [releases[2].id.clone(), releases[3].id.clone()];
     assert_eq!(rest, oldest, "the least recently staged go first, but none that is kept");
     let left: BTreeSet<ReleaseId> = releases.iter().map(|release| release.id.clone()).collect();
@@ -153,7 +167,8 @@ async fn collects<S: Fixture>(fixture: &S) {
 }
 
 async fn resolve<S: Fixture>(fixture: &S, source: &str) -> Release {
-    let release = fixture.store().resolve(source).await.unwrap_or_else(|error| panic!("{source}: {error:?}"));
+    let release =
+        fixture.store().resolve(source).await.unwrap_or_else(|error| panic!("{source}: {error:?}"));
     assert_eq!(release.source, source, "the release names another source");
     release
 }

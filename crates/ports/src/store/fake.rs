@@ -1,4 +1,5 @@
-//! An in-memory store for tests. It passes the same contract test as the real ones, and supports fault injection.
+//! An in-memory store for tests. It passes the same contract test as the real ones, and supports
+//! fault injection.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -94,7 +95,11 @@ impl FakeStore {
     }
 
     /// Returns a scripted failure, or else records the call.
-    fn begin_call(&self, attempted: &str, call: Option<Call>) -> Result<MutexGuard<'_, State>, Fault> {
+    fn begin_call(
+        &self,
+        attempted: &str,
+        call: Option<Call>,
+    ) -> Result<MutexGuard<'_, State>, Fault> {
         let mut state = self.lock();
         if let Some(kind) = state.failures.pop_front().or(state.outage) {
             return Err(Fault::new(kind, attempted, "scripted failure"));
@@ -113,7 +118,8 @@ impl State {
 #[async_trait::async_trait]
 impl ReleaseStore for FakeStore {
     async fn resolve(&self, source: &str) -> Result<Release, ResolveSourceError> {
-        let state = self.begin_call(&format!("resolve {source}"), Some(Call::Resolve(source.to_owned())))?;
+        let state =
+            self.begin_call(&format!("resolve {source}"), Some(Call::Resolve(source.to_owned())))?;
         state.sources.get(source).cloned().ok_or_else(|| ResolveSourceError::Invalid {
             source_name: source.to_owned(),
             problem: "is not available".to_owned(),
@@ -128,9 +134,15 @@ impl ReleaseStore for FakeStore {
             match state.sources.get(&release.source) {
                 Some(offered) if offered.id == release.id => (),
                 Some(_) => {
-                    return Err(Fault::new(FaultKind::Permanent, attempted, "it holds another release"));
+                    return Err(Fault::new(
+                        FaultKind::Permanent,
+                        attempted,
+                        "it holds another release",
+                    ));
                 }
-                None => return Err(Fault::new(FaultKind::Permanent, attempted, "it is not available")),
+                None => {
+                    return Err(Fault::new(FaultKind::Permanent, attempted, "it is not available"));
+                }
             }
             state.broken.remove(&release.id);
         }
@@ -145,7 +157,11 @@ impl ReleaseStore for FakeStore {
         if state.is_intact(release) {
             return Ok(PathBuf::from("/releases").join(release.as_str()));
         }
-        let why = if state.staged.contains(release) { "its content was changed" } else { "it is not staged" };
+        let why = if state.staged.contains(release) {
+            "its content was changed"
+        } else {
+            "it is not staged"
+        };
         Err(Fault::new(FaultKind::Permanent, attempted, why))
     }
 
@@ -157,8 +173,13 @@ impl ReleaseStore for FakeStore {
     async fn collect(&self, keep: &BTreeSet<ReleaseId>) -> Result<Vec<ReleaseId>, Fault> {
         let mut state = self.begin_call("collect old releases", Some(Call::Collect))?;
         let surplus = state.staged.len().saturating_sub(state.limit);
-        let removed: Vec<ReleaseId> =
-            state.staged.iter().filter(|staged| !keep.contains(staged)).take(surplus).cloned().collect();
+        let removed: Vec<ReleaseId> = state
+            .staged
+            .iter()
+            .filter(|staged| !keep.contains(staged))
+            .take(surplus)
+            .cloned()
+            .collect();
         state.staged.retain(|staged| !removed.contains(staged));
         state.broken.retain(|broken| !removed.contains(broken));
         Ok(removed)
@@ -228,7 +249,10 @@ mod tests {
 
     #[test]
     fn obeys_the_contract() {
-        poll_once(contract::check(&TestFixture { store: FakeStore::new(3), release_count: Mutex::new(0) }));
+        poll_once(contract::check(&TestFixture {
+            store: FakeStore::new(3),
+            release_count: Mutex::new(0),
+        }));
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! An in-memory supervisor for tests. It passes the same contract test as the real one, and supports fault injection.
+//! An in-memory supervisor for tests. It passes the same contract test as the real one, and
+//! supports fault injection.
 //!
 //! It has no clock: programs act at once, and a stop never needs its grace period.
 
@@ -38,7 +39,8 @@ pub struct FakeSupervisor {
 }
 
 impl FakeSupervisor {
-    /// Creates a supervisor with no processes and no failures. Programs run until stopped by default.
+    /// Creates a supervisor with no processes and no failures. Programs run until stopped by
+    /// default.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -69,7 +71,8 @@ impl FakeSupervisor {
         }
     }
 
-    /// Simulates a readiness and status notification from the service. Has no effect unless it runs with [`Readiness::Notify`].
+    /// Simulates a readiness and status notification from the service. Has no effect unless it runs
+    /// with [`Readiness::Notify`].
     pub fn notify(&self, ready: bool, status: Option<&str>) {
         let mut state = self.lock();
         let notifies = |service: &&mut Service| {
@@ -146,7 +149,12 @@ fn tail_lines(text: &str, limit: usize) -> &str {
         return text;
     }
     let cut = text.len() - limit;
-    let line = text.bytes().enumerate().skip(cut - 1).find(|&(_, byte)| byte == b'\n').map(|(at, _)| at + 1);
+    let line = text
+        .bytes()
+        .enumerate()
+        .skip(cut - 1)
+        .find(|&(_, byte)| byte == b'\n')
+        .map(|(at, _)| at + 1);
     match line {
         Some(line) if line < text.len() => &text[line..],
         _ => &text[text.ceil_char_boundary(cut)..],
@@ -185,7 +193,11 @@ impl Supervisor for FakeSupervisor {
         self.call("start", |state| state.start(launch))
     }
 
-    async fn keep_running(&self, fence: Fence, auto_restart: bool) -> Result<Observation, SupervisorError> {
+    async fn keep_running(
+        &self,
+        fence: Fence,
+        auto_restart: bool,
+    ) -> Result<Observation, SupervisorError> {
         self.call("keep running", |state| {
             accept_fence(&mut state.fence, fence)?;
             if let Some(service) = &mut state.service {
@@ -210,7 +222,11 @@ impl Supervisor for FakeSupervisor {
         self.call("migrate", |state| state.migrate(launch))
     }
 
-    async fn stop_migration(&self, fence: Fence, _grace: Duration) -> Result<Observation, SupervisorError> {
+    async fn stop_migration(
+        &self,
+        fence: Fence,
+        _grace: Duration,
+    ) -> Result<Observation, SupervisorError> {
         self.call("stop the migration", |state| {
             accept_fence(&mut state.migration_fence, fence)?;
             state.end_migration(Exit::Signal(SIGTERM));
@@ -218,9 +234,18 @@ impl Supervisor for FakeSupervisor {
         })
     }
 
-    async fn tail(&self, fence: Fence, migration: bool, limit: usize) -> Result<String, SupervisorError> {
+    async fn tail(
+        &self,
+        fence: Fence,
+        migration: bool,
+        limit: usize,
+    ) -> Result<String, SupervisorError> {
         self.call("read the log", |state| {
-            Ok(state.outputs.get(&(migration, fence)).map_or("", |text| tail_lines(text, limit)).to_owned())
+            Ok(state
+                .outputs
+                .get(&(migration, fence))
+                .map_or("", |text| tail_lines(text, limit))
+                .to_owned())
         })
     }
 }

@@ -13,7 +13,8 @@ pub struct Launch {
     pub release: ReleaseId,
     /// The program: an absolute path, or a name to look up in the `PATH` of `environment`.
     pub program: PathBuf,
-    /// The environment. Only the files in [`ExecOptions::environment_files`] add to it; nothing is inherited.
+    /// The environment. Only the files in [`ExecOptions::environment_files`] add to it; nothing is
+    /// inherited.
     pub environment: BTreeMap<String, String>,
     /// The working directory.
     pub working_directory: PathBuf,
@@ -22,11 +23,13 @@ pub struct Launch {
     pub options: ExecOptions,
 }
 
-/// Options for running a program. A keeper refuses a launch with an option that it does not know, rather than ignore the option.
+/// Options for running a program. A keeper refuses a launch with an option that it does not know,
+/// rather than ignore the option.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ExecOptions {
-    /// The program's arguments. They are among the options so that an older keeper refuses the launch instead of ignoring them.
+    /// The program's arguments. They are among the options so that an older keeper refuses the
+    /// launch instead of ignoring them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub arguments: Vec<String>,
     /// When the program counts as ready. Services only.
@@ -35,14 +38,15 @@ pub struct ExecOptions {
     /// The account to run as. `None` is the supervisor's own.
     #[serde(default)]
     pub account: Option<Account>,
-    /// Files that add to the environment. Later files override earlier ones. They are read at every start.
+    /// Files that add to the environment. Later files override earlier ones. They are read at
+    /// every start.
     #[serde(default)]
     pub environment_files: Vec<EnvironmentFile>,
     /// The signal that asks the program to stop.
     #[serde(default)]
     pub stop_signal: StopSignal,
-    /// Which processes get that signal. Services only. The default is not serialised, because an older keeper refuses
-    /// an unknown option.
+    /// Which processes get that signal. Services only. The default is not serialised, because an
+    /// older keeper refuses an unknown option.
     #[serde(default, skip_serializing_if = "KillMode::is_default")]
     pub kill_mode: KillMode,
     /// The address of a socket that the supervisor keeps open across restarts. Services only.
@@ -54,12 +58,14 @@ pub struct ExecOptions {
     /// The parent of the program's own cgroup. `None` if cgroups are unavailable.
     #[serde(default)]
     pub cgroup: Option<PathBuf>,
-    /// The container to run in. The program, the working directory and `PATH` then refer to its files.
+    /// The container to run in. The program, the working directory and `PATH` then refer to its
+    /// files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub container: Option<Box<Container>>,
 }
 
-/// A container on the host's network, with a user namespace. Its root is read-only, unless it has `scratch`.
+/// A container on the host's network, with a user namespace. Its root is read-only, unless it has
+/// `scratch`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Container {
@@ -67,7 +73,8 @@ pub struct Container {
     pub runtime: PathBuf,
     /// The unpacked image.
     pub root: PathBuf,
-    /// The id on the host to which the container's user 0 and group 0 are mapped. Higher ids are mapped consecutively.
+    /// The id on the host to which the container's user 0 and group 0 are mapped. Higher ids are
+    /// mapped consecutively.
     pub first_id: u32,
     /// The program's user, inside the container.
     pub uid: u32,
@@ -75,8 +82,9 @@ pub struct Container {
     pub groups: Vec<u32>,
     /// The mounts, with parents before the mounts nested in them.
     pub mounts: Vec<Mount>,
-    /// If set, the container behaves as in Docker: a writable root, the program as process 1, and a seccomp filter. Each
-    /// start keeps its changes to the root in a temporary folder below this path. An older keeper refuses the field.
+    /// If set, the container behaves as in Docker: a writable root, the program as process 1, and
+    /// a seccomp filter. Each start keeps its changes to the root in a temporary folder below
+    /// this path. An older keeper refuses the field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scratch: Option<PathBuf>,
 }
@@ -96,15 +104,17 @@ pub struct Mount {
 }
 
 impl ExecOptions {
-    /// Whether a keeper that predates these options would run the program in the same way. `cgroup` is ignored here,
-    /// because without limits it only helps the keeper to find the program's processes.
+    /// Whether a keeper that predates these options would run the program in the same way. `cgroup`
+    /// is ignored here, because without limits it only helps the keeper to find the program's
+    /// processes.
     #[must_use]
     pub fn is_plain(&self) -> bool {
         *self == Self { cgroup: self.cgroup.clone(), ..Self::default() }
     }
 }
 
-/// Resource limits for a program and its descendants. An unset limit is inherited from the supervisor.
+/// Resource limits for a program and its descendants. An unset limit is inherited from the
+/// supervisor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Limits {
@@ -114,13 +124,15 @@ pub struct Limits {
     /// The largest core file, in bytes (`RLIMIT_CORE`). 0 disables core files.
     #[serde(default)]
     pub core_bytes: Option<u64>,
-    /// Processes and threads: of the program if it has a cgroup, otherwise of its user (`RLIMIT_NPROC`).
+    /// Processes and threads: of the program if it has a cgroup, otherwise of its user
+    /// (`RLIMIT_NPROC`).
     #[serde(default)]
     pub processes: Option<u64>,
     /// Memory, in bytes. Requires a cgroup.
     #[serde(default)]
     pub memory_bytes: Option<u64>,
-    /// The relative share of CPU time under contention, where 100 is the default. Requires a cgroup.
+    /// The relative share of CPU time under contention, where 100 is the default. Requires a
+    /// cgroup.
     #[serde(default)]
     pub cpu_weight: Option<u64>,
 }
@@ -156,7 +168,8 @@ pub struct EnvironmentFile {
     pub optional: bool,
 }
 
-/// Which processes of a service get the stop signal. All that remain after the grace period get SIGKILL.
+/// Which processes of a service get the stop signal. All that remain after the grace period get
+/// SIGKILL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum KillMode {
@@ -169,7 +182,8 @@ pub enum KillMode {
 
 impl KillMode {
     /// All modes, by their systemd names.
-    pub const ALL: [(&str, Self); 2] = [("control-group", Self::ControlGroup), ("mixed", Self::Mixed)];
+    pub const ALL: [(&str, Self); 2] =
+        [("control-group", Self::ControlGroup), ("mixed", Self::Mixed)];
 
     /// Takes a reference, as serde requires.
     fn is_default(&self) -> bool {

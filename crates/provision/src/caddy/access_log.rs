@@ -1,4 +1,5 @@
-//! Reads the access logs of a front host: a host on which Caddy receives the requests for a service.
+//! Reads the access logs of a front host: a host on which Caddy receives the requests for a
+//! service.
 
 use std::time::Duration;
 
@@ -7,7 +8,8 @@ use serde::{Deserialize, Deserializer, de::Error as _};
 
 use crate::{HostError, Request, Session, facts::Host};
 
-/// The path of a service's access log. `scripts/caddy.sh` creates and deletes the log folders that site files refer to.
+/// The path of a service's access log. `scripts/caddy.sh` creates and deletes the log folders that
+/// site files refer to.
 pub(crate) fn path(service: &ServiceName) -> String {
     format!("/var/log/caddy/deployinator-{service}/access.log")
 }
@@ -46,8 +48,8 @@ impl Entry {
     }
 }
 
-/// From each log file, reads the last `count` requests whose HTTP status is at least `min_status`. Skips a line that
-/// a crash has truncated.
+/// From each log file, reads the last `count` requests whose HTTP status is at least `min_status`.
+/// Skips a line that a crash has truncated.
 pub fn read(
     session: &Session,
     front: &Host,

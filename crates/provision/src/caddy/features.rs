@@ -9,7 +9,8 @@ use crate::{
     options::{Domain, Feature, FeatureArgs, TrustedProxy},
 };
 
-/// The optional features of a site. All are off by default, which matches a site that Deployinator 0.4 created.
+/// The optional features of a site. All are off by default, which matches a site that Deployinator
+/// 0.4 created.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Features {
@@ -35,14 +36,24 @@ impl Site {
     pub(crate) fn change_features(&mut self, args: &FeatureArgs) -> Result<(), Failure> {
         let usage = |text: &str, next: &str| Err(Failure::new(Exit::Usage, text, Some(next)));
         if args.disable.iter().any(|feature| args.enables(*feature)) {
-            return usage("--disable names an option that this command also sets", "omit one of the two");
+            return usage(
+                "--disable names an option that this command also sets",
+                "omit one of the two",
+            );
         }
-        let unknown: Vec<_> = args.redirects.iter().filter(|it| !self.domains.contains(it)).collect();
+        let unknown: Vec<_> =
+            args.redirects.iter().filter(|it| !self.domains.contains(it)).collect();
         if !unknown.is_empty() {
-            let text =
-                format!("{} does not serve {}, so it cannot redirect it", self.service, join(&unknown));
+            let text = format!(
+                "{} does not serve {}, so it cannot redirect it",
+                self.service,
+                join(&unknown)
+            );
             let all = join(self.domains.iter().chain(unknown)).replace(' ', "");
-            return usage(&text, &format!("list all domains in the same command: `--domain {all}`"));
+            return usage(
+                &text,
+                &format!("list all domains in the same command: `--domain {all}`"),
+            );
         }
         let changes = |feature| args.enables(feature) || args.disable.contains(&feature);
         let features = &mut self.features;

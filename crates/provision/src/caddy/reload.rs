@@ -1,4 +1,5 @@
-//! Changes the files of a running Caddy: warns, checks, reloads, and restores the old files after a failure.
+//! Changes the files of a running Caddy: warns, checks, reloads, and restores the old files after a
+//! failure.
 
 use std::collections::BTreeMap;
 
@@ -8,8 +9,8 @@ use atomicfile::PUBLIC;
 use super::{CADDYFILE, Caddy, SITES_DIR};
 use crate::{Request, Session, edits::apply_or_restore, facts::Host, request::Action};
 
-/// A warning if reloading Caddy on this host could do more harm than closing connections. Before 2.9, Caddy sends an
-/// unmasked, and therefore invalid, WebSocket close frame to the backend.
+/// A warning if reloading Caddy on this host could do more harm than closing connections. Before
+/// 2.9, Caddy sends an unmasked, and therefore invalid, WebSocket close frame to the backend.
 fn reload_warning(host: &Host) -> Option<String> {
     let caddy = &host.facts.caddy;
     let has_sites = caddy.sites().next().is_some() || !caddy.is_ours();
@@ -22,8 +23,8 @@ fn reload_warning(host: &Host) -> Option<String> {
     })
 }
 
-/// Prints the host's reload warning, if any, at most once per command. Returns whether the problem may affect a
-/// connection that is open now.
+/// Prints the host's reload warning, if any, at most once per command. Returns whether the problem
+/// may affect a connection that is open now.
 pub fn warn(session: &Session, host: &Host) -> bool {
     let Some(text) = reload_warning(host) else { return false };
     session.warn_once(&text);
@@ -31,8 +32,8 @@ pub fn warn(session: &Session, host: &Host) -> bool {
     caddy.sites().flat_map(|site| site.ports).any(|port| caddy.peer_ports.contains(&port))
 }
 
-/// Prints the reload warnings of these hosts. If open connections are at risk and `may_ask` is set, asks the user for
-/// confirmation.
+/// Prints the reload warnings of these hosts. If open connections are at risk and `may_ask` is set,
+/// asks the user for confirmation.
 pub fn confirm<'a>(
     session: &Session,
     hosts: impl IntoIterator<Item = &'a Host>,
@@ -45,8 +46,8 @@ pub fn confirm<'a>(
     if is_in_use && may_ask { session.frontend.confirm("reload Caddy") } else { Ok(()) }
 }
 
-/// Removes all sites that `setup` manages, with their logs. Also uninstalls Caddy if `setup` installed it and it serves
-/// nothing else.
+/// Removes all sites that `setup` manages, with their logs. Also uninstalls Caddy if `setup`
+/// installed it and it serves nothing else.
 pub fn remove_sites(session: &Session, host: &Host) -> Result<(), Failure> {
     let caddy = &host.facts.caddy;
     if !caddy.imports_sites() && caddy.sites().next().is_none() && !caddy.is_reload_due {
@@ -55,12 +56,14 @@ pub fn remove_sites(session: &Session, host: &Host) -> Result<(), Failure> {
     if !caddy.is_ours() {
         return load(session, host, &caddy.other_files(), false);
     }
-    let requests = [Request::Schedule(Action::ReloadCaddy), Request::UninstallCaddy, Request::CaddyReloaded];
+    let requests =
+        [Request::Schedule(Action::ReloadCaddy), Request::UninstallCaddy, Request::CaddyReloaded];
     session.run(&host.ssh, "uninstall Caddy", &requests)?;
     Ok(())
 }
 
-/// Makes `files` the content of the sites folder, and reloads Caddy. With `starts`, a stopped Caddy is started.
+/// Makes `files` the content of the sites folder, and reloads Caddy. With `starts`, a stopped Caddy
+/// is started.
 pub(crate) fn load(
     session: &Session,
     host: &Host,
@@ -70,31 +73,41 @@ pub(crate) fn load(
     let caddy = &host.facts.caddy;
     warn(session, host);
     let import = |is_wanted| if is_wanted { Request::ImportSites } else { Request::RemoveImport };
-    // If Caddy rejects the new files, it keeps running with its old configuration, but its next start would fail. So the
-    // old files are restored after a failure.
+    // If Caddy rejects the new files, it keeps running with its old configuration, but its next
+    // start would fail. So the old files are restored after a failure.
     let mut restore = replace_files(files, &caddy.files);
     restore.push(import(caddy.imports_sites()));
     let attempt = |change: &[Request<'_>], last: Option<Request<'static>>| {
         let undo: Vec<_> = restore.iter().cloned().chain(last).collect();
-        apply_or_restore(session, host, "Caddy configuration", change, &undo).map(drop).map_err(|failure| {
-            Failure { next: failure.next.or_else(|| Some(advice(host, files))), ..failure }
-        })
+        apply_or_restore(session, host, "Caddy configuration", change, &undo).map(drop).map_err(
+            |failure| Failure {
+                next: failure.next.or_else(|| Some(advice(host, files))),
+                ..failure
+            },
+        )
     };
 
     let mut write = vec![Request::Schedule(Action::ReloadCaddy)];
     write.extend(replace_files(&caddy.files, files));
     let has_sites = Caddy { files: files.clone(), ..Caddy::default() }.sites().next().is_some();
     write.push(import(has_sites || (caddy.imports_sites() && !files.is_empty())));
-    // Skip the check when removing the last site from a stopped Caddy: an error in the user's own files must not
-    // prevent that removal.
+    // Skip the check when removing the last site from a stopped Caddy: an error in the user's own
+    // files must not prevent that removal.
     write.extend((has_sites || caddy.is_running).then_some(Request::CheckCaddy));
     attempt(&write, (!caddy.is_reload_due).then_some(Request::CaddyReloaded))?;
-    attempt(&[Request::ReloadCaddy { starts }, Request::CaddyReloaded], Some(Request::EndCaddyReload))
+    attempt(
+        &[Request::ReloadCaddy { starts }, Request::CaddyReloaded],
+        Some(Request::EndCaddyReload),
+    )
 }
 
-/// The requests that turn the files `from` into `to`. Caddy may restart after any request, so they are ordered such
-/// that a `.caddy` file never refers to a missing file: it is written last, and removed first.
-fn replace_files<'a>(from: &BTreeMap<String, String>, to: &'a BTreeMap<String, String>) -> Vec<Request<'a>> {
+/// The requests that turn the files `from` into `to`. Caddy may restart after any request, so they
+/// are ordered such that a `.caddy` file never refers to a missing file: it is written last, and
+/// removed first.
+fn replace_files<'a>(
+    from: &BTreeMap<String, String>,
+    to: &'a BTreeMap<String, String>,
+) -> Vec<Request<'a>> {
     let mut requests = Request::replace_files(SITES_DIR, PUBLIC, from, to);
     requests.sort_by_key(|request| match request {
         Request::Write { path, .. } => (false, path.ends_with(".caddy")),

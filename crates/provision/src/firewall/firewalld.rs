@@ -13,7 +13,9 @@ pub(super) fn other_zones(zones: &str) -> BTreeMap<String, String> {
     let mut found = BTreeMap::new();
     for zone in in_use(zones).filter(|zone| !heading(zone).contains("(default")) {
         let name = heading(zone).split(' ').next().unwrap_or_default();
-        found.extend(field(zone, "interfaces").map(|interface| (interface.to_owned(), name.to_owned())));
+        found.extend(
+            field(zone, "interfaces").map(|interface| (interface.to_owned(), name.to_owned())),
+        );
     }
     found
 }
@@ -35,7 +37,8 @@ fn field<'a>(zone: &'a str, name: &str) -> SplitWhitespace<'a> {
 fn zone(text: &str) -> Vec<Rule> {
     let field = |name| field(text, name);
     let ports = field("ports").filter_map(tcp_ports).chain(field("services").filter_map(service));
-    let mut accepted: Vec<Rule> = ports.map(|ports| Rule { ports: Some(ports), ..Rule::default() }).collect();
+    let mut accepted: Vec<Rule> =
+        ports.map(|ports| Rule { ports: Some(ports), ..Rule::default() }).collect();
     accepted.extend(text.lines().filter_map(rich_rule));
     if field("target").any(|target| target == "ACCEPT") {
         accepted.push(Rule::default());
@@ -46,10 +49,13 @@ fn zone(text: &str) -> Vec<Rule> {
     let mut rules = Vec::new();
     for rule in accepted {
         rules.extend(
-            field("interfaces").map(|name| Rule { interface: Some(name.to_owned()), ..rule.clone() }),
+            field("interfaces")
+                .map(|name| Rule { interface: Some(name.to_owned()), ..rule.clone() }),
         );
         let sources = field("sources").filter_map(network);
-        rules.extend(sources.map(|source| Rule { from: rule.from.or(Some(source)), ..rule.clone() }));
+        rules.extend(
+            sources.map(|source| Rule { from: rule.from.or(Some(source)), ..rule.clone() }),
+        );
     }
     rules
 }
@@ -62,12 +68,15 @@ fn service(name: &str) -> Option<Vec<RangeInclusive<u16>>> {
     }
 }
 
-/// Reads a line such as `rule family="ipv4" source address="10.0.0.2" port port="8080" protocol="tcp" accept`.
+/// Reads a line such as `rule family="ipv4" source address="10.0.0.2" port port="8080"
+/// protocol="tcp" accept`.
 fn rich_rule(line: &str) -> Option<Rule> {
     let line = line.trim().strip_prefix("rule ")?.strip_suffix(" accept")?;
     let value = |key: &str| line.split_once(&format!("{key}=\""))?.1.split('"').next();
     let is_tcp = value("protocol").or_else(|| value("protocol value")).is_none_or(|it| it == "tcp");
-    if !is_tcp || ["NOT", "ipset=", "mac=", "icmp-", "source-port"].iter().any(|word| line.contains(word)) {
+    if !is_tcp
+        || ["NOT", "ipset=", "mac=", "icmp-", "source-port"].iter().any(|word| line.contains(word))
+    {
         return None;
     }
     let ports = match (value("port port"), value("service name")) {

@@ -30,14 +30,17 @@ pub(super) enum Source {
 impl Source {
     pub(super) fn new(option: Option<&Path>) -> Result<Self, Failure> {
         let Some(path) = option else {
-            let own = env::current_exe().map_err(|error| unusable(format!("find this program: {error}")))?;
+            let own = env::current_exe()
+                .map_err(|error| unusable(format!("find this program: {error}")))?;
             return Ok(Self::Folder(own.with_file_name("")));
         };
-        let Some(url) = path.to_str().filter(|it| it.starts_with("https://") || it.starts_with("http://"))
+        let Some(url) =
+            path.to_str().filter(|it| it.starts_with("https://") || it.starts_with("http://"))
         else {
             return Ok(Self::Folder(path.to_owned()));
         };
-        // The checksums come from the same server, so over plain HTTP they would not show who sent the files.
+        // The checksums come from the same server, so over plain HTTP they would not show who sent
+        // the files.
         if Url::parse(url).is_ok_and(|url| url.is_https() || url.is_loopback()) {
             return Ok(Self::Url(url.trim_end_matches('/').to_owned()));
         }
@@ -46,7 +49,11 @@ impl Source {
     }
 
     /// Reads the builds. From a release, reads only the tarballs for these processors.
-    pub(super) async fn builds(&self, session: &Session, processors: &[&str]) -> Result<Vec<Build>, Failure> {
+    pub(super) async fn builds(
+        &self,
+        session: &Session,
+        processors: &[&str],
+    ) -> Result<Vec<Build>, Failure> {
         if let Self::Folder(folder) = self
             && (folder.join(NAMES[0]).exists() || !folder.join(CHECKSUMS).exists())
         {
@@ -108,11 +115,13 @@ async fn download(session: &Session, url: &str) -> Result<Vec<u8>, String> {
     };
     let describe = |error: httpclient::Error| Chain(&error).to_string();
     let client = Client::new().follow_redirects(MAX_REDIRECTS);
-    let mut response = client.send(httpclient::Request::get(url), limits).await.map_err(describe)?;
+    let mut response =
+        client.send(httpclient::Request::get(url), limits).await.map_err(describe)?;
     if !response.status().is_success() {
         return Err(format!("the server answered {}", response.status()));
     }
-    let total = response.header("content-length").and_then(|it| it.parse().ok()).unwrap_or_default();
+    let total =
+        response.header("content-length").and_then(|it| it.parse().ok()).unwrap_or_default();
     let mut meter = session.frontend.meter("downloaded");
     let mut content = Vec::new();
     while let Some(chunk) = response.chunk().await.map_err(describe)? {
@@ -123,14 +132,18 @@ async fn download(session: &Session, url: &str) -> Result<Vec<u8>, String> {
 }
 
 /// The checksum and the name of the tarball for a processor, in the output of `sha256sum`.
-fn find_tarball<'a>(checksums: &'a str, processor: &str) -> Result<Option<(&'a str, &'a str)>, Failure> {
+fn find_tarball<'a>(
+    checksums: &'a str,
+    processor: &str,
+) -> Result<Option<(&'a str, &'a str)>, Failure> {
     let entries = checksums.lines().filter_map(|line| line.split_once(' '));
-    let mut found =
-        entries.map(|(sum, name)| (sum, name.trim().trim_start_matches('*'))).filter(|(_, name)| {
+    let mut found = entries.map(|(sum, name)| (sum, name.trim().trim_start_matches('*'))).filter(
+        |(_, name)| {
             name.starts_with("deployinator-")
                 && name.ends_with(&format!("-{processor}.tar.gz"))
                 && !name.contains('/')
-        });
+        },
+    );
     let first = found.next();
     if found.next().is_some() {
         let text = format!("{CHECKSUMS} lists several tarballs for {processor}");
@@ -143,11 +156,16 @@ fn unpack(name: &str, tarball: &[u8], checksum: &str) -> Result<Build, Failure> 
     let found = sha256(tarball);
     if !found.eq_ignore_ascii_case(checksum) {
         let text = format!("the SHA-256 of {name} is {found}, but {CHECKSUMS} has {checksum}");
-        return Err(Failure::new(Exit::Usage, text, Some("build or download it again, or check its source")));
+        return Err(Failure::new(
+            Exit::Usage,
+            text,
+            Some("build or download it again, or check its source"),
+        ));
     }
     let mut contents = NAMES.map(|_| Vec::new());
     extract(tarball, &mut contents).map_err(|error| unusable(format!("unpack {name}: {error}")))?;
-    let programs = NAMES.into_iter().zip(contents).map(|(file, content)| program(file, content, name));
+    let programs =
+        NAMES.into_iter().zip(contents).map(|(file, content)| program(file, content, name));
     programs.collect::<Result<_, _>>().map(Build::new)
 }
 
@@ -155,7 +173,9 @@ fn extract(tarball: &[u8], contents: &mut [Vec<u8>]) -> io::Result<()> {
     for entry in tar::Archive::new(GzDecoder::new(tarball)).entries()? {
         let entry = entry?;
         let path = entry.path()?.into_owned();
-        if let Some(index) = NAMES.iter().position(|name| path.ends_with(Path::new("bin").join(name))) {
+        if let Some(index) =
+            NAMES.iter().position(|name| path.ends_with(Path::new("bin").join(name)))
+        {
             contents[index].clear();
             entry.take(MAX_BYTES).read_to_end(&mut contents[index])?;
         }
@@ -189,10 +209,14 @@ mod tests {
     #[test]
     fn a_tarball_is_chosen_by_processor() {
         let checksums = "a1  deployinator-0.5.0-x86_64.tar.gz\r\nb2 *deployinator-0.5.0-aarch64.tar.gz\nc3  other-riscv64.tar.gz";
-        assert_eq!(find_tarball(checksums, "aarch64"), Ok(Some(("b2", "deployinator-0.5.0-aarch64.tar.gz"))));
+        assert_eq!(
+            find_tarball(checksums, "aarch64"),
+            Ok(Some(("b2", "deployinator-0.5.0-aarch64.tar.gz")))
+        );
         assert_eq!(find_tarball(checksums, "riscv64"), Ok(None));
         assert!(
-            find_tarball(&format!("{checksums}\nd4  deployinator-0.4.0-x86_64.tar.gz"), "x86_64").is_err()
+            find_tarball(&format!("{checksums}\nd4  deployinator-0.4.0-x86_64.tar.gz"), "x86_64")
+                .is_err()
         );
     }
 
@@ -203,11 +227,18 @@ mod tests {
             let mut header = tar::Header::new_gnu();
             header.set_size(arm_program().len() as u64);
             builder
-                .append_data(&mut header, format!("deployinator-0.5.0/bin/{name}"), &arm_program()[..])
+                .append_data(
+                    &mut header,
+                    format!("deployinator-0.5.0/bin/{name}"),
+                    &arm_program()[..],
+                )
                 .unwrap();
         }
         let tarball = builder.into_inner().unwrap().finish().unwrap();
-        assert_eq!(unpack("a.tar.gz", &tarball, &sha256(&tarball)).unwrap().processor, Some("aarch64"));
+        assert_eq!(
+            unpack("a.tar.gz", &tarball, &sha256(&tarball)).unwrap().processor,
+            Some("aarch64")
+        );
         assert!(unpack("a.tar.gz", &tarball, &sha256(b"")).err().unwrap().text.contains("SHA-256"));
     }
 

@@ -1,4 +1,5 @@
-//! Decides whether the inspected hosts are one whole fleet, and what changes on each. It does no I/O.
+//! Decides whether the inspected hosts are one whole fleet, and what changes on each. It does no
+//! I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -78,13 +79,18 @@ impl Plan {
         hosts.retain(|it| !args.without.contains(&it.host.name()));
         let edits = collect_all(hosts.into_iter().map(|it| edit(it.host, &admin)))?;
         let fleet = common_name(&edits)?;
-        let absent = members.into_iter().filter(|name| edits.iter().all(|it| it.host.name() != *name));
-        let (skipped, missing): (BTreeSet<_>, BTreeSet<_>) = absent.partition(|it| args.without.contains(it));
+        let absent =
+            members.into_iter().filter(|name| edits.iter().all(|it| it.host.name() != *name));
+        let (skipped, missing): (BTreeSet<_>, BTreeSet<_>) =
+            absent.partition(|it| args.without.contains(it));
         if let Some(first) = missing.first() {
             let known = edits.iter().map(|it| it.host.ssh.to_string());
-            let logins: Vec<String> = known.chain(missing.iter().map(|it| format!("root@{it}"))).collect();
-            let text =
-                format!("fleet {fleet} also has {}, which would still trust the old CA", join(&missing));
+            let logins: Vec<String> =
+                known.chain(missing.iter().map(|it| format!("root@{it}"))).collect();
+            let text = format!(
+                "fleet {fleet} also has {}, which would still trust the old CA",
+                join(&missing)
+            );
             let next = format!(
                 "name every host: `deployinator ca replace {}`. If one is gone, add `--without {first}`",
                 logins.join(" ")
@@ -114,7 +120,11 @@ impl Plan {
         }
         let text = format!("these are not the hosts of your fleet {name}");
         let other = if *name == self.fleet { "NAME" } else { self.fleet.as_str() };
-        Err(Failure::new(Exit::Rejected, text, Some(&format!("name their fleet: `--fleet {other}`"))))
+        Err(Failure::new(
+            Exit::Rejected,
+            text,
+            Some(&format!("name their fleet: `--fleet {other}`")),
+        ))
     }
 
     pub fn hosts(&self) -> impl Iterator<Item = HostId> {
@@ -125,7 +135,9 @@ impl Plan {
     pub fn people(&self) -> BTreeMap<&str, Role> {
         let people = self.edits.iter().flat_map(|edit| &edit.settings.people);
         people
-            .filter(|(name, it)| *name != self.admin.as_str() && it.aws.is_none() && it.oidc.is_none())
+            .filter(|(name, it)| {
+                *name != self.admin.as_str() && it.aws.is_none() && it.oidc.is_none()
+            })
             .map(|(name, it)| (name.as_str(), it.role))
             .collect()
     }
@@ -135,7 +147,9 @@ impl SurveyedHost {
     /// Every host that may be in the cluster, as far as this one knows.
     fn known_hosts(&self) -> Vec<HostId> {
         let seen = self.view.iter().flat_map(|view| &view.hosts).map(|it| it.host.clone());
-        seen.chain(self.host.facts.files.listed_hosts()).chain(self.host.facts.files.host()).collect()
+        seen.chain(self.host.facts.files.listed_hosts())
+            .chain(self.host.facts.files.host())
+            .collect()
     }
 }
 
@@ -149,27 +163,35 @@ fn common_name(edits: &[Edit]) -> Result<HostId, Failure> {
     let cas = first.host.facts.ca.as_deref().unwrap_or_default().trim();
     let mut seen = BTreeSet::new();
     for Edit { host, settings, .. } in edits {
-        let shares_ca =
-            cas.split_inclusive("-----END CERTIFICATE-----").any(|ca| !host.is_foreign(Some(ca.trim())));
-        // A host that an earlier run has skipped has only the old CA, so an entry in the inventory is accepted too.
+        let shares_ca = cas
+            .split_inclusive("-----END CERTIFICATE-----")
+            .any(|ca| !host.is_foreign(Some(ca.trim())));
+        // A host that an earlier run has skipped has only the old CA, so an entry in the inventory
+        // is accepted too.
         let is_listed = matches!(&first.settings.inventory, config::Inventory::Static { hosts }
             if hosts.iter().any(|it| it.host == host.name() && it.address == settings.agent.advertise));
         if settings.cluster.name != *name || !(shares_ca || is_listed) {
-            return Err(
-                host.refusal(&format!("it is not in the fleet of {}", first.host.ssh), ONE_FLEET_HINT)
-            );
+            return Err(host.refusal(
+                &format!("it is not in the fleet of {}", first.host.ssh),
+                ONE_FLEET_HINT,
+            ));
         }
         if !seen.insert(host.name()) {
-            return Err(host.refusal(&format!("{} is named twice", host.name()), "name each host once"));
+            return Err(
+                host.refusal(&format!("{} is named twice", host.name()), "name each host once")
+            );
         }
     }
-    name.as_str().parse().map_err(|_| first.host.refusal("no CA can have its cluster.name", ONE_FLEET_HINT))
+    name.as_str()
+        .parse()
+        .map_err(|_| first.host.refusal("no CA can have its cluster.name", ONE_FLEET_HINT))
 }
 
 /// The host's configuration, with the admin's role.
 fn edit(host: Host, admin: &HostId) -> Result<Edit, Failure> {
     if host.is_new() {
-        let next = format!("check its name. If it was reinstalled, add `--without {}`", host.name());
+        let next =
+            format!("check its name. If it was reinstalled, add `--without {}`", host.name());
         return Err(host.refusal("it is not set up", &next));
     }
     let mut after = host.facts.files.clone();
@@ -180,10 +202,16 @@ fn edit(host: Host, admin: &HostId) -> Result<Edit, Failure> {
         return Err(host.refusal("its transport.tls or transport.ca is not from setup", next));
     }
     let is_admin = |settings: &Settings| {
-        settings.people.get(admin.as_str()).is_some_and(|it| it.role == Role::Admin && it.services.is_empty())
+        settings
+            .people
+            .get(admin.as_str())
+            .is_some_and(|it| it.role == Role::Admin && it.services.is_empty())
     };
     if !after.settings().is_ok_and(|settings| is_admin(&settings)) {
-        after.0.insert(files::person_file(admin), format!("[people]\n{}", files::first_admin_line(admin)));
+        after.0.insert(
+            files::person_file(admin),
+            format!("[people]\n{}", files::first_admin_line(admin)),
+        );
     }
     let edit = Edit::new(host, after, None)?;
     if !is_admin(&edit.settings) {

@@ -14,8 +14,8 @@ fn id(name: &str) -> HostId {
     name.parse().unwrap()
 }
 
-/// Host number `number`, whose inventory lists h1 and itself (h1 lists h2). Its agent reports `members` as the
-/// cluster's hosts, or does not respond if `members` is empty.
+/// Host number `number`, whose inventory lists h1 and itself (h1 lists h2). Its agent reports
+/// `members` as the cluster's hosts, or does not respond if `members` is empty.
 fn host(number: u8, members: &[&str]) -> SurveyedHost {
     let entry = |number| (id(&format!("h{number}")), SocketAddr::from(([10, 0, 0, number], 7100)));
     let (name, address) = entry(number);
@@ -28,9 +28,10 @@ fn host(number: u8, members: &[&str]) -> SurveyedHost {
     let files = ConfigFiles(files.map(|(name, text)| (name.to_owned(), text)).into());
     let facts = Facts { files, ca: Some("old CA".into()), ..Facts::default() };
     let hosts: Vec<_> = members.iter().map(|name| json!({ "host": name })).collect();
-    let view =
-        serde_json::from_value(json!({ "cluster": "c1", "stale": null, "hosts": hosts, "voters": hosts }))
-            .unwrap();
+    let view = serde_json::from_value(
+        json!({ "cluster": "c1", "stale": null, "hosts": hosts, "voters": hosts }),
+    )
+    .unwrap();
     SurveyedHost {
         host: Host { ssh: name.as_str().parse().unwrap(), requested_address: None, facts },
         view: (!members.is_empty()).then_some(view),
@@ -48,7 +49,8 @@ fn plan(hosts: Vec<SurveyedHost>, without: &[&str], admin: &str) -> Result<Plan,
 
 #[test]
 fn every_member_must_be_named_or_skipped() {
-    for (members, command) in [(&["h1", "h3"][..], "ca replace h1 root@h3`"), (&[], "ca replace h1 root@h2`")]
+    for (members, command) in
+        [(&["h1", "h3"][..], "ca replace h1 root@h3`"), (&[], "ca replace h1 root@h2`")]
     {
         let failure = plan(vec![host(1, members)], &[], "ann").err().unwrap();
         assert!(failure.next.as_ref().unwrap().contains(command), "{failure:?}");
@@ -85,7 +87,11 @@ fn the_folder_of_another_fleet_is_refused() {
     let mut record = Record::new(id("ann"));
     assert!(plan.check_folder(&id("test"), &record, None, false).is_err());
     assert!(plan.check_folder(&id("test"), &record, None, true).is_ok());
-    record.hosts.push(RecordedHost { name: id("h1"), ssh: "other".parse().unwrap(), agent: String::new() });
+    record.hosts.push(RecordedHost {
+        name: id("h1"),
+        ssh: "other".parse().unwrap(),
+        agent: String::new(),
+    });
     assert!(plan.check_folder(&id("prod"), &record, Some("another CA"), true).is_err());
     assert!(plan.check_folder(&id("prod"), &record, Some("old CA"), false).is_ok());
 }

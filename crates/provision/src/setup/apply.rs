@@ -31,8 +31,9 @@ use crate::{
     packages,
 };
 
-/// A host remembers a balancer's health checks for 8 s. The checks of Caddy's previous configuration did not say which
-/// port they were for, and prevent a blue-green update until the host has forgotten them.
+/// A host remembers a balancer's health checks for 8 s. The checks of Caddy's previous
+/// configuration did not say which port they were for, and prevent a blue-green update until the
+/// host has forgotten them.
 const OLD_CHECKS_EXPIRY: Duration = Duration::from_secs(9);
 
 /// Carries out the plan. Returns the summary's lines about the sites.
@@ -68,12 +69,14 @@ pub(super) async fn run(
     let mut sites = Vec::new();
     for front in &plan.fronts {
         match https::verify(session, front, args.timeout).await {
-            // During `remove`, only warn: failing over a certificate would leave the service's secrets on the hosts.
+            // During `remove`, only warn: failing over a certificate would leave the service's
+            // secrets on the hosts.
             Err(failure) if args.https.removed.is_some() => session.warn(&failure.text),
             lines => sites.extend(lines?),
         }
     }
-    let mut existing = plan.fronts.iter().flat_map(|front| &front.sites).filter(|site| !site.is_new);
+    let mut existing =
+        plan.fronts.iter().flat_map(|front| &front.sites).filter(|site| !site.is_new);
     if existing.any(|site| site.backends.iter().any(|backend| !backend.optional.is_empty())) {
         session.progress("waiting until the hosts count only Caddy's new checks");
         sleep_until(installed + OLD_CHECKS_EXPIRY).await;
@@ -93,13 +96,15 @@ fn install(session: &mut Session, args: &Setup, plan: &Plan) -> Result<(), Failu
     for front in &plan.fronts {
         https::apply(session, front)?;
     }
-    // Record the new services first: once the hosts have their files, a resumed run could not tell that they are new.
+    // Record the new services first: once the hosts have their files, a resumed run could not tell
+    // that they are new.
     session.local.record.pending_policies.extend(plan.fast.iter().cloned());
     record_grants(session, &plan.hosts, args)?;
     for edit in edits.iter().filter(|edit| edit.host.is_new()) {
         edit.write(session)?;
     }
-    // Record the hosts before any agent starts, because a later run must know every host that may be in a cluster.
+    // Record the hosts before any agent starts, because a later run must know every host that may
+    // be in a cluster.
     let hosts = plan.hosts.iter().map(|host| recorded_host(session, host)).collect();
     session.local.save_hosts(hosts, &session.extra_agents)?;
     for (host, edit) in plan.hosts.iter().zip(&edits) {
@@ -120,7 +125,8 @@ fn install(session: &mut Session, args: &Setup, plan: &Plan) -> Result<(), Failu
 fn install_prerequisites(session: &Session, plan: &HostPlan) -> Result<(), Failure> {
     let host = &plan.host;
     if plan.installs_runc {
-        let next = "install runc there yourself, or omit `--install` if you deploy no container images";
+        let next =
+            "install runc there yourself, or omit `--install` if you deploy no container images";
         packages::install(session, host, &["runc"]).map_err(|error| error.or_next(next))?;
     }
     let mut requests = Vec::from_iter(host.needs_programs().then_some(Request::InstallPrograms));
@@ -135,8 +141,13 @@ fn install_prerequisites(session: &Session, plan: &HostPlan) -> Result<(), Failu
         session.run(&host.ssh, "install", &requests)?;
     }
     if host.is_new() {
-        let key =
-            NewKey::create(session, host, TLS_DIR, plan.settings.agent.advertise.ip(), CERTIFICATE_DAYS)?;
+        let key = NewKey::create(
+            session,
+            host,
+            TLS_DIR,
+            plan.settings.agent.advertise.ip(),
+            CERTIFICATE_DAYS,
+        )?;
         key.record(&session.local, &host.name())?;
         let ca = session.local.authority()?;
         let trust = Request::Write {
@@ -153,10 +164,15 @@ fn install_prerequisites(session: &Session, plan: &HostPlan) -> Result<(), Failu
 fn recorded_host(session: &Session, plan: &HostPlan) -> RecordedHost {
     let name = plan.host.name();
     let address = plan.settings.agent.advertise;
-    // Keep a recorded address even if the agent now listens on all interfaces: the user may have widened
-    // `agent.listen` for another purpose.
+    // Keep a recorded address even if the agent now listens on all interfaces: the user may have
+    // widened `agent.listen` for another purpose.
     let keeps_address = plan.host.facts.ssh_address != Some(address.ip())
-        && session.local.record.hosts.iter().any(|it| it.name == name && it.agent == address.to_string());
+        && session
+            .local
+            .record
+            .hosts
+            .iter()
+            .any(|it| it.name == name && it.agent == address.to_string());
     let agent = match keeps_address && !plan.host.is_new() {
         true => address.to_string(),
         false => session.agent_address(&plan.host, &plan.settings),
@@ -164,22 +180,32 @@ fn recorded_host(session: &Session, plan: &HostPlan) -> RecordedHost {
     RecordedHost { name, ssh: plan.host.ssh.clone(), agent }
 }
 
-/// Records the services that this run adds to the named hosts. Once their files are written, a resumed run could not
-/// tell those from a service whose grant was revoked, or that a host has declared by itself.
+/// Records the services that this run adds to the named hosts. Once their files are written, a
+/// resumed run could not tell those from a service whose grant was revoked, or that a host has
+/// declared by itself.
 fn record_grants(session: &mut Session, plans: &[HostPlan], args: &Setup) -> Result<(), Failure> {
-    for HostPlan { host, settings, .. } in plans.iter().filter(|plan| args.hosts.contains(&plan.host.ssh)) {
+    for HostPlan { host, settings, .. } in
+        plans.iter().filter(|plan| args.hosts.contains(&plan.host.ssh))
+    {
         let known = host.facts.files.services();
         let is_added = |name: &&ServiceName| {
-            host.is_new() || args.rebuild || (args.service.contains(name) && !known.contains(name.as_str()))
+            host.is_new()
+                || args.rebuild
+                || (args.service.contains(name) && !known.contains(name.as_str()))
         };
-        let added = settings.services.keys().filter(is_added).map(|name| (host.name(), name.clone()));
+        let added =
+            settings.services.keys().filter(is_added).map(|name| (host.name(), name.clone()));
         session.local.record.pending_grants.extend(added);
     }
     session.local.save()
 }
 
 /// Grants these hosts the secrets of the services that `pending_grants` lists for them.
-async fn grant_secrets(session: &Session, plans: &[HostPlan], operator: &Operator) -> Result<(), Failure> {
+async fn grant_secrets(
+    session: &Session,
+    plans: &[HostPlan],
+    operator: &Operator,
+) -> Result<(), Failure> {
     let pending = &session.local.record.pending_grants;
     let client = &session.client;
     if client.status(None).await?.fleet_level < LEVEL_4 {
@@ -197,7 +223,8 @@ async fn grant_secrets(session: &Session, plans: &[HostPlan], operator: &Operato
         if service.in_use {
             session.progress(&format!("{}: granting the secrets of {name}", hosts.join(", ")));
             let by = Some(operator.clone().into());
-            let request = GrantSecretsRequest { service: name.to_string(), by, hosts, ..Default::default() };
+            let request =
+                GrantSecretsRequest { service: name.to_string(), by, hosts, ..Default::default() };
             client.operate(Operation::GrantSecrets(request)).await?;
         } else if services.iter().any(|other| !other.secrets.is_empty()) {
             session.warn(&format!(
@@ -209,14 +236,22 @@ async fn grant_secrets(session: &Session, plans: &[HostPlan], operator: &Operato
 }
 
 /// Adds `after_canary = "together"` to the policies of the recorded services.
-async fn set_policies(session: &mut Session, timeout: Duration, operator: &Operator) -> Result<(), Failure> {
+async fn set_policies(
+    session: &mut Session,
+    timeout: Duration,
+    operator: &Operator,
+) -> Result<(), Failure> {
     while let Some(service) = session.local.record.pending_policies.pop() {
         // A new cluster raises its level just after it has formed.
         let timeout_message =
             ("the fleet is not at level 5", "upgrade all agents; then run the same command again");
         let status = cluster::poll(session, timeout_message, timeout, async |client| {
-            let status =
-                client.clone().verbatim().status(None).await.map_err(|error| Failure::from(error).text)?;
+            let status = client
+                .clone()
+                .verbatim()
+                .status(None)
+                .await
+                .map_err(|error| Failure::from(error).text)?;
             if status.fleet_level >= LEVEL_5 {
                 Ok(status)
             } else {
@@ -226,10 +261,12 @@ async fn set_policies(session: &mut Session, timeout: Duration, operator: &Opera
         .await?;
         let policy = status.service(service.as_str()).map(ServiceStatus::effective_policy);
         if let Some(mut policy) = policy.filter(|it| it.after_canary() != AfterCanary::Together) {
-            session.progress(&format!("{service}: adding after_canary = \"together\" to its policy"));
+            session
+                .progress(&format!("{service}: adding after_canary = \"together\" to its policy"));
             policy.set_after_canary(AfterCanary::Together);
             let by = Some(operator.clone().into());
-            let request = SetPolicyRequest { service: service.to_string(), by, policy: Some(policy) };
+            let request =
+                SetPolicyRequest { service: service.to_string(), by, policy: Some(policy) };
             session.client.operate(Operation::SetPolicy(request)).await?;
         }
         session.local.save()?;

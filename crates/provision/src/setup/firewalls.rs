@@ -36,12 +36,16 @@ pub(super) fn commands(plan: &HostPlan) -> Vec<String> {
 
 /// The needed ports that the host's firewall will not admit.
 fn closed_ports(args: &Setup, plan: &HostPlan) -> BTreeSet<u16> {
-    let missing =
-        plan.openings.iter().filter(|_| !will_open_ports(args, plan)).flat_map(|opening| &opening.ports);
+    let missing = plan
+        .openings
+        .iter()
+        .filter(|_| !will_open_ports(args, plan))
+        .flat_map(|opening| &opening.ports);
     missing.chain(&plan.forbidden_ports).copied().collect()
 }
 
-/// Prints the rules that the user must change. Fails if a test shows that the run cannot succeed otherwise.
+/// Prints the rules that the user must change. Fails if a test shows that the run cannot succeed
+/// otherwise.
 pub(super) async fn check(
     session: &Session,
     args: &Setup,
@@ -55,7 +59,10 @@ pub(super) async fn check(
         let Some(kind) = kind(host) else { continue };
         let name = host.host.name();
         if !host.openings.is_empty() && !will_open_ports(args, host) {
-            lines.push(format!("{name}: {kind} lacks these rules:\n    {}", commands(host).join("\n    ")));
+            lines.push(format!(
+                "{name}: {kind} lacks these rules:\n    {}",
+                commands(host).join("\n    ")
+            ));
             remedies.insert(match kind {
                 Kind::Ufw => {
                     "add the rules for ufw as root, or give `deployinator setup` the option `--open-ports`"
@@ -70,7 +77,8 @@ pub(super) async fn check(
             ));
             remedies.insert("remove or narrow the rule that denies it, which `ufw status numbered` lists; then repeat this command");
         }
-        is_fatal = is_fatal || is_blocked(session, plan, host, &closed_ports(args, host), findings).await?;
+        is_fatal = is_fatal
+            || is_blocked(session, plan, host, &closed_ports(args, host), findings).await?;
     }
     let text = lines.join("\n  ");
     let next = Vec::from_iter(remedies).join("; ");
@@ -83,7 +91,8 @@ pub(super) async fn check(
     Ok(())
 }
 
-/// Tests the `closed` ports that a new host or a new domain needs. `https::ports` tests those of the services.
+/// Tests the `closed` ports that a new host or a new domain needs. `https::ports` tests those of
+/// the services.
 async fn is_blocked(
     session: &Session,
     plan: &Plan,
@@ -115,23 +124,26 @@ async fn is_blocked(
     {
         return Ok(true);
     }
-    let peer =
-        plan.hosts.iter().find(|it| it.host.name() != name && (it.host.is_new() || host.host.is_new()));
+    let peer = plan
+        .hosts
+        .iter()
+        .find(|it| it.host.name() != name && (it.host.is_new() || host.host.is_new()));
     let Some(peer) = peer else { return Ok(false) };
     Ok(session
         .run(&peer.host.ssh, "reach the other hosts", &[Request::Connect(&[agent])])?
         .lists("blocked", &agent))
 }
 
-/// Warns if this machine cannot reach port 80 or 443 of a new domain, although the host's known firewall rules allow
-/// it. The provider's firewall is a likely cause.
+/// Warns if this machine cannot reach port 80 or 443 of a new domain, although the host's known
+/// firewall rules allow it. The provider's firewall is a likely cause.
 pub(super) async fn check_visitors(session: &Session, args: &Setup, plan: &Plan) {
     for host in &plan.hosts {
         let name = host.host.name();
         let fronts = plan.fronts.iter().filter(|front| front.host.name() == name);
         let sites = fronts.flat_map(|front| &front.sites).filter(|site| site.is_requested);
         let is_reported = |port: &u16| {
-            let is_pending = args.ssh.dry_run && host.openings.iter().any(|it| it.ports.contains(port));
+            let is_pending =
+                args.ssh.dry_run && host.openings.iter().any(|it| it.ports.contains(port));
             is_pending || closed_ports(args, host).contains(port)
         };
         for domain in sites.flat_map(|site| &site.site.domains) {

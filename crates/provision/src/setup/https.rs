@@ -64,8 +64,8 @@ pub(super) struct Backend {
     pub(super) host: HostId,
     pub(super) ip: IpAddr,
     pub(super) ports: Vec<u16>,
-    /// The ports that this run adds for blue-green updates (`beside`). If they are closed, the service runs without
-    /// those.
+    /// The ports that this run adds for blue-green updates (`beside`). If they are closed, the
+    /// service runs without those.
     pub(super) optional: Vec<u16>,
     pub(super) ssh: Destination,
     /// This run adds the service to the host.
@@ -86,7 +86,10 @@ impl Front {
     pub(super) fn packages(&self) -> Vec<&'static str> {
         let caddy = &self.host.facts.caddy;
         let all = [("caddy", caddy.version.is_some()), ("openssl", caddy.has_openssl)];
-        all.into_iter().filter(|(_, has)| !has && self.is_requested()).map(|(name, _)| name).collect()
+        all.into_iter()
+            .filter(|(_, has)| !has && self.is_requested())
+            .map(|(name, _)| name)
+            .collect()
     }
 
     /// The files of its sites folder after this run. Files that belong to no site of ours are kept.
@@ -94,7 +97,10 @@ impl Front {
         let mut files = self.host.facts.caddy.other_files();
         for planned in &self.sites {
             let FrontSite { site, page, acme_root, .. } = planned;
-            files.insert(site.site_file(), caddyfile::site(planned, is_recent) + &challenges::block(planned));
+            files.insert(
+                site.site_file(),
+                caddyfile::site(planned, is_recent) + &challenges::block(planned),
+            );
             files.insert(site.page_file(), page.clone().unwrap_or_else(|| DEFAULT_PAGE.to_owned()));
             files.extend(acme_root.clone().map(|root| (site.root_file(), root)));
             files.extend(planned.directives.clone().map(|text| (site.directives_file(), text)));
@@ -106,23 +112,28 @@ impl Front {
         self.needs_reload(&self.files(self.host.facts.caddy.is_recent()))
     }
 
-    /// Whether Caddy must be reloaded or started. A changed maintenance page needs no reload, because Caddy reads the
-    /// page at each request.
+    /// Whether Caddy must be reloaded or started. A changed maintenance page needs no reload,
+    /// because Caddy reads the page at each request.
     pub(super) fn needs_reload(&self, files: &BTreeMap<String, String>) -> bool {
         let caddy = &self.host.facts.caddy;
-        let differs = |name: &String| !name.ends_with(".html") && files.get(name) != caddy.files.get(name);
+        let differs =
+            |name: &String| !name.ends_with(".html") && files.get(name) != caddy.files.get(name);
         files.keys().chain(caddy.files.keys()).any(differs)
             || caddy.is_reload_due
             || (self.is_requested() && !(caddy.is_running && caddy.imports_sites()))
     }
 }
 
-/// Installs Caddy if necessary, and writes the site files. If Caddy rejects them, the old files are restored.
+/// Installs Caddy if necessary, and writes the site files. If Caddy rejects them, the old files are
+/// restored.
 pub(super) fn apply(session: &Session, front: &Front) -> Result<(), Failure> {
     let name = front.host.name();
     if front.sites.is_empty() {
-        let rest =
-            if front.host.facts.caddy.is_ours() { ", and uninstalling it with its certificates" } else { "" };
+        let rest = if front.host.facts.caddy.is_ours() {
+            ", and uninstalling it with its certificates"
+        } else {
+            ""
+        };
         session.progress(&format!("{name}: removing the site from Caddy{rest}"));
         return reload::remove_sites(session, &front.host);
     }
@@ -131,8 +142,11 @@ pub(super) fn apply(session: &Session, front: &Front) -> Result<(), Failure> {
     let caddy = &host.facts.caddy;
     if caddy.needs_drop_in() {
         session.progress(&format!("{name}: making Caddy restart after a crash"));
-        let write =
-            Request::Write { path: DROP_IN.to_owned(), mode: PUBLIC, content: OWN_DROP_IN.as_bytes() };
+        let write = Request::Write {
+            path: DROP_IN.to_owned(),
+            mode: PUBLIC,
+            content: OWN_DROP_IN.as_bytes(),
+        };
         session.run(&host.ssh, "change Caddy's unit", &[write, Request::ReloadUnits])?;
     }
     let files = front.files(caddy.is_recent());
@@ -155,7 +169,8 @@ fn install(session: &Session, front: &Front) -> Result<Option<Host>, Failure> {
         return Ok(None);
     }
     if host.facts.caddy.caddyfile.is_none() && names.contains(&"caddy") {
-        // Write our files first: the package starts Caddy at once, and its default Caddyfile has an open admin endpoint.
+        // Write our files first: the package starts Caddy at once, and its default Caddyfile has an
+        // open admin endpoint.
         let files = [(DROP_IN, OWN_DROP_IN), (CADDYFILE, OWN_CADDYFILE)];
         let requests = files.map(|(path, text)| Request::Write {
             path: path.to_owned(),
@@ -164,12 +179,14 @@ fn install(session: &Session, front: &Front) -> Result<Option<Host>, Failure> {
         });
         session.run(&host.ssh, "prepare Caddy", &requests)?;
     }
-    packages::install(session, host, &names)
-        .map_err(|error| error.or_next("install Caddy 2.6 or later there yourself, with its systemd unit"))?;
+    packages::install(session, host, &names).map_err(|error| {
+        error.or_next("install Caddy 2.6 or later there yourself, with its systemd unit")
+    })?;
     session.inspect(&host.ssh, None).map(Some)
 }
 
-/// Checks that Caddy reaches the hosts, and that each site has its certificates. Returns lines for the summary.
+/// Checks that Caddy reaches the hosts, and that each site has its certificates. Returns lines for
+/// the summary.
 pub(super) async fn verify(
     session: &Session,
     front: &Front,
@@ -179,7 +196,8 @@ pub(super) async fn verify(
     let mut lines = Vec::new();
     let caddy = &front.host.facts.caddy;
     let is_reloaded = front.needs_reload(&front.files(caddy.is_recent()));
-    let is_serving = front.is_requested() || (caddy.is_running && (is_reloaded || caddy.imports_sites()));
+    let is_serving =
+        front.is_requested() || (caddy.is_running && (is_reloaded || caddy.imports_sites()));
     let mut issuance = Issuance { session, front: &front.host, timeout, is_reloaded };
     for site in &front.sites {
         let service = &site.site.service;
@@ -224,8 +242,10 @@ fn check_backends(session: &Session, front: &Host, site: &FrontSite) -> Result<(
         .map(|it| Request::AwaitResponder(SocketAddr::new(it.ip, it.check.listen.port())))
         .collect();
     let report = session.run(&front.ssh, "reach the other hosts", &requests)?;
-    let blocked: Vec<_> =
-        remote.iter().filter(|it| report.all("unreachable").any(|ip| ip == it.ip.to_string())).collect();
+    let blocked: Vec<_> = remote
+        .iter()
+        .filter(|it| report.all("unreachable").any(|ip| ip == it.ip.to_string()))
+        .collect();
     let Some(first) = blocked.first() else { return Ok(()) };
     let hosts = join(blocked.iter().map(|it| &it.host));
     let port = first.check.listen.port();
@@ -246,9 +266,12 @@ async fn await_service(session: &Session, front: &Host, site: &FrontSite) -> Res
     let service = &site.site.service;
     let status = session.client.status(Some(service)).await.unwrap_or_default();
     let Some(status) = status.service(service.as_str()) else { return Ok(()) };
-    let is_serving =
-        status.hosts.iter().any(|host| host.current.is_some() && host.availability() == Availability::In);
-    let Some(domain) = site.site.served_domains().next().filter(|_| is_serving && status.stopped.is_none())
+    let is_serving = status
+        .hosts
+        .iter()
+        .any(|host| host.current.is_some() && host.availability() == Availability::In);
+    let Some(domain) =
+        site.site.served_domains().next().filter(|_| is_serving && status.stopped.is_none())
     else {
         return Ok(());
     };

@@ -1,7 +1,8 @@
 //! Decides what to change on each host, without I/O.
 //!
-//! A new host lists the whole fleet, and its `bootstrap_expect` is the size of that list. It therefore cannot form a
-//! second cluster: it would need every existing host, and those direct it to the existing cluster.
+//! A new host lists the whole fleet, and its `bootstrap_expect` is the size of that list. It
+//! therefore cannot form a second cluster: it would need every existing host, and those direct it
+//! to the existing cluster.
 
 mod addresses;
 mod checks;
@@ -64,7 +65,8 @@ pub(super) struct Plan {
 /// The results of testing an earlier plan on the hosts.
 #[derive(Debug, Default)]
 pub(super) struct Findings {
-    /// The sites that get no blue-green updates (`beside`), because a front host cannot reach their second port.
+    /// The sites that get no blue-green updates (`beside`), because a front host cannot reach
+    /// their second port.
     pub(super) without_beside: BTreeSet<ServiceName>,
     /// The warnings about closed ports. The summary repeats them.
     pub(super) closed_ports: Vec<String>,
@@ -163,17 +165,21 @@ impl Planner<'_> {
             collect_all(hosts.map(|(host, (_, address))| self.draft(host, *address, &inventory)))?;
         let sites = self.sites()?;
         let without_front = self.add_balancers(&sites, &mut drafts)?;
-        let mut hosts = collect_all(drafts.into_iter().map(|draft| self.plan_host(draft, &inventory)))?;
-        let has_release =
-            |name: &ServiceName| self.status.service(name.as_str()).is_some_and(|it| it.completed.is_some());
-        let is_deployed = hosts.iter().flat_map(|plan| plan.settings.services.keys()).all(has_release);
+        let mut hosts =
+            collect_all(drafts.into_iter().map(|draft| self.plan_host(draft, &inventory)))?;
+        let has_release = |name: &ServiceName| {
+            self.status.service(name.as_str()).is_some_and(|it| it.completed.is_some())
+        };
+        let is_deployed =
+            hosts.iter().flat_map(|plan| plan.settings.services.keys()).all(has_release);
         let fronts = self.plan_fronts(&sites, &hosts)?;
         for host in &mut hosts {
             (host.openings, host.forbidden_ports) = self.openings(host, &inventory, &fronts);
             host.warnings.extend(self.port_warnings(host, &fronts));
         }
-        let networks =
-            hosts.iter().filter_map(|it| self.unused_network(&it.host, it.settings.agent.advertise));
+        let networks = hosts
+            .iter()
+            .filter_map(|it| self.unused_network(&it.host, it.settings.agent.advertise));
         let warnings_to_confirm = networks
             .chain(self.inherited_services_warning(&hosts))
             .chain(self.https.warnings.clone())
@@ -225,23 +231,34 @@ impl Planner<'_> {
         let before = &host.facts.files;
         let settings = checks::settings(host, &after, address, inventory.len())?;
         let accounts = checks::missing_accounts(host, &settings)?;
-        let warnings =
-            [warnings, self.ignored_options(host, &after), checks::warnings(host, &settings, inventory)]
-                .concat();
+        let warnings = [
+            warnings,
+            self.ignored_options(host, &after),
+            checks::warnings(host, &settings, inventory),
+        ]
+        .concat();
 
-        // Until the cluster has formed, a reload cannot remove a host from the agent's list, so restart the agent
-        // instead.
+        // Until the cluster has formed, a reload cannot remove a host from the agent's list, so
+        // restart the agent instead.
         let needs_restart = !self.record.formed || before.needs_restart(&after);
-        let removed: Vec<_> = before.0.keys().filter(|name| !after.0.contains_key(*name)).cloned().collect();
-        let mut files: Vec<_> =
-            after.0.clone().into_iter().filter(|(name, text)| before.0.get(name) != Some(text)).collect();
+        let removed: Vec<_> =
+            before.0.keys().filter(|name| !after.0.contains_key(*name)).cloned().collect();
+        let mut files: Vec<_> = after
+            .0
+            .clone()
+            .into_iter()
+            .filter(|(name, text)| before.0.get(name) != Some(text))
+            .collect();
         files.sort_by_key(|(name, _)| name == HOST_FILE);
         let refresh = if needs_restart { Refresh::Restart } else { Refresh::Reload };
-        let refresh = (host.facts.is_running && !(files.is_empty() && removed.is_empty())).then_some(refresh);
-        let units =
-            UNITS.into_iter().filter(|(name, _)| !host.facts.units.iter().any(|unit| unit == name)).collect();
-        let accepts_images =
-            matches!(settings.store, config::Store::Directory { .. }) && !settings.services.is_empty();
+        let refresh =
+            (host.facts.is_running && !(files.is_empty() && removed.is_empty())).then_some(refresh);
+        let units = UNITS
+            .into_iter()
+            .filter(|(name, _)| !host.facts.units.iter().any(|unit| unit == name))
+            .collect();
+        let accepts_images = matches!(settings.store, config::Store::Directory { .. })
+            && !settings.services.is_empty();
         let lacks_runc = !host.facts.has_runc && !self.findings.without_runc.contains(&host.name());
         let installs_runc = self.args.https.install && accepts_images && lacks_runc;
         let borrows_account = checks::added_services(host, &settings)
@@ -265,8 +282,13 @@ impl Planner<'_> {
         })
     }
 
-    /// Copies the oldest host's files, so that a new host has the roles, balancer and signers that the user has added.
-    fn add_shared_files(&self, files: &mut ConfigFiles, warnings: &mut Vec<String>) -> Option<HostId> {
+    /// Copies the oldest host's files, so that a new host has the roles, balancer and signers that
+    /// the user has added.
+    fn add_shared_files(
+        &self,
+        files: &mut ConfigFiles,
+        warnings: &mut Vec<String>,
+    ) -> Option<HostId> {
         let mut existing = self.hosts.iter().filter(|host| !host.is_new());
         let Some(oldest) = existing.next() else {
             files
@@ -306,16 +328,21 @@ impl Planner<'_> {
             join(new.iter().map(|plan| plan.host.name())),
             oldest.host.name(),
             other.host.name(),
-            Some(join(services(other))).filter(|names| !names.is_empty()).as_deref().unwrap_or("none")
+            Some(join(services(other)))
+                .filter(|names| !names.is_empty())
+                .as_deref()
+                .unwrap_or("none")
         ))
     }
 
-    /// The host's `bootstrap_expect`. A member keeps its current value while that is a majority of `hosts`, because
-    /// changing it requires an agent restart.
+    /// The host's `bootstrap_expect`. A member keeps its current value while that is a majority of
+    /// `hosts`, because changing it requires an agent restart.
     fn bootstrap_expect(&self, host: &Host, hosts: usize) -> usize {
         let is_member = self.members.map_or(self.record.formed, |_| self.is_member(host));
         let current = configured_expect(&host.facts.files);
-        current.filter(|current| is_member && (hosts / 2 + 1..=hosts).contains(current)).unwrap_or(hosts)
+        current
+            .filter(|current| is_member && (hosts / 2 + 1..=hosts).contains(current))
+            .unwrap_or(hosts)
     }
 
     fn is_member(&self, host: &Host) -> bool {

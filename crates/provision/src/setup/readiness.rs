@@ -14,20 +14,26 @@ pub(super) async fn check(
     findings: &Findings,
 ) -> Result<(), Failure> {
     let status = session.client.status(None).await?;
-    let named: Vec<&HostPlan> = plan.hosts.iter().filter(|it| args.hosts.contains(&it.host.ssh)).collect();
+    let named: Vec<&HostPlan> =
+        plan.hosts.iter().filter(|it| args.hosts.contains(&it.host.ssh)).collect();
     let mut gaps: Vec<Failure> = plan.without_front.iter().map(without_front).collect();
     gaps.extend(findings.missing_files.iter().map(|text| Failure::new(Exit::Failed, text, None)));
     gaps.extend(named.iter().filter_map(|host| without_runc(host, &status, findings)));
     if status.fleet_level >= LEVEL_4 && !named.is_empty() {
-        for service in session.client.secrets(None).await?.services.iter().filter(|it| !it.secrets.is_empty())
+        for service in
+            session.client.secrets(None).await?.services.iter().filter(|it| !it.secrets.is_empty())
         {
             let is_named = |name: &str| named.iter().any(|it| it.host.name().as_str() == name);
-            let waiting = service.hosts.iter().filter(|it| !it.granted && !it.excluded && is_named(&it.host));
+            let waiting =
+                service.hosts.iter().filter(|it| !it.granted && !it.excluded && is_named(&it.host));
             gaps.extend(waiting.map(|it| without_grant(&it.host, &service.service)));
         }
     }
     collect_all(gaps.into_iter().map(Err::<(), _>)).map(drop).map_err(|failure| Failure {
-        text: format!("fleet {} is set up, but not ready:\n  {}", session.local.fleet, failure.text),
+        text: format!(
+            "fleet {} is set up, but not ready:\n  {}",
+            session.local.fleet, failure.text
+        ),
         ..failure
     })
 }
@@ -38,7 +44,8 @@ pub(super) fn without_front(service: &ServiceName) -> Failure {
          `deployinator setup --service {service} --domain DOMAIN --install`; or do without: \
          `deployinator setup --service {service} --no-domain`"
     );
-    let text = format!("no host runs Caddy for {service}, so its site is down and its rollouts wait");
+    let text =
+        format!("no host runs Caddy for {service}, so its site is down and its rollouts wait");
     Failure::new(Exit::Failed, text, Some(&next))
 }
 
@@ -47,7 +54,11 @@ fn without_grant(host: &str, service: &str) -> Failure {
         "if you trust {host}: `deployinator secrets grant {host} --service {service}`; or skip it: \
          `deployinator hosts exclude {host} --service {service} --reason WHY`"
     );
-    Failure::new(Exit::Failed, format!("{host} has no grant for the secrets of {service}"), Some(&next))
+    Failure::new(
+        Exit::Failed,
+        format!("{host} has no grant for the secrets of {service}"),
+        Some(&next),
+    )
 }
 
 fn without_runc(plan: &HostPlan, status: &StatusResponse, findings: &Findings) -> Option<Failure> {

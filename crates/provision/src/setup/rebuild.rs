@@ -7,9 +7,12 @@ use model::fleet::LEVEL_4;
 
 pub(super) use self::backup::Backup;
 use super::Summary;
-use crate::{Session, certificates, cluster, facts::Host, join, local::CERTIFICATE_DAYS, options::Setup};
+use crate::{
+    Session, certificates, cluster, facts::Host, join, local::CERTIFICATE_DAYS, options::Setup,
+};
 
-/// Checks that nothing of the fleet is left, and asks the user. The rest of the run then treats the fleet as not formed.
+/// Checks that nothing of the fleet is left, and asks the user. The rest of the run then treats the
+/// fleet as not formed.
 pub(super) async fn begin(session: &mut Session, args: &Setup) -> Result<Option<Backup>, Failure> {
     let local = &session.local;
     let name = local.certified_name()?;
@@ -17,9 +20,11 @@ pub(super) async fn begin(session: &mut Session, args: &Setup) -> Result<Option<
     let new = session.inspect(&args.hosts[0], None)?;
     let ca = local.ca_certificate()?;
     let others = local.record.hosts.iter().filter(|it| it.ssh != new.ssh);
-    let mut others: Vec<Host> = others.filter_map(|it| session.inspect(&it.ssh, None).ok()).collect();
+    let mut others: Vec<Host> =
+        others.filter_map(|it| session.inspect(&it.ssh, None).ok()).collect();
     others.retain(|host| !host.is_foreign(ca.as_deref()));
-    let agent_responds = !matches!(session.client.cluster().await, Err(ClientError::Unreachable { .. }));
+    let agent_responds =
+        !matches!(session.client.cluster().await, Err(ClientError::Unreachable { .. }));
     let is_resumed = local.record.rebuild.is_some();
     check_gone(&new, &others, agent_responds, is_resumed)?;
 
@@ -32,8 +37,10 @@ pub(super) async fn begin(session: &mut Session, args: &Setup) -> Result<Option<
     }
     if !is_resumed && !args.ssh.dry_run {
         session.frontend.confirm(&format!("rebuild fleet {} on {}", local.fleet, new.ssh))?;
-        // Reissue the admin's certificate in case it has expired. The user cannot, because `ca renew` needs a host.
-        if let Some((_, key)) = certificates::people(local).iter().find(|(name, _)| *name == admin) {
+        // Reissue the admin's certificate in case it has expired. The user cannot, because `ca
+        // renew` needs a host.
+        if let Some((_, key)) = certificates::people(local).iter().find(|(name, _)| *name == admin)
+        {
             certificates::invite(local, &admin, key, CERTIFICATE_DAYS)?;
         }
     }
@@ -50,19 +57,31 @@ pub(super) async fn begin(session: &mut Session, args: &Setup) -> Result<Option<
     Ok(backup)
 }
 
-/// Refuses a rebuild that would create a second cluster. `others` are the fleet's other hosts that SSH reaches.
-fn check_gone(new: &Host, others: &[Host], agent_responds: bool, is_resumed: bool) -> Result<(), Failure> {
+/// Refuses a rebuild that would create a second cluster. `others` are the fleet's other hosts that
+/// SSH reaches.
+fn check_gone(
+    new: &Host,
+    others: &[Host],
+    agent_responds: bool,
+    is_resumed: bool,
+) -> Result<(), Failure> {
     let mut candidates = others.iter().chain((!is_resumed).then_some(new));
     if let Some(host) = candidates.find(|host| !host.has_lost_state()) {
         let next = format!(
             "start its agent: `deployinator setup {}`; then `deployinator status` shows what else is needed",
             host.ssh
         );
-        return Err(host.refusal("it still has an agent's state, so the fleet needs no rebuild", &next));
+        return Err(
+            host.refusal("it still has an agent's state, so the fleet needs no rebuild", &next)
+        );
     }
     if agent_responds && !(is_resumed && new.facts.is_running) {
         let text = "an agent of the fleet still answers, so the fleet needs no rebuild";
-        return Err(Failure::new(Exit::Rejected, text, Some("see what it lacks: `deployinator status`")));
+        return Err(Failure::new(
+            Exit::Rejected,
+            text,
+            Some("see what it lacks: `deployinator status`"),
+        ));
     }
     Ok(())
 }
@@ -80,14 +99,19 @@ pub(super) async fn finish(
     };
     let local = &mut session.local;
     let lines = &mut summary.details;
-    lines[0] =
-        format!("fleet {} is rebuilt: {}", local.fleet, join(local.record.hosts.iter().map(|it| &it.name)));
+    lines[0] = format!(
+        "fleet {} is rebuilt: {}",
+        local.fleet,
+        join(local.record.hosts.iter().map(|it| &it.name))
+    );
     lines.push(match &args.from {
         Some(file) => format!("{} is restored. Migrations that it has recorded do not run again", file.display()),
         None => "without a backup, its history, policies, gates, quarantines and bans are gone, and the next push runs its migration".to_owned(),
     });
     lines.push("these were lost with the old host. Bring them back in this order:".to_owned());
-    lines.push("  persistent folders, and any database that ran there: from your own copies".to_owned());
+    lines.push(
+        "  persistent folders, and any database that ran there: from your own copies".to_owned(),
+    );
     lines.push("  your own host settings: `deployinator hosts configure FILE`".to_owned());
     for service in &status.services {
         let secrets = secrets.iter().find(|it| it.service == service.service);
@@ -106,18 +130,23 @@ pub(super) async fn finish(
     local.save()
 }
 
-/// Waits until the host has reported that it cannot obtain the old secret values. Only then does the fleet accept
-/// `secrets import` during a push, as the summary advises.
+/// Waits until the host has reported that it cannot obtain the old secret values. Only then does
+/// the fleet accept `secrets import` during a push, as the summary advises.
 async fn wait_for_secret_reports(
     session: &Session,
     args: &Setup,
 ) -> Result<Vec<v1::ServiceSecrets>, Failure> {
-    let timeout_message = ("the host has not reported its secrets", "run the same command again to resume");
+    let timeout_message =
+        ("the host has not reported its secrets", "run the same command again to resume");
     cluster::poll(session, timeout_message, args.timeout, async |client| {
         let services = client.secrets(None).await.map_err(|error| error.to_string())?.services;
-        let is_searching = |host: &v1::SecretHost| host.granted && !host.complete && host.trouble.is_none();
-        match services.iter().find(|it| !it.secrets.is_empty() && it.hosts.iter().any(is_searching)) {
-            Some(waiting) => Err(format!("the host is looking for the secrets of {}", waiting.service)),
+        let is_searching =
+            |host: &v1::SecretHost| host.granted && !host.complete && host.trouble.is_none();
+        match services.iter().find(|it| !it.secrets.is_empty() && it.hosts.iter().any(is_searching))
+        {
+            Some(waiting) => {
+                Err(format!("the host is looking for the secrets of {}", waiting.service))
+            }
             None => Ok(services),
         }
     })
@@ -132,18 +161,26 @@ fn service_steps(
     let name = &service.service;
     let mut steps = Vec::new();
     if service.hosts.is_empty() {
-        steps.push(format!("the service {name}: `deployinator setup {} --service {name}`", args.hosts[0]));
+        steps.push(format!(
+            "the service {name}: `deployinator setup {} --service {name}`",
+            args.hosts[0]
+        ));
     }
-    let mut names: Vec<&str> = secrets.iter().flat_map(|it| &it.secrets).map(|it| it.name.as_str()).collect();
+    let mut names: Vec<&str> =
+        secrets.iter().flat_map(|it| &it.secrets).map(|it| it.name.as_str()).collect();
     names.dedup();
     let listed = if names.is_empty() { "if it has any".to_owned() } else { join(&names) };
-    let import =
-        format!("the secrets of {name} ({listed}): `deployinator secrets import FILE --service {name}`");
-    let last =
-        service.completed.as_ref().map(|it| format!(" ({}, or a newer one)", it.id)).unwrap_or_default();
+    let import = format!(
+        "the secrets of {name} ({listed}): `deployinator secrets import FILE --service {name}`"
+    );
+    let last = service
+        .completed
+        .as_ref()
+        .map(|it| format!(" ({}, or a newer one)", it.id))
+        .unwrap_or_default();
     let push = format!("the release of {name}{last}: `deployinator push FOLDER --service {name}`");
-    // If the fleet knows of secrets, the push comes first and waits for their import. Importing first would try to
-    // restart the lost release.
+    // If the fleet knows of secrets, the push comes first and waits for their import. Importing
+    // first would try to restart the lost release.
     steps.extend(if names.is_empty() { [import, push] } else { [push, import] });
     steps
 }

@@ -52,15 +52,23 @@ pub(super) fn dry_run(
     }
     for plan in plans {
         let agent = &plan.settings.agent;
-        summary = summary.line(format!("{} ({}, agent at {}):", agent.host, plan.host.ssh, agent.advertise));
-        let caddy = fronts.iter().filter(|front| front.host.name() == agent.host).flat_map(caddy_steps);
-        let rules = firewalls::commands(plan).into_iter().filter(|_| firewalls::will_open_ports(args, plan));
-        summary.details.extend(rules.chain(caddy).chain(steps(plan)).map(|step| format!("  {step}")));
+        summary = summary
+            .line(format!("{} ({}, agent at {}):", agent.host, plan.host.ssh, agent.advertise));
+        let caddy =
+            fronts.iter().filter(|front| front.host.name() == agent.host).flat_map(caddy_steps);
+        let rules = firewalls::commands(plan)
+            .into_iter()
+            .filter(|_| firewalls::will_open_ports(args, plan));
+        summary
+            .details
+            .extend(rules.chain(caddy).chain(steps(plan)).map(|step| format!("  {step}")));
     }
+    summary.details.extend(
+        fast.iter().map(|name| format!("add after_canary = \"together\" to the policy of {name}")),
+    );
     summary
         .details
-        .extend(fast.iter().map(|name| format!("add after_canary = \"together\" to the policy of {name}")));
-    summary.details.extend(args.from.iter().map(|file| format!("restore the backup {}", file.display())));
+        .extend(args.from.iter().map(|file| format!("restore the backup {}", file.display())));
     summary
 }
 
@@ -68,7 +76,8 @@ fn caddy_steps(front: &Front) -> Vec<String> {
     let caddy = &front.host.facts.caddy;
     if front.sites.is_empty() {
         return vec![
-            if caddy.is_ours() { "uninstall Caddy" } else { "remove the site from Caddy" }.to_owned(),
+            if caddy.is_ours() { "uninstall Caddy" } else { "remove the site from Caddy" }
+                .to_owned(),
         ];
     }
     let mut steps: Vec<_> =
@@ -84,7 +93,9 @@ fn caddy_steps(front: &Front) -> Vec<String> {
     steps.extend(removed.map(|name| format!("remove {SITES_DIR}/{name}")));
     steps.extend(front.needs_reload(&files).then(|| "reload or start Caddy".to_owned()));
     let hosts = |site: &super::https::FrontSite| join(site.backends.iter().map(|it| &it.host));
-    steps.extend(front.sites.iter().map(|site| format!("serve {} from {}", site.site.urls(), hosts(site))));
+    steps.extend(
+        front.sites.iter().map(|site| format!("serve {} from {}", site.site.urls(), hosts(site))),
+    );
     steps.extend(front.sites.iter().filter_map(|it| it.site.describe_features()));
     steps
 }
@@ -163,7 +174,9 @@ pub(super) fn ready(
         Summary::default().line(format!("fleet {} is ready: {}", local.fleet, hosts.join(", ")));
     summary.details.extend(sites);
     let planned = plan.fronts.iter().flat_map(|front| &front.sites);
-    summary.details.extend(planned.filter_map(|it| it.site.describe_features()).collect::<BTreeSet<_>>());
+    summary
+        .details
+        .extend(planned.filter_map(|it| it.site.describe_features()).collect::<BTreeSet<_>>());
     if plans.iter().any(|plan| plan.host.is_new()) {
         summary = summary
             .line(format!("the hosts' certificates are valid for {CERTIFICATE_DAYS} days; to renew them: `deployinator ca renew`"))
@@ -177,7 +190,9 @@ pub(super) fn ready(
     }
     for name in &services {
         let mut configured = plans.iter().filter_map(|plan| plan.settings.services.get(name));
-        if configured.any(|it| it.port().is_some() && it.balancer.is_none() && !it.programs.holds_socket) {
+        if configured
+            .any(|it| it.port().is_some() && it.balancer.is_none() && !it.programs.holds_socket)
+        {
             let single_host =
                 if plans.len() == 1 { ", and with only one host also beside = PORT" } else { "" };
             summary = summary
@@ -197,13 +212,18 @@ pub(super) fn ready(
         }
     }
     let is_moving = |plan: &HostPlan, name: &ServiceName| {
-        let before =
-            plan.host.facts.files.value(&["service", name.as_str(), "port"]).and_then(|it| it.as_integer());
+        let before = plan
+            .host
+            .facts
+            .files
+            .value(&["service", name.as_str(), "port"])
+            .and_then(|it| it.as_integer());
         let after = plan.settings.services.get(name).and_then(config::Service::port);
         before.zip(after).is_some_and(|(before, after)| before != i64::from(after))
     };
     for name in services.iter().filter(|name| plans.iter().any(|plan| is_moving(plan, name))) {
-        let hosts: Vec<_> = plans.iter().filter_map(|plan| plan.settings.services.get(name)).collect();
+        let hosts: Vec<_> =
+            plans.iter().filter_map(|plan| plan.settings.services.get(name)).collect();
         let never_stops =
             hosts.iter().any(|it| it.beside.is_some() && !(it.beside_fallback && hosts.len() > 1));
         summary = summary.line(match never_stops {

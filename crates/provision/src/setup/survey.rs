@@ -15,7 +15,8 @@ use crate::{
     packages,
 };
 
-/// Whether a new fleet must stay on IPv6, at which SSH arrives, because its hosts cannot reach each other by IPv4.
+/// Whether a new fleet must stay on IPv6, at which SSH arrives, because its hosts cannot reach each
+/// other by IPv4.
 pub(super) fn needs_ipv6(session: &Session, plans: &[HostPlan]) -> Result<bool, Failure> {
     let is_switched = |HostPlan { host, settings, .. }: &HostPlan| {
         host.is_new()
@@ -27,13 +28,16 @@ pub(super) fn needs_ipv6(session: &Session, plans: &[HostPlan]) -> Result<bool, 
         return Ok(false);
     }
     let targets: Vec<_> = others.iter().map(test_addresses).collect();
-    let report =
-        session.run(&first.host.ssh, "reach the other hosts", &[Request::Connect(&targets.concat())])?;
+    let report = session.run(
+        &first.host.ssh,
+        "reach the other hosts",
+        &[Request::Connect(&targets.concat())],
+    )?;
     Ok(targets.iter().any(|addresses| addresses.iter().all(|it| report.lists("blocked", it))))
 }
 
-/// The addresses that test whether a host is reachable. They include the SSH port, because a firewall may still block
-/// the agent's port, but rarely blocks SSH.
+/// The addresses that test whether a host is reachable. They include the SSH port, because a
+/// firewall may still block the agent's port, but rarely blocks SSH.
 fn test_addresses(plan: &HostPlan) -> Vec<SocketAddr> {
     let agent = plan.settings.agent.advertise;
     plan.host
@@ -59,9 +63,11 @@ pub(super) async fn route(session: &Session, plan: &HostPlan) -> Route {
     if has_tunnel(session) {
         return Route::Tunnel;
     }
-    // Test the SSH port at the agent's address, and require an accepted connection. A refused one would prove nothing:
-    // the refusal may come from a router, or from another machine with that private address.
-    let sshd = host.facts.ssh_port.filter(|_| differs).map(|port| SocketAddr::new(agent.ip(), port));
+    // Test the SSH port at the agent's address, and require an accepted connection. A refused one
+    // would prove nothing: the refusal may come from a router, or from another machine with
+    // that private address.
+    let sshd =
+        host.facts.ssh_port.filter(|_| differs).map(|port| SocketAddr::new(agent.ip(), port));
     match sshd {
         Some(sshd) if !accepts(sshd).await => Route::SshAddress,
         _ => Route::Direct,
@@ -70,7 +76,8 @@ pub(super) async fn route(session: &Session, plan: &HostPlan) -> Route {
 
 /// Whether this run or an earlier one has named an agent's address with `--agent`.
 fn has_tunnel(session: &Session) -> bool {
-    let is_recorded = |agent: &String| session.local.record.hosts.iter().any(|host| host.agent == *agent);
+    let is_recorded =
+        |agent: &String| session.local.record.hosts.iter().any(|host| host.agent == *agent);
     !session.extra_agents.is_empty()
         || session.local.saved_fleet().is_ok_and(|saved| !saved.agents.iter().all(is_recorded))
 }
@@ -89,7 +96,8 @@ pub(super) async fn reaches_an_agent(session: &Session, plans: &[HostPlan]) -> b
     false
 }
 
-/// Refuses a new fleet whose agents this machine could not reach, because only SSH gets through its jump host.
+/// Refuses a new fleet whose agents this machine could not reach, because only SSH gets through its
+/// jump host.
 pub(super) async fn check_jump_host(session: &Session, plans: &[HostPlan]) -> Result<(), Failure> {
     let is_new = session.local.record.hosts.is_empty() && session.extra_agents.is_empty();
     let Some(first) = plans.first().filter(|_| is_new) else { return Ok(()) };
@@ -100,8 +108,9 @@ pub(super) async fn check_jump_host(session: &Session, plans: &[HostPlan]) -> Re
     }
     let address = first.settings.agent.advertise;
     let port = address.port();
-    let text =
-        format!("SSH reaches the hosts through a jump host, and this machine cannot reach their port {port}");
+    let text = format!(
+        "SSH reaches the hosts through a jump host, and this machine cannot reach their port {port}"
+    );
     let next = format!(
         "open that port to this machine; or keep a tunnel running, `ssh -N -L {port}:{address} {}`, and add \
          `--agent 127.0.0.1:{port}` to this command",
@@ -125,8 +134,14 @@ pub(super) fn check_packages(
             return Ok(());
         }
         for missing in packages::missing(session, host, &names, !args.ssh.dry_run)? {
-            let warn =
-                |note| session.warn(&format!("{}: {}{note} {}", host.name(), missing.cause, missing.remedy));
+            let warn = |note| {
+                session.warn(&format!(
+                    "{}: {}{note} {}",
+                    host.name(),
+                    missing.cause,
+                    missing.remedy
+                ))
+            };
             if args.ssh.dry_run {
                 warn(", or its lists are out of date. If it stays missing,");
             } else if missing.name == "runc" {
@@ -152,7 +167,11 @@ pub(super) fn missing_files(
             return Ok(BTreeSet::new());
         }
         let requests: Vec<_> = paths.iter().map(|path| Request::FindFile(path)).collect();
-        Ok(session.run(&plan.host.ssh, "find files", &requests)?.all("found").map(str::to_owned).collect())
+        Ok(session
+            .run(&plan.host.ssh, "find files", &requests)?
+            .all("found")
+            .map(str::to_owned)
+            .collect())
     };
     let mut lines = Vec::new();
     for plan in plans.iter().filter(|plan| args.hosts.contains(&plan.host.ssh)) {
@@ -169,12 +188,14 @@ pub(super) fn missing_files(
                 absent.remove(&path);
             }
         }
-        // Of the remaining paths, report only required environment files. The others may be folders, or files that the
-        // application creates.
+        // Of the remaining paths, report only required environment files. The others may be
+        // folders, or files that the application creates.
         let required =
             plan.settings.services.values().flat_map(|service| &service.programs.environment_files);
-        let required: BTreeSet<String> =
-            required.filter(|file| !file.optional).map(|file| file.path.display().to_string()).collect();
+        let required: BTreeSet<String> = required
+            .filter(|file| !file.optional)
+            .map(|file| file.path.display().to_string())
+            .collect();
         for path in &absent & &required {
             lines.push(format!(
                 "{} lacks {path}, which its configuration names. Create it there",

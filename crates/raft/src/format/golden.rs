@@ -1,7 +1,7 @@
 //! Golden files, and the values that they were recorded from.
 //!
-//! The files were generated with openraft 0.10.0-alpha.37, whose serialisation the releases 3e30d76 and bce44f1 send
-//! and store. Each line has a name and a JSON value. Never change a line.
+//! The files were generated with openraft 0.10.0-alpha.37, whose serialisation the releases 3e30d76
+//! and bce44f1 send and store. Each line has a name and a JSON value. Never change a line.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -57,8 +57,10 @@ pub(crate) fn log_id(index: u64) -> LogId<Tally> {
 /// A change of voters from a and b to b and c, with d as a learner.
 fn joint_membership() -> Membership<NodeId, NodeInfo> {
     let voters = [["a", "b"], ["b", "c"]].map(|set| BTreeSet::from(set.map(node)));
-    let nodes = [("a", "127.0.0.1:1"), ("b", "127.0.0.2:2"), ("c", "[::1]:3"), ("d", "127.0.0.4:4")];
-    let nodes = nodes.map(|(name, address)| (node(name), NodeInfo { address: address.parse().unwrap() }));
+    let nodes =
+        [("a", "127.0.0.1:1"), ("b", "127.0.0.2:2"), ("c", "[::1]:3"), ("d", "127.0.0.4:4")];
+    let nodes =
+        nodes.map(|(name, address)| (node(name), NodeInfo { address: address.parse().unwrap() }));
     Membership::new(voters.into(), BTreeMap::from(nodes)).unwrap()
 }
 

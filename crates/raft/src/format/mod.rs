@@ -1,7 +1,7 @@
 //! The JSON format of votes, log entries and snapshot metadata, on disk and between peers.
 //!
-//! Guarantees: these bytes do not depend on the version of openraft. Released agents send and store them, so the names
-//! and the order of fields must not change. `golden/` has a sample of each.
+//! Guarantees: these bytes do not depend on the version of openraft. Released agents send and store
+//! them, so the names and the order of fields must not change. `golden/` has a sample of each.
 
 #[cfg(test)]
 pub(crate) mod golden;
@@ -16,7 +16,8 @@ use crate::{
     types::{NodeInfo, Proposal},
 };
 
-// The aliases in `types` are associated types that depend on the machine, so an `impl` header cannot use them.
+// The aliases in `types` are associated types that depend on the machine, so an `impl` header
+// cannot use them.
 type RaftLeaderId = leader_id_adv::LeaderId<u64, NodeId>;
 type RaftVote = openraft::impls::Vote<RaftLeaderId>;
 type RaftLogId = openraft::LogId<RaftLeaderId>;
@@ -166,7 +167,9 @@ impl TryFrom<MembershipFields> for Membership {
     type Error = String;
 
     fn try_from(MembershipFields { configs, nodes }: MembershipFields) -> Result<Self, String> {
-        RaftMembership::new(configs, nodes).map(Self).map_err(|error| format!("invalid membership: {error}"))
+        RaftMembership::new(configs, nodes)
+            .map(Self)
+            .map_err(|error| format!("invalid membership: {error}"))
     }
 }
 
@@ -191,7 +194,11 @@ impl From<RaftSnapshotMeta> for SnapshotMeta {
             log_id: last_membership.log_id().clone().map(Into::into),
             membership: Membership(last_membership.membership().clone()),
         };
-        Self { last_log_id: last_log_id.map(Into::into), last_membership, snapshot_id: String::new() }
+        Self {
+            last_log_id: last_log_id.map(Into::into),
+            last_membership,
+            snapshot_id: String::new(),
+        }
     }
 }
 

@@ -1,4 +1,5 @@
-//! Simulated clients. Each sends requests sequentially, usually to a node that claims to be the leader.
+//! Simulated clients. Each sends requests sequentially, usually to a node that claims to be the
+//! leader.
 
 use tokio::time::{Instant, sleep};
 
@@ -13,7 +14,8 @@ use crate::ProposeError;
 pub(super) async fn client(world: World, until: Instant) {
     while Instant::now() < until {
         sleep(world.rng.millis(5..=150)).await;
-        let Some(running) = (if world.rng.percent(80) { world.pick_leader() } else { random_node(&world) })
+        let Some(running) =
+            (if world.rng.percent(80) { world.pick_leader() } else { random_node(&world) })
         else {
             continue;
         };
@@ -39,7 +41,10 @@ pub(super) async fn append(world: &World, running: &RunningNode) -> bool {
         Some(Ok((revision, position))) => {
             let state = running.node.state().borrow().clone();
             if state.newest < revision || state.entries.get(position - 1) != Some(&number) {
-                record_violation(format!("{} acknowledged {number} but has not applied it", running.name));
+                record_violation(format!(
+                    "{} acknowledged {number} but has not applied it",
+                    running.name
+                ));
             }
             world.count_event("appended");
             Outcome::Appended { number, position }
@@ -69,7 +74,8 @@ async fn read(world: &World, running: &RunningNode) {
     let within = world.rng.millis(100..=2000);
     if running.unless_crashed(running.node.confirm_leader(within)).await == Some(true) {
         let state = running.node.state().borrow().clone();
-        let outcome = Outcome::Read { length: state.entries.len(), last: state.entries.last().copied() };
+        let outcome =
+            Outcome::Read { length: state.entries.len(), last: state.entries.last().copied() };
         world.record_call(Call { started, returned: world.step(), outcome });
         world.count_event("read");
     }

@@ -43,10 +43,12 @@ pub(super) async fn inject(world: World, until: Instant) {
 /// Partitions the hosts into two groups.
 fn partition(world: &World) {
     let all = names();
-    let isolated: BTreeSet<NodeId> = world.rng.sample(&all, world.rng.pick(&[1, 2, 2])).into_iter().collect();
+    let isolated: BTreeSet<NodeId> =
+        world.rng.sample(&all, world.rng.pick(&[1, 2, 2])).into_iter().collect();
     world.log(format!("cut off: {isolated:?}"));
     world.count_event("partitions");
-    let links = all.iter().flat_map(|one| all.iter().map(move |other| (one.clone(), other.clone())));
+    let links =
+        all.iter().flat_map(|one| all.iter().map(move |other| (one.clone(), other.clone())));
     world.net.cut(links.filter(|(one, other)| isolated.contains(one) != isolated.contains(other)));
 }
 
@@ -57,7 +59,9 @@ fn partition_one_way(world: &World) {
     let one = pick_target(world);
     world.log(format!("{one} is {}", if inbound { "unable to receive" } else { "unable to send" }));
     let others = all.into_iter().filter(|other| *other != one);
-    world.net.cut(others.map(|other| if inbound { (other, one.clone()) } else { (one.clone(), other) }));
+    world
+        .net
+        .cut(others.map(|other| if inbound { (other, one.clone()) } else { (one.clone(), other) }));
 }
 
 /// Picks a random node, with a bias towards the leader.
@@ -95,7 +99,8 @@ fn slow_disk(world: &World) {
     }));
 }
 
-/// Cuts the leader's power during a slow flush, so that it loses entries that it may have replicated.
+/// Cuts the leader's power during a slow flush, so that it loses entries that it may have
+/// replicated.
 fn crash_leader_during_flush(world: &World) {
     let Some(leader) = world.pick_leader() else { return };
     let name = leader.name;

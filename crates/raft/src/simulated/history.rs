@@ -1,8 +1,8 @@
 //! Checks that the clients' history is linearizable.
 //!
-//! With an append-only list, the check is exact and cheap. The list gives the order of appends, and a read of n entries
-//! comes right after the n-th append. It remains to check real-time order: a call that returned before another started
-//! must come first.
+//! With an append-only list, the check is exact and cheap. The list gives the order of appends, and
+//! a read of n entries comes right after the n-th append. It remains to check real-time order: a
+//! call that returned before another started must come first.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,8 +44,13 @@ pub(super) fn check(calls: &[Call], list: &[u64]) -> Result<(), String> {
     check_real_time_order(&ordered)
 }
 
-/// A call's rank in the linearization: `2n` for the n-th append, and `2n + 1` for a read of n entries.
-fn rank(call: &Call, list: &[u64], positions: &BTreeMap<u64, usize>) -> Result<Option<usize>, String> {
+/// A call's rank in the linearization: `2n` for the n-th append, and `2n + 1` for a read of n
+/// entries.
+fn rank(
+    call: &Call,
+    list: &[u64],
+    positions: &BTreeMap<u64, usize>,
+) -> Result<Option<usize>, String> {
     match call.outcome {
         Outcome::Appended { number, position } => match positions.get(&number) {
             Some(found) if *found == position => Ok(Some(2 * position)),
@@ -71,8 +76,10 @@ fn check_real_time_order(ordered: &[(&Call, usize)]) -> Result<(), String> {
     let mut started: Vec<_> = ordered.iter().collect();
     started.sort_by_key(|(call, _)| call.started);
     // Calls with an unknown outcome do not constrain later calls.
-    let mut returned: Vec<_> =
-        ordered.iter().filter(|(call, _)| !matches!(call.outcome, Outcome::Unknown { .. })).collect();
+    let mut returned: Vec<_> = ordered
+        .iter()
+        .filter(|(call, _)| !matches!(call.outcome, Outcome::Unknown { .. }))
+        .collect();
     returned.sort_by_key(|(call, _)| call.returned);
     let mut ended = returned.into_iter().peekable();
     let mut furthest = None;
@@ -132,10 +139,17 @@ mod tests {
             (vec![call(1, 2, Outcome::Refused { number: 5 })], vec![5], "refused"),
             (vec![call(1, 2, read(1, 6))], vec![5], "inconsistent read"),
             (vec![call(1, 2, read(2, 6))], vec![5], "inconsistent read"),
-            (vec![call(1, 2, Outcome::Read { length: 1, last: None })], vec![5], "inconsistent read"),
+            (
+                vec![call(1, 2, Outcome::Read { length: 1, last: None })],
+                vec![5],
+                "inconsistent read",
+            ),
             // A stale read.
             (
-                vec![call(1, 2, appended(5, 1)), call(3, 4, Outcome::Read { length: 0, last: None })],
+                vec![
+                    call(1, 2, appended(5, 1)),
+                    call(3, 4, Outcome::Read { length: 0, last: None }),
+                ],
                 vec![5],
                 "not lin",
             ),
@@ -148,10 +162,17 @@ mod tests {
             // Two reordered appends.
             (vec![call(1, 2, appended(6, 2)), call(3, 4, appended(5, 1))], vec![5, 6], "not lin"),
             // An append that is visible before it was requested.
-            (vec![call(1, 2, read(1, 5)), call(3, 4, Outcome::Unknown { number: 5 })], vec![5], "not lin"),
+            (
+                vec![call(1, 2, read(1, 5)), call(3, 4, Outcome::Unknown { number: 5 })],
+                vec![5],
+                "not lin",
+            ),
         ] {
             let result = check(&calls, &list);
-            assert!(result.as_ref().is_err_and(|error| error.contains(why)), "{why}: {calls:?} {result:?}");
+            assert!(
+                result.as_ref().is_err_and(|error| error.contains(why)),
+                "{why}: {calls:?} {result:?}"
+            );
         }
     }
 }

@@ -1,5 +1,5 @@
-//! The simulation's state machine: an append-only list. Each reply contains the command's position, so the checker does
-//! not have to search for an order.
+//! The simulation's state machine: an append-only list. Each reply contains the command's position,
+//! so the checker does not have to search for an order.
 
 use std::{cell::RefCell, collections::BTreeMap};
 

@@ -1,11 +1,12 @@
-//! Runs the production consensus code on a simulated network, disk and clock. This covers openraft, the log store,
-//! voter changes and peer messages. A run uses one thread and tokio's paused clock.
+//! Runs the production consensus code on a simulated network, disk and clock. This covers openraft,
+//! the log store, voter changes and peer messages. A run uses one thread and tokio's paused clock.
 //!
-//! Guarantees: a run is determined by its seed. A failing run prints the seed, a trace and the command to reproduce it.
+//! Guarantees: a run is determined by its seed. A failing run prints the seed, a trace and the
+//! command to reproduce it.
 //!
-//! Only the transport (`net`) and the disk (`store::disk`) are replaced. gRPC, real files and the flush thread are
-//! covered by `tests/` instead, and TLS is not used. A crash is instantaneous, and a power loss discards unflushed
-//! writes.
+//! Only the transport (`net`) and the disk (`store::disk`) are replaced. gRPC, real files and the
+//! flush thread are covered by `tests/` instead, and TLS is not used. A crash is instantaneous, and
+//! a power loss discards unflushed writes.
 //!
 //! Each run checks that:
 //!
@@ -17,7 +18,8 @@
 //! During a run, this crate must use only tokio's clock and must not start threads; otherwise
 //! `same_seed_produces_same_run` fails.
 //!
-//! The state machine is a list, because the fleet machine is idempotent and would hide duplicate commands.
+//! The state machine is a list, because the fleet machine is idempotent and would hide duplicate
+//! commands.
 
 mod clients;
 mod faults;
@@ -92,7 +94,8 @@ async fn run(world: &World) -> Result<(), String> {
     }
 }
 
-/// Clears all faults, waits until the group commits again and its voters converge, and returns the final list.
+/// Clears all faults, waits until the group commits again and its voters converge, and returns the
+/// final list.
 async fn settle(world: &World) -> Result<Vec<u64>, String> {
     // Let pending restarts and disk slowdowns finish.
     sleep(Duration::from_secs(6)).await;
@@ -116,7 +119,8 @@ async fn settle(world: &World) -> Result<Vec<u64>, String> {
         sleep(Duration::from_millis(50)).await;
         let leaders: Vec<RunningNode> =
             world.running_nodes().into_iter().filter(RunningNode::is_leader).collect();
-        let Some(leader) = leaders.into_iter().max_by_key(|running| running.node.status().borrow().term)
+        let Some(leader) =
+            leaders.into_iter().max_by_key(|running| running.node.status().borrow().term)
         else {
             continue;
         };
@@ -142,11 +146,16 @@ async fn wait_for_convergence(
     let state = leader.node.state().borrow().clone();
     let voters = leader.node.status().borrow().voters.clone();
     world.running_nodes().iter().for_each(|running| world.check_running(running));
-    for voter in world.running_nodes().into_iter().filter(|running| voters.contains_key(&running.name)) {
+    for voter in
+        world.running_nodes().into_iter().filter(|running| voters.contains_key(&running.name))
+    {
         let mut voter_state = voter.node.state();
         let remaining = deadline.saturating_duration_since(Instant::now());
-        let reached =
-            timeout(remaining, voter_state.wait_for(|voter_state| voter_state.newest >= state.newest)).await;
+        let reached = timeout(
+            remaining,
+            voter_state.wait_for(|voter_state| voter_state.newest >= state.newest),
+        )
+        .await;
         let Ok(Ok(voter_state)) = reached else {
             return Err(format!(
                 "{} has not caught up with {}: {}",
@@ -221,8 +230,22 @@ fn history_is_linearizable_under_random_faults() {
     assert_eq!(completed, seeds.count(), "a run has panicked");
     println!("{completed} runs covered {event_counts:?}");
     if only.is_none() && count >= SEEDS {
-        let all = ["appended", "unknown outcome", "refused", "read", "power losses", "kills", "partitions"];
-        let all = all.into_iter().chain(["changes of voters", "handed over", "snapshot", "pre_vote", "vote"]);
+        let all = [
+            "appended",
+            "unknown outcome",
+            "refused",
+            "read",
+            "power losses",
+            "kills",
+            "partitions",
+        ];
+        let all = all.into_iter().chain([
+            "changes of voters",
+            "handed over",
+            "snapshot",
+            "pre_vote",
+            "vote",
+        ]);
         let missing: Vec<_> = all.filter(|event| !event_counts.contains_key(*event)).collect();
         assert!(missing.is_empty(), "not covered: {missing:?}");
     }
@@ -235,6 +258,9 @@ fn same_seed_produces_same_run() {
     let other = run_seed(2);
     let differs = one.calls.iter().zip(&again.calls).find(|(one, again)| one != again);
     assert_eq!(differs, None, "of {} and {}", one.calls.len(), again.calls.len());
-    assert_eq!((one.trace, one.event_counts, one.outcome), (again.trace, again.event_counts, again.outcome));
+    assert_eq!(
+        (one.trace, one.event_counts, one.outcome),
+        (again.trace, again.event_counts, again.outcome)
+    );
     assert_ne!(one.calls, other.calls);
 }

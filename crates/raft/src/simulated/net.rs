@@ -1,5 +1,5 @@
-//! A simulated network that delays, reorders and drops messages. A cut link may hold a message, and deliver it after
-//! the sender has timed out.
+//! A simulated network that delays, reorders and drops messages. A cut link may hold a message, and
+//! deliver it after the sender has timed out.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -114,7 +114,12 @@ impl Net {
     }
 
     /// Delivers a request and its response, even if the caller has timed out.
-    async fn exchange(self, from: NodeId, to: NodeId, request: PeerRequest) -> Result<PeerResponse, Status> {
+    async fn exchange(
+        self,
+        from: NodeId,
+        to: NodeId,
+        request: PeerRequest,
+    ) -> Result<PeerResponse, Status> {
         let gone = || Status::unavailable("node is down");
         let (epoch, peer) = self.endpoint(&to).ok_or_else(gone)?;
         self.deliver((from.clone(), to.clone())).await;

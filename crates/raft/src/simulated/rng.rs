@@ -1,4 +1,5 @@
-//! A seeded random number generator. Tasks run in a deterministic order, so they can share one generator.
+//! A seeded random number generator. Tasks run in a deterministic order, so they can share one
+//! generator.
 
 use std::{
     ops::RangeInclusive,

@@ -1,4 +1,5 @@
-//! A watch channel that wakes receivers in FIFO order. Tokio's channel randomizes the order, and cannot be seeded.
+//! A watch channel that wakes receivers in FIFO order. Tokio's channel randomizes the order, and
+//! cannot be seeded.
 
 use std::{
     future::poll_fn,

@@ -125,12 +125,14 @@ impl World {
         let config = options::config(&options).unwrap();
         let opened = async {
             let store = Store::simulated::<Journal>(&disk, pause)?;
-            Node::start(options, config, store, Box::new(self.net.transport(name.clone(), epoch))).await
+            Node::start(options, config, store, Box::new(self.net.transport(name.clone(), epoch)))
+                .await
         };
         match opened.await {
             Ok(node) => {
                 self.net.open(name, epoch, node.peer());
-                let running = RunningNode { name: name.clone(), node, crashed: InOrder::channel(false).0 };
+                let running =
+                    RunningNode { name: name.clone(), node, crashed: InOrder::channel(false).0 };
                 self.hosts.lock().unwrap().get_mut(name).unwrap().running = Some(running);
                 self.log(format!("{name} started"));
             }
@@ -145,7 +147,8 @@ impl World {
             let host = hosts.get_mut(name).unwrap();
             let Some(running) = host.running.take() else { return };
             host.disk.turn_off();
-            host.disk = if loses_power { host.disk.after_power_loss() } else { host.disk.after_kill() };
+            host.disk =
+                if loses_power { host.disk.after_power_loss() } else { host.disk.after_kill() };
             running
         };
         self.check_running(&running);
@@ -179,7 +182,11 @@ impl World {
     pub(super) fn check_running(&self, running: &RunningNode) {
         let status = running.node.status().borrow().clone();
         if status.role == Role::Stopped {
-            record_violation(format!("{} stopped by itself: {}", running.name, status.stop_reason()));
+            record_violation(format!(
+                "{} stopped by itself: {}",
+                running.name,
+                status.stop_reason()
+            ));
         }
     }
 

@@ -23,7 +23,8 @@ pub(super) fn check<M: Machine>(store: &Store) -> Result<(), OpenError> {
     store.get::<Vote<M>>(KEY_VOTE).map_err(unreadable("the vote".to_owned()))?;
     let committed: Option<LogId<M>> =
         store.get(KEY_COMMITTED).map_err(unreadable("the commit mark".to_owned()))?;
-    let purged: Option<LogId<M>> = store.get(KEY_PURGED).map_err(unreadable("the purge mark".to_owned()))?;
+    let purged: Option<LogId<M>> =
+        store.get(KEY_PURGED).map_err(unreadable("the purge mark".to_owned()))?;
     let snapshot = store.snapshot::<M>().map_err(unreadable("the snapshot".to_owned()))?;
     if let Some(snapshot) = &snapshot {
         let machine = serde_json::from_slice::<M>(&snapshot.state)
@@ -39,7 +40,9 @@ pub(super) fn check<M: Machine>(store: &Store) -> Result<(), OpenError> {
         return Err(damaged("log entries are missing that no snapshot covers".to_owned()));
     }
     let mut next = purged.map_or(0, |purged| purged.index() + 1);
-    for entry in raw_entries(store).map_err(|source| OpenError::Unusable { path: path(), source })? {
+    for entry in
+        raw_entries(store).map_err(|source| OpenError::Unusable { path: path(), source })?
+    {
         let (index, bytes) = entry;
         let entry: Entry<M> = decode(&bytes).map_err(unreadable(format!("log entry {index}")))?;
         if entry.index() != index || index != next {
@@ -47,7 +50,8 @@ pub(super) fn check<M: Machine>(store: &Store) -> Result<(), OpenError> {
         }
         next += 1;
     }
-    if committed.as_ref().is_some_and(|committed| committed.index() >= next) && committed > covered {
+    if committed.as_ref().is_some_and(|committed| committed.index() >= next) && committed > covered
+    {
         return Err(damaged("committed log entries are missing".to_owned()));
     }
     Ok(())

@@ -61,8 +61,10 @@ impl Disk {
     /// Waits until a flush is blocked.
     pub(super) fn wait_for_blocked_flush(&self) {
         let state = self.state.0.lock().unwrap();
-        let waited =
-            self.state.1.wait_timeout_while(state, Duration::from_secs(30), |state| state.waiting == 0);
+        let waited = self
+            .state
+            .1
+            .wait_timeout_while(state, Duration::from_secs(30), |state| state.waiting == 0);
         assert!(!waited.unwrap().1.timed_out(), "waited 30 s for a flush");
     }
 }
@@ -117,7 +119,8 @@ impl StorageBackend for Disk {
 }
 
 impl Store {
-    /// Opens a store on an in-memory disk. `pause` returns the latency of each flush, in simulated time.
+    /// Opens a store on an in-memory disk. `pause` returns the latency of each flush, in simulated
+    /// time.
     pub(crate) fn simulated<M: Machine>(
         disk: &Disk,
         pause: impl Fn() -> Duration + Send + 'static,
@@ -129,7 +132,8 @@ impl Store {
         if !database.check_integrity().map_err(|error| damaged(error.to_string()))? {
             return Err(damaged("its checksums do not match".to_owned()));
         }
-        let store = Self::with_flusher(path.clone(), database, |store| Ok(spawn_flusher(store, pause)));
+        let store =
+            Self::with_flusher(path.clone(), database, |store| Ok(spawn_flusher(store, pause)));
         let store = store.and_then(|store| store.create_tables().map(|()| store));
         let store = store.map_err(|error| damaged(error.to_string()))?;
         check::check::<M>(&store)?;
@@ -148,7 +152,10 @@ impl Store {
 }
 
 /// Like [`flush::start`], but uses a task instead of a thread.
-fn spawn_flusher(store: Weak<Inner>, pause: impl Fn() -> Duration + Send + 'static) -> flush::Flusher {
+fn spawn_flusher(
+    store: Weak<Inner>,
+    pause: impl Fn() -> Duration + Send + 'static,
+) -> flush::Flusher {
     let (sender, mut waiting) = mpsc::unbounded_channel::<flush::FlushCallback>();
     drop(Runtime::spawn(async move {
         while let Some(first) = waiting.recv().await {

@@ -1,5 +1,6 @@
-//! The store's file. On a full disk, it frees the reserved space (see `atomicfile::reserve`) and retries the write. The
-//! retry happens here, below redb, because redb refuses all further work after one failed write.
+//! The store's file. On a full disk, it frees the reserved space (see `atomicfile::reserve`) and
+//! retries the write. The retry happens here, below redb, because redb refuses all further work
+//! after one failed write.
 
 use std::{
     fs::File,
@@ -37,7 +38,8 @@ impl StorageBackend for StoreFile {
         reserve::retry(&self.path, || self.file.set_len(len))
     }
 
-    /// Never retried: the kernel drops the data of a failed flush, so a second one would report a false success.
+    /// Never retried: the kernel drops the data of a failed flush, so a second one would report a
+    /// false success.
     fn sync_data(&self) -> io::Result<()> {
         self.file.sync_data()
     }
@@ -58,7 +60,11 @@ impl StorageBackend for StoreFile {
         self.file.try_lock_range(start, end)
     }
 
-    fn try_lock_shared_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<bool, BackendError> {
+    fn try_lock_shared_range(
+        &self,
+        start: Bound<u64>,
+        end: Bound<u64>,
+    ) -> Result<bool, BackendError> {
         self.file.try_lock_shared_range(start, end)
     }
 

@@ -1,11 +1,11 @@
-//! Flushes appended entries on a dedicated thread, in parallel with replication. One flush covers all entries that were
-//! pending when it started.
+//! Flushes appended entries on a dedicated thread, in parallel with replication. One flush covers
+//! all entries that were pending when it started.
 //!
-//! Guarantees: an entry is reported as durable only by a flush that started after it was appended. Every callback is
-//! invoked, even if the store is closed.
+//! Guarantees: an entry is reported as durable only by a flush that started after it was appended.
+//! Every callback is invoked, even if the store is closed.
 //!
-//! Appends, commits and reads do not wait for a flush unless the disk is far behind. Votes, truncations, purges and
-//! snapshots always wait.
+//! Appends, commits and reads do not wait for a flush unless the disk is far behind. Votes,
+//! truncations, purges and snapshots always wait.
 
 use std::{
     io,

@@ -18,7 +18,8 @@ use crate::{
 
 /// The size limit of the entries in one message. A single entry may exceed it.
 const BATCH_LIMIT_BYTES: usize = 4 << 20;
-/// Appends block once this many entries are unflushed, so that a leader with a hung disk gets replaced.
+/// Appends block once this many entries are unflushed, so that a leader with a hung disk gets
+/// replaced.
 pub(super) const PENDING_LIMIT: usize = 256;
 
 impl Store {
@@ -43,8 +44,8 @@ impl Store {
         limit_bytes: usize,
     ) -> io::Result<Vec<Entry<M>>> {
         let raw = self.with(|database| {
-            // Begin the read and copy the pending entries under one lock, so that a concurrent flush cannot hide an
-            // entry. An entry may then be both stored and pending.
+            // Begin the read and copy the pending entries under one lock, so that a concurrent
+            // flush cannot hide an entry. An entry may then be both stored and pending.
             let (transaction, tail) = {
                 let pending = self.pending();
                 (database.begin_read()?, pending.within(&range))
@@ -53,7 +54,9 @@ impl Store {
             let table = transaction.open_table(LOG)?;
             let stored = table
                 .range::<u64>(range)?
-                .take_while(|item| !matches!(item, Ok((index, _)) if first_pending <= index.value()))
+                .take_while(
+                    |item| !matches!(item, Ok((index, _)) if first_pending <= index.value()),
+                )
                 .map(|item| item.map(|(_, entry)| Bytes::copy_from_slice(entry.value())));
             let mut entries = Vec::new();
             let mut bytes = 0;
@@ -105,7 +108,8 @@ impl<M: Machine> RaftLogStorage<Types<M>> for Store {
         self.put(KEY_VOTE, vote.clone())
     }
 
-    /// Not flushed: a commit mark that is behind only means that entries are applied again after a restart.
+    /// Not flushed: a commit mark that is behind only means that entries are applied again after a
+    /// restart.
     async fn save_committed(&mut self, committed: Option<LogId<M>>) -> io::Result<()> {
         if let Some(committed) = committed {
             self.pending().committed = Some(encode(committed)?.into());
@@ -130,7 +134,8 @@ impl<M: Machine> RaftLogStorage<Types<M>> for Store {
         if self.pending().entries.len() >= PENDING_LIMIT {
             self.sync()?;
         }
-        // Entries are readable immediately, so replication overlaps the flush. They are durable once `flushed` is called.
+        // Entries are readable immediately, so replication overlaps the flush. They are durable
+        // once `flushed` is called.
         self.with(|_| {
             self.pending().entries.extend(encoded);
             Ok(())

@@ -24,7 +24,9 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak},
 };
 
-use redb::{Database, Durability, ReadTransaction, ReadableDatabase as _, TableDefinition, WriteTransaction};
+use redb::{
+    Database, Durability, ReadTransaction, ReadableDatabase as _, TableDefinition, WriteTransaction,
+};
 
 use self::pending::Pending;
 use crate::format::Stored;
@@ -109,7 +111,10 @@ impl Store {
         self.inner.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn with<T>(&self, operation: impl FnOnce(&Database) -> Result<T, redb::Error>) -> io::Result<T> {
+    fn with<T>(
+        &self,
+        operation: impl FnOnce(&Database) -> Result<T, redb::Error>,
+    ) -> io::Result<T> {
         let database = self.inner.database.read().unwrap_or_else(|poisoned| poisoned.into_inner());
         match database.as_ref() {
             Some(database) => operation(database).map_err(|error| self.with_path(&error)),
@@ -137,18 +142,24 @@ impl Store {
         }
     }
 
-    fn read<T>(&self, operation: impl FnOnce(&ReadTransaction) -> Result<T, redb::Error>) -> io::Result<T> {
+    fn read<T>(
+        &self,
+        operation: impl FnOnce(&ReadTransaction) -> Result<T, redb::Error>,
+    ) -> io::Result<T> {
         self.with(|database| operation(&database.begin_read()?))
     }
 
     /// Writes the pending data and runs `operation`, in one durable transaction.
-    fn write<T>(&self, operation: impl FnOnce(&WriteTransaction) -> Result<T, redb::Error>) -> io::Result<T> {
+    fn write<T>(
+        &self,
+        operation: impl FnOnce(&WriteTransaction) -> Result<T, redb::Error>,
+    ) -> io::Result<T> {
         let steps = |database: &Database| {
             let _guard = self.inner.writer.lock().unwrap_or_else(PoisonError::into_inner);
             let mut transaction = database.begin_write()?;
             transaction.set_durability(Durability::Immediate)?;
-            // Without this, redb mistakes corruption of the last commit for a torn write and rolls it back after a
-            // crash, which could lose a granted vote.
+            // Without this, redb mistakes corruption of the last commit for a torn write and rolls
+            // it back after a crash, which could lose a granted vote.
             transaction.set_two_phase_commit(true);
             let pending = self.pending().clone();
             pending.write(&transaction)?;

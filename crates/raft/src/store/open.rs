@@ -13,7 +13,8 @@ use model::ClusterId;
 use redb::{Database, DatabaseError, ReadableDatabase as _, StorageError};
 
 use super::{
-    FILE_NAME, FORMAT, KEY_CLUSTER, KEY_FORMAT, KEY_NODE, LOG, META, SNAPSHOT, Store, check, file::StoreFile,
+    FILE_NAME, FORMAT, KEY_CLUSTER, KEY_FORMAT, KEY_NODE, LOG, META, SNAPSHOT, Store, check,
+    file::StoreFile,
 };
 use crate::{Machine, NodeId};
 
@@ -90,7 +91,12 @@ impl Store {
             create(dir, &path, node, cluster)?;
         }
 
-        Self::load::<M>(&path, || builder().create_with_backend(StoreFile::open(&path)?), node, cluster)
+        Self::load::<M>(
+            &path,
+            || builder().create_with_backend(StoreFile::open(&path)?),
+            node,
+            cluster,
+        )
     }
 
     /// Opens the database with `open_database`, and validates it.
@@ -103,8 +109,10 @@ impl Store {
         let mut database = guarded(path, open_database)?;
         let identity = guarded(path, || identity(&database))?;
         identity.check(path, node, cluster)?;
-        let damaged =
-            |problem: &str| OpenError::Damaged { path: path.to_owned(), problem: problem.to_owned() };
+        let damaged = |problem: &str| OpenError::Damaged {
+            path: path.to_owned(),
+            problem: problem.to_owned(),
+        };
         // redb verifies checksums only after a crash. Verify them after a clean shutdown too.
         if !guarded(path, || database.check_integrity())? {
             return Err(damaged("its checksums do not match"));
@@ -112,7 +120,8 @@ impl Store {
 
         let store = Self::new(path.to_owned(), database)
             .map_err(|source| OpenError::Unusable { path: path.to_owned(), source })?;
-        catch_silently(|| check::check::<M>(&store)).unwrap_or_else(|| Err(damaged("reading it failed")))?;
+        catch_silently(|| check::check::<M>(&store))
+            .unwrap_or_else(|| Err(damaged("reading it failed")))?;
         Ok(store)
     }
 }
@@ -124,7 +133,8 @@ pub(super) fn builder() -> redb::Builder {
     builder
 }
 
-/// Creates the file under a temporary name and renames it, so that a crash cannot leave a partial file.
+/// Creates the file under a temporary name and renames it, so that a crash cannot leave a partial
+/// file.
 fn create(dir: &Path, path: &Path, node: &NodeId, cluster: &ClusterId) -> Result<(), OpenError> {
     let draft = dir.join(format!("{FILE_NAME}.new"));
     let steps = || -> io::Result<()> {
@@ -142,7 +152,11 @@ fn create(dir: &Path, path: &Path, node: &NodeId, cluster: &ClusterId) -> Result
 }
 
 /// Creates the tables, and writes the format version, node id and cluster id.
-pub(super) fn initialize(database: &Database, node: &NodeId, cluster: &ClusterId) -> io::Result<()> {
+pub(super) fn initialize(
+    database: &Database,
+    node: &NodeId,
+    cluster: &ClusterId,
+) -> io::Result<()> {
     let node = serde_json::to_vec(node)?;
     let cluster = serde_json::to_vec(cluster)?;
     let format = serde_json::to_vec(&FORMAT)?;
@@ -207,12 +221,16 @@ fn field<T: serde::de::DeserializeOwned>(
 ) -> Result<T, OpenError> {
     let damaged = |problem| OpenError::Damaged { path: path.to_owned(), problem };
     let bytes = bytes.ok_or_else(|| damaged(format!("its {key} is missing")))?;
-    serde_json::from_slice(&bytes).map_err(|error| damaged(format!("its {key} is not readable: {error}")))
+    serde_json::from_slice(&bytes)
+        .map_err(|error| damaged(format!("its {key} is not readable: {error}")))
 }
 
-/// Runs a redb operation, and converts its error. redb can panic on a corrupt file; catching the panic is safe, because
-/// the handle is not used afterwards.
-fn guarded<T>(path: &Path, step: impl FnOnce() -> Result<T, DatabaseError>) -> Result<T, OpenError> {
+/// Runs a redb operation, and converts its error. redb can panic on a corrupt file; catching the
+/// panic is safe, because the handle is not used afterwards.
+fn guarded<T>(
+    path: &Path,
+    step: impl FnOnce() -> Result<T, DatabaseError>,
+) -> Result<T, OpenError> {
     let path = path.to_owned();
     let Some(result) = catch_silently(step) else {
         return Err(OpenError::Damaged { path, problem: "its structure is invalid".to_owned() });
@@ -220,7 +238,9 @@ fn guarded<T>(path: &Path, step: impl FnOnce() -> Result<T, DatabaseError>) -> R
     result.map_err(|error| match error {
         DatabaseError::DatabaseAlreadyOpen => OpenError::Locked { path },
         DatabaseError::Storage(StorageError::Io(source)) => match source.kind() {
-            io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof | io::ErrorKind::InvalidInput => {
+            io::ErrorKind::InvalidData
+            | io::ErrorKind::UnexpectedEof
+            | io::ErrorKind::InvalidInput => {
                 OpenError::Damaged { path, problem: source.to_string() }
             }
             _ => OpenError::Unusable { path, source },
@@ -234,7 +254,8 @@ thread_local! {
     static PANIC_EXPECTED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Runs `step`, and returns `None` if it panics. Suppresses the panic message, because the caller reports an error.
+/// Runs `step`, and returns `None` if it panics. Suppresses the panic message, because the caller
+/// reports an error.
 fn catch_silently<T>(step: impl FnOnce() -> T) -> Option<T> {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {

@@ -1,4 +1,5 @@
-//! Buffers appended entries until they are flushed, so that they can already be replicated and applied.
+//! Buffers appended entries until they are flushed, so that they can already be replicated and
+//! applied.
 
 use std::{collections::VecDeque, ops::RangeBounds};
 

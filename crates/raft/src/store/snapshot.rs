@@ -6,8 +6,8 @@ use bytes::Bytes;
 use redb::ReadableTable as _;
 
 use super::{
-    KEY_COMMITTED, KEY_PURGED, KEY_SNAPSHOT_META, KEY_SNAPSHOT_STATE, KEY_VOTE, META, SNAPSHOT, Store,
-    decode, encode,
+    KEY_COMMITTED, KEY_PURGED, KEY_SNAPSHOT_META, KEY_SNAPSHOT_STATE, KEY_VOTE, META, SNAPSHOT,
+    Store, decode, encode,
 };
 use crate::{
     Machine,
@@ -25,7 +25,8 @@ impl Store {
         let raw = self.read(|transaction| {
             let table = transaction.open_table(SNAPSHOT)?;
             let meta = table.get(KEY_SNAPSHOT_META)?.map(|value| value.value().to_vec());
-            let state = table.get(KEY_SNAPSHOT_STATE)?.map(|value| Bytes::copy_from_slice(value.value()));
+            let state =
+                table.get(KEY_SNAPSHOT_STATE)?.map(|value| Bytes::copy_from_slice(value.value()));
             Ok(meta.zip(state))
         })?;
         raw.map(|(meta, state)| Ok(StoredSnapshot { meta: decode(&meta)?, state })).transpose()
@@ -53,8 +54,8 @@ impl Store {
         })
     }
 
-    /// Saves `snapshot` unless the stored one is newer. A slow build must not overwrite a snapshot installed in the
-    /// meantime, because the log may have been purged up to that one.
+    /// Saves `snapshot` unless the stored one is newer. A slow build must not overwrite a snapshot
+    /// installed in the meantime, because the log may have been purged up to that one.
     pub(crate) fn save_snapshot<M: Machine>(&self, snapshot: &StoredSnapshot<M>) -> io::Result<()> {
         let meta = encode(snapshot.meta.clone())?;
         self.write(|transaction| {

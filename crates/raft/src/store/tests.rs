@@ -13,7 +13,8 @@ use tempfile::TempDir;
 use tokio::sync::watch;
 
 use super::{
-    FILE_NAME, FORMAT, KEY_FORMAT, KEY_VOTE, LOG, META, OpenError, Store, StoredSnapshot, decode, encode,
+    FILE_NAME, FORMAT, KEY_FORMAT, KEY_VOTE, LOG, META, OpenError, Store, StoredSnapshot, decode,
+    encode,
 };
 use crate::{
     NodeId,
@@ -47,14 +48,19 @@ fn log_id(index: u64) -> LogId<Tally> {
 }
 
 fn entry(index: u64) -> Entry<Tally> {
-    RawEntry { log_id: log_id(index), payload: EntryPayload::Normal(Proposal(TallyCommand::Add(index))) }
+    RawEntry {
+        log_id: log_id(index),
+        payload: EntryPayload::Normal(Proposal(TallyCommand::Add(index))),
+    }
 }
 
 /// A closed file that holds the entries 0 to 199.
 async fn populated_dir() -> TempDir {
     let dir = TempDir::new().unwrap();
     let mut store = open(dir.path()).unwrap();
-    RaftLogStorageExt::<Types<Tally>>::blocking_append(&mut store, (0..200).map(entry)).await.unwrap();
+    RaftLogStorageExt::<Types<Tally>>::blocking_append(&mut store, (0..200).map(entry))
+        .await
+        .unwrap();
     store.close();
     dir
 }
@@ -135,7 +141,9 @@ async fn open_rejects_unknown_command() {
         let known = String::from_utf8(log.get(7).unwrap().unwrap().value().to_vec()).unwrap();
         log.insert(7, known.replace("Add", "Multiply").as_bytes()).unwrap();
     });
-    assert!(matches!(open(dir.path()), Err(OpenError::Unreadable { what, .. }) if what == "log entry 7"));
+    assert!(
+        matches!(open(dir.path()), Err(OpenError::Unreadable { what, .. }) if what == "log entry 7")
+    );
 }
 
 #[tokio::test]
@@ -158,7 +166,9 @@ async fn deleted_file_is_detected() {
 async fn open_rejects_truncated_file() {
     let original = populated_dir().await;
     let bytes = fs::read(original.path().join(FILE_NAME)).unwrap();
-    for length in [0, 1, 100, 4096, bytes.len() / 4, bytes.len() / 2, bytes.len() - 4096, bytes.len() - 1] {
+    for length in
+        [0, 1, 100, 4096, bytes.len() / 4, bytes.len() / 2, bytes.len() - 4096, bytes.len() - 1]
+    {
         let dir = TempDir::new().unwrap();
         fs::write(dir.path().join(FILE_NAME), &bytes[..length]).unwrap();
         match open(dir.path()) {
@@ -198,7 +208,10 @@ async fn purged_log_requires_covering_snapshot() {
     RaftLogStorage::<Types<Tally>>::purge(&mut store, log_id(149)).await.unwrap();
     assert!(entries(&mut store).await.into_iter().eq((150..200).map(entry)));
     store.close();
-    assert!(matches!(open(dir.path()), Err(OpenError::Damaged { .. })), "no snapshot covers the purge");
+    assert!(
+        matches!(open(dir.path()), Err(OpenError::Damaged { .. })),
+        "no snapshot covers the purge"
+    );
 
     let dir = populated_dir().await;
     let mut store = open(dir.path()).unwrap();
@@ -218,7 +231,8 @@ async fn late_snapshot_does_not_replace_a_newer_one() {
     assert_eq!(kept.meta.last_log_id, Some(log_id(160)));
 }
 
-/// Simulates a crash by copying the open file after a vote, then corrupts the changed pages one at a time.
+/// Simulates a crash by copying the open file after a vote, then corrupts the changed pages one at
+/// a time.
 #[tokio::test]
 async fn damaged_last_flush_never_loses_a_vote() {
     let dir = populated_dir().await;
@@ -252,12 +266,16 @@ async fn damaged_last_flush_never_loses_a_vote() {
 }
 
 fn snapshot(upto: u64) -> StoredSnapshot<Tally> {
-    let meta = SnapshotMeta::<Tally> { last_log_id: Some(log_id(upto)), ..SnapshotMeta::<Tally>::default() };
+    let meta = SnapshotMeta::<Tally> {
+        last_log_id: Some(log_id(upto)),
+        ..SnapshotMeta::<Tally>::default()
+    };
     let snapshot = Snapshot { meta, snapshot: bytes::Bytes::from_static(b"5") };
     StoredSnapshot { meta: snapshot.meta, state: snapshot.snapshot }
 }
 
-/// Newer releases must read existing files, so changing these bytes requires a new `FORMAT` and a reader for the old one.
+/// Newer releases must read existing files, so changing these bytes requires a new `FORMAT` and a
+/// reader for the old one.
 #[test]
 fn stored_values_match_the_golden_file() {
     fn check<T: Stored + Clone + Debug + PartialEq + serde::Serialize>(golden: &str, value: T) {

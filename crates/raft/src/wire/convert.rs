@@ -3,8 +3,8 @@
 //! The patterns name every public field, so that a field which openraft adds is a compile error.
 
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest, VoteRequest,
-    VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest,
+    VoteRequest, VoteResponse,
 };
 
 use super::{Append, AppendAnswer, RequestVote, TransferLeader, TransferRefused, VoteAnswer};
@@ -37,7 +37,9 @@ impl<M: Machine> From<AppendEntriesResponse<Types<M>>> for AppendAnswer {
     fn from(response: AppendEntriesResponse<Types<M>>) -> Self {
         match response {
             AppendEntriesResponse::Success => Self::Success,
-            AppendEntriesResponse::PartialSuccess(upto) => Self::PartialSuccess(upto.map(Into::into)),
+            AppendEntriesResponse::PartialSuccess(upto) => {
+                Self::PartialSuccess(upto.map(Into::into))
+            }
             AppendEntriesResponse::Conflict => Self::Conflict,
             AppendEntriesResponse::HigherVote(vote) => Self::HigherVote(vote.into()),
         }
@@ -101,9 +103,10 @@ impl<M: Machine> From<TransferLeaderError<Types<M>>> for TransferRefused {
             TransferLeaderError::VoteChanged { expected, actual } => {
                 Self::VoteChanged { expected: expected.into(), actual: actual.into() }
             }
-            TransferLeaderError::LogNotFlushed { expected, actual } => {
-                Self::LogNotFlushed { expected: expected.map(Into::into), actual: actual.map(Into::into) }
-            }
+            TransferLeaderError::LogNotFlushed { expected, actual } => Self::LogNotFlushed {
+                expected: expected.map(Into::into),
+                actual: actual.map(Into::into),
+            },
         }
     }
 }
@@ -114,9 +117,10 @@ impl<M: Machine> From<TransferRefused> for TransferLeaderError<Types<M>> {
             TransferRefused::VoteChanged { expected, actual } => {
                 Self::VoteChanged { expected: expected.into(), actual: actual.into() }
             }
-            TransferRefused::LogNotFlushed { expected, actual } => {
-                Self::LogNotFlushed { expected: expected.map(Into::into), actual: actual.map(Into::into) }
-            }
+            TransferRefused::LogNotFlushed { expected, actual } => Self::LogNotFlushed {
+                expected: expected.map(Into::into),
+                actual: actual.map(Into::into),
+            },
         }
     }
 }

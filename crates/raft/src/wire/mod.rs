@@ -1,6 +1,7 @@
 //! The messages between peers: JSON in one envelope.
 //!
-//! Released agents send and read these types, so their bytes must not change: see [`format`](crate::format).
+//! Released agents send and read these types, so their bytes must not change: see
+//! [`format`](crate::format).
 
 mod convert;
 #[cfg(test)]
@@ -49,7 +50,8 @@ pub(crate) enum AppendAnswer {
 pub(crate) struct RequestVote {
     vote: Vote,
     last_log_id: Option<LogId>,
-    /// The leader asked the candidate to take over, so a voter need not wait for that leader's lease to expire.
+    /// The leader asked the candidate to take over, so a voter need not wait for that leader's
+    /// lease to expire.
     #[serde(default)]
     leadership_transfer: bool,
 }
@@ -115,7 +117,8 @@ pub(crate) struct SnapshotPart {
 /// The response to a [`SnapshotPart`].
 #[derive(Serialize, Deserialize)]
 pub(crate) struct PartAnswer {
-    /// The number of bytes that the receiver has buffered. If it differs from the number sent, the transfer restarts.
+    /// The number of bytes that the receiver has buffered. If it differs from the number sent, the
+    /// transfer restarts.
     pub(crate) held_bytes: u64,
     /// The receiver's vote, if it is newer than the sender's. The sender must then step down.
     #[serde(default)]

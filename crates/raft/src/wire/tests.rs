@@ -3,8 +3,8 @@
 use std::fmt::Debug;
 
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest, VoteRequest,
-    VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest,
+    VoteRequest, VoteResponse,
 };
 
 use super::*;
@@ -62,11 +62,21 @@ fn message_kind_names_are_stable() {
 fn append() -> AppendEntriesRequest<Raft> {
     let prev_log_id = Some(log_id(6));
     let leader_commit = Some(log_id(5));
-    AppendEntriesRequest { vote: leader_vote(), prev_log_id, entries: entries().into(), leader_commit }
+    AppendEntriesRequest {
+        vote: leader_vote(),
+        prev_log_id,
+        entries: entries().into(),
+        leader_commit,
+    }
 }
 
 fn heartbeat() -> AppendEntriesRequest<Raft> {
-    AppendEntriesRequest { vote: leader_vote(), prev_log_id: None, entries: Vec::new(), leader_commit: None }
+    AppendEntriesRequest {
+        vote: leader_vote(),
+        prev_log_id: None,
+        entries: Vec::new(),
+        leader_commit: None,
+    }
 }
 
 fn assert_append_messages(golden: &mut Golden) {
@@ -102,8 +112,10 @@ fn assert_transfer_messages(golden: &mut Golden) {
     type Answer = <TransferLeader as Message>::Answer;
     let request = TransferLeaderRequest::<Raft>::new(leader_vote(), node("b"), Some(log_id(9)));
     assert_converts::<TransferLeader, _>(golden.take("transfer_leader"), request);
-    let changed = TransferLeaderError::VoteChanged { expected: leader_vote(), actual: candidate_vote() };
-    let behind = TransferLeaderError::<Raft>::LogNotFlushed { expected: Some(log_id(9)), actual: None };
+    let changed =
+        TransferLeaderError::VoteChanged { expected: leader_vote(), actual: candidate_vote() };
+    let behind =
+        TransferLeaderError::<Raft>::LogNotFlushed { expected: Some(log_id(9)), actual: None };
     for (name, response) in [
         ("transfer_leader.accepted", Ok(())),
         ("transfer_leader.vote_changed", Err(changed)),
@@ -123,14 +135,20 @@ fn assert_snapshot_messages(golden: &mut Golden) {
         state_checksum: "0123456789abcdef".to_owned(),
     };
     assert_serializes(golden.take("snapshot"), &install);
-    assert_serializes(golden.take("snapshot.answer"), &SnapshotAnswer { vote: leader_vote().into() });
+    assert_serializes(
+        golden.take("snapshot.answer"),
+        &SnapshotAnswer { vote: leader_vote().into() },
+    );
     let vote = leader_vote().into();
     let upto = Some(log_id(12).into());
     assert_serializes(
         golden.take("snapshot_part"),
         &SnapshotPart { vote, upto, offset_bytes: 2, state_bytes: 6 },
     );
-    assert_serializes(golden.take("snapshot_part.taken"), &PartAnswer { held_bytes: 4, deposed_by: None });
+    assert_serializes(
+        golden.take("snapshot_part.taken"),
+        &PartAnswer { held_bytes: 4, deposed_by: None },
+    );
     let deposed = PartAnswer { held_bytes: 0, deposed_by: Some(candidate_vote().into()) };
     assert_serializes(golden.take("snapshot_part.deposed"), &deposed);
 }

@@ -95,7 +95,12 @@ impl Group {
     pub fn new() -> Self {
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         // Fails harmlessly if another test has already installed the subscriber.
-        drop(tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).try_init());
+        drop(
+            tracing_subscriber::fmt()
+                .with_env_filter(filter)
+                .with_writer(std::io::stderr)
+                .try_init(),
+        );
         let timers = Timers {
             heartbeat: Duration::from_millis(100),
             election_min: Duration::from_millis(500),
@@ -151,7 +156,8 @@ impl Group {
 
     pub async fn start_with(&mut self, options: Options) {
         let name = options.node.clone();
-        let incoming = TcpIncoming::bind("127.0.0.1:0".parse().unwrap()).unwrap().with_nodelay(Some(true));
+        let incoming =
+            TcpIncoming::bind("127.0.0.1:0".parse().unwrap()).unwrap().with_nodelay(Some(true));
         let address = incoming.local_addr().unwrap();
         let node = Node::open(options).await.unwrap();
         let service = node.peer_service();
@@ -178,7 +184,10 @@ impl Group {
             ticks.tick().await;
             for (name, host) in &self.hosts {
                 let is_leader = host.node.status().borrow().role == Role::Leader;
-                if is_leader && !self.network.is_cut(name) && host.node.confirm_leader(CALL_TIMEOUT).await {
+                if is_leader
+                    && !self.network.is_cut(name)
+                    && host.node.confirm_leader(CALL_TIMEOUT).await
+                {
                     return name.clone();
                 }
             }
@@ -205,7 +214,9 @@ impl Group {
         let mut states = Vec::new();
         for (name, host) in &self.hosts {
             let description = format!("{name} applies {revision}");
-            states.push(wait_for(host.node.state(), &description, |state| state.newest >= revision).await);
+            states.push(
+                wait_for(host.node.state(), &description, |state| state.newest >= revision).await,
+            );
         }
         assert!(states.windows(2).all(|pair| pair[0] == pair[1]), "the nodes differ");
         states[0].as_ref().clone()

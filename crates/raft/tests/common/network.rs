@@ -59,8 +59,9 @@ impl Network {
     }
 
     pub fn unblock_inbound(&self, node: &NodeId) {
-        self.inbound_blocked
-            .send_modify(|inbound_blocked| assert!(inbound_blocked.remove(node), "{node} was not blocked"));
+        self.inbound_blocked.send_modify(|inbound_blocked| {
+            assert!(inbound_blocked.remove(node), "{node} was not blocked")
+        });
     }
 
     /// A dialer that routes the connections of `from` through proxies.
@@ -133,7 +134,8 @@ impl Network {
     /// Waits until traffic to `end` is unblocked.
     async fn wait_for_inbound(&self, end: &NodeId) {
         let mut inbound_blocked = self.inbound_blocked.subscribe();
-        let waited = inbound_blocked.wait_for(|inbound_blocked| !inbound_blocked.contains(end)).await;
+        let waited =
+            inbound_blocked.wait_for(|inbound_blocked| !inbound_blocked.contains(end)).await;
         assert!(waited.is_ok(), "the network outlives its proxies");
     }
 }

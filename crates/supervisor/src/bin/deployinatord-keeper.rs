@@ -1,9 +1,9 @@
 //! A small executable that runs a keeper, a check responder or a guard:
-//! `deployinatord-keeper keeper|command|responder|guard --dir DIR`. With `container PROGRAM ARGUMENT...`, it is a
-//! container's init process.
+//! `deployinatord-keeper keeper|command|responder|guard --dir DIR`. With `container PROGRAM
+//! ARGUMENT...`, it is a container's init process.
 //!
-//! Equivalent to `deployinatord keeper` and `deployinatord responder`, but much smaller. This saves memory, because
-//! several of these processes run on each host.
+//! Equivalent to `deployinatord keeper` and `deployinatord responder`, but much smaller. This saves
+//! memory, because several of these processes run on each host.
 //!
 //! Out of scope: `--help`, and the agent's other subcommands.
 
@@ -23,8 +23,12 @@ fn main() -> ExitCode {
     let [subcommand, option, dir] = &arguments[..] else { return usage() };
     match subcommand.to_str() {
         Some("keeper") if option == "--dir" => exit_code(supervisor::keeper::run(Path::new(dir))),
-        Some("responder") if option == "--dir" => exit_code(supervisor::responder::run(Path::new(dir))),
-        Some("command") if option == "--dir" => exit_code(supervisor::keeper::command::run(Path::new(dir))),
+        Some("responder") if option == "--dir" => {
+            exit_code(supervisor::responder::run(Path::new(dir)))
+        }
+        Some("command") if option == "--dir" => {
+            exit_code(supervisor::keeper::command::run(Path::new(dir)))
+        }
         Some("guard") if option == "--dir" => exit_code(supervisor::guard::run(Path::new(dir))),
         _ => usage(),
     }
@@ -41,6 +45,8 @@ fn exit_code(result: Result<(), impl std::error::Error>) -> ExitCode {
 }
 
 fn usage() -> ExitCode {
-    eprintln!("deployinatord-keeper: started by the agent, as `deployinatord-keeper keeper --dir DIR`");
+    eprintln!(
+        "deployinatord-keeper: started by the agent, as `deployinatord-keeper keeper --dir DIR`"
+    );
     ExitCode::from(EXIT_USAGE)
 }

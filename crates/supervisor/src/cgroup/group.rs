@@ -37,7 +37,8 @@ impl Group {
         Self { dir: base.join(format!("{name}-{sum:016x}-{program}")) }
     }
 
-    /// Recreates the cgroup, which resets its counters. The process limit is raised to make room for the keeper's threads.
+    /// Recreates the cgroup, which resets its counters. The process limit is raised to make room
+    /// for the keeper's threads.
     pub(crate) fn create(&self, limits: &Limits) -> Result<(), CgroupError> {
         self.remove();
         match fs::create_dir(&self.dir) {
@@ -47,14 +48,20 @@ impl Group {
         }
         // Set the mode explicitly, so that the program can read its limits regardless of the umask.
         let _ = fs::set_permissions(&self.dir, fs::Permissions::from_mode(0o755));
-        let keeper_threads = fs::read_dir("/proc/self/task").map_or(1, |tasks| tasks.count() as u64);
-        self.limit(&Limits { processes: limits.processes.map(|max| max + keeper_threads), ..*limits })
+        let keeper_threads =
+            fs::read_dir("/proc/self/task").map_or(1, |tasks| tasks.count() as u64);
+        self.limit(&Limits {
+            processes: limits.processes.map(|max| max + keeper_threads),
+            ..*limits
+        })
     }
 
     /// Applies the given limits, and resets the others to their defaults.
     pub(crate) fn limit(&self, limits: &Limits) -> Result<(), CgroupError> {
-        // Disable swap under a memory limit, or the program would swap and slow down the whole host.
-        let _ = write(&self.dir.join("memory.swap.max"), limits.memory_bytes.map_or("max", |_| "0"));
+        // Disable swap under a memory limit, or the program would swap and slow down the whole
+        // host.
+        let _ =
+            write(&self.dir.join("memory.swap.max"), limits.memory_bytes.map_or("max", |_| "0"));
         let set = [
             ("memory.max", limits.memory_bytes, "max"),
             ("pids.max", limits.processes, "max"),
@@ -63,7 +70,8 @@ impl Group {
         for (name, value, default) in set {
             let file = self.dir.join(name);
             let Some(value) = value else {
-                // The file is missing if its controller is disabled; then there is nothing to reset.
+                // The file is missing if its controller is disabled; then there is nothing to
+                // reset.
                 let _ = write(&file, default);
                 continue;
             };
@@ -80,14 +88,16 @@ impl Group {
         self.dir.join("pids.max").exists()
     }
 
-    /// Moves this process into the cgroup until the guard is dropped, so that new children start inside it.
+    /// Moves this process into the cgroup until the guard is dropped, so that new children start
+    /// inside it.
     pub(crate) fn enter(&self) -> Result<EnterGuard, CgroupError> {
         let own = fs::read_to_string("/proc/self/cgroup")
             .map_err(io_error("read", Path::new("/proc/self/cgroup")))?;
         let mounts = fs::read_to_string("/proc/self/mountinfo");
         let mounts = mounts.map_err(io_error("read", Path::new("/proc/self/mountinfo")))?;
         let mount = mount(&mounts).ok_or(CgroupError::Missing)?;
-        let path = own.lines().find_map(|line| line.strip_prefix("0::/")).ok_or(CgroupError::Missing)?;
+        let path =
+            own.lines().find_map(|line| line.strip_prefix("0::/")).ok_or(CgroupError::Missing)?;
         let home = mount.join(path);
         join(&self.dir).map_err(io_error("enter", &self.dir))?;
         Ok(EnterGuard { home })

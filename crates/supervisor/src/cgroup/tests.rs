@@ -61,7 +61,10 @@ fn undelegated_cgroup_is_rejected() {
     for cgroup in ["/system.slice/deployinatord.service", "/"] {
         let error = tree.find(cgroup).unwrap_err();
         assert_eq!(error, CgroupError::NotDelegated { path: cgroup.into() });
-        assert!(error.to_string().ends_with("with the systemd units of packaging/systemd"), "{error}");
+        assert!(
+            error.to_string().ends_with("with the systemd units of packaging/systemd"),
+            "{error}"
+        );
     }
 }
 
@@ -86,13 +89,18 @@ fn unenforceable_limits_are_dropped_with_warning() {
     let memory_only = Delegation { controllers: [Controller::Memory].into(), ..full };
     let (enforced, actual_warning) = enforceable(&limits, Ok(&memory_only));
     assert_eq!(enforced, Limits { cpu_weight: None, ..limits });
-    assert_eq!(actual_warning.unwrap(), "limits.cpu_weight is not enforced: there is no cpu controller");
+    assert_eq!(
+        actual_warning.unwrap(),
+        "limits.cpu_weight is not enforced: there is no cpu controller"
+    );
     let (enforced, actual_warning) = enforceable(&limits, Err(&CgroupError::Missing));
     assert_eq!(enforced, Limits { cpu_weight: None, memory_bytes: None, ..limits });
-    let warning =
-        "limits.memory_bytes and limits.cpu_weight are not enforced: this system does not have cgroup v2";
+    let warning = "limits.memory_bytes and limits.cpu_weight are not enforced: this system does not have cgroup v2";
     assert_eq!(actual_warning.unwrap(), warning);
-    assert_eq!(enforceable(&Limits::default(), Err(&CgroupError::Missing)), (Limits::default(), None));
+    assert_eq!(
+        enforceable(&Limits::default(), Err(&CgroupError::Missing)),
+        (Limits::default(), None)
+    );
 }
 
 #[test]
@@ -104,7 +112,8 @@ fn process_limit_leaves_room_for_keeper_to_spawn() {
     let empty = || fs::write(&file, "").unwrap();
     empty();
     let limits = Limits { processes: Some(1), ..Limits::default() };
-    // `create` cannot remove this non-empty directory, just like a populated cgroup, so `pids.max` stays in place.
+    // `create` cannot remove this non-empty directory, just like a populated cgroup, so `pids.max`
+    // stays in place.
     group.create(&limits).unwrap();
     let pids_max: u64 = fs::read_to_string(&file).unwrap().parse().unwrap();
     assert!(pids_max >= 2, "the limit should allow both the keeper and its child: {pids_max}");
@@ -138,7 +147,10 @@ fn limits_are_written_and_unset_ones_reset() {
         fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path()).collect();
     created.sort();
     let [migrate, serve] = &created[..] else { panic!("{created:?}") };
-    assert!(migrate.to_string_lossy().ends_with("-migrate") && serve.to_string_lossy().ends_with("-serve"));
+    assert!(
+        migrate.to_string_lossy().ends_with("-migrate")
+            && serve.to_string_lossy().ends_with("-serve")
+    );
     for name in ["memory.max", "memory.swap.max", "pids.max", "cpu.weight"] {
         fs::write(serve.join(name), "").unwrap();
     }

@@ -43,7 +43,8 @@ pub(super) async fn exchange(
     let program = match read_message(&mut read).await? {
         Welcome::Ready { program, .. } => program,
         Welcome::Refused { offered, supported } => {
-            let problem = format!("the supervisor speaks version {supported}, this program speaks {offered}");
+            let problem =
+                format!("the supervisor speaks version {supported}, this program speaks {offered}");
             return Err(CallError::Permanent(io::Error::new(io::ErrorKind::Unsupported, problem)));
         }
     };

@@ -1,6 +1,7 @@
 //! Replaces a keeper that runs an outdated executable.
 //!
-//! Executables are compared by inode. An upgrade may keep the path, and a build could forget to bump a version number.
+//! Executables are compared by inode. An upgrade may keep the path, and a build could forget to
+//! bump a version number.
 
 use std::{fs, io, os::unix::fs::MetadataExt, path::Path};
 
@@ -20,15 +21,16 @@ impl KeeperClient {
         if let Ok(Ok((reported, _))) = timeout(REQUEST_TIMEOUT, observed).await
             && runs_other_executable(pid, &reported, wanted)
         {
-            // A busy keeper refuses to retire. That is harmless: while its service runs, the start request that follows
-            // is rejected too, or is a no-op.
+            // A busy keeper refuses to retire. That is harmless: while its service runs, the start
+            // request that follows is rejected too, or is a no-op.
             if self.retire().await.is_ok() {
                 tracing::info!(old = %reported.display(), new = %wanted.display(), "replaced the supervisor");
             }
         }
     }
 
-    /// Sends a start request. If the keeper does not support it and is idle, replaces the keeper and retries.
+    /// Sends a start request. If the keeper does not support it and is idle, replaces the keeper
+    /// and retries.
     pub(super) async fn send_start(
         &self,
         attempted: &str,
@@ -43,7 +45,8 @@ impl KeeperClient {
     }
 }
 
-/// Whether the process runs an executable other than `wanted`. Returns false if `wanted` does not exist.
+/// Whether the process runs an executable other than `wanted`. Returns false if `wanted` does not
+/// exist.
 pub(crate) fn runs_other_executable(pid: Option<i32>, reported: &Path, wanted: &Path) -> bool {
     let Ok(wanted_file) = identity(wanted) else { return false };
     // A running executable pins its inode, so a newer file cannot reuse the number.

@@ -57,7 +57,8 @@ impl KeeperClient {
                 let problem = format!("the supervisor did not start within {REQUEST_TIMEOUT:?}");
                 return Err(io::Error::new(io::ErrorKind::TimedOut, problem));
             }
-            // Try to connect once more after an exit: another client's keeper may have won the race.
+            // Try to connect once more after an exit: another client's keeper may have won the
+            // race.
             ended = child.try_wait()?;
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
@@ -65,28 +66,36 @@ impl KeeperClient {
 
     fn launch(&self, log: &File) -> io::Result<Child> {
         let [program, arguments @ ..] = &self.options.keeper_command[..] else {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "the supervisor command is empty"));
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidInput,
+                "the supervisor command is empty",
+            ));
         };
         let gone = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
         let mut executable = Path::new(program);
         let mut child = command(executable, arguments, log)?.spawn();
-        if let Some(fallback) = self.options.fallback.as_deref().filter(|_| child.as_ref().is_err_and(gone)) {
+        if let Some(fallback) =
+            self.options.fallback.as_deref().filter(|_| child.as_ref().is_err_and(gone))
+        {
             tracing::warn!(gone = %executable.display(), instead = %fallback.display(), "the supervisor's executable is missing; using the fallback");
             executable = fallback;
             child = command(executable, arguments, log)?.spawn();
         }
-        let child =
-            child.map_err(|e| io::Error::new(e.kind(), format!("run {}: {e}", executable.display())))?;
+        let child = child
+            .map_err(|e| io::Error::new(e.kind(), format!("run {}: {e}", executable.display())))?;
         self.set_open_file_limit(&child);
         Ok(child)
     }
 
-    /// Setting the limit after the spawn is early enough, because the keeper waits for a start request.
+    /// Setting the limit after the spawn is early enough, because the keeper waits for a start
+    /// request.
     fn set_open_file_limit(&self, child: &Child) {
         let pid = child.id().and_then(|pid| Pid::from_raw(pid.cast_signed()));
         let Some((pid, files)) = pid.zip(self.options.open_files) else { return };
         let maximum = getrlimit(Resource::Nofile).maximum;
-        if let Err(error) = prlimit(Some(pid), Resource::Nofile, Rlimit { current: Some(files), maximum }) {
+        if let Err(error) =
+            prlimit(Some(pid), Resource::Nofile, Rlimit { current: Some(files), maximum })
+        {
             tracing::warn!(%error, files, "failed to set the supervisor's open file limit");
         }
     }
@@ -94,7 +103,8 @@ impl KeeperClient {
 
 /// The command for a keeper process, which inherits almost nothing from the agent.
 pub(crate) fn isolated(program: &Path) -> Command {
-    let inherited = INHERITED_VARIABLES.iter().filter_map(|key| Some((key, std::env::var_os(key)?)));
+    let inherited =
+        INHERITED_VARIABLES.iter().filter_map(|key| Some((key, std::env::var_os(key)?)));
     let mut command = Command::new(program);
     command.env_clear().envs(inherited).current_dir("/");
     command
@@ -103,7 +113,11 @@ pub(crate) fn isolated(program: &Path) -> Command {
 fn command(program: &Path, arguments: &[OsString], log: &File) -> io::Result<Command> {
     let mut command = isolated(program);
     command.args(arguments);
-    command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log.try_clone()?).kill_on_drop(false);
+    command
+        .stdin(Stdio::null())
+        .stdout(log.try_clone()?)
+        .stderr(log.try_clone()?)
+        .kill_on_drop(false);
     Ok(command)
 }
 

@@ -1,7 +1,9 @@
-//! Builds runc's bundle in a tmpfs that only init's mount namespace has. So secrets never reach a disk.
+//! Builds runc's bundle in a tmpfs that only init's mount namespace has. So secrets never reach a
+//! disk.
 //!
-//! runc mounts as the container's root user, who cannot enter the state directory. So init first binds each source into
-//! the bundle, and leaves it to runc to resolve the targets inside the image.
+//! runc mounts as the container's root user, who cannot enter the state directory. So init first
+//! binds each source into the bundle, and leaves it to runc to resolve the targets inside the
+//! image.
 
 use std::{
     collections::BTreeMap,
@@ -20,11 +22,13 @@ use super::{
     scratch::Scratch,
 };
 
-/// The bundle's mount point. Every account can reach it, and mounting over it hides nothing that runc needs.
+/// The bundle's mount point. Every account can reach it, and mounting over it hides nothing that
+/// runc needs.
 pub(super) const BUNDLE: &str = "/dev/shm";
 const NOTIFY_TARGET: &str = "/run/deployinator";
 const HOSTS: &str = "/etc/hosts";
-/// The host's files that are mounted into the container, so that name resolution works as on the host.
+/// The host's files that are mounted into the container, so that name resolution works as on the
+/// host.
 const HOST_FILES: [&str; 3] = ["/etc/resolv.conf", HOSTS, "/etc/hostname"];
 const RUN_FREE_BYTES: u64 = 64 << 20;
 
@@ -35,10 +39,15 @@ pub(super) fn create(
     extra: Vec<Mount>,
 ) -> io::Result<Vec<Value>> {
     let bundle = Path::new(BUNDLE);
-    let host_files =
-        HOST_FILES.iter().map(Path::new).filter(|path| path.is_file()).map(|path| read_only(path, path));
-    let wanted: Vec<Mount> = host_files.chain(container.mounts.iter().cloned()).chain(extra).collect();
-    // Open the sources first, because the tmpfs would hide any that are below the bundle's mount point.
+    let host_files = HOST_FILES
+        .iter()
+        .map(Path::new)
+        .filter(|path| path.is_file())
+        .map(|path| read_only(path, path));
+    let wanted: Vec<Mount> =
+        host_files.chain(container.mounts.iter().cloned()).chain(extra).collect();
+    // Open the sources first, because the tmpfs would hide any that are below the bundle's mount
+    // point.
     let image = open(&container.root)?;
     let sources = wanted.iter().map(|mount| open(&mount.source)).collect::<io::Result<Vec<_>>>()?;
     mounts::tmpfs(bundle, "mode=711,size=64m")?;
@@ -55,9 +64,11 @@ pub(super) fn create(
     }
     for (number, (mount, source)) in wanted.iter().zip(&sources).enumerate() {
         let bound = bundle.join(number.to_string());
-        // A writable root gets a copy of /etc/hosts, because entry points written for Docker may add names to it.
-        let is_copied =
-            scratch.is_some() && mount.source == Path::new(HOSTS) && !container.mounts.contains(mount);
+        // A writable root gets a copy of /etc/hosts, because entry points written for Docker may
+        // add names to it.
+        let is_copied = scratch.is_some()
+            && mount.source == Path::new(HOSTS)
+            && !container.mounts.contains(mount);
         let result = if is_copied {
             fs::copy(HOSTS, &bound).and_then(|_| chown_to_root(container, &bound))
         } else {
@@ -66,7 +77,8 @@ pub(super) fn create(
         result.map_err(context(&format!("mount {}", mount.source.display())))?;
         entries.push(bind_entry(&bound, &mount.target));
     }
-    mounts::show_own_cgroup(&bundle.join("cgroup")).map_err(context("mount the service's cgroup"))?;
+    mounts::show_own_cgroup(&bundle.join("cgroup"))
+        .map_err(context("mount the service's cgroup"))?;
     Ok(entries)
 }
 
@@ -74,7 +86,8 @@ pub(super) fn create(
 pub(super) fn redirect_notify(variables: &mut BTreeMap<String, String>) -> Option<Mount> {
     let address = variables.get_mut("NOTIFY_SOCKET").filter(|address| address.starts_with('/'))?;
     let (folder, name) = address.rsplit_once('/')?;
-    // Mount the folder, not the socket, which a new keeper replaces. The container cannot list the folder.
+    // Mount the folder, not the socket, which a new keeper replaces. The container cannot list the
+    // folder.
     let mount = read_only(Path::new(folder), Path::new(NOTIFY_TARGET));
     *address = format!("{NOTIFY_TARGET}/{name}");
     Some(mount)
@@ -109,7 +122,8 @@ fn create_run(container: &Container, image_run: &Path, run: &Path) -> io::Result
     mounts::limit_tmpfs(run, RUN_FREE_BYTES)
 }
 
-/// Copies a tree with its owners and modes. Never follows a symlink, because its target would resolve on the host.
+/// Copies a tree with its owners and modes. Never follows a symlink, because its target would
+/// resolve on the host.
 fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
     let metadata = from.symlink_metadata()?;
     if metadata.is_dir() {
@@ -144,7 +158,8 @@ fn system_mounts() -> Vec<Value> {
     let fresh = |kind: &str, target: &str, options: &[&str]| json!({ "type": kind, "source": kind, "destination": target, "options": options });
     vec![
         fresh("proc", "/proc", &["nosuid", "noexec", "nodev"]),
-        // Bind the host's /sys: mounting a new sysfs would require the user namespace to own the network namespace.
+        // Bind the host's /sys: mounting a new sysfs would require the user namespace to own the
+        // network namespace.
         bind_entry(Path::new("/sys"), Path::new("/sys")),
         fresh("tmpfs", "/dev", &["nosuid", "mode=755", "size=1m"]),
         fresh(

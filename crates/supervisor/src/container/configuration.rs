@@ -7,7 +7,8 @@ use serde_json::{Value, json};
 
 use super::{Mode, Spec, seccomp};
 
-/// Enough for an entry point that prepares files as root and then changes its user. They apply only to the container's ids.
+/// Enough for an entry point that prepares files as root and then changes its user. They apply only
+/// to the container's ids.
 const CAPABILITIES: [&str; 8] = [
     "CAP_CHOWN",
     "CAP_DAC_OVERRIDE",
@@ -44,8 +45,10 @@ pub(super) fn program(spec: &Spec, argv: &[String], variables: &BTreeMap<String,
     }
     let effective: &[&str] = if *uid == 0 { &allowed } else { &[] };
     let Limits { open_files, core_bytes, processes, .. } = spec.limits;
-    let limits = [("RLIMIT_NOFILE", open_files), ("RLIMIT_CORE", core_bytes), ("RLIMIT_NPROC", processes)];
-    let limits = limits.map(|(kind, max)| max.map(|max| json!({ "type": kind, "soft": max, "hard": max })));
+    let limits =
+        [("RLIMIT_NOFILE", open_files), ("RLIMIT_CORE", core_bytes), ("RLIMIT_NPROC", processes)];
+    let limits =
+        limits.map(|(kind, max)| max.map(|max| json!({ "type": kind, "soft": max, "hard": max })));
     json!({
         "args": argv,
         "env": variables.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>(),

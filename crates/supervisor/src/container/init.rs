@@ -1,4 +1,5 @@
-//! The parent of a container: starts the program with runc, passes on signals and output, and exits as the program does.
+//! The parent of a container: starts the program with runc, passes on signals and output, and exits
+//! as the program does.
 
 use std::{
     env,
@@ -23,8 +24,8 @@ use rustix::{
 };
 
 use super::{
-    Mode, REPORT_VARIABLE, SPEC_VARIABLE, SUBCOMMAND, Spec, VARIABLE_PREFIX, bundle, configuration, context,
-    mounts, output::LogPipe, reaper, runc::Runc, scratch::Scratch,
+    Mode, REPORT_VARIABLE, SPEC_VARIABLE, SUBCOMMAND, Spec, VARIABLE_PREFIX, bundle, configuration,
+    context, mounts, output::LogPipe, reaper, runc::Runc, scratch::Scratch,
 };
 use crate::{keeper::signal_number, processes};
 
@@ -36,10 +37,12 @@ pub const EXIT_NOT_STARTED: u8 = 125;
 const GO_CRASH: i32 = 2;
 /// As the target of a signal: all other processes in init's pid namespace.
 const ALL_PROCESSES: Pid = Pid::from_raw(-1);
-/// How often to poll for remaining processes during a stop. Only the reaper is notified of their exits.
+/// How often to poll for remaining processes during a stop. Only the reaper is notified of their
+/// exits.
 const STOP_POLL_INTERVAL: Timespec = Timespec { tv_sec: 0, tv_nsec: 20_000_000 };
 
-/// Runs `argv` in the container that the environment describes. Call this first, in a dedicated process.
+/// Runs `argv` in the container that the environment describes. Call this first, in a dedicated
+/// process.
 #[must_use]
 pub fn run(argv: &[OsString]) -> ExitCode {
     let result = if !process::getpid().is_init() {
@@ -56,7 +59,8 @@ pub fn run(argv: &[OsString]) -> ExitCode {
     }))
 }
 
-/// Runs this executable again as process 1 of a new pid namespace, for a caller that has not created one.
+/// Runs this executable again as process 1 of a new pid namespace, for a caller that has not
+/// created one.
 fn in_new_namespace(argv: &[OsString]) -> io::Result<u8> {
     let mut init = Command::new("/proc/self/exe");
     super::spawn(init.arg(SUBCOMMAND).args(argv))?.wait().map(exit_code)
@@ -93,7 +97,8 @@ enum Started {
     Ended(u8),
 }
 
-/// Exists only in process 1. Dropping it ends the container, completes the log, and deletes the writable root.
+/// Exists only in process 1. Dropping it ends the container, completes the log, and deletes the
+/// writable root.
 struct Init {
     spec: Spec,
     log: Option<LogPipe>,
@@ -105,7 +110,8 @@ impl Init {
         let spec: Spec = serde_json::from_str(&env::var(SPEC_VARIABLE).map_err(io::Error::other)?)?;
         process::umask(rustix::fs::Mode::from_raw_mode(0o022));
         mounts::isolate().map_err(context("create a mount namespace"))?;
-        let log = LogPipe::open(&spec.container).map_err(context("create the pipe for its output"))?;
+        let log =
+            LogPipe::open(&spec.container).map_err(context("create the pipe for its output"))?;
         let scratch = spec.container.scratch.as_deref().map(Scratch::create).transpose()?;
         Ok(Self { spec, log, scratch })
     }
@@ -122,14 +128,15 @@ impl Init {
             log.connect(&mut command)?;
         }
         let mut child = runc.spawn(command)?;
-        // Block all signals, because the kernel drops those that process 1 neither blocks nor handles. This must come
-        // after the spawn, or the program would inherit the mask.
+        // Block all signals, because the kernel drops those that process 1 neither blocks nor
+        // handles. This must come after the spawn, or the program would inherit the mask.
         let _ = SigSet::all().thread_block();
         let program = match self.spec.mode {
             Mode::Terminal => Some(Pid::from_raw(child.id().cast_signed())),
             Mode::Trial => return Runc::check(child.wait()?).map(|()| Started::Ended(0)),
             Mode::Streams if self.has_reaper() => match child.wait() {
-                // An ordinary error of `runc exec` means that the program has not run. After a crash, that is unknown.
+                // An ordinary error of `runc exec` means that the program has not run. After a
+                // crash, that is unknown.
                 Ok(status) if status.code().is_some_and(|code| code != GO_CRASH) => {
                     Runc::check(status)?;
                     Runc::pid().ok()
@@ -143,7 +150,8 @@ impl Init {
                 status.is_ok_and(|status| status.success()).then_some(pid)
             }
         };
-        // If runc failed but the program may have run, report an exit of the program instead of an error.
+        // If runc failed but the program may have run, report an exit of the program instead of an
+        // error.
         Ok(program.map_or(Started::Ended(EXIT_NOT_STARTED), Started::Running))
     }
 
@@ -151,11 +159,15 @@ impl Init {
     fn prepare(&self, runc: &Runc<'_>, argv: &[OsString]) -> io::Result<Command> {
         let spec = &self.spec;
         let mut variables = env::vars()
-            .filter_map(|(name, value)| Some((name.strip_prefix(VARIABLE_PREFIX)?.to_owned(), value)))
+            .filter_map(|(name, value)| {
+                Some((name.strip_prefix(VARIABLE_PREFIX)?.to_owned(), value))
+            })
             .collect();
-        let argv: Vec<String> = argv.iter().map(|word| word.to_string_lossy().into_owned()).collect();
+        let argv: Vec<String> =
+            argv.iter().map(|word| word.to_string_lossy().into_owned()).collect();
         let libraries = if self.has_reaper() { reaper::libraries()? } else { Vec::new() };
-        let extra = libraries.iter().cloned().chain(bundle::redirect_notify(&mut variables)).collect();
+        let extra =
+            libraries.iter().cloned().chain(bundle::redirect_notify(&mut variables)).collect();
         let mounts = bundle::create(&spec.container, self.scratch.as_ref(), extra)?;
         if self.has_reaper() {
             reaper::start(runc, spec, &mounts, &libraries)?;
@@ -163,10 +175,10 @@ impl Init {
         let program = configuration::program(spec, &argv, &variables);
         let as_process_1 = || configuration::container(&spec.container, &mounts, &program);
         match spec.mode {
-            // `runc exec` cannot check a program without running it, so this is a container of its own.
-            Mode::Trial => {
-                Runc { container: "deployinator-trial", ..*runc }.create(&["create"], &as_process_1())
-            }
+            // `runc exec` cannot check a program without running it, so this is a container of its
+            // own.
+            Mode::Trial => Runc { container: "deployinator-trial", ..*runc }
+                .create(&["create"], &as_process_1()),
             Mode::Terminal if self.has_reaper() => runc.exec(&[], &program),
             Mode::Streams if self.has_reaper() => runc.exec(&["--detach"], &program),
             Mode::Terminal => runc.create(&["run"], &as_process_1()),
@@ -185,7 +197,9 @@ impl Init {
                 let signal = Signal::try_from(received.ssi_signo.cast_signed())?;
                 is_stopping |= signal == stop_signal;
                 // Init's own writes to the log can cause SIGXFSZ.
-                if self.spec.forwards_signals && !matches!(signal, Signal::SIGCHLD | Signal::SIGXFSZ) {
+                if self.spec.forwards_signals
+                    && !matches!(signal, Signal::SIGCHLD | Signal::SIGXFSZ)
+                {
                     let _ = kill(program, signal);
                 }
             }
@@ -210,8 +224,13 @@ impl Init {
         Ok(code)
     }
 
-    /// Waits for output, a signal or the timeout. Copies only one chunk, so that endless output cannot delay a signal.
-    fn copy_output(&mut self, signals: Option<&SignalFd>, timeout: Option<&Timespec>) -> io::Result<()> {
+    /// Waits for output, a signal or the timeout. Copies only one chunk, so that endless output
+    /// cannot delay a signal.
+    fn copy_output(
+        &mut self,
+        signals: Option<&SignalFd>,
+        timeout: Option<&Timespec>,
+    ) -> io::Result<()> {
         let mut sources = Vec::new();
         sources.extend(signals.map(|signals| PollFd::new(signals, PollFlags::IN)));
         sources.extend(self.log.as_ref().map(|log| PollFd::new(log, PollFlags::IN)));
@@ -241,7 +260,8 @@ fn reap(program: Pid) -> Option<u8> {
     None
 }
 
-/// Init's exit code for `status`. Process 1 cannot kill itself, so a signal becomes 128 + its number, as in a shell.
+/// Init's exit code for `status`. Process 1 cannot kill itself, so a signal becomes 128 + its
+/// number, as in a shell.
 fn exit_code(status: ExitStatus) -> u8 {
     let code = status.code().or(status.signal().map(|signal| 128 + signal));
     code.and_then(|code| u8::try_from(code).ok()).unwrap_or(EXIT_NOT_STARTED)

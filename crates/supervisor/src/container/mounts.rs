@@ -22,7 +22,8 @@ const NONE: Option<&str> = None;
 /// Enters a new mount namespace. The process must have only one thread.
 pub(super) fn isolate() -> io::Result<()> {
     unshare(CloneFlags::CLONE_NEWNS)?;
-    // With slave propagation, this namespace does not keep the host from unmounting its file systems.
+    // With slave propagation, this namespace does not keep the host from unmounting its file
+    // systems.
     mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_SLAVE, NONE)?;
     let restricted = UNPRIVILEGED | MsFlags::MS_NOEXEC;
     mount(Some("proc"), "/proc", Some("proc"), restricted, NONE)?;
@@ -54,7 +55,8 @@ pub(super) fn open(path: &Path) -> io::Result<OwnedFd> {
     opened.map_err(context(&format!("open {}", path.display())))
 }
 
-/// Bind-mounts `source` at `target`. Not recursive, because submounts could not be made read-only in one step.
+/// Bind-mounts `source` at `target`. Not recursive, because submounts could not be made read-only
+/// in one step.
 pub(super) fn bind(source: &OwnedFd, target: &Path, is_writable: bool) -> io::Result<()> {
     let source = path_of(source);
     if source.is_dir() {
@@ -65,37 +67,48 @@ pub(super) fn bind(source: &OwnedFd, target: &Path, is_writable: bool) -> io::Re
     mount(Some(&source), target, NONE, MsFlags::MS_BIND, NONE)?;
     let own = rustix::fs::statvfs(target)?.f_flag;
     let mut flags = MsFlags::MS_REMOUNT | MsFlags::MS_BIND | UNPRIVILEGED;
-    flags.set(MsFlags::MS_RDONLY, !is_writable || own.contains(rustix::fs::StatVfsMountFlags::RDONLY));
+    flags.set(
+        MsFlags::MS_RDONLY,
+        !is_writable || own.contains(rustix::fs::StatVfsMountFlags::RDONLY),
+    );
     flags.set(MsFlags::MS_NOEXEC, own.contains(rustix::fs::StatVfsMountFlags::NOEXEC));
     Ok(mount(NONE, target, NONE, flags, NONE)?)
 }
 
-/// A path to an open file that no later mount can hide, and that needs no escaping in mount options.
+/// A path to an open file that no later mount can hide, and that needs no escaping in mount
+/// options.
 pub(super) fn path_of(file: &impl AsRawFd) -> PathBuf {
     format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }
 
 pub(super) fn tmpfs(target: &Path, options: &str) -> io::Result<()> {
-    mount(Some("tmpfs"), target, Some("tmpfs"), UNPRIVILEGED, Some(options)).map_err(context("mount a tmpfs"))
+    mount(Some("tmpfs"), target, Some("tmpfs"), UNPRIVILEGED, Some(options))
+        .map_err(context("mount a tmpfs"))
 }
 
 /// Limits a tmpfs to its present content and `free_bytes` more.
 pub(super) fn limit_tmpfs(target: &Path, free_bytes: u64) -> io::Result<()> {
     let usage = rustix::fs::statvfs(target)?;
-    let options = format!("size={}", (usage.f_blocks - usage.f_bfree) * usage.f_frsize + free_bytes);
+    let options =
+        format!("size={}", (usage.f_blocks - usage.f_bfree) * usage.f_frsize + free_bytes);
     Ok(mount(NONE, target, NONE, MsFlags::MS_REMOUNT | UNPRIVILEGED, Some(options.as_str()))?)
 }
 
-/// Makes this process's cgroup the root of `/sys/fs/cgroup`. `staging` is created as a temporary mount point.
+/// Makes this process's cgroup the root of `/sys/fs/cgroup`. `staging` is created as a temporary
+/// mount point.
 ///
-/// Scripts read their limit from `/sys/fs/cgroup/memory.max`. Language runtimes find that file through
-/// `/proc/self/cgroup` and `mountinfo`, so those two must agree with the new mount.
+/// Scripts read their limit from `/sys/fs/cgroup/memory.max`. Language runtimes find that file
+/// through `/proc/self/cgroup` and `mountinfo`, so those two must agree with the new mount.
 pub(super) fn show_own_cgroup(staging: &Path) -> io::Result<()> {
     let listed = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let own =
-        listed.lines().find_map(|line| line.strip_prefix("0::/")).map(|path| Path::new(CGROUPS).join(path));
+    let own = listed
+        .lines()
+        .find_map(|line| line.strip_prefix("0::/"))
+        .map(|path| Path::new(CGROUPS).join(path));
     // Skip cgroup v1, under which services have no memory limit.
-    let Some(own) = own.filter(|own| own.join("cgroup.controllers").exists()) else { return Ok(()) };
+    let Some(own) = own.filter(|own| own.join("cgroup.controllers").exists()) else {
+        return Ok(());
+    };
     bind(&open(&own)?, staging, false)?;
     // If the host is itself a container, the mount may be locked. The new one then hides it.
     let _ = umount2(CGROUPS, MntFlags::MNT_DETACH);

@@ -1,4 +1,5 @@
-//! Gives the program a pipe in place of its log file, because `> /dev/stderr` would truncate a file.
+//! Gives the program a pipe in place of its log file, because `> /dev/stderr` would truncate a
+//! file.
 
 use std::{
     fs::File,
@@ -40,7 +41,11 @@ impl LogPipe {
         }
         let (reader, writer) = io::pipe()?;
         rustix::io::ioctl_fionbio(&reader, true)?;
-        fchown(&writer, Some(container.first_id + container.uid), Some(container.first_id + container.gid))?;
+        fchown(
+            &writer,
+            Some(container.first_id + container.uid),
+            Some(container.first_id + container.gid),
+        )?;
         fchmod(&writer, PIPE_MODE)?;
         Ok(Some(Self { reader, writer, log, buffer: vec![0; CHUNK_BYTES] }))
     }
@@ -51,7 +56,8 @@ impl LogPipe {
         Ok(())
     }
 
-    /// Copies one chunk of output to the log, without waiting for output. Returns whether there was any.
+    /// Copies one chunk of output to the log, without waiting for output. Returns whether there was
+    /// any.
     pub(super) fn copy(&mut self) -> bool {
         let length = self.reader.read(&mut self.buffer).unwrap_or(0);
         // On a full disk the output is dropped, so that the program keeps running.

@@ -34,13 +34,23 @@ impl Runc<'_> {
     /// A command that adds a process to the running container.
     pub(super) fn exec(&self, options: &[&str], process: &Value) -> io::Result<Command> {
         write(PROCESS_FILE, process)?;
-        Ok(self.command(&[&["exec", "--process", PROCESS_FILE, "--pid-file", PID_FILE], options].concat()))
+        Ok(self.command(
+            &[&["exec", "--process", PROCESS_FILE, "--pid-file", PID_FILE], options].concat(),
+        ))
     }
 
     pub(super) fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(self.program);
         // With `--rootless`, runc accepts that it cannot create a cgroup.
-        command.args(["--rootless=true", "--root", "state", "--log", LOG_FILE, "--log-format", "json"]);
+        command.args([
+            "--rootless=true",
+            "--root",
+            "state",
+            "--log",
+            LOG_FILE,
+            "--log-format",
+            "json",
+        ]);
         command.args(arguments).arg(self.container).env_clear().current_dir(BUNDLE);
         command
     }
@@ -55,8 +65,9 @@ impl Runc<'_> {
         if status.success() {
             return Ok(());
         }
-        let problem =
-            fs::read_to_string(Path::new(BUNDLE).join(LOG_FILE)).ok().and_then(|log| last_error(&log));
+        let problem = fs::read_to_string(Path::new(BUNDLE).join(LOG_FILE))
+            .ok()
+            .and_then(|log| last_error(&log));
         Err(io::Error::other(problem.unwrap_or_else(|| format!("runc ended with {status}"))))
     }
 
@@ -69,7 +80,8 @@ impl Runc<'_> {
 
 fn write(name: &str, content: &Value) -> io::Result<()> {
     let path = Path::new(BUNDLE).join(name);
-    let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(path)?;
+    let mut file =
+        File::options().write(true).create(true).truncate(true).mode(0o600).open(path)?;
     file.write_all(&serde_json::to_vec(content)?)
 }
 

@@ -1,7 +1,7 @@
 //! The writable root of one start: an overlay on the image's files.
 //!
-//! Init locks the folder with the changes, and deletes it at its exit. An unlocked folder is left from a crash. It may
-//! contain secrets, so the keeper, the agent and the next start all delete it.
+//! Init locks the folder with the changes, and deletes it at its exit. An unlocked folder is left
+//! from a crash. It may contain secrets, so the keeper, the agent and the next start all delete it.
 
 use std::{
     fs::{self, DirBuilder, File, TryLockError},
@@ -30,7 +30,8 @@ pub fn remove_unused_roots(dir: &Path) -> io::Result<()> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         opened => opened?,
     };
-    // Wait for starts in progress. Each holds the parent's lock until it has created and locked its own folder.
+    // Wait for starts in progress. Each holds the parent's lock until it has created and locked its
+    // own folder.
     parent.lock()?;
     let entries = fs::read_dir(dir)?.collect::<io::Result<Vec<_>>>()?;
     drop(parent);
@@ -66,10 +67,13 @@ pub(super) enum Scratch {
 
 impl Scratch {
     pub(super) fn create(dir: &Path) -> io::Result<Self> {
-        // Failing to delete an old folder is no reason to fail this start. The agent retries the deletion.
+        // Failing to delete an old folder is no reason to fail this start. The agent retries the
+        // deletion.
         let _ = remove_unused_roots(dir);
         match Self::on_disk(dir) {
-            Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
+            Err(error)
+                if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) =>
+            {
                 Ok(Self::Memory)
             }
             created => created.map_err(context(&format!("create a folder in {}", dir.display()))),
@@ -121,10 +125,13 @@ impl Scratch {
             upper.display(),
             work.display()
         );
-        let overlay =
-            |options: &str| mount(Some("overlay"), target, Some("overlay"), UNPRIVILEGED, Some(options));
+        let overlay = |options: &str| {
+            mount(Some("overlay"), target, Some("overlay"), UNPRIVILEGED, Some(options))
+        };
         // Without `volatile`, which came with Linux 5.10, each exit flushes the whole disk.
-        overlay(&format!("{options},volatile")).or_else(|_| overlay(&options)).map_err(overlay_error)?;
+        overlay(&format!("{options},volatile"))
+            .or_else(|_| overlay(&options))
+            .map_err(overlay_error)?;
         // The kernel mounts the overlay read-only if it cannot use the work folder.
         if statvfs(target)?.f_flag.contains(StatVfsMountFlags::RDONLY) {
             return Err(overlay_error(Errno::EROFS));
@@ -151,7 +158,10 @@ fn overlay_error(errno: Errno) -> io::Error {
         }
         _ => return context("mount the writable root")(errno),
     };
-    io::Error::other(format!("the key `container` needs overlayfs, but {advice} ({})", errno.desc()))
+    io::Error::other(format!(
+        "the key `container` needs overlayfs, but {advice} ({})",
+        errno.desc()
+    ))
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! A seccomp filter that denies the riskiest system calls that an unprivileged process can make.
 //!
-//! It is a deny list, so a new system call never breaks an image. Calls that need a capability on the host fail anyway.
+//! It is a deny list, so a new system call never breaks an image. Calls that need a capability on
+//! the host fail anyway.
 
 use std::env::consts::ARCH;
 
@@ -47,7 +48,8 @@ pub(super) fn filter() -> Value {
         "syscalls": [
             deny(DENIED, EPERM),
             deny_if("clone", CLONE_NEWUSER.cast_unsigned(), CLONE_NEWUSER),
-            // A filter cannot read this call's flags. With this error, C libraries fall back to `clone`.
+            // A filter cannot read this call's flags. With this error, C libraries fall back to
+            // `clone`.
             deny(&["clone3"], ENOSYS),
             deny_if("socket", u32::MAX, AF_ALG),
             deny_if("socket", u32::MAX, AF_VSOCK),
@@ -62,6 +64,7 @@ fn deny(names: &[&str], errno: i32) -> Value {
 /// Denies a call if the bits `mask` of its first argument equal `value`.
 fn deny_if(name: &str, mask: u32, value: i32) -> Value {
     let mut rule = deny(&[name], EPERM);
-    rule["args"] = json!([{ "index": 0, "op": "SCMP_CMP_MASKED_EQ", "value": mask, "valueTwo": value }]);
+    rule["args"] =
+        json!([{ "index": 0, "op": "SCMP_CMP_MASKED_EQ", "value": mask, "valueTwo": value }]);
     rule
 }

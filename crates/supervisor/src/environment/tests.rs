@@ -92,17 +92,23 @@ fn later_files_override_and_optional_may_be_missing() {
 
 #[test]
 fn fuzzed_files_parse_or_fail_without_leaking() {
-    let seed = b"# a\nA=secret1 \\\n more\r\nB='secret2\nb'\n; c\nC=\"secret3 \\\" \\$ \xc3\xbc\"\n";
+    let seed =
+        b"# a\nA=secret1 \\\n more\r\nB='secret2\nb'\n; c\nC=\"secret3 \\\" \\$ \xc3\xbc\"\n";
     ports::fuzz::Fuzzer::run(5000, |fuzzer| {
         let Ok(text) = model::text::decode(&fuzzer.mutate(seed)) else { return };
         match parse(&text) {
             Ok(variables) => {
                 assert!(
-                    variables.iter().all(|(name, value)| check_name(name).is_ok() && !value.contains('\0'))
+                    variables
+                        .iter()
+                        .all(|(name, value)| check_name(name).is_ok() && !value.contains('\0'))
                 );
             }
             Err((line, problem)) => {
-                assert!(line <= text.split('\n').count() && !problem.contains("secret"), "{problem}");
+                assert!(
+                    line <= text.split('\n').count() && !problem.contains("secret"),
+                    "{problem}"
+                );
             }
         }
     });

@@ -18,8 +18,8 @@ use rustix::{
 };
 
 use super::{
-    POLL_INTERVAL, boot, failed_units, job::is_alive, log, log_failure, nixos, script, switch, tools::Tools,
-    units::AGENT_UNIT,
+    POLL_INTERVAL, boot, failed_units, job::is_alive, log, log_failure, nixos, script, switch,
+    tools::Tools, units::AGENT_UNIT,
 };
 
 const STATE_POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -40,18 +40,30 @@ pub(super) struct Actions<'a> {
 impl<'a> Actions<'a> {
     pub(super) fn new(dir: &'a Path, trial: &Trial, boot: &str) -> Self {
         let tools = Tools::new(trial.plan.old.as_deref().map(Path::new));
-        Self { dir, tools, first_step: trial.step, is_booting: trial.boot != boot, last_reboot_request: None }
+        Self {
+            dir,
+            tools,
+            first_step: trial.step,
+            is_booting: trial.boot != boot,
+            last_reboot_request: None,
+        }
     }
 
     /// Performs `action` and returns its result, or `None` while a reboot is pending.
-    pub(super) fn perform(&mut self, action: &Action, trial: &Trial, is_saved: bool) -> Option<ActionResult> {
+    pub(super) fn perform(
+        &mut self,
+        action: &Action,
+        trial: &Trial,
+        is_saved: bool,
+    ) -> Option<ActionResult> {
         self.wait_for_systemd(action, trial.plan.limits.boot);
         let result = match action {
             Action::Activate(release) if trial.plan.method == Method::Script => {
                 script::apply(&self.tools, self.dir, release, trial)
             }
             Action::Activate(system) => {
-                // Retry a busy switch during a rollback or a resumed step, because the host may already have been modified.
+                // Retry a busy switch during a rollback or a resumed step, because the host may
+                // already have been modified.
                 let retries = trial.fault.is_some() || trial.step == self.first_step;
                 switch::test(&self.tools, trial, system, retries)
             }
@@ -64,26 +76,28 @@ impl<'a> Actions<'a> {
                 return None;
             }
         };
-        Some(
-            result
-                .unwrap_or_else(|error| ActionResult::Failed(Fault::new(Blame::Unknown, error.to_string()))),
-        )
+        Some(result.unwrap_or_else(|error| {
+            ActionResult::Failed(Fault::new(Blame::Unknown, error.to_string()))
+        }))
     }
 
-    /// Waits for systemd to finish booting, because `/boot`, D-Bus and the network are unavailable in early boot. Also
-    /// waits during a shutdown, which would interrupt the action.
+    /// Waits for systemd to finish booting, because `/boot`, D-Bus and the network are unavailable
+    /// in early boot. Also waits during a shutdown, which would interrupt the action.
     fn wait_for_systemd(&mut self, action: &Action, limit: Duration) {
         let needs_units = match action {
             Action::Reboot { .. } => return,
             Action::Activate(_) | Action::RestartAgent => std::mem::take(&mut self.is_booting),
             Action::ArmBoot | Action::SetDefault(_) => false,
         };
-        let is_ready =
-            || match self.tools.systemctl(&["show", "--property=SystemState", "--value"]).as_deref() {
-                Ok("initializing" | "stopping") => false,
-                Ok("starting") => !needs_units,
-                _ => true,
-            };
+        let is_ready = || match self
+            .tools
+            .systemctl(&["show", "--property=SystemState", "--value"])
+            .as_deref()
+        {
+            Ok("initializing" | "stopping") => false,
+            Ok("starting") => !needs_units,
+            _ => true,
+        };
         if !is_ready() {
             log("waiting for the boot or shutdown to finish");
             wait_until(limit, STATE_POLL_INTERVAL, is_ready);
@@ -104,7 +118,8 @@ impl<'a> Actions<'a> {
         boot::set_default(&self.tools, trial, system)
     }
 
-    /// Restarts the agent without waiting, because its unit may block on a broken network. Confirmation has its own deadline.
+    /// Restarts the agent without waiting, because its unit may block on a broken network.
+    /// Confirmation has its own deadline.
     fn restart_agent(&self) -> io::Result<ActionResult> {
         let show = || self.tools.show(AGENT_UNIT, "LoadState,MainPID,NeedDaemonReload");
         let mut unit = show()?;
@@ -139,8 +154,8 @@ impl<'a> Actions<'a> {
         if self.last_reboot_request.is_some_and(|last| last.elapsed() < REBOOT_RETRY_INTERVAL) {
             return;
         }
-        // A package manager may have started during the drain. Wait for it for at most half of the boot timeout, which
-        // leaves the other half for the shutdown.
+        // A package manager may have started during the drain. Wait for it for at most half of the
+        // boot timeout, which leaves the other half for the shutdown.
         if self.last_reboot_request.is_none() && !force {
             script::await_package_manager(trial.plan.limits.boot / 2);
         }
@@ -155,14 +170,16 @@ impl<'a> Actions<'a> {
             log("the shutdown has taken too long; forcing the reboot");
             log_failure(force_reboot());
         } else {
-            // Avoid `systemctl reboot`, which goes through logind, obeys inhibitors, and may choose kexec or a soft reboot.
-            let arguments = ["start", "--no-block", "--job-mode=replace-irreversibly", "reboot.target"];
+            // Avoid `systemctl reboot`, which goes through logind, obeys inhibitors, and may choose
+            // kexec or a soft reboot.
+            let arguments =
+                ["start", "--no-block", "--job-mode=replace-irreversibly", "reboot.target"];
             log_failure(self.tools.run("systemctl", &arguments));
         }
     }
 
-    /// Selects the old NixOS system for the next boot of a failed trial. Returns true if a different system is running
-    /// and a reboot is certain to restore the old one.
+    /// Selects the old NixOS system for the next boot of a failed trial. Returns true if a
+    /// different system is running and a reboot is certain to restore the old one.
     fn prepare_rollback_boot(&self, trial: &Trial) -> bool {
         let (Some((failed, _)), Some(old), Method::Switch | Method::TrialBoot) =
             (&trial.fault, &trial.plan.old, trial.plan.method)
@@ -175,14 +192,17 @@ impl<'a> Actions<'a> {
     }
 }
 
-/// Waits for the previous agent to exit. It could otherwise confirm a system on which the new agent cannot start.
+/// Waits for the previous agent to exit. It could otherwise confirm a system on which the new agent
+/// cannot start.
 fn await_exit(pid: u32) -> io::Result<()> {
     let exits = || wait_until(AGENT_STOP_TIMEOUT, POLL_INTERVAL, || !is_alive(pid));
     if !exits() {
         log(format_args!("killing the previous agent, pid {pid}"));
         send(pid, Signal::KILL);
         if !exits() {
-            return Err(io::Error::other(format!("the previous agent, pid {pid}, cannot be killed")));
+            return Err(io::Error::other(format!(
+                "the previous agent, pid {pid}, cannot be killed"
+            )));
         }
     }
     Ok(())
@@ -194,7 +214,8 @@ fn send(pid: u32, signal: Signal) {
     }
 }
 
-/// Reboots without systemd. The sync has a timeout, so a hung file system cannot prevent the reboot.
+/// Reboots without systemd. The sync has a timeout, so a hung file system cannot prevent the
+/// reboot.
 fn force_reboot() -> io::Result<()> {
     let (done, synced) = mpsc::channel();
     log_failure(thread::Builder::new().spawn(move || {
@@ -202,10 +223,15 @@ fn force_reboot() -> io::Result<()> {
         done.send(())
     }));
     let _ = synced.recv_timeout(SYNC_TIMEOUT);
-    reboot(RebootCommand::Restart).map_err(|error| io::Error::other(format!("cannot reboot: {error}")))
+    reboot(RebootCommand::Restart)
+        .map_err(|error| io::Error::other(format!("cannot reboot: {error}")))
 }
 
-pub(super) fn wait_until(limit: Duration, interval: Duration, condition: impl Fn() -> bool) -> bool {
+pub(super) fn wait_until(
+    limit: Duration,
+    interval: Duration,
+    condition: impl Fn() -> bool,
+) -> bool {
     let started = Instant::now();
     while !condition() {
         if limit <= started.elapsed() {

@@ -33,9 +33,9 @@ impl Entry {
 
     fn boots(&self, system: &Path) -> bool {
         let init = system.join("init");
-        self.init
-            .as_ref()
-            .is_some_and(|entry_init| Path::new(entry_init) == init || nixos::resolve(&init) == self.init)
+        self.init.as_ref().is_some_and(|entry_init| {
+            Path::new(entry_init) == init || nixos::resolve(&init) == self.init
+        })
     }
 }
 
@@ -46,7 +46,8 @@ enum Loader {
 }
 
 impl Loader {
-    /// Detects systemd-boot, and otherwise assumes GRUB. With any other boot loader, GRUB's menu is empty or stale.
+    /// Detects systemd-boot, and otherwise assumes GRUB. With any other boot loader, GRUB's menu is
+    /// empty or stale.
     fn detect(tools: &Tools) -> io::Result<Self> {
         if systemd_boot::is_active() {
             return tools.run("bootctl", &["--print-boot-path"]).map(Self::SystemdBoot);
@@ -62,8 +63,9 @@ impl Loader {
         Ok(entries.into_iter().find(|entry| entry.boots(system.as_ref())))
     }
 
-    /// Describes a boot loader option of the system `old` that rules out a trial boot, if there is one. A trial must
-    /// boot the new system once, without user input, and fall back to `old` at the next boot.
+    /// Describes a boot loader option of the system `old` that rules out a trial boot, if there is
+    /// one. A trial must boot the new system once, without user input, and fall back to `old`
+    /// at the next boot.
     fn obstacle(&self, old: &Path) -> io::Result<Option<String>> {
         if let Some(declared) = nixos::trial_boot_obstacles(old).into_iter().next() {
             return Ok(Some(declared));
@@ -112,7 +114,11 @@ fn check(old: &Path) -> io::Result<()> {
 /// Makes the old system the default, and selects the new one for the next boot.
 pub(super) fn arm(tools: &Tools, trial: &Trial) -> io::Result<ActionResult> {
     let new = &trial.plan.new;
-    let old = trial.plan.old.as_ref().ok_or_else(|| io::Error::other("there is no system to go back to"))?;
+    let old = trial
+        .plan
+        .old
+        .as_ref()
+        .ok_or_else(|| io::Error::other("there is no system to go back to"))?;
     profile::set(tools, profile::SYSTEM, old)?;
     profile::set(tools, profile::TRIAL, new)?;
     match install(tools, trial, old)? {
@@ -120,14 +126,19 @@ pub(super) fn arm(tools: &Tools, trial: &Trial) -> io::Result<ActionResult> {
         failure => return Ok(failure),
     }
     let loader = Loader::detect(tools)?;
-    let lacks_variables = matches!(loader, Loader::SystemdBoot(_)) && systemd_boot::check_writable().is_err();
+    let lacks_variables =
+        matches!(loader, Loader::SystemdBoot(_)) && systemd_boot::check_writable().is_err();
     let obstacle = match loader.obstacle(old.as_ref())? {
         None if lacks_variables => Some("the EFI variables cannot be written".to_owned()),
-        None if loader.entry(old)?.is_none() => Some(format!("the boot menu has no entry for {old}")),
+        None if loader.entry(old)?.is_none() => {
+            Some(format!("the boot menu has no entry for {old}"))
+        }
         obstacle => obstacle,
     };
     match obstacle {
-        Some(why) if trial.plan.allows_unguarded_boot => return arm_unguarded(tools, trial, &loader, &why),
+        Some(why) if trial.plan.allows_unguarded_boot => {
+            return arm_unguarded(tools, trial, &loader, &why);
+        }
         // The boot loader has changed since `check_trial_boot`.
         Some(why) => return Err(io::Error::other(format!("a trial boot is not possible: {why}"))),
         None => (),
@@ -137,14 +148,21 @@ pub(super) fn arm(tools: &Tools, trial: &Trial) -> io::Result<ActionResult> {
         .ok_or_else(|| io::Error::other(format!("the boot menu has no entry for {new}")))?;
     // If a file is missing, the boot loader waits at its menu forever.
     if let Some(file) = entry.files.iter().find(|file| !loader.has_file(file)) {
-        return Err(io::Error::other(format!("the boot entry of {new} needs {file}, which does not exist")));
+        return Err(io::Error::other(format!(
+            "the boot entry of {new} needs {file}, which does not exist"
+        )));
     }
     log(format_args!("selecting \"{}\" for the next boot", entry.id));
     select_once(tools, Some(&entry.id))?;
     Ok(ActionResult::Done)
 }
 
-fn arm_unguarded(tools: &Tools, trial: &Trial, loader: &Loader, why: &str) -> io::Result<ActionResult> {
+fn arm_unguarded(
+    tools: &Tools,
+    trial: &Trial,
+    loader: &Loader,
+    why: &str,
+) -> io::Result<ActionResult> {
     log(format_args!("the new system becomes the default for its trial: {why}"));
     let result = set_default(tools, trial, &trial.plan.new)?;
     if matches!(loader, Loader::Grub) && result == ActionResult::Done {
@@ -165,7 +183,8 @@ pub(super) fn set_default(tools: &Tools, trial: &Trial, system: &str) -> io::Res
     install(tools, trial, system)
 }
 
-/// Makes the next boot start `old`, even if the boot loader would not fall back to it automatically.
+/// Makes the next boot start `old`, even if the boot loader would not fall back to it
+/// automatically.
 pub(super) fn disarm(tools: &Tools, trial: &Trial, old: &str) -> io::Result<ActionResult> {
     if nixos::boot_default().as_deref() != Some(old) {
         return set_default(tools, trial, old);
@@ -174,11 +193,16 @@ pub(super) fn disarm(tools: &Tools, trial: &Trial, old: &str) -> io::Result<Acti
 }
 
 fn select_once(tools: &Tools, id: Option<&str>) -> io::Result<()> {
-    if systemd_boot::is_active() { systemd_boot::select_once(tools, id) } else { grub::select_once(id) }
+    if systemd_boot::is_active() {
+        systemd_boot::select_once(tools, id)
+    } else {
+        grub::select_once(id)
+    }
 }
 
 fn install(tools: &Tools, trial: &Trial, default: &str) -> io::Result<ActionResult> {
-    // Nix does not flush fetched paths, and the system must be on disk before the boot menu refers to it.
+    // Nix does not flush fetched paths, and the system must be on disk before the boot menu refers
+    // to it.
     sync(&BOOT_DIRS)?;
     let result = switch::boot(tools, trial, default)?;
     sync(&BOOT_DIRS)?;

@@ -1,4 +1,5 @@
-//! Reads the state of the package manager and of the installed kernels, on hosts that are updated by `bin/apply`.
+//! Reads the state of the package manager and of the installed kernels, on hosts that are updated
+//! by `bin/apply`.
 
 use std::{
     fs::{self, File},
@@ -15,8 +16,13 @@ const DPKG_LOCKS: [&str; 2] = ["/var/lib/dpkg/lock-frontend", "/var/lib/dpkg/loc
 pub fn dpkg_lock_holder() -> Option<String> {
     let holder = |path| fcntl_getlk(File::open(path).ok()?, &FlockType::WriteLock.into()).ok()?;
     let pid = DPKG_LOCKS.into_iter().find_map(holder)?.pid.map(|pid| pid.as_raw_nonzero().get());
-    let named = pid.and_then(|pid| Some((fs::read_to_string(format!("/proc/{pid}/comm")).ok()?, pid)));
-    Some(named.map_or("another process".to_owned(), |(name, pid)| format!("{} (pid {pid})", name.trim())))
+    let named =
+        pid.and_then(|pid| Some((fs::read_to_string(format!("/proc/{pid}/comm")).ok()?, pid)));
+    Some(
+        named.map_or("another process".to_owned(), |(name, pid)| {
+            format!("{} (pid {pid})", name.trim())
+        }),
+    )
 }
 
 /// Whether a package or a `bin/apply` has asked for a reboot.
@@ -25,11 +31,14 @@ pub fn is_reboot_requested() -> bool {
     Path::new("/run/reboot-required").exists()
 }
 
-/// The release of the newest installed kernel, if it is newer than the running one. Debian's kernel packages request
-/// a reboot only if unattended-upgrades is installed.
+/// The release of the newest installed kernel, if it is newer than the running one. Debian's kernel
+/// packages request a reboot only if unattended-upgrades is installed.
 #[must_use]
 pub fn newer_kernel() -> Option<String> {
-    let files = fs::read_dir("/boot").ok()?.flatten().filter_map(|file| file.file_name().into_string().ok());
+    let files = fs::read_dir("/boot")
+        .ok()?
+        .flatten()
+        .filter_map(|file| file.file_name().into_string().ok());
     newest(files, &rustix::system::uname().release().to_string_lossy())
 }
 
@@ -47,7 +56,8 @@ fn newest(files: impl Iterator<Item = String>, running: &str) -> Option<String> 
 fn parse(release: &str) -> (Vec<u64>, Vec<&str>) {
     let (version, flavour): (Vec<&str>, Vec<&str>) =
         release.split('-').partition(|part| part.starts_with(|first: char| first.is_ascii_digit()));
-    let numbers = version.into_iter().flat_map(|part| part.split(|letter: char| !letter.is_ascii_digit()));
+    let numbers =
+        version.into_iter().flat_map(|part| part.split(|letter: char| !letter.is_ascii_digit()));
     (numbers.filter_map(|number| number.parse().ok()).collect(), flavour)
 }
 
@@ -58,7 +68,11 @@ mod tests {
     #[test]
     fn only_a_later_kernel_of_the_same_flavour_is_newer() {
         for (running, installed, expected) in [
-            ("6.1.0-9-amd64", "6.1.0-9-amd64 6.1.0-18-amd64 6.1.0-10-amd64", Some("6.1.0-18-amd64")),
+            (
+                "6.1.0-9-amd64",
+                "6.1.0-9-amd64 6.1.0-18-amd64 6.1.0-10-amd64",
+                Some("6.1.0-18-amd64"),
+            ),
             ("6.1.0-18-amd64", "6.1.0-9-amd64 6.1.0-18-amd64", None),
             ("6.1.0-9-amd64", "6.1.0-18-cloud-amd64 6.1.0-18-amd64.dpkg-tmp", None),
             ("6.12.9+deb13-amd64", "6.12.41+deb13-amd64", Some("6.12.41+deb13-amd64")),

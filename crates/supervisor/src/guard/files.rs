@@ -28,7 +28,8 @@ const RECORD_BYTES: usize = 16 * 1024;
 pub fn read_trial(dir: &Path) -> io::Result<Option<Trial>> {
     let path = dir.join(RECORD);
     let read = || optional(fs::read(&path))?.map(|bytes| parse(&bytes)).transpose();
-    // Retry once: on a full disk, the guard may reuse the file for a later record while it is being read.
+    // Retry once: on a full disk, the guard may reuse the file for a later record while it is being
+    // read.
     read().or_else(|_| read()).map_err(cannot("read", &path))
 }
 
@@ -90,11 +91,14 @@ pub(super) fn read_signal(dir: &Path) -> Option<Signal> {
 pub(super) fn open_lock(dir: &Path) -> io::Result<File> {
     let path = dir.join(LOCK);
     File::open(&path)
-        .or_else(|_| OpenOptions::new().append(true).create(true).mode(atomicfile::PRIVATE).open(&path))
+        .or_else(|_| {
+            OpenOptions::new().append(true).create(true).mode(atomicfile::PRIVATE).open(&path)
+        })
         .map_err(cannot("open", &path))
 }
 
-/// Whether a guard holds the lock. Probing the lock is safe, because a starting guard waits for it instead of failing.
+/// Whether a guard holds the lock. Probing the lock is safe, because a starting guard waits for it
+/// instead of failing.
 #[must_use]
 pub fn is_running(dir: &Path) -> bool {
     File::open(dir.join(LOCK))
@@ -110,8 +114,12 @@ pub(super) fn load_cached<K: DeserializeOwned + PartialEq, T: DeserializeOwned>(
     (saved_key == *key).then_some(value)
 }
 
-/// Loads the cached value, or observes and saves it, so a restarted guard still knows the state before its action.
-pub(super) fn load_or_save<K: Serialize + DeserializeOwned + PartialEq, T: Serialize + DeserializeOwned>(
+/// Loads the cached value, or observes and saves it, so a restarted guard still knows the state
+/// before its action.
+pub(super) fn load_or_save<
+    K: Serialize + DeserializeOwned + PartialEq,
+    T: Serialize + DeserializeOwned,
+>(
     path: &Path,
     key: &K,
     observe: impl FnOnce() -> io::Result<T>,

@@ -1,7 +1,8 @@
-//! Runs `switch-to-configuration` or `bin/apply` in a transient unit, so that it can be killed with its children if it hangs.
+//! Runs `switch-to-configuration` or `bin/apply` in a transient unit, so that it can be killed with
+//! its children if it hangs.
 //!
-//! `systemd-run --wait` is not used, because it fails when the program restarts D-Bus. Instead, the unit stays loaded
-//! until the guard has read the result.
+//! `systemd-run --wait` is not used, because it fails when the program restarts D-Bus. Instead, the
+//! unit stays loaded until the guard has read the result.
 
 use std::{
     fs::{DirBuilder, File},
@@ -55,7 +56,9 @@ impl JobResult {
         let reason = match &self.exit {
             Exit::Code(code) => format!("{name} failed with exit code {code}"),
             Exit::Signal(signal) => format!("{name} was killed by signal {signal}"),
-            Exit::TimedOut(limit) => format!("{name} did not finish within {} s", limit.as_secs_f64()),
+            Exit::TimedOut(limit) => {
+                format!("{name} did not finish within {} s", limit.as_secs_f64())
+            }
             Exit::NotStarted(reason) => format!("{name} cannot be run: {reason}"),
         };
         Fault { blame: Blame::Release, reason, output: tail(&self.output) }
@@ -79,15 +82,21 @@ impl Job<'_> {
     pub(super) fn run(&self, tools: &Tools) -> io::Result<JobResult> {
         stop_all(tools)?;
         if let Err(error) = access(self.program, Access::EXEC_OK) {
-            return Ok(JobResult { exit: Exit::NotStarted(error.to_string()), output: String::new() });
+            return Ok(JobResult {
+                exit: Exit::NotStarted(error.to_string()),
+                output: String::new(),
+            });
         }
         let path = runtime_file("output")?;
         files::remove(&path)?;
-        let mut output =
-            Output { file: File::create_new(&path).map_err(cannot("create", &path))?, buffer: Vec::new() };
+        let mut output = Output {
+            file: File::create_new(&path).map_err(cannot("create", &path))?,
+            buffer: Vec::new(),
+        };
         // Use a unique name, because an unkillable process keeps the previous unit loaded.
         let unit = format!("{UNIT_PREFIX}{}.service", now().0);
-        let exit = self.start(tools, &unit, &path).and_then(|()| self.wait(tools, &unit, &mut output));
+        let exit =
+            self.start(tools, &unit, &path).and_then(|()| self.wait(tools, &unit, &mut output));
         log_failure(stop_all(tools));
         while output.forward().is_ok_and(|bytes| bytes == BUFFER_BYTES) {}
         log_failure(files::remove(&path));
@@ -99,7 +108,8 @@ impl Job<'_> {
         log(format_args!("running {program} {} as {unit}", self.arguments.join(" ")));
         let limit = format!("RuntimeMaxSec={}ms", self.limit.as_millis());
         let output = format!("StandardOutput=append:{}", output.display());
-        let properties = PROPERTIES.into_iter().chain([limit.as_str(), &output, "StandardError=inherit"]);
+        let properties =
+            PROPERTIES.into_iter().chain([limit.as_str(), &output, "StandardError=inherit"]);
         let mut arguments = vec!["--quiet", "--no-block", "--unit", unit];
         arguments.extend(properties.flat_map(|property| ["--property", property]));
         arguments.extend([self.options, &["--", &program], self.arguments].concat());
@@ -114,8 +124,9 @@ impl Job<'_> {
             let is_overdue = self.limit <= started.elapsed();
             // Check the pid first, which is much cheaper than querying systemd.
             if !pid.is_some_and(is_alive)
-                && let Some(state) =
-                    log_failure(tools.show(unit, "LoadState,MainPID,Result,ExecMainCode,ExecMainStatus"))
+                && let Some(state) = log_failure(
+                    tools.show(unit, "LoadState,MainPID,Result,ExecMainCode,ExecMainStatus"),
+                )
             {
                 if state.get("LoadState") == "not-found" {
                     return Err(io::Error::other(format!("{unit} was stopped by another program")));
@@ -141,7 +152,9 @@ fn exit_of(state: &Properties, limit: Duration) -> Option<Exit> {
         (_, "1") => Some(Exit::Code(status)),
         (_, "2" | "3") => Some(Exit::Signal(status)),
         ("success", _) => None,
-        (result, _) => Some(Exit::NotStarted(format!("its unit failed with the result `{result}`"))),
+        (result, _) => {
+            Some(Exit::NotStarted(format!("its unit failed with the result `{result}`")))
+        }
     }
 }
 

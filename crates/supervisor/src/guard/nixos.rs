@@ -1,4 +1,5 @@
-//! Looks up the store paths of a NixOS host's systems. Each function returns `None` if the host does not run NixOS.
+//! Looks up the store paths of a NixOS host's systems. Each function returns `None` if the host
+//! does not run NixOS.
 
 use std::{fs, path::Path};
 
@@ -29,13 +30,15 @@ pub(super) fn resolve(link: impl AsRef<Path>) -> Option<String> {
     fs::canonicalize(link).ok()?.into_os_string().into_string().ok()
 }
 
-/// The boot loader options that the NixOS module has found in a system, and that rule out a trial boot.
+/// The boot loader options that the NixOS module has found in a system, and that rule out a trial
+/// boot.
 pub(super) fn trial_boot_obstacles(system: &Path) -> Vec<String> {
     #[derive(Deserialize)]
     struct Manifest {
         trial_boot_obstacles: Vec<String>,
     }
-    // The NixOS module of release 0.3.0 does not write this field, so a parse error counts as no obstacles.
+    // The NixOS module of release 0.3.0 does not write this field, so a parse error counts as no
+    // obstacles.
     let manifest = serde_json::from_slice(&fs::read(system.join(MANIFEST)).unwrap_or_default());
     manifest.map(|manifest: Manifest| manifest.trial_boot_obstacles).unwrap_or_default()
 }

@@ -1,7 +1,7 @@
 //! The guard's main loop.
 //!
-//! The record is persisted before each action. If the write fails, the guard rolls back using its in-memory state, and
-//! keeps retrying the write.
+//! The record is persisted before each action. If the write fails, the guard rolls back using its
+//! in-memory state, and keeps retrying the write.
 
 use std::{io, path::Path, thread, time::Duration};
 
@@ -10,14 +10,18 @@ use model::system::{
     trial::{Blame, Fault, Signal, Stage, Trial},
 };
 
-use super::{POLL_INTERVAL, actions::Actions, boot_id, cannot, files, log, log_failure, nixos, now, units};
+use super::{
+    POLL_INTERVAL, actions::Actions, boot_id, cannot, files, log, log_failure, nixos, now, units,
+};
 
 const WRITE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs the trial in `dir` to completion. If another guard is running, waits for it to exit and takes over.
+/// Runs the trial in `dir` to completion. If another guard is running, waits for it to exit and
+/// takes over.
 ///
 /// # Errors
-/// The record cannot be read. The caller must exit with 1, for which systemd neither restarts the guard nor reboots.
+/// The record cannot be read. The caller must exit with 1, for which systemd neither restarts the
+/// guard nor reboots.
 pub fn run(dir: &Path) -> io::Result<()> {
     let dir = &std::path::absolute(dir).map_err(cannot("find", dir))?;
     let lock = files::open_lock(dir)?;
@@ -32,7 +36,10 @@ pub fn run(dir: &Path) -> io::Result<()> {
 fn run_trial(dir: &Path, trial: Trial, boot: &str) {
     let Trial { plan, step, stage, .. } = &trial;
     let old = plan.old.as_deref().unwrap_or_default();
-    log(format_args!("starting at step {step}, {stage:?}: {:?} from {old:?} to {:?}", plan.method, plan.new));
+    log(format_args!(
+        "starting at step {step}, {stage:?}: {:?} from {old:?} to {:?}",
+        plan.method, plan.new
+    ));
     let mut actions = Actions::new(dir, &trial, boot);
     let mut record = Record { dir, guard: Guard::new(trial), is_saved: true };
     let mut result = None;
@@ -47,7 +54,9 @@ fn run_trial(dir: &Path, trial: Trial, boot: &str) {
         if *is_saved && guard.trial().outcome().is_some() {
             return;
         }
-        result = guard.action(now()).and_then(|action| actions.perform(&action, guard.trial(), *is_saved));
+        result = guard
+            .action(now())
+            .and_then(|action| actions.perform(&action, guard.trial(), *is_saved));
         match &result {
             Some(ActionResult::Failed(fault)) => log(&fault.reason),
             Some(_) => (),
@@ -67,7 +76,8 @@ impl Record<'_> {
     fn advance(&mut self, facts: &Facts<'_>, result: Option<ActionResult>) {
         let before = self.guard.trial().clone();
         if !self.is_saved && before.stage == Stage::Confirming {
-            // The agent cannot confirm a step that is not on disk, so the timeout starts when the write succeeds.
+            // The agent cannot confirm a step that is not on disk, so the timeout starts when the
+            // write succeeds.
             let deadline = before.deadline.max(facts.now + before.plan.limits.confirm);
             self.guard = Guard::new(Trial { deadline, ..before.clone() });
         }
@@ -97,10 +107,12 @@ impl Record<'_> {
         log(format_args!("step {step}: {stage:?}"));
     }
 
-    /// Attaches the agent's log to the fault for a missed confirmation. Runs before the rollback, which may lose the journal.
+    /// Attaches the agent's log to the fault for a missed confirmation. Runs before the rollback,
+    /// which may lose the journal.
     fn attach_agent_log(&mut self) {
         let mut trial = self.guard.trial().clone();
-        if let Some((Stage::Confirming, Fault { blame: Blame::Release, output, .. })) = &mut trial.fault
+        if let Some((Stage::Confirming, Fault { blame: Blame::Release, output, .. })) =
+            &mut trial.fault
             && let Some(lines) = log_failure(units::agent_log(self.guard.trial()))
         {
             *output = lines;
@@ -113,10 +125,14 @@ impl Record<'_> {
 fn abort(trial: Trial, facts: &Facts<'_>, fault: &Fault) -> Guard {
     let mut guard = Guard::new(trial);
     loop {
-        let signal =
-            Signal { fence: guard.trial().fence, step: guard.trial().step, fault: Some(fault.clone()) };
+        let signal = Signal {
+            fence: guard.trial().fence,
+            step: guard.trial().step,
+            fault: Some(fault.clone()),
+        };
         let result = guard.action(facts.now).map(|_| ActionResult::Failed(fault.clone()));
-        if !guard.advance(&Facts { signal: Some(&signal), ..*facts }, result) || guard.trial().fault.is_some()
+        if !guard.advance(&Facts { signal: Some(&signal), ..*facts }, result)
+            || guard.trial().fault.is_some()
         {
             return guard;
         }
@@ -140,7 +156,8 @@ mod tests {
 
     fn trial(stage: Stage) -> Trial {
         let limit = Duration::from_secs(10);
-        let limits = Limits { activate: limit, confirm: limit, boot: limit, drain: limit, soak: limit };
+        let limits =
+            Limits { activate: limit, confirm: limit, boot: limit, drain: limit, soak: limit };
         let plan = Plan {
             method: Method::Script,
             new: "new".into(),
@@ -195,7 +212,8 @@ mod tests {
     fn reserve_file_is_used_when_creation_fails() {
         let dir = tempfile::tempdir().unwrap();
         files::create_record(dir.path(), &trial(Stage::Created)).unwrap();
-        fs::create_dir(dir.path().join(format!(".tmp-{}-trial.json.new", std::process::id()))).unwrap();
+        fs::create_dir(dir.path().join(format!(".tmp-{}-trial.json.new", std::process::id())))
+            .unwrap();
         atomicfile::replace(&dir.path().join("trial.json"), b"", atomicfile::PRIVATE).unwrap_err();
         for stage in [Stage::DrainingToRevert, Stage::Activating, Stage::Soaking] {
             files::write_trial(dir.path(), &trial(stage)).unwrap();

@@ -21,22 +21,26 @@ pub(super) fn set(tools: &Tools, profile: &str, system: &str) -> io::Result<()> 
     sync(profile)
 }
 
-/// Switches the system profile back to `old`. Deletes the latest generations that point to `failed`, so that a later
-/// `nixos-rebuild --rollback` cannot select them.
+/// Switches the system profile back to `old`. Deletes the latest generations that point to
+/// `failed`, so that a later `nixos-rebuild --rollback` cannot select them.
 pub(super) fn restore(tools: &Tools, old: &str, failed: &str) -> io::Result<()> {
     let generations = generations(SYSTEM)?;
-    let number = generations.iter().rfind(|(_, link)| points_to(link, old)).map(|(number, _)| *number);
+    let number =
+        generations.iter().rfind(|(_, link)| points_to(link, old)).map(|(number, _)| *number);
     if let Some(number) = number.filter(|_| !points_to(SYSTEM, old)) {
         tools.run("nix-env", &["--profile", SYSTEM, "--switch-generation", &number.to_string()])?;
     }
     set(tools, SYSTEM, old)?;
-    for link in generations.values().rev().take_while(|link| old != failed && points_to(link, failed)) {
+    for link in
+        generations.values().rev().take_while(|link| old != failed && points_to(link, failed))
+    {
         files::remove(link)?;
     }
     sync(SYSTEM)
 }
 
-/// Deletes the trial profile's links directly, because `nix-env` cannot delete the current generation.
+/// Deletes the trial profile's links directly, because `nix-env` cannot delete the current
+/// generation.
 pub(super) fn remove_trial() -> io::Result<()> {
     files::remove(Path::new(TRIAL))?;
     generations(TRIAL)?.values().try_for_each(|link| files::remove(link))
@@ -44,8 +48,8 @@ pub(super) fn remove_trial() -> io::Result<()> {
 
 /// The profile's generation links (`PROFILE-NUMBER-link`), keyed by number.
 fn generations(profile: &str) -> io::Result<BTreeMap<u64, PathBuf>> {
-    let entries =
-        files::optional(fs::read_dir(directory(profile))).map_err(cannot("list", directory(profile)))?;
+    let entries = files::optional(fs::read_dir(directory(profile)))
+        .map_err(cannot("list", directory(profile)))?;
     let number = |link: &Path| {
         link.to_str()?.strip_prefix(profile)?.strip_prefix('-')?.strip_suffix("-link")?.parse().ok()
     };

@@ -46,7 +46,9 @@ pub(super) fn boot(tools: &Tools, trial: &Trial, system: &str) -> io::Result<Act
     Ok(match finished.exit {
         Exit::Code(0) => ActionResult::Done,
         Exit::Code(BUSY) => ActionResult::Busy,
-        _ => ActionResult::Failed(finished.failure("the boot loader step `switch-to-configuration boot`")),
+        _ => ActionResult::Failed(
+            finished.failure("the boot loader step `switch-to-configuration boot`"),
+        ),
     })
 }
 
@@ -61,7 +63,8 @@ fn run(
     // An earlier system's pre-switch checks must block neither the rollback nor its boot entry.
     let is_old = trial.plan.has_run_before || trial.plan.old.as_deref() == Some(system);
     let options: &[&str] = if is_old { &["--setenv=NIXOS_NO_CHECK=1"] } else { &[] };
-    let job = Job { program: &program, arguments: &[verb], options, limit: trial.plan.limits.activate };
+    let job =
+        Job { program: &program, arguments: &[verb], options, limit: trial.plan.limits.activate };
     let started = Instant::now();
     loop {
         let finished = job.run(tools)?;
@@ -72,8 +75,8 @@ fn run(
     }
 }
 
-/// Whether the switch failed because its lock was held. The exit code alone is ambiguous: any fatal error exits with
-/// the last `errno`, even after activation has begun.
+/// Whether the switch failed because its lock was held. The exit code alone is ambiguous: any fatal
+/// error exits with the last `errno`, even after activation has begun.
 fn is_busy(finished: &JobResult) -> bool {
     finished.exit == Exit::Code(BUSY) && !finished.output.contains("activating the configuration")
 }
@@ -97,7 +100,8 @@ fn classify_exit(finished: &JobResult, is_unrelated: impl Fn(&str) -> bool) -> A
             failed(SCRIPT_FAILURE)
         }
         Exit::Code(UNITS_FAILED) => {
-            let reported: BTreeSet<&str> = finished.output.lines().flat_map(reported_units).collect();
+            let reported: BTreeSet<&str> =
+                finished.output.lines().flat_map(reported_units).collect();
             let (ignored, units): (Vec<_>, Vec<_>) =
                 reported.into_iter().partition(|unit| is_unrelated(unit));
             if !units.is_empty() {
@@ -122,7 +126,9 @@ fn reported_units(line: &str) -> Vec<&str> {
         return list.split(',').map(str::trim).collect();
     }
     match line.split(' ').collect::<Vec<_>>()[..] {
-        ["Failed", "to", "start" | "stop" | "restart" | "reload", unit, ..] if unit.contains('.') => {
+        ["Failed", "to", "start" | "stop" | "restart" | "reload", unit, ..]
+            if unit.contains('.') =>
+        {
             vec![unit.trim_end_matches(':')]
         }
         _ => Vec::new(),
@@ -149,13 +155,25 @@ mod tests {
     fn switch_ignores_previously_failed_and_user_units() {
         let old = "Failed to start old.service\nwarning: the following units failed: old.service";
         assert_eq!(verdict(4, old), "Done");
-        assert_eq!(verdict(4, &format!("{old}\nJan 01 web systemd[1]: Failed to start a.service")), "Done");
         assert_eq!(
-            verdict(4, "Failed to start user unit a.service\nwarning: user activation for ann failed"),
+            verdict(4, &format!("{old}\nJan 01 web systemd[1]: Failed to start a.service")),
             "Done"
         );
-        assert_eq!(verdict(4, &format!("{old}, a.service, b.mount")), "4: a.service, b.mount failed");
-        assert_eq!(verdict(4, &format!("Failed to reload a.service: timeout\n{old}")), "4: a.service failed");
+        assert_eq!(
+            verdict(
+                4,
+                "Failed to start user unit a.service\nwarning: user activation for ann failed"
+            ),
+            "Done"
+        );
+        assert_eq!(
+            verdict(4, &format!("{old}, a.service, b.mount")),
+            "4: a.service, b.mount failed"
+        );
+        assert_eq!(
+            verdict(4, &format!("Failed to reload a.service: timeout\n{old}")),
+            "4: a.service failed"
+        );
         assert_eq!(
             verdict(4, &format!("xFailed to run activate script\n{old}")),
             "4: the activation script failed"
@@ -166,6 +184,9 @@ mod tests {
     #[test]
     fn switch_is_busy_only_on_lock_failure() {
         assert_eq!(verdict(11, "Could not acquire lock"), "Busy");
-        assert_eq!(verdict(11, "activating the configuration...\nUnable to list users with logind"), "11");
+        assert_eq!(
+            verdict(11, "activating the configuration...\nUnable to list users with logind"),
+            "11"
+        );
     }
 }

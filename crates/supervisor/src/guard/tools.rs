@@ -46,7 +46,8 @@ impl Properties {
 }
 
 impl Tools {
-    /// Prefers the programs of `old` if it is a NixOS system, because the new system's may be broken.
+    /// Prefers the programs of `old` if it is a NixOS system, because the new system's may be
+    /// broken.
     pub(super) fn new(old: Option<&Path>) -> Self {
         let path = env::var_os("PATH").unwrap_or_default();
         let dirs = old.map(|old| old.join("sw/bin")).into_iter().chain(env::split_paths(&path));
@@ -58,13 +59,23 @@ impl Tools {
         self.run_within(TIME_LIMIT, name, arguments)
     }
 
-    pub(super) fn run_within(&self, limit: Duration, name: &str, arguments: &[&str]) -> io::Result<String> {
+    pub(super) fn run_within(
+        &self,
+        limit: Duration,
+        name: &str,
+        arguments: &[&str],
+    ) -> io::Result<String> {
         let program = self.0.iter().map(|dir| dir.join(name)).find(|path| path.is_file());
-        let program = program.ok_or_else(|| io::Error::other(format!("{name} is not installed")))?;
+        let program =
+            program.ok_or_else(|| io::Error::other(format!("{name} is not installed")))?;
         let stdout = memory_file()?;
         let stderr = memory_file()?;
         let mut command = Command::new(&program);
-        command.args(arguments).stdin(Stdio::null()).stdout(stdout.try_clone()?).stderr(stderr.try_clone()?);
+        command
+            .args(arguments)
+            .stdin(Stdio::null())
+            .stdout(stdout.try_clone()?)
+            .stderr(stderr.try_clone()?);
         let mut child = command.spawn().map_err(cannot("run", &program))?;
         let started = Instant::now();
         let line = format!("`{name} {}`", arguments.join(" "));
@@ -72,23 +83,30 @@ impl Tools {
             match child.try_wait()? {
                 Some(status) if status.success() => return content(stdout),
                 Some(status) => {
-                    return Err(io::Error::other(format!("{line} failed ({status}): {}", content(stderr)?)));
+                    return Err(io::Error::other(format!(
+                        "{line} failed ({status}): {}",
+                        content(stderr)?
+                    )));
                 }
                 None => thread::sleep(EXIT_POLL_INTERVAL),
             }
         }
         child.kill()?;
-        // Reap in the background, because a process that is stuck in the kernel does not exit immediately.
+        // Reap in the background, because a process that is stuck in the kernel does not exit
+        // immediately.
         thread::Builder::new().spawn(move || child.wait())?;
         Err(io::Error::new(ErrorKind::TimedOut, format!("{line} did not finish within {limit:?}")))
     }
 
-    /// Runs `systemctl`, and retries failures. As root it uses systemd's private socket, and so needs no D-Bus daemon.
+    /// Runs `systemctl`, and retries failures. As root it uses systemd's private socket, and so
+    /// needs no D-Bus daemon.
     pub(super) fn systemctl(&self, arguments: &[&str]) -> io::Result<String> {
         let started = Instant::now();
         loop {
             match self.run("systemctl", arguments) {
-                Err(_) if started.elapsed() < SYSTEMD_RETRY_LIMIT => thread::sleep(SYSTEMD_RETRY_INTERVAL),
+                Err(_) if started.elapsed() < SYSTEMD_RETRY_LIMIT => {
+                    thread::sleep(SYSTEMD_RETRY_INTERVAL)
+                }
                 result => return result,
             }
         }
@@ -96,7 +114,8 @@ impl Tools {
 
     /// Reads properties of `unit`. `names` is a comma-separated list.
     pub(super) fn show(&self, unit: &str, names: &str) -> io::Result<Properties> {
-        self.systemctl(&["show", "--property", names, "--", unit]).map(|text| Properties::parse(&text))
+        self.systemctl(&["show", "--property", names, "--", unit])
+            .map(|text| Properties::parse(&text))
     }
 
     /// Stops and unloads the units that match a pattern, if there are any.
@@ -106,7 +125,8 @@ impl Tools {
     }
 }
 
-/// An in-memory file for output. Unlike a pipe it never blocks the writer, and unlike a temporary file it needs no disk.
+/// An in-memory file for output. Unlike a pipe it never blocks the writer, and unlike a temporary
+/// file it needs no disk.
 fn memory_file() -> io::Result<File> {
     Ok(memfd_create("output", MemfdFlags::CLOEXEC)?.into())
 }

@@ -23,7 +23,8 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Short, because reading the journal delays the rollback.
 const JOURNAL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Keeps the guard running in emergency mode and during shutdown, because it may have to force a reboot.
+/// Keeps the guard running in emergency mode and during shutdown, because it may have to force a
+/// reboot.
 const UNIT_PROPERTIES: [&str; 3] =
     ["Description=Deployinator system guard", "DefaultDependencies=no", "IgnoreOnIsolate=yes"];
 /// Exit code 1 means an unreadable record, which neither a restart nor a reboot would fix.
@@ -34,10 +35,14 @@ const SERVICE_PROPERTIES: [&str; 5] = [
     "OOMScoreAdjust=-1000",
     "SyslogIdentifier=deployinator-guard",
 ];
-/// Reboots the host if the guard keeps crashing. Uses the start limit instead of `FailureAction`, which systemd 252
-/// triggers on the first failure despite `Restart`.
-const START_LIMIT: [&str; 4] =
-    ["RestartSec=200ms", "StartLimitIntervalSec=10", "StartLimitBurst=5", "StartLimitAction=reboot"];
+/// Reboots the host if the guard keeps crashing. Uses the start limit instead of `FailureAction`,
+/// which systemd 252 triggers on the first failure despite `Restart`.
+const START_LIMIT: [&str; 4] = [
+    "RestartSec=200ms",
+    "StartLimitIntervalSec=10",
+    "StartLimitBurst=5",
+    "StartLimitAction=reboot",
+];
 
 /// Checks that a guard can change this host and restart this process.
 ///
@@ -48,7 +53,9 @@ pub fn check_host() -> Result<(), String> {
         return Err("system releases need root; run the agent as root, or remove [system]".into());
     }
     if !Path::new("/run/systemd/system").is_dir() {
-        return Err("system releases need a host that was booted with systemd; remove [system]".into());
+        return Err(
+            "system releases need a host that was booted with systemd; remove [system]".into()
+        );
     }
     let unit = Tools::new(None).show(AGENT_UNIT, "MainPID").map_err(|error| error.to_string())?;
     if unit.main_pid() != Some(std::process::id()) {
@@ -60,12 +67,15 @@ pub fn check_host() -> Result<(), String> {
     Ok(())
 }
 
-/// Stops any running guard, installs `program` as the guard's executable, and writes the trial's first record.
+/// Stops any running guard, installs `program` as the guard's executable, and writes the trial's
+/// first record.
 ///
 /// # Errors
 /// The previous guard does not stop, or a file cannot be written.
 pub fn create_trial(dir: &Path, trial: &Trial, kind: Kind, program: &Path) -> io::Result<()> {
-    fs::create_dir_all(dir).and_then(|()| atomicfile::sync_parent(dir)).map_err(cannot("create", dir))?;
+    fs::create_dir_all(dir)
+        .and_then(|()| atomicfile::sync_parent(dir))
+        .map_err(cannot("create", dir))?;
     Tools::new(None).remove_units("deployinator-guard*.service")?;
     let lock = files::open_lock(dir)?;
     let started = Instant::now();
@@ -77,24 +87,32 @@ pub fn create_trial(dir: &Path, trial: &Trial, kind: Kind, program: &Path) -> io
     }
     let installed = dir.join(PROGRAM);
     match kind {
-        Kind::Nixos => link(&fs::canonicalize(program).map_err(cannot("find", program))?, &installed)?,
+        Kind::Nixos => {
+            link(&fs::canonicalize(program).map_err(cannot("find", program))?, &installed)?
+        }
         Kind::Script => {
             // Install a copy, because `bin/apply` may replace or remove the original.
-            files::replace(&installed, &fs::read(program).map_err(cannot("read", program))?, 0o700)?;
+            files::replace(
+                &installed,
+                &fs::read(program).map_err(cannot("read", program))?,
+                0o700,
+            )?;
             install_resume_unit(&absolute(dir)?)?;
         }
     }
     files::create_record(dir, trial)
 }
 
-/// Starts the guard in a transient unit, which `switch-to-configuration` ignores. Does nothing if the unit is running.
+/// Starts the guard in a transient unit, which `switch-to-configuration` ignores. Does nothing if
+/// the unit is running.
 ///
 /// # Errors
 /// systemd does not start the unit.
 pub fn start(dir: &Path) -> io::Result<()> {
     let tools = Tools::new(None);
     let dir = absolute(dir)?;
-    if matches!(tools.show(GUARD_UNIT, "ActiveState")?.get("ActiveState"), "active" | "activating") {
+    if matches!(tools.show(GUARD_UNIT, "ActiveState")?.get("ActiveState"), "active" | "activating")
+    {
         return Ok(());
     }
     let program = format!("{dir}/{PROGRAM}");
@@ -107,9 +125,11 @@ pub fn start(dir: &Path) -> io::Result<()> {
     tools.run("systemd-run", &arguments).map(drop)
 }
 
-/// Checks that the guard's executable can run. Otherwise its unit would hit the start limit and reboot an undrained host.
+/// Checks that the guard's executable can run. Otherwise its unit would hit the start limit and
+/// reboot an undrained host.
 fn check_runnable(program: &str) -> io::Result<()> {
-    let status = Command::new(program).arg("--help").output().map_err(cannot("run", program))?.status;
+    let status =
+        Command::new(program).arg("--help").output().map_err(cannot("run", program))?.status;
     // The dynamic linker exits with 127 if a library is missing.
     if matches!(status.code(), None | Some(127)) {
         return Err(io::Error::other(format!("cannot run {program}: {status}")));
@@ -119,7 +139,8 @@ fn check_runnable(program: &str) -> io::Result<()> {
 
 /// The latest journal lines from the agent, and from systemd about the agent's unit.
 pub(super) fn agent_log(trial: &Trial) -> io::Result<String> {
-    // `--unit` would miss the agent's own lines, because the agent moves itself to the services' cgroup.
+    // `--unit` would miss the agent's own lines, because the agent moves itself to the services'
+    // cgroup.
     let matches = ["SYSLOG_IDENTIFIER=deployinatord", "+", &format!("UNIT={AGENT_UNIT}")];
     let arguments = [&["--quiet", "--boot", "--lines=20", "--no-hostname"][..], &matches].concat();
     let tools = Tools::new(trial.plan.old.as_deref().map(Path::new));
@@ -140,7 +161,8 @@ pub(super) fn uninstall(dir: &Path) -> io::Result<()> {
     files::remove(&dir.join(PROGRAM))
 }
 
-/// Installs the unit that resumes the guard. Skips `daemon-reload`, because the unit is needed only after a reboot.
+/// Installs the unit that resumes the guard. Skips `daemon-reload`, because the unit is needed only
+/// after a reboot.
 fn install_resume_unit(dir: &str) -> io::Result<()> {
     let unit = Path::new(UNIT_DIR).join(RESUME_UNIT);
     for wants in RESUME_TARGETS.map(wants) {
@@ -150,7 +172,8 @@ fn install_resume_unit(dir: &str) -> io::Result<()> {
     files::replace(&unit, resume_unit(dir).as_bytes(), atomicfile::PUBLIC)
 }
 
-/// Renders the resume unit. `StartLimitAction` would cause a reboot loop, because the host always boots the same system.
+/// Renders the resume unit. `StartLimitAction` would cause a reboot loop, because the host always
+/// boots the same system.
 fn resume_unit(dir: &str) -> String {
     let plain = dir.replace('%', "%%");
     let quoted = plain.replace('\\', "\\\\").replace('"', "\\\"");
@@ -179,7 +202,9 @@ fn wants(target: &str) -> PathBuf {
 
 fn link(target: &Path, path: &Path) -> io::Result<()> {
     files::remove(path)?;
-    symlink(target, path).and_then(|()| atomicfile::sync_parent(path)).map_err(cannot("create", path))
+    symlink(target, path)
+        .and_then(|()| atomicfile::sync_parent(path))
+        .map_err(cannot("create", path))
 }
 
 fn absolute(dir: &Path) -> io::Result<String> {

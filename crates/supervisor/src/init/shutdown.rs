@@ -1,7 +1,7 @@
 //! Stops the agent, the keepers, the services and all other processes, in that order.
 //!
-//! Keepers exit before the services, so that they neither restart a service nor record a result for an interrupted
-//! migration. To the next agent, the shutdown looks like a reboot.
+//! Keepers exit before the services, so that they neither restart a service nor record a result for
+//! an interrupted migration. To the next agent, the shutdown looks like a reboot.
 
 use std::{
     ffi::OsStr,
@@ -21,8 +21,8 @@ use crate::{
     record::{RecordFile, Stage},
 };
 
-/// How long services may take to stop. Uses systemd's default, because only the agent knows the policy's `stop_grace`.
-/// The container runtime applies its own timeout too.
+/// How long services may take to stop. Uses systemd's default, because only the agent knows the
+/// policy's `stop_grace`. The container runtime applies its own timeout too.
 const SERVICE_TIMEOUT: Duration = Duration::from_secs(90);
 const PROCESS_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -36,8 +36,10 @@ pub(super) fn stop_all(agent: Option<Pid>) -> io::Result<()> {
         }
     }
 
-    let (keepers, dirs): (Vec<Stat>, Vec<PathBuf>) =
-        processes::all()?.into_iter().filter_map(|stat| Some((stat, keeper_dir(stat.pid)?))).unzip();
+    let (keepers, dirs): (Vec<Stat>, Vec<PathBuf>) = processes::all()?
+        .into_iter()
+        .filter_map(|stat| Some((stat, keeper_dir(stat.pid)?)))
+        .unzip();
     signal_each(&keepers, Signal::TERM);
     wait_until("a supervisor", PROCESS_TIMEOUT, || have_exited(&keepers));
 
@@ -67,13 +69,18 @@ fn keeper_dir(pid: u32) -> Option<PathBuf> {
     }
 }
 
-/// Applies the service's `stop_signal` and `kill_mode`, and returns the processes that got the signal.
+/// Applies the service's `stop_signal` and `kill_mode`, and returns the processes that got the
+/// signal.
 fn stop_service(all: &[Stat], keeper: u32, dir: &Path) -> Option<Vec<Stat>> {
     let service = RecordFile::new(dir).load().ok()??.service?;
     let Stage::Running(identity) = service.run.stage else { return None };
     let launch = &service.run.launch;
-    let mut members =
-        processes::members(all, GroupLeader { identity, environment: &launch.environment }, None, keeper);
+    let mut members = processes::members(
+        all,
+        GroupLeader { identity, environment: &launch.environment },
+        None,
+        keeper,
+    );
     if service.kill_mode == KillMode::Mixed {
         members.retain(|member| member.pid == identity.pid);
     }

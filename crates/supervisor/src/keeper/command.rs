@@ -1,7 +1,7 @@
 //! The keeper of one command or job: it starts the command once, records the result, and exits.
 //!
-//! The command inherits the keeper's standard streams, so the keeper relays no data. The agent sends two signals:
-//! SIGTERM stops the command, and SIGUSR1 confirms that the input is complete.
+//! The command inherits the keeper's standard streams, so the keeper relays no data. The agent
+//! sends two signals: SIGTERM stops the command, and SIGUSR1 confirms that the input is complete.
 
 use std::{
     fs::{self, File},
@@ -60,7 +60,8 @@ async fn event_loop(dir: &Path) -> io::Result<()> {
     match start(&request, group.as_ref()) {
         Ok(process) => {
             record.process = Some(process);
-            // If the record cannot be saved, kill the command at once, because the agent could neither find nor stop it.
+            // If the record cannot be saved, kill the command at once, because the agent could
+            // neither find nor stop it.
             if run.save(&record).is_ok() {
                 events.supervise(&run, &request, process, &mut record).await;
             }
@@ -88,7 +89,9 @@ fn start(request: &Request, group: Option<&Group>) -> io::Result<Identity> {
     let streams = Streams {
         input: match mode {
             Mode::Detached => Input::Empty,
-            Mode::Pipes | Mode::Terminal(_) => Input::Stream(io::stdin().as_fd().try_clone_to_owned()?),
+            Mode::Pipes | Mode::Terminal(_) => {
+                Input::Stream(io::stdin().as_fd().try_clone_to_owned()?)
+            }
         },
         output: io::stdout().as_fd().try_clone_to_owned()?,
         errors: io::stderr().as_fd().try_clone_to_owned()?,
@@ -96,13 +99,15 @@ fn start(request: &Request, group: Option<&Group>) -> io::Result<Identity> {
     };
     let has_terminal = matches!(mode, Mode::Terminal(_));
     if has_terminal {
-        // The keeper acquires the terminal as session leader, because doing so in the child would need `unsafe` code.
+        // The keeper acquires the terminal as session leader, because doing so in the child would
+        // need `unsafe` code.
         process::ioctl_tiocsctty(io::stdin())?;
     }
     let started = exec::start(launch, &environment, group, streams)
         .map_err(|error| io::Error::other(error.message()))?;
     if let Some(pid) = Pid::from_raw(started.pid.cast_signed()).filter(|_| has_terminal) {
-        // Resume the command, which is suspended if it used the terminal too early. Both calls fail if it has exited.
+        // Resume the command, which is suspended if it used the terminal too early. Both calls fail
+        // if it has exited.
         let _ = rustix::termios::tcsetpgrp(io::stdin(), pid);
         let _ = process::kill_process_group(pid, Signal::CONT);
     }
@@ -114,13 +119,15 @@ struct Events {
     child: unix::Signal,
     stop: unix::Signal,
     input_ended: unix::Signal,
-    /// Keeps the input pipe open, so that the command does not mistake an agent crash for the end of its input.
+    /// Keeps the input pipe open, so that the command does not mistake an agent crash for the end
+    /// of its input.
     input: Option<File>,
 }
 
 impl Events {
     fn new(mode: Mode) -> io::Result<Self> {
-        // Keep terminal signals from killing the keeper. The handlers stay installed after their streams are dropped.
+        // Keep terminal signals from killing the keeper. The handlers stay installed after their
+        // streams are dropped.
         for kind in [SignalKind::hangup(), SignalKind::interrupt(), SignalKind::quit()] {
             drop(signal(kind)?);
         }
@@ -135,7 +142,13 @@ impl Events {
     }
 
     /// Waits for the command to exit, and notes the result in `record`.
-    async fn supervise(&mut self, run: &Run, request: &Request, process: Identity, record: &mut Record) {
+    async fn supervise(
+        &mut self,
+        run: &Run,
+        request: &Request,
+        process: Identity,
+        record: &mut Record,
+    ) {
         let mut must_stop = false;
         let mut kill_at = None;
         loop {
@@ -162,7 +175,11 @@ impl Events {
             if (must_stop || record.timed_out) && kill_at.is_none() {
                 kill_at = Some(Instant::now() + STOP_GRACE);
                 // Interactive shells ignore SIGTERM.
-                let stop = if matches!(request.mode, Mode::Terminal(_)) { Signal::HUP } else { Signal::TERM };
+                let stop = if matches!(request.mode, Mode::Terminal(_)) {
+                    Signal::HUP
+                } else {
+                    Signal::TERM
+                };
                 signal_all(&request.launch, process, stop);
             } else if kill_at.is_some_and(|at| at <= Instant::now()) {
                 signal_all(&request.launch, process, Signal::KILL);
@@ -199,7 +216,8 @@ fn signal_all(launch: &Launch, identity: Identity, signo: Signal) -> bool {
     processes::signal_all(&members, identity, signo).is_err() || !members.is_empty()
 }
 
-/// Kills leftover processes, which would keep the output open and use a release that is no longer pinned.
+/// Kills leftover processes, which would keep the output open and use a release that is no longer
+/// pinned.
 async fn kill_remaining(launch: &Launch, command: Identity) {
     for _ in 0..KILL_ATTEMPTS {
         if !signal_all(launch, command, Signal::KILL) {

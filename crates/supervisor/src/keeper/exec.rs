@@ -1,7 +1,8 @@
 //! Turns a [`Launch`] into a process. Services, migrations and operators' commands all start here.
 //!
-//! The launch's variables never enter the keeper's own environment. They take effect at the `exec`, after the child has
-//! changed its user, so a release's `LD_PRELOAD` or `PATH` cannot reach a privileged process.
+//! The launch's variables never enter the keeper's own environment. They take effect at the `exec`,
+//! after the child has changed its user, so a release's `LD_PRELOAD` or `PATH` cannot reach a
+//! privileged process.
 
 use std::{
     collections::BTreeMap,
@@ -74,9 +75,12 @@ pub(super) fn start(
         None => spawn(launch, environment, streams).map(|pid| (pid, None)),
     };
     drop((cgroup_guard, limits_guard));
-    let spawned = spawned.map(|(pid, starting)| starting.map_or(Ok(()), Starting::wait).map(|()| pid));
-    // Allow one more process for a container's reaper, so that it does not count against the program's limit.
-    let reapers = u64::from(launch.options.container.as_ref().is_some_and(|it| it.scratch.is_none()));
+    let spawned =
+        spawned.map(|(pid, starting)| starting.map_or(Ok(()), Starting::wait).map(|()| pid));
+    // Allow one more process for a container's reaper, so that it does not count against the
+    // program's limit.
+    let reapers =
+        u64::from(launch.options.container.as_ref().is_some_and(|it| it.scratch.is_none()));
     let final_limits = Limits { processes: limits.processes.map(|max| max + reapers), ..*limits };
     if let Some(group) = group.filter(|_| cgroup_limits_pids)
         && let Err(error) = group.limit(&final_limits)
@@ -84,12 +88,17 @@ pub(super) fn start(
         tracing::warn!(%error, "failed to restore the cgroup's limits after the supervisor left it");
     }
     let pid = spawned.map_err(|source| spawn_error(launch, &attempted, &source))?;
-    let pid =
-        pid.map_err(|problem| Reply::Fault { permanent: true, attempted: attempted.clone(), problem })?;
+    let pid = pid.map_err(|problem| Reply::Fault {
+        permanent: true,
+        attempted: attempted.clone(),
+        problem,
+    })?;
     // runc limits the processes of a container.
-    if let Err(error) =
-        limits::apply_to_child(limits, pid, cgroup_limits_pids || launch.options.container.is_some())
-    {
+    if let Err(error) = limits::apply_to_child(
+        limits,
+        pid,
+        cgroup_limits_pids || launch.options.container.is_some(),
+    ) {
         // The process may have exited already; the event loop will reap it.
         tracing::warn!(%error, pid, "failed to apply limits to a process");
     }
@@ -102,7 +111,8 @@ pub(super) fn start(
     })
 }
 
-/// Deletes the writable root of a container whose init was killed. A thread does so, because it may be large.
+/// Deletes the writable root of a container whose init was killed. A thread does so, because it may
+/// be large.
 pub(super) fn remove_root(launch: &Launch) -> Option<JoinHandle<()>> {
     let dir = launch.options.container.as_ref()?.scratch.clone()?;
     let remove = move || {
@@ -120,24 +130,29 @@ fn enter(group: &Group, limits: &Limits) -> Result<EnterGuard, CgroupError> {
     group.enter()
 }
 
-/// Checks the host's prerequisites for a start, so that a host problem is not blamed on the release. Returns the
-/// program's environment.
+/// Checks the host's prerequisites for a start, so that a host problem is not blamed on the
+/// release. Returns the program's environment.
 pub(super) fn prepare(launch: &Launch) -> Result<BTreeMap<String, String>, String> {
     if let Some(account) = &launch.options.account {
         account::check_can_run_as(account).map_err(|e| Chain(&e).to_string())?;
-        // With socket activation, a wrapper shell starts the program. Check access now: without permission that shell
-        // would just exit, which looks like a bad release.
+        // With socket activation, a wrapper shell starts the program. Check access now: without
+        // permission that shell would just exit, which looks like a bad release.
         if let Some(barrier) =
             launch.options.socket.and_then(|_| account::access_problem(account, &launch.program))
         {
             return Err(barrier);
         }
     }
-    if let Some(obstacle) = limits::obstacle(&launch.options.limits, launch.options.account.as_ref()) {
+    if let Some(obstacle) =
+        limits::obstacle(&launch.options.limits, launch.options.account.as_ref())
+    {
         return Err(obstacle);
     }
     if launch.options.container.is_none() && !launch.working_directory.is_dir() {
-        return Err(format!("working directory {} is not there", launch.working_directory.display()));
+        return Err(format!(
+            "working directory {} is not there",
+            launch.working_directory.display()
+        ));
     }
     let mut environment = launch.environment.clone();
     let from_files = environment::read(&launch.options.environment_files);
@@ -145,7 +160,8 @@ pub(super) fn prepare(launch: &Launch) -> Result<BTreeMap<String, String>, Strin
     Ok(environment)
 }
 
-/// Classifies a spawn error. An account's lack of permission is a fault of the host, not of the release.
+/// Classifies a spawn error. An account's lack of permission is a fault of the host, not of the
+/// release.
 fn spawn_error(launch: &Launch, attempted: &str, source: &io::Error) -> Reply {
     let denied = source.kind() == io::ErrorKind::PermissionDenied;
     if let Some(account) = launch.options.account.as_ref().filter(|_| denied)
@@ -156,9 +172,14 @@ fn spawn_error(launch: &Launch, attempted: &str, source: &io::Error) -> Reply {
         return Reply::Fault { permanent: true, attempted: attempted.to_owned(), problem };
     }
     if is_resource_exhausted(source) || launch.options.container.is_some() {
-        // Exhausted resources, an oversized environment and a failure to start init count as faults of the host, not of the release.
+        // Exhausted resources, an oversized environment and a failure to start init count as faults
+        // of the host, not of the release.
         let permanent = source.kind() == io::ErrorKind::ArgumentListTooLong;
-        return Reply::Fault { permanent, attempted: attempted.to_owned(), problem: source.to_string() };
+        return Reply::Fault {
+            permanent,
+            attempted: attempted.to_owned(),
+            problem: source.to_string(),
+        };
     }
     Reply::Exec {
         program: launch.program.clone(),
@@ -167,15 +188,21 @@ fn spawn_error(launch: &Launch, attempted: &str, source: &io::Error) -> Reply {
     }
 }
 
-/// Whether the host is out of processes, memory or file descriptors, or the environment is too large.
+/// Whether the host is out of processes, memory or file descriptors, or the environment is too
+/// large.
 fn is_resource_exhausted(source: &io::Error) -> bool {
     use rustix::io::Errno;
     let exhausted = [Errno::AGAIN, Errno::NOMEM, Errno::MFILE, Errno::NFILE, Errno::TOOBIG];
     source.raw_os_error().is_some_and(|error| exhausted.contains(&Errno::from_raw_os_error(error)))
 }
 
-/// Spawns the program in a new process group and returns its pid. On error, the program has not run.
-fn spawn(launch: &Launch, environment: &BTreeMap<String, String>, streams: Streams) -> io::Result<u32> {
+/// Spawns the program in a new process group and returns its pid. On error, the program has not
+/// run.
+fn spawn(
+    launch: &Launch,
+    environment: &BTreeMap<String, String>,
+    streams: Streams,
+) -> io::Result<u32> {
     let account = launch.options.account.as_ref().filter(|account| !account::is_own(account));
     let argv = argv(launch, &streams);
     let mut command = Command::new(&argv[0]);
@@ -192,7 +219,8 @@ fn spawn(launch: &Launch, environment: &BTreeMap<String, String>, streams: Strea
     Ok(command.spawn()?.id())
 }
 
-/// Like [`spawn`], for the init process of a container. `processes` is the program's `RLIMIT_NPROC`.
+/// Like [`spawn`], for the init process of a container. `processes` is the program's
+/// `RLIMIT_NPROC`.
 fn spawn_container(
     launch: &Launch,
     container: &Container,
@@ -216,26 +244,40 @@ fn spawn_container(
     let owner = (container.first_id + container.uid, container.first_id + container.gid);
     connect(&mut command, streams, Some(owner))?;
     let (pid, starting) = container::start(&mut command)?;
-    // With a terminal, do not wait for the start: runc cannot use the terminal until the caller has handed it over.
+    // With a terminal, do not wait for the start: runc cannot use the terminal until the caller has
+    // handed it over.
     Ok((pid, (!has_terminal).then_some(starting)))
 }
 
 fn argv(launch: &Launch, streams: &Streams) -> Vec<OsString> {
-    let wrapper = if matches!(streams.input, Input::Socket(_)) { &held_socket::WRAPPER[..] } else { &[] };
+    let wrapper =
+        if matches!(streams.input, Input::Socket(_)) { &held_socket::WRAPPER[..] } else { &[] };
     let arguments = launch.options.arguments.iter().map(OsString::from);
-    wrapper.iter().map(OsString::from).chain([launch.program.clone().into()]).chain(arguments).collect()
+    wrapper
+        .iter()
+        .map(OsString::from)
+        .chain([launch.program.clone().into()])
+        .chain(arguments)
+        .collect()
 }
 
-fn with_notify(environment: &BTreeMap<String, String>, streams: &Streams) -> BTreeMap<String, String> {
+fn with_notify(
+    environment: &BTreeMap<String, String>,
+    streams: &Streams,
+) -> BTreeMap<String, String> {
     let notify = streams.notify.clone().map(|address| ("NOTIFY_SOCKET".to_owned(), address));
     environment.clone().into_iter().chain(notify).collect()
 }
 
-/// Sets the standard streams and a new process group. `owner` is the program's user and group, unless they are ours.
+/// Sets the standard streams and a new process group. `owner` is the program's user and group,
+/// unless they are ours.
 fn connect(command: &mut Command, streams: Streams, owner: Option<(u32, u32)>) -> io::Result<()> {
-    // Make the program's user the owner of each stream, so that it can reopen `/dev/stdout` and the like.
+    // Make the program's user the owner of each stream, so that it can reopen `/dev/stdout` and the
+    // like.
     let hand_over = |stream: OwnedFd| {
-        owner.map_or(Ok(()), |(uid, gid)| fchown(&stream, Some(uid), Some(gid))).map(|()| Stdio::from(stream))
+        owner
+            .map_or(Ok(()), |(uid, gid)| fchown(&stream, Some(uid), Some(gid)))
+            .map(|()| Stdio::from(stream))
     };
     let input = match streams.input {
         Input::Empty => Stdio::null(),

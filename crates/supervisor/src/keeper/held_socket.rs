@@ -1,7 +1,8 @@
-//! Holds a service's listening socket across restarts, so that clients wait in the backlog instead of being refused.
+//! Holds a service's listening socket across restarts, so that clients wait in the backlog instead
+//! of being refused.
 //!
-//! The socket is not part of the record. If the keeper exits, the service keeps its own descriptor, and the next keeper
-//! binds again at the next start.
+//! The socket is not part of the record. If the keeper exits, the service keeps its own descriptor,
+//! and the next keeper binds again at the next start.
 
 use std::{
     io,
@@ -12,10 +13,11 @@ use std::{
 
 use nix::sys::socket::{Backlog, listen};
 
-/// How long the socket stays open without a process. After that, refusing clients is better than letting them wait.
+/// How long the socket stays open without a process. After that, refusing clients is better than
+/// letting them wait.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
-/// Runs the program that follows with stdin as descriptor 3, for `sd_listen_fds`. A shell sets `LISTEN_PID`, because
-/// `pre_exec` would be `unsafe`.
+/// Runs the program that follows with stdin as descriptor 3, for `sd_listen_fds`. A shell sets
+/// `LISTEN_PID`, because `pre_exec` would be `unsafe`.
 pub(super) const WRAPPER: [&str; 3] =
     ["/bin/sh", "-c", r#"export LISTEN_FDS=1 LISTEN_PID=$$; exec "$0" "$@" 3<&0 </dev/null"#];
 
@@ -27,12 +29,17 @@ pub(super) struct HeldSocket {
 }
 
 impl HeldSocket {
-    /// Duplicates the socket at `address` for a new process, binding it if needed. Closes a socket at any other address.
-    pub(super) fn fd_for_child(&mut self, address: Option<SocketAddr>) -> io::Result<Option<OwnedFd>> {
+    /// Duplicates the socket at `address` for a new process, binding it if needed. Closes a socket
+    /// at any other address.
+    pub(super) fn fd_for_child(
+        &mut self,
+        address: Option<SocketAddr>,
+    ) -> io::Result<Option<OwnedFd>> {
         self.listener.take_if(|(bound_address, _)| Some(*bound_address) != address);
         let Some(address) = address else { return Ok(None) };
         let copy = self.copy(address);
-        copy.map(Some).map_err(|error| io::Error::new(error.kind(), format!("listen on {address}: {error}")))
+        copy.map(Some)
+            .map_err(|error| io::Error::new(error.kind(), format!("listen on {address}: {error}")))
     }
 
     fn copy(&mut self, address: SocketAddr) -> io::Result<OwnedFd> {

@@ -1,7 +1,7 @@
 //! Resets the process state that the keeper inherits from the agent.
 //!
-//! Services inherit from the keeper, and should start as if init had started them, however the agent was launched. The
-//! standard library resets SIGPIPE at each spawn.
+//! Services inherit from the keeper, and should start as if init had started them, however the
+//! agent was launched. The standard library resets SIGPIPE at each spawn.
 //!
 //! Out of scope: resource limits and cgroups, which default to the agent's.
 
@@ -15,15 +15,16 @@ use rustix::{
 };
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Ignored signals that get no handler. Rust ignores SIGPIPE, but resets it in children. 32 and 33 are reserved by
-/// libc, which ignores them in every process that it spawns.
+/// Ignored signals that get no handler. Rust ignores SIGPIPE, but resets it in children. 32 and 33
+/// are reserved by libc, which ignores them in every process that it spawns.
 const SKIPPED_SIGNALS: [i32; 3] = [13, 32, 33];
 
 /// Detaches from the parent process. Must run before the runtime starts.
 pub(super) fn detach() -> io::Result<()> {
     close_inherited()?;
     SigSet::empty().thread_set_mask()?;
-    // `EPERM` means that the keeper already leads a process group, as when a shell or a test starts it.
+    // `EPERM` means that the keeper already leads a process group, as when a shell or a test starts
+    // it.
     if let Err(e) = rustix::process::setsid()
         && e != rustix::io::Errno::PERM
     {
@@ -36,8 +37,9 @@ pub(super) fn detach() -> io::Result<()> {
     Ok(())
 }
 
-/// Resets the OOM score, nice value and CPU affinity: a service that inherited OOM immunity could harm the host.
-/// Raising a priority needs privileges, so an unprivileged keeper keeps a lowered one.
+/// Resets the OOM score, nice value and CPU affinity: a service that inherited OOM immunity could
+/// harm the host. Raising a priority needs privileges, so an unprivileged keeper keeps a lowered
+/// one.
 fn reset_priorities() {
     let warn = |setting: &str, error: &dyn std::fmt::Display| {
         tracing::warn!(%error, "services and migrations will inherit the agent's {setting}");
@@ -49,16 +51,18 @@ fn reset_priorities() {
         warn("nice value", &error);
     }
     // Copy init's affinity, because some CPUs may have been isolated at boot.
-    let processors = sched_getaffinity(Some(Pid::INIT)).and_then(|all| sched_setaffinity(None, &all));
+    let processors =
+        sched_getaffinity(Some(Pid::INIT)).and_then(|all| sched_setaffinity(None, &all));
     if let Err(error) = processors {
         warn("CPU affinity", &error);
     }
 }
 
-/// Installs no-op handlers for signals that were ignored at startup, for example under `nohup`. `execve(2)` keeps
-/// ignored signals ignored, but resets handled ones to their default.
+/// Installs no-op handlers for signals that were ignored at startup, for example under `nohup`.
+/// `execve(2)` keeps ignored signals ignored, but resets handled ones to their default.
 ///
-/// SIGILL, SIGFPE and SIGSEGV cannot be handled here, but the kernel kills a faulting process even if it ignores them.
+/// SIGILL, SIGFPE and SIGSEGV cannot be handled here, but the kernel kills a faulting process even
+/// if it ignores them.
 pub(super) fn handle_ignored_signals() -> io::Result<()> {
     for number in ignored(&fs::read_to_string("/proc/self/status")?) {
         if let Err(error) = signal(SignalKind::from_raw(number)) {
@@ -72,10 +76,13 @@ pub(super) fn handle_ignored_signals() -> io::Result<()> {
 fn ignored(status: &str) -> Vec<i32> {
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0);
-    (1..=64).filter(|number| mask >> (number - 1) & 1 == 1 && !SKIPPED_SIGNALS.contains(number)).collect()
+    (1..=64)
+        .filter(|number| mask >> (number - 1) & 1 == 1 && !SKIPPED_SIGNALS.contains(number))
+        .collect()
 }
 
-/// Closes inherited descriptors other than stdio. Descriptors that this process opened have `O_CLOEXEC`, and stay open.
+/// Closes inherited descriptors other than stdio. Descriptors that this process opened have
+/// `O_CLOEXEC`, and stay open.
 fn close_inherited() -> io::Result<()> {
     const CLOSED_ON_EXEC: u32 = 0o2_000_000;
     for entry in fs::read_dir("/proc/self/fd")? {
@@ -98,7 +105,10 @@ mod tests {
 
     #[test]
     fn ignored_signals_are_read_from_their_mask() {
-        assert_eq!(ignored("SigBlk:\t0000000000000001\nSigIgn:\t8000000180001005\nSigCgt:\t2\n"), [1, 3, 64]);
+        assert_eq!(
+            ignored("SigBlk:\t0000000000000001\nSigIgn:\t8000000180001005\nSigCgt:\t2\n"),
+            [1, 3, 64]
+        );
         assert_eq!(ignored("Name:\tx\n"), [] as [i32; 0]);
     }
 }

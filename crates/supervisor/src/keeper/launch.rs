@@ -15,8 +15,9 @@ use crate::{
 };
 
 impl Keeper {
-    /// Starts the current run of `writer`. The run is first persisted as [`Stage::Spawning`]; if that write fails, only
-    /// a service with `auto_restart` starts. On error, the caller must restore the record and publish it.
+    /// Starts the current run of `writer`. The run is first persisted as [`Stage::Spawning`]; if
+    /// that write fails, only a service with `auto_restart` starts. On error, the caller must
+    /// restore the record and publish it.
     pub(super) fn start_run(&mut self, writer: Writer) -> Result<Identity, Reply> {
         let Some(mut launch) = self.run(writer).map(|run: &Run| run.launch.clone()) else {
             return Err(Reply::fault("start a program", &io::Error::other("no run was recorded")));
@@ -30,9 +31,10 @@ impl Keeper {
             problem,
         })?;
         let socket = match writer {
-            Writer::Service => {
-                self.socket.fd_for_child(launch.options.socket).map_err(|e| Reply::fault(&attempted, &e))?
-            }
+            Writer::Service => self
+                .socket
+                .fd_for_child(launch.options.socket)
+                .map_err(|e| Reply::fault(&attempted, &e))?,
             Writer::Migration => None,
         };
         self.record.attempts += 1;
@@ -46,18 +48,26 @@ impl Keeper {
         }
         let stage = pre_exec_stage().map_err(|e| Reply::fault(&attempted, &e))?;
         self.set_stage(writer, stage);
-        // A service with `auto_restart` has served before, so start it even if the write fails. The write is retried.
+        // A service with `auto_restart` has served before, so start it even if the write fails. The
+        // write is retried.
         let may_go_unrecorded = writer == Writer::Service
             && self.record.service.as_ref().is_some_and(|service| service.auto_restart);
-        self.save()
-            .or_else(|e| if may_go_unrecorded { Ok(()) } else { Err(Reply::fault(&attempted, &e)) })?;
+        self.save().or_else(|e| {
+            if may_go_unrecorded { Ok(()) } else { Err(Reply::fault(&attempted, &e)) }
+        })?;
         let is_task = |name: &str| match launch.environment.get("DEPLOYINATOR_TASK") {
             Some(task) => task == name,
             None => launch.program.ends_with(format!("bin/{name}")),
         };
         let task = (writer == Writer::Migration && !is_task("migrate"))
             .then(|| if is_task("contract") { "contract" } else { "backup" });
-        let log = match self.logs.create(writer, launch.fence, self.record.attempts, &launch.release, task) {
+        let log = match self.logs.create(
+            writer,
+            launch.fence,
+            self.record.attempts,
+            &launch.release,
+            task,
+        ) {
             Err(error) if may_go_unrecorded => {
                 tracing::error!(%error, "failed to create a log; the output of this run is discarded");
                 std::fs::File::options().write(true).open("/dev/null")

@@ -51,13 +51,16 @@ impl Keeper {
             let pid = pid.as_raw_nonzero().get().cast_unsigned();
             let is_main = |writer: &Writer| {
                 let slot = self.slot(*writer);
-                slot.alive && slot.owned && slot.identity.is_some_and(|identity| identity.pid == pid)
+                slot.alive
+                    && slot.owned
+                    && slot.identity.is_some_and(|identity| identity.pid == pid)
             };
             if let Some(writer) = WRITERS.into_iter().find(is_main) {
-                let is_container = self.run(writer).is_some_and(|run| run.launch.options.container.is_some());
+                let is_container =
+                    self.run(writer).is_some_and(|run| run.launch.options.container.is_some());
                 let exit = match exit(status) {
-                    // A container's init cannot re-raise the signal that killed its program, so it exits with 128 +
-                    // signal.
+                    // A container's init cannot re-raise the signal that killed its program, so it
+                    // exits with 128 + signal.
                     Exit::Code(code @ 129..=159) if is_container => Exit::Signal(code - 128),
                     exit => exit,
                 };
@@ -66,7 +69,8 @@ impl Keeper {
         }
     }
 
-    /// Handles the exit of a main process. The remaining processes are stopped too, so that no partial service keeps running.
+    /// Handles the exit of a main process. The remaining processes are stopped too, so that no
+    /// partial service keeps running.
     async fn on_exit(&mut self, writer: Writer, exit: Exit) {
         tracing::info!(?writer, ?exit, "ended");
         if let Some(run) = self.run(writer) {
@@ -91,7 +95,9 @@ impl Keeper {
         if let Err(error) = self.signal(writer, Signal::KILL) {
             tracing::warn!(%error, "failed to kill leftover processes");
         }
-        let oom = self.cgroup(writer).and_then(|group| oom_note(group.oom_kills(), group.hit_memory_limit()));
+        let oom = self
+            .cgroup(writer)
+            .and_then(|group| oom_note(group.oom_kills(), group.hit_memory_limit()));
         let notes: Vec<String> = oom.into_iter().chain(leftover_note(&exit, leftovers)).collect();
         let note = Some(notes.join("; ")).filter(|note| !note.is_empty());
         if writer == Writer::Service
@@ -121,7 +127,8 @@ impl Keeper {
         let deadline = Instant::now() + KILL_TIMEOUT;
         while self.signal(writer, Signal::KILL)? {
             if Instant::now() >= deadline {
-                let pids: Vec<u32> = self.members(writer)?.iter().map(|member| member.pid).collect();
+                let pids: Vec<u32> =
+                    self.members(writer)?.iter().map(|member| member.pid).collect();
                 return Err(io::Error::other(format!("processes {pids:?} do not die")));
             }
             tokio::time::sleep(STOP_POLL_INTERVAL / 4).await;
@@ -185,7 +192,8 @@ impl Keeper {
         if let Err(refusal) = cleanup.and_then(|()| self.start_run(Writer::Service)) {
             tracing::warn!(?refusal, "failed to restart the service");
             if let Some(service) = &mut self.record.service {
-                service.note = Some(format!("it could not be started again: {}", refusal.message()));
+                service.note =
+                    Some(format!("it could not be started again: {}", refusal.message()));
             }
             self.set_stage(Writer::Service, Stage::Ended(exit));
             self.service.started = Instant::now();
@@ -207,7 +215,11 @@ impl Keeper {
             }
             if let Some(stopping) = &slot.stopping {
                 let in_grace_period = slot.alive && now < stopping.deadline;
-                due = due.min(if in_grace_period { stopping.deadline } else { now + STOP_POLL_INTERVAL });
+                due = due.min(if in_grace_period {
+                    stopping.deadline
+                } else {
+                    now + STOP_POLL_INTERVAL
+                });
             }
             due = slot.restart_at.map_or(due, |at| due.min(at));
         }
@@ -256,7 +268,8 @@ impl Keeper {
         !self.service.is_busy() && !self.migration.is_busy() && self.service.restart_at.is_none()
     }
 
-    /// Whether the keeper should exit. Also replies to pending `Quit` requests once everything has stopped.
+    /// Whether the keeper should exit. Also replies to pending `Quit` requests once everything has
+    /// stopped.
     pub(super) fn is_done(&mut self) -> bool {
         if !self.quit_waiters.is_empty() && self.is_idle() {
             for reply in self.quit_waiters.drain(..) {
@@ -271,7 +284,8 @@ impl Keeper {
 
 /// Describes OOM kills, caused by either the service's limit or the host's memory.
 fn oom_note(processes: u64, hit_limit: bool) -> Option<String> {
-    let why = if hit_limit { "it had reached limits.memory_bytes" } else { "the host was out of memory" };
+    let why =
+        if hit_limit { "it had reached limits.memory_bytes" } else { "the host was out of memory" };
     match processes {
         0 => None,
         1 => Some(format!("the kernel killed one of its processes because {why}")),

@@ -1,10 +1,12 @@
 //! The socket that receives a service's `sd_notify` messages.
 //!
-//! The socket is a file in a directory that all accounts can reach, because many clients support only paths. An
-//! abstract socket is used if that directory is missing or inaccessible, or the path would be too long. Messages sent
-//! while no keeper is running are lost, and the next keeper reports that possibility.
+//! The socket is a file in a directory that all accounts can reach, because many clients support
+//! only paths. An abstract socket is used if that directory is missing or inaccessible, or the path
+//! would be too long. Messages sent while no keeper is running are lost, and the next keeper
+//! reports that possibility.
 //!
-//! Guarantees: the sender's pid comes from the kernel. The name is random for each start, so it cannot be squatted.
+//! Guarantees: the sender's pid comes from the kernel. The name is random for each start, so it
+//! cannot be squatted.
 //!
 //! Out of scope: deciding which senders to trust.
 
@@ -134,7 +136,8 @@ pub(super) fn clear(name: &str) {
 /// Returns a socket path, if `account` can enter the notify directory and the path is short enough.
 fn path(dir: &Path, account: Option<&Account>, id: &str) -> Option<String> {
     // A service may itself be called `notify`; other accounts cannot enter its directory.
-    let may_enter = |folder: &Path| account.is_none_or(|account| access_problem(account, folder).is_none());
+    let may_enter =
+        |folder: &Path| account.is_none_or(|account| access_problem(account, folder).is_none());
     let mut folders = dir.ancestors().skip(1).map(|ancestor| ancestor.join(FOLDER));
     let folder = folders.find(|folder| is_ours(folder) && may_enter(folder))?;
     let path = folder.join(id).into_os_string().into_string().ok()?;
@@ -144,8 +147,9 @@ fn path(dir: &Path, account: Option<&Account>, id: &str) -> Option<String> {
 /// Whether only the current user can write to the directory.
 fn is_ours(folder: &Path) -> bool {
     let euid = rustix::process::geteuid().as_raw();
-    fs::symlink_metadata(folder)
-        .is_ok_and(|metadata| metadata.is_dir() && metadata.uid() == euid && metadata.mode() & 0o022 == 0)
+    fs::symlink_metadata(folder).is_ok_and(|metadata| {
+        metadata.is_dir() && metadata.uid() == euid && metadata.mode() & 0o022 == 0
+    })
 }
 
 /// An abstract socket name for the keeper in `dir`.
@@ -158,7 +162,8 @@ fn random_id() -> io::Result<String> {
     Ok(std::fs::read_to_string("/proc/sys/kernel/random/uuid")?.trim().to_owned())
 }
 
-/// Forwards messages one at a time, so that `systemd-notify`'s barrier returns only after they have been handled.
+/// Forwards messages one at a time, so that `systemd-notify`'s barrier returns only after they have
+/// been handled.
 async fn forward_messages(socket: Arc<UnixDatagram>, events: mpsc::Sender<Event>) {
     loop {
         let received = match socket.async_io(Interest::READABLE, || receive(&socket)).await {
@@ -194,7 +199,8 @@ fn receive(socket: &UnixDatagram) -> io::Result<Option<(u32, NotifyMessage)>> {
             ControlMessageOwned::ScmCredentials(credentials) => {
                 sender = u32::try_from(credentials.pid()).ok();
             }
-            // There is no descriptor store. Closing the descriptors also releases a sender that waits on a barrier.
+            // There is no descriptor store. Closing the descriptors also releases a sender that
+            // waits on a barrier.
             ControlMessageOwned::ScmRights(files) => {
                 files.into_iter().for_each(|file| nix::unistd::close(file).unwrap_or_default());
             }
@@ -233,9 +239,13 @@ mod tests {
 
     #[test]
     fn parses_only_readiness_and_status() {
-        let notification =
-            parse(b"READY=1\nSTATUS=warm \x07 \nMAINPID=1\nWATCHDOG=1\nFDSTORE=1\n\xff=\nREADY=0\nREADY");
-        assert_eq!(notification, NotifyMessage { ready: Some(true), status: Some("warm".to_owned()) });
+        let notification = parse(
+            b"READY=1\nSTATUS=warm \x07 \nMAINPID=1\nWATCHDOG=1\nFDSTORE=1\n\xff=\nREADY=0\nREADY",
+        );
+        assert_eq!(
+            notification,
+            NotifyMessage { ready: Some(true), status: Some("warm".to_owned()) }
+        );
         assert_eq!(
             parse(b"STOPPING=1\nSTATUS="),
             NotifyMessage { ready: Some(false), status: Some(String::new()) }
@@ -264,7 +274,8 @@ mod tests {
     #[test]
     fn socket_path_requires_accessible_folder() {
         let root = tempfile::tempdir().unwrap();
-        let mode = |path: &Path, mode| fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
+        let mode =
+            |path: &Path, mode| fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
         let dir = root.path().join("services/web");
         let folder = root.path().join(FOLDER);
         fs::create_dir(&folder).unwrap();

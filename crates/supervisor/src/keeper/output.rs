@@ -1,7 +1,7 @@
 //! Enforces the log size limit, and records when output is written.
 //!
-//! Programs write directly to their log files, so the keeper polls and trims them. The faster a log grows, the more
-//! often it is polled. For an idle program, the keeper waits on inotify instead.
+//! Programs write directly to their log files, so the keeper polls and trims them. The faster a log
+//! grows, the more often it is polled. For an idle program, the keeper waits on inotify instead.
 
 use std::{
     fs::File,
@@ -34,7 +34,8 @@ const WATCHED_POLL_INTERVAL: Duration = Duration::from_secs(10);
 const UNWATCHED_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The number of polls in the time that a log takes to reach its limit at the current rate.
 const POLLS_PER_LIMIT: u32 = 4;
-/// The interval at which a growing log's length is sampled. It determines the precision of timestamps.
+/// The interval at which a growing log's length is sampled. It determines the precision of
+/// timestamps.
 const RECORD_INTERVAL: Duration = Duration::from_millis(20);
 /// The size limit of the keeper's own log.
 const KEEPER_LOG_LIMIT_BYTES: u64 = 256 << 10;
@@ -52,7 +53,8 @@ impl PollSchedule {
         Self { bytes: 0, polled_at: now, interval: MIN_POLL_INTERVAL }
     }
 
-    /// Resets to the shortest interval after an idle period, because the rate is unknown. Returns the time of the next poll.
+    /// Resets to the shortest interval after an idle period, because the rate is unknown. Returns
+    /// the time of the next poll.
     fn wake(&mut self, now: Instant) -> Instant {
         (self.polled_at, self.interval) = (now, MIN_POLL_INTERVAL);
         now + MIN_POLL_INTERVAL
@@ -86,7 +88,8 @@ impl PollSchedule {
     }
 }
 
-/// An inotify watcher that wakes the keeper on the next log write, and when the control socket is removed.
+/// An inotify watcher that wakes the keeper on the next log write, and when the control socket is
+/// removed.
 #[derive(Debug)]
 pub(super) struct LogWatcher {
     inotify_fd: Arc<AsyncFd<OwnedFd>>,
@@ -109,7 +112,8 @@ impl LogWatcher {
         Ok(Self { inotify_fd, dir: dir.to_owned(), task })
     }
 
-    /// Adds one-shot watches for the directory and for `files`, which may have been moved out of it.
+    /// Adds one-shot watches for the directory and for `files`, which may have been moved out of
+    /// it.
     fn arm<'f>(&self, files: impl Iterator<Item = &'f File>) -> io::Result<()> {
         for file in files {
             inotify::add_watch(
@@ -146,7 +150,8 @@ async fn listen(inotify_fd: Arc<AsyncFd<OwnedFd>>, events: mpsc::Sender<Event>) 
 }
 
 impl Keeper {
-    /// Wakes the keeper when `file` is removed. Without inotify, the next loop iteration detects the removal.
+    /// Wakes the keeper when `file` is removed. Without inotify, the next loop iteration detects
+    /// the removal.
     pub(super) fn watch_removal(&self, file: &Path) {
         let watched = self
             .log_watcher
@@ -172,7 +177,8 @@ impl Keeper {
         });
     }
 
-    /// Records the time of new output. This is much cheaper than a full poll, so it runs more often.
+    /// Records the time of new output. This is much cheaper than a full poll, so it runs more
+    /// often.
     pub(super) fn record_timestamps(&mut self) {
         let limit = self.log_limit_bytes();
         for slot in [&mut self.service, &mut self.migration] {
@@ -203,7 +209,9 @@ impl Keeper {
         }
         let now = Instant::now();
         let interval = match trimmed {
-            Ok(bytes) => self.log_poll_schedule.next(bytes, limit, now).unwrap_or_else(|| self.arm_watcher()),
+            Ok(bytes) => {
+                self.log_poll_schedule.next(bytes, limit, now).unwrap_or_else(|| self.arm_watcher())
+            }
             Err(error) => {
                 tracing::warn!(%error, "failed to enforce the log size limit");
                 UNWATCHED_POLL_INTERVAL
@@ -212,7 +220,8 @@ impl Keeper {
         self.next_log_poll_at = now + interval;
     }
 
-    /// Trims the logs of running programs, even if they were renamed or deleted. Returns their total size.
+    /// Trims the logs of running programs, even if they were renamed or deleted. Returns their
+    /// total size.
     fn trim_open_files(&self, limit: u64) -> u64 {
         self.open_files().map(|file| logs::trim(&path_of(file), limit).unwrap_or_default()).sum()
     }
@@ -242,7 +251,8 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    /// The poll intervals in milliseconds for a log that grows by `per_ms` bytes per millisecond and is never trimmed.
+    /// The poll intervals in milliseconds for a log that grows by `per_ms` bytes per millisecond
+    /// and is never trimmed.
     fn intervals(per_ms: u64, limit_bytes: u64, polls: usize) -> Vec<Option<u128>> {
         let mut now = Instant::now();
         let mut schedule = PollSchedule::new(now);

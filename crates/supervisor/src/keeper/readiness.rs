@@ -1,4 +1,5 @@
-//! Handles `sd_notify` messages: checks the sender, then records and publishes readiness and status.
+//! Handles `sd_notify` messages: checks the sender, then records and publishes readiness and
+//! status.
 
 use std::{
     io,
@@ -24,7 +25,8 @@ const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 const READY_STATUS_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Keeper {
-    /// Returns the initial state for a starting service, and opens a notify socket if the service uses one.
+    /// Returns the initial state for a starting service, and opens a notify socket if the service
+    /// uses one.
     pub(super) fn prepare_notify(&mut self, options: &ExecOptions) -> io::Result<NotifyState> {
         self.rebind_at = None;
         self.publish_status_at = None;
@@ -32,7 +34,8 @@ impl Keeper {
             self.notify_socket = None;
             return Ok(NotifyState::default());
         }
-        // Use a new socket for each start, so that messages from the previous process are discarded.
+        // Use a new socket for each start, so that messages from the previous process are
+        // discarded.
         let notify_socket = NotifySocket::open(&self.dir, options.account.as_ref(), &self.events)?;
         let socket = Some(notify_socket.name.clone());
         self.notify_socket = Some(notify_socket);
@@ -42,12 +45,14 @@ impl Keeper {
     /// Resumes listening to an adopted service. Messages sent while no keeper was running are lost.
     pub(super) fn resume_notify(&mut self) {
         if let Some(service) = &mut self.record.service {
-            service.notify.readiness_unknown = !service.notify.ready && service.notify.socket.is_some();
+            service.notify.readiness_unknown =
+                !service.notify.ready && service.notify.socket.is_some();
         }
         self.rebind_notify();
     }
 
-    /// Handles all queued messages. Must run before reaping, because a reaped sender can no longer be identified.
+    /// Handles all queued messages. Must run before reaping, because a reaped sender can no longer
+    /// be identified.
     pub(super) fn drain_notifications(&mut self) {
         let messages = self.notify_socket.as_ref().map(NotifySocket::drain).unwrap_or_default();
         for (pid, notification) in messages {
@@ -59,8 +64,11 @@ impl Keeper {
     pub(super) fn rebind_notify(&mut self) {
         self.rebind_at = None;
         let Some(service) = &self.record.service else { return };
-        let Some(name) =
-            service.notify.socket.clone().filter(|_| matches!(service.run.stage, Stage::Running(_)))
+        let Some(name) = service
+            .notify
+            .socket
+            .clone()
+            .filter(|_| matches!(service.run.stage, Stage::Running(_)))
         else {
             return;
         };
@@ -109,8 +117,11 @@ impl Keeper {
 
     fn belongs_to_service(&self, pid: u32) -> bool {
         let Some(leader) = self.leader(Writer::Service) else { return false };
-        let migration =
-            self.slot(Writer::Migration).is_busy().then(|| self.leader(Writer::Migration)).flatten();
+        let migration = self
+            .slot(Writer::Migration)
+            .is_busy()
+            .then(|| self.leader(Writer::Migration))
+            .flatten();
         crate::processes::belongs(pid, leader, migration, std::process::id())
     }
 }

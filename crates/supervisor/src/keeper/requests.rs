@@ -28,15 +28,21 @@ impl Keeper {
     /// Handles a request. The reply to a stop is deferred until all processes have exited.
     pub(super) async fn handle_request(&mut self, request: Request, reply: oneshot::Sender<Reply>) {
         let answer = match request {
-            Request::Start(launch) | Request::StartWithOptions(launch) => self.start(*launch, false).await,
+            Request::Start(launch) | Request::StartWithOptions(launch) => {
+                self.start(*launch, false).await
+            }
             Request::Rescue(launch) => self.rescue(*launch).await,
             Request::CloseSocket => {
                 self.socket = HeldSocket::default();
                 Ok(self.observation_reply())
             }
             Request::KeepRunning { fence, auto_restart } => self.keep_running(fence, auto_restart),
-            Request::Migrate(launch) | Request::MigrateWithOptions(launch) => self.migrate(*launch).await,
-            Request::Stop { fence, grace } => return self.stop(Writer::Service, fence, grace, reply).await,
+            Request::Migrate(launch) | Request::MigrateWithOptions(launch) => {
+                self.migrate(*launch).await
+            }
+            Request::Stop { fence, grace } => {
+                return self.stop(Writer::Service, fence, grace, reply).await;
+            }
             Request::StopMigration { fence, grace } => {
                 return self.stop(Writer::Migration, fence, grace, reply).await;
             }
@@ -44,7 +50,8 @@ impl Keeper {
             Request::Tail { fence, migration, limit } => {
                 let writer = if migration { Writer::Migration } else { Writer::Service };
                 let read = self.logs.tail(writer, fence, limit);
-                read.map(Reply::Tail).map_err(|e| Reply::fault(format!("read the log of {fence}"), &e))
+                read.map(Reply::Tail)
+                    .map_err(|e| Reply::fault(format!("read the log of {fence}"), &e))
             }
             Request::Retire => self.retire(),
             // The connection task normally serves these itself.
@@ -54,7 +61,8 @@ impl Keeper {
         let _ = reply.send(answer.unwrap_or_else(|refusal| refusal));
     }
 
-    /// Starts the release that was serving before a reboot. Does nothing if the record already has a service.
+    /// Starts the release that was serving before a reboot. Does nothing if the record already has
+    /// a service.
     async fn rescue(&mut self, launch: Launch) -> Result<Reply, Reply> {
         if self.record.service.is_some() {
             return Ok(self.observation_reply());
@@ -86,7 +94,8 @@ impl Keeper {
         });
         let started = self.start_run(Writer::Service);
         if let Err(refusal) = &started {
-            // A failed exec leaves the service stopped. Any other fault restores the previous state.
+            // A failed exec leaves the service stopped. Any other fault restores the previous
+            // state.
             self.record.service = if matches!(refusal, Reply::Exec { .. }) { None } else { before };
             if self.record.service.as_ref().is_some_and(|service| service.auto_restart) {
                 self.service.schedule_restart(Instant::now());
@@ -101,11 +110,16 @@ impl Keeper {
         if let Some(reply) = self.check_running(Writer::Migration, &launch)? {
             return Ok(reply);
         }
-        if let Some(last) = self.run(Writer::Migration).filter(|last| last.launch.fence == launch.fence) {
+        if let Some(last) =
+            self.run(Writer::Migration).filter(|last| last.launch.fence == launch.fence)
+        {
             if last.launch.release == launch.release {
                 return Ok(self.observation_reply());
             }
-            return Err(Reply::Occupied { release: last.launch.release.clone(), fence: launch.fence });
+            return Err(Reply::Occupied {
+                release: last.launch.release.clone(),
+                fence: launch.fence,
+            });
         }
         self.check_not_exiting(&launch)?;
         self.kill_remaining(Writer::Migration)
@@ -145,16 +159,23 @@ impl Keeper {
         Ok(self.observation_reply())
     }
 
-    async fn stop(&mut self, writer: Writer, fence: Fence, grace: Duration, reply: oneshot::Sender<Reply>) {
-        let accepted = self.check_fence(writer, fence).and_then(|()| self.forbid_restart(writer, fence));
+    async fn stop(
+        &mut self,
+        writer: Writer,
+        fence: Fence,
+        grace: Duration,
+        reply: oneshot::Sender<Reply>,
+    ) {
+        let accepted =
+            self.check_fence(writer, fence).and_then(|()| self.forbid_restart(writer, fence));
         match accepted {
             Ok(()) => self.stop_now(writer, grace, Some(reply)).await,
             Err(refusal) => drop(reply.send(refusal)),
         }
     }
 
-    /// Turns off automatic restarts, and persists that with the fence. Called before the first signal, so that the next
-    /// keeper does not restart the service if this one dies mid-stop.
+    /// Turns off automatic restarts, and persists that with the fence. Called before the first
+    /// signal, so that the next keeper does not restart the service if this one dies mid-stop.
     fn forbid_restart(&mut self, writer: Writer, fence: Fence) -> Result<(), Reply> {
         if writer == Writer::Service
             && let Some(service) = &mut self.record.service
@@ -165,7 +186,8 @@ impl Keeper {
         self.accept_fence(writer, fence)
     }
 
-    /// Sends the stop signal, and schedules SIGKILL after `grace`. If a stop is in progress, the earlier deadline wins.
+    /// Sends the stop signal, and schedules SIGKILL after `grace`. If a stop is in progress, the
+    /// earlier deadline wins.
     pub(super) async fn stop_now(
         &mut self,
         writer: Writer,
@@ -197,10 +219,12 @@ impl Keeper {
         send_reply(reply, self.observation_reply());
     }
 
-    /// With `KillMode::Mixed`, signals only the main process while it is alive. Otherwise signals all remaining processes.
+    /// With `KillMode::Mixed`, signals only the main process while it is alive. Otherwise signals
+    /// all remaining processes.
     pub(super) fn send_stop_signal(&self, writer: Writer) -> io::Result<()> {
-        let signal =
-            self.run(writer).map_or(Signal::TERM, |run| signal_number(run.launch.options.stop_signal));
+        let signal = self
+            .run(writer)
+            .map_or(Signal::TERM, |run| signal_number(run.launch.options.stop_signal));
         let slot = self.slot(writer);
         match slot.identity.filter(|_| slot.alive && self.kill_mode(writer) == KillMode::Mixed) {
             Some(main) => processes::signal(main, signal),
@@ -231,16 +255,22 @@ impl Keeper {
     fn retire(&mut self) -> Result<Reply, Reply> {
         for writer in [Writer::Service, Writer::Migration] {
             if let Some(run) = self.run(writer).filter(|_| self.slot(writer).is_busy()) {
-                return Err(Reply::Occupied { release: run.launch.release.clone(), fence: run.launch.fence });
+                return Err(Reply::Occupied {
+                    release: run.launch.release.clone(),
+                    fence: run.launch.fence,
+                });
             }
         }
         self.exiting = true;
         Ok(Reply::Leaving)
     }
 
-    /// Returns the current state if this launch is already running, or `Occupied` if a different one is.
+    /// Returns the current state if this launch is already running, or `Occupied` if a different
+    /// one is.
     fn check_running(&self, writer: Writer, launch: &Launch) -> Result<Option<Reply>, Reply> {
-        let Some(run) = self.run(writer).filter(|_| self.slot(writer).is_busy()) else { return Ok(None) };
+        let Some(run) = self.run(writer).filter(|_| self.slot(writer).is_busy()) else {
+            return Ok(None);
+        };
         let same = (run.launch.fence, &run.launch.release) == (launch.fence, &launch.release);
         if same && self.slot(writer).stopping.is_none() {
             return Ok(Some(self.observation_reply()));

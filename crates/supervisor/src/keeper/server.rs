@@ -19,7 +19,9 @@ use tokio::{
 };
 
 use super::state::Event;
-use crate::protocol::{AnyHello, Hello, LINE_LIMIT_BYTES, PARSE_REQUEST, Reply, Request, VERSION, Welcome};
+use crate::protocol::{
+    AnyHello, Hello, LINE_LIMIT_BYTES, PARSE_REQUEST, Reply, Request, VERSION, Welcome,
+};
 
 /// The maximum number of concurrent clients. Others wait in the listen backlog.
 const MAX_CLIENTS: u32 = 64;
@@ -72,8 +74,11 @@ impl Handler {
         match request {
             Request::Observe => Some(Reply::Observed(Box::new(self.observed.borrow().clone()))),
             Request::Changed { seen, wait } => {
-                if let Ok(Err(_)) =
-                    timeout(wait, self.observed.wait_for(|observation| observation.change_count > seen)).await
+                if let Ok(Err(_)) = timeout(
+                    wait,
+                    self.observed.wait_for(|observation| observation.change_count > seen),
+                )
+                .await
                 {
                     return None;
                 }
@@ -120,12 +125,16 @@ async fn serve_connection(handler: Handler, stream: UnixStream) -> io::Result<()
     }
     let hello: Hello = serde_json::from_slice(&hello)?;
     handler.log_limit.store(hello.log_limit_bytes, Ordering::Relaxed);
-    let welcome =
-        Welcome::Ready { version: VERSION, pid: std::process::id(), program: handler.program.clone() };
+    let welcome = Welcome::Ready {
+        version: VERSION,
+        pid: std::process::id(),
+        program: handler.program.clone(),
+    };
     write_message(&mut write, &welcome).await?;
     let request = timeout(READ_TIMEOUT, read_line(&mut read)).await??;
     let reply = match serde_json::from_slice(&request) {
-        // A disconnect cancels the wait for the reply, but the keeper still executes a queued request.
+        // A disconnect cancels the wait for the reply, but the keeper still executes a queued
+        // request.
         Ok(request) => tokio::select! {
             reply = handler.handle(request) => reply,
             _ = read.read_u8() => return Ok(()),

@@ -1,4 +1,5 @@
-//! The in-memory state of a supervised program. State that must outlive the keeper is in the record.
+//! The in-memory state of a supervised program. State that must outlive the keeper is in the
+//! record.
 
 use std::{
     collections::BTreeMap,
@@ -12,7 +13,8 @@ use tokio::{sync::oneshot, task::JoinHandle};
 use crate::{logs::Recorder, processes::Identity, protocol::Reply};
 
 /// The backoff for restarting a service that exited unexpectedly.
-const BACKOFF: Backoff = Backoff { first: Duration::from_millis(100), max: Duration::from_secs(10) };
+const BACKOFF: Backoff =
+    Backoff { first: Duration::from_millis(100), max: Duration::from_secs(10) };
 /// Running for this long resets the backoff.
 const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(30);
 
@@ -82,7 +84,8 @@ impl ProcessSlot {
         self.alive || self.stopping.is_some()
     }
 
-    /// Starts tracking a stop. SIGKILL is due at `deadline`, and `reply` is sent once all processes have exited.
+    /// Starts tracking a stop. SIGKILL is due at `deadline`, and `reply` is sent once all processes
+    /// have exited.
     pub(super) fn begin_stop(&mut self, deadline: Instant, reply: Option<oneshot::Sender<Reply>>) {
         self.stopping =
             Some(Stopping { deadline, exit: Exit::Unknown, waiting: reply.into_iter().collect() });

@@ -102,16 +102,20 @@ impl Keeper {
         let file = RecordFile::new(dir);
         let boot = processes::boot_id().map_err(KeeperError::Adopt)?;
         let mut record = file.load()?.unwrap_or_else(|| Record::new(boot.clone()));
-        // Attempt numbers must keep growing even if the record was lost, because log readers use them as cursors.
+        // Attempt numbers must keep growing even if the record was lost, because log readers use
+        // them as cursors.
         record.attempts = record.attempts.max(logs.newest().map_err(dir_error)?);
         if record.boot != boot {
-            let socket = record.service.as_ref().and_then(|service| service.notify.socket.as_deref());
+            let socket =
+                record.service.as_ref().and_then(|service| service.notify.socket.as_deref());
             socket.into_iter().for_each(notify::clear);
             after_reboot(&mut record, boot);
         }
         let now = Instant::now();
         let log_watcher = LogWatcher::new(logs.dir(), &events)
-            .inspect_err(|error| tracing::warn!(%error, "failed to watch the logs; polling them instead"))
+            .inspect_err(
+                |error| tracing::warn!(%error, "failed to watch the logs; polling them instead"),
+            )
             .ok();
         let mut keeper = Self {
             dir: dir.to_owned(),
@@ -150,8 +154,9 @@ impl Keeper {
             keeper.service.schedule_restart(now);
         }
         keeper.resume_notify();
-        // A failed write is not fatal. The keeper then rejects starts and migrations, but still accepts a `Rescue`
-        // request, which starts the release that was serving before a reboot.
+        // A failed write is not fatal. The keeper then rejects starts and migrations, but still
+        // accepts a `Rescue` request, which starts the release that was serving before a
+        // reboot.
         keeper.publish();
         Ok(keeper)
     }
@@ -194,7 +199,8 @@ impl Keeper {
         Ok(())
     }
 
-    /// Spawns a task that waits for a non-child process to exit. Returns `None` if it has already exited.
+    /// Spawns a task that waits for a non-child process to exit. Returns `None` if it has already
+    /// exited.
     fn watch_exit(&self, writer: Writer, identity: Identity) -> io::Result<Option<JoinHandle<()>>> {
         let Some(pid) = Pid::from_raw(identity.pid.cast_signed()) else { return Ok(None) };
         // Older kernels reject flags, and polling does not need any.
@@ -260,7 +266,8 @@ impl Keeper {
         let other = writer.other();
         let other_leader = if self.slot(other).is_busy() { self.leader(other) } else { None };
         // Orphans are reparented only to the keeper that started the program.
-        let candidates = if self.slot(writer).owned { processes::descendants()? } else { processes::all()? };
+        let candidates =
+            if self.slot(writer).owned { processes::descendants()? } else { processes::all()? };
         let mut members = processes::members(&candidates, leader, other_leader, std::process::id());
         // Only the cgroup can identify processes that were orphaned under a previous keeper.
         let mut cgroup_pids = self.cgroup(writer).map_or_else(BTreeSet::new, |group| group.pids());
@@ -351,7 +358,8 @@ fn observe(record: &Record) -> Observation {
             let fence = service.run.launch.fence;
             let restarts = service.restarts;
             match &service.run.stage {
-                // Clients never see this stage: both a start and an adoption replace it before publishing.
+                // Clients never see this stage: both a start and an adoption replace it before
+                // publishing.
                 Stage::Spawning { .. } => Process::Stopped,
                 Stage::Running(identity) => Process::Running {
                     release,

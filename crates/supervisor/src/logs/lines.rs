@@ -18,9 +18,11 @@ pub(super) struct RawLine<'a> {
     pub(super) continued: bool,
 }
 
-/// Calls `push` for each complete line, and for the start of an overlong one. Returns the number of bytes consumed.
+/// Calls `push` for each complete line, and for the start of an overlong one. Returns the number of
+/// bytes consumed.
 ///
-/// `emitted_bytes` tracks how many bytes of the current line have been emitted. At [`LINE_LIMIT_BYTES`], the rest is skipped.
+/// `emitted_bytes` tracks how many bytes of the current line have been emitted. At
+/// [`LINE_LIMIT_BYTES`], the rest is skipped.
 pub(super) fn split<'a>(
     bytes: &'a [u8],
     emitted_bytes: &mut usize,
@@ -39,7 +41,13 @@ pub(super) fn split<'a>(
             }
             None if room == 0 => return bytes.len(),
             Some(end) if end <= room => {
-                push(RawLine { text: &rest[..end], from, next: from + end + 1, truncated: false, continued });
+                push(RawLine {
+                    text: &rest[..end],
+                    from,
+                    next: from + end + 1,
+                    truncated: false,
+                    continued,
+                });
                 (from, *emitted_bytes) = (from + end + 1, 0);
             }
             _ if rest.len() > room => {
@@ -76,10 +84,17 @@ pub(super) fn line_offset(before: &[u8]) -> usize {
 mod tests {
     use super::*;
 
-    fn split_all(bytes: &[u8], mut emitted_bytes: usize) -> (Vec<(String, bool, bool)>, usize, usize) {
+    fn split_all(
+        bytes: &[u8],
+        mut emitted_bytes: usize,
+    ) -> (Vec<(String, bool, bool)>, usize, usize) {
         let mut lines = Vec::new();
         let consumed = split(bytes, &mut emitted_bytes, |line| {
-            lines.push((String::from_utf8_lossy(line.text).into_owned(), line.truncated, line.continued));
+            lines.push((
+                String::from_utf8_lossy(line.text).into_owned(),
+                line.truncated,
+                line.continued,
+            ));
         });
         (lines, consumed, emitted_bytes)
     }
@@ -113,7 +128,10 @@ mod tests {
 
     #[test]
     fn partial_line_resumes_as_continuation() {
-        assert_eq!(split_all(b" end\nz\n", 7), (vec![(" end".to_owned(), false, true), plain("z")], 7, 0));
+        assert_eq!(
+            split_all(b" end\nz\n", 7),
+            (vec![(" end".to_owned(), false, true), plain("z")], 7, 0)
+        );
         assert_eq!(split_all(b"\nz\n", 7), (vec![plain("z")], 3, 0), "only the newline remains");
     }
 

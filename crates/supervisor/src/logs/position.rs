@@ -61,8 +61,8 @@ impl Filter {
     }
 }
 
-/// Returns a start position for each writer, such that their readers together return the last `tail` lines. Lines are
-/// counted from the newest attempt backwards.
+/// Returns a start position for each writer, such that their readers together return the last
+/// `tail` lines. Lines are counted from the newest attempt backwards.
 ///
 /// # Errors
 /// A file cannot be read.
@@ -96,7 +96,8 @@ pub fn last_lines(
         };
         let counted = Times::open(&file.path, &log)?.matching(filter.range, counts_timed);
         let start = scan_backwards(&log, &counted, &mut remaining)?;
-        if let Some((_, position)) = positions.iter_mut().find(|(writer, _)| *writer == file.writer) {
+        if let Some((_, position)) = positions.iter_mut().find(|(writer, _)| *writer == file.writer)
+        {
             *position = Position { attempt: file.number, offset: start.unwrap_or(0) };
         }
         if start.is_some() {
@@ -115,9 +116,14 @@ fn length(file: &LogFile) -> io::Result<u64> {
     }
 }
 
-/// Scans backwards, decrementing `remaining` for each line that starts in `spans`. Returns the offset where it reaches
-/// zero. `None` means reading from offset 0, so that the reader reports the trimmed part as a gap.
-fn scan_backwards(file: &File, spans: &[Range<u64>], remaining: &mut u64) -> io::Result<Option<u64>> {
+/// Scans backwards, decrementing `remaining` for each line that starts in `spans`. Returns the
+/// offset where it reaches zero. `None` means reading from offset 0, so that the reader reports the
+/// trimmed part as a gap.
+fn scan_backwards(
+    file: &File,
+    spans: &[Range<u64>],
+    remaining: &mut u64,
+) -> io::Result<Option<u64>> {
     let first = trim::data_start(file, file.metadata()?.len())?;
     let mut bytes = Vec::new();
     for span in spans.iter().rev().filter(|span| first < span.end) {
@@ -131,7 +137,9 @@ fn scan_backwards(file: &File, spans: &[Range<u64>], remaining: &mut u64) -> io:
             let from = end.saturating_sub(STEP_BYTES).max(start);
             bytes.resize(usize::try_from(end - from).unwrap_or_default(), 0);
             let read = file.read_at(&mut bytes, from)?;
-            for (at, _) in bytes[..read].iter().enumerate().rev().filter(|(_, byte)| **byte == b'\n') {
+            for (at, _) in
+                bytes[..read].iter().enumerate().rev().filter(|(_, byte)| **byte == b'\n')
+            {
                 *remaining -= 1;
                 if *remaining == 0 {
                     return Ok(Some(from + at as u64 + 1));

@@ -1,8 +1,10 @@
 //! Reads logs while programs append to them and the keeper trims or deletes them.
 //!
-//! Guarantees: each line is returned once and in order, starting from any earlier position. Lost output is reported as a gap.
+//! Guarantees: each line is returned once and in order, starting from any earlier position. Lost
+//! output is reported as a gap.
 //!
-//! Out of scope: waiting for output. To follow a log, the caller polls; a position is enough to resume.
+//! Out of scope: waiting for output. To follow a log, the caller polls; a position is enough to
+//! resume.
 
 use std::{
     fs::File,
@@ -12,7 +14,9 @@ use std::{
 };
 
 pub use super::lines::LINE_LIMIT_BYTES;
-use super::{Attempt, Filter, LogFile, Position, Writer, files, lines, logs_dir, times::Times, trim};
+use super::{
+    Attempt, Filter, LogFile, Position, Writer, files, lines, logs_dir, times::Times, trim,
+};
 
 /// The maximum size of one read. Must exceed [`LINE_LIMIT_BYTES`].
 const BATCH_BYTES: u64 = 32 << 10;
@@ -79,7 +83,8 @@ struct OpenLog {
     emitted_bytes: usize,
     /// A newer attempt has started, so this log is complete.
     is_complete: bool,
-    /// The file length at the last poll that found a partial line, and the number of polls at that length.
+    /// The file length at the last poll that found a partial line, and the number of polls at that
+    /// length.
     partial_polls: (u64, u32),
 }
 
@@ -89,7 +94,8 @@ enum Step {
 }
 
 impl Reader {
-    /// Creates a reader that starts at `position`. Unless `follows` is set, it stops at the current end of the output.
+    /// Creates a reader that starts at `position`. Unless `follows` is set, it stops at the current
+    /// end of the output.
     ///
     /// # Errors
     /// The directory cannot be read.
@@ -144,8 +150,11 @@ impl Reader {
             // The file was truncated.
             let from = std::mem::replace(&mut self.position.offset, 0);
             open.emitted_bytes = 0;
-            let gap =
-                Gap { from: Position { offset: from, ..self.position }, to: self.position, lost_bytes: None };
+            let gap = Gap {
+                from: Position { offset: from, ..self.position },
+                to: self.position,
+                lost_bytes: None,
+            };
             return Ok(Step::Yield(Read::Gap(gap)));
         }
         let length = match self.until {
@@ -161,7 +170,8 @@ impl Reader {
         if self.position.offset < next_match {
             self.position.offset = next_match;
             // A line that began out of range is skipped to its end.
-            open.emitted_bytes = if line_offset(&open.file, next_match)? == 0 { 0 } else { LINE_LIMIT_BYTES };
+            open.emitted_bytes =
+                if line_offset(&open.file, next_match)? == 0 { 0 } else { LINE_LIMIT_BYTES };
             return Ok(Step::Continue);
         }
         let data = trim::next_data(&open.file, self.position.offset)?.unwrap_or(length).min(length);
@@ -200,8 +210,11 @@ impl Reader {
             });
         });
         if consumed == 0 {
-            open.partial_polls =
-                if open.partial_polls.0 == length { (length, open.partial_polls.1 + 1) } else { (length, 1) };
+            open.partial_polls = if open.partial_polls.0 == length {
+                (length, open.partial_polls.1 + 1)
+            } else {
+                (length, 1)
+            };
             let follows = self.until.is_none();
             let may_grow = follows && !open.is_complete && end == length;
             if may_grow && open.partial_polls.1 < PARTIAL_LINE_POLLS {
@@ -235,7 +248,8 @@ impl Reader {
             return Ok(Step::Yield(Read::AtEnd));
         }
         if !open.is_complete {
-            // Read once more: output may have arrived between the last read and the start of the newer attempt.
+            // Read once more: output may have arrived between the last read and the start of the
+            // newer attempt.
             open.is_complete = true;
             return Ok(Step::Continue);
         }
@@ -278,11 +292,13 @@ impl Reader {
         Ok(Step::Continue)
     }
 
-    /// The log that contains the current position, unless it is already open; otherwise the next one.
+    /// The log that contains the current position, unless it is already open; otherwise the next
+    /// one.
     fn next(&self) -> io::Result<Option<LogFile>> {
         let include_current = self.open.is_none() && self.position.is_inside();
         let is_next = |file: &LogFile| {
-            self.position.attempt < file.number || (include_current && file.number == self.position.attempt)
+            self.position.attempt < file.number
+                || (include_current && file.number == self.position.attempt)
         };
         Ok(self.files()?.into_iter().find(is_next))
     }
@@ -291,7 +307,9 @@ impl Reader {
     fn files(&self) -> io::Result<Vec<LogFile>> {
         let mut files = files(&self.dir)?;
         let in_range = |file: &LogFile| self.until.is_none_or(|until| file.number <= until.attempt);
-        files.retain(|file| file.writer == self.writer && in_range(file) && self.filter.matches(file));
+        files.retain(|file| {
+            file.writer == self.writer && in_range(file) && self.filter.matches(file)
+        });
         Ok(files)
     }
 }

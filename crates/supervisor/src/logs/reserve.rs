@@ -1,5 +1,5 @@
-//! Preallocates disk space for logs. Many programs exit if they cannot write their output, and a disk that another
-//! process has filled should not take a service down.
+//! Preallocates disk space for logs. Many programs exit if they cannot write their output, and a
+//! disk that another process has filled should not take a service down.
 
 use std::{
     fs::{File, OpenOptions},
@@ -20,11 +20,13 @@ const RESERVE_BYTES: RangeInclusive<u64> = (64 << 10)..=(1 << 20);
 const MIN_LOG_BYTES: u64 = 64 << 10;
 const FIRST_LINES_BYTES: u64 = 16 << 10;
 
-/// Reserves space past the end of a log. If the disk is full, first drops the older half of the log.
+/// Reserves space past the end of a log. If the disk is full, first drops the older half of the
+/// log.
 pub(super) fn ensure(path: &Path, limit_bytes: u64) -> io::Result<()> {
     let file = OpenOptions::new().read(true).write(true).open(path)?;
     let length = file.metadata()?.len();
-    let reserve_bytes = (limit_bytes / RESERVE_DIVISOR).clamp(*RESERVE_BYTES.start(), *RESERVE_BYTES.end());
+    let reserve_bytes =
+        (limit_bytes / RESERVE_DIVISOR).clamp(*RESERVE_BYTES.start(), *RESERVE_BYTES.end());
     if preallocate(&file, length, reserve_bytes)? {
         return Ok(());
     }
@@ -38,14 +40,16 @@ pub(super) fn ensure(path: &Path, limit_bytes: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Gives a program that starts on a full disk room for its first lines. The room comes from the agent's emergency disk
-/// reserve, if more than half of that is left.
+/// Gives a program that starts on a full disk room for its first lines. The room comes from the
+/// agent's emergency disk reserve, if more than half of that is left.
 fn preallocate_from_reserve(file: &File, path: &Path) -> io::Result<()> {
     // A crash loop must not use up the space for the ledger and the Raft log.
     if !path.ancestors().any(|dir| reserve::bytes_left(dir) > reserve::BYTES / 2) {
         return Ok(());
     }
-    reserve::retry(path, || Ok(rustix::fs::fallocate(file, FallocateFlags::KEEP_SIZE, 0, FIRST_LINES_BYTES)?))
+    reserve::retry(path, || {
+        Ok(rustix::fs::fallocate(file, FallocateFlags::KEEP_SIZE, 0, FIRST_LINES_BYTES)?)
+    })
 }
 
 /// Releases the reserved space of a finished log.
@@ -53,8 +57,8 @@ pub(super) fn release(path: &Path) -> io::Result<()> {
     let file = OpenOptions::new().write(true).open(path)?;
     let before = file.metadata()?;
     file.set_len(before.len())?;
-    // Restore the mtime, which readers use for output that has no recorded timestamp. If this fails, the later mtime is
-    // still a valid upper bound.
+    // Restore the mtime, which readers use for output that has no recorded timestamp. If this
+    // fails, the later mtime is still a valid upper bound.
     let _ = file.set_modified(before.modified()?);
     Ok(())
 }

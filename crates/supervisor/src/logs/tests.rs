@@ -11,7 +11,10 @@ fn release(name: &str) -> ReleaseId {
 }
 
 fn write(logs: &Logs, fence: Fence, attempt: u64, text: &[u8]) {
-    logs.create(Writer::Service, fence, attempt, &release("a"), None).unwrap().write_all(text).unwrap();
+    logs.create(Writer::Service, fence, attempt, &release("a"), None)
+        .unwrap()
+        .write_all(text)
+        .unwrap();
 }
 
 #[test]
@@ -71,8 +74,12 @@ fn assert_bounded_while_writing(dir: &Path) {
     let tail = logs.tail(Writer::Service, fence(1), 220).unwrap();
     assert_eq!(tail, format!("line {:0100}\nline {:0100}\n", 39_998, 39_999));
     let contents = fs::read_to_string(dir.join("logs/serve-1.1-0000000001.log")).unwrap();
-    let numbers: Vec<u32> = contents.lines().skip(1).map(|line| line[5..].parse().unwrap()).collect();
-    assert!(numbers.windows(2).all(|pair| pair[1] == pair[0] + 1), "a line is missing or out of order");
+    let numbers: Vec<u32> =
+        contents.lines().skip(1).map(|line| line[5..].parse().unwrap()).collect();
+    assert!(
+        numbers.windows(2).all(|pair| pair[1] == pair[0] + 1),
+        "a line is missing or out of order"
+    );
     assert!(numbers.len() > 3000, "only {} lines were kept", numbers.len());
 }
 

@@ -1,11 +1,11 @@
 //! Timestamps for log lines, stored in a `.times` file next to the log.
 //!
-//! Programs write directly to their logs, so the keeper never sees a line. Instead it records marks, each a time and
-//! the log's length. A line gets the time of the first mark past its first byte. The cost is independent of the line
-//! count.
+//! Programs write directly to their logs, so the keeper never sees a line. Instead it records
+//! marks, each a time and the log's length. A line gets the time of the first mark past its first
+//! byte. The cost is independent of the line count.
 //!
-//! Marks are ordered by length, but not by time: the clock can be set back. Missing or damaged marks make times less precise, and
-//! never make a log unreadable.
+//! Marks are ordered by length, but not by time: the clock can be set back. Missing or damaged
+//! marks make times less precise, and never make a log unreadable.
 
 mod marks;
 mod recorder;
@@ -72,7 +72,8 @@ impl Times {
 
     /// The span that contains `offset`, and all later ones.
     fn spans(&self, offset: u64) -> impl Iterator<Item = Span> {
-        let recorded = self.recorded.iter().flat_map(move |file| file.read_from(file.index_before(offset)));
+        let recorded =
+            self.recorded.iter().flat_map(move |file| file.read_from(file.index_before(offset)));
         let mut previous = Mark::default();
         recorded.chain([self.last]).filter_map(move |mark| {
             let mark = Mark { end: mark.end.min(self.last.end).max(previous.end), ..mark };
@@ -86,17 +87,21 @@ impl Times {
         if range == TimeRange::default() {
             return Some(offset);
         }
-        self.spans(offset).find(|span| span.overlaps(range)).map(|span| span.previous.end.max(offset))
+        self.spans(offset)
+            .find(|span| span.overlaps(range))
+            .map(|span| span.previous.end.max(offset))
     }
 
-    /// The byte ranges that may have been written within `range`. Timestamped ones are returned only with `includes_timed`.
+    /// The byte ranges that may have been written within `range`. Timestamped ones are returned
+    /// only with `includes_timed`.
     pub(super) fn matching(&self, range: TimeRange, includes_timed: bool) -> Vec<Range<u64>> {
         if includes_timed && range == TimeRange::default() {
             return std::iter::once(0..self.last.end).collect();
         }
         let is_included = |span: &Span| includes_timed || span.mark.precision == Precision::Unknown;
         let mut ranges: Vec<Range<u64>> = Vec::new();
-        for Span { previous, mark } in self.spans(0).filter(|span| is_included(span) && span.overlaps(range))
+        for Span { previous, mark } in
+            self.spans(0).filter(|span| is_included(span) && span.overlaps(range))
         {
             match ranges.last_mut() {
                 Some(last) if last.end == previous.end => last.end = mark.end,
@@ -120,12 +125,14 @@ impl Times {
     }
 }
 
-/// Removes the `.times` files of deleted logs, including logs that an older keeper without timestamp support deleted.
+/// Removes the `.times` files of deleted logs, including logs that an older keeper without
+/// timestamp support deleted.
 pub(super) fn remove_orphans(dir: &Path) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
-        let is_times_file =
-            path.extension().is_some_and(|extension| extension == EXTENSION || extension == DRAFT_EXTENSION);
+        let is_times_file = path
+            .extension()
+            .is_some_and(|extension| extension == EXTENSION || extension == DRAFT_EXTENSION);
         if is_times_file && !path.with_extension("log").try_exists()? {
             fs::remove_file(path)?;
         }

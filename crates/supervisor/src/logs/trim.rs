@@ -1,5 +1,5 @@
-//! Trims a log by punching a hole at its start. This frees disk space but preserves offsets, so a reader can keep its
-//! position and tell how much it has missed.
+//! Trims a log by punching a hole at its start. This frees disk space but preserves offsets, so a
+//! reader can keep its position and tell how much it has missed.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -12,11 +12,13 @@ use rustix::{
     io::Errno,
 };
 
-/// Holes are aligned to this size, the block size of most file systems. With larger blocks, only whole ones are freed.
+/// Holes are aligned to this size, the block size of most file systems. With larger blocks, only
+/// whole ones are freed.
 const BLOCK_BYTES: u64 = 4 << 10;
 /// The maximum tail that [`copy_tail`] buffers in memory.
 const COPIED_LIMIT_BYTES: u64 = 4 << 20;
-/// A file of this length, including holes, restarts at offset 0. The limit of ext4 is 16 times larger.
+/// A file of this length, including holes, restarts at offset 0. The limit of ext4 is 16 times
+/// larger.
 const LENGTH_LIMIT_BYTES: u64 = 1 << 40;
 
 /// The offset of the first data at or after `from`, if any.
@@ -44,7 +46,8 @@ pub(crate) fn data_start(file: &File, length: u64) -> io::Result<u64> {
     Ok(next_data(file, 0)?.unwrap_or(length).min(length))
 }
 
-/// Trims a file that exceeds `limit_bytes` to half of the limit. Returns its size, excluding the hole.
+/// Trims a file that exceeds `limit_bytes` to half of the limit. Returns its size, excluding the
+/// hole.
 pub(crate) fn trim(path: &Path, limit_bytes: u64) -> io::Result<u64> {
     let length = match fs::metadata(path) {
         Ok(metadata) => metadata.len(),
@@ -77,8 +80,9 @@ pub(crate) fn trim(path: &Path, limit_bytes: u64) -> io::Result<u64> {
     Ok(file.metadata()?.len())
 }
 
-/// The fallback for file systems without holes: truncates the file, and appends its tail again. Offsets restart at 0.
-/// Writes during the read are lost, and writes between the truncation and the append end up before the tail.
+/// The fallback for file systems without holes: truncates the file, and appends its tail again.
+/// Offsets restart at 0. Writes during the read are lost, and writes between the truncation and the
+/// append end up before the tail.
 pub(super) fn copy_tail(path: &Path, file: &File, keep_bytes: u64) -> io::Result<()> {
     let mut tail = super::read_tail(path, usize::try_from(keep_bytes).unwrap_or(usize::MAX))?;
     let line = tail.iter().position(|&byte| byte == b'\n').map_or(0, |at| at + 1);

@@ -27,7 +27,10 @@ fn record_round_trips() {
     let mut record = Record::new("boot".to_owned());
     record.push_migration(run("a", 1));
     record.service = Some(Service {
-        run: Run { stage: Stage::Running(Identity { pid: 3, session: 2, started: 1 }), ..run("a", 2) },
+        run: Run {
+            stage: Stage::Running(Identity { pid: 3, session: 2, started: 1 }),
+            ..run("a", 2)
+        },
         auto_restart: true,
         restarts: 4,
         note: Some("it left a process behind".to_owned()),

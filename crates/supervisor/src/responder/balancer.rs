@@ -16,7 +16,9 @@ const USE_HTTP: &str = "set the balancer's health check to HTTP, without TLS";
 #[ports::async_trait]
 impl Balancer for ResponderClient {
     async fn join(&self, target: &Target) -> Result<(), Fault> {
-        self.call(&describe_action("admit", target), Action::Admit(target.address.port())).await.map(drop)
+        self.call(&describe_action("admit", target), Action::Admit(target.address.port()))
+            .await
+            .map(drop)
     }
 
     async fn leave(&self, target: &Target) -> Result<Option<Duration>, Fault> {
@@ -29,28 +31,32 @@ impl Balancer for ResponderClient {
         let attempted = describe_action("read the checks of", target);
         let target_port = target.address.port();
         let report = self.call(&attempted, Action::Report).await?;
-        // After `port` is reconfigured, the process that is about to be stopped still listens on the old port.
-        let old_ports = report
-            .targets
-            .iter()
-            .filter(|(port, _)| **port != target_port && !self.options.settings.ports.contains(port));
+        // After `port` is reconfigured, the process that is about to be stopped still listens on
+        // the old port.
+        let old_ports = report.targets.iter().filter(|(port, _)| {
+            **port != target_port && !self.options.settings.ports.contains(port)
+        });
         let mut remaining = None;
-        for (port, progress) in report.targets.get_key_value(&target_port).into_iter().chain(old_ports) {
+        for (port, progress) in
+            report.targets.get_key_value(&target_port).into_iter().chain(old_ports)
+        {
             if !self.is_drained(*port, progress, &report).await {
                 remaining = Some((*port, progress));
                 break;
             }
-            // A drain ends the adoption period, in which a service that predates its responder counts as in service
-            // without checks. That assumption holds only for the process that has just been drained.
+            // A drain ends the adoption period, in which a service that predates its responder
+            // counts as in service without checks. That assumption holds only for the
+            // process that has just been drained.
             self.end_adoption();
             self.call(&attempted, Action::Forget(*port)).await?;
         }
         let Some((port, progress)) = remaining else { return Ok(TargetHealth::Absent) };
-        // Checks that name no target pass while any instance is admitted, so this drain would never finish. `check`
-        // rejects that setup during staging, but a restart skips staging.
+        // Checks that name no target pass while any instance is admitted, so this drain would never
+        // finish. `check` rejects that setup during staging, but a restart skips staging.
         let is_partial = report.targets.values().any(|other| *other == TargetState::InService);
-        if let Some(reason) =
-            self.unnamed_checks_error(&report).filter(|_| *progress == TargetState::Falling && is_partial)
+        if let Some(reason) = self
+            .unnamed_checks_error(&report)
+            .filter(|_| *progress == TargetState::Falling && is_partial)
         {
             return Ok(TargetHealth::Unused { reason });
         }
@@ -60,7 +66,9 @@ impl Balancer for ResponderClient {
                 TargetHealth::Unused { reason: self.explain_unchecked(&report, port) }
             }
             // A responder restart is unrelated to the release's health, and must not fail the soak.
-            TargetState::Rising if report.is_new => TargetHealth::Unused { reason: WARMING_UP.to_owned() },
+            TargetState::Rising if report.is_new => {
+                TargetHealth::Unused { reason: WARMING_UP.to_owned() }
+            }
             TargetState::Rising => TargetHealth::Initial,
             TargetState::InService | TargetState::Falling => TargetHealth::InService,
             TargetState::Unhealthy(reason) => TargetHealth::Unhealthy { reason: reason.clone() },
@@ -72,7 +80,8 @@ impl Balancer for ResponderClient {
         let attempted = format!("count the health checks of {}", target.host);
         let report = self.call(&attempted, Action::Report).await?;
         let Coverage { ports, unnamed, .. } = &report.coverage;
-        let missing = self.options.required.iter().find(|port| unnamed.is_empty() && !ports.contains(port));
+        let missing =
+            self.options.required.iter().find(|port| unnamed.is_empty() && !ports.contains(port));
         let problem = missing
             .map(|port| self.explain_unchecked(&report, *port))
             .or_else(|| self.unnamed_checks_error(&report));
@@ -87,14 +96,19 @@ impl Balancer for ResponderClient {
     async fn two_targets_obstacle(&self) -> Result<Option<String>, Fault> {
         let report = self.call("count the health checks", Action::Report).await?;
         if !report.coverage.unnamed.is_empty() {
-            return Ok(Some(format!("{}; {SEE_SNIPPET}", describe_unnamed_checks(&report.coverage))));
+            return Ok(Some(format!(
+                "{}; {SEE_SNIPPET}",
+                describe_unnamed_checks(&report.coverage)
+            )));
         }
-        let missing = self.options.settings.ports.iter().find(|port| !report.coverage.ports.contains(port));
+        let missing =
+            self.options.settings.ports.iter().find(|port| !report.coverage.ports.contains(port));
         Ok(missing.map(|port| self.explain_unchecked(&report, *port)))
     }
 }
 
-const WARMING_UP: &str = "the check responder has just started, and waits for the balancer's checks";
+const WARMING_UP: &str =
+    "the check responder has just started, and waits for the balancer's checks";
 
 impl ResponderClient {
     async fn is_drained(&self, port: u16, progress: &TargetState, report: &Report) -> bool {
@@ -102,7 +116,8 @@ impl ResponderClient {
         let gets_no_requests = match progress {
             TargetState::Refused(time) if self.options.drain <= *time => return true,
             TargetState::Refused(_) => true,
-            // An unchecked target may still get requests, unless its port is obsolete and the balancer checks other ports.
+            // An unchecked target may still get requests, unless its port is obsolete and the
+            // balancer checks other ports.
             TargetState::Unchecked { admitted: false } if !report.is_new => {
                 !self.options.settings.ports.contains(&port) && !report.coverage.ports.is_empty()
             }
@@ -115,7 +130,8 @@ impl ResponderClient {
         }
     }
 
-    /// Returns an error message if instances must drain separately, but a balancer's checks do not name their target.
+    /// Returns an error message if instances must drain separately, but a balancer's checks do not
+    /// name their target.
     fn unnamed_checks_error(&self, report: &Report) -> Option<String> {
         (self.options.needs_names && !report.coverage.unnamed.is_empty()).then(|| {
             format!(
@@ -127,8 +143,10 @@ impl ResponderClient {
 
     /// Whether the target refuses connections.
     async fn refuses_connections(&self, address: SocketAddr) -> bool {
-        let connected =
-            tokio::time::timeout(self.options.settings.interval, tokio::net::TcpStream::connect(address));
+        let connected = tokio::time::timeout(
+            self.options.settings.interval,
+            tokio::net::TcpStream::connect(address),
+        );
         matches!(connected.await, Ok(Err(error)) if error.kind() == std::io::ErrorKind::ConnectionRefused)
     }
 
@@ -145,12 +163,17 @@ impl ResponderClient {
                 list(ports)
             )
         } else if let Some(senders) = rejected_senders(report, true) {
-            format!("no balancer checks {listen} with plain HTTP/1: {senders}; {USE_HTTP}; {SEE_SNIPPET}")
+            format!(
+                "no balancer checks {listen} with plain HTTP/1: {senders}; {USE_HTTP}; {SEE_SNIPPET}"
+            )
         } else if unlisted.is_empty() && self.options.is_site {
             let fronts = list(self.options.settings.from.iter().map(|(ip, _)| ip));
-            format!("no balancer checks {listen}: Caddy at {fronts} is down, or cannot reach that port")
+            format!(
+                "no balancer checks {listen}: Caddy at {fronts} is down, or cannot reach that port"
+            )
         } else if unlisted.is_empty() {
-            // HAProxy resets a TCP check before the handshake completes, so the responder never sees it.
+            // HAProxy resets a TCP check before the handshake completes, so the responder never
+            // sees it.
             format!(
                 "no balancer checks {listen} every {interval:?}: point its HTTP health check there (a TCP check does \
                  not count); {SEE_SNIPPET}"
@@ -197,7 +220,9 @@ impl ResponderClient {
         ];
         let rejected = advice.into_iter().filter_map(|(listed, advice)| {
             let senders = rejected_senders(report, listed)?;
-            Some(format!("recently could not understand a connection to {listen}: {senders}; {advice}"))
+            Some(format!(
+                "recently could not understand a connection to {listen}: {senders}; {advice}"
+            ))
         });
         slow.chain(unlisted).chain(rejected).chain(adopting).collect()
     }

@@ -1,4 +1,5 @@
-//! Counts the check results returned to each balancer, and infers where it sends requests. The caller supplies the time.
+//! Counts the check results returned to each balancer, and infers where it sends requests. The
+//! caller supplies the time.
 
 use std::{collections::BTreeSet, net::IpAddr, time::Duration};
 
@@ -6,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::protocol::{Coverage, Settings, TargetState};
 
-/// A gap of more than this many intervals is treated as an outage, not as the balancer's check interval.
+/// A gap of more than this many intervals is treated as an outage, not as the balancer's check
+/// interval.
 const LONGEST_GAP: u32 = 10;
 /// Limits on the number of tracked checkers, because any network client can add one.
 const LISTED_LIMIT: usize = 1024;
@@ -14,7 +16,8 @@ const UNLISTED_LIMIT: usize = 16;
 /// The number of gaps over which a balancer's interval is averaged.
 const AVERAGE_WINDOW: u32 = 8;
 
-/// Identifies a series of checks. A balancer has a separate series for each target that its checks name.
+/// Identifies a series of checks. A balancer has a separate series for each target that its checks
+/// name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Origin {
     pub(super) source: IpAddr,
@@ -53,7 +56,8 @@ struct Checker {
 pub(super) struct Checkers(Vec<Checker>);
 
 impl Checkers {
-    /// Records a check result. `reported_up` is the balancer's view of the target before this check, if reported.
+    /// Records a check result. `reported_up` is the balancer's view of the target before this
+    /// check, if reported.
     pub(super) fn record(
         &mut self,
         settings: &Settings,
@@ -73,8 +77,10 @@ impl Checkers {
             return checker.record_result(settings, failure, reported_up, now);
         }
         if origin.listed {
-            // Drop unlisted checkers with this address. They remain if the address has just been added to `from`.
-            self.0.retain(|checker| checker.origin.listed || checker.origin.source != origin.source);
+            // Drop unlisted checkers with this address. They remain if the address has just been
+            // added to `from`.
+            self.0
+                .retain(|checker| checker.origin.listed || checker.origin.source != origin.source);
         }
         let limit = if origin.listed { LISTED_LIMIT } else { UNLISTED_LIMIT };
         if self.0.iter().filter(|checker| checker.origin.listed == origin.listed).count() < limit {
@@ -84,10 +90,12 @@ impl Checkers {
         }
     }
 
-    /// Resets the counts of a newly admitted target, because earlier results do not apply to its new process.
+    /// Resets the counts of a newly admitted target, because earlier results do not apply to its
+    /// new process.
     pub(super) fn restart(&mut self, port: u16) {
         for checker in self.0.iter_mut().filter(|checker| checker.covers(port)) {
-            (checker.streak, checker.failure, checker.up_since, checker.down_since) = (0, None, None, None);
+            (checker.streak, checker.failure, checker.up_since, checker.down_since) =
+                (0, None, None, None);
         }
     }
 
@@ -106,15 +114,20 @@ impl Checkers {
         if !admitted {
             let since: Option<Vec<_>> = checkers.iter().map(|checker| checker.down_since).collect();
             let last = since.and_then(|since| since.into_iter().max());
-            return last.map_or(TargetState::Falling, |last| TargetState::Refused(now.saturating_sub(last)));
+            return last.map_or(TargetState::Falling, |last| {
+                TargetState::Refused(now.saturating_sub(last))
+            });
         }
         let failing = checkers.iter().filter(|checker| settings.fall <= checker.streak);
         if let Some(failure) = failing.filter_map(|checker| checker.failure.clone()).next() {
             return TargetState::Unhealthy(failure);
         }
-        // A client that appears later, such as an operator's curl, does not take the target out of service.
+        // A client that appears later, such as an operator's curl, does not take the target out of
+        // service.
         let first_up = checkers.iter().filter_map(|checker| checker.up_since).min();
-        let is_up = |up| checkers.iter().all(|checker| checker.up_since.is_some() || up < checker.first_seen);
+        let is_up = |up| {
+            checkers.iter().all(|checker| checker.up_since.is_some() || up < checker.first_seen)
+        };
         if first_up.is_some_and(is_up) { TargetState::InService } else { TargetState::Rising }
     }
 
@@ -137,7 +150,10 @@ impl Checkers {
 
     /// The listed addresses that check regularly.
     pub(super) fn balancers(&self, settings: &Settings, now: Duration) -> BTreeSet<IpAddr> {
-        self.regular(settings, now).filter(|it| it.origin.listed).map(|it| it.origin.source).collect()
+        self.regular(settings, now)
+            .filter(|it| it.origin.listed)
+            .map(|it| it.origin.source)
+            .collect()
     }
 
     /// Ignores clients with fewer than three checks, which may be manual requests.
@@ -167,8 +183,9 @@ impl Checker {
         }
     }
 
-    /// Handles a balancer that checks again after an outage. It counts as new, because a join may have finished without
-    /// it. It may also have restarted, and then sends requests to a draining target again.
+    /// Handles a balancer that checks again after an outage. It counts as new, because a join may
+    /// have finished without it. It may also have restarted, and then sends requests to a
+    /// draining target again.
     fn resume(&mut self, now: Duration) {
         self.first_seen = now;
         self.streak = 0;
@@ -179,7 +196,8 @@ impl Checker {
         self.origin.port.is_none_or(|named| named == port)
     }
 
-    /// Whether the checker is still active. Uses a slow balancer's observed interval, so it does not expire between checks.
+    /// Whether the checker is still active. Uses a slow balancer's observed interval, so it does
+    /// not expire between checks.
     fn is_active(&self, settings: &Settings, now: Duration) -> bool {
         let interval = settings.interval.max(self.gap).max(self.mean_gap);
         now.saturating_sub(self.last_seen) <= settings.silence_limit(interval)
@@ -202,14 +220,18 @@ impl Checker {
             (self.streak, self.streak_since) = (0, now);
         }
         (self.streak, self.failure, self.last_seen) = (self.streak.saturating_add(1), failure, now);
-        // One check beyond the threshold shows that the balancer has acted on the results. Also require a minimum
-        // duration, because several balancers behind one address would reach the count too early.
+        // One check beyond the threshold shows that the balancer has acted on the results. Also
+        // require a minimum duration, because several balancers behind one address would
+        // reach the count too early.
         let exceeds = |threshold: u32| {
-            threshold < self.streak && settings.interval * threshold <= now.saturating_sub(self.streak_since)
+            threshold < self.streak
+                && settings.interval * threshold <= now.saturating_sub(self.streak_since)
         };
         if self.failure.is_none() {
-            let is_up = reported_up != Some(false) && (self.up_since.is_some() || exceeds(settings.rise));
-            (self.up_since, self.down_since) = (self.up_since.or(Some(now)).filter(|_| is_up), None);
+            let is_up =
+                reported_up != Some(false) && (self.up_since.is_some() || exceeds(settings.rise));
+            (self.up_since, self.down_since) =
+                (self.up_since.or(Some(now)).filter(|_| is_up), None);
         } else {
             let is_down = reported_up != Some(true) && exceeds(settings.fall);
             self.down_since = self.down_since.or(Some(now)).filter(|_| is_down);

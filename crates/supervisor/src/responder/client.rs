@@ -1,4 +1,5 @@
-//! The agent's client for a responder. It starts the responder, keeps it running and sends it requests.
+//! The agent's client for a responder. It starts the responder, keeps it running and sends it
+//! requests.
 
 use std::{
     collections::BTreeSet,
@@ -25,15 +26,17 @@ use super::{
 use crate::{client::replace::runs_other_executable, socket::SocketPath};
 
 const LOG: &str = "responder.log";
-/// A file that marks an adoption: the responder was first started for a service that was already running, so the
-/// balancer may still use its previous health check. Removed once the balancer checks the responder.
+/// A file that marks an adoption: the responder was first started for a service that was already
+/// running, so the balancer may still use its previous health check. Removed once the balancer
+/// checks the responder.
 const ADOPTION_MARKER: &str = "adopting";
 const CALL_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long to wait for a responder that is exiting or being replaced to release its port.
 const PORT_WAIT: Duration = Duration::from_secs(2);
 /// The longest time by which a broken responder may delay the agent's probes.
 const PROBE_DELAY: Duration = Duration::from_millis(200);
-/// One handover can interrupt a request twice: first on an accepted connection, then in the listen backlog.
+/// One handover can interrupt a request twice: first on an accepted connection, then in the listen
+/// backlog.
 const RETRIES: u32 = 2;
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 /// How often the notices are refreshed, and a failed start is retried.
@@ -49,11 +52,13 @@ pub struct Options {
     pub settings: Settings,
     /// How long a drain waits for in-flight requests.
     pub drain: Duration,
-    /// The ports that the balancer must already check before a rollout. Excludes the second ports used by `beside`.
+    /// The ports that the balancer must already check before a rollout. Excludes the second ports
+    /// used by `beside`.
     pub required: Vec<u16>,
     /// Whether instances are updated separately, which requires each check to name its target.
     pub needs_names: bool,
-    /// Whether `setup` has configured the balancer, so that each address in `from` is a front host with Caddy.
+    /// Whether `setup` has configured the balancer, so that each address in `from` is a front host
+    /// with Caddy.
     pub is_site: bool,
 }
 
@@ -74,7 +79,9 @@ pub fn retire(dir: &Path) {
     match fs::symlink_metadata(dir).and_then(|_| atomicfile::remove_tree(dir)) {
         Ok(()) => tracing::info!(dir = %dir.display(), "stopped the check responder"),
         Err(error) if error.kind() == io::ErrorKind::NotFound => (),
-        Err(error) => tracing::warn!(dir = %dir.display(), %error, "cannot stop the check responder"),
+        Err(error) => {
+            tracing::warn!(dir = %dir.display(), %error, "cannot stop the check responder")
+        }
     }
 }
 
@@ -92,7 +99,8 @@ impl ResponderClient {
         }
     }
 
-    /// Starts the responder if needed. Replaces a running responder whose address or executable is outdated.
+    /// Starts the responder if needed. Replaces a running responder whose address or executable is
+    /// outdated.
     ///
     /// # Errors
     /// The responder could not be started, or did not respond.
@@ -101,8 +109,8 @@ impl ResponderClient {
         let Options { program, settings, .. } = &self.options;
         let report = self.call(attempted, Action::Report).await?;
         if report.listen != settings.listen {
-            // Test the new address before stopping the working responder. `AddrInUse` is expected if the old and new
-            // addresses share a port and either is a wildcard.
+            // Test the new address before stopping the working responder. `AddrInUse` is expected
+            // if the old and new addresses share a port and either is a wildcard.
             let addresses_overlap = report.listen.port() == settings.listen.port()
                 && [report.listen, settings.listen].iter().any(|it| it.ip().is_unspecified());
             if let Err(error) = TcpListener::bind(settings.listen).await
@@ -128,7 +136,8 @@ impl ResponderClient {
         Ok(())
     }
 
-    /// Restarts the responder whenever it exits, and refreshes the [notices](Self::notices). Never returns.
+    /// Restarts the responder whenever it exits, and refreshes the [notices](Self::notices). Never
+    /// returns.
     pub async fn keep_running(&self) {
         let mut is_started = false;
         loop {
@@ -142,8 +151,8 @@ impl ResponderClient {
             };
             let refreshed = refreshed.await;
             let silences = refreshed.iter().flat_map(|report| &report.silences);
-            // Report a source that has never checked only if `setup` configured it. A `from` that the user wrote may
-            // list networks that no balancer uses.
+            // Report a source that has never checked only if `setup` configured it. A `from` that
+            // the user wrote may list networks that no balancer uses.
             let expected = silences.filter(|it| it.has_checked || self.options.is_site);
             *self.silent_sources.lock().expect("no panic under this lock") =
                 expected.map(|it| it.source.clone()).collect();
@@ -162,8 +171,11 @@ impl ResponderClient {
                 self.wait_for_exit().await;
             }
             // A responder that keeps exiting must not be started in a tight loop.
-            sleep(if is_running { RETRY_PAUSE * 5 } else { REFRESH }.saturating_sub(started_at.elapsed()))
-                .await;
+            sleep(
+                if is_running { RETRY_PAUSE * 5 } else { REFRESH }
+                    .saturating_sub(started_at.elapsed()),
+            )
+            .await;
         }
     }
 
@@ -193,13 +205,17 @@ impl ResponderClient {
         *self.default_probe.lock().expect("no panic under this lock") = probe;
     }
 
-    /// Sends the result of a probe that the responder cannot run itself. Delivery failures appear in the notices.
+    /// Sends the result of a probe that the responder cannot run itself. Delivery failures appear
+    /// in the notices.
     pub async fn report_probe(&self, port: u16, failure: Option<String>) {
-        let _ = timeout(PROBE_DELAY, self.call("pass on a probe", Action::Probed { port, failure })).await;
+        let _ =
+            timeout(PROBE_DELAY, self.call("pass on a probe", Action::Probed { port, failure }))
+                .await;
     }
 
-    /// Whether the balancer still routes by its previous health check. Ends the adoption once the balancer checks every
-    /// target through the responder, so that missing checks count as an outage from then on.
+    /// Whether the balancer still routes by its previous health check. Ends the adoption once the
+    /// balancer checks every target through the responder, so that missing checks count as an
+    /// outage from then on.
     pub(super) fn is_adopting(&self, report: &Report) -> bool {
         let has_balancer = !report.coverage.ports.is_empty() || !report.coverage.unnamed.is_empty();
         if has_balancer && !report.targets.values().any(TargetState::awaits_checks) {
@@ -229,17 +245,22 @@ impl ResponderClient {
             .clone()
             .or_else(|| self.default_probe.lock().expect("no panic under this lock").clone());
         let request = Request { settings: Settings { serving, probe, ..settings }, action };
-        let no_answer = || io::Error::new(io::ErrorKind::TimedOut, "the check responder does not answer");
+        let no_answer =
+            || io::Error::new(io::ErrorKind::TimedOut, "the check responder does not answer");
         let kind = |permanent| if permanent { FaultKind::Permanent } else { FaultKind::Transient };
-        match timeout(CALL_TIMEOUT, self.exchange(&request)).await.unwrap_or_else(|_| Err(no_answer())) {
+        match timeout(CALL_TIMEOUT, self.exchange(&request))
+            .await
+            .unwrap_or_else(|_| Err(no_answer()))
+        {
             Ok(Ok(report)) => Ok(report),
             Ok(Err(failure)) => Err(Fault::new(kind(failure.permanent), attempted, failure.text)),
             Err(error) => Err(Fault::new(FaultKind::Transient, attempted, error)),
         }
     }
 
-    /// Sends a request, and retries if it was never read. That happens when a responder exits or is replaced: it closes
-    /// its sockets in no fixed order, so a request can still reach the old listener. The retry goes to the successor.
+    /// Sends a request, and retries if it was never read. That happens when a responder exits or is
+    /// replaced: it closes its sockets in no fixed order, so a request can still reach the old
+    /// listener. The retry goes to the successor.
     async fn exchange(&self, request: &Request) -> io::Result<Reply> {
         let mut retries = RETRIES;
         loop {
@@ -283,7 +304,8 @@ impl ResponderClient {
                 match TcpListener::bind(listen).await {
                     Ok(listener) => child = Some(self.spawn(listener)?),
                     Err(error)
-                        if error.kind() == io::ErrorKind::AddrInUse && started_at.elapsed() < PORT_WAIT => {}
+                        if error.kind() == io::ErrorKind::AddrInUse
+                            && started_at.elapsed() < PORT_WAIT => {}
                     Err(error) => return Err(cannot_listen(listen, &error)),
                 }
             }
@@ -298,16 +320,23 @@ impl ResponderClient {
         if is_adopting {
             fs::write(dir.join(ADOPTION_MARKER), "")?;
         }
-        let log =
-            OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(dir.join(LOG))?;
+        let log = OpenOptions::new()
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(0o600)
+            .open(dir.join(LOG))?;
         let mut command = process::command(program, dir, listener.into_std()?.into());
         command.stdout(log.try_clone()?).stderr(log);
         let spawned = tokio::process::Command::from(command).spawn();
-        spawned.map_err(|error| io::Error::new(error.kind(), format!("run {}: {error}", program.display())))
+        spawned.map_err(|error| {
+            io::Error::new(error.kind(), format!("run {}: {error}", program.display()))
+        })
     }
 }
 
-/// Whether the peer closed the socket without reading the request. Had it read the request, the error would be EOF.
+/// Whether the peer closed the socket without reading the request. Had it read the request, the
+/// error would be EOF.
 fn is_unread(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset)
 }
@@ -319,7 +348,8 @@ fn cannot_listen(address: SocketAddr, error: &io::Error) -> io::Error {
     )
 }
 
-/// Waits until the idle connection closes, which happens only when the responder exits or is replaced.
+/// Waits until the idle connection closes, which happens only when the responder exits or is
+/// replaced.
 async fn closed(connection: io::Result<UnixStream>) {
     if let Ok(mut stream) = connection {
         let _ = stream.read(&mut [0]).await;

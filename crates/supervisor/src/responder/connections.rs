@@ -22,19 +22,23 @@ pub(super) enum Usage {
 }
 
 pub(super) fn usage(target: SocketAddr) -> Usage {
-    let tables =
-        ["tcp", "tcp6"].into_iter().filter_map(|name| File::open(format!("/proc/self/net/{name}")).ok());
+    let tables = ["tcp", "tcp6"]
+        .into_iter()
+        .filter_map(|name| File::open(format!("/proc/self/net/{name}")).ok());
     let mut usage = Usage::Unknown;
     let mut wildcard = false;
     for line in tables.flat_map(|table| BufReader::new(table).lines().map_while(Result::ok)) {
         let mut fields = line.split_ascii_whitespace();
-        let (Some(local), Some(state)) = (fields.nth(1).and_then(crate::table_address), fields.nth(1)) else {
+        let (Some(local), Some(state)) =
+            (fields.nth(1).and_then(crate::table_address), fields.nth(1))
+        else {
             continue;
         };
         if local.port() != target.port() {
             continue;
         }
-        // A wildcard listener accepts connections on any local address. The table lists listeners before connections.
+        // A wildcard listener accepts connections on any local address. The table lists listeners
+        // before connections.
         if state == LISTEN && (local.ip().is_unspecified() || local.ip() == target.ip()) {
             usage = Usage::Idle;
             wildcard |= local.ip().is_unspecified();

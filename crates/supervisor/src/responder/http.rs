@@ -22,10 +22,12 @@ use tokio::{
 };
 
 use super::{
-    checkers::Origin, probes::Probes, protocol::Rejection, proxy_header, rejections::Cause, state::State,
+    checkers::Origin, probes::Probes, protocol::Rejection, proxy_header, rejections::Cause,
+    state::State,
 };
 
-/// Connection limits. Clients outside the `from` networks have a separate limit, so they cannot starve the balancer.
+/// Connection limits. Clients outside the `from` networks have a separate limit, so they cannot
+/// starve the balancer.
 const LISTED_CONNECTIONS: usize = 384;
 const UNLISTED_CONNECTIONS: usize = 128;
 const HEADER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -45,7 +47,8 @@ pub(super) struct Shared {
 
 impl Shared {
     pub(super) fn new(state: State) -> Arc<Self> {
-        let [listed, unlisted] = [LISTED_CONNECTIONS, UNLISTED_CONNECTIONS].map(Semaphore::new).map(Arc::new);
+        let [listed, unlisted] =
+            [LISTED_CONNECTIONS, UNLISTED_CONNECTIONS].map(Semaphore::new).map(Arc::new);
         Arc::new(Self { state: Mutex::new(state), probes: Probes::default(), listed, unlisted })
     }
 
@@ -67,14 +70,24 @@ impl Shared {
         let shared = self.clone();
         checks.spawn(async move {
             if let Err(cause) = shared.serve(stream, source, listed).await {
-                shared.state().record_rejection(Rejection { source, listed, cause: cause.to_string() });
+                shared.state().record_rejection(Rejection {
+                    source,
+                    listed,
+                    cause: cause.to_string(),
+                });
             }
             drop(permit);
         });
     }
 
-    /// Answers the connection's request. Returns the cause if the connection carries no valid request.
-    async fn serve(&self, mut stream: TcpStream, source: IpAddr, listed: bool) -> Result<(), Cause> {
+    /// Answers the connection's request. Returns the cause if the connection carries no valid
+    /// request.
+    async fn serve(
+        &self,
+        mut stream: TcpStream,
+        source: IpAddr,
+        listed: bool,
+    ) -> Result<(), Cause> {
         let began = Instant::now();
         let (mut reader, writer) = stream.split();
         let first_bytes = timeout(HEADER_TIMEOUT, proxy_header::skip(&mut reader))
@@ -87,7 +100,9 @@ impl Shared {
             async move { Ok::<_, Infallible>(self.respond(checker).await) }
         });
         let mut server = http1::Builder::new();
-        server.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT.saturating_sub(began.elapsed()));
+        server
+            .timer(TokioTimer::new())
+            .header_read_timeout(HEADER_TIMEOUT.saturating_sub(began.elapsed()));
         server.keep_alive(false).half_close(true).max_buf_size(HEADER_LIMIT_BYTES);
         let stream = tokio::io::join(first_bytes.as_slice().chain(reader), writer);
         match server.serve_connection(TokioIo::new(stream), service).await {
@@ -103,7 +118,8 @@ impl Shared {
             let state = self.state();
             (state.settings.clone(), state.admitted(checker.0.port))
         };
-        let probes = ports.iter().map(|(port, probe)| self.probes.probe(&settings, *port, probe.as_ref()));
+        let probes =
+            ports.iter().map(|(port, probe)| self.probes.probe(&settings, *port, probe.as_ref()));
         let results = futures_util::future::join_all(probes).await;
         let probed: BTreeMap<_, _> = ports.into_keys().zip(results).collect();
         let passes = self.state().answer(checker, &probed);
@@ -119,21 +135,24 @@ impl Shared {
     }
 }
 
-/// The series that a check belongs to, and whether the balancer considers the target up. Only the target's port is used,
-/// because the balancer may know the host by any address or name.
+/// The series that a check belongs to, and whether the balancer considers the target up. Only the
+/// target's port is used, because the balancer may know the host by any address or name.
 fn identify(source: IpAddr, listed: bool, headers: &HeaderMap) -> (Origin, Option<bool>) {
     let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
     // "UP 1/2; address=10.0.0.1; port=8080; name=web/h1; node=lb1; …"
     let haproxy = header("x-haproxy-server-state").unwrap_or_default();
     let field = |key: &str| haproxy.split(';').find_map(|field| field.trim().strip_prefix(key));
     let target = header("target").and_then(|target| target.rsplit(':').next());
-    // Caddy before 2.9 sends the same headers to all targets, except for `Host`. So a `Targets` header maps each
-    // `Host` value to its target's port.
+    // Caddy before 2.9 sends the same headers to all targets, except for `Host`. So a `Targets`
+    // header maps each `Host` value to its target's port.
     let by_host = || {
         let (host, _) = header("host")?.rsplit_once(':')?;
         header("targets")?.split(' ').find_map(|entry| entry.strip_prefix(host)?.strip_prefix('='))
     };
-    let port = target.or_else(by_host).or_else(|| field("port=")).and_then(|port| port.trim().parse().ok());
+    let port = target
+        .or_else(by_host)
+        .or_else(|| field("port="))
+        .and_then(|port| port.trim().parse().ok());
     let reported_up =
         [("UP", true), ("DOWN", false)].into_iter().find(|(prefix, _)| haproxy.starts_with(prefix));
     let name = field("name=").unwrap_or_default().chars().take(NAME_LIMIT).collect();
@@ -153,8 +172,9 @@ mod tests {
             ("10.0.0.2:8079", None),
         ] {
             let headers = [("host", host), ("targets", targets)];
-            let headers =
-                HeaderMap::from_iter(headers.map(|(name, it)| (name.parse().unwrap(), it.parse().unwrap())));
+            let headers = HeaderMap::from_iter(
+                headers.map(|(name, it)| (name.parse().unwrap(), it.parse().unwrap())),
+            );
             assert_eq!(identify([10, 0, 0, 9].into(), true, &headers).0.port, port, "{host}");
         }
     }
@@ -171,7 +191,11 @@ mod tests {
                 "UP 1/2; address=::1; port=8081; name=web/h1; node=lb",
                 (Some(8081), "web/h1", Some(true)),
             ),
-            (haproxy, "DOWN; address=10.0.0.1; port=8080; name=a/b", (Some(8080), "a/b", Some(false))),
+            (
+                haproxy,
+                "DOWN; address=10.0.0.1; port=8080; name=a/b",
+                (Some(8080), "a/b", Some(false)),
+            ),
             (haproxy, "NOLB; address=unix; port=unix; name=a/b", (None, "a/b", None)),
             ("Host", "10.0.0.1:8079", (None, "", None)),
         ] {

@@ -12,7 +12,8 @@ use ports::{ProbeSpec, prober::ProbeFailure};
 use super::protocol::Settings;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a passed probe is cached. Frequent checks would otherwise fill the service's access log.
+/// How long a passed probe is cached. Frequent checks would otherwise fill the service's access
+/// log.
 const SUCCESS_TTL: Duration = Duration::from_secs(1);
 
 type CachedProbe = Arc<tokio::sync::Mutex<Option<(Instant, Result<(), String>)>>>;
@@ -22,21 +23,25 @@ type CachedProbe = Arc<tokio::sync::Mutex<Option<(Instant, Result<(), String>)>>
 pub(super) struct Probes(Mutex<BTreeMap<u16, CachedProbe>>);
 
 impl Probes {
-    /// Runs the configured HTTP probe. For other probe types, only tests that the port accepts a TCP connection.
+    /// Runs the configured HTTP probe. For other probe types, only tests that the port accepts a
+    /// TCP connection.
     pub(super) async fn probe(
         &self,
         settings: &Settings,
         port: u16,
         probe: Option<&ProbeSpec>,
     ) -> Result<(), String> {
-        let latest = self.0.lock().expect("no panic under this lock").entry(port).or_default().clone();
+        let latest =
+            self.0.lock().expect("no panic under this lock").entry(port).or_default().clone();
         let mut latest = latest.lock().await;
-        // Caching the result also limits the load that clients of the check port can put on the service.
+        // Caching the result also limits the load that clients of the check port can put on the
+        // service.
         let ttl = |result: &Result<(), String>| match result {
             Ok(()) if settings.interval < SUCCESS_TTL => SUCCESS_TTL,
             _ => (settings.interval / 2).min(Duration::from_millis(500)),
         };
-        if let Some((_, result)) = latest.as_ref().filter(|(at, result)| at.elapsed() < ttl(result)) {
+        if let Some((_, result)) = latest.as_ref().filter(|(at, result)| at.elapsed() < ttl(result))
+        {
             return result.clone();
         }
         let address = SocketAddr::new(settings.service_ip, port);

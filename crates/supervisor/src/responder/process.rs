@@ -28,15 +28,17 @@ use crate::socket::SocketPath;
 
 /// The variable in which a responder passes its state to the program that replaces it.
 const HANDOVER: &str = "DEPLOYINATOR_RESPONDER_STATE";
-/// The kernel limits a variable to 128 KiB. A larger state is dropped, and the successor restarts its counts.
+/// The kernel limits a variable to 128 KiB. A larger state is dropped, and the successor restarts
+/// its counts.
 const HANDOVER_LIMIT_BYTES: usize = 120 << 10;
-/// How long in-flight checks may take to finish before a handover. New checks wait in the listen backlog.
+/// How long in-flight checks may take to finish before a handover. New checks wait in the listen
+/// backlog.
 const HANDOVER_GRACE: Duration = Duration::from_millis(500);
 /// How often the responder checks that its directory still exists.
 const RETIREMENT_POLL: Duration = Duration::from_secs(1);
 
-/// Runs the responder in `dir`, with the listening socket on standard input. Returns when the agent tells it to exit, or
-/// when its directory is removed.
+/// Runs the responder in `dir`, with the listening socket on standard input. Returns when the agent
+/// tells it to exit, or when its directory is removed.
 ///
 /// # Errors
 /// Standard input is not a socket, or the control socket cannot be created.
@@ -52,7 +54,8 @@ async fn serve(dir: &Path) -> io::Result<()> {
     listener.set_nonblocking(true)?;
     let listener = TcpListener::from_std(listener)?;
     let (control, inode) = bind_control(dir)?;
-    let handed_over = std::env::var(HANDOVER).ok().and_then(|state| serde_json::from_str(&state).ok());
+    let handed_over =
+        std::env::var(HANDOVER).ok().and_then(|state| serde_json::from_str(&state).ok());
     let mut shared = handed_over.map(Shared::new);
     let (sender, mut requests) = mpsc::unbounded_channel();
     let mut checks = JoinSet::new();
@@ -78,7 +81,8 @@ async fn serve(dir: &Path) -> io::Result<()> {
             },
             Some(request) = requests.recv() => request,
         };
-        let shared = shared.get_or_insert_with(|| Shared::new(State::open(dir, listen, settings.clone())));
+        let shared =
+            shared.get_or_insert_with(|| Shared::new(State::open(dir, listen, settings.clone())));
         shared.state().settings = settings;
         let reply = apply(&mut shared.state(), &action);
         // If the agent has exited, it repeats the request after its restart.
@@ -86,17 +90,22 @@ async fn serve(dir: &Path) -> io::Result<()> {
         match action {
             Action::Exit => return fs::remove_file(dir.join(SOCKET)),
             Action::Replace(program) => {
-                let _ = timeout(HANDOVER_GRACE, async { while checks.join_next().await.is_some() {} }).await;
+                let _ =
+                    timeout(HANDOVER_GRACE, async { while checks.join_next().await.is_some() {} })
+                        .await;
                 let error = hand_over(shared, &program, dir, &listener);
-                eprintln!("cannot run {}, so this program keeps answering: {error}", program.display());
+                eprintln!(
+                    "cannot run {}, so this program keeps answering: {error}",
+                    program.display()
+                );
             }
             _ => (),
         }
     }
 }
 
-/// Binds the control socket, and returns it with its inode. Any existing socket is stale, because this process holds
-/// the check port.
+/// Binds the control socket, and returns it with its inode. Any existing socket is stale, because
+/// this process holds the check port.
 fn bind_control(dir: &Path) -> io::Result<(UnixListener, u64)> {
     let _ = fs::remove_file(dir.join(SOCKET));
     let bind = || UnixListener::bind(SocketPath::named(dir, SOCKET)?.path());
@@ -104,8 +113,12 @@ fn bind_control(dir: &Path) -> io::Result<(UnixListener, u64)> {
     Ok((control, fs::metadata(dir.join(SOCKET))?.ino()))
 }
 
-/// Reads a request without a timeout, because the agent keeps an idle connection open to detect this process's exit.
-async fn read_request(mut stream: UnixStream, requests: mpsc::UnboundedSender<(Request, UnixStream)>) {
+/// Reads a request without a timeout, because the agent keeps an idle connection open to detect
+/// this process's exit.
+async fn read_request(
+    mut stream: UnixStream,
+    requests: mpsc::UnboundedSender<(Request, UnixStream)>,
+) {
     if let Ok(request) = protocol::receive(&mut stream).await {
         let _ = requests.send((request, stream));
     }
@@ -129,8 +142,9 @@ fn hand_over(shared: &Shared, program: &Path, dir: &Path, listener: &TcpListener
         Ok(socket) => socket,
         Err(error) => return error,
     };
-    let state =
-        serde_json::to_string(&*shared.state()).ok().filter(|state| state.len() < HANDOVER_LIMIT_BYTES);
+    let state = serde_json::to_string(&*shared.state())
+        .ok()
+        .filter(|state| state.len() < HANDOVER_LIMIT_BYTES);
     command(program, dir, socket).envs(state.map(|state| (HANDOVER, state))).exec()
 }
 

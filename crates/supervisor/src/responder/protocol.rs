@@ -25,7 +25,8 @@ pub struct Settings {
     pub service_ip: IpAddr,
     /// The ports of all configured instances, including the second ports used by `beside`.
     pub ports: BTreeSet<u16>,
-    /// The ports to admit if no admissions are stored, because the service predates its responder or the file was lost.
+    /// The ports to admit if no admissions are stored, because the service predates its responder
+    /// or the file was lost.
     pub serving: BTreeSet<u16>,
     /// The service's probe.
     pub probe: Option<ProbeSpec>,
@@ -35,7 +36,8 @@ pub struct Settings {
     pub fall: u32,
     /// The number of passed checks after which the balancer starts sending requests.
     pub rise: u32,
-    /// The networks whose checks are counted, as address and prefix length. If empty, only checks from this host count.
+    /// The networks whose checks are counted, as address and prefix length. If empty, only checks
+    /// from this host count.
     pub from: Vec<(IpAddr, u8)>,
 }
 
@@ -45,15 +47,16 @@ impl Settings {
         if self.from.is_empty() {
             source.is_loopback() || source == local
         } else {
-            self.from
-                .iter()
-                .any(|(ip, prefix)| IpNet::new(*ip, *prefix).is_ok_and(|network| network.contains(&source)))
+            self.from.iter().any(|(ip, prefix)| {
+                IpNet::new(*ip, *prefix).is_ok_and(|network| network.contains(&source))
+            })
         }
     }
 
     /// The time without a check after which a balancer with this interval counts as gone.
     pub(super) fn silence_limit(&self, interval: Duration) -> Duration {
-        // Even with very frequent checks, a short stall must not count as gone: the balancer sends requests afterwards.
+        // Even with very frequent checks, a short stall must not count as gone: the balancer sends
+        // requests afterwards.
         const MINIMUM: Duration = Duration::from_secs(8);
         (interval * (self.fall + 1).max(4)).max(MINIMUM)
     }
@@ -125,7 +128,8 @@ pub(super) struct Rejection {
     pub(super) source: IpAddr,
     /// Whether the source address is in one of the configured `from` networks.
     pub(super) listed: bool,
-    /// A phrase to append to the address. It is text, so that an older agent can show a newer responder's causes.
+    /// A phrase to append to the address. It is text, so that an older agent can show a newer
+    /// responder's causes.
     pub(super) cause: String,
 }
 

@@ -1,6 +1,8 @@
-//! Skips the header of the PROXY protocol, version 1 or 2, with which some balancers begin their checks.
+//! Skips the header of the PROXY protocol, version 1 or 2, with which some balancers begin their
+//! checks.
 //!
-//! Only its length is read. Its addresses are ignored, because any client could claim a balancer's address in them.
+//! Only its length is read. Its addresses are ignored, because any client could claim a balancer's
+//! address in them.
 
 use tokio::io::{AsyncRead, AsyncReadExt};
 
@@ -10,12 +12,14 @@ const V1_SIGNATURE: &[u8] = b"PROXY ";
 /// The protocol's limit, including the line's end.
 const V1_LIMIT_BYTES: usize = 107;
 const V2_SIGNATURE: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
-/// The signature, a byte for version and command, a byte for the address family, and the length of the remainder.
+/// The signature, a byte for version and command, a byte for the address family, and the length of
+/// the remainder.
 const V2_FIXED_BYTES: usize = 16;
 /// The protocol allows 64 KiB, but balancers send a few hundred bytes at most.
 const V2_LIMIT_BYTES: usize = 4096;
 
-/// Reads past the header, if there is one. Returns the bytes that were read beyond it: at least one.
+/// Reads past the header, if there is one. Returns the bytes that were read beyond it: at least
+/// one.
 pub(super) async fn skip(stream: &mut (impl AsyncRead + Unpin)) -> Result<Vec<u8>, Cause> {
     let mut bytes = Vec::with_capacity(512);
     loop {

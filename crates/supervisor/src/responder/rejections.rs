@@ -1,4 +1,5 @@
-//! Remembers recent connections that carried no valid HTTP/1 request, for `status`. The caller supplies the time.
+//! Remembers recent connections that carried no valid HTTP/1 request, for `status`. The caller
+//! supplies the time.
 
 use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
@@ -6,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::protocol::{Rejection, Settings};
 
-/// The number of senders to remember. It applies separately inside and outside the `from` networks, so that a port scan
-/// cannot hide a balancer.
+/// The number of senders to remember. It applies separately inside and outside the `from` networks,
+/// so that a port scan cannot hide a balancer.
 const SENDERS_LIMIT: usize = 4;
 const MIN_LIFETIME: Duration = Duration::from_secs(60);
 /// Enough to recognize a protocol.
@@ -48,14 +49,16 @@ pub(super) struct Rejections(BTreeMap<IpAddr, (Rejection, Duration)>);
 impl Rejections {
     pub(super) fn record(&mut self, settings: &Settings, rejection: Rejection, now: Duration) {
         self.0.retain(|source, (_, expires)| now < *expires && *source != rejection.source);
-        if self.0.values().filter(|(existing, _)| existing.listed == rejection.listed).count() < SENDERS_LIMIT
+        if self.0.values().filter(|(existing, _)| existing.listed == rejection.listed).count()
+            < SENDERS_LIMIT
         {
             let lifetime = MIN_LIFETIME.max(settings.silence_limit(settings.interval));
             self.0.insert(rejection.source, (rejection, now + lifetime));
         }
     }
 
-    /// Drops a `NoRequest` rejection. Even a working balancer sometimes closes a connection unused, as during a reload.
+    /// Drops a `NoRequest` rejection. Even a working balancer sometimes closes a connection unused,
+    /// as during a reload.
     pub(super) fn clear_no_request(&mut self, source: IpAddr) {
         self.0.retain(|sender, (existing, _)| {
             *sender != source || existing.cause != Cause::NoRequest.to_string()
@@ -84,8 +87,11 @@ mod tests {
             rise: 2,
             from: Vec::new(),
         };
-        let rejection =
-            |source: [u8; 4], listed| Rejection { source: source.into(), listed, cause: String::new() };
+        let rejection = |source: [u8; 4], listed| Rejection {
+            source: source.into(),
+            listed,
+            cause: String::new(),
+        };
         let mut rejections = Rejections::default();
         let later = Duration::from_secs(1);
         for last in 0..=255 {

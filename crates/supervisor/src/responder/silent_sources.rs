@@ -1,4 +1,5 @@
-//! Finds the configured balancer networks (`balancer.from`) that send no health checks. The caller supplies the time.
+//! Finds the configured balancer networks (`balancer.from`) that send no health checks. The caller
+//! supplies the time.
 //!
 //! The responder keeps this state, so that an agent's restart neither begins nor ends an outage.
 
@@ -13,10 +14,11 @@ use serde::{Deserialize, Serialize};
 
 use super::protocol::{Settings, SilentSource};
 
-/// The extra time for a balancer that has never checked, because it may still be booting or being set up.
+/// The extra time for a balancer that has never checked, because it may still be booting or being
+/// set up.
 const FIRST_CHECK_GRACE: Duration = Duration::from_secs(30);
-/// The number of check intervals to wait before reporting a source as silent. A balancer that has just come back needs
-/// this many checks to count as checking regularly.
+/// The number of check intervals to wait before reporting a source as silent. A balancer that has
+/// just come back needs this many checks to count as checking regularly.
 const GRACE_INTERVALS: u32 = 3;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -56,8 +58,8 @@ impl SilenceTracker {
     }
 }
 
-/// Maps each entry of `from` to whether it sends checks. A whole network counts as one balancer, because a cloud
-/// balancer's nodes change their addresses.
+/// Maps each entry of `from` to whether it sends checks. A whole network counts as one balancer,
+/// because a cloud balancer's nodes change their addresses.
 fn sources(settings: &Settings, active: &BTreeSet<IpAddr>) -> BTreeMap<String, bool> {
     if settings.from.is_empty() {
         return [("localhost".to_owned(), !active.is_empty())].into();
@@ -77,7 +79,12 @@ mod tests {
     use super::*;
 
     /// Returns the silent sources. `from` and `active` give each address by its last byte.
-    fn silent(silences: &mut SilenceTracker, from: &[(u8, u8)], active: &[u8], second: u64) -> String {
+    fn silent(
+        silences: &mut SilenceTracker,
+        from: &[(u8, u8)],
+        active: &[u8],
+        second: u64,
+    ) -> String {
         let ip = |last: u8| IpAddr::from([10, 0, 0, last]);
         let settings = Settings {
             listen: (ip(100), 8079).into(),

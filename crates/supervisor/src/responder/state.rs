@@ -1,4 +1,5 @@
-//! The responder's state: the admitted targets, which are persisted, and the counts of check results.
+//! The responder's state: the admitted targets, which are persisted, and the counts of check
+//! results.
 
 use std::{
     collections::BTreeMap,
@@ -19,14 +20,15 @@ use super::{
 };
 
 const TARGETS_FILE: &str = "targets.json";
-/// How long a probe failure reported by the agent stays valid, in addition to the probe's timeout. After that, only the
-/// responder's own probe counts.
+/// How long a probe failure reported by the agent stays valid, in addition to the probe's timeout.
+/// After that, only the responder's own probe counts.
 const FAILURE_GRACE: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Admission {
-    /// A target keeps the probe that it was admitted with, because a new probe may work only with the next release.
+    /// A target keeps the probe that it was admitted with, because a new probe may work only with
+    /// the next release.
     Admitted {
         probe: Option<ProbeSpec>,
     },
@@ -61,7 +63,8 @@ fn now() -> Duration {
 
 impl State {
     pub(super) fn open(dir: &Path, listen: SocketAddr, settings: Settings) -> Self {
-        let stored = fs::read(dir.join(TARGETS_FILE)).and_then(|text| Ok(serde_json::from_slice(&text)?));
+        let stored =
+            fs::read(dir.join(TARGETS_FILE)).and_then(|text| Ok(serde_json::from_slice(&text)?));
         let dir = dir.to_owned();
         let started = now();
         let checkers = Checkers::default();
@@ -84,7 +87,8 @@ impl State {
                     eprintln!("cannot read {TARGETS_FILE}, so the agent's list is used: {error}");
                 }
                 let admitted = Admission::Admitted { probe: state.settings.probe.clone() };
-                state.targets = state.settings.serving.iter().map(|port| (*port, admitted.clone())).collect();
+                state.targets =
+                    state.settings.serving.iter().map(|port| (*port, admitted.clone())).collect();
                 state.is_unsaved = true;
             }
         }
@@ -101,13 +105,15 @@ impl State {
         }
     }
 
-    /// Starts draining a target. Persists the change first, so that a restarted responder cannot readmit the target.
+    /// Starts draining a target. Persists the change first, so that a restarted responder cannot
+    /// readmit the target.
     pub(super) fn drain(&mut self, port: u16) -> Result<(), Failure> {
         let mut targets = self.targets.clone();
-        // Also drain ports that are no longer configured, because no later request will refer to them.
-        let leaving = targets
-            .iter_mut()
-            .filter(|(target_port, _)| **target_port == port || !self.settings.ports.contains(target_port));
+        // Also drain ports that are no longer configured, because no later request will refer to
+        // them.
+        let leaving = targets.iter_mut().filter(|(target_port, _)| {
+            **target_port == port || !self.settings.ports.contains(target_port)
+        });
         leaving.for_each(|(_, admission)| *admission = Admission::Draining);
         if targets != self.targets {
             self.store(&targets).map_err(|error| Failure {
@@ -130,15 +136,16 @@ impl State {
     }
 
     pub(super) fn record_probe(&mut self, port: u16, failure: Option<String>) {
-        let is_same_probe =
-            self.targets.get(&port) == Some(&Admission::Admitted { probe: self.settings.probe.clone() });
+        let is_same_probe = self.targets.get(&port)
+            == Some(&Admission::Admitted { probe: self.settings.probe.clone() });
         match failure.filter(|_| is_same_probe) {
             Some(failure) => self.failures.insert(port, (failure, now())),
             None => self.failures.remove(&port),
         };
     }
 
-    /// The admitted ports that a check covers, with their probes: the `named` port, or all ports if it is `None`.
+    /// The admitted ports that a check covers, with their probes: the `named` port, or all ports if
+    /// it is `None`.
     pub(super) fn admitted(&self, named: Option<u16>) -> BTreeMap<u16, Option<ProbeSpec>> {
         let with_probe = |(port, admission): (&u16, &Admission)| match admission {
             Admission::Admitted { probe } if named.is_none_or(|named| named == *port) => {
@@ -147,15 +154,16 @@ impl State {
             _ => None,
         };
         let mut admitted: BTreeMap<_, _> = self.targets.iter().filter_map(with_probe).collect();
-        // Once a configured port is admitted, ignore the others: a reboot may have moved the service without a drain.
+        // Once a configured port is admitted, ignore the others: a reboot may have moved the
+        // service without a drain.
         if admitted.keys().any(|port| self.settings.ports.contains(port)) {
             admitted.retain(|port, _| self.settings.ports.contains(port));
         }
         admitted
     }
 
-    /// Computes and records a check's result. `probed` holds the responder's own probe results. Admissions may have
-    /// changed while those probes ran.
+    /// Computes and records a check's result. `probed` holds the responder's own probe results.
+    /// Admissions may have changed while those probes ran.
     pub(super) fn answer(
         &mut self,
         checker: (Origin, Option<bool>),
@@ -205,7 +213,8 @@ impl State {
         }
     }
 
-    /// Persists the admissions. A failed write is retried later, so that a full disk cannot block a healthy service.
+    /// Persists the admissions. A failed write is retried later, so that a full disk cannot block a
+    /// healthy service.
     pub(super) fn save(&mut self) {
         self.is_unsaved = self.is_unsaved && self.store(&self.targets).is_err();
     }

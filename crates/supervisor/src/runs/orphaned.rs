@@ -14,7 +14,8 @@ impl Run {
     /// Kills a command that has outlived both its timeout and its keeper.
     pub fn enforce_timeout(&self) -> io::Result<()> {
         let mut record = self.load()?;
-        if !record.is_overdue() || record.is_alive(record.keeper)? || self.status()?.exit.is_some() {
+        if !record.is_overdue() || record.is_alive(record.keeper)? || self.status()?.exit.is_some()
+        {
             return Ok(());
         }
         record.timed_out = true;
@@ -24,8 +25,8 @@ impl Run {
         self.kill(&record).and(saved)
     }
 
-    /// Whether a job still has processes, even unrecorded ones. Tests the lock on its output file, which they all
-    /// inherit.
+    /// Whether a job still has processes, even unrecorded ones. Tests the lock on its output file,
+    /// which they all inherit.
     pub(super) fn has_job_processes(&self, record: &Record) -> io::Result<bool> {
         if record.about.job.is_none() || !self.output_file().try_exists()? {
             return Ok(false);
@@ -46,7 +47,8 @@ impl Run {
         if self.has_job_processes(record)? {
             let output = self.output_file().canonicalize()?;
             for process in processes::all()? {
-                let streams = [1, 2].map(|fd| fs::read_link(format!("/proc/{}/fd/{fd}", process.pid)));
+                let streams =
+                    [1, 2].map(|fd| fs::read_link(format!("/proc/{}/fd/{fd}", process.pid)));
                 if streams.iter().flatten().any(|target| *target == output) {
                     processes::signal(process.identity(), Signal::KILL)?;
                 }

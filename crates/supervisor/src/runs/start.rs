@@ -16,11 +16,12 @@ use crate::{client::spawn::isolated, processes};
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Run {
-    /// Spawns the `keeper` executable to run the command. Returns the command's streams, unless it is detached. `modes`
-    /// apply only to a terminal.
+    /// Spawns the `keeper` executable to run the command. Returns the command's streams, unless it
+    /// is detached. `modes` apply only to a terminal.
     ///
     /// # Errors
-    /// The command was definitely not started. If the outcome is uncertain, [`Self::status`] reports an unknown exit instead.
+    /// The command was definitely not started. If the outcome is uncertain, [`Self::status`]
+    /// reports an unknown exit instead.
     pub async fn start(
         &self,
         keeper: &Path,
@@ -46,11 +47,14 @@ impl Run {
             let _ = self.remove();
             error
         };
-        let (mut child, attachment) = self.spawn(keeper, &record, request, modes).map_err(discard)?;
+        let (mut child, attachment) =
+            self.spawn(keeper, &record, request, modes).map_err(discard)?;
         loop {
             let exited = timeout(POLL_INTERVAL, child.wait()).await.is_ok();
             match self.load() {
-                Ok(Record { not_started: Some(why), .. }) => return Err(discard(io::Error::other(why))),
+                Ok(Record { not_started: Some(why), .. }) => {
+                    return Err(discard(io::Error::other(why)));
+                }
                 Ok(Record { process: Some(_), .. }) => break,
                 Ok(record) if exited && record.keeper == agent => {
                     let text = format!(
@@ -78,9 +82,15 @@ impl Run {
         DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
         self.save(record)?;
         fs::write(self.request_file(), serde_json::to_vec(request)?)?;
-        let ([input, output, errors], attachment) = streams::open(request.mode, modes, &self.output_file())?;
+        let ([input, output, errors], attachment) =
+            streams::open(request.mode, modes, &self.output_file())?;
         let mut command = isolated(keeper);
-        command.args(["command", "--dir"]).arg(&self.dir).stdin(input).stdout(output).stderr(errors);
+        command
+            .args(["command", "--dir"])
+            .arg(&self.dir)
+            .stdin(input)
+            .stdout(output)
+            .stderr(errors);
         Ok((command.spawn()?, attachment))
     }
 }

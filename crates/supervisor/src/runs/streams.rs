@@ -42,11 +42,12 @@ impl Stream {
     /// Reads the next chunk, or `None` at the end.
     pub async fn read(&self) -> io::Result<Option<Vec<u8>>> {
         let mut chunk = vec![0; CHUNK_BYTES];
-        let read = self.0.async_io(Interest::READABLE, |fd| match rustix::io::read(fd, &mut chunk[..]) {
-            // A closed terminal returns `EIO` instead of EOF.
-            Err(Errno::IO) => Ok(0),
-            read => Ok(read?),
-        });
+        let read =
+            self.0.async_io(Interest::READABLE, |fd| match rustix::io::read(fd, &mut chunk[..]) {
+                // A closed terminal returns `EIO` instead of EOF.
+                Err(Errno::IO) => Ok(0),
+                read => Ok(read?),
+            });
         let length = read.await?;
         chunk.truncate(length);
         Ok((length > 0).then_some(chunk))
@@ -69,12 +70,19 @@ impl Stream {
 
     /// Sets the size of a terminal.
     pub fn resize(&self, Window { rows, columns }: Window) -> io::Result<()> {
-        Ok(tcsetwinsize(&self.0, Winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 })?)
+        Ok(tcsetwinsize(
+            &self.0,
+            Winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 },
+        )?)
     }
 }
 
 /// Returns the command's three streams, and the agent's ends.
-pub(super) fn open(mode: Mode, modes: &Modes, log: &Path) -> io::Result<([Stdio; 3], Option<Attachment>)> {
+pub(super) fn open(
+    mode: Mode,
+    modes: &Modes,
+    log: &Path,
+) -> io::Result<([Stdio; 3], Option<Attachment>)> {
     match mode {
         Mode::Detached => {
             let log = File::options().append(true).create_new(true).open(log)?;
@@ -99,14 +107,18 @@ pub(super) fn open(mode: Mode, modes: &Modes, log: &Path) -> io::Result<([Stdio;
             pty::grantpt(&master)?;
             pty::unlockpt(&master)?;
             let flags = OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC;
-            let terminal = rustix::fs::open(pty::ptsname_r(&master)?, flags, rustix::fs::Mode::empty())?;
+            let terminal =
+                rustix::fs::open(pty::ptsname_r(&master)?, flags, rustix::fs::Mode::empty())?;
             let mut settings = tcgetattr(&terminal)?;
             ttymodes::apply(modes, &mut settings);
             tcsetattr(&terminal, OptionalActions::Now, &settings)?;
             let end = || Stream::new(master.as_fd().try_clone_to_owned()?);
             let ends = Attachment { input: end()?, output: end()?, errors: None };
             ends.input.resize(window)?;
-            Ok(([terminal.try_clone()?.into(), terminal.try_clone()?.into(), terminal.into()], Some(ends)))
+            Ok((
+                [terminal.try_clone()?.into(), terminal.try_clone()?.into(), terminal.into()],
+                Some(ends),
+            ))
         }
     }
 }

@@ -50,8 +50,9 @@ async fn other_user_has_one_group_and_can_reopen_stderr() {
     let mut launch = world.launch(5, "a", &serve);
     launch.options.account = Some(other_account());
     world.client.start(&launch).await.unwrap();
-    let exited =
-        world.wait_for_process("the exit", |process| matches!(process, Process::Exited { .. })).await;
+    let exited = world
+        .wait_for_process("the exit", |process| matches!(process, Process::Exited { .. }))
+        .await;
     assert!(matches!(exited.process, Process::Exited { exit: Exit::Code(3), .. }), "{exited:?}");
     let message = world.client.tail(fence(5), false, 1000).await.unwrap();
     assert_eq!(message, format!("{OTHER_UID}\n{0}\n{0}\nagain\n", OTHER_UID + 1));
@@ -85,11 +86,14 @@ async fn inaccessible_directory_is_a_host_fault() {
     let mut launch = world.launch(5, "a", &serve);
     launch.options.account = Some(other_account());
     let message = permanent_fault_message(&world.client.start(&launch).await.unwrap_err());
-    let expected =
-        format!("user stranger ({OTHER_UID}:{}) may not enter {}", OTHER_UID + 1, world.root().display());
+    let expected = format!(
+        "user stranger ({OTHER_UID}:{}) may not enter {}",
+        OTHER_UID + 1,
+        world.root().display()
+    );
     assert!(message.contains(&expected) && message.contains("mode 700"), "{message}");
-    // With socket activation the keeper spawns a wrapper shell, which succeeds even if the program is inaccessible.
-    // The same fault must still be reported.
+    // With socket activation the keeper spawns a wrapper shell, which succeeds even if the program
+    // is inaccessible. The same fault must still be reported.
     launch.working_directory = "/".into();
     launch.options.socket = Some(([127, 0, 0, 1], 0).into());
     assert_eq!(permanent_fault_message(&world.client.start(&launch).await.unwrap_err()), message);
@@ -104,18 +108,26 @@ async fn switching_user_requires_root() {
     if rustix::process::geteuid().is_root() {
         // Run the keeper as a non-root user that can still access this binary and the test's files.
         let user = format!("--reuid={}", OTHER_UID - 1);
-        let args =
-            ["setpriv", &user, "--inh-caps=+dac_override,+fowner", "--ambient-caps=+dac_override,+fowner"];
+        let args = [
+            "setpriv",
+            &user,
+            "--inh-caps=+dac_override,+fowner",
+            "--ambient-caps=+dac_override,+fowner",
+        ];
         options.keeper_command.splice(0..0, args.map(OsString::from));
     }
     let mut launch = world.launch(5, "a", &world.script("serve", "exit 0"));
     launch.options.account = Some(other_account());
-    let message = permanent_fault_message(&KeeperClient::new(options).start(&launch).await.unwrap_err());
+    let message =
+        permanent_fault_message(&KeeperClient::new(options).start(&launch).await.unwrap_err());
     assert!(message.contains("only an agent that runs as root"), "{message}");
 }
 
 fn set_environment_files(world: &World, launch: &mut Launch, files: &[(&str, bool)]) {
-    let file = |&(name, optional): &(&str, bool)| EnvironmentFile { path: world.root().join(name), optional };
+    let file = |&(name, optional): &(&str, bool)| EnvironmentFile {
+        path: world.root().join(name),
+        optional,
+    };
     launch.options.environment_files = files.iter().map(file).collect();
 }
 
@@ -137,7 +149,9 @@ async fn environment_files_are_validated_at_each_start() {
     fs::write(world.root().join("two.env"), "ONE=2\nTWO=2\n").unwrap();
     world.client.keep_running(fence(5), true).await.unwrap();
     world
-        .wait_for_process("a restart", |process| matches!(process, Process::Exited { restarts: 1.., .. }))
+        .wait_for_process("a restart", |process| {
+            matches!(process, Process::Exited { restarts: 1.., .. })
+        })
         .await;
     world.client.stop(fence(5), GRACE).await.unwrap();
     let message = world.client.tail(fence(5), false, 1000).await.unwrap();
@@ -152,5 +166,8 @@ async fn missing_working_directory_is_a_host_fault() {
     let mut launch = world.launch(5, "a", &world.script("serve", "exit 0"));
     launch.working_directory = world.root().join("nowhere");
     let message = permanent_fault_message(&world.client.start(&launch).await.unwrap_err());
-    assert!(message.contains("working directory") && message.ends_with("nowhere is not there"), "{message}");
+    assert!(
+        message.contains("working directory") && message.ends_with("nowhere is not there"),
+        "{message}"
+    );
 }

@@ -17,7 +17,8 @@ use crate::world::{self, AGENT_DIR, GRACE, World, fence, is_alive, kill, pid, wa
 
 const SLEEP_SCRIPT: &str = "exec sleep 1000";
 
-/// Acts as an agent: starts the service in `root`, writes its pid to a file, and blocks until killed.
+/// Acts as an agent: starts the service in `root`, writes its pid to a file, and blocks until
+/// killed.
 pub(crate) fn run_agent(root: &Path) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
@@ -49,7 +50,8 @@ async fn service_survives_kill_of_agent_process_group() {
     assert_eq!(world.keeper_pid(), keeper, "keeper should survive");
     assert!(is_alive(service_pid));
     // Repeating the start under the same grant is a no-op.
-    let again = world.client.start(&world.launch(5, "a", &world.root().join("serve"))).await.unwrap();
+    let again =
+        world.client.start(&world.launch(5, "a", &world.root().join("serve"))).await.unwrap();
     assert_eq!(again, observation);
 }
 
@@ -68,8 +70,9 @@ async fn next_keeper_adopts_service_after_sigkill() {
     assert!(matches!(error, SupervisorError::Stale { .. }), "{error:?}");
     // The exit of an adopted process is detected, but its status is unknown.
     kill(pid(&first), Signal::KILL);
-    let exited =
-        world.wait_for_process("the exit", |process| matches!(process, Process::Exited { .. })).await;
+    let exited = world
+        .wait_for_process("the exit", |process| matches!(process, Process::Exited { .. }))
+        .await;
     assert!(matches!(exited.process, Process::Exited { exit: Exit::Unknown, .. }), "{exited:?}");
 }
 
@@ -85,7 +88,9 @@ async fn exit_without_keeper_is_unknown_and_restartable() {
         wait_until_gone(pid(&first)).await;
         if auto_restart {
             let next = world
-                .wait_for_process("the restart", |p| matches!(p, Process::Running { restarts: 1, .. }))
+                .wait_for_process("the restart", |p| {
+                    matches!(p, Process::Running { restarts: 1, .. })
+                })
                 .await;
             assert_ne!(pid(&next), pid(&first));
         } else {
@@ -124,8 +129,10 @@ async fn sigterm_ends_the_keeper_and_not_the_service() {
 #[tokio::test]
 async fn stopping_adopted_service_kills_descendants() {
     let world = World::new();
-    let serve = world
-        .script("serve", "trap '' TERM\nsetsid sleep 1000 &\nsleep 1000 &\nwhile :; do sleep 1000; done");
+    let serve = world.script(
+        "serve",
+        "trap '' TERM\nsetsid sleep 1000 &\nsleep 1000 &\nwhile :; do sleep 1000; done",
+    );
     let first = world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
     world.wait_for_sleepers(3).await;
     world.kill_keeper(Signal::KILL).await;

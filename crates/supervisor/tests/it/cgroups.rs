@@ -1,4 +1,5 @@
-//! Per-service cgroups. These tests are skipped if cgroups cannot be created, and do not rely on any controller.
+//! Per-service cgroups. These tests are skipped if cgroups cannot be created, and do not rely on
+//! any controller.
 
 use std::{fs, path::PathBuf};
 
@@ -13,8 +14,10 @@ struct TestCgroup(PathBuf);
 impl TestCgroup {
     fn new(world: &World) -> Option<Self> {
         let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap();
-        let mount =
-            mounts.lines().find(|line| line.contains(" - cgroup2 ")).and_then(|line| line.split(' ').nth(4));
+        let mount = mounts
+            .lines()
+            .find(|line| line.contains(" - cgroup2 "))
+            .and_then(|line| line.split(' ').nth(4));
         let name = world.root().file_name().unwrap().to_str().unwrap();
         let Some(mount) = mount else {
             report_skip("this system does not have cgroup v2");

@@ -5,7 +5,8 @@ use std::{path::PathBuf, time::Duration};
 use ports::{
     FaultKind, Supervisor,
     supervisor::{
-        Exit, FakeSupervisor, Launch, MigrationRun, Observation, Process, SupervisorError, fake::Program,
+        Exit, FakeSupervisor, Launch, MigrationRun, Observation, Process, SupervisorError,
+        fake::Program,
     },
 };
 use rustix::process::Signal;
@@ -105,9 +106,12 @@ async fn wait_for<B: Fixture>(
 ) -> Observation {
     let mut state = fixture.supervisor().observe().await.unwrap();
     while !predicate(&state) {
-        let change =
-            tokio::time::timeout(Duration::from_secs(20), fixture.supervisor().changed(state.change_count));
-        state = change.await.unwrap_or_else(|_| panic!("no {description} after {state:?}")).unwrap();
+        let change = tokio::time::timeout(
+            Duration::from_secs(20),
+            fixture.supervisor().changed(state.change_count),
+        );
+        state =
+            change.await.unwrap_or_else(|_| panic!("no {description} after {state:?}")).unwrap();
     }
     state
 }
@@ -123,8 +127,15 @@ async fn start_is_idempotent<B: Fixture>(fixture: &B) {
     let release = launch.release.clone();
     let fence = fence(5);
     let status = None;
-    let expected =
-        Process::Running { release, fence, pid, restarts: 0, ready: true, status, readiness_unknown: false };
+    let expected = Process::Running {
+        release,
+        fence,
+        pid,
+        restarts: 0,
+        ready: true,
+        status,
+        readiness_unknown: false,
+    };
     assert_eq!(first.process, expected);
     assert_eq!(fixture.supervisor().start(&launch).await.unwrap().process, expected);
 }
@@ -142,15 +153,18 @@ async fn only_older_fences_are_rejected<B: Fixture>(fixture: &B) {
     assert_stale(supervisor.keep_running(fence(4), true).await);
     supervisor.keep_running(fence(5), false).await.unwrap();
     // Migrations have their own lock, and therefore their own fence.
-    let migrated = supervisor.migrate(&fixture.launch(3, "a", fixture.sleeping_program())).await.unwrap();
+    let migrated =
+        supervisor.migrate(&fixture.launch(3, "a", fixture.sleeping_program())).await.unwrap();
     assert_eq!(migrated.fence, Some(fence(5)));
-    let error = supervisor.migrate(&fixture.launch(2, "a", fixture.sleeping_program())).await.unwrap_err();
+    let error =
+        supervisor.migrate(&fixture.launch(2, "a", fixture.sleeping_program())).await.unwrap_err();
     assert!(matches!(error, SupervisorError::Stale { .. }), "{error:?}");
     let error = supervisor.stop_migration(fence(2), GRACE).await.unwrap_err();
     assert!(matches!(error, SupervisorError::Stale { .. }), "{error:?}");
     // A stop also advances the fence.
     supervisor.stop(fence(6), GRACE).await.unwrap();
-    let error = supervisor.start(&fixture.launch(5, "a", fixture.sleeping_program())).await.unwrap_err();
+    let error =
+        supervisor.start(&fixture.launch(5, "a", fixture.sleeping_program())).await.unwrap_err();
     assert!(matches!(error, SupervisorError::Stale { .. }), "{error:?}");
 }
 
@@ -162,7 +176,9 @@ async fn another_start_is_refused_while_one_runs<B: Fixture>(fixture: &B) {
             .start(&fixture.launch(revision, release, fixture.sleeping_program()))
             .await
             .unwrap_err();
-        let SupervisorError::Occupied { release, fence: actual } = error else { panic!("{error:?}") };
+        let SupervisorError::Occupied { release, fence: actual } = error else {
+            panic!("{error:?}")
+        };
         assert_eq!((release.as_str(), actual), ("a", fence(5)));
     }
     let state = supervisor.stop(fence(5), GRACE).await.unwrap();
@@ -172,7 +188,8 @@ async fn another_start_is_refused_while_one_runs<B: Fixture>(fixture: &B) {
 async fn exited_service_restarts_only_on_request<B: Fixture>(fixture: &B) {
     let supervisor = fixture.supervisor();
     supervisor.start(&fixture.launch(5, "a", fixture.failing_program())).await.unwrap();
-    let exited = wait_for(fixture, "exit", |state| matches!(state.process, Process::Exited { .. })).await;
+    let exited =
+        wait_for(fixture, "exit", |state| matches!(state.process, Process::Exited { .. })).await;
     let release = "a".parse().unwrap();
     assert_eq!(
         exited.process,
@@ -180,32 +197,43 @@ async fn exited_service_restarts_only_on_request<B: Fixture>(fixture: &B) {
     );
     assert_eq!(supervisor.tail(fence(5), false, 100).await.unwrap(), "bye\n");
     let later =
-        tokio::time::timeout(Duration::from_millis(300), supervisor.changed(exited.change_count)).await;
+        tokio::time::timeout(Duration::from_millis(300), supervisor.changed(exited.change_count))
+            .await;
     assert!(later.is_err(), "{later:?}");
     supervisor.keep_running(fence(5), true).await.unwrap();
-    wait_for(fixture, "restart", |state| matches!(state.process, Process::Exited { restarts: 1.., .. }))
-        .await;
+    wait_for(fixture, "restart", |state| {
+        matches!(state.process, Process::Exited { restarts: 1.., .. })
+    })
+    .await;
     // A new start replaces an exited process, under the same fence or a newer one.
     supervisor.stop(fence(5), GRACE).await.unwrap();
     supervisor.start(&fixture.launch(5, "a", fixture.failing_program())).await.unwrap();
-    wait_for(fixture, "exit", |state| matches!(state.process, Process::Exited { restarts: 0, .. })).await;
-    let again = supervisor.start(&fixture.launch(6, "b", fixture.sleeping_program())).await.unwrap();
+    wait_for(fixture, "exit", |state| matches!(state.process, Process::Exited { restarts: 0, .. }))
+        .await;
+    let again =
+        supervisor.start(&fixture.launch(6, "b", fixture.sleeping_program())).await.unwrap();
     assert!(matches!(again.process, Process::Running { restarts: 0, .. }), "{again:?}");
 }
 
 async fn keep_running_restarts_after_crash<B: Fixture>(fixture: &B) {
     let supervisor = fixture.supervisor();
-    let first = supervisor.start(&fixture.launch(5, "a", fixture.sleeping_program())).await.unwrap();
+    let first =
+        supervisor.start(&fixture.launch(5, "a", fixture.sleeping_program())).await.unwrap();
     supervisor.keep_running(fence(5), true).await.unwrap();
     fixture.crash(&first);
-    let next =
-        wait_for(fixture, "restart", |state| matches!(state.process, Process::Running { restarts: 1, .. }))
-            .await;
+    let next = wait_for(fixture, "restart", |state| {
+        matches!(state.process, Process::Running { restarts: 1, .. })
+    })
+    .await;
     assert_ne!(pid(&next), pid(&first));
-    assert!(next.change_count >= first.change_count + 2, "the exit is a change, and so is the restart");
+    assert!(
+        next.change_count >= first.change_count + 2,
+        "the exit is a change, and so is the restart"
+    );
     supervisor.keep_running(fence(5), false).await.unwrap();
     fixture.crash(&next);
-    let exited = wait_for(fixture, "exit", |state| matches!(state.process, Process::Exited { .. })).await;
+    let exited =
+        wait_for(fixture, "exit", |state| matches!(state.process, Process::Exited { .. })).await;
     assert!(
         matches!(exited.process, Process::Exited { exit: Exit::Signal(9), restarts: 1, .. }),
         "{exited:?}"
@@ -215,7 +243,8 @@ async fn keep_running_restarts_after_crash<B: Fixture>(fixture: &B) {
 async fn stop_is_idempotent_and_not_an_exit<B: Fixture>(fixture: &B) {
     let supervisor = fixture.supervisor();
     assert_eq!(supervisor.stop(fence(4), GRACE).await.unwrap().process, Process::Stopped);
-    let first = supervisor.start(&fixture.launch(5, "a", fixture.sleeping_program())).await.unwrap();
+    let first =
+        supervisor.start(&fixture.launch(5, "a", fixture.sleeping_program())).await.unwrap();
     supervisor.keep_running(fence(5), true).await.unwrap();
     let stopped = supervisor.stop(fence(6), GRACE).await.unwrap();
     assert_eq!(stopped.process, Process::Stopped);
@@ -255,7 +284,10 @@ async fn a_migration_runs_once_under_a_grant<B: Fixture>(fixture: &B) {
     supervisor.migrate(&launch).await.unwrap();
     let exited = |state: &Observation| {
         let expected = MigrationRun::Ended { fence: fence(5), exit: Exit::Code(7) };
-        state.migration.as_ref().is_some_and(|(release, run)| release.as_str() == "a" && *run == expected)
+        state
+            .migration
+            .as_ref()
+            .is_some_and(|(release, run)| release.as_str() == "a" && *run == expected)
     };
     let first = wait_for(fixture, "end of the migration", exited).await;
     assert_eq!(first.process, Process::Stopped);
@@ -263,7 +295,8 @@ async fn a_migration_runs_once_under_a_grant<B: Fixture>(fixture: &B) {
     assert_eq!(again, first, "the migration should not start again");
     assert_eq!(supervisor.tail(fence(5), true, 100).await.unwrap(), "bye\n");
     assert_eq!(supervisor.tail(fence(5), false, 100).await.unwrap(), "");
-    let other = supervisor.migrate(&fixture.launch(5, "b", fixture.failing_program())).await.unwrap_err();
+    let other =
+        supervisor.migrate(&fixture.launch(5, "b", fixture.failing_program())).await.unwrap_err();
     assert!(
         matches!(other, SupervisorError::Occupied { .. }),
         "a grant should not migrate a second release: {other:?}"
@@ -278,12 +311,14 @@ async fn a_migration_runs_once_under_a_grant<B: Fixture>(fixture: &B) {
 
 async fn running_migration_can_be_stopped<B: Fixture>(fixture: &B) {
     let supervisor = fixture.supervisor();
-    let service = supervisor.start(&fixture.launch(4, "a", fixture.sleeping_program())).await.unwrap();
+    let service =
+        supervisor.start(&fixture.launch(4, "a", fixture.sleeping_program())).await.unwrap();
     let launch = fixture.launch(5, "b", fixture.sleeping_program());
     let first = supervisor.migrate(&launch).await.unwrap();
     assert!(matches!(first.migration, Some((_, MigrationRun::Running { .. }))), "{first:?}");
     assert_eq!(supervisor.migrate(&launch).await.unwrap(), first);
-    let error = supervisor.migrate(&fixture.launch(6, "b", fixture.sleeping_program())).await.unwrap_err();
+    let error =
+        supervisor.migrate(&fixture.launch(6, "b", fixture.sleeping_program())).await.unwrap_err();
     assert!(matches!(error, SupervisorError::Occupied { .. }), "{error:?}");
     let stopped = supervisor.stop_migration(fence(6), GRACE).await.unwrap();
     let (_, run) = stopped.migration.clone().unwrap();
@@ -301,7 +336,11 @@ async fn tail_starts_at_line_boundary<B: Fixture>(fixture: &B) {
     for (limit, expected) in
         [(100, "bye\nbye\nbye\n"), (11, "bye\nbye\n"), (8, "bye\nbye\n"), (2, "e\n"), (0, "")]
     {
-        assert_eq!(supervisor.tail(fence(5), false, limit).await.unwrap(), expected, "limit {limit}");
+        assert_eq!(
+            supervisor.tail(fence(5), false, limit).await.unwrap(),
+            expected,
+            "limit {limit}"
+        );
     }
     assert_eq!(supervisor.tail(fence(6), false, 100).await.unwrap(), "");
 }

@@ -21,7 +21,13 @@ const DIRTY_PARENT: [&str; 6] = [
 /// Reads a field of `/proc/PID/status`.
 fn status(pid: u32, key: &str) -> String {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-    status.lines().find_map(|line| line.strip_prefix(key)).unwrap().trim_start_matches(':').trim().to_owned()
+    status
+        .lines()
+        .find_map(|line| line.strip_prefix(key))
+        .unwrap()
+        .trim_start_matches(':')
+        .trim()
+        .to_owned()
 }
 
 /// Reads the nice value, field 19 of `/proc/PID/stat`.

@@ -24,8 +24,12 @@ async fn limits_apply_to_service_but_not_keeper() {
     // The file `born` records the limit with which the service starts.
     let serve = world.script("serve", "ulimit -n > born; exec sleep 1000");
     let mut launch = world.launch(5, "a", &serve);
-    launch.options.limits =
-        Limits { open_files: Some(300), core_bytes: Some(0), processes: Some(5000), ..Limits::default() };
+    launch.options.limits = Limits {
+        open_files: Some(300),
+        core_bytes: Some(0),
+        processes: Some(5000),
+        ..Limits::default()
+    };
     let observation = world.client.start(&launch).await.unwrap();
     assert_eq!(world.wait_for_file("born").await, "300\n", "must apply from the start");
     let expected = ["300", "0", "5000"].map(|value| (value.to_owned(), value.to_owned()));
@@ -42,8 +46,12 @@ async fn failed_start_leaves_keeper_limits_unchanged() {
     world.client.observe().await.unwrap();
     let before = NAMES.map(|name| limit(world.keeper_pid(), name));
     let mut launch = world.launch(5, "a", &world.root().join("missing"));
-    launch.options.limits =
-        Limits { open_files: Some(300), core_bytes: Some(0), processes: Some(5000), ..Limits::default() };
+    launch.options.limits = Limits {
+        open_files: Some(300),
+        core_bytes: Some(0),
+        processes: Some(5000),
+        ..Limits::default()
+    };
     world.client.start(&launch).await.unwrap_err();
     assert_eq!(NAMES.map(|name| limit(world.keeper_pid(), name)), before);
 }

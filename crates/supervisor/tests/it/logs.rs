@@ -26,8 +26,9 @@ async fn large_output_is_trimmed_to_log_limit() {
     let body = "dd if=/dev/zero bs=1000000 count=100 2>/dev/null | tr '\\0' 'x'\necho\necho the end\nexit 7";
     let serve = world.script("serve", body);
     world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
-    let exited =
-        world.wait_for_process("the exit", |process| matches!(process, Process::Exited { .. })).await;
+    let exited = world
+        .wait_for_process("the exit", |process| matches!(process, Process::Exited { .. }))
+        .await;
     assert!(matches!(exited.process, Process::Exited { exit: Exit::Code(7), .. }), "{exited:?}");
     let bytes = logged_bytes(&world);
     assert!(bytes <= LOG_LIMIT_BYTES, "{bytes} bytes are left");
@@ -37,7 +38,8 @@ async fn large_output_is_trimmed_to_log_limit() {
 #[tokio::test]
 async fn trimming_continues_after_keeper_restart() {
     let world = World::new();
-    let serve = world.script("serve", "i=0\nwhile :; do i=$((i + 1)); printf '%8d %01000d\\n' $i 0; done");
+    let serve =
+        world.script("serve", "i=0\nwhile :; do i=$((i + 1)); printf '%8d %01000d\\n' $i 0; done");
     world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
     let wait_for_trim = async || {
         let mut peak = 0;

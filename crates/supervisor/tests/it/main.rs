@@ -1,6 +1,8 @@
-//! Integration tests of the keeper with real processes, and the contract that it shares with its fake.
+//! Integration tests of the keeper with real processes, and the contract that it shares with its
+//! fake.
 //!
-//! The tests spawn keepers, agents and services by re-executing this binary with one of the ignored tests below.
+//! The tests spawn keepers, agents and services by re-executing this binary with one of the ignored
+//! tests below.
 
 mod accounts;
 mod adoption;

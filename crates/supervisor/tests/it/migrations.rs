@@ -52,15 +52,19 @@ async fn unobserved_migration_is_unknown_and_not_rerun() {
 #[tokio::test]
 async fn adopted_migration_has_unknown_exit() {
     let world = World::new();
-    let launch =
-        world.launch(5, "a", &counting_script(&world, "while [ ! -e go ]; do sleep 0.01; done\nexit 0"));
+    let launch = world.launch(
+        5,
+        "a",
+        &counting_script(&world, "while [ ! -e go ]; do sleep 0.01; done\nexit 0"),
+    );
     let pid = migration_pid(&world.client.migrate(&launch).await.unwrap());
     world.kill_keeper(Signal::KILL).await;
     let adopted = world.client.migrate(&launch).await.unwrap();
     assert_eq!(migration_pid(&adopted), pid);
     fs::write(world.root().join("go"), "").unwrap();
-    let state =
-        world.wait_for_observation("the end of the migration", |state| migration_exit(state).is_some()).await;
+    let state = world
+        .wait_for_observation("the end of the migration", |state| migration_exit(state).is_some())
+        .await;
     assert_eq!(migration_exit(&state), Some(&Exit::Unknown));
     assert!(!is_alive(pid));
     assert_eq!(start_count(&world), 1);
@@ -71,8 +75,9 @@ async fn migration_result_survives_keeper_restart() {
     let world = World::new();
     let launch = world.launch(5, "a", &counting_script(&world, "echo done\nexit 3"));
     world.client.migrate(&launch).await.unwrap();
-    let first =
-        world.wait_for_observation("the end of the migration", |state| migration_exit(state).is_some()).await;
+    let first = world
+        .wait_for_observation("the end of the migration", |state| migration_exit(state).is_some())
+        .await;
     assert_eq!(migration_exit(&first), Some(&Exit::Code(3)));
     world.kill_keeper(Signal::KILL).await;
     let again = world.client.migrate(&launch).await.unwrap();
@@ -87,7 +92,9 @@ async fn migration_record_contains_no_secrets() {
     let mut launch = world.launch(5, "a", &counting_script(&world, "exit 0"));
     launch.environment.insert("TOKEN".to_owned(), "geheim".to_owned());
     world.client.migrate(&launch).await.unwrap();
-    world.wait_for_observation("the end of the migration", |state| migration_exit(state).is_some()).await;
+    world
+        .wait_for_observation("the end of the migration", |state| migration_exit(state).is_some())
+        .await;
     let record = fs::read_to_string(world.dir().join("record")).unwrap();
     assert!(record.contains("\"release\":\"a\"") && !record.contains("geheim"), "{record}");
 }
@@ -114,13 +121,16 @@ async fn keeper_crash_never_causes_a_second_start() {
         started.unwrap();
         wait_until_gone(keeper).await;
         let state = world
-            .wait_for_observation("the end of the migration", |state| migration_exit(state).is_some())
+            .wait_for_observation("the end of the migration", |state| {
+                migration_exit(state).is_some()
+            })
             .await;
         assert!(matches!(migration_exit(&state), Some(Exit::Code(0) | Exit::Unknown)), "{state:?}");
         let text = fs::read_to_string(world.root().join("starts")).unwrap_or_default();
         let starts = text.lines().filter(|line| **line == round.to_string()).count();
         assert!(starts <= 1, "round {round}: it was started {starts} times");
-        // Poll, because processes are found by their environment, which is briefly empty during an exec.
+        // Poll, because processes are found by their environment, which is briefly empty during an
+        // exec.
         let expected = [crate::world::pid(&state)];
         poll_until(&format!("round {round} to run {expected:?} alone"), || {
             (world.program_pids() == expected).then_some(())

@@ -14,9 +14,12 @@ use crate::{
 
 /// Waits for the service to exit, and returns its exit status and note.
 async fn wait_for_exit(world: &World) -> (Exit, Option<String>) {
-    let exited =
-        world.wait_for_process("the exit", |process| matches!(process, Process::Exited { .. })).await;
-    let Process::Exited { exit, note, .. } = exited.process else { unreachable!("the process has exited") };
+    let exited = world
+        .wait_for_process("the exit", |process| matches!(process, Process::Exited { .. }))
+        .await;
+    let Process::Exited { exit, note, .. } = exited.process else {
+        unreachable!("the process has exited")
+    };
     (exit, note)
 }
 
@@ -97,12 +100,24 @@ async fn output_burst_uses_bounded_disk_and_memory() {
         world.root().join("over").exists().then_some(())
     })
     .await;
-    eprintln!("at most {} MiB on disk, {} MiB more memory", peak_bytes >> 20, (peak_memory - before) >> 20);
+    eprintln!(
+        "at most {} MiB on disk, {} MiB more memory",
+        peak_bytes >> 20,
+        (peak_memory - before) >> 20
+    );
     assert!(peak_bytes < GIGABYTE / 4, "{peak_bytes} bytes of a gigabyte were kept at once");
-    assert!(peak_memory < before + (16 << 20), "the keeper grew from {before} to {peak_memory} bytes");
-    // Until the service ends, its log also has preallocated space, which does not count toward the limit.
+    assert!(
+        peak_memory < before + (16 << 20),
+        "the keeper grew from {before} to {peak_memory} bytes"
+    );
+    // Until the service ends, its log also has preallocated space, which does not count toward the
+    // limit.
     let with_reserve = LOG_LIMIT_BYTES + LOG_LIMIT_BYTES / 16;
-    poll_until("the open log to be trimmed", || (logged_bytes(&world) <= with_reserve).then_some(())).await;
+    poll_until("the open log to be trimmed", || {
+        (logged_bytes(&world) <= with_reserve).then_some(())
+    })
+    .await;
     world.client.stop(fence(5), GRACE).await.unwrap();
-    poll_until("the log to be trimmed", || (logged_bytes(&world) <= LOG_LIMIT_BYTES).then_some(())).await;
+    poll_until("the log to be trimmed", || (logged_bytes(&world) <= LOG_LIMIT_BYTES).then_some(()))
+        .await;
 }

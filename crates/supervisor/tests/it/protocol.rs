@@ -51,11 +51,15 @@ async fn unknown_keeper_version_is_a_permanent_fault() {
         matches!(&error, SupervisorError::Fault(fault) if fault.kind == FaultKind::Permanent),
         "{message}"
     );
-    assert!(message.contains("the supervisor speaks version 9, this program speaks 1"), "{message}");
+    assert!(
+        message.contains("the supervisor speaks version 9, this program speaks 1"),
+        "{message}"
+    );
     assert!(keeper.join().unwrap().starts_with(r#"{"version":1,"#));
 }
 
-/// A fake keeper that does not support exec options. Its thread returns the requests that it received.
+/// A fake keeper that does not support exec options. Its thread returns the requests that it
+/// received.
 fn old_keeper(world: &World, busy: bool) -> std::thread::JoinHandle<Vec<String>> {
     let socket = world.dir().join("keeper.sock");
     fs::create_dir_all(world.dir()).unwrap();
@@ -68,13 +72,18 @@ fn old_keeper(world: &World, busy: bool) -> std::thread::JoinHandle<Vec<String>>
             if !lines.next().is_some_and(|hello| hello.unwrap().starts_with(r#"{"version":1,"#)) {
                 break;
             }
-            writeln!(stream, r#"{{"ready":{{"version":1,"pid":1,"program":"/old/deployinatord"}}}}"#)
-                .unwrap();
+            writeln!(
+                stream,
+                r#"{{"ready":{{"version":1,"pid":1,"program":"/old/deployinatord"}}}}"#
+            )
+            .unwrap();
             let request = lines.next().unwrap().unwrap();
             let known = ["start", "migrate", "observe", "retire"];
             let kind = request.trim_start_matches(['{', '"']).split('"').next().unwrap().to_owned();
             let answer = match kind.as_str() {
-                "retire" if busy => r#"{"occupied":{"release":"a","fence":{"incarnation":1,"revision":1}}}"#,
+                "retire" if busy => {
+                    r#"{"occupied":{"release":"a","fence":{"incarnation":1,"revision":1}}}"#
+                }
                 "retire" => r#""leaving""#,
                 kind if known.contains(&kind) => {
                     r#"{"observed":{"change":1,"process":"stopped","migration":null,"fence":null}}"#
@@ -119,7 +128,8 @@ async fn old_keeper_rejects_exec_options_until_replaced() {
     };
     let client = client_for("/bin/sh");
 
-    // A busy keeper is not replaced. It serves the requests that it supports, and rejects the others.
+    // A busy keeper is not replaced. It serves the requests that it supports, and rejects the
+    // others.
     let old = old_keeper(&world, true);
     client.migrate(&plain).await.unwrap();
     let error = client.migrate(&limited).await.unwrap_err();
@@ -131,7 +141,8 @@ async fn old_keeper_rejects_exec_options_until_replaced() {
     assert!(message.contains("the supervisor is from an earlier build"), "{message}");
     assert!(message.ends_with("deployinator restart web"), "{message}");
     let requests = stop_old_keeper(&world, old);
-    // `migrate_in_manner` and `start_in_manner` are the wire names of the requests that carry exec options.
+    // `migrate_in_manner` and `start_in_manner` are the wire names of the requests that carry exec
+    // options.
     assert_eq!(requests, ["migrate", "observe", "retire", "migrate_in_manner", "retire"]);
     fs::remove_file(world.dir().join("keeper.sock")).unwrap();
 
@@ -176,8 +187,10 @@ async fn only_one_keeper_runs_per_directory() {
     for observed in requests {
         observed.await.unwrap().unwrap();
     }
-    world::poll_until("all keepers but one to give up", || (world.keeper_pids().len() == 1).then_some(()))
-        .await;
+    world::poll_until("all keepers but one to give up", || {
+        (world.keeper_pids().len() == 1).then_some(())
+    })
+    .await;
     let keeper = world.keeper_pid();
     let options = world::options(&world.dir());
     let second = Command::new(&options.keeper_command[2])
@@ -186,7 +199,10 @@ async fn only_one_keeper_runs_per_directory() {
         .output()
         .unwrap();
     let message = String::from_utf8_lossy(&second.stderr).into_owned();
-    assert!(!second.status.success() && message.contains("another supervisor has locked"), "{message}");
+    assert!(
+        !second.status.success() && message.contains("another supervisor has locked"),
+        "{message}"
+    );
     assert_eq!(world.keeper_pid(), keeper);
 }
 
@@ -212,14 +228,16 @@ async fn directory_is_private_and_may_have_long_path() {
 #[tokio::test]
 async fn keeper_spawn_failure_is_reported_immediately() {
     let world = World::new();
-    for (command, expected) in
-        [("/nowhere/keeper", "run /nowhere/keeper"), ("false", "the supervisor exited (exit status: 1)")]
-    {
+    for (command, expected) in [
+        ("/nowhere/keeper", "run /nowhere/keeper"),
+        ("false", "the supervisor exited (exit status: 1)"),
+    ] {
         let mut options = world::options(&world.dir());
         options.keeper_command = vec![command.into()];
         let message = Chain(&KeeperClient::new(options).observe().await.unwrap_err()).to_string();
         assert!(
-            message.starts_with("observe through the supervisor of web: ") && message.contains(expected),
+            message.starts_with("observe through the supervisor of web: ")
+                && message.contains(expected),
             "{message}"
         );
     }

@@ -28,8 +28,8 @@ pub(crate) const NOTIFIER_DIR: &str = "SUPERVISOR_TEST_SPEAKER_DIR";
 /// If this variable is set, the test service exits after its first message.
 const NOTIFY_ONCE: &str = "SUPERVISOR_TEST_SPEAKS_ONCE";
 
-/// Runs the test service. For N = 0, 1, ..., it waits for the file `say-N`, sends its content as a notification, and
-/// creates `said-N` to confirm that. Returns when `dir` is deleted.
+/// Runs the test service. For N = 0, 1, ..., it waits for the file `say-N`, sends its content as a
+/// notification, and creates `said-N` to confirm that. Returns when `dir` is deleted.
 pub(crate) fn run_notifier(dir: &Path) {
     let socket = UnixDatagram::unbound().unwrap();
     let address = std::env::var("NOTIFY_SOCKET").unwrap();
@@ -64,7 +64,8 @@ fn socket_addr(address: &str) -> SocketAddr {
     }
 }
 
-/// A launch of the test service. The shell `prefix` decides whether it is the main process or a child.
+/// A launch of the test service. The shell `prefix` decides whether it is the main process or a
+/// child.
 fn notifier(world: &World, revision: u64, prefix: &str) -> Launch {
     let test_binary = std::env::current_exe().unwrap();
     let args = "notifier_process --exact --ignored --nocapture";
@@ -93,7 +94,9 @@ fn notify_state(observation: &Observation) -> (bool, Option<&str>) {
 
 async fn wait_for_notify_state(world: &World, expected: (bool, Option<&str>)) -> Observation {
     world
-        .wait_for_observation(&format!("{expected:?}"), |observation| notify_state(observation) == expected)
+        .wait_for_observation(&format!("{expected:?}"), |observation| {
+            notify_state(observation) == expected
+        })
         .await
 }
 
@@ -115,7 +118,8 @@ async fn path_socket_is_used_when_folder_exists() {
     let world = World::new();
     let folder = world.root().join(supervisor::keeper::NOTIFY_FOLDER);
     fs::create_dir(&folder).unwrap();
-    let sockets = || fs::read_dir(&folder).unwrap().map(|entry| entry.unwrap().path()).collect::<Vec<_>>();
+    let sockets =
+        || fs::read_dir(&folder).unwrap().map(|entry| entry.unwrap().path()).collect::<Vec<_>>();
     world.client.start(&notifier(&world, 5, "exec")).await.unwrap();
     let address = wait_for_address(&world).await;
     assert_eq!(sockets(), [Path::new(&address)]);
@@ -161,7 +165,8 @@ async fn unrelated_processes_and_migrations_are_ignored() {
     migrate.environment.insert(NOTIFIER_DIR.to_owned(), subdir.display().to_string());
     world.client.migrate(&migrate).await.unwrap();
     world.wait_for_file("migration/address").await;
-    // Messages are handled in order, so the status below shows that the earlier ones were processed.
+    // Messages are handled in order, so the status below shows that the earlier ones were
+    // processed.
     world.client.stop_migration(fence(5), GRACE).await.unwrap();
     send_notification(&world, 0, "STATUS=on its way");
     wait_for_notify_state(&world, (false, Some("on its way"))).await;
@@ -191,7 +196,9 @@ async fn restart_resets_readiness() {
     fs::remove_file(world.root().join("say-0")).unwrap();
     kill(pid(&first), Signal::KILL);
     let restarted = world
-        .wait_for_process("a restart", |process| matches!(process, Process::Running { restarts: 1, .. }))
+        .wait_for_process("a restart", |process| {
+            matches!(process, Process::Running { restarts: 1, .. })
+        })
         .await;
     assert_eq!(notify_state(&restarted), (false, None));
     send_notification(&world, 0, "READY=1");
@@ -224,11 +231,13 @@ async fn possibly_missed_notification_is_flagged() {
     assert!(!may_have_missed_notification(&observation));
     let old_address = wait_for_address(&world).await;
     world.kill_keeper(Signal::KILL).await;
-    // Bind the keeper's abstract socket name as an unrelated process could, to intercept the service's notifications.
-    // Retry the bind, because sockets close slightly after their process exits.
-    let squatter =
-        world::poll_until("the name to be free", || UnixDatagram::bind_addr(&socket_addr(&old_address)).ok())
-            .await;
+    // Bind the keeper's abstract socket name as an unrelated process could, to intercept the
+    // service's notifications. Retry the bind, because sockets close slightly after their
+    // process exits.
+    let squatter = world::poll_until("the name to be free", || {
+        UnixDatagram::bind_addr(&socket_addr(&old_address)).ok()
+    })
+    .await;
     assert!(may_have_missed_notification(&world.client.observe().await.unwrap()));
     send_notification(&world, 0, "READY=1");
     let mut bytes = [0; 64];
@@ -282,7 +291,8 @@ async fn pending_notification_is_saved_on_sigterm() {
 async fn notification_is_read_before_sender_is_reaped() {
     let world = World::new();
     for revision in 5..13 {
-        // An orphan sends one message and exits while the keeper is suspended, so the keeper sees both events at once.
+        // An orphan sends one message and exits while the keeper is suspended, so the keeper sees
+        // both events at once.
         let subdir = world.root().join(format!("once-{revision}"));
         fs::create_dir(&subdir).unwrap();
         let test_binary = std::env::current_exe().unwrap();
@@ -300,7 +310,8 @@ async fn notification_is_read_before_sender_is_reaped() {
         let keeper = world.keeper_pid();
         kill(keeper, Signal::STOP);
         fs::write(subdir.join("go"), "").unwrap();
-        poll_until("the orphan to notify and exit", || has_zombie_child(keeper).then_some(())).await;
+        poll_until("the orphan to notify and exit", || has_zombie_child(keeper).then_some(()))
+            .await;
         kill(keeper, Signal::CONT);
         wait_for_notify_state(&world, (true, None)).await;
         world.client.stop(fence(revision), GRACE).await.unwrap();
@@ -321,7 +332,8 @@ fn has_zombie_child(parent: u32) -> bool {
 async fn service_without_notify_is_ready_immediately() {
     let world = World::new();
     let serve = world.script("serve", "echo \"${NOTIFY_SOCKET-none}\" > socket; exec sleep 1000");
-    let observation = world.client.start(&world::launch(world.root(), 5, "a", &serve)).await.unwrap();
+    let observation =
+        world.client.start(&world::launch(world.root(), 5, "a", &serve)).await.unwrap();
     assert_eq!(notify_state(&observation), (true, None));
     assert_eq!(world.wait_for_file("socket").await, "none\n");
 }

@@ -30,11 +30,13 @@ async fn target_passes_only_while_it_is_admitted_and_healthy() {
     );
     client.join(&two).await.unwrap();
     fixture.set_healthy(&two, false);
-    eventually("the host as a whole fails", async || fixture.check_once(None).await == UNAVAILABLE).await;
+    eventually("the host as a whole fails", async || fixture.check_once(None).await == UNAVAILABLE)
+        .await;
     assert_eq!(fixture.check_once(Some(&one)).await, OK);
     client.report_probe(one.address.port(), Some("the probe fails".into())).await;
     assert_eq!(fixture.check_once(Some(&one)).await, UNAVAILABLE);
-    eventually("the agent's verdict expires", async || fixture.check_once(Some(&one)).await == OK).await;
+    eventually("the agent's verdict expires", async || fixture.check_once(Some(&one)).await == OK)
+        .await;
     client.leave(&one).await.unwrap();
     assert_eq!(fixture.check_once(Some(&one)).await, UNAVAILABLE);
 }
@@ -72,7 +74,8 @@ async fn upgrade_keeps_serving_checks_and_preserves_state() {
     })
     .await;
     let newer = fixture.options.dir.with_file_name("newer");
-    // Copy the executable in a child process, because it cannot be run while this process has it open for writing.
+    // Copy the executable in a child process, because it cannot be run while this process has it
+    // open for writing.
     assert!(
         std::process::Command::new("cp")
             .arg(&fixture.options.program)
@@ -133,7 +136,10 @@ async fn port_conflict_is_reported() {
     let fixture = Fixture::new().await;
     let _listener = std::net::TcpListener::bind(fixture.options.settings.listen).unwrap();
     let message = Chain(&fixture.client().start().await.unwrap_err()).to_string();
-    assert!(message.contains("Address already in use") && message.contains("balancer.port"), "{message}");
+    assert!(
+        message.contains("Address already in use") && message.contains("balancer.port"),
+        "{message}"
+    );
 }
 
 /// Waits until the preflight check fails permanently, with a message that contains `expected`.
@@ -168,9 +174,11 @@ async fn missing_or_unlisted_checks_block_rollout_and_drain() {
     assert!(matches!(client.health(&one).await.unwrap(), TargetHealth::Unused { .. }));
 
     let _balancer = fixture.spawn_checker([127, 0, 0, 2], true);
-    eventually("drained", async || client.health(&one).await.unwrap() == TargetHealth::Absent).await;
-    let notice =
-        eventually("a notice", async || client.notices().concat().contains("does not wait for 127.0.0.3"));
+    eventually("drained", async || client.health(&one).await.unwrap() == TargetHealth::Absent)
+        .await;
+    let notice = eventually("a notice", async || {
+        client.notices().concat().contains("does not wait for 127.0.0.3")
+    });
     tokio::select! { () = client.keep_running() => (), () = notice => () }
 }
 
@@ -182,7 +190,12 @@ async fn checks_without_target_allow_only_whole_host_drain() {
     let [one, _] = fixture.targets();
     eventually("usable", async || client.check(&one).await.is_ok()).await;
     assert!(
-        client.two_targets_obstacle().await.unwrap().unwrap().contains("do not name their target's port")
+        client
+            .two_targets_obstacle()
+            .await
+            .unwrap()
+            .unwrap()
+            .contains("do not name their target's port")
     );
     fixture.options.needs_names = true;
     wait_for_refusal(&fixture, &fixture.client(), "which instances_at_once needs").await;
@@ -192,12 +205,14 @@ async fn checks_without_target_allow_only_whole_host_drain() {
         client.join(target).await.unwrap();
     }
     client.leave(&one).await.unwrap();
-    let is_explained =
-        |health| matches!(health, TargetHealth::Unused { reason } if reason.contains("instances_at_once"));
-    eventually("a single drain waits", async || is_explained(client.health(&one).await.unwrap())).await;
-    client.leave(&two).await.unwrap();
-    eventually("all drain together", async || client.health(&one).await.unwrap() == TargetHealth::Absent)
+    let is_explained = |health| matches!(health, TargetHealth::Unused { reason } if reason.contains("instances_at_once"));
+    eventually("a single drain waits", async || is_explained(client.health(&one).await.unwrap()))
         .await;
+    client.leave(&two).await.unwrap();
+    eventually("all drain together", async || {
+        client.health(&one).await.unwrap() == TargetHealth::Absent
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -205,7 +220,8 @@ async fn port_not_checked_by_balancer_is_reported() {
     let mut fixture = Fixture::new().await;
     let _checker = fixture.spawn_checker([127, 0, 0, 1], true);
     let client = fixture.client();
-    eventually("both are checked", async || client.two_targets_obstacle().await.unwrap().is_none()).await;
+    eventually("both are checked", async || client.two_targets_obstacle().await.unwrap().is_none())
+        .await;
     fixture.options.required.push(9);
     wait_for_refusal(&fixture, &fixture.client(), "but not port 9").await;
 }
@@ -220,7 +236,8 @@ async fn drain_times_out_with_idle_connection() {
     client.join(&one).await.unwrap();
     let _idle = std::net::TcpStream::connect(one.address).unwrap();
     client.leave(&one).await.unwrap();
-    eventually("drained", async || client.health(&one).await.unwrap() == TargetHealth::Absent).await;
+    eventually("drained", async || client.health(&one).await.unwrap() == TargetHealth::Absent)
+        .await;
 }
 
 #[tokio::test]
@@ -256,7 +273,8 @@ async fn previous_port_is_drained_before_stop() {
     })
     .await;
     drop(request);
-    eventually("drained", async || client.health(&new).await.unwrap() == TargetHealth::Absent).await;
+    eventually("drained", async || client.health(&new).await.unwrap() == TargetHealth::Absent)
+        .await;
 }
 
 #[tokio::test]
@@ -273,7 +291,8 @@ async fn running_service_is_in_service_until_first_check() {
         let checker = fixture.spawn_checker([127, 0, 0, 1], true);
         eventually("the notice ends", async || !has_notice()).await;
         drop(checker);
-        let is_unused = async || matches!(client.health(&one).await, Ok(TargetHealth::Unused { .. }));
+        let is_unused =
+            async || matches!(client.health(&one).await, Ok(TargetHealth::Unused { .. }));
         eventually("the unchecked target is reported as unused", is_unused).await;
     };
     tokio::select! { () = client.keep_running() => (), () = test => () }

@@ -17,8 +17,9 @@ async fn exit_is_reported_promptly_with_code_and_output() {
     let serve = world.script("serve", "echo out\necho err >&2\nexit 7");
     let before = Instant::now();
     world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
-    let exited =
-        world.wait_for_process("the exit", |process| matches!(process, Process::Exited { .. })).await;
+    let exited = world
+        .wait_for_process("the exit", |process| matches!(process, Process::Exited { .. }))
+        .await;
     assert!(matches!(exited.process, Process::Exited { exit: Exit::Code(7), .. }), "{exited:?}");
     assert!(before.elapsed() < GRACE / 2, "it took {:?}", before.elapsed());
     assert_eq!(world.client.tail(fence(5), false, 100).await.unwrap(), "out\nerr\n");
@@ -43,7 +44,8 @@ exec sleep 1000";
     let observation = KeeperClient::new(options).start(&launch).await.unwrap();
     world.wait_for_file("stdin").await;
     let read = |name| fs::read_to_string(world.root().join(name)).unwrap();
-    let expected: String = launch.environment.iter().map(|(key, value)| format!("{key}={value}\n")).collect();
+    let expected: String =
+        launch.environment.iter().map(|(key, value)| format!("{key}={value}\n")).collect();
     assert_eq!(read("env"), expected);
     assert_eq!(read("pwd").trim(), world.root().to_str().unwrap());
     assert_eq!(read("umask").trim(), "0022");
@@ -51,7 +53,8 @@ exec sleep 1000";
     assert_eq!(read("group").trim(), format!("{0} {0}", pid(&observation)));
     let fds = || {
         let open = fs::read_dir(format!("/proc/{}/fd", pid(&observation))).unwrap();
-        let mut fds: Vec<_> = open.map(|fd| fd.unwrap().file_name().into_string().unwrap()).collect();
+        let mut fds: Vec<_> =
+            open.map(|fd| fd.unwrap().file_name().into_string().unwrap()).collect();
         fds.sort();
         fds
     };
@@ -62,7 +65,10 @@ exec sleep 1000";
     })
     .await;
     // `sleep` opens libraries and locales for a moment. An inherited descriptor would stay open.
-    poll_until("only the standard descriptors to be open", || (fds() == ["0", "1", "2"]).then_some(())).await;
+    poll_until("only the standard descriptors to be open", || {
+        (fds() == ["0", "1", "2"]).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -78,9 +84,12 @@ async fn exec_errors_are_reported_immediately() {
         fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
     }
     let missing = world.root().join("missing");
-    for (program, why) in
-        [(missing, "No such file"), (plain, "denied"), (interpreter, "No such file"), (garbage, "format")]
-    {
+    for (program, why) in [
+        (missing, "No such file"),
+        (plain, "denied"),
+        (interpreter, "No such file"),
+        (garbage, "format"),
+    ] {
         let error = world.client.start(&world.launch(5, "a", &program)).await.unwrap_err();
         assert!(matches!(error, SupervisorError::Exec { .. }), "{error:?}");
         let message = Chain(&error).to_string();

@@ -22,8 +22,10 @@ fn address(port: u16) -> SocketAddr {
 }
 
 fn launch(world: &World, revision: u64, socket: Option<SocketAddr>) -> Launch {
-    let serve = world
-        .script("my serve", "echo $LISTEN_FDS $LISTEN_PID $(readlink /proc/$$/fd/0) > got; exec sleep 1000");
+    let serve = world.script(
+        "my serve",
+        "echo $LISTEN_FDS $LISTEN_PID $(readlink /proc/$$/fd/0) > got; exec sleep 1000",
+    );
     let mut launch = world.launch(revision, "a", &serve);
     launch.options.socket = socket;
     launch

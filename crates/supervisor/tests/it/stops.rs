@@ -9,9 +9,10 @@ use ports::{
 
 use crate::world::{GRACE, World, fence, is_alive, pid, poll_until};
 
-/// Creates the file `up`, and waits for signals. It blocks on a FIFO instead of running `sleep`, because dash loses a
-/// signal that arrives just after a fork.
-const WAIT_SCRIPT: &str = "mkfifo nobody\nexec 3<>nobody\necho up > up\nwhile :; do read line <&3; done";
+/// Creates the file `up`, and waits for signals. It blocks on a FIFO instead of running `sleep`,
+/// because dash loses a signal that arrives just after a fork.
+const WAIT_SCRIPT: &str =
+    "mkfifo nobody\nexec 3<>nobody\necho up > up\nwhile :; do read line <&3; done";
 
 #[tokio::test]
 async fn stop_sends_sigterm_first() {
@@ -49,7 +50,8 @@ async fn second_stop_can_shorten_grace_period() {
     world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
     world.wait_for_file("up").await;
     let client = world.client.clone();
-    let slow_stop = tokio::spawn(async move { client.stop(fence(5), Duration::from_secs(3600)).await });
+    let slow_stop =
+        tokio::spawn(async move { client.stop(fence(5), Duration::from_secs(3600)).await });
     world.client.stop(fence(5), Duration::from_millis(10)).await.unwrap();
     assert_eq!(slow_stop.await.unwrap().unwrap().process, Process::Stopped);
 }
@@ -57,8 +59,10 @@ async fn second_stop_can_shorten_grace_period() {
 #[tokio::test]
 async fn stop_kills_detached_descendants() {
     let world = World::new();
-    // Three cases: a child in a new session, an orphan in the process group, and an orphan in a new session.
-    let body = "setsid sleep 1000 &\n(sleep 1001 &)\n(setsid sh -c 'sleep 1002 & sleep 1003' &)\nwait";
+    // Three cases: a child in a new session, an orphan in the process group, and an orphan in a new
+    // session.
+    let body =
+        "setsid sleep 1000 &\n(sleep 1001 &)\n(setsid sh -c 'sleep 1002 & sleep 1003' &)\nwait";
     let serve = world.script("serve", body);
     world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
     world.wait_for_sleepers(4).await;
@@ -71,8 +75,9 @@ async fn leftovers_are_killed_before_exit_is_reported() {
     let world = World::new();
     let serve = world.script("serve", "setsid sleep 1000 &\nsleep 1001 &\nexit 3");
     world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
-    let exited =
-        world.wait_for_process("the exit", |process| matches!(process, Process::Exited { .. })).await;
+    let exited = world
+        .wait_for_process("the exit", |process| matches!(process, Process::Exited { .. }))
+        .await;
     assert!(matches!(exited.process, Process::Exited { exit: Exit::Code(3), .. }), "{exited:?}");
     assert_eq!(world.program_pids(), [] as [u32; 0]);
 }
@@ -90,7 +95,10 @@ async fn stopping_migration_keeps_service_and_its_orphans() {
     world.wait_for_sleepers(4).await;
     let stopped = world.client.stop_migration(fence(5), GRACE).await.unwrap();
     assert_eq!(stopped.process, service.process);
-    assert!(matches!(stopped.migration, Some((_, MigrationRun::Ended { exit: Exit::Signal(15), .. }))));
+    assert!(matches!(
+        stopped.migration,
+        Some((_, MigrationRun::Ended { exit: Exit::Signal(15), .. }))
+    ));
     let survivors = world.wait_for_sleepers(2).await;
     assert!(survivors.contains(&pid(&service)));
     world.client.stop(fence(5), GRACE).await.unwrap();
@@ -178,8 +186,12 @@ async fn process_with_exited_main_thread_is_stopped() {
     std::fs::write(&source, text).unwrap();
     let serve = world.root().join("serve");
     // `cc` is available wherever Rust is built.
-    let compiled =
-        std::process::Command::new("cc").arg("-pthread").arg("-o").arg(&serve).arg(&source).status();
+    let compiled = std::process::Command::new("cc")
+        .arg("-pthread")
+        .arg("-o")
+        .arg(&serve)
+        .arg(&source)
+        .status();
     assert!(compiled.unwrap().success());
     let first = world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
     let stat = format!("/proc/{}/stat", pid(&first));
@@ -188,10 +200,15 @@ async fn process_with_exited_main_thread_is_stopped() {
     })
     .await;
     world.kill_keeper(rustix::process::Signal::KILL).await;
-    assert_eq!(pid(&world.client.observe().await.unwrap()), pid(&first), "the next keeper takes it over");
+    assert_eq!(
+        pid(&world.client.observe().await.unwrap()),
+        pid(&first),
+        "the next keeper takes it over"
+    );
     let stopped = world.client.stop(fence(5), GRACE).await.unwrap();
     assert_eq!(stopped.process, Process::Stopped);
     // At most a zombie remains, which init will reap.
-    let threads = std::fs::read_dir(format!("/proc/{}/task", pid(&first))).map_or(0, Iterator::count);
+    let threads =
+        std::fs::read_dir(format!("/proc/{}/task", pid(&first))).map_or(0, Iterator::count);
     assert!(threads <= 1, "{threads} threads still run");
 }

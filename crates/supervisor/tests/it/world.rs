@@ -1,4 +1,5 @@
-//! The test fixture: a temporary directory with a keeper and scripts. Dropping it kills all of their processes.
+//! The test fixture: a temporary directory with a keeper and scripts. Dropping it kills all of
+//! their processes.
 
 use std::{
     ffi::OsString,
@@ -57,8 +58,9 @@ impl World {
         if fs::read_to_string(&path).is_ok_and(|existing| existing == text) {
             return path;
         }
-        // Write the script from a child process. If this process opened it for writing, another test's child could
-        // inherit the descriptor, and running the script would fail with ETXTBSY.
+        // Write the script from a child process. If this process opened it for writing, another
+        // test's child could inherit the descriptor, and running the script would fail with
+        // ETXTBSY.
         let mut write = std::process::Command::new("sh");
         write.args(["-c", r#"printf %s "$1" >"$0""#]).arg(&path).arg(text);
         assert!(write.status().unwrap().success());
@@ -133,10 +135,12 @@ impl World {
         pids_with_env(&format!("{WORLD}={}", self.root().display()))
     }
 
-    /// Waits until exactly `count` processes are running `sleep`, which shows that their scripts have finished the setup.
+    /// Waits until exactly `count` processes are running `sleep`, which shows that their scripts
+    /// have finished the setup.
     pub(crate) async fn wait_for_sleepers(&self, count: usize) -> Vec<u32> {
-        let asleep =
-            |pid: &u32| fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name == "sleep\n");
+        let asleep = |pid: &u32| {
+            fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name == "sleep\n")
+        };
         poll_until(&format!("{count} sleepers"), || {
             let found: Vec<u32> = self.program_pids().into_iter().filter(asleep).collect();
             (found.len() == count).then_some(found)
@@ -148,13 +152,17 @@ impl World {
 impl Drop for World {
     fn drop(&mut self) {
         let root = self.root().display();
-        let markers =
-            [format!("{KEEPER_DIR}={root}/"), format!("{AGENT_DIR}={root}"), format!("{WORLD}={root}")];
+        let markers = [
+            format!("{KEEPER_DIR}={root}/"),
+            format!("{AGENT_DIR}={root}"),
+            format!("{WORLD}={root}"),
+        ];
         let deadline = Instant::now() + TIMEOUT;
         let mut empty_scans = 0;
         // A process briefly has no environment during an exec, so one empty scan is not conclusive.
         while empty_scans < 3 && Instant::now() < deadline {
-            let survivors: Vec<u32> = markers.iter().flat_map(|marker| pids_with_env(marker)).collect();
+            let survivors: Vec<u32> =
+                markers.iter().flat_map(|marker| pids_with_env(marker)).collect();
             empty_scans = if survivors.is_empty() { empty_scans + 1 } else { 0 };
             survivors.into_iter().for_each(|pid| kill(pid, Signal::KILL));
             std::thread::sleep(Duration::from_millis(5));
@@ -164,7 +172,8 @@ impl Drop for World {
     }
 }
 
-/// Reports that a test cannot run on this machine. With `CI=true`, `cargo verify` counts that as a failure.
+/// Reports that a test cannot run on this machine. With `CI=true`, `cargo verify` counts that as a
+/// failure.
 pub(crate) fn report_skip(why: &str) {
     eprintln!("skipped: {why}");
 }
@@ -185,7 +194,10 @@ pub(crate) fn options(dir: &Path) -> Options {
     let args = ["keeper_process", "--exact", "--ignored", "--nocapture"].map(OsString::from);
     Options {
         dir: dir.to_owned(),
-        keeper_command: [OsString::from("env"), marker, test_binary].into_iter().chain(args).collect(),
+        keeper_command: [OsString::from("env"), marker, test_binary]
+            .into_iter()
+            .chain(args)
+            .collect(),
         fallback: None,
         program: None,
         service: "web".parse().unwrap(),
@@ -204,7 +216,8 @@ pub(crate) fn launch(root: &Path, revision: u64, release: &str, program: &Path) 
         fence: fence(revision),
         release: release.parse().unwrap(),
         program: program.to_owned(),
-        environment: [("PATH".to_owned(), path), (WORLD.to_owned(), root.display().to_string())].into(),
+        environment: [("PATH".to_owned(), path), (WORLD.to_owned(), root.display().to_string())]
+            .into(),
         working_directory: root.to_owned(),
         options: ExecOptions::default(),
     }
@@ -225,7 +238,10 @@ pub(crate) async fn poll_until<T>(description: &str, mut check: impl FnMut() -> 
         if let Some(found) = check() {
             return found;
         }
-        assert!(Instant::now() < deadline, "deadline has elapsed: waited {TIMEOUT:?} for {description}");
+        assert!(
+            Instant::now() < deadline,
+            "deadline has elapsed: waited {TIMEOUT:?} for {description}"
+        );
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -236,8 +252,9 @@ pub(crate) async fn wait_until_gone(pid: u32) {
 
 /// Whether the process exists and is not a zombie.
 pub(crate) fn is_alive(pid: u32) -> bool {
-    fs::read_to_string(format!("/proc/{pid}/stat"))
-        .is_ok_and(|stat| stat.rsplit_once(") ").is_some_and(|(_, rest)| !rest.starts_with(['Z', 'X'])))
+    fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| {
+        stat.rsplit_once(") ").is_some_and(|(_, rest)| !rest.starts_with(['Z', 'X']))
+    })
 }
 
 pub(crate) fn kill(pid: u32, signal: Signal) {
@@ -250,7 +267,9 @@ fn pids_with_env(marker: &str) -> Vec<u32> {
         let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
         environment.split(|&byte| byte == 0).any(|pair| pair.starts_with(marker.as_bytes()))
     };
-    let pids =
-        fs::read_dir("/proc").unwrap().flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    let pids = fs::read_dir("/proc")
+        .unwrap()
+        .flatten()
+        .filter_map(|entry| entry.file_name().to_str()?.parse().ok());
     pids.filter(marked).filter(|&pid| is_alive(pid)).collect()
 }

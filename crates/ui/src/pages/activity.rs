@@ -11,7 +11,13 @@ const EVENTS_SHOWN: usize = 12;
 pub(super) fn is_notable(event: &Event) -> bool {
     !matches!(
         event.kind.as_str(),
-        "staged" | "granted" | "host_moved" | "host_settled" | "retiring" | "retired" | "wave_soaked"
+        "staged"
+            | "granted"
+            | "host_moved"
+            | "host_settled"
+            | "retiring"
+            | "retired"
+            | "wave_soaked"
     )
 }
 

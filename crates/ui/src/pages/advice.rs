@@ -84,7 +84,8 @@ fn suggestions(page: &Page<'_>, suggestions: &[Suggestion]) -> Markup {
 }
 
 fn copyable(page: &Page<'_>, command: &str) -> Markup {
-    let options = page.fleet_options.iter().map(|option| quote(option)).collect::<Vec<_>>().join(" ");
+    let options =
+        page.fleet_options.iter().map(|option| quote(option)).collect::<Vec<_>>().join(" ");
     html! {
         div.command {
             code {
@@ -122,9 +123,11 @@ fn host_advice(service: &ServiceStatus) -> Vec<String> {
         return Vec::new();
     }
     let name = &service.service;
-    let is_held =
-        |host: &HostStatus| service.holds.iter().any(|it| it.waits_for_person() && it.host() == host.host);
-    let failing = service.hosts.iter().filter(|host| hosts::condition(host).0 == Tone::Bad && !is_held(host));
+    let is_held = |host: &HostStatus| {
+        service.holds.iter().any(|it| it.waits_for_person() && it.host() == host.host)
+    };
+    let failing =
+        service.hosts.iter().filter(|host| hosts::condition(host).0 == Tone::Bad && !is_held(host));
     let (silent, reachable): (Vec<_>, Vec<_>) = failing.partition(|host| host.silent_ms.is_some());
     let names = |hosts: &[&HostStatus]| {
         join_truncated(&hosts.iter().map(|it| &it.host).collect::<Vec<_>>(), HOSTS_SHOWN)
@@ -165,7 +168,8 @@ fn host_advice(service: &ServiceStatus) -> Vec<String> {
 
 fn is_only_viewer(page: &Page<'_>, service: &ServiceStatus) -> bool {
     page.snapshot.caller.as_ref().is_some_and(|caller| {
-        let covers_all = caller.services.is_empty() && (!service.is_system() || caller.role == "admin");
+        let covers_all =
+            caller.services.is_empty() && (!service.is_system() || caller.role == "admin");
         caller.role == "viewer" || !(covers_all || caller.services.contains(&service.service))
     })
 }

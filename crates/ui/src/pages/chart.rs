@@ -25,7 +25,8 @@ struct Chart {
 }
 
 pub(super) fn render(page: &Page<'_>, timeline: &Timeline<'_>, is_system: bool) -> Markup {
-    let chart = Chart { length_ms: timeline.length_ms, ticks: ticks(timeline.length_ms), is_system };
+    let chart =
+        Chart { length_ms: timeline.length_ms, ticks: ticks(timeline.length_ms), is_system };
     let mut lanes: Vec<_> = timeline.hosts.iter().collect();
     lanes.sort_by_key(|(_, lane)| Reverse((lane.failed_at_ms.is_some(), lane.busy_ms())));
     lanes.truncate(page.limit(LANES_SHOWN));
@@ -85,7 +86,8 @@ impl Chart {
         }
     }
 
-    /// A row of bars. It expands to show the same times as text, for keyboards, touch screens and screen readers.
+    /// A row of bars. It expands to show the same times as text, for keyboards, touch screens and
+    /// screen readers.
     fn lane(&self, name: &str, lane: &Lane) -> Markup {
         html! {
             summary.lane {
@@ -137,7 +139,9 @@ fn class(activity: Activity) -> &'static str {
     match activity {
         Activity::Paused | Activity::Rollout(RolloutWord::Halted) => "held",
         Activity::Rollout(RolloutWord::RollingBack)
-        | Activity::Host(HostPhase::Reverting | HostPhase::Aborting | HostPhase::Stuck) => "reverting",
+        | Activity::Host(HostPhase::Reverting | HostPhase::Aborting | HostPhase::Stuck) => {
+            "reverting"
+        }
         Activity::Rollout(_) => "phase",
         Activity::Waiting => "waiting",
         Activity::Staging => "staging",
@@ -157,9 +161,13 @@ fn class(activity: Activity) -> &'static str {
 fn ticks(length_ms: u64) -> Vec<(u64, String)> {
     const DAY_MS: u64 = 86_400_000;
     let units = [(1_000, "s"), (60_000, "min"), (3_600_000, "h")];
-    let mut steps =
-        units.into_iter().flat_map(|(unit_ms, unit)| [1, 2, 5, 10, 15, 30].map(|step| (step, unit_ms, unit)));
+    let mut steps = units
+        .into_iter()
+        .flat_map(|(unit_ms, unit)| [1, 2, 5, 10, 15, 30].map(|step| (step, unit_ms, unit)));
     let fitting = steps.find(|(step, unit_ms, _)| length_ms / (step * unit_ms) < MAX_TICKS);
-    let (step, unit_ms, unit) = fitting.unwrap_or((length_ms / DAY_MS / MAX_TICKS + 1, DAY_MS, "d"));
-    (0..=length_ms / (step * unit_ms)).map(|n| (n * step * unit_ms, format!("{} {unit}", n * step))).collect()
+    let (step, unit_ms, unit) =
+        fitting.unwrap_or((length_ms / DAY_MS / MAX_TICKS + 1, DAY_MS, "d"));
+    (0..=length_ms / (step * unit_ms))
+        .map(|n| (n * step * unit_ms, format!("{} {unit}", n * step)))
+        .collect()
 }

@@ -40,24 +40,34 @@ pub(super) fn for_rollout(
     if failures.is_empty()
         && rollout.phase.as_ref().is_some_and(|it| it.outcome() == Outcome::FailedInMigration)
     {
-        let migrations = service
-            .migrations
-            .iter()
-            .filter(|migration| rollout.target.as_ref().is_some_and(|to| to.id == migration.release));
-        failures.extend(migrations.filter_map(|it| program_failure("bin/migrate", it.state.as_ref()?)));
+        let migrations = service.migrations.iter().filter(|migration| {
+            rollout.target.as_ref().is_some_and(|to| to.id == migration.release)
+        });
+        failures
+            .extend(migrations.filter_map(|it| program_failure("bin/migrate", it.state.as_ref()?)));
     }
-    let host_failures = rollout.failures.iter().chain(rollback.into_iter().flat_map(|it| &it.failures));
+    let host_failures =
+        rollout.failures.iter().chain(rollback.into_iter().flat_map(|it| &it.failures));
     failures.extend(host_failures.map(|failure| host_failure(failure, service)));
     card(page, "failures", "What failed", &failures)
 }
 
-/// Failures outside the current rollout: a failed `bin/contract`, crashes, and hosts that could not catch up.
-pub(super) fn for_service(page: &Page<'_>, service: &ServiceStatus, current: Option<&Rollout>) -> Markup {
-    let with_output = page.snapshot.events_of(&service.service).filter(|event| !event.tail.is_empty());
-    let since_rollout = with_output.filter(|event| current.is_none_or(|it| it.began_ms <= event.at_ms));
+/// Failures outside the current rollout: a failed `bin/contract`, crashes, and hosts that could not
+/// catch up.
+pub(super) fn for_service(
+    page: &Page<'_>,
+    service: &ServiceStatus,
+    current: Option<&Rollout>,
+) -> Markup {
+    let with_output =
+        page.snapshot.events_of(&service.service).filter(|event| !event.tail.is_empty());
+    let since_rollout =
+        with_output.filter(|event| current.is_none_or(|it| it.began_ms <= event.at_ms));
     let last_output: BTreeMap<_, _> = since_rollout.map(|event| (event.host(), event)).collect();
-    let failing =
-        service.hosts.iter().filter(|host| host.silent_ms.is_none() && hosts::condition(host).0 == Tone::Bad);
+    let failing = service
+        .hosts
+        .iter()
+        .filter(|host| host.silent_ms.is_none() && hosts::condition(host).0 == Tone::Bad);
     let host_failures = failing.filter_map(|host| {
         let event = last_output.get(host.host.as_str())?;
         match event.detail.as_ref()? {
@@ -66,11 +76,14 @@ pub(super) fn for_service(page: &Page<'_>, service: &ServiceStatus, current: Opt
                 reason: &change.reason,
                 tail: &event.tail,
             }),
-            Detail::HostFailed(failure) if event.rollout.is_none() => Some(host_failure(failure, service)),
+            Detail::HostFailed(failure) if event.rollout.is_none() => {
+                Some(host_failure(failure, service))
+            }
             _ => None,
         }
     });
-    let contract = service.contract().and_then(|it| program_failure("bin/contract", it.state.as_ref()?));
+    let contract =
+        service.contract().and_then(|it| program_failure("bin/contract", it.state.as_ref()?));
     card(
         page,
         "crashes",
@@ -80,8 +93,11 @@ pub(super) fn for_service(page: &Page<'_>, service: &ServiceStatus, current: Opt
 }
 
 fn host_failure<'a>(failure: &'a HostFailure, service: &ServiceStatus) -> Failure<'a> {
-    let title =
-        format!("{} failed while {}", failure.host, widgets::phase(failure.phase(), service.is_system()));
+    let title = format!(
+        "{} failed while {}",
+        failure.host,
+        widgets::phase(failure.phase(), service.is_system())
+    );
     Failure { title, reason: &failure.reason, tail: &failure.tail }
 }
 

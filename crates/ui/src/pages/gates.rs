@@ -32,7 +32,8 @@ fn holds<'a>(service: &'a ServiceStatus, rollout: &'a Rollout) -> impl Iterator<
     service.holds.iter().filter(|hold| hold.rollout == Some(rollout.id) && hold.gate.is_some())
 }
 
-/// The badge of a rollout that a gate, an alarm or the freeze blocks. An alarm's watch period does not count.
+/// The badge of a rollout that a gate, an alarm or the freeze blocks. An alarm's watch period does
+/// not count.
 pub(super) fn held_state(service: &ServiceStatus, rollout: &Rollout) -> Option<(Tone, String)> {
     let states = holds(service, rollout).filter_map(|hold| match hold.name.as_str() {
         "alarm_watch" => None,
@@ -45,7 +46,8 @@ pub(super) fn held_state(service: &ServiceStatus, rollout: &Rollout) -> Option<(
     states.min().map(|(tone, label)| (tone, label.to_owned()))
 }
 
-/// The headline while a time window is closed. "Is being updated" would be misleading for a wait of days.
+/// The headline while a time window is closed. "Is being updated" would be misleading for a wait of
+/// days.
 pub(super) fn window_headline(service: &ServiceStatus) -> Option<String> {
     let is_closed = service.holds.iter().any(|hold| hold.name == "gate_closed");
     (is_closed && service.holds.iter().all(|hold| hold.gate.is_some()))
@@ -53,8 +55,10 @@ pub(super) fn window_headline(service: &ServiceStatus) -> Option<String> {
 }
 
 pub(super) fn card(service: &ServiceStatus, rollout: &Rollout) -> Markup {
-    let is_holding = |gate: &GateStatus| holds(service, rollout).any(|hold| hold.gate() == gate.name);
-    let mut rows: Vec<_> = rollout.gates.iter().map(|gate| live_row(gate, is_holding(gate))).collect();
+    let is_holding =
+        |gate: &GateStatus| holds(service, rollout).any(|hold| hold.gate() == gate.name);
+    let mut rows: Vec<_> =
+        rollout.gates.iter().map(|gate| live_row(gate, is_holding(gate))).collect();
     if rows.is_empty() {
         rows = history_rows(rollout);
     }
@@ -95,8 +99,10 @@ fn live_row(gate: &GateStatus, is_holding: bool) -> Markup {
 
 /// The history does not record gate states, only approvals, overrides and fired alarms.
 fn history_rows(rollout: &Rollout) -> Vec<Markup> {
-    let fired =
-        rollout.fired_alarm.iter().map(|name| row(name, (Tone::Bad, "fired"), "", &"it stopped the rollout"));
+    let fired = rollout
+        .fired_alarm
+        .iter()
+        .map(|name| row(name, (Tone::Bad, "fired"), "", &"it stopped the rollout"));
     let approvals = rollout.approvals.iter().map(|it| (it, (Tone::Good, "approved")));
     let overrides = rollout.overrides.iter().map(|it| (it, (Tone::Off, "overridden")));
     let decisions = approvals.chain(overrides).filter_map(|(it, state)| {

@@ -1,4 +1,5 @@
-//! The hosts of a service, unhealthy ones first. In a large fleet, hosts in the same state share a row.
+//! The hosts of a service, unhealthy ones first. In a large fleet, hosts in the same state share a
+//! row.
 
 use std::collections::BTreeMap;
 
@@ -25,8 +26,9 @@ pub(super) fn render(page: &Page<'_>, service: &ServiceStatus) -> Markup {
         let release = host.current.as_ref().map_or("", |it| &it.id);
         groups.entry((condition(host), host.part, release)).or_default().push(host);
     }
-    let is_collapsed =
-        |hosts: &[&HostStatus]| page.limit(GROUP_ABOVE) < service.hosts.len() && hosts.len() > ROWS_PER_GROUP;
+    let is_collapsed = |hosts: &[&HostStatus]| {
+        page.limit(GROUP_ABOVE) < service.hosts.len() && hosts.len() > ROWS_PER_GROUP
+    };
     html! {
         section.card #hosts {
             header { h2 { "Hosts" } span.aside { (capacity(service)) } (meter(service)) }
@@ -86,7 +88,8 @@ pub(super) fn meter(service: &ServiceStatus) -> Markup {
 }
 
 pub(super) fn condition(host: &HostStatus) -> (Tone, &'static str) {
-    let changes_system = host.change.as_ref().is_some_and(|it| it.for_system || host.system.is_some());
+    let changes_system =
+        host.change.as_ref().is_some_and(|it| it.for_system || host.system.is_some());
     match (host.phase(), &host.system) {
         _ if host.excluded.is_some() => (Tone::Off, "excluded"),
         (Some(HostPhase::Parked), _) => {
@@ -158,7 +161,9 @@ fn notes(host: &HostStatus) -> Vec<String> {
         let phase = widgets::phase(change.phase(), change.for_system || host.system.is_some());
         notes.extend(change.for_system.then(|| "system change".to_owned()));
         notes.push(format!("{phase} for {}", seconds(change.since_ms)));
-        notes.extend((!host.waits_for.is_empty()).then(|| format!("waiting for {}", host.waits_for)));
+        notes.extend(
+            (!host.waits_for.is_empty()).then(|| format!("waiting for {}", host.waits_for)),
+        );
     }
     notes.extend(host.excluded.iter().map(|by| format!("excluded by {}", operator(by))));
     notes.extend(host.parked.iter().map(|by| format!("drain requested by {}", operator(by))));
@@ -188,6 +193,8 @@ fn health_notes(health: &Health) -> Vec<String> {
     }
     let restarts = health.restarts() as usize;
     notes.extend((restarts > 0).then(|| count(restarts, "restart")));
-    notes.extend(health.other.iter().map(|it| format!("also runs {} ({})", short(&it.release), it.step)));
+    notes.extend(
+        health.other.iter().map(|it| format!("also runs {} ({})", short(&it.release), it.step)),
+    );
     notes
 }

@@ -30,8 +30,11 @@ pub(super) fn render(page: &Page<'_>, service: &ServiceStatus) -> Markup {
 
 /// Describes a job that is stalled, or whose last run failed.
 pub(super) fn problem(job: &JobStatus) -> Option<String> {
-    let verb =
-        if job.stalled { "cannot start" } else { job.last.as_ref().filter(|last| last.is_failure())?.verb() };
+    let verb = if job.stalled {
+        "cannot start"
+    } else {
+        job.last.as_ref().filter(|last| last.is_failure())?.verb()
+    };
     Some(format!("Job {} {verb}", job.job))
 }
 

@@ -24,8 +24,9 @@ use crate::{route::Route, snapshot::Snapshot};
 pub(crate) struct Page<'a> {
     pub(crate) snapshot: &'a Snapshot,
     pub(crate) token: &'a str,
-    /// A random id of this server process, which the browser never sends, so no other program can learn it. The page's
-    /// script compares it to detect that another program has taken over the port.
+    /// A random id of this server process, which the browser never sends, so no other program can
+    /// learn it. The page's script compares it to detect that another program has taken over
+    /// the port.
     pub(crate) instance: &'a str,
     pub(crate) fleet_options: &'a [String],
     /// Disables the truncation of long lists.

@@ -45,7 +45,9 @@ fn hero(page: &Page<'_>, services: &[&ServiceStatus]) -> Markup {
     let failing_jobs = services.iter().flat_map(|it| &it.jobs).filter_map(jobs::problem).count();
     let only_jobs_fail = state == State::Ok && failing_jobs > 0;
     let title = match (state, &affected[..]) {
-        _ if only_jobs_fail => headline(&count(failing_jobs, "job"), State::NeedsPerson, failing_jobs > 1),
+        _ if only_jobs_fail => {
+            headline(&count(failing_jobs, "job"), State::NeedsPerson, failing_jobs > 1)
+        }
         (State::Unknown, _) => headline("the fleet", state, false),
         (_, []) => "No services yet".to_owned(),
         (State::Ok, all) if all.len() == services.len() => headline("All services", state, true),
@@ -53,8 +55,7 @@ fn hero(page: &Page<'_>, services: &[&ServiceStatus]) -> Markup {
         (_, several) => headline(&count(several.len(), "service"), state, true),
     };
     let hosts: BTreeSet<_> = services.iter().flat_map(|it| &it.hosts).map(|it| &it.host).collect();
-    let summary =
-        html! { (count(snapshot.status.services.len(), "service")) " on " (count(hosts.len(), "host")) };
+    let summary = html! { (count(snapshot.status.services.len(), "service")) " on " (count(hosts.len(), "host")) };
     let tone = if only_jobs_fail { Tone::Warn } else { widgets::state(state).0 };
     widgets::hero(tone, &title, &summary)
 }

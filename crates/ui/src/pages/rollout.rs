@@ -81,7 +81,9 @@ pub(super) fn state(rollout: &Rollout) -> (Tone, String) {
         (RolloutWord::Ended, _) => Tone::Bad,
         (RolloutWord::Halted | RolloutWord::RollingBack, _) => Tone::Warn,
         _ if rollout.paused.is_some() => return (Tone::Warn, "paused".into()),
-        (RolloutWord::Rolling, _) if rollout.is_rollback() => return (Tone::Warn, "rolling back".into()),
+        (RolloutWord::Rolling, _) if rollout.is_rollback() => {
+            return (Tone::Warn, "rolling back".into());
+        }
         (RolloutWord::Queued, _) => Tone::Pending,
         _ => Tone::Busy,
     };
@@ -116,5 +118,8 @@ pub(super) fn rollback<'a>(
 fn events<'a>(page: &Page<'a>, service: &'a ServiceStatus, rollout: &Rollout) -> Vec<&'a Event> {
     let rollback = rollback(page, service, rollout).map(|it| it.id);
     let belongs = |id| id == rollout.id || Some(id) == rollback;
-    page.snapshot.events_of(&service.service).filter(|event| event.rollout.is_some_and(belongs)).collect()
+    page.snapshot
+        .events_of(&service.service)
+        .filter(|event| event.rollout.is_some_and(belongs))
+        .collect()
 }

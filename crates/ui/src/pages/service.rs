@@ -13,7 +13,8 @@ use super::{
 };
 use crate::route::Route;
 
-const HISTORY_COLUMNS: [&str; 7] = ["Rollout", "Result", "Change", "Reason", "Started", "Duration", "By"];
+const HISTORY_COLUMNS: [&str; 7] =
+    ["Rollout", "Result", "Change", "Reason", "Started", "Duration", "By"];
 const ROLLOUTS_SHOWN: usize = 6;
 const QUARANTINES_SHOWN: usize = 3;
 
@@ -56,7 +57,9 @@ pub(super) fn headline(service: &ServiceStatus, state: State) -> String {
     let base = widgets::headline(&service.service, state, false);
     match state {
         State::InProgress => gates::window_headline(service).unwrap_or(base),
-        State::Down | State::Degraded if service.is_rolling_back() => format!("{base} and rolling back"),
+        State::Down | State::Degraded if service.is_rolling_back() => {
+            format!("{base} and rolling back")
+        }
         _ => base,
     }
 }
@@ -110,7 +113,9 @@ fn commands(page: &Page<'_>, service: &ServiceStatus) -> Markup {
             }
         }
         None if service.completed.is_some() => {
-            advice.push(format!("Preview a rollback `deployinator rollback --service {name} --dry-run`"));
+            advice.push(format!(
+                "Preview a rollback `deployinator rollback --service {name} --dry-run`"
+            ));
             let floor = service.database.as_ref().map_or(0, |database| database.floor);
             if let (Some(from), Some(to)) = (&service.completed, &service.rollback_target)
                 && floor <= to.generation()
@@ -122,7 +127,8 @@ fn commands(page: &Page<'_>, service: &ServiceStatus) -> Markup {
                 ));
             }
         }
-        None => advice.push(format!("Show the rollout policy `deployinator policy show --service {name}`")),
+        None => advice
+            .push(format!("Show the rollout policy `deployinator policy show --service {name}`")),
     }
     if !service.is_system() {
         advice.push(format!("Read the logs `deployinator logs --service {name} --follow`"));
@@ -135,7 +141,8 @@ fn commands(page: &Page<'_>, service: &ServiceStatus) -> Markup {
     }
 }
 
-/// The label of the abort command. `None` if the previous release may no longer work with the database.
+/// The label of the abort command. `None` if the previous release may no longer work with the
+/// database.
 fn abort_label(service: &ServiceStatus, active: &Rollout) -> Option<String> {
     let floor = service.database.as_ref().map_or(0, |it| it.floor);
     let is_below_floor =
@@ -154,28 +161,43 @@ fn abort_label(service: &ServiceStatus, active: &Rollout) -> Option<String> {
 fn facts(page: &Page<'_>, service: &ServiceStatus) -> Markup {
     let mut facts = Vec::new();
     facts.extend(
-        service.slots.iter().map(|it| ("Slots", format!("{} of {} in use", it.holders.len(), it.limit))),
+        service
+            .slots
+            .iter()
+            .map(|it| ("Slots", format!("{} of {} in use", it.holders.len(), it.limit))),
     );
     facts.extend(service.effective_policy().soak_ms.map(|soak_ms| ("Soak", seconds(soak_ms))));
-    facts.extend(service.next.iter().map(|next| ("Next rollout", format!("r{}, {}", next.id, next.state()))));
+    facts.extend(
+        service.next.iter().map(|next| ("Next rollout", format!("r{}, {}", next.id, next.state()))),
+    );
     facts.extend(service.mixed.then(|| ("Mixed", "Hosts run different releases".to_owned())));
     if let Some(channel) = &service.channel {
         facts.push(("Channel", channel.url.clone()));
-        facts
-            .extend(channel.trouble.iter().chain(&channel.refused).map(|why| ("Channel error", why.clone())));
+        facts.extend(
+            channel
+                .trouble
+                .iter()
+                .chain(&channel.refused)
+                .map(|why| ("Channel error", why.clone())),
+        );
     }
     let warnings = service.active.iter().chain(&service.next).flat_map(|rollout| &rollout.warnings);
     facts.extend(warnings.map(|warning| ("Warning", warning.clone())));
     if !service.rolled_back.is_empty() {
-        facts
-            .push(("Rolled back from", api::format::join_truncated(&service.rolled_back, QUARANTINES_SHOWN)));
+        facts.push((
+            "Rolled back from",
+            api::format::join_truncated(&service.rolled_back, QUARANTINES_SHOWN),
+        ));
     }
     facts.extend(service.database.iter().flat_map(database_facts));
     let mut quarantine: Vec<_> = service.quarantine.iter().collect();
     quarantine.sort_by_key(|it| std::cmp::Reverse(it.rollout));
     let limit = page.limit(QUARANTINES_SHOWN);
     facts.extend(
-        quarantine.iter().take(limit).map(|it| ("Quarantined", format!("{}: {}", it.release, it.reason))),
+        quarantine
+            .iter()
+            .take(limit)
+            .map(|it| ("Quarantined", format!("{}: {}", it.release, it.reason))),
     );
     html! {
         section.card #facts {

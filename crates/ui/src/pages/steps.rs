@@ -23,9 +23,10 @@ enum Step {
 pub(super) fn render(page: &Page<'_>, service: &ServiceStatus, rollout: &Rollout) -> Markup {
     let rollback = rollout::rollback(page, service, rollout);
     let held_state = gates::held_state(service, rollout);
-    let migrates =
-        rollout.kind() == RolloutKind::Push && rollout.target.as_ref().is_some_and(|it| it.migrates);
-    let reached = if held_state.is_some() { blocked_step(rollout, migrates) } else { current_step(rollout) };
+    let migrates = rollout.kind() == RolloutKind::Push
+        && rollout.target.as_ref().is_some_and(|it| it.migrates);
+    let reached =
+        if held_state.is_some() { blocked_step(rollout, migrates) } else { current_step(rollout) };
     let is_over = rollout.ended_ms.is_some() || rollback.is_some();
     let current = match rollback {
         Some(rollback) if rollback.aborted => (Tone::Off, "aborted".to_owned()),
@@ -41,10 +42,14 @@ pub(super) fn render(page: &Page<'_>, service: &ServiceStatus, rollout: &Rollout
         };
         entry(tone, title, label, hosts.filter(|_| !is_over || step <= reached))
     };
-    let (canaries, rest): (Vec<_>, Vec<_>) = rollout.parts.iter().partition(|part| part.wave == Some(0));
+    let (canaries, rest): (Vec<_>, Vec<_>) =
+        rollout.parts.iter().partition(|part| part.wave == Some(0));
     let hosts = |parts: &[&Part]| (rollout.waves > 0).then(|| progress(parts.iter().copied()));
-    let waves =
-        if rollout.waves > 2 { format!("Waves 1–{}", rollout.waves - 1) } else { "Other hosts".into() };
+    let waves = if rollout.waves > 2 {
+        format!("Waves 1–{}", rollout.waves - 1)
+    } else {
+        "Other hosts".into()
+    };
     html! {
         ol.steps {
             @if !rollout.is_undo() {
@@ -61,13 +66,20 @@ pub(super) fn render(page: &Page<'_>, service: &ServiceStatus, rollout: &Rollout
     }
 }
 
-/// The progress of a whole rollout. An automatic rollback marks as `Changed` even the hosts that the failed rollout
-/// never touched. Those hosts are not counted.
-pub(super) fn overall_progress(page: &Page<'_>, service: &ServiceStatus, rollout: &Rollout) -> String {
-    let cause = page.snapshot.rollouts(service).into_iter().find(|it| Some(it.id) == rollout.rollback_of);
+/// The progress of a whole rollout. An automatic rollback marks as `Changed` even the hosts that
+/// the failed rollout never touched. Those hosts are not counted.
+pub(super) fn overall_progress(
+    page: &Page<'_>,
+    service: &ServiceStatus,
+    rollout: &Rollout,
+) -> String {
+    let cause =
+        page.snapshot.rollouts(service).into_iter().find(|it| Some(it.id) == rollout.rollback_of);
     let Some(cause) = cause else { return progress(rollout.parts.iter()) };
-    let started = cause.parts.iter().filter(|it| it.wave.is_some() && it.state() != PartState::Pending);
-    // A host whose change was aborted is `Pending` again, so only the events show that it was touched.
+    let started =
+        cause.parts.iter().filter(|it| it.wave.is_some() && it.state() != PartState::Pending);
+    // A host whose change was aborted is `Pending` again, so only the events show that it was
+    // touched.
     let events = page.snapshot.events_of(&service.service);
     let phase_events = events.filter(|it| it.rollout == Some(cause.id) && it.kind == "host_moved");
     let touched: BTreeSet<_> =
@@ -101,8 +113,10 @@ fn entry(tone: Tone, title: &str, label: &str, hosts: Option<String>) -> Markup 
 
 /// The step that a gate keeps a rollout from beginning or finishing.
 fn blocked_step(rollout: &Rollout, migrates: bool) -> Step {
-    let mut remaining =
-        rollout.parts.iter().filter(|it| matches!(it.state(), PartState::Pending | PartState::Changing));
+    let mut remaining = rollout
+        .parts
+        .iter()
+        .filter(|it| matches!(it.state(), PartState::Pending | PartState::Changing));
     match current_step(rollout) {
         Step::Stage if migrates => Step::Migrate,
         Step::Stage => Step::Canary,
@@ -116,7 +130,8 @@ fn blocked_step(rollout: &Rollout, migrates: bool) -> Step {
 /// The step that a rollout is in, or in which it ended.
 fn current_step(rollout: &Rollout) -> Step {
     let Some(phase) = &rollout.phase else { return Step::Queue };
-    let kind = if phase.word() == RolloutWord::Halted { phase.halted_during() } else { phase.word() };
+    let kind =
+        if phase.word() == RolloutWord::Halted { phase.halted_during() } else { phase.word() };
     match (kind, phase.outcome(), rollout.waves) {
         (RolloutWord::Queued, ..) => Step::Queue,
         (_, Outcome::Completed, _) => Step::Done,

@@ -10,7 +10,8 @@ use api::{
 use maud::{Markup, Render, html};
 use model::fleet::PhaseKind;
 
-/// A colour with its own shape, so that colour is never the only signal. It renders as an icon. Worse tones sort first.
+/// A colour with its own shape, so that colour is never the only signal. It renders as an icon.
+/// Worse tones sort first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Tone {
     Bad,
@@ -38,7 +39,9 @@ impl Render for Tone {
     fn render(&self) -> Markup {
         const CIRCLE: &str = "M8 1.5a6.5 6.5 0 1 0 0 13a6.5 6.5 0 1 0 0-13z";
         let (outline, mark) = match self {
-            Self::Bad => ("M5.3 1.5h5.4l3.8 3.8v5.4l-3.8 3.8H5.3l-3.8-3.8V5.3z", "M6 6l4 4m0-4l-4 4"),
+            Self::Bad => {
+                ("M5.3 1.5h5.4l3.8 3.8v5.4l-3.8 3.8H5.3l-3.8-3.8V5.3z", "M6 6l4 4m0-4l-4 4")
+            }
             Self::Warn => ("M8 1.5L15 14H1z", "M8 6.3V9m0 2.5v.1"),
             Self::Unknown => (CIRCLE, "M6.2 6.3a1.8 1.8 0 1 1 1.8 2v.6m0 2.4v.1"),
             Self::Busy => (CIRCLE, "M5 8h6M8.5 5.5L11 8l-2.5 2.5"),
@@ -122,7 +125,11 @@ pub(super) fn phase(phase: HostPhase, is_system: bool) -> String {
 }
 
 pub(super) fn operator(by: &Operator) -> String {
-    if by.reason.is_empty() { by.attribution() } else { format!("{}: {}", by.attribution(), by.reason) }
+    if by.reason.is_empty() {
+        by.attribution()
+    } else {
+        format!("{}: {}", by.attribution(), by.reason)
+    }
 }
 
 /// The time of day in UTC, preceded by the date if it differs from that of `now_ms`.
@@ -131,12 +138,14 @@ pub(super) fn time(at_ms: u64, now_ms: u64) -> Markup {
     /// The formatter fails after the year 9999.
     const LAST_MS: u64 = 253_402_300_799_000;
     let full =
-        humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(at_ms.min(LAST_MS))).to_string();
+        humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(at_ms.min(LAST_MS)))
+            .to_string();
     let (date, clock) = full.trim_end_matches('Z').split_once('T').unwrap_or_default();
     html! { time datetime=(full) title=(full) { @if at_ms / DAY_MS != now_ms / DAY_MS { (date) " " } (clock) } }
 }
 
-/// An SVG length. The content security policy forbids inline styles, so all geometry is in attributes.
+/// An SVG length. The content security policy forbids inline styles, so all geometry is in
+/// attributes.
 pub(super) fn percent(part: u64, whole: u64) -> String {
     format!("{:.2}%", 100.0 * part as f64 / whole.max(1) as f64)
 }

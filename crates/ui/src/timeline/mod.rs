@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 
 use api::v1::{Event, HostPhase, MigrationWord, Rollout, RolloutWord, event::Detail};
 
-/// Longer waits, such as for a time window, are omitted. They would squeeze the steps into one pixel.
+/// Longer waits, such as for a time window, are omitted. They would squeeze the steps into one
+/// pixel.
 const MAX_IDLE_MS: u64 = 600_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,7 +62,10 @@ impl Lane {
 
     /// When the host's change began.
     pub(crate) fn change_started_ms(&self) -> Option<u64> {
-        self.spans.iter().find(|span| matches!(span.activity, Activity::Host(_))).map(|span| span.start_ms)
+        self.spans
+            .iter()
+            .find(|span| matches!(span.activity, Activity::Host(_)))
+            .map(|span| span.start_ms)
     }
 
     fn extend_to(&mut self, at_ms: u64) {
@@ -73,15 +77,19 @@ impl Lane {
     fn switch(&mut self, next: Option<Activity>, at_ms: u64) {
         self.extend_to(at_ms);
         if !self.is_open || self.spans.last().map(|span| span.activity) != next {
-            self.spans.extend(next.map(|activity| Span { activity, start_ms: at_ms, length_ms: 0 }));
+            self.spans.extend(next.map(|activity| Span {
+                activity,
+                start_ms: at_ms,
+                length_ms: 0,
+            }));
         }
         self.is_open = next.is_some();
     }
 }
 
 impl<'a> Timeline<'a> {
-    /// `events` are those of the rollout and of its rollback, in order. `is_held` is set while a gate, an alarm or the
-    /// freeze holds the rollout.
+    /// `events` are those of the rollout and of its rollback, in order. `is_held` is set while a
+    /// gate, an alarm or the freeze holds the rollout.
     pub(crate) fn new(rollout: &Rollout, events: &[&'a Event], now_ms: u64, is_held: bool) -> Self {
         let mut timeline = Self::default();
         let Some(start_ms) = events.first().map(|event| event.at_ms) else { return timeline };
@@ -98,15 +106,17 @@ impl<'a> Timeline<'a> {
             }
         }
         let is_waiting = rollout.paused.is_some() || rollout.phase_kind() == RolloutWord::Halted;
-        if rollout.ended_ms.is_none() && (!is_waiting || timeline.hosts.values().any(|lane| lane.is_open)) {
+        if rollout.ended_ms.is_none()
+            && (!is_waiting || timeline.hosts.values().any(|lane| lane.is_open))
+        {
             timeline.advance(now_ms.saturating_sub(start_ms), false);
         }
         timeline.hosts.retain(|_, lane| !lane.spans.is_empty());
         for lane in timeline.hosts.values_mut().chain([&mut timeline.overall]) {
             lane.extend_to(timeline.length_ms);
         }
-        // Mark waits only if idle hosts were really idle. A host also looks idle if the first event of its step is no
-        // longer retained, or while it downloads.
+        // Mark waits only if idle hosts were really idle. A host also looks idle if the first event
+        // of its step is no longer retained, or while it downloads.
         let may_be_downloading = rollout.phase_kind() == RolloutWord::Staging && !is_held;
         if timeline.is_complete && !may_be_downloading {
             let steps = timeline.hosts.values().flat_map(|lane| &lane.spans);
@@ -154,7 +164,8 @@ impl<'a> Timeline<'a> {
             Detail::RolloutMoved(phase) => {
                 if phase.word() == RolloutWord::Staging {
                     self.staging_since_ms = Some(self.length_ms);
-                    // The first event does not name a phase. If staging begins only now, the rollout was queued until now.
+                    // The first event does not name a phase. If staging begins only now, the
+                    // rollout was queued until now.
                     if let [first] = &mut self.overall.spans[..]
                         && self.is_complete
                     {
@@ -170,8 +181,9 @@ impl<'a> Timeline<'a> {
             Detail::RolloutEnded(_) => self.phase = None,
             _ => return,
         }
-        let activity =
-            self.phase.map(|phase| if self.is_paused { Activity::Paused } else { Activity::Rollout(phase) });
+        let activity = self
+            .phase
+            .map(|phase| if self.is_paused { Activity::Paused } else { Activity::Rollout(phase) });
         self.overall.switch(activity, self.length_ms);
     }
 

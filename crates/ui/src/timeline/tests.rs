@@ -7,7 +7,8 @@ fn phase(state: RolloutWord) -> RolloutPhase {
 }
 
 fn event(&(at_ms, kind): &(u64, &str)) -> Event {
-    let moved = |to: HostPhase| Detail::HostMoved(HostMoved { to: to.into(), ..Default::default() });
+    let moved =
+        |to: HostPhase| Detail::HostMoved(HostMoved { to: to.into(), ..Default::default() });
     let detail = match kind {
         "began" => Detail::RolloutBegan(Default::default()),
         "staging" => Detail::RolloutMoved(phase(RolloutWord::Staging)),
@@ -19,16 +20,24 @@ fn event(&(at_ms, kind): &(u64, &str)) -> Event {
         "soaking" => moved(HostPhase::Soaking),
         _ => Detail::HostSettled(Default::default()),
     };
-    Event { at_ms, rollout: Some(0), host: Some("h1".into()), detail: Some(detail), ..Default::default() }
+    Event {
+        at_ms,
+        rollout: Some(0),
+        host: Some("h1".into()),
+        detail: Some(detail),
+        ..Default::default()
+    }
 }
 
-/// Builds the timeline of `events` as of 1000 ms. Asserts h1's spans, each as (start, length), and the total length.
+/// Builds the timeline of `events` as of 1000 ms. Asserts h1's spans, each as (start, length), and
+/// the total length.
 #[track_caller]
 fn assert_spans(state: RolloutWord, events: &[(u64, &str)], spans: &[(u64, u64)], length_ms: u64) {
     let events: Vec<_> = events.iter().map(event).collect();
     let rollout = Rollout { phase: Some(phase(state)), ..Default::default() };
     let timeline = Timeline::new(&rollout, &events.iter().collect::<Vec<_>>(), 1000, false);
-    let actual: Vec<_> = timeline.hosts["h1"].spans.iter().map(|it| (it.start_ms, it.length_ms)).collect();
+    let actual: Vec<_> =
+        timeline.hosts["h1"].spans.iter().map(|it| (it.start_ms, it.length_ms)).collect();
     assert_eq!((&actual[..], timeline.length_ms), (spans, length_ms));
 }
 
@@ -81,7 +90,8 @@ fn a_long_wait_is_left_out_but_a_long_step_is_not() {
     assert_spans(RolloutWord::Halted, &events, &[(0, HOUR), (HOUR, HOUR)], 2 * HOUR);
 }
 
-/// The activity and length of each span of the rollout as a whole, as of 60 s. All times are in seconds.
+/// The activity and length of each span of the rollout as a whole, as of 60 s. All times are in
+/// seconds.
 fn phases(state: RolloutWord, is_held: bool, events: &[(u64, &str)]) -> Vec<(Activity, u64)> {
     let events: Vec<_> = events.iter().map(|&(at, kind)| event(&(at * 1000, kind))).collect();
     let rollout = Rollout { phase: Some(phase(state)), ..Default::default() };
@@ -107,7 +117,15 @@ fn gaps_between_steps_are_shown_as_waiting() {
     ];
     assert_eq!(
         phases(RolloutWord::Rolling, true, &events),
-        [(staging, 2), (Waiting, 8), (rolling, 5), (Waiting, 5), (Paused, 10), (rolling, 4), (Waiting, 26)]
+        [
+            (staging, 2),
+            (Waiting, 8),
+            (rolling, 5),
+            (Waiting, 5),
+            (Paused, 10),
+            (rolling, 4),
+            (Waiting, 26)
+        ]
     );
 }
 
@@ -116,5 +134,8 @@ fn unfinished_download_is_shown_as_staging() {
     let events = [(0, "began"), (2, "staged")];
     let staging = Activity::Rollout(RolloutWord::Staging);
     assert_eq!(phases(RolloutWord::Staging, false, &events), [(staging, 60)]);
-    assert_eq!(phases(RolloutWord::Staging, true, &events), [(staging, 2), (Activity::Waiting, 58)]);
+    assert_eq!(
+        phases(RolloutWord::Staging, true, &events),
+        [(staging, 2), (Activity::Waiting, 58)]
+    );
 }

@@ -1,5 +1,5 @@
-//! Finds the periods in which a rollout waited. Waiting for a gate produces no event, so a wait is inferred wherever no
-//! host is running a step.
+//! Finds the periods in which a rollout waited. Waiting for a gate produces no event, so a wait is
+//! inferred wherever no host is running a step.
 
 use std::ops::Range;
 
@@ -25,7 +25,11 @@ pub(super) fn mark<'a>(phases: &[Span], steps: impl Iterator<Item = &'a Span>) -
             continue;
         }
         let mut push = |activity, Range { start, end }| {
-            spans.extend((start < end).then(|| Span { activity, start_ms: start, length_ms: end - start }));
+            spans.extend((start < end).then(|| Span {
+                activity,
+                start_ms: start,
+                length_ms: end - start,
+            }));
         };
         let mut rest = range(phase);
         for gap in &gaps {

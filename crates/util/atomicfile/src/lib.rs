@@ -2,7 +2,8 @@
 //!
 //! Guarantees: readers see either the old or the new content, even after a crash.
 //!
-//! Out of scope: locking. Threads that replace the same file must synchronise; separate processes need not.
+//! Out of scope: locking. Threads that replace the same file must synchronise; separate processes
+//! need not.
 
 mod remove;
 pub mod reserve;
@@ -29,19 +30,23 @@ const PREFIX: &str = ".tmp-";
 const SUFFIX: &str = ".new";
 const LEFTOVER_AGE: Duration = Duration::from_secs(3600);
 
-/// Replaces or creates a file. The content and the name are on disk when this returns. On a full disk, this uses the
-/// [`reserve`].
+/// Replaces or creates a file. The content and the name are on disk when this returns. On a full
+/// disk, this uses the [`reserve`].
 ///
 /// # Errors
 /// The write failed, which leaves the file unchanged, or the directory cannot be flushed.
 pub fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     let temporary = temporary(path);
-    // A crashed process with the same pid may have left this file. `create_new` never follows a planted symlink.
+    // A crashed process with the same pid may have left this file. `create_new` never follows a
+    // planted symlink.
     let _ = fs::remove_file(&temporary);
-    let file =
-        reserve::retry(path, || OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary))?;
-    let written = reserve::retry(path, || file.write_all_at(content, 0)).and_then(|()| file.sync_all());
-    if let Err(error) = written.and_then(|()| reserve::retry(path, || fs::rename(&temporary, path))) {
+    let file = reserve::retry(path, || {
+        OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)
+    })?;
+    let written =
+        reserve::retry(path, || file.write_all_at(content, 0)).and_then(|()| file.sync_all());
+    if let Err(error) = written.and_then(|()| reserve::retry(path, || fs::rename(&temporary, path)))
+    {
         let _ = fs::remove_file(&temporary);
         return Err(error);
     }
@@ -56,13 +61,15 @@ fn temporary(path: &Path) -> PathBuf {
     path.with_file_name(name)
 }
 
-/// Removes the temporary files that crashes have left in `dir`, and in `depth` levels below it. Keeps recent files,
-/// because another process may still be writing them.
+/// Removes the temporary files that crashes have left in `dir`, and in `depth` levels below it.
+/// Keeps recent files, because another process may still be writing them.
 pub fn remove_leftovers(dir: &Path, depth: usize) {
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         let Ok(metadata) = entry.metadata() else { continue };
-        let is_temporary =
-            entry.file_name().to_str().is_some_and(|name| name.starts_with(PREFIX) && name.ends_with(SUFFIX));
+        let is_temporary = entry
+            .file_name()
+            .to_str()
+            .is_some_and(|name| name.starts_with(PREFIX) && name.ends_with(SUFFIX));
         let age = metadata.modified().ok().and_then(|modified| modified.elapsed().ok());
         if metadata.is_dir() && depth > 0 {
             remove_leftovers(&entry.path(), depth - 1);
@@ -81,8 +88,9 @@ pub fn sync_parent(path: &Path) -> io::Result<()> {
     File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
 }
 
-/// Runs blocking I/O on this thread, and moves the thread's other tasks to another worker. Unlike with `spawn_blocking`,
-/// the caller cannot be cancelled midway. On a single-threaded runtime, this blocks all tasks.
+/// Runs blocking I/O on this thread, and moves the thread's other tasks to another worker. Unlike
+/// with `spawn_blocking`, the caller cannot be cancelled midway. On a single-threaded runtime, this
+/// blocks all tasks.
 pub fn blocking<T>(work: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),

@@ -24,8 +24,8 @@ struct Level {
     siblings: Vec<OsString>,
 }
 
-/// Removes a file, a link, or a directory of any depth, also a read-only one. Follows no link, and enters no mount
-/// point. Succeeds if `path` does not exist.
+/// Removes a file, a link, or a directory of any depth, also a read-only one. Follows no link, and
+/// enters no mount point. Succeeds if `path` does not exist.
 ///
 /// # Errors
 /// An entry is a mount point, or cannot be removed. The other entries are still removed.
@@ -57,9 +57,11 @@ pub fn remove_tree(path: &Path) -> io::Result<()> {
         } else {
             return result;
         };
-        if let Some(error) = removed.err().filter(|error| *error != Errno::NOENT && result.is_ok()) {
+        if let Some(error) = removed.err().filter(|error| *error != Errno::NOENT && result.is_ok())
+        {
             let relative: PathBuf = levels.iter().map(|level| &level.name).chain([&name]).collect();
-            let cause = if error == Errno::BUSY { "it is a mount point".into() } else { error.to_string() };
+            let cause =
+                if error == Errno::BUSY { "it is a mount point".into() } else { error.to_string() };
             let text = format!("{:.500} stays: {cause}", parent.join(relative).to_string_lossy());
             result = Err(io::Error::new(error.kind(), text));
         }
@@ -67,7 +69,10 @@ pub fn remove_tree(path: &Path) -> io::Result<()> {
 }
 
 /// Removes an entry, or opens and lists it if it is a directory with content.
-fn remove_or_enter(parent: &OwnedFd, name: &OsStr) -> Result<Option<(OwnedFd, Vec<OsString>)>, Errno> {
+fn remove_or_enter(
+    parent: &OwnedFd,
+    name: &OsStr,
+) -> Result<Option<(OwnedFd, Vec<OsString>)>, Errno> {
     // This fails with EBUSY for a mount point. Device numbers would not reveal a bind mount.
     match unlinkat(parent, name, AtFlags::REMOVEDIR) {
         Err(Errno::NOTEMPTY | Errno::EXIST) => (),
@@ -76,7 +81,9 @@ fn remove_or_enter(parent: &OwnedFd, name: &OsStr) -> Result<Option<(OwnedFd, Ve
     }
     let enter = || openat(parent, name, DIRECTORY | OFlags::NOFOLLOW, Mode::empty());
     let directory = match enter() {
-        Err(Errno::ACCESS) => chmodat(parent, name, Mode::RWXU, AtFlags::empty()).and_then(|()| enter())?,
+        Err(Errno::ACCESS) => {
+            chmodat(parent, name, Mode::RWXU, AtFlags::empty()).and_then(|()| enter())?
+        }
         opened => opened?,
     };
     let mode = Mode::from_raw_mode(fstat(&directory)?.st_mode);
@@ -91,7 +98,8 @@ fn remove_or_enter(parent: &OwnedFd, name: &OsStr) -> Result<Option<(OwnedFd, Ve
     Ok(Some((directory, names)))
 }
 
-/// Reopens the parent through `..`, because keeping every level open would exhaust the file descriptors.
+/// Reopens the parent through `..`, because keeping every level open would exhaust the file
+/// descriptors.
 fn open_parent(directory: &OwnedFd, expected: &Stat) -> io::Result<OwnedFd> {
     let parent = openat(directory, "..", DIRECTORY, Mode::empty())?;
     let found = fstat(&parent)?;
@@ -135,9 +143,13 @@ mod tests {
         const FOLDER: &str = "DEPLOYINATOR_TEST_FOLDER";
         if let Some(dir) = env::var_os(FOLDER) {
             let error = remove_tree(&Path::new(&dir).join("tree")).unwrap_err();
-            return assert!(error.to_string().ends_with("tree/a/disk stays: it is a mount point"), "{error}");
+            return assert!(
+                error.to_string().ends_with("tree/a/disk stays: it is a mount point"),
+                "{error}"
+            );
         }
-        if !Command::new("unshare").args(["--mount", "true"]).status().is_ok_and(|it| it.success()) {
+        if !Command::new("unshare").args(["--mount", "true"]).status().is_ok_and(|it| it.success())
+        {
             return eprintln!("skipped: it needs root");
         }
         // The test runs again in a mount namespace.

@@ -1,8 +1,8 @@
 //! Disk space and inodes that are set aside for small writes that must not fail.
 //!
-//! Any process of the reserve's owner can use it, for any file below the directory that contains the reserve. Space is
-//! released in small pieces, each just before a write, because the program that has filled the disk would use up any
-//! space that stayed free.
+//! Any process of the reserve's owner can use it, for any file below the directory that contains
+//! the reserve. Space is released in small pieces, each just before a write, because the program
+//! that has filled the disk would use up any space that stayed free.
 
 use std::{
     fs::{self, DirBuilder, File},
@@ -23,11 +23,13 @@ pub const INODES: u64 = 32;
 
 const FOLDER: &str = "disk-reserve";
 const SPACE_FILE: &str = "space";
-/// The space released for a write's first retry. It doubles with each further retry, up to [`MAX_PIECE_BYTES`].
+/// The space released for a write's first retry. It doubles with each further retry, up to
+/// [`MAX_PIECE_BYTES`].
 const BLOCK_BYTES: u64 = 4096;
 const MAX_PIECE_BYTES: u64 = 512 << 10;
 
-/// Creates or completes the reserve in `dir`. A file system that cannot preallocate gets only the inodes.
+/// Creates or completes the reserve in `dir`. A file system that cannot preallocate gets only the
+/// inodes.
 ///
 /// # Errors
 /// The disk is full or not writable.
@@ -42,17 +44,20 @@ pub fn fill(dir: &Path) -> io::Result<()> {
     if bytes_left(dir) >= BYTES {
         return Ok(());
     }
-    let space = File::options().write(true).create(true).truncate(false).open(folder.join(SPACE_FILE))?;
+    let space =
+        File::options().write(true).create(true).truncate(false).open(folder.join(SPACE_FILE))?;
     match fallocate(&space, FallocateFlags::empty(), 0, BYTES) {
         Ok(()) | Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(()),
         Err(error) => Err(error.into()),
     }
 }
 
-/// The space that the reserve in `dir` still holds. A copy of the directory may have a sparse file, which holds none.
+/// The space that the reserve in `dir` still holds. A copy of the directory may have a sparse file,
+/// which holds none.
 #[must_use]
 pub fn bytes_left(dir: &Path) -> u64 {
-    fs::metadata(dir.join(FOLDER).join(SPACE_FILE)).map_or(0, |file| file.len().min(file.blocks() * 512))
+    fs::metadata(dir.join(FOLDER).join(SPACE_FILE))
+        .map_or(0, |file| file.len().min(file.blocks() * 512))
 }
 
 /// The inodes that the reserve in `dir` still holds.
@@ -61,8 +66,8 @@ pub fn inodes_left(dir: &Path) -> u64 {
     inode_files(&dir.join(FOLDER)).map(|file| u64::from(file.exists())).sum()
 }
 
-/// Calls `write`, which writes to `path`. While the disk is full, releases a piece of the reserve and calls it again.
-/// `write` must not use the reserve itself, because that is locked meanwhile.
+/// Calls `write`, which writes to `path`. While the disk is full, releases a piece of the reserve
+/// and calls it again. `write` must not use the reserve itself, because that is locked meanwhile.
 ///
 /// # Errors
 /// `write` failed for another reason, or `path` has no reserve left.
@@ -71,7 +76,9 @@ pub fn retry<T>(path: &Path, mut write: impl FnMut() -> io::Result<T>) -> io::Re
     if !is_out_of_space(&result) {
         return result;
     }
-    let Some(mut reserve) = find(path).and_then(|folder| Reserve::lock(folder).ok()) else { return result };
+    let Some(mut reserve) = find(path).and_then(|folder| Reserve::lock(folder).ok()) else {
+        return result;
+    };
     let before = reserve.length;
     let mut bytes = BLOCK_BYTES;
     while is_out_of_space(&result) && reserve.release(bytes) {
@@ -83,9 +90,9 @@ pub fn retry<T>(path: &Path, mut write: impl FnMut() -> io::Result<T>) -> io::Re
 }
 
 fn is_out_of_space<T>(result: &io::Result<T>) -> bool {
-    result
-        .as_ref()
-        .is_err_and(|it| matches!(it.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded))
+    result.as_ref().is_err_and(|it| {
+        matches!(it.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+    })
 }
 
 /// A reserve that no other writer uses until this is dropped.
@@ -102,9 +109,11 @@ impl Reserve {
         Ok(Self { length: space.metadata()?.len(), folder, space })
     }
 
-    /// Releases an inode if only inodes are lacking, and otherwise `bytes`. Returns false if nothing is left.
+    /// Releases an inode if only inodes are lacking, and otherwise `bytes`. Returns false if
+    /// nothing is left.
     fn release(&mut self, bytes: u64) -> bool {
-        // Check for free space too: XFS allocates inodes from it, so a full XFS disk also reports no free inodes.
+        // Check for free space too: XFS allocates inodes from it, so a full XFS disk also reports
+        // no free inodes.
         let lacks_inodes = statvfs(&self.folder).is_ok_and(|disk| {
             disk.f_files > 0
                 && disk.f_ffree == 0
@@ -118,8 +127,9 @@ impl Reserve {
         had_space && self.space.set_len(self.length).is_ok()
     }
 
-    /// Grows the reserve back towards `length` with the space that a write did not use. That can be most of it, because
-    /// XFS accepts a write only with far more free space than the write needs.
+    /// Grows the reserve back towards `length` with the space that a write did not use. That can be
+    /// most of it, because XFS accepts a write only with far more free space than the write
+    /// needs.
     fn reclaim(&mut self, length: u64) {
         let mut bytes = (length - self.length).next_power_of_two();
         while bytes >= BLOCK_BYTES {
@@ -133,12 +143,14 @@ impl Reserve {
     }
 }
 
-/// The nearest reserve above `path` on the same disk. Skips other users' folders, which could link to any file.
+/// The nearest reserve above `path` on the same disk. Skips other users' folders, which could link
+/// to any file.
 fn find(path: &Path) -> Option<PathBuf> {
     let device = fs::metadata(path.parent()?).ok()?.dev();
     let user = rustix::process::geteuid().as_raw();
     path.ancestors().skip(1).map(|dir| dir.join(FOLDER)).find(|folder| {
-        fs::symlink_metadata(folder).is_ok_and(|it| it.is_dir() && it.dev() == device && it.uid() == user)
+        fs::symlink_metadata(folder)
+            .is_ok_and(|it| it.is_dir() && it.dev() == device && it.uid() == user)
     })
 }
 
@@ -152,7 +164,8 @@ mod tests {
 
     use super::*;
 
-    /// Fails a write under `dir` this many times. Returns its result, and the reserve's size at each attempt.
+    /// Fails a write under `dir` this many times. Returns its result, and the reserve's size at
+    /// each attempt.
     fn write_failing(dir: &Path, kind: io::ErrorKind, times: usize) -> (io::Result<()>, Vec<u64>) {
         fs::create_dir_all(dir.join("services")).unwrap();
         let mut sizes = Vec::new();

@@ -1,10 +1,11 @@
 //! A no-op replacement for the crate of the same name, which openraft uses for its statistics.
 //!
-//! On first use, the original builds tables for sixteen scales, of which openraft needs one. That would cost each
-//! agent 27 MB for statistics that Deployinator never reads. This crate has only the API that openraft uses.
+//! On first use, the original builds tables for sixteen scales, of which openraft needs one. That
+//! would cost each agent 27 MB for statistics that Deployinator never reads. This crate has only
+//! the API that openraft uses.
 //!
-//! To get openraft's statistics, remove the patch in the workspace's `Cargo.toml`. A newer openraft that needs more of
-//! the interface fails to compile.
+//! To get openraft's statistics, remove the patch in the workspace's `Cargo.toml`. A newer openraft
+//! that needs more of the interface fails to compile.
 
 use std::{fmt, marker::PhantomData};
 
@@ -29,7 +30,8 @@ impl<T> Histogram<T> {
     }
 }
 
-/// The sample count and percentiles of a histogram. An underscore is a decimal point: `p99_9` is the 99.9th percentile.
+/// The sample count and percentiles of a histogram. An underscore is a decimal point: `p99_9` is
+/// the 99.9th percentile.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct PercentileStats {
     pub samples: u64,

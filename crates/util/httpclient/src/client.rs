@@ -35,7 +35,11 @@ impl Client {
     /// A client that uses the environment's proxies and follows no redirects.
     pub fn new() -> Self {
         Self {
-            transport: Transport { network: Arc::new(System), tls: Arc::default(), reset_on_close: false },
+            transport: Transport {
+                network: Arc::new(System),
+                tls: Arc::default(),
+                reset_on_close: false,
+            },
             proxies: route::proxies_from_env().map(Arc::new),
             max_redirects: 0,
             redirect_policy: None,
@@ -49,11 +53,13 @@ impl Client {
 
     /// Follows up to `max` redirects per request.
     ///
-    /// A redirect fails if it leads from https to http, leads to a link-local address, or would send the request's body
-    /// to another origin. From the first change of origin on, only the headers `Range` and `Accept-Encoding` are sent.
-    /// `If-None-Match` is sent to the first URL only.
+    /// A redirect fails if it leads from https to http, leads to a link-local address, or would
+    /// send the request's body to another origin. From the first change of origin on, only the
+    /// headers `Range` and `Accept-Encoding` are sent. `If-None-Match` is sent to the first URL
+    /// only.
     ///
-    /// A proxy does its own name lookup, so it is responsible for blocking access to its own metadata service.
+    /// A proxy does its own name lookup, so it is responsible for blocking access to its own
+    /// metadata service.
     pub fn follow_redirects(self, max: u8) -> Self {
         Self { max_redirects: max, ..self }
     }
@@ -63,13 +69,15 @@ impl Client {
         Self { redirect_policy: Some(Arc::new(policy)), ..self }
     }
 
-    /// Closes connections with a TCP reset, so that frequent requests do not fill the port range with `TIME_WAIT`.
+    /// Closes connections with a TCP reset, so that frequent requests do not fill the port range
+    /// with `TIME_WAIT`.
     pub fn reset_on_close(mut self) -> Self {
         self.transport.reset_on_close = true;
         self
     }
 
-    /// Sends a request, and returns when the response's headers have arrived. The limits also apply to reading the body.
+    /// Sends a request, and returns when the response's headers have arrived. The limits also apply
+    /// to reading the body.
     ///
     /// # Errors
     /// See [`Error`].
@@ -89,13 +97,15 @@ impl Client {
                 let route = route::choose(network, proxies, &request.url, redirects > 0).await?;
                 Ok((self.transport.connect(&request.url, &route).await?, route))
             };
-            let (stream, route) = Deadline::start(limits.connect, "connection").run(connect).await?;
+            let (stream, route) =
+                Deadline::start(limits.connect, "connection").run(connect).await?;
             let exchange = transport::exchange(stream, &request, &route).await?;
             let status = exchange.response.status();
             if self.max_redirects == 0 || !redirect::is_redirect(status) {
                 return Ok(exchange);
             }
-            let location = exchange.response.headers().get(LOCATION).and_then(|value| value.to_str().ok());
+            let location =
+                exchange.response.headers().get(LOCATION).and_then(|value| value.to_str().ok());
             request = redirect::follow(request, status, location, self.redirect_policy.as_deref())?;
         }
         Err(Error::Redirect("there are too many redirects"))

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-/// A request that failed. The message includes the cause, and is safe to log: see the crate's documentation.
+/// A request that failed. The message includes the cause, and is safe to log: see the crate's
+/// documentation.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The URL or a header is invalid. Nothing was sent, and a retry cannot succeed.
@@ -28,7 +29,9 @@ pub enum Error {
         cause: String,
     },
     /// The proxy is misconfigured, is unreachable or refused the request.
-    #[error("proxy: {0}; check HTTP_PROXY, HTTPS_PROXY and ALL_PROXY, or add the server to NO_PROXY")]
+    #[error(
+        "proxy: {0}; check HTTP_PROXY, HTTPS_PROXY and ALL_PROXY, or add the server to NO_PROXY"
+    )]
     Proxy(String),
     /// The connection broke, or the response is not valid HTTP.
     #[error("request to {server}: {cause}")]

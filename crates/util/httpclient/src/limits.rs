@@ -34,13 +34,18 @@ impl Deadline {
         Self { start: Instant::now(), limit, awaited }
     }
 
-    pub(crate) async fn run<T>(self, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-        let Some((limit, end)) = self.limit.and_then(|limit| Some((limit, self.start.checked_add(limit)?)))
+    pub(crate) async fn run<T>(
+        self,
+        work: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        let Some((limit, end)) =
+            self.limit.and_then(|limit| Some((limit, self.start.checked_add(limit)?)))
         else {
             return work.await;
         };
         let timeout = Error::Timeout { awaited: self.awaited, limit };
-        // Check the deadline explicitly: tokio polls the future first, so an always-ready body would never time out.
+        // Check the deadline explicitly: tokio polls the future first, so an always-ready body
+        // would never time out.
         if end <= Instant::now() {
             return Err(timeout);
         }

@@ -1,4 +1,5 @@
-//! Name lookup and TCP connections, behind a trait so that tests can confine the client to their own servers.
+//! Name lookup and TCP connections, behind a trait so that tests can confine the client to their
+//! own servers.
 
 use std::{
     convert::Infallible,
@@ -28,7 +29,9 @@ pub(crate) trait Network: Debug + Send + Sync {
 pub(crate) async fn resolve(network: &dyn Network, url: &Url) -> Result<Vec<SocketAddr>, Error> {
     match url.ip() {
         Some(ip) => Ok(vec![SocketAddr::new(ip, url.port())]),
-        None => network.lookup(url.host(), url.port()).await.map_err(|error| connect_error(url, &error)),
+        None => {
+            network.lookup(url.host(), url.port()).await.map_err(|error| connect_error(url, &error))
+        }
     }
 }
 
@@ -46,7 +49,8 @@ impl Network for System {
     }
 
     fn connect(&self, addresses: Vec<SocketAddr>) -> Pending<'_, TcpStream> {
-        // Hyper's connector races IPv6 and IPv4. It is given the addresses, so the URI is only a placeholder.
+        // Hyper's connector races IPv6 and IPv4. It is given the addresses, so the URI is only a
+        // placeholder.
         let mut connector = HttpConnector::new_with_resolver(Once::new(addresses.into_iter()));
         connector.set_nodelay(true);
         Box::pin(async move {
@@ -56,7 +60,8 @@ impl Network for System {
     }
 }
 
-/// A service that returns a prepared value. It lets hyper's connectors run as separate steps with separate errors.
+/// A service that returns a prepared value. It lets hyper's connectors run as separate steps with
+/// separate errors.
 #[derive(Clone)]
 pub(crate) struct Once<T>(Option<T>);
 

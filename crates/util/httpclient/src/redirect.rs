@@ -1,4 +1,5 @@
-//! Builds the next request after a redirect. The link-local address check is in `route`, because it needs a name lookup.
+//! Builds the next request after a redirect. The link-local address check is in `route`, because it
+//! needs a name lookup.
 
 use std::{fmt::Debug, mem};
 
@@ -33,7 +34,8 @@ pub(crate) fn follow(
     policy: Option<&dyn RedirectPolicy>,
 ) -> Result<Parts, Error> {
     let url = location.and_then(|location| request.url.join(location).ok());
-    let url = url.ok_or(Error::Redirect("its location is not an http or https URL without a user"))?;
+    let url =
+        url.ok_or(Error::Redirect("its location is not an http or https URL without a user"))?;
     if request.url.is_https() && !url.is_https() {
         return Err(Error::Redirect("it leads from https to http"));
     }
@@ -51,7 +53,8 @@ pub(crate) fn follow(
             request.headers.remove(name);
         }
     }
-    // Different resources can have the same ETag, so a 304 could hide that the redirect's target has changed.
+    // Different resources can have the same ETag, so a 304 could hide that the redirect's target
+    // has changed.
     request.headers.remove(header::IF_NONE_MATCH);
     // Other headers, and the body, may hold a credential.
     let is_same_origin = url.is_same_origin(&request.url);
@@ -60,9 +63,9 @@ pub(crate) fn follow(
     }
     if !is_same_origin || policy.is_some_and(|policy| !policy.keeps_headers(&url)) {
         let mut all = mem::take(&mut request.headers);
-        request
-            .headers
-            .extend(ALWAYS_SENT.into_iter().filter_map(|name| Some((name.clone(), all.remove(name)?))));
+        request.headers.extend(
+            ALWAYS_SENT.into_iter().filter_map(|name| Some((name.clone(), all.remove(name)?))),
+        );
     }
     Ok(Parts { url, ..request })
 }

@@ -22,7 +22,12 @@ pub(crate) struct Parts {
 impl Request {
     /// A request without headers or a body.
     pub fn new(method: Method, url: &str) -> Self {
-        Self(Url::parse(url).map(|url| Parts { method, url, headers: HeaderMap::new(), body: Bytes::new() }))
+        Self(Url::parse(url).map(|url| Parts {
+            method,
+            url,
+            headers: HeaderMap::new(),
+            body: Bytes::new(),
+        }))
     }
 
     pub fn get(url: &str) -> Self {
@@ -32,10 +37,10 @@ impl Request {
     /// Adds a header. `Host` and `User-Agent` replace the client's defaults.
     pub fn header(self, name: &str, value: &str) -> Self {
         Self(self.0.and_then(|mut parts| {
-            let name =
-                HeaderName::try_from(name).map_err(|_| Error::Invalid("a header's name is invalid"))?;
-            let value =
-                HeaderValue::try_from(value).map_err(|_| Error::Invalid("a header's value is invalid"))?;
+            let name = HeaderName::try_from(name)
+                .map_err(|_| Error::Invalid("a header's name is invalid"))?;
+            let value = HeaderValue::try_from(value)
+                .map_err(|_| Error::Invalid("a header's value is invalid"))?;
             parts
                 .headers
                 .try_append(name, value)

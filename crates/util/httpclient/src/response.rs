@@ -41,8 +41,10 @@ impl Response {
         let Exchange { response, server, .. } = &mut self.exchange;
         let next = async {
             while let Some(frame) = response.body_mut().frame().await {
-                let frame = frame
-                    .map_err(|error| Error::Http { server: server.clone(), cause: root_cause(&error) })?;
+                let frame = frame.map_err(|error| Error::Http {
+                    server: server.clone(),
+                    cause: root_cause(&error),
+                })?;
                 if let Ok(bytes) = frame.into_data() {
                     return Ok(Some(bytes));
                 }

@@ -15,12 +15,14 @@ use crate::{
     network::{Network, resolve},
 };
 
-/// Timeout for the name lookup of a proxied request. Hosts behind a proxy often cannot resolve external names.
+/// Timeout for the name lookup of a proxied request. Hosts behind a proxy often cannot resolve
+/// external names.
 const PROXY_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(crate) enum Route {
-    /// The connection uses exactly the addresses that were checked: a second lookup could return others.
+    /// The connection uses exactly the addresses that were checked: a second lookup could return
+    /// others.
     Direct(Vec<SocketAddr>),
     Proxy {
         url: Url,
@@ -40,9 +42,12 @@ pub(crate) async fn choose(
     url: &Url,
     is_redirect: bool,
 ) -> Result<Route, Error> {
-    let proxy = proxies.filter(|_| !is_localhost(url.host())).and_then(|it| it.intercept(&url.origin_uri()));
+    let proxy = proxies
+        .filter(|_| !is_localhost(url.host()))
+        .and_then(|it| it.intercept(&url.origin_uri()));
     // SOCKS is not supported. Releases before 0.3.0 ignored it too.
-    let proxy = proxy.filter(|it| !it.uri().scheme_str().is_some_and(|scheme| scheme.starts_with("socks")));
+    let proxy =
+        proxy.filter(|it| !it.uri().scheme_str().is_some_and(|scheme| scheme.starts_with("socks")));
     let addresses = if proxy.is_some() {
         let found = timeout(PROXY_LOOKUP_TIMEOUT, resolve(network, url)).await;
         found.ok().and_then(Result::ok).unwrap_or_default()
@@ -56,13 +61,17 @@ pub(crate) async fn choose(
     let Some(proxy) = proxy.filter(|_| !any(is_loopback) && !any(is_link_local)) else {
         return Ok(Route::Direct(addresses));
     };
-    // The proxy might resolve the name to a metadata service. With https, the certificate check rules that out.
+    // The proxy might resolve the name to a metadata service. With https, the certificate check
+    // rules that out.
     if is_redirect && addresses.is_empty() && !url.is_https() {
-        return Err(Error::Redirect("it leads to an http server whose name this host cannot resolve"));
+        return Err(Error::Redirect(
+            "it leads to an http server whose name this host cannot resolve",
+        ));
     }
     let url = Url::parse(&proxy.uri().to_string());
-    let url =
-        url.map_err(|_| Error::Proxy("its URL must be http[s]://[USER:PASSWORD@]HOST[:PORT]".to_owned()))?;
+    let url = url.map_err(|_| {
+        Error::Proxy("its URL must be http[s]://[USER:PASSWORD@]HOST[:PORT]".to_owned())
+    })?;
     Ok(Route::Proxy { url, credentials: proxy.basic_auth().cloned() })
 }
 

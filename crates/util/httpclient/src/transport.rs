@@ -1,4 +1,5 @@
-//! Sends one request over a new connection: TCP, then a proxy tunnel and TLS where needed, then HTTP/1.1.
+//! Sends one request over a new connection: TCP, then a proxy tunnel and TLS where needed, then
+//! HTTP/1.1.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -11,7 +12,9 @@ use hyper_util::{
     rt::TokioIo,
 };
 use tokio::sync::OnceCell;
-use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto::aws_lc_rs, pki_types::CertificateDer};
+use tokio_rustls::rustls::{
+    ClientConfig, RootCertStore, crypto::aws_lc_rs, pki_types::CertificateDer,
+};
 use tokio_util::task::AbortOnDropHandle;
 use tower_service::Service as _;
 
@@ -37,7 +40,8 @@ impl Connection for Stream {
 #[derive(Debug, Clone)]
 pub(crate) struct Transport {
     pub(crate) network: Arc<dyn Network>,
-    /// Initialized on the first TLS connection, so that a plaintext client never loads root certificates.
+    /// Initialized on the first TLS connection, so that a plaintext client never loads root
+    /// certificates.
     pub(crate) tls: Arc<OnceCell<Arc<ClientConfig>>>,
     pub(crate) reset_on_close: bool,
 }
@@ -58,13 +62,19 @@ impl Transport {
             tunnel = tunnel.with_auth(credentials.clone());
         }
         let stream = tunnel.call(url.origin_uri()).await.map_err(|error| {
-            Error::Proxy(format!("CONNECT {} at {}: {}", url.server(), proxy.server(), root_cause(&error)))
+            Error::Proxy(format!(
+                "CONNECT {} at {}: {}",
+                url.server(),
+                proxy.server(),
+                root_cause(&error)
+            ))
         })?;
         self.handshake(url, stream).await
     }
 
     async fn open(&self, url: &Url, addresses: Vec<SocketAddr>) -> Result<Stream, Error> {
-        let tcp = self.network.connect(addresses).await.map_err(|error| connect_error(url, &error))?;
+        let tcp =
+            self.network.connect(addresses).await.map_err(|error| connect_error(url, &error))?;
         if self.reset_on_close {
             tcp.set_zero_linger().map_err(|error| connect_error(url, &error))?;
         }
@@ -74,7 +84,8 @@ impl Transport {
 
     async fn handshake(&self, url: &Url, stream: Stream) -> Result<Stream, Error> {
         let load = || async {
-            let roots = tokio::task::spawn_blocking(|| rustls_native_certs::load_native_certs().certs);
+            let roots =
+                tokio::task::spawn_blocking(|| rustls_native_certs::load_native_certs().certs);
             tls_config(roots.await.unwrap_or_default())
         };
         let config = self.tls.get_or_try_init(load).await?.clone();
@@ -106,13 +117,18 @@ pub(crate) struct Exchange {
 }
 
 /// Sends the request, and waits for the response's headers.
-pub(crate) async fn exchange(stream: Stream, request: &Parts, route: &Route) -> Result<Exchange, Error> {
+pub(crate) async fn exchange(
+    stream: Stream,
+    request: &Parts,
+    route: &Route,
+) -> Result<Exchange, Error> {
     let url = &request.url;
     let mut message = http::Request::new(Full::new(request.body.clone()));
     *message.method_mut() = request.method.clone();
     let headers = message.headers_mut();
     headers.clone_from(&request.headers);
-    let host = HeaderValue::try_from(url.authority()).map_err(|_| Error::Invalid("the URL is malformed"))?;
+    let host = HeaderValue::try_from(url.authority())
+        .map_err(|_| Error::Invalid("the URL is malformed"))?;
     headers.entry(header::HOST).or_insert(host);
     headers.entry(header::USER_AGENT).or_insert(HeaderValue::from_static("deployinator"));
     headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
@@ -120,7 +136,8 @@ pub(crate) async fn exchange(stream: Stream, request: &Parts, route: &Route) -> 
         // Hyper omits `Content-Length` for an empty body, which some servers reject with 411.
         headers.insert(header::CONTENT_LENGTH, HeaderValue::from_static("0"));
     }
-    // Add proxy credentials only to plaintext requests. Inside a tunnel, they would reach the origin server.
+    // Add proxy credentials only to plaintext requests. Inside a tunnel, they would reach the
+    // origin server.
     let (target, proxy) = match route {
         Route::Proxy { url: proxy, credentials } if !url.is_https() => {
             headers.extend(credentials.clone().map(|value| (header::PROXY_AUTHORIZATION, value)));
@@ -130,13 +147,19 @@ pub(crate) async fn exchange(stream: Stream, request: &Parts, route: &Route) -> 
     };
     *message.uri_mut() = target.parse().map_err(|_| Error::Invalid("the URL is malformed"))?;
 
-    let http_error = |error: hyper::Error| Error::Http { server: url.server(), cause: root_cause(&error) };
+    let http_error =
+        |error: hyper::Error| Error::Http { server: url.server(), cause: root_cause(&error) };
     let (mut sender, connection) = http1::handshake(stream).await.map_err(http_error)?;
     // The connection's errors reach the caller through the response and its body.
     let connection = AbortOnDropHandle::new(tokio::spawn(async move { drop(connection.await) }));
     let response = sender.send_request(message).await.map_err(http_error)?;
-    if let Some(proxy) = proxy.filter(|_| response.status() == StatusCode::PROXY_AUTHENTICATION_REQUIRED) {
-        return Err(Error::Proxy(format!("{} answered 407: proxy authorization required", proxy.server())));
+    if let Some(proxy) =
+        proxy.filter(|_| response.status() == StatusCode::PROXY_AUTHENTICATION_REQUIRED)
+    {
+        return Err(Error::Proxy(format!(
+            "{} answered 407: proxy authorization required",
+            proxy.server()
+        )));
     }
     Ok(Exchange { response, server: url.server(), _connection: connection })
 }

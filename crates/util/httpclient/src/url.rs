@@ -29,7 +29,8 @@ impl Url {
             Some("http") => (false, 80),
             _ => return Err(Error::Invalid("the URL must be https or http")),
         };
-        let authority = uri.authority().filter(|it| !it.host().is_empty() && !it.as_str().contains('@'));
+        let authority =
+            uri.authority().filter(|it| !it.host().is_empty() && !it.as_str().contains('@'));
         let authority = authority.ok_or(Error::Invalid("the URL must have a host and no user"))?;
         let port = match authority.as_str().strip_prefix(authority.host()) {
             Some("" | ":") => default_port,
@@ -181,16 +182,24 @@ mod tests {
 
     #[test]
     fn invalid_urls_are_refused() {
-        for text in
-            ["", "/a", "h:80", "ftp://h/", "http://:80/", "http://a:b@h/", "http://h:65536/", "http://h/a b"]
-        {
+        for text in [
+            "",
+            "/a",
+            "h:80",
+            "ftp://h/",
+            "http://:80/",
+            "http://a:b@h/",
+            "http://h:65536/",
+            "http://h/a b",
+        ] {
             assert!(matches!(Url::parse(text), Err(Error::Invalid(_))), "{text}");
         }
     }
 
     #[test]
     fn origin_is_scheme_host_and_port() {
-        let same = |text| Url::parse("https://h/a").unwrap().is_same_origin(&Url::parse(text).unwrap());
+        let same =
+            |text| Url::parse("https://h/a").unwrap().is_same_origin(&Url::parse(text).unwrap());
         assert!(same("https://H:443/b"));
         assert!(!["http://h:443/a", "https://h:444/a", "https://g.h/a"].into_iter().any(same));
     }

@@ -19,8 +19,8 @@ pub(crate) const MAX_JSON_BYTES: u64 = 4 << 20;
 /// Docker's own limit is 127.
 const MAX_LAYERS: usize = 256;
 
-/// The content of [`CONFIG_FILE`]. Tools rewrite an image's history, labels and JSON when they copy it, so these are left
-/// out. The encoding is a part of the release id, and must never change.
+/// The content of [`CONFIG_FILE`]. Tools rewrite an image's history, labels and JSON when they copy
+/// it, so these are left out. The encoding is a part of the release id, and must never change.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
@@ -46,7 +46,8 @@ impl Config {
     pub fn read(root: &Path) -> Result<Self, Error> {
         let path = root.join(CONFIG_FILE);
         let mut bytes = Vec::new();
-        let read = File::open(&path).and_then(|file| file.take(MAX_JSON_BYTES).read_to_end(&mut bytes));
+        let read =
+            File::open(&path).and_then(|file| file.take(MAX_JSON_BYTES).read_to_end(&mut bytes));
         read.map_err(Error::io(&path))?;
         match serde_json::from_slice::<Self>(&bytes) {
             Ok(config) => config.validated(),
@@ -75,10 +76,15 @@ impl Config {
             architecture: image.architecture().to_string(),
             layers: image.rootfs().diff_ids().iter().map(layer).collect(),
             // Docker resets an inherited entry point with a single empty string.
-            entrypoint: Some(list(config.entrypoint())).filter(|items| *items != [""]).unwrap_or_default(),
+            entrypoint: Some(list(config.entrypoint()))
+                .filter(|items| *items != [""])
+                .unwrap_or_default(),
             cmd: list(config.cmd()),
             environment: list(config.env()).iter().filter_map(variable).collect(),
-            working_directory: Path::new("/").join(text(config.working_dir())).components().collect(),
+            working_directory: Path::new("/")
+                .join(text(config.working_dir()))
+                .components()
+                .collect(),
             user: text(config.user()),
             stop_signal: text(config.stop_signal()),
             ports: list(config.exposed_ports()).iter().filter_map(port).collect(),
@@ -89,7 +95,8 @@ impl Config {
 
     fn validated(self) -> Result<Self, Error> {
         let variables = self.environment.iter().flat_map(|(name, value)| [name, value]);
-        if self.entrypoint.iter().chain(&self.cmd).chain(variables).any(|text| text.contains('\0')) {
+        if self.entrypoint.iter().chain(&self.cmd).chain(variables).any(|text| text.contains('\0'))
+        {
             return invalid("its command or one of its variables contains a NUL byte");
         }
         if !self.working_directory.is_absolute() {
@@ -104,10 +111,14 @@ impl Config {
         Ok(self)
     }
 
-    /// The program and arguments that Docker runs. `command` replaces `CMD`. `entrypoint` replaces the image's, and
-    /// discards its `CMD`.
+    /// The program and arguments that Docker runs. `command` replaces `CMD`. `entrypoint` replaces
+    /// the image's, and discards its `CMD`.
     #[must_use]
-    pub fn docker_argv(&self, entrypoint: Option<&[String]>, command: Option<&[String]>) -> Vec<String> {
+    pub fn docker_argv(
+        &self,
+        entrypoint: Option<&[String]>,
+        command: Option<&[String]>,
+    ) -> Vec<String> {
         match entrypoint {
             Some(entrypoint) => [entrypoint, command.unwrap_or_default()].concat(),
             None => [&self.entrypoint[..], command.unwrap_or(&self.cmd)].concat(),
@@ -119,16 +130,18 @@ impl Config {
     pub fn ignores_arguments(&self) -> bool {
         let [shell, .., flag, script] = &self.entrypoint[..] else { return false };
         let is_argument = |name: &str| {
-            name.trim_start_matches('{').starts_with(|first: char| matches!(first, '@' | '*' | '0'..='9'))
+            name.trim_start_matches('{')
+                .starts_with(|first: char| matches!(first, '@' | '*' | '0'..='9'))
         };
         let is_shell = matches!(shell.rsplit('/').next(), Some("sh" | "ash" | "bash" | "dash"));
         is_shell && flag == "-c" && !script.split('$').skip(1).any(is_argument)
     }
 
-    /// The program and arguments for a service without the configuration key `container`. Differs from
-    /// [`Self::docker_argv`] in two ways:
+    /// The program and arguments for a service without the configuration key `container`. Differs
+    /// from [`Self::docker_argv`] in two ways:
     ///
-    /// - `command` also replaces the image's entry point, if that is in shell form or the image has no `CMD`.
+    /// - `command` also replaces the image's entry point, if that is in shell form or the image has
+    ///   no `CMD`.
     /// - `entrypoint` does not discard the image's `CMD`.
     #[must_use]
     pub fn argv(&self, entrypoint: Option<&[String]>, command: Option<&[String]>) -> Vec<String> {

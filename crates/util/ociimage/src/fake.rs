@@ -58,7 +58,10 @@ impl Layer {
         {
             match field.get_mut(..text.len()) {
                 Some(field) => field.copy_from_slice(text.as_bytes()),
-                None => self.tar.append_pax_extensions([(key, text.as_bytes())]).expect("write to memory"),
+                None => self
+                    .tar
+                    .append_pax_extensions([(key, text.as_bytes())])
+                    .expect("write to memory"),
             }
         }
         header.set_entry_type(kind);
@@ -67,7 +70,10 @@ impl Layer {
         header.set_gid(self.owner);
         header.set_mtime(1_700_000_000);
         header.set_size(content.len() as u64);
-        header.set_device_major(1).and_then(|()| header.set_device_minor(3)).expect("a ustar header");
+        header
+            .set_device_major(1)
+            .and_then(|()| header.set_device_minor(3))
+            .expect("a ustar header");
         header.set_cksum();
         self.tar.append(&header, content).expect("write to memory");
         self
@@ -95,7 +101,8 @@ impl Image {
     }
 
     fn configuration(&self) -> Vec<u8> {
-        let ids: Vec<String> = self.layers.iter().map(|layer| format!("sha256:{}", sha256(layer))).collect();
+        let ids: Vec<String> =
+            self.layers.iter().map(|layer| format!("sha256:{}", sha256(layer))).collect();
         let rootfs = json!({ "type": "layers", "diff_ids": ids });
         let all = json!({ "architecture": self.architecture, "os": "linux", "config": self.config, "rootfs": rootfs });
         all.to_string().into_bytes()
@@ -163,7 +170,8 @@ pub fn index(manifests: &[Value]) -> Vec<u8> {
 }
 
 pub fn write_index(layout: &Path, manifests: &[Value]) {
-    fs::write(layout.join("oci-layout"), r#"{"imageLayoutVersion":"1.0.0"}"#).expect("write the layout");
+    fs::write(layout.join("oci-layout"), r#"{"imageLayoutVersion":"1.0.0"}"#)
+        .expect("write the layout");
     fs::write(layout.join("index.json"), index(manifests)).expect("write the index");
 }
 

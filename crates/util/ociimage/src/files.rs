@@ -1,4 +1,5 @@
-//! Looks up paths inside an image. Links resolve as they do in its container, so they never leave it.
+//! Looks up paths inside an image. Links resolve as they do in its container, so they never leave
+//! it.
 
 use std::{
     fs::{self, File},
@@ -21,8 +22,8 @@ pub enum EntryKind {
     Other,
 }
 
-/// The files of an image. `entry` and `content` expect a resolved path: relative to the root, and with no symlink among
-/// its parent directories.
+/// The files of an image. `entry` and `content` expect a resolved path: relative to the root, and
+/// with no symlink among its parent directories.
 pub trait Files {
     /// Does not follow a link.
     fn entry(&self, resolved: &Path) -> Option<EntryKind>;
@@ -30,9 +31,11 @@ pub trait Files {
     /// Reads the first `limit` bytes of a regular file.
     fn content(&self, resolved: &Path, limit: u64) -> io::Result<Vec<u8>>;
 
-    /// The path relative to the root, without links. It need not exist. `None` if its links form a loop.
+    /// The path relative to the root, without links. It need not exist. `None` if its links form a
+    /// loop.
     fn resolve(&self, path: &Path) -> Option<PathBuf> {
-        let parts = |path: &Path| -> Vec<PathBuf> { path.iter().rev().map(PathBuf::from).collect() };
+        let parts =
+            |path: &Path| -> Vec<PathBuf> { path.iter().rev().map(PathBuf::from).collect() };
         let mut resolved = PathBuf::new();
         let mut pending = parts(path);
         let mut links = 0;
@@ -62,7 +65,9 @@ pub trait Files {
 
     /// Reads the first `limit` bytes at `path`, if that is a regular file.
     fn read(&self, path: &Path, limit: u64) -> io::Result<Option<Vec<u8>>> {
-        let file = self.resolve(path).filter(|path| matches!(self.entry(path), Some(EntryKind::File { .. })));
+        let file = self
+            .resolve(path)
+            .filter(|path| matches!(self.entry(path), Some(EntryKind::File { .. })));
         file.map(|file| self.content(&file, limit)).transpose()
     }
 

@@ -62,7 +62,10 @@ pub(crate) fn read(
     mut apply: impl FnMut(&Path, Change) -> Result<(), String>,
 ) -> Result<(), String> {
     let damaged = |error: io::Error| {
-        format!("it is damaged, or not a tar archive ({:.200})", error.to_string().escape_debug().to_string())
+        format!(
+            "it is damaged, or not a tar archive ({:.200})",
+            error.to_string().escape_debug().to_string()
+        )
     };
     let length = reader.seek(SeekFrom::End(0)).and_then(|length| reader.rewind().map(|()| length));
     let length = length.map_err(damaged)?;
@@ -75,13 +78,18 @@ pub(crate) fn read(
             continue;
         }
         let path = relative(&entry.path_bytes())?;
-        let change = change(&mut entry, layer, length).map_err(|problem| format!("{path:?} {problem}"))?;
+        let change =
+            change(&mut entry, layer, length).map_err(|problem| format!("{path:?} {problem}"))?;
         apply(&path, change)?;
     }
     Ok(())
 }
 
-fn change(entry: &mut tar::Entry<'_, impl Read>, layer: usize, length: u64) -> Result<Change, String> {
+fn change(
+    entry: &mut tar::Entry<'_, impl Read>,
+    layer: usize,
+    length: u64,
+) -> Result<Change, String> {
     let target = entry.link_name_bytes().map(|target| target.into_owned()).unwrap_or_default();
     let kind = match entry.header().entry_type() {
         EntryType::Link => {
@@ -89,7 +97,9 @@ fn change(entry: &mut tar::Entry<'_, impl Read>, layer: usize, length: u64) -> R
                 .map(Change::HardLink)
                 .map_err(|why| format!("is a hard link, and {why}"));
         }
-        EntryType::Symlink if target.is_empty() || target.len() > MAX_PATH_BYTES || target.contains(&0) => {
+        EntryType::Symlink
+            if target.is_empty() || target.len() > MAX_PATH_BYTES || target.contains(&0) =>
+        {
             return Err("is a link without a valid target".into());
         }
         EntryType::Symlink => Kind::Link(OsStr::from_bytes(&target).into()),
@@ -98,7 +108,8 @@ fn change(entry: &mut tar::Entry<'_, impl Read>, layer: usize, length: u64) -> R
         EntryType::Regular if entry.path_bytes().ends_with(b"/") => Kind::Directory,
         kind if kind.is_gnu_sparse() || is_pax_sparse(entry) => {
             return Err(
-                "is a sparse file, which is not supported; create the layer without `tar --sparse`".into()
+                "is a sparse file, which is not supported; create the layer without `tar --sparse`"
+                    .into(),
             );
         }
         EntryType::Regular | EntryType::Continuous => {
@@ -113,7 +124,8 @@ fn change(entry: &mut tar::Entry<'_, impl Read>, layer: usize, length: u64) -> R
         EntryType::Char | EntryType::Block => Kind::Device,
         _ => return Err("is of an unknown type".into()),
     };
-    // An unreadable field counts as 0, because Go's tar reader, which Docker uses, treats an empty field as 0.
+    // An unreadable field counts as 0, because Go's tar reader, which Docker uses, treats an empty
+    // field as 0.
     let header = entry.header();
     let metadata = Metadata {
         mode: header.mode().unwrap_or_default() & 0o7777,

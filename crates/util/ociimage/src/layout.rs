@@ -12,12 +12,14 @@ use serde::{Deserialize, de::DeserializeOwned};
 use sha2::{Digest as _, Sha256};
 
 use crate::{
-    Config, Error, Platform, config::MAX_JSON_BYTES, hex, invalid, is_directory_release, is_sha256, short,
+    Config, Error, Platform, config::MAX_JSON_BYTES, hex, invalid, is_directory_release, is_sha256,
+    short,
 };
 
 const OCI_INDEX: &str = "index.json";
 const DOCKER_MANIFEST: &str = "manifest.json";
-const NAME_ANNOTATIONS: [&str; 2] = ["io.containerd.image.name", "org.opencontainers.image.ref.name"];
+const NAME_ANNOTATIONS: [&str; 2] =
+    ["io.containerd.image.name", "org.opencontainers.image.ref.name"];
 const REVISION_LABEL: &str = "org.opencontainers.image.revision";
 /// The limit for the indexes and manifests that are read to find an image.
 const MAX_DESCRIPTORS: usize = 1024;
@@ -44,7 +46,8 @@ pub struct Layout {
     pub config: Config,
     /// In the order of `config.layers`.
     pub layers: Vec<Blob>,
-    /// The commit from the image's revision label. It is not in `config`, because labels must not affect the release id.
+    /// The commit from the image's revision label. It is not in `config`, because labels must not
+    /// affect the release id.
     pub revision: Option<String>,
 }
 
@@ -66,7 +69,8 @@ impl Layout {
             Some(Ok(found)) => found,
             // Some versions of Docker write an index without manifests.
             Some(Err(error))
-                if !root.join(DOCKER_MANIFEST).exists() || store.index().is_ok_and(|it| !it.is_empty()) =>
+                if !root.join(DOCKER_MANIFEST).exists()
+                    || store.index().is_ok_and(|it| !it.is_empty()) =>
             {
                 return Err(error);
             }
@@ -113,7 +117,9 @@ impl Blob {
     /// Compares the file's SHA-256, in hex, with its digest.
     pub fn check(&self, actual: &str) -> Result<(), Error> {
         match self.digest.as_ref().filter(|digest| *digest != actual) {
-            Some(digest) => invalid(format!("the blob {} does not match its digest", short(digest))),
+            Some(digest) => {
+                invalid(format!("the blob {} does not match its digest", short(digest)))
+            }
             None => Ok(()),
         }
     }
@@ -128,7 +134,9 @@ enum Compression {
 fn compression(start: &[u8]) -> Option<Compression> {
     match start {
         [0x1f, 0x8b, ..] => Some(Compression::Gzip),
-        [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => Some(Compression::Zstd),
+        [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => {
+            Some(Compression::Zstd)
+        }
         _ => None,
     }
 }
@@ -184,7 +192,8 @@ impl Store<'_> {
             // Older tools name a layer by the hash of its uncompressed content, or by no hash.
             false => self.file(name, None),
         };
-        let layers = images[0].layers.iter().map(layer).collect::<Result<_, _>>().map_err(add_pull_hint)?;
+        let layers =
+            images[0].layers.iter().map(layer).collect::<Result<_, _>>().map_err(add_pull_hint)?;
         Ok((parse(&file_with_digest(&images[0].config)?, "configuration")?, layers))
     }
 
@@ -220,13 +229,15 @@ impl Store<'_> {
         for _ in 0..MAX_DESCRIPTORS {
             let Some(descriptor) = pending.pop() else {
                 // Docker's index lists all platforms, also those that it has not pulled.
-                let present: Vec<_> = manifests.iter().filter(|it| self.blob(it).is_ok()).cloned().collect();
+                let present: Vec<_> =
+                    manifests.iter().filter(|it| self.blob(it).is_ok()).cloned().collect();
                 return Ok(if present.is_empty() { manifests } else { present });
             };
             let media_type = descriptor.media_type().to_string();
             if media_type.contains("image.index") || media_type.contains("manifest.list") {
                 let index: ImageIndex = parse(&self.blob(&descriptor)?, "index")?;
-                pending.extend(index.manifests().iter().rev().filter(|it| is_runnable(it)).cloned());
+                pending
+                    .extend(index.manifests().iter().rev().filter(|it| is_runnable(it)).cloned());
             } else if manifests.iter().all(|known| known.digest() != descriptor.digest()) {
                 manifests.push(descriptor);
             }
@@ -255,8 +266,8 @@ impl Store<'_> {
     }
 }
 
-/// Adds advice to an error about a missing layer. `docker save` silently omits the layers that Docker has only in
-/// unpacked form.
+/// Adds advice to an error about a missing layer. `docker save` silently omits the layers that
+/// Docker has only in unpacked form.
 fn add_pull_hint(error: Error) -> Error {
     match error {
         Error::Invalid(problem) => {
@@ -266,23 +277,27 @@ fn add_pull_hint(error: Error) -> Error {
     }
 }
 
-/// Whether the descriptor may be a Linux image, and not an attestation, a signature or an image for another OS.
+/// Whether the descriptor may be a Linux image, and not an attestation, a signature or an image for
+/// another OS.
 fn is_runnable(descriptor: &Descriptor) -> bool {
-    let is_reference =
-        |key: &String| key == "vnd.docker.reference.type" || key == "io.containerd.manifest.subject";
+    let is_reference = |key: &String| {
+        key == "vnd.docker.reference.type" || key == "io.containerd.manifest.subject"
+    };
     descriptor.platform().as_ref().is_none_or(|platform| *platform.os() == Os::Linux)
         && descriptor.artifact_type().as_ref().is_none_or(|kind| kind.to_string().contains("image"))
         && !descriptor.annotations().iter().any(|all| all.keys().any(is_reference))
 }
 
-/// The entries of the selected image; at least one. Entries with the same `identity` belong to one image.
+/// The entries of the selected image; at least one. Entries with the same `identity` belong to one
+/// image.
 fn with_tag<T>(
     mut entries: Vec<T>,
     selection: &Selection,
     tags: impl Fn(&T) -> Vec<String>,
     identity: impl Fn(&T) -> String,
 ) -> Result<Vec<T>, Error> {
-    let names: Vec<String> = entries.iter().filter_map(|entry| tags(entry).into_iter().next()).collect();
+    let names: Vec<String> =
+        entries.iter().filter_map(|entry| tags(entry).into_iter().next()).collect();
     if let Some(tag) = &selection.tag {
         let is_named = |name: &String| {
             [tag.clone(), format!("{tag}:latest")]
@@ -303,8 +318,12 @@ fn with_tag<T>(
     }
 }
 
-/// Selects the manifest for `wanted`. A sole manifest always matches, as the caller may not know the hosts' platform.
-fn for_platform<'a>(manifests: &'a [Descriptor], wanted: &Platform) -> Result<&'a Descriptor, Error> {
+/// Selects the manifest for `wanted`. A sole manifest always matches, as the caller may not know
+/// the hosts' platform.
+fn for_platform<'a>(
+    manifests: &'a [Descriptor],
+    wanted: &Platform,
+) -> Result<&'a Descriptor, Error> {
     let platform = |descriptor: &Descriptor| {
         let platform = descriptor.platform().as_ref()?;
         Some(Platform {
@@ -313,9 +332,11 @@ fn for_platform<'a>(manifests: &'a [Descriptor], wanted: &Platform) -> Result<&'
         })
     };
     let exact = manifests.iter().find(|it| platform(it).as_ref() == Some(wanted));
-    let similar =
-        manifests.iter().find(|it| platform(it).is_some_and(|it| it.architecture == wanted.architecture));
-    let offered: Vec<String> = manifests.iter().filter_map(platform).map(|it| it.to_string()).collect();
+    let similar = manifests
+        .iter()
+        .find(|it| platform(it).is_some_and(|it| it.architecture == wanted.architecture));
+    let offered: Vec<String> =
+        manifests.iter().filter_map(platform).map(|it| it.to_string()).collect();
     match (exact.or(similar), manifests) {
         (Some(found), _) | (None, [found]) => Ok(found),
         (None, []) => invalid("it has no image for Linux"),
@@ -327,7 +348,8 @@ fn for_platform<'a>(manifests: &'a [Descriptor], wanted: &Platform) -> Result<&'
 
 fn parse<T: DeserializeOwned>(blob: &Blob, document: &str) -> Result<T, Error> {
     let mut bytes = Vec::new();
-    let read = File::open(&blob.path).and_then(|file| file.take(MAX_JSON_BYTES + 1).read_to_end(&mut bytes));
+    let read = File::open(&blob.path)
+        .and_then(|file| file.take(MAX_JSON_BYTES + 1).read_to_end(&mut bytes));
     if read.map_err(Error::io(&blob.path))? as u64 > MAX_JSON_BYTES {
         return invalid(format!("its {document} is larger than {} MiB", MAX_JSON_BYTES >> 20));
     }

@@ -1,7 +1,9 @@
-//! Reads container images: the layouts of OCI and `docker save`, an image's configuration, and its layers.
+//! Reads container images: the layouts of OCI and `docker save`, an image's configuration, and its
+//! layers.
 //!
-//! As a release, an image is a directory with [`CONFIG_FILE`], each uncompressed layer in [`LAYERS_DIR`] under its hash,
-//! and perhaps a manifest. Nothing in it depends on where the image came from, so an image has one release id.
+//! As a release, an image is a directory with [`CONFIG_FILE`], each uncompressed layer in
+//! [`LAYERS_DIR`] under its hash, and perhaps a manifest. Nothing in it depends on where the image
+//! came from, so an image has one release id.
 //!
 //! Layers are merged in memory ([`Tree`]), where no name or link can reach the host's files.
 //!

@@ -20,7 +20,10 @@ impl Platform {
     #[must_use]
     pub fn can_run(&self, architecture: &str) -> bool {
         self.architecture == architecture
-            || matches!((self.architecture.as_str(), architecture), ("amd64", "386") | ("arm64", "arm"))
+            || matches!(
+                (self.architecture.as_str(), architecture),
+                ("amd64", "386") | ("arm64", "arm")
+            )
     }
 }
 

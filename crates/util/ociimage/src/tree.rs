@@ -1,7 +1,7 @@
 //! Merges an image's layers into one file system, in memory.
 //!
-//! Guarantees: every parent of an entry is a directory entry, and no path has `..`. So a program that creates the
-//! entries in order never follows a link.
+//! Guarantees: every parent of an entry is a directory entry, and no path has `..`. So a program
+//! that creates the entries in order never follows a link.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -29,8 +29,10 @@ const WHITEOUT: &[u8] = b".wh.";
 const OPAQUE: &[u8] = b".wh..wh..opq";
 /// The prefix of AUFS's own files, which old layers contain.
 const RESERVED: &[u8] = b".wh..wh.";
-const IMPLIED_DIRECTORY: Entry =
-    Entry { kind: Kind::Directory, metadata: Metadata { mode: 0o755, uid: 0, gid: 0, mtime_secs: 0 } };
+const IMPLIED_DIRECTORY: Entry = Entry {
+    kind: Kind::Directory,
+    metadata: Metadata { mode: 0o755, uid: 0, gid: 0, mtime_secs: 0 },
+};
 
 /// The file system of an image.
 #[derive(Debug, Default)]
@@ -42,7 +44,8 @@ pub struct Tree {
     layer_files: Vec<PathBuf>,
     /// The parent of the previous entry, as named and as resolved.
     last_parent: Option<(PathBuf, PathBuf)>,
-    /// The folders that whiteouts of the current layer have cleared. Another scan would find nothing to remove.
+    /// The folders that whiteouts of the current layer have cleared. Another scan would find
+    /// nothing to remove.
     cleared: HashSet<PathBuf>,
     whiteouts: usize,
     count: usize,
@@ -56,7 +59,8 @@ impl Tree {
         for layer in &config.layers {
             let path = root.join(layer_path(layer));
             let file = File::open(&path).map_err(Error::io(&path))?;
-            tree.add_layer(file).or_else(|problem| invalid(format!("layer {}: {problem}", short(layer))))?;
+            tree.add_layer(file)
+                .or_else(|problem| invalid(format!("layer {}: {problem}", short(layer))))?;
             tree.layer_files.push(path);
         }
         Ok(tree)
@@ -84,14 +88,17 @@ impl Tree {
     fn apply(&mut self, layer: usize, path: &Path, change: Change) -> Result<(), String> {
         let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else { return Ok(()) };
         let hidden = name.as_bytes().strip_prefix(WHITEOUT);
-        if name.as_bytes() != OPAQUE && path.iter().any(|part| part.as_bytes().starts_with(RESERVED)) {
+        if name.as_bytes() != OPAQUE
+            && path.iter().any(|part| part.as_bytes().starts_with(RESERVED))
+        {
             return Ok(());
         }
         if let Some(hidden) = hidden {
             if matches!(hidden, b"" | b"." | b"..") {
                 return Err(format!("the whiteout {path:?} names no file"));
             }
-            let parent = self.resolve(parent).ok_or_else(|| format!("{path:?} is below a loop of links"))?;
+            let parent =
+                self.resolve(parent).ok_or_else(|| format!("{path:?} is below a loop of links"))?;
             self.whiteouts += 1;
             if self.whiteouts > MAX_ENTRIES {
                 return Err(format!("the image has more than {MAX_ENTRIES} whiteouts"));
@@ -114,7 +121,8 @@ impl Tree {
                 format!("{path:?} is a hard link to {target:?}, which is not an earlier file")
             })?,
         };
-        let parent = self.create_parents(layer, parent).map_err(|problem| format!("{path:?} {problem}"))?;
+        let parent =
+            self.create_parents(layer, parent).map_err(|problem| format!("{path:?} {problem}"))?;
         self.insert(layer, &parent.join(name), entry)
     }
 
@@ -125,7 +133,8 @@ impl Tree {
 
     /// Returns the resolved `parent`.
     fn create_parents(&mut self, layer: usize, parent: &Path) -> Result<PathBuf, String> {
-        if let Some((_, resolved)) = self.last_parent.as_ref().filter(|(unresolved, _)| unresolved == parent)
+        if let Some((_, resolved)) =
+            self.last_parent.as_ref().filter(|(unresolved, _)| unresolved == parent)
         {
             return Ok(resolved.clone());
         }
@@ -167,7 +176,8 @@ impl Tree {
         Ok(())
     }
 
-    /// Removes an entry and its contents. A whiteout hides only what the layers before `layer` have added.
+    /// Removes an entry and its contents. A whiteout hides only what the layers before `layer` have
+    /// added.
     fn remove(&mut self, path: &Path, layer: usize) {
         self.clear(path, layer);
         if self.entries.get(key(path)).is_some_and(|(_, last_layer)| *last_layer < layer) {
@@ -176,17 +186,21 @@ impl Tree {
     }
 
     fn clear(&mut self, folder: &Path, layer: usize) {
-        if matches!(self.entry(folder), Some(EntryKind::Directory)) && self.cleared.insert(folder.to_owned())
+        if matches!(self.entry(folder), Some(EntryKind::Directory))
+            && self.cleared.insert(folder.to_owned())
         {
             self.remove_below(folder, layer);
         }
     }
 
     fn remove_below(&mut self, folder: &Path, layer: usize) {
-        // `0` is the byte after `/`, so the range from `NAME/` to `NAME0` holds exactly the paths below the folder.
+        // `0` is the byte after `/`, so the range from `NAME/` to `NAME0` holds exactly the paths
+        // below the folder.
         let below = match key(folder) {
             b"" => (Bound::Unbounded, Bound::Unbounded),
-            name => (Bound::Included([name, b"/"].concat()), Bound::Excluded([name, b"0"].concat())),
+            name => {
+                (Bound::Included([name, b"/"].concat()), Bound::Excluded([name, b"0"].concat()))
+            }
         };
         self.entries.extract_if(below, |_, (_, last_layer)| *last_layer < layer).for_each(drop);
     }
@@ -215,7 +229,8 @@ impl Files for Tree {
         let Some(Entry { kind: Kind::File(content), .. }) = self.get(resolved) else {
             return Err(io::ErrorKind::NotFound.into());
         };
-        let mut bytes = vec![0; usize::try_from(content.bytes.min(limit)).map_err(io::Error::other)?];
+        let mut bytes =
+            vec![0; usize::try_from(content.bytes.min(limit)).map_err(io::Error::other)?];
         File::open(&self.layer_files[content.layer])?.read_exact_at(&mut bytes, content.offset)?;
         Ok(bytes)
     }

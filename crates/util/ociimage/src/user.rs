@@ -58,10 +58,14 @@ fn records(text: &str) -> impl Iterator<Item = [&str; 4]> {
 }
 
 /// Looks up a name or a numeric id. A numeric id is valid even if the file has no record for it.
-fn find_id<'a>(text: &'a str, wanted: &str, file: &str) -> Result<(u32, Option<[&'a str; 4]>), Error> {
+fn find_id<'a>(
+    text: &'a str,
+    wanted: &str,
+    file: &str,
+) -> Result<(u32, Option<[&'a str; 4]>), Error> {
     let number = wanted.parse::<u32>().ok();
-    let record =
-        records(text).find(|[name, _, id, _]| number.map_or(*name == wanted, |it| id.parse() == Ok(it)));
+    let record = records(text)
+        .find(|[name, _, id, _]| number.map_or(*name == wanted, |it| id.parse() == Ok(it)));
     match number.or_else(|| record?[2].parse().ok()) {
         Some(id) => Ok((id, record)),
         None => invalid(format!("its USER names {wanted:?}, which is not in the image's {file}")),

@@ -1,7 +1,8 @@
 //! Computes the due times of a job's cron schedule.
 //!
-//! If a daylight saving change skips a scheduled local time, the job is due right after the gap. If it repeats one, the
-//! job is due only the first time. A schedule that matches every hour follows elapsed time instead.
+//! If a daylight saving change skips a scheduled local time, the job is due right after the gap. If
+//! it repeats one, the job is due only the first time. A schedule that matches every hour follows
+//! elapsed time instead.
 
 #[cfg(test)]
 mod tests;
@@ -12,7 +13,8 @@ use model::{definition::Schedule, planner::jobs::DueTimes, time::WallTime};
 
 const NICKNAMES: [&str; 7] =
     ["@hourly", "@daily", "@midnight", "@weekly", "@monthly", "@yearly", "@annually"];
-/// Each field's name, first value and last value. Sunday counts once, although it can also be written as 7.
+/// Each field's name, first value and last value. Sunday counts once, although it can also be
+/// written as 7.
 const FIELDS: [(&str, u32, u32); 5] =
     [("minute", 0, 59), ("hour", 0, 23), ("day", 1, 31), ("month", 1, 12), ("weekday", 0, 6)];
 
@@ -28,7 +30,9 @@ pub enum CronError {
         "is not valid cron syntax ({0}); the fields are minute 0-59, hour 0-23, day 1-31, month 1-12 and weekday 0-7"
     )]
     Syntax(String),
-    #[error("has a step that exceeds the {field} field's range; use at most {max}, or list the times")]
+    #[error(
+        "has a step that exceeds the {field} field's range; use at most {max}, or list the times"
+    )]
     Step { field: &'static str, max: u32 },
     #[error("has a range that runs backwards; to wrap around, write {0}")]
     Backwards(String),
@@ -54,18 +58,21 @@ pub fn check_cron(text: &str) -> Result<(), CronError> {
     cron?.find_next_occurrence(&start, true).map(drop).map_err(|_| CronError::Never)
 }
 
-/// Rejects oversized steps and backward ranges. The `croner` crate would silently match only the first value for the
-/// former, and gives no advice for the latter.
+/// Rejects oversized steps and backward ranges. The `croner` crate would silently match only the
+/// first value for the former, and gives no advice for the latter.
 fn check_ranges(text: &str) -> Result<(), CronError> {
     for (items, (field, first, last)) in text.split_whitespace().zip(FIELDS) {
         let max = last - first + 1;
         let value = |text: &str| text.parse::<u32>().ok().filter(|it| (first..=last).contains(it));
         for item in items.split(',') {
-            if item.split_once('/').is_some_and(|(_, step)| step.parse::<u32>().is_ok_and(|step| step > max))
+            if item
+                .split_once('/')
+                .is_some_and(|(_, step)| step.parse::<u32>().is_ok_and(|step| step > max))
             {
                 return Err(CronError::Step { field, max });
             }
-            if let Some((from, to)) = item.split_once('-').and_then(|(from, to)| value(from).zip(value(to)))
+            if let Some((from, to)) =
+                item.split_once('-').and_then(|(from, to)| value(from).zip(value(to)))
                 && from > to
             {
                 return Err(CronError::Backwards(format!("{from}-{last},{first}-{to}")));
@@ -99,8 +106,8 @@ pub fn due_times(schedule: &Schedule, now: WallTime) -> Result<DueTimes, CronErr
     Ok(DueTimes { latest: latest.and_then(wall_time), next: next.and_then(wall_time) })
 }
 
-/// The latest and next due times of a schedule with fixed hours. Searches in local time, because in zoned time `croner`
-/// misses a time that daylight saving skips, if the gap ends on another day.
+/// The latest and next due times of a schedule with fixed hours. Searches in local time, because in
+/// zoned time `croner` misses a time that daylight saving skips, if the gap ends on another day.
 fn fixed_times(cron: &Cron, now: &ZonedDateTime) -> (Option<Timestamp>, Option<Timestamp>) {
     let instant = |local| first_instant(local, now.time_zone());
     let mut latest = cron.find_previous_occurrence(&now.datetime(), true).ok().and_then(instant);

@@ -1,10 +1,11 @@
 //! Computes when a gate's time window opens and closes, and when a job is due.
 //!
-//! Guarantees: a window is open exactly while the local time in its zone is within one of its periods. A time that
-//! daylight saving skips does not open the window, and a repeated time opens it twice.
+//! Guarantees: a window is open exactly while the local time in its zone is within one of its
+//! periods. A time that daylight saving skips does not open the window, and a repeated time opens
+//! it twice.
 //!
-//! Out of scope: reading the clock. Time zones come from the system's database, which receives updates,
-//! with a built-in copy as the fallback.
+//! Out of scope: reading the clock. Time zones come from the system's database, which receives
+//! updates, with a built-in copy as the fallback.
 
 mod cron;
 mod parse;
@@ -24,7 +25,8 @@ pub use week::{are_disjoint, warnings, weekly_hours};
 const DAY_MINUTES: i64 = 24 * 60;
 /// A window that does not open within this many years is treated as never opening.
 const OPENING_HORIZON_YEARS: i64 = 3;
-/// How far ahead to search for the closing time. Kept short, because the leader evaluates windows before each plan.
+/// How far ahead to search for the closing time. Kept short, because the leader evaluates windows
+/// before each plan.
 const CLOSING_HORIZON_DAYS: i64 = 31;
 
 /// Checks a window's syntax and zone. Only [`read`] can tell whether it will open again.
@@ -33,10 +35,12 @@ pub fn problems(window: &Window) -> Vec<InvalidKey> {
     parse::schedule(window).err().unwrap_or_default()
 }
 
-/// The state of a window at `now`. A window that is invalid or never opens is reported as unreadable.
+/// The state of a window at `now`. A window that is invalid or never opens is reported as
+/// unreadable.
 #[must_use]
 pub fn read(window: &Window, now: WallTime) -> WindowReading {
-    let joined = |all: Vec<InvalidKey>| all.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
+    let joined =
+        |all: Vec<InvalidKey>| all.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
     let reading = parse::schedule(window).map_err(joined).and_then(|schedule| schedule.read(now));
     reading.unwrap_or_else(|reason| WindowReading::Unreadable { reason })
 }
@@ -68,7 +72,8 @@ impl Schedule {
             let closing = self.boundaries(now, CLOSING_HORIZON_DAYS).find(|at| !self.is_open(*at));
             return Ok(WindowReading::Open { closes_in: closing.map(time_until) });
         }
-        let Some(opening) = self.boundaries(now, OPENING_HORIZON_YEARS * 366).find(|at| self.is_open(*at))
+        let Some(opening) =
+            self.boundaries(now, OPENING_HORIZON_YEARS * 366).find(|at| self.is_open(*at))
         else {
             return Err(format!(
                 "the window never opens in the next {OPENING_HORIZON_YEARS} years; correct `open`, `closed` or `starting`"
@@ -89,13 +94,16 @@ impl Schedule {
         let minute = second / 60;
         !self.is_closed_date(today)
             && (self.covers(today, minute)
-                || today.yesterday().is_ok_and(|yesterday| self.covers(yesterday, minute + DAY_MINUTES)))
+                || today
+                    .yesterday()
+                    .is_ok_and(|yesterday| self.covers(yesterday, minute + DAY_MINUTES)))
     }
 
     /// Whether a period that begins on `date` includes this minute.
     fn covers(&self, date: Date, minute: i64) -> bool {
         let weekday = usize::from(date.weekday().to_monday_zero_offset().unsigned_abs());
-        let includes = |it: &Period| it.days[weekday] && (it.start_minute..it.end_minute).contains(&minute);
+        let includes =
+            |it: &Period| it.days[weekday] && (it.start_minute..it.end_minute).contains(&minute);
         self.is_in_open_week(date) && self.open.iter().any(includes) && !self.is_closed_date(date)
     }
 
@@ -103,7 +111,8 @@ impl Schedule {
         self.closed.iter().any(|dates| dates.contains(&date))
     }
 
-    /// Whether the window applies in `date`'s week. Counts days, because week numbers change parity after a 53-week year.
+    /// Whether the window applies in `date`'s week. Counts days, because week numbers change parity
+    /// after a 53-week year.
     fn is_in_open_week(&self, date: Date) -> bool {
         self.starting.is_none_or(|starting| {
             let weeks = date.duration_since(starting).as_hours() / (7 * 24);
@@ -117,8 +126,8 @@ impl Schedule {
             .take_while(move |at| now.duration_until(*at) <= SignedDuration::from_hours(24 * days))
     }
 
-    /// The next start or end of a period, midnight, or zone transition. The UTC offset is constant until then, so a
-    /// difference in local time equals the elapsed time.
+    /// The next start or end of a period, midnight, or zone transition. The UTC offset is constant
+    /// until then, so a difference in local time equals the elapsed time.
     fn next_boundary(&self, after: Timestamp) -> Option<Timestamp> {
         let (_, second) = self.clock(after);
         let edges = self.open.iter().flat_map(|it| [it.start_minute, it.end_minute % DAY_MINUTES]);

@@ -14,7 +14,8 @@ const HALF_DAY_MINUTES: i64 = DAY_MINUTES / 2;
 /// The open minutes of each weekday, Monday first. A day's ranges are sorted, and do not touch.
 type Week = [Vec<Range<i64>>; 7];
 
-/// The open hours, such as "Mon-Fri 09:00-17:00 in Europe/Berlin (40h a week)". `None` if the window is invalid.
+/// The open hours, such as "Mon-Fri 09:00-17:00 in Europe/Berlin (40h a week)". `None` if the
+/// window is invalid.
 #[must_use]
 pub fn weekly_hours(window: &Window) -> Option<String> {
     let schedule = parse::schedule(window).ok()?;
@@ -46,12 +47,17 @@ pub fn weekly_hours(window: &Window) -> Option<String> {
 pub fn warnings(window: &Window) -> Vec<String> {
     let Ok(schedule) = parse::schedule(window) else { return Vec::new() };
     let entries = || window.open.iter().map(|text| text.trim());
-    let mut messages: Vec<String> =
-        entries().zip(&schedule.open).filter_map(|(text, period)| overnight_warning(text, period)).collect();
+    let mut messages: Vec<String> = entries()
+        .zip(&schedule.open)
+        .filter_map(|(text, period)| overnight_warning(text, period))
+        .collect();
     let has_days = |text: &&str| !text.starts_with(|c: char| c.is_ascii_digit());
-    if let Some((days, hours)) = entries().find(has_days).zip(entries().find(|text| !has_days(text))) {
+    if let Some((days, hours)) =
+        entries().find(has_days).zip(entries().find(|text| !has_days(text)))
+    {
         let whole_days = entries().find(|text| !text.contains(':'));
-        let whole_days = whole_days.map(|text| format!(", and {text:?} is open all day")).unwrap_or_default();
+        let whole_days =
+            whole_days.map(|text| format!(", and {text:?} is open all day")).unwrap_or_default();
         let days = days.split(|c: char| c.is_ascii_digit()).next().unwrap_or(days).trim();
         messages.push(format!(
             "{hours:?} applies to every day of the week{whole_days}. Write days and hours in one entry: \
@@ -61,7 +67,8 @@ pub fn warnings(window: &Window) -> Vec<String> {
     let is_always_open = open_minutes(&schedule.week()) == 7 * DAY_MINUTES;
     if is_always_open && schedule.closed.is_empty() && schedule.starting.is_none() {
         messages.push(
-            "the window never closes, because `open` covers the whole week; shorten or remove it".into(),
+            "the window never closes, because `open` covers the whole week; shorten or remove it"
+                .into(),
         );
     }
     messages
@@ -77,8 +84,8 @@ pub fn are_disjoint(one: &Window, other: &Window) -> bool {
     one.zone_name() == other.zone_name() && !one.week().iter().zip(&other.week()).any(overlap)
 }
 
-/// Warns of a period that crosses midnight and lasts more than 12 hours. Usually its end was written for a 12-hour
-/// clock, as in 09:00-05:00, or its start and end are swapped.
+/// Warns of a period that crosses midnight and lasts more than 12 hours. Usually its end was
+/// written for a 12-hour clock, as in 09:00-05:00, or its start and end are swapped.
 fn overnight_warning(text: &str, period: &Period) -> Option<String> {
     let start = period.start_minute;
     let end = period.end_minute - DAY_MINUTES;

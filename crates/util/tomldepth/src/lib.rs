@@ -1,7 +1,7 @@
 //! Limits the total nesting depth of a TOML document. Call [`check`] before parsing one.
 //!
-//! The `toml` crate limits brackets and the parts of a dotted key separately. Their product is enough to overflow the
-//! stack when the document is converted or dropped.
+//! The `toml` crate limits brackets and the parts of a dotted key separately. Their product is
+//! enough to overflow the stack when the document is converted or dropped.
 
 use std::{cell::OnceCell, mem};
 
@@ -23,8 +23,8 @@ pub struct Error {
 
 /// Fails if parsing the document could nest too deeply.
 ///
-/// While `toml` recovers from a syntax error, it can exceed its own depth limits. So a syntax error fails this check
-/// too, unless the document has too few brackets and dots to be deep.
+/// While `toml` recovers from a syntax error, it can exceed its own depth limits. So a syntax error
+/// fails this check too, unless the document has too few brackets and dots to be deep.
 pub fn check(text: &str) -> Result<(), Error> {
     let tokens = Source::new(text).lex().into_vec();
     if upper_bound(&tokens) <= MAX_DEPTH {
@@ -49,11 +49,12 @@ fn upper_bound(tokens: &[Token]) -> usize {
 }
 
 fn describe(error: &ParseError) -> String {
-    let expected = error.expected().unwrap_or_default().iter().filter_map(|expected| match expected {
-        Expected::Literal(text) => Some(format!("`{}`", text.escape_debug())),
-        Expected::Description(text) => Some((*text).to_owned()),
-        _ => None,
-    });
+    let expected =
+        error.expected().unwrap_or_default().iter().filter_map(|expected| match expected {
+            Expected::Literal(text) => Some(format!("`{}`", text.escape_debug())),
+            Expected::Description(text) => Some((*text).to_owned()),
+            _ => None,
+        });
     match expected.collect::<Vec<_>>().join(" or ").as_str() {
         "" => error.description().to_owned(),
         expected => format!("{}, expected {expected}", error.description()),
@@ -147,7 +148,10 @@ mod tests {
     fn syntax_error_in_large_file_is_reported() {
         assert_eq!(check(&("a.b = 1\n".repeat(500) + "user 'x'")), Ok(()), "the parser reports it");
         let error = check(&("a = [1]\n".repeat(500) + "user 'x'")).unwrap_err();
-        assert_eq!((error.line, error.to_string().as_str()), (501, "key with no value, expected `=`"));
+        assert_eq!(
+            (error.line, error.to_string().as_str()),
+            (501, "key with no value, expected `=`")
+        );
     }
 
     #[test]

@@ -1,6 +1,8 @@
-//! Copies a terminal's modes to another machine. Modes go by their `termios` names, because their bits differ between systems.
+//! Copies a terminal's modes to another machine. Modes go by their `termios` names, because their
+//! bits differ between systems.
 //!
-//! Out of scope: speed, parity and other settings of a serial line, which a pseudo-terminal ignores.
+//! Out of scope: speed, parity and other settings of a serial line, which a pseudo-terminal
+//! ignores.
 
 use std::collections::BTreeMap;
 
@@ -29,10 +31,13 @@ const CHARACTERS: [(&str, Code); 14] = [
     ("VLNEXT", Code::VLNEXT),
     ("VDISCARD", Code::VDISCARD),
 ];
-const INPUT: [&str; 9] = ["ISTRIP", "INLCR", "IGNCR", "ICRNL", "IXON", "IXANY", "IXOFF", "IMAXBEL", "IUTF8"];
+const INPUT: [&str; 9] =
+    ["ISTRIP", "INLCR", "IGNCR", "ICRNL", "IXON", "IXANY", "IXOFF", "IMAXBEL", "IUTF8"];
 const OUTPUT: [&str; 5] = ["OPOST", "ONLCR", "OCRNL", "ONOCR", "ONLRET"];
-const LOCAL: [&str; 11] =
-    ["ISIG", "ICANON", "IEXTEN", "ECHO", "ECHOE", "ECHOK", "ECHONL", "ECHOCTL", "ECHOKE", "NOFLSH", "TOSTOP"];
+const LOCAL: [&str; 11] = [
+    "ISIG", "ICANON", "IEXTEN", "ECHO", "ECHOE", "ECHOK", "ECHONL", "ECHOCTL", "ECHOKE", "NOFLSH",
+    "TOSTOP",
+];
 
 /// The modes of a terminal.
 #[must_use]
@@ -45,7 +50,10 @@ pub fn read(terminal: &Termios) -> Modes {
     macro_rules! read_flags {
         ($names:ident, $flags:ident, $field:ident) => {
             modes.extend($names.into_iter().filter_map(|name| {
-                Some((name.to_owned(), u32::from(terminal.$field.contains($flags::from_name(name)?))))
+                Some((
+                    name.to_owned(),
+                    u32::from(terminal.$field.contains($flags::from_name(name)?)),
+                ))
             }));
         };
     }
@@ -55,7 +63,8 @@ pub fn read(terminal: &Termios) -> Modes {
     modes
 }
 
-/// Sets the given modes, and leaves the others unchanged. Ignores unknown names, which a newer version may send.
+/// Sets the given modes, and leaves the others unchanged. Ignores unknown names, which a newer
+/// version may send.
 pub fn apply(modes: &Modes, terminal: &mut Termios) {
     for (name, code) in CHARACTERS {
         if let Some(byte) = modes.get(name).and_then(|value| u8::try_from(*value).ok()) {

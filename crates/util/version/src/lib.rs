@@ -1,7 +1,7 @@
 //! The text of `--version`.
 //!
-//! The macro is invoked in each program's `main.rs`, so that a new commit recompiles only that file. A build script
-//! would recompile the whole package.
+//! The macro is invoked in each program's `main.rs`, so that a new commit recompiles only that
+//! file. A build script would recompile the whole package.
 
 use std::{
     env,
@@ -14,7 +14,8 @@ use proc_macro::TokenStream;
 /// The environment variable that supplies the commit in builds without git, such as Nix builds.
 const COMMIT_VARIABLE: &str = "DEPLOYINATOR_COMMIT";
 const COMMIT_DIGITS: usize = 7;
-/// A file that identifies this repository, so that sources vendored into another one do not report that one's commit.
+/// A file that identifies this repository, so that sources vendored into another one do not report
+/// that one's commit.
 const REPO_MARKER: &str = "crates/util/version/Cargo.toml";
 
 /// Expands to `"0.3.0 (1a2b3c4)"`, or to `"0.3.0"` if the commit is unknown.
@@ -26,10 +27,13 @@ pub fn with_commit(_: TokenStream) -> TokenStream {
         Err(_) => head(&folder).map(|(commit, files)| (Some(commit), files)).unwrap_or_default(),
     };
     let text = text(env!("CARGO_PKG_VERSION"), commit.as_deref());
-    // Cargo rebuilds a target when a file that it includes, or a variable that it reads, has changed.
+    // Cargo rebuilds a target when a file that it includes, or a variable that it reads, has
+    // changed.
     let tracked: String =
         files.iter().map(|file| format!("const _: &[u8] = include_bytes!({file:?});")).collect();
-    let code = format!("{{ const _: Option<&str> = option_env!({COMMIT_VARIABLE:?}); {tracked} {text:?} }}");
+    let code = format!(
+        "{{ const _: Option<&str> = option_env!({COMMIT_VARIABLE:?}); {tracked} {text:?} }}"
+    );
     code.parse().expect("strings are quoted as Rust reads them")
 }
 
@@ -43,8 +47,15 @@ fn text(version: &str, commit: Option<&str>) -> String {
 /// Returns the checked-out commit, and the git files to watch for a change of commit.
 fn head(folder: &Path) -> Option<(String, Vec<String>)> {
     let git = |args: &[&str]| {
-        let output = Command::new("git").arg("rev-parse").args(args).current_dir(folder).output().ok()?;
-        Some(String::from_utf8(output.stdout).ok().filter(|_| output.status.success())?.trim_end().to_owned())
+        let output =
+            Command::new("git").arg("rev-parse").args(args).current_dir(folder).output().ok()?;
+        Some(
+            String::from_utf8(output.stdout)
+                .ok()
+                .filter(|_| output.status.success())?
+                .trim_end()
+                .to_owned(),
+        )
     };
     if !Path::new(&git(&["--show-toplevel"])?).join(REPO_MARKER).is_file() {
         return None;

@@ -42,14 +42,17 @@ async fn site_features_work_with_debians_caddy() -> Result<()> {
         assert_features_work(user).await?;
         assert_caddy_restarts(user).await?;
         fs::write(user.home.join("scale.toml"), "service.web.instances = 2")?;
-        for command in ["setup --compress", "hosts configure scale.toml", "remove web --reason test"] {
+        for command in
+            ["setup --compress", "hosts configure scale.toml", "remove web --reason test"]
+        {
             assert_contains(
                 &user.cli_over_ssh(&format!("{command} --dry-run"), 0).await?,
                 &["invalid frame"],
             )?;
         }
-        let second =
-            user.setup("h1 --service blog --port 9000 --domain blog.example.com --dry-run", 0).await?;
+        let second = user
+            .setup("h1 --service blog --port 9000 --domain blog.example.com --dry-run", 0)
+            .await?;
         assert_contains(&second, &["invalid frame", "unlike web", "--acme-directory https://"])
     })
     .await
@@ -59,16 +62,20 @@ async fn site_features_work_with_debians_caddy() -> Result<()> {
 async fn site_features_work_with_a_current_caddy() -> Result<()> {
     run_scenario(1, async |user: &mut Workstation| {
         let _internet = Internet::start(user, 0).await?;
-        // `INVOCATION_ID` is set only inside Caddy's systemd unit, so `setup` can validate this Caddyfile only with the
-        // environment of the running Caddy.
+        // `INVOCATION_ID` is set only inside Caddy's systemd unit, so `setup` can validate this
+        // Caddyfile only with the environment of the running Caddy.
         let user_caddyfile = "http://blog.example.com {\n\tredir {$INVOCATION_ID}\n}\n";
         install_recent_caddy(user, 0, user_caddyfile)?;
         assert_features_work(user).await?;
         ensure!(!user.setup("--access-log", 0).await?.contains("invalid frame"));
 
-        let needs_our_file = "http://other.example.com {\nimport /etc/caddy/deployinator/web.directives\n}";
+        let needs_our_file =
+            "http://other.example.com {\nimport /etc/caddy/deployinator/web.directives\n}";
         user.setup("--directives good.caddy", 0).await?;
-        user.shell(0, &format!("cd /etc/caddy; cp Caddyfile saved; echo '{needs_our_file}' >> Caddyfile"))?;
+        user.shell(
+            0,
+            &format!("cd /etc/caddy; cp Caddyfile saved; echo '{needs_our_file}' >> Caddyfile"),
+        )?;
         assert_contains(
             &user.cli_over_ssh("hosts uninstall --all --yes", 1).await?,
             &["Caddy rejects", "old Caddy configuration"],
@@ -92,9 +99,12 @@ fn curl(user: &Workstation, arguments: &str) -> Result<String> {
 
 async fn assert_features_work(user: &Workstation) -> Result<()> {
     fs::write(user.home.join("good.caddy"), "header X-Own kept\nerror /private 403\n")?;
-    let site = format!("h1 --service web --port 8080 --domain {DOMAIN},www.{DOMAIN} {ACME} --install");
+    let site =
+        format!("h1 --service web --port 8080 --domain {DOMAIN},www.{DOMAIN} {ACME} --install");
     user.setup(
-        &format!("{site} --redirect www.{DOMAIN} --trusted-proxy cloudflare --directives good.caddy"),
+        &format!(
+            "{site} --redirect www.{DOMAIN} --trusted-proxy cloudflare --directives good.caddy"
+        ),
         0,
     )
     .await?;
@@ -113,8 +123,9 @@ async fn assert_features_work(user: &Workstation) -> Result<()> {
         &[&format!("<{} None>", net::LAB_ADDRESS), "content-encoding", "x-own: kept"],
     )?;
     for kind in ["event-stream", "html"] {
-        let first_line =
-            async || curl(user, &format!("-m 2 {SITE}text/{kind}")).ok().filter(|it| it.contains("None>"));
+        let first_line = async || {
+            curl(user, &format!("-m 2 {SITE}text/{kind}")).ok().filter(|it| it.contains("None>"))
+        };
         poll_until("an open stream delivers its first line", first_line).await?;
     }
     assert_log_has_no_credentials(user).await?;
@@ -153,13 +164,17 @@ async fn assert_bad_directives_refused(user: &Workstation, site: &str) -> Result
 
     // The host does not have this address. Validation cannot detect that, so the reload fails.
     fs::write(user.home.join("bad.caddy"), "bind 192.0.2.1\n")?;
-    assert_contains(&user.setup("--directives bad.caddy", 1).await?, &["Caddy rejects", "192.0.2.1"])?;
+    assert_contains(
+        &user.setup("--directives bad.caddy", 1).await?,
+        &["Caddy rejects", "192.0.2.1"],
+    )?;
     ensure!(user.shell(0, "systemctl is-active caddy")? == "active\n");
     assert_contains(&curl(user, SITE)?, &["x-own: kept"])
 }
 
 async fn assert_caddy_restarts(user: &Workstation) -> Result<()> {
-    let remove_restart = "sed -i /^Restart/d /etc/systemd/system/caddy.service.d/*; systemctl daemon-reload";
+    let remove_restart =
+        "sed -i /^Restart/d /etc/systemd/system/caddy.service.d/*; systemctl daemon-reload";
     user.shell(0, remove_restart)?;
     let reloads = user.shell(0, COUNT_RELOADS)?;
     user.setup("h1", 0).await?;

@@ -60,7 +60,8 @@ async fn site_outlives_one_of_two_front_hosts() -> Result<()> {
         load.assert_no_failures("a deploy and a renewal with a dead front host", 0)?;
         drop(load);
 
-        // The balancer does not route to h3, so h2 must forward the ACME challenges for h3's certificate.
+        // The balancer does not route to h3, so h2 must forward the ACME challenges for h3's
+        // certificate.
         user.cli("hosts remove h1 --reason dead --yes", 0).await?;
         assert_contains(&user.setup("--front h3 --install", 0).await?, &["through Caddy on h3"])?;
         point_dns_to(user, &[2])?;
@@ -84,11 +85,13 @@ fn count_in_log(user: &Workstation, host: usize, text: &str) -> Result<String> {
 
 /// The serial number of the certificate that h2 presents.
 fn serial(user: &Workstation) -> Result<String> {
-    let connect = format!("openssl s_client -connect 127.0.0.1:443 -servername {DOMAIN} < /dev/null");
+    let connect =
+        format!("openssl s_client -connect 127.0.0.1:443 -servername {DOMAIN} < /dev/null");
     user.shell(1, &format!("{connect} | openssl x509 -noout -serial"))
 }
 
-/// Starts HAProxy in front of h1 and h2. Port 80 prefers h1, so h2 gets its ACME challenges only if h1 forwards them.
+/// Starts HAProxy in front of h1 and h2. Port 80 prefers h1, so h2 gets its ACME challenges only if
+/// h1 forwards them.
 async fn start_balancer(user: &Workstation) -> Result<Child> {
     let h1 = user.hosts[0].address;
     let h2 = user.hosts[1].address;
@@ -116,6 +119,7 @@ listen https
     let mut command = Command::new("haproxy");
     command.args(["-db", "-q", "-f"]).arg(file).stdin(Stdio::null()).kill_on_drop(true);
     let balancer = command.spawn().context("start HAProxy")?;
-    poll_until("HAProxy listens", async || TcpStream::connect((LAB_ADDRESS, 80)).await.ok()).await?;
+    poll_until("HAProxy listens", async || TcpStream::connect((LAB_ADDRESS, 80)).await.ok())
+        .await?;
     Ok(balancer)
 }

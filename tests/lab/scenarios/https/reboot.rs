@@ -18,8 +18,8 @@ const USE_OLD_UNIT: &str = "cd /etc/systemd/system
 rm -f deployinatord.service.d/10-shutdown.conf
 sed -i -E '/^(ExecStopPost|TimeoutStopSec|After=(dbus|postgresql))/d' deployinatord.service
 systemctl daemon-reload";
-/// A stand-in for a local database, which counts the service's processes when it stops. It also restores the service's
-/// account, because a lab host loses its root file system at each boot.
+/// A stand-in for a local database, which counts the service's processes when it stops. It also
+/// restores the service's account, because a lab host loses its root file system at each boot.
 const ADD_DATABASE: &str = r"cp -a /etc/passwd /etc/group /var/lib/deployinator-homes /usr/local/
 cat > /etc/systemd/system/postgresql.service <<END
 [Service]
@@ -82,7 +82,9 @@ async fn plain_reboot_fails_no_request() -> Result<()> {
 
 async fn assert_old_units_get_shutdown_step(user: &Workstation) -> Result<()> {
     // `hosts upgrade` skips hosts that are up to date, so delete one of h2's programs first.
-    for (prepare, command) in [("true", "setup h2"), ("rm /usr/local/bin/deployinator", "hosts upgrade")] {
+    for (prepare, command) in
+        [("true", "setup h2"), ("rm /usr/local/bin/deployinator", "hosts upgrade")]
+    {
         user.shell(1, &format!("{USE_OLD_UNIT}; {prepare}"))?;
         user.cli_over_ssh(command, 0).await?;
         assert_contains(
@@ -103,6 +105,7 @@ async fn reboot(user: &mut Workstation) -> Result<()> {
     let clients = user.shell(1, "cat /usr/local/clients; rm /usr/local/clients")?;
     ensure!(clients == "0\n", "the database stopped before the service");
     poll_until("h2 gets requests again", async || user.shell(0, &has_client).ok()).await?;
-    let output = user.shell(1, &format!("cd /proc/$({SERVICE_PID}); cat environ cwd/uploads/picture"))?;
+    let output =
+        user.shell(1, &format!("cd /proc/$({SERVICE_PID}); cat environ cwd/uploads/picture"))?;
     assert_contains(&output, &["TOKEN=survives-a-reboot", "photo"])
 }

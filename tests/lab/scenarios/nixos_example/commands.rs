@@ -1,5 +1,5 @@
-//! The commands of the CI job and of an engineer. Both use the builder's Nix store, but each has its own AWS identity
-//! and home.
+//! The commands of the CI job and of an engineer. Both use the builder's Nix store, but each has
+//! its own AWS identity and home.
 
 use std::{
     env, fs,
@@ -15,7 +15,8 @@ use tokio::{process::Command, task::JoinHandle, time::timeout};
 use super::{EXAMPLE, ROOT, terraform::TerraformState};
 use crate::fleet::{ENGINEER, Lab};
 
-/// Longer than the timeouts of the workflow and the smoke test, so that their more detailed errors are reported first.
+/// Longer than the timeouts of the workflow and the smoke test, so that their more detailed errors
+/// are reported first.
 const TIMEOUT: Duration = Duration::from_secs(660);
 const SMOKE_TEST_DEADLINE_SECS: u64 = 600;
 
@@ -79,7 +80,8 @@ pub(super) struct Workflow {
 impl Workflow {
     pub(super) async fn new(lab: &Lab) -> Result<Self> {
         Ok(Self {
-            account: Account::create(lab, &NewKey::session("builder", "i-0b000000000000000")).await?,
+            account: Account::create(lab, &NewKey::session("builder", "i-0b000000000000000"))
+                .await?,
             workflow: fs::read_to_string(format!("{EXAMPLE}/workflows/deploy.yml"))?,
             action: fs::read_to_string(format!("{ROOT}/action.yml"))?,
         })
@@ -89,8 +91,8 @@ impl Workflow {
     pub(super) async fn deploy(&self, lab: &Lab, path: &str) -> Result<Duration> {
         let job = tempfile::tempdir_in(lab.dir())?;
         symlink(path, job.path().join("result"))?;
-        let publish =
-            yaml_value(self.step("Sign and copy to the cache")?, "run").context("the step has no `run`")?;
+        let publish = yaml_value(self.step("Sign and copy to the cache")?, "run")
+            .context("the step has no `run`")?;
         let mut command = self.account.command(lab, publish);
         command.current_dir(&job);
         run_ok(command, publish).await?;
@@ -102,8 +104,13 @@ impl Workflow {
         command.env("GITHUB_OUTPUT", job.path().join("output"));
         command.env("GITHUB_STEP_SUMMARY", job.path().join("summary"));
         let step = self.step("Push and wait")?;
-        for (variable, input) in self.action.lines().filter_map(|line| line.split_once(": ${{ inputs.")) {
-            command.env(variable.trim(), yaml_value(step, input.trim_end_matches(" }}")).unwrap_or_default());
+        for (variable, input) in
+            self.action.lines().filter_map(|line| line.split_once(": ${{ inputs."))
+        {
+            command.env(
+                variable.trim(),
+                yaml_value(step, input.trim_end_matches(" }}")).unwrap_or_default(),
+            );
         }
         let log = run_ok(command, "the step \"Push and wait\"").await?;
         println!("{log}");
@@ -137,16 +144,21 @@ impl Account {
         let path = format!("{}/bin:{}", lab.dir().display(), env::var("PATH").unwrap_or_default());
         let mut command = Command::from(lab.builder.command(line));
         command.current_dir(&home).env("HOME", &home).env("PATH", path).kill_on_drop(true);
-        command.env("AWS_ENDPOINT_URL", lab.api_url()).env("AWS_REGION", Settings::default().region);
+        command
+            .env("AWS_ENDPOINT_URL", lab.api_url())
+            .env("AWS_REGION", Settings::default().region);
         command.env("AWS_EC2_METADATA_DISABLED", "true");
-        command.env("AWS_ACCESS_KEY_ID", &self.key.id).env("AWS_SECRET_ACCESS_KEY", &self.key.secret);
+        command
+            .env("AWS_ACCESS_KEY_ID", &self.key.id)
+            .env("AWS_SECRET_ACCESS_KEY", &self.key.secret);
         command.envs(self.key.token.iter().map(|token| ("AWS_SESSION_TOKEN", token)));
         command
     }
 }
 
 async fn run_ok(mut command: Command, name: &str) -> Result<String> {
-    let output = timeout(TIMEOUT, command.output()).await.with_context(|| format!("wait for {name}"))??;
+    let output =
+        timeout(TIMEOUT, command.output()).await.with_context(|| format!("wait for {name}"))??;
     let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
     let stderr = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{name}: {}\n{stdout}{stderr}", output.status);

@@ -1,4 +1,5 @@
-//! The part of an Auto Scaling group that fakeaws lacks: it boots new instances, and switches terminated ones off.
+//! The part of an Auto Scaling group that fakeaws lacks: it boots new instances, and switches
+//! terminated ones off.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,7 +18,8 @@ use crate::{
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Shorter than the timeouts of the example's lifecycle hooks, so the test passes only if the agents complete the hooks.
+/// Shorter than the timeouts of the example's lifecycle hooks, so the test passes only if the
+/// agents complete the hooks.
 const TIMEOUT: Duration = Duration::from_secs(280);
 
 pub(super) struct Group {
@@ -38,7 +40,10 @@ impl Group {
 
     pub(super) async fn in_service(&self, lab: &Lab) -> Result<BTreeSet<String>> {
         let states = lab.cloud.lifecycle_states(&self.name).await?.into_iter();
-        Ok(states.filter(|(_, state)| *state == LifecycleState::InService).map(|(id, _)| id).collect())
+        Ok(states
+            .filter(|(_, state)| *state == LifecycleState::InService)
+            .map(|(id, _)| id)
+            .collect())
     }
 
     /// Waits until the group has its size, and no instance waits for a hook.
@@ -53,7 +58,11 @@ impl Group {
     }
 
     /// Replaces terminated instances until the task ends.
-    pub(super) async fn maintain_during<T>(&self, lab: &mut Lab, task: JoinHandle<Result<T>>) -> Result<T> {
+    pub(super) async fn maintain_during<T>(
+        &self,
+        lab: &mut Lab,
+        task: JoinHandle<Result<T>>,
+    ) -> Result<T> {
         while !task.is_finished() {
             self.reconcile(lab).await?;
             sleep(POLL_INTERVAL).await;
@@ -72,8 +81,9 @@ impl Group {
         Ok(())
     }
 
-    /// Switches terminated instances off, and launches an instance if the group is too small. Returns whether the group
-    /// is stable: at full size, with no instance launching or terminating.
+    /// Switches terminated instances off, and launches an instance if the group is too small.
+    /// Returns whether the group is stable: at full size, with no instance launching or
+    /// terminating.
     async fn reconcile(&self, lab: &mut Lab) -> Result<bool> {
         let states = lab.cloud.lifecycle_states(&self.name).await?;
         for host in &mut lab.hosts {

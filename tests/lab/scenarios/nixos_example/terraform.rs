@@ -22,18 +22,29 @@ pub(super) struct TerraformState {
 
 impl TerraformState {
     pub(super) async fn apply(lab: &Lab) -> Result<Self> {
-        // Work in a copy, because Terraform writes next to its configuration. Copy only tracked files, to leave out any
-        // state and variables from a developer's own `terraform apply`.
+        // Work in a copy, because Terraform writes next to its configuration. Copy only tracked
+        // files, to leave out any state and variables from a developer's own `terraform
+        // apply`.
         let copy = lab.dir().join("repository");
         fs::create_dir(&copy)?;
         let archive = "git ls-files -z terraform nixos | tar --create --null --files-from=-";
         let script = format!("cd \"$1\" && {archive} | tar --extract --directory \"$2\"");
-        net::run(&["bash", "-o", "pipefail", "-c", &script, "copy", ROOT, &copy.display().to_string()])?;
+        net::run(&[
+            "bash",
+            "-o",
+            "pipefail",
+            "-c",
+            &script,
+            "copy",
+            ROOT,
+            &copy.display().to_string(),
+        ])?;
         let example = copy.join("terraform/examples/nixos");
         fs::write(example.join("lab.tftest.hcl"), test_file(lab).await?)?;
 
         terraform(&example, &["init", "-backend=false", "-input=false", "-no-color"]).await?;
-        let output = terraform(&example, &["test", "-filter=lab.tftest.hcl", "-json", "-verbose"]).await?;
+        let output =
+            terraform(&example, &["test", "-filter=lab.tftest.hcl", "-json", "-verbose"]).await?;
         let line = output.lines().find(|line| line.contains(r#""type":"test_state""#));
         let mut message: Value = serde_json::from_str(line.context("Terraform printed no state")?)?;
         Ok(Self { state: message["test_state"].take() })
@@ -53,7 +64,9 @@ impl TerraformState {
         let check = &group["health_check"][0];
         Ok(GroupOptions {
             port: number(&group["port"])?,
-            deregistration_delay: Duration::from_secs(text(&group["deregistration_delay"])?.parse()?),
+            deregistration_delay: Duration::from_secs(
+                text(&group["deregistration_delay"])?.parse()?,
+            ),
             health_path: text(&check["path"])?,
             health_interval: Duration::from_secs(number(&check["interval"])?),
             health_timeout: Duration::from_secs(number(&check["timeout"])?),
@@ -67,7 +80,10 @@ impl TerraformState {
     pub(super) fn host_permissions(&self) -> Result<Vec<String>> {
         let policy = text(&self.resource("module.fleet.aws_iam_role_policy.host")?["policy"])?;
         let policy: Value = serde_json::from_str(&policy)?;
-        items(&policy["Statement"]).flat_map(|statement| items(&statement["Action"])).map(text).collect()
+        items(&policy["Statement"])
+            .flat_map(|statement| items(&statement["Action"]))
+            .map(text)
+            .collect()
     }
 
     pub(super) fn group_name(&self) -> Result<String> {
@@ -79,7 +95,8 @@ impl TerraformState {
     }
 
     pub(super) fn instance_tags(&self) -> Result<BTreeMap<String, String>> {
-        let tags = items(&self.scaling_group()?["tag"]).filter(|tag| tag["propagate_at_launch"] == true);
+        let tags =
+            items(&self.scaling_group()?["tag"]).filter(|tag| tag["propagate_at_launch"] == true);
         tags.map(|tag| Ok((text(&tag["key"])?, text(&tag["value"])?))).collect()
     }
 
@@ -93,7 +110,10 @@ impl TerraformState {
                 timeout: timeout(termination)?,
                 notifies: None,
             }],
-            launch_hooks: vec![LaunchHook { name: text(&launch["name"])?, timeout: timeout(launch)? }],
+            launch_hooks: vec![LaunchHook {
+                name: text(&launch["name"])?,
+                timeout: timeout(launch)?,
+            }],
             ..ScalingOptions::default()
         })
     }
@@ -133,7 +153,8 @@ async fn terraform(folder: &Path, arguments: &[&str]) -> Result<String> {
     command.args(arguments).current_dir(folder).stdin(Stdio::null()).kill_on_drop(true);
     let output = command.output().await.context("run terraform")?;
     let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
-    let errors: Vec<&str> = stdout.lines().filter(|line| line.contains(r#""@level":"error""#)).collect();
+    let errors: Vec<&str> =
+        stdout.lines().filter(|line| line.contains(r#""@level":"error""#)).collect();
     let stderr = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "terraform {}: {stderr}{}", arguments[0], errors.join("\n"));
     Ok(stdout)

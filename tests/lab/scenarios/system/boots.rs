@@ -54,28 +54,36 @@ async fn trial_boot_runs_pre_switch_and_unit_checks() -> Result<()> {
         fleet.base = fleet.system().pre_switch_checks("exit 1");
         let image = fleet.start().await?;
         let system = || fleet.system().pre_switch_checks("true");
-        let refusing = system().pre_switch_checks("echo \"no $2 into a new database version\"; exit 1");
+        let refusing =
+            system().pre_switch_checks("echo \"no $2 into a new database version\"; exit 1");
         assert_refused(fleet, &refusing.kernel("2"), "no boot into a new database version").await?;
-        let keyless = system().file("append-initrd-secrets", "#!/bin/sh\necho no disk key; exit 1\n");
+        let keyless =
+            system().file("append-initrd-secrets", "#!/bin/sh\necho no disk key; exit 1\n");
         assert_refused(fleet, &keyless, "no disk key").await?;
 
         let broken = system().unit("backup", FAILING_UNIT);
         Failure::new("after-switch", broken.clone(), "backup.service failed")
             .assert_reverts_to(&image, fleet)
             .await?;
-        let after_boot =
-            Failure::new("after-boot", broken.clone().kernel("2"), "backup.service failed after the boot");
+        let after_boot = Failure::new(
+            "after-boot",
+            broken.clone().kernel("2"),
+            "backup.service failed after the boot",
+        );
         Failure { boots: 2, ..after_boot }.assert_reverts_to(&image, fleet).await?;
 
         // A unit that waits for its restart after a clean exit has not failed.
-        let broken = broken.unit("poller", "[Service]\nExecStart=true\nRestart=always\nRestartSec=1h\n");
-        let path = fleet
-            .user
-            .publish("ignored", &broken.kernel("2").set("system.ignore_units", ["back*.service"]))?;
+        let broken =
+            broken.unit("poller", "[Service]\nExecStart=true\nRestart=always\nRestartSec=1h\n");
+        let path = fleet.user.publish(
+            "ignored",
+            &broken.kernel("2").set("system.ignore_units", ["back*.service"]),
+        )?;
         fleet.push(&path, 0).await?;
         fleet.assert_running(&path).await?;
 
-        // Pushing the original image must work too, although its pre-switch checks still refuse every switch and boot.
+        // Pushing the original image must work too, although its pre-switch checks still refuse
+        // every switch and boot.
         fleet.user.publish_path(&image)?;
         ensure!(
             !fleet.push(&image, 0).await?.contains("is ignored"),

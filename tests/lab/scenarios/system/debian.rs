@@ -4,9 +4,15 @@ use anyhow::{Result, ensure};
 
 use crate::system::{Definition, Fleet, SETTINGS, assert_contains, run_scenario};
 
-/// Writes a release that installs its own agent and configuration, and then runs `extra_script`. It appends `name` to
-/// the agent's binary, so that a test can tell which release installed the running agent.
-fn write_release(fleet: &Fleet, name: &str, system: Definition, extra_script: &str) -> Result<String> {
+/// Writes a release that installs its own agent and configuration, and then runs `extra_script`. It
+/// appends `name` to the agent's binary, so that a test can tell which release installed the
+/// running agent.
+fn write_release(
+    fleet: &Fleet,
+    name: &str,
+    system: Definition,
+    extra_script: &str,
+) -> Result<String> {
     let programs = fleet.user.programs.display();
     // Install the programs with an atomic rename, because systemd may start the agent at any time.
     let apply = format!(
@@ -23,10 +29,12 @@ fn write_release(fleet: &Fleet, name: &str, system: Definition, extra_script: &s
     Ok(format!("./{name}"))
 }
 
-/// Checks that the running agents are those of this release, and have started the service with its configuration.
+/// Checks that the running agents are those of this release, and have started the service with its
+/// configuration.
 async fn assert_applied(fleet: &Fleet, name: &str) -> Result<()> {
     for host in &fleet.hosts {
-        let agent = host.shell("tail -n 1 /proc/$(systemctl show --value -p MainPID deployinatord)/exe")?;
+        let agent =
+            host.shell("tail -n 1 /proc/$(systemctl show --value -p MainPID deployinatord)/exe")?;
         ensure!(agent == name, "{} runs the agent of {agent}", host.name);
         host.shell(&format!("grep -qzx APPLIED={name} /proc/{}/environ", host.service_pid()?))?;
     }
@@ -90,7 +98,8 @@ async fn hosts_wait_for_dpkg_and_detect_new_kernels() -> Result<()> {
         let upgrade = "systemd-run --quiet /usr/bin/python3 /usr/local/upgrade.py; until [ -e /run/upgrading ]; do sleep 0.1; done";
         let kernel = |version| format!("touch /boot/vmlinuz-{version}.$(uname -r)");
 
-        // The host stays in service while the lock is held. It does not reboot for a kernel that it already had.
+        // The host stays in service while the lock is held. It does not reboot for a kernel that it
+        // already had.
         host.shell(&format!("{upgrade}; {}", kernel(98)))?;
         let pid = host.service_pid()?;
         let first = write_release(fleet, "first", fleet.system(), "")?;
@@ -104,8 +113,8 @@ async fn hosts_wait_for_dpkg_and_detect_new_kernels() -> Result<()> {
         fleet.user.cli("system reboot --if-needed --wait", 0).await?;
         ensure!(fleet.boot_counts() == [2, 1, 1]);
 
-        // An unattended upgrade takes dpkg's lock after the drain, so the release's `apt-get` fails. That must be
-        // recognised even though the host's language is German.
+        // An unattended upgrade takes dpkg's lock after the drain, so the release's `apt-get`
+        // fails. That must be recognised even though the host's language is German.
         host.shell("systemctl set-environment LANG=C.UTF-8 LANGUAGE=de")?;
         let on_h1 = |name: &str, by_upgrade: &str, by_script: &str| {
             let script = format!(

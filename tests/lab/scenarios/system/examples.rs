@@ -17,26 +17,29 @@ const CHANNEL: &str = include_str!("../../../../docs/examples/nixos-from-a-chann
 const NIXOS_TEST_STEPS: &str = include_str!("../../../../nixos/test-releases.sh");
 const DROPLETS: &str = include_str!("../../../../packaging/inventory/droplets");
 
-/// Evaluates a NixOS module. Each settings table that the module defines replaces the fleet's table of that name,
-/// except that the lab's short `system.deadlines` are kept.
+/// Evaluates a NixOS module. Each settings table that the module defines replaces the fleet's table
+/// of that name, except that the lab's short `system.deadlines` are kept.
 async fn configure(fleet: &mut Fleet, module: &str) -> Result<()> {
     fleet.user.write("page.nix", &module.replace("ssh-ed25519 AAAA…", &fleet.user.ssh_key()?))?;
-    let evaluate = "nix-instantiate --eval --strict --json page.nix --attr services.deployinator.settings";
+    let evaluate =
+        "nix-instantiate --eval --strict --json page.nix --attr services.deployinator.settings";
     let mut settings: Value = serde_json::from_str(&fleet.user.output(evaluate).await?)?;
     settings["system"]["deadlines"] = fleet.base.settings["system"]["deadlines"].take();
     for (name, table) in settings.as_object().context("missing settings")? {
         fleet.base.settings[name] = table.clone();
     }
-    fleet.base = fleet.system().named(settings["system"]["name"].as_str().context("missing system.name")?);
+    fleet.base =
+        fleet.system().named(settings["system"]["name"].as_str().context("missing system.name")?);
     Ok(())
 }
 
 /// Makes `nixos-rebuild build` produce this system.
 fn edit_flake(fleet: &Fleet, label: &str, system: &Definition) -> Result<String> {
     let path = fleet.user.build(label, system)?;
-    fleet
-        .user
-        .write("bin/nixos-rebuild", &format!("#!/bin/sh -e\n[ $1 = build ]\nln -sfn {path} result\n"))?;
+    fleet.user.write(
+        "bin/nixos-rebuild",
+        &format!("#!/bin/sh -e\n[ $1 = build ]\nln -sfn {path} result\n"),
+    )?;
     Ok(path)
 }
 
@@ -49,7 +52,10 @@ async fn single_server_reverts_a_system_without_network() -> Result<()> {
         let pids = fleet.service_pids()?;
         let traffic = fleet.start_traffic();
         let good = edit_flake(fleet, "good", &fleet.system())?;
-        assert_contains(&fleet.user.shell(&release.replace(" --witness", ""), 3).await?, &["--witness"])?;
+        assert_contains(
+            &fleet.user.shell(&release.replace(" --witness", ""), 3).await?,
+            &["--witness"],
+        )?;
         fleet.abort().await?;
         fleet.user.shell(release, 0).await?;
         fleet.assert_running(&good).await?;
@@ -76,19 +82,30 @@ async fn droplets_follow_channel_and_refuse_default_config() -> Result<()> {
     const IDENTITY: &str = "cat /etc/machine-id /etc/ssh/*.pub /etc/deployinator/tls/tls.crt";
     run_scenario(3, async |fleet| {
         let module = code_block(CHANNEL, "Configure the servers")?;
-        configure(fleet, &module.replace("https://releases.example.com", &format!("file:{SHARED}"))).await?;
+        configure(
+            fleet,
+            &module.replace("https://releases.example.com", &format!("file:{SHARED}")),
+        )
+        .await?;
         fleet.base = fleet.system().file("etc/deployinator/droplets", &droplets_with_fake_doctl());
         fleet.start().await?;
-        let identities = || fleet.hosts.iter().map(|host| host.shell(IDENTITY)).collect::<Result<Vec<_>>>();
+        let identities =
+            || fleet.hosts.iter().map(|host| host.shell(IDENTITY)).collect::<Result<Vec<_>>>();
         let traffic = fleet.start_traffic();
         let before = identities()?;
         let release = async |label, system: Definition, code| {
             let path = publish_from_ci(fleet, label, &system).await?;
             // `watch` shows the previous rollout until this one has replaced it.
             fleet
-                .wait_for_output("system watch | head -n 1", &format!("nixos-system-{label}, by channel"))
+                .wait_for_output(
+                    "system watch | head -n 1",
+                    &format!("nixos-system-{label}, by channel"),
+                )
                 .await?;
-            anyhow::Ok((path, fleet.user.shell(code_block(CHANNEL, "See the result")?, code).await?))
+            anyhow::Ok((
+                path,
+                fleet.user.shell(code_block(CHANNEL, "See the result")?, code).await?,
+            ))
         };
 
         let current = follow_both_schedules(fleet).await?;
@@ -110,14 +127,16 @@ async fn droplets_follow_channel_and_refuse_default_config() -> Result<()> {
     .await
 }
 
-/// Tests the page's nightly and two-weekly schedules. Returns the system that the fleet then runs, and leaves the deploy
-/// window open.
+/// Tests the page's nightly and two-weekly schedules. Returns the system that the fleet then runs,
+/// and leaves the deploy window open.
 async fn follow_both_schedules(fleet: &Fleet) -> Result<String> {
     let nightly = code_block(CHANNEL, "Update every night")?;
     let two_weekly = code_block(CHANNEL, "Update every second week")?;
     let publish_while_closed = async |label, gate| {
         let path = publish_from_ci(fleet, label, &fleet.system()).await?;
-        fleet.wait_for_output("system history --output json", &format!("nixos-system-{label}")).await?;
+        fleet
+            .wait_for_output("system history --output json", &format!("nixos-system-{label}"))
+            .await?;
         fleet.wait_for_output("system status --output json", "\"gate_closed\"").await?;
         fleet.wait_for_output("system status", &format!("gate {gate} is closed until")).await?;
         anyhow::Ok(path)
@@ -133,7 +152,10 @@ async fn follow_both_schedules(fleet: &Fleet) -> Result<String> {
     fleet.wait_for_output("system history", "superseded").await?;
     set_schedule(fleet, nightly, -2, 0).await?;
     assert_completes(&evening).await?;
-    ensure!(!fleet.hosts.iter().any(|host| host.has_tried(&noon)), "a host did not wait for the window");
+    ensure!(
+        !fleet.hosts.iter().any(|host| host.has_tried(&noon)),
+        "a host did not wait for the window"
+    );
 
     set_schedule(fleet, two_weekly, -2, 10).await?;
     let urgent = publish_while_closed("urgent", "two-weekly").await?;
@@ -143,9 +165,14 @@ async fn follow_both_schedules(fleet: &Fleet) -> Result<String> {
     Ok(urgent)
 }
 
-/// Sets the page's policy, with its deploy window shifted relative to the current time. Lab hosts share this machine's
-/// clock, so the clock cannot be moved as it is in the cluster tests.
-async fn set_schedule(fleet: &Fleet, policy: &str, opens_in_hours: i64, started_days_ago: i64) -> Result<()> {
+/// Sets the page's policy, with its deploy window shifted relative to the current time. Lab hosts
+/// share this machine's clock, so the clock cannot be moved as it is in the cluster tests.
+async fn set_schedule(
+    fleet: &Fleet,
+    policy: &str,
+    opens_in_hours: i64,
+    started_days_ago: i64,
+) -> Result<()> {
     // One reading of the clock, so that the weekday and the hours agree at midnight.
     let opening = UNIX_EPOCH.elapsed()?.as_secs().cast_signed() + opens_in_hours * 3600;
     let date = async |hours_later: i64, pattern: &str| {
@@ -166,7 +193,10 @@ async fn publish_from_ci(fleet: &Fleet, label: &str, system: &Definition) -> Res
     let path = edit_flake(fleet, label, system)?;
     let cache = fleet.user.cache.folder.display();
     let job = code_block(CHANNEL, "Publish from CI")?;
-    fleet.user.shell(&format!("FLEET=nightly CACHE=file://{cache} WEB_ROOT={SHARED}\n{job}"), 0).await?;
+    fleet
+        .user
+        .shell(&format!("FLEET=nightly CACHE=file://{cache} WEB_ROOT={SHARED}\n{job}"), 0)
+        .await?;
     Ok(path)
 }
 
@@ -187,9 +217,13 @@ async fn nixos_test_script_keeps_good_and_reverts_bad_system() -> Result<()> {
         fleet.launch(&fleet.user.build("own-image", &test_system)?).await?;
         fleet.start().await?;
         let good = fleet.user.build("good", &test_system.clone().file("etc/released", "good"))?;
-        let unreachable = fleet.user.build("unreachable", &test_system.unit("firewall", FIREWALL))?;
+        let unreachable =
+            fleet.user.build("unreachable", &test_system.unit("firewall", FIREWALL))?;
         fleet.user.write("test-releases.sh", NIXOS_TEST_STEPS)?;
-        fleet.user.shell(&format!("./test-releases.sh own {good} {unreachable} nix.secret"), 0).await?;
+        fleet
+            .user
+            .shell(&format!("./test-releases.sh own {good} {unreachable} nix.secret"), 0)
+            .await?;
         fleet.hosts[0].assert_current_and_default(&good)?;
         fleet.wait_until_serving().await
     })

@@ -21,7 +21,11 @@ async fn unreachable_host_reverts() -> Result<()> {
         let leftover = fleet.system().on_activation("ip route add blackhole 10.77.1.0/24");
         for failure in [
             Failure::new("no-network", without_network(fleet), "not confirmed"),
-            Failure::new("firewall", fleet.system().unit("firewall", FIREWALL), "cannot reach the agent"),
+            Failure::new(
+                "firewall",
+                fleet.system().unit("firewall", FIREWALL),
+                "cannot reach the agent",
+            ),
             Failure::new("removed-key", fleet.system().file(AUTHORIZED_KEYS, ""), "accepts no key"),
             Failure::new("no-sshd", fleet.system().without("sshd.service"), "Connection refused"),
             Failure { boots: 1, ..Failure::new("leftover-route", leftover, "not confirmed") },
@@ -33,8 +37,8 @@ async fn unreachable_host_reverts() -> Result<()> {
     .await
 }
 
-/// Lets the second host fail after the canary has committed to the new system. The canary must then roll back to its
-/// original image, which was never pushed as a release.
+/// Lets the second host fail after the canary has committed to the new system. The canary must then
+/// roll back to its original image, which was never pushed as a release.
 async fn assert_second_host_failure_reverts(fleet: &Fleet, image: &str) -> Result<()> {
     let traffic = fleet.start_traffic();
     let flag = format!("{SHARED}/fail");
@@ -55,7 +59,8 @@ async fn failed_activation_agent_service_or_boot_reverts() -> Result<()> {
         let image = fleet.start().await?;
         let system = || fleet.system();
         let boot_loader = system().file("boot-loader-snippet", "echo no such disk; false");
-        let stuck_agent = system().file(AGENT_OVERRIDES, "[Service]\nExecStart=\nExecStart=sleep infinity\n");
+        let stuck_agent =
+            system().file(AGENT_OVERRIDES, "[Service]\nExecStart=\nExecStart=sleep infinity\n");
         let breaks_web = system().file("etc/breaks-web", "");
         for failure in [
             Failure::new(
@@ -63,13 +68,24 @@ async fn failed_activation_agent_service_or_boot_reverts() -> Result<()> {
                 system().on_activation("echo bad snippet; false"),
                 "bad snippet",
             ),
-            Failure::new("hung-activation", system().on_activation("sleep infinity"), "did not finish"),
+            Failure::new(
+                "hung-activation",
+                system().on_activation("sleep infinity"),
+                "did not finish",
+            ),
             Failure::new("failed-unit", system().unit("backup", FAILING_UNIT), "backup.service"),
             Failure::new("boot-loader", boot_loader, "no such disk"),
-            Failure::new("no-agent", system().without("deployinatord.service"), "deployinatord.service"),
+            Failure::new(
+                "no-agent",
+                system().without("deployinatord.service"),
+                "deployinatord.service",
+            ),
             Failure::new("stuck-agent", stuck_agent, "the agent did not start"),
             Failure::new("failed-service", breaks_web.clone(), "service web failed"),
-            Failure { boots: 2, ..Failure::new("panic", system().kernel("panics"), "did not boot") },
+            Failure {
+                boots: 2,
+                ..Failure::new("panic", system().kernel("panics"), "did not boot")
+            },
             Failure {
                 boots: 2,
                 ..Failure::new("failed-after-boot", breaks_web.kernel("2"), "service web failed")

@@ -47,7 +47,10 @@ async fn switch_boot_rollback_and_new_host_succeed() -> Result<()> {
 
         // The previous system must survive a garbage collection.
         fleet.user.output(&format!("mv {} hidden", fleet.user.cache.folder.display())).await?;
-        fleet.hosts.iter().try_for_each(|host| host.shell("nix-collect-garbage --delete-old").map(drop))?;
+        fleet
+            .hosts
+            .iter()
+            .try_for_each(|host| host.shell("nix-collect-garbage --delete-old").map(drop))?;
         fleet.user.cli("system rollback --wait", 0).await?;
         fleet.assert_running(&first).await?;
         fleet.user.output(&format!("mv hidden {}", fleet.user.cache.folder.display())).await?;
@@ -75,11 +78,15 @@ async fn only_reboots_drain_and_drift_is_replaced() -> Result<()> {
         ensure!(fleet.boot_counts() == [2, 2, 2]);
 
         let pids = fleet.service_pids()?;
-        let first = fleet.user.publish("first", &fleet.system().set("people.bob.role", "viewer"))?;
+        let first =
+            fleet.user.publish("first", &fleet.system().set("people.bob.role", "viewer"))?;
         fleet.push(&first, 0).await?;
         fleet.user.cli("system reboot --if-needed --wait", 0).await?;
         fleet.assert_running(&first).await?;
-        ensure!(fleet.service_pids()? == pids && fleet.boot_counts() == [2, 2, 2], "a service was restarted");
+        ensure!(
+            fleet.service_pids()? == pids && fleet.boot_counts() == [2, 2, 2],
+            "a service was restarted"
+        );
 
         let manual = fleet.user.publish("manual", &fleet.system().kernel("2"))?;
         rebuild_by_hand(fleet, 1, &manual)?;
@@ -125,11 +132,13 @@ async fn signed_index_gives_each_host_its_own_system() -> Result<()> {
         let web_2 = fleet.user.build("web-2", &web)?;
         let db_2 = fleet.user.build("db-2", &db)?;
         let index = pack(fleet, &format!("web={web_2} db={db_2}")).await?;
-        push_and_sign(fleet, &format!("{index} --nix-key nix.secret"), [&db_2, &web_2, &web_2]).await?;
+        push_and_sign(fleet, &format!("{index} --nix-key nix.secret"), [&db_2, &web_2, &web_2])
+            .await?;
 
         let pids = fleet.service_pids()?;
         let index = pack(fleet, &format!("db={db_1}")).await?;
-        push_and_sign(fleet, &format!("{index} --nix-key nix.secret"), [&db_1, &web_2, &web_2]).await?;
+        push_and_sign(fleet, &format!("{index} --nix-key nix.secret"), [&db_1, &web_2, &web_2])
+            .await?;
         ensure!(fleet.service_pids()?[1..] == pids[1..], "a host without an entry was drained");
         fleet.user.cli("system status", 0).await?;
         traffic.assert_no_failures().await
@@ -150,5 +159,9 @@ async fn push_and_sign(fleet: &Fleet, arguments: &str, expected: [&str; 3]) -> R
     let rollout = "$(deployinator system history --output json | jq -r '.rollouts[0].rollout')";
     fleet.user.cli(&format!("system sign {rollout} --key id --yes"), 0).await?;
     fleet.user.cli("system watch", 0).await?;
-    fleet.hosts.iter().zip(expected).try_for_each(|(host, system)| host.assert_current_and_default(system))
+    fleet
+        .hosts
+        .iter()
+        .zip(expected)
+        .try_for_each(|(host, system)| host.assert_current_and_default(system))
 }

@@ -53,8 +53,10 @@ async fn cut_power_during_soak(fleet: &mut Fleet, kernel: &'static str, old: &st
     fleet.user.cli(&format!("system push {path}"), 0).await?;
     let index = fleet.wait_for_stage(&path, Stage::Soaking).await?;
     let host = &mut fleet.hosts[index];
-    let has_requests =
-        format!("ss -Htn state established '( sport = 8080 and dst {} )' | grep .", net::LAB_ADDRESS);
+    let has_requests = format!(
+        "ss -Htn state established '( sport = 8080 and dst {} )' | grep .",
+        net::LAB_ADDRESS
+    );
     wait("the host gets requests", async || host.shell(&has_requests)).await?;
     host.cut_power()?;
     host.power_on()?;
@@ -100,7 +102,8 @@ fn write_inventory(count: u8, terminated: &str) -> Result<()> {
     Ok(fs::write(format!("{SHARED}/hosts"), lines.collect::<String>())?)
 }
 
-/// Pushes a system whose kernel hangs. Returns its path, and the index of the host that has booted it.
+/// Pushes a system whose kernel hangs. Returns its path, and the index of the host that has booted
+/// it.
 async fn hang_a_host(fleet: &Fleet) -> Result<(String, usize)> {
     let fatal = fleet.user.publish("fatal", &fleet.system().kernel("hangs"))?;
     fleet.user.cli(&format!("system push {fatal}"), 0).await?;
@@ -109,12 +112,20 @@ async fn hang_a_host(fleet: &Fleet) -> Result<(String, usize)> {
     Ok((fatal, index))
 }
 
-async fn assert_halts_without(fleet: &mut Fleet, lost: usize, fatal: &str, old: &str) -> Result<()> {
+async fn assert_halts_without(
+    fleet: &mut Fleet,
+    lost: usize,
+    fatal: &str,
+    old: &str,
+) -> Result<()> {
     fleet.hosts.remove(lost);
     assert_contains(&fleet.user.cli("system watch", 3).await?, &["terminated or removed"])?;
     fleet.wait_until_serving().await?;
     fleet.user.cli("system status", 0).await?;
     fleet.abort().await?;
-    ensure!(fleet.hosts.iter().all(|host| host.trial().is_none()), "a second host began to try {fatal}");
+    ensure!(
+        fleet.hosts.iter().all(|host| host.trial().is_none()),
+        "a second host began to try {fatal}"
+    );
     fleet.assert_running(old).await
 }

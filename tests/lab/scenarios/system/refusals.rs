@@ -37,7 +37,10 @@ async fn wrong_system_is_refused_before_any_drain() -> Result<()> {
         }
         let path = fleet.user.build("default", &default_configuration(fleet))?;
         assert_contains(
-            &fleet.user.cli(&format!("system push {path} --nix-key nix.secret --dry-run"), 3).await?,
+            &fleet
+                .user
+                .cli(&format!("system push {path} --nix-key nix.secret --dry-run"), 3)
+                .await?,
             &["deployinator.json"],
         )?;
 

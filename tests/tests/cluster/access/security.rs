@@ -20,14 +20,16 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use api::v1::{
-    self, agent_client::AgentClient, deployinator_client::DeployinatorClient, peer_client::PeerClient,
+    self, agent_client::AgentClient, deployinator_client::DeployinatorClient,
+    peer_client::PeerClient,
 };
 use demo::{programs::Released, releases::Recipe, trust};
 use serde_json::json;
 use tests::{TestFleet, WAIT_TIMEOUT, expect_exit, policy, poll_until, run_cli, run_ok};
 use tonic::{Code, transport::Endpoint};
 
-/// Creates a person's key and certificate in `folder`. Returns the variables that make the CLI use them.
+/// Creates a person's key and certificate in `folder`. Returns the variables that make the CLI use
+/// them.
 fn person(fixture: &TestFleet, name: &str, folder: &str) -> Result<Vec<(String, String)>> {
     let folder = fixture.dir().join(folder);
     trust::person(name, &folder)?;
@@ -69,10 +71,14 @@ async fn run_with_certificate(
         None => command.env_remove("DEPLOYINATOR_TLS"),
     };
     let output = command.args(arguments.split(' ')).kill_on_drop(true).output();
-    let output =
-        tokio::time::timeout(WAIT_TIMEOUT, output).await.context("waited until the command exited")??;
+    let output = tokio::time::timeout(WAIT_TIMEOUT, output)
+        .await
+        .context("waited until the command exited")??;
     let text = [output.stdout, output.stderr].concat();
-    Ok((output.status.code().context("missing exit code")?, String::from_utf8_lossy(&text).into_owned()))
+    Ok((
+        output.status.code().context("missing exit code")?,
+        String::from_utf8_lossy(&text).into_owned(),
+    ))
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -96,7 +102,12 @@ async fn certificate_determines_allowed_commands() -> Result<()> {
         (Some(&engineer), "hosts drain h3 --wait", 0, ""),
         (Some(&engineer), "hosts admit h3 --wait", 0, ""),
         (Some(&folder("guest")), "status", 0, "rollout slots"),
-        (Some(&folder("guest")), "restart web", 5, "guest is known here as viewer, and this needs deployer"),
+        (
+            Some(&folder("guest")),
+            "restart web",
+            5,
+            "guest is known here as viewer, and this needs deployer",
+        ),
         (Some(&folder("guest")), "cluster backup --to fleet.backup", 5, "this needs admin"),
         (Some(&host), "status", 0, "rollout slots"),
         (Some(&host), "restart web", 5, "host h1 is known here as viewer"),
@@ -105,7 +116,8 @@ async fn certificate_determines_allowed_commands() -> Result<()> {
         (None, "watch web", 5, "is plaintext, and this agent accepts only TLS"),
     ] {
         let (actual, text) =
-            run_with_certificate(&fixture, caller.map(std::path::PathBuf::as_path), arguments).await?;
+            run_with_certificate(&fixture, caller.map(std::path::PathBuf::as_path), arguments)
+                .await?;
         ensure!(
             actual == code && text.contains(expected),
             "`{arguments}` as {caller:?} exited with {actual}: {text}"
@@ -113,11 +125,19 @@ async fn certificate_determines_allowed_commands() -> Result<()> {
     }
     let state = &fixture.fleet.agents[0].state;
     for private in ["tls", "agent.sock"] {
-        assert_eq!(state.join(private).metadata()?.mode() & 0o077, 0, "a service can open {private}");
+        assert_eq!(
+            state.join(private).metadata()?.mode() & 0o077,
+            0,
+            "a service can open {private}"
+        );
     }
-    for (arguments, code) in
-        [("status", 0), ("hosts drain h1", 0), ("hosts admit h1", 0), ("hosts drain h2", 5), ("restart", 5)]
-    {
+    for (arguments, code) in [
+        ("status", 0),
+        ("hosts drain h1", 0),
+        ("hosts admit h1", 0),
+        ("hosts drain h2", 5),
+        ("restart", 5),
+    ] {
         let (actual, text) = run_with_certificate(
             &fixture,
             None,
@@ -137,7 +157,8 @@ async fn host_cannot_follow_or_propose_as_another() -> Result<()> {
     let (fixture, _) = TestFleet::serving(3).await?;
     let cluster = tests::cluster_show(&fixture, 0).await?.cluster;
     let address = fixture.fleet.agents[0].address;
-    let mut second = AgentClient::new(trust::connect_as(fixture.fleet.credentials_of(1)?, address).await?);
+    let mut second =
+        AgentClient::new(trust::connect_as(fixture.fleet.credentials_of(1)?, address).await?);
     let person = trust::connect(address).await?;
 
     for (host, expected) in [("h2", None), ("h1", Some(Code::PermissionDenied))] {
@@ -150,7 +171,8 @@ async fn host_cannot_follow_or_propose_as_another() -> Result<()> {
         );
         let plan = r#"{"silent":{"host":"h3"}}"#.to_owned();
         for (proposer, mutation) in [("h2", &report), ("h1", &report), ("h1", &plan)] {
-            let command = format!(r#"{{"proposer":"{proposer}/test","sequence":1,"at":0,"act":{mutation}}}"#);
+            let command =
+                format!(r#"{{"proposer":"{proposer}/test","sequence":1,"at":0,"act":{mutation}}}"#);
             let request = v1::ProposeRequest {
                 warrant: None,
                 may_relay: false,
@@ -180,8 +202,10 @@ async fn leader_refuses_messages_impersonating_a_host() -> Result<()> {
     let leader = fixture.leader().await?;
     let other = fixture.other_than(&[leader])?;
     let cluster = tests::cluster_show(&fixture, leader).await?.cluster;
-    let channel =
-        trust::connect_as(fixture.fleet.credentials_of(other)?, fixture.fleet.agents[leader].address);
+    let channel = trust::connect_as(
+        fixture.fleet.credentials_of(other)?,
+        fixture.fleet.agents[leader].address,
+    );
     let channel = channel.await?;
     let hosts = [other, leader].map(|number| fixture.fleet.agents[number].host.clone());
 
@@ -207,7 +231,10 @@ async fn leader_refuses_messages_impersonating_a_host() -> Result<()> {
     assert_eq!(client.propose(foreign).await.unwrap_err().code(), Code::PermissionDenied);
 
     let forged = v1::PeerRequest { from: format!("{}.1", hosts[1]), ..Default::default() };
-    assert_eq!(PeerClient::new(channel).exchange(forged).await.unwrap_err().code(), Code::PermissionDenied);
+    assert_eq!(
+        PeerClient::new(channel).exchange(forged).await.unwrap_err().code(),
+        Code::PermissionDenied
+    );
     Ok(())
 }
 
@@ -242,21 +269,26 @@ async fn first_release_fleet_migrates_to_tls() -> Result<()> {
     let pids = fixture.pids().await?;
 
     trust::person(trust::PERSON, &fixture.dir().join("admin"))?;
-    let admin = [("DEPLOYINATOR_TLS".to_owned(), fixture.dir().join("admin").display().to_string())];
+    let admin =
+        [("DEPLOYINATOR_TLS".to_owned(), fixture.dir().join("admin").display().to_string())];
 
     // Migrate one host at a time. No host is cut off, and no service restarts.
     for number in 0..4 {
         enable_tls(&mut fixture, number).await?;
         let name = fixture.fleet.agents[number].host.clone();
         poll_until(&format!("{name} is reachable again"), async || {
-            let cluster =
-                tests::cluster_show(&fixture, number).await.ok().filter(|cluster| !cluster.stale)?;
+            let cluster = tests::cluster_show(&fixture, number)
+                .await
+                .ok()
+                .filter(|cluster| !cluster.stale)?;
             cluster.hosts.iter().any(|host| host.host == name && host.level > 1).then_some(())
         })
         .await?;
         if number == 1 {
             let refused = expect_exit(&fixture, &admin, 0, "cluster require-tls", (5, ""));
-            refused.await.context("require-tls should be refused while it would cut off older agents")?;
+            refused
+                .await
+                .context("require-tls should be refused while it would cut off older agents")?;
             let source = fixture.release(&Recipe::good("release-2"))?;
             let push = fixture.push_at(3, &source, Some(policy())).await??;
             let ended = fixture.watch(&push).wait_for_end().await?;
@@ -269,28 +301,41 @@ async fn first_release_fleet_migrates_to_tls() -> Result<()> {
     ensure!(fixture.pids().await? != pids, "release 2 should be running");
     let pids = fixture.pids().await?;
     let (code, text) = run_cli(&fixture, &[0], "status").await?;
-    ensure!(code == 5 && text.contains("accepts only TLS"), "users should now need a certificate: {text}");
+    ensure!(
+        code == 5 && text.contains("accepts only TLS"),
+        "users should now need a certificate: {text}"
+    );
 
     // Agent calls from a host's own address may use plaintext until `cluster require-tls`.
     let [first, second] = [0, 1].map(|number| fixture.fleet.agents[number].address);
-    let plain =
-        Endpoint::from_shared(format!("http://{first}"))?.local_address(Some(second.ip())).connect_lazy();
+    let plain = Endpoint::from_shared(format!("http://{first}"))?
+        .local_address(Some(second.ip()))
+        .connect_lazy();
     let request = v1::HoldsRequest {
         version: 1,
         cluster: tests::cluster_show(&fixture, 0).await?.cluster,
         name: "demo".into(),
     };
     let as_agent = async || {
-        AgentClient::new(plain.clone()).holds(request.clone()).await.err().map(|status| status.code())
+        AgentClient::new(plain.clone())
+            .holds(request.clone())
+            .await
+            .err()
+            .map(|status| status.code())
     };
     assert_eq!(as_agent().await, None);
     let restart = v1::RestartRequest { service: "web".into(), by: None };
     let refused = DeployinatorClient::new(plain.clone()).restart(restart).await;
     assert_eq!(refused.err().map(|status| status.code()), Some(Code::Unauthenticated));
     let mutation = r#"{"require_tls":{"required":true,"by":{"name":"","reason":""}}}"#;
-    let command = format!(r#"{{"proposer":"h2/test","sequence":1,"at":0,"act":{mutation}}}"#).into();
-    let proposal =
-        v1::ProposeRequest { version: 1, cluster: request.cluster.clone(), command, ..Default::default() };
+    let command =
+        format!(r#"{{"proposer":"h2/test","sequence":1,"at":0,"act":{mutation}}}"#).into();
+    let proposal = v1::ProposeRequest {
+        version: 1,
+        cluster: request.cluster.clone(),
+        command,
+        ..Default::default()
+    };
     let refused = AgentClient::new(plain.clone()).propose(proposal).await;
     assert_eq!(refused.err().map(|status| status.code()), Some(Code::PermissionDenied));
     poll_until("TLS is required", async || {
@@ -303,9 +348,10 @@ async fn first_release_fleet_migrates_to_tls() -> Result<()> {
     .await?;
 
     let second = fixture.release(&Recipe::good("release-3"))?;
-    let push =
-        poll_until("the fleet accepts a push", async || fixture.push_at(0, &second, None).await.ok()?.ok())
-            .await?;
+    let push = poll_until("the fleet accepts a push", async || {
+        fixture.push_at(0, &second, None).await.ok()?.ok()
+    })
+    .await?;
     let ended = fixture.watch(&push).wait_for_end().await?;
     ensure!(ended.exit_code == 0, "{ended:#?}");
     ensure!(fixture.pids().await? != pids, "release 3 should be running");

@@ -11,20 +11,25 @@ use anyhow::{Context, Result, ensure};
 use api::v1;
 use demo::releases::Recipe;
 use tests::{
-    AgentCommand, TestFleet, WAIT_TIMEOUT, hold, policy, poll_until, query_release, report_skip, run_cli,
-    run_ok, web,
+    AgentCommand, TestFleet, WAIT_TIMEOUT, hold, policy, poll_until, query_release, report_skip,
+    run_cli, run_ok, web,
 };
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     time::timeout,
 };
 
-/// One host that is not started yet, and three keys. Only ann and bob may sign. `None` without `ssh-keygen`.
+/// One host that is not started yet, and three keys. Only ann and bob may sign. `None` without
+/// `ssh-keygen`.
 fn set_up() -> Result<Option<TestFleet>> {
     let fixture = TestFleet::headless(1, "")?;
     for key in ["ann", "bob", "eve"] {
         let mut command = Command::new("ssh-keygen");
-        match command.args(["-q", "-t", "ed25519", "-N", "", "-f", key]).current_dir(fixture.dir()).status() {
+        match command
+            .args(["-q", "-t", "ed25519", "-N", "", "-f", key])
+            .current_dir(fixture.dir())
+            .status()
+        {
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 report_skip("this machine has no ssh-keygen");
                 return Ok(None);
@@ -73,7 +78,8 @@ async fn push_needs_two_signatures_but_reboot_does_not() -> Result<()> {
     let rollout = format!("r{} --yes", push.rollout);
     let ip = fixture.fleet.agents[0].address.ip();
 
-    let (code, output) = run_cli(&fixture, &[0], &sign_command(&fixture, "--service web", "bob")).await?;
+    let (code, output) =
+        run_cli(&fixture, &[0], &sign_command(&fixture, "--service web", "bob")).await?;
     assert!(
         code == 64 && output.contains("cluster demo\n  service web\n  release dir-"),
         "not confirmed: {output}"
@@ -82,7 +88,8 @@ async fn push_needs_two_signatures_but_reboot_does_not() -> Result<()> {
     assert!(code == 5 && output.contains("not among the signers"), "{output}");
     let log = fs::read_to_string(&fixture.fleet.agents[0].log)?;
     assert!(log.contains(r#""result":"refused: h1 does not accept the signature"#), "{log}");
-    run_ok(&fixture, &[0], &sign_command(&fixture, &format!("{rollout} --content other"), "bob")).await?;
+    run_ok(&fixture, &[0], &sign_command(&fixture, &format!("{rollout} --content other"), "bob"))
+        .await?;
     run_ok(&fixture, &[0], &sign_command(&fixture, &rollout, "ann")).await?;
     wait_for_unsigned_hold(
         &mut fixture,
@@ -154,7 +161,8 @@ async fn signer_counts_once_and_unprotected_host_is_listed() -> Result<()> {
     let push = fixture.push(&fixture.release(&Recipe::good("release-1"))?, policy()).await?;
     wait_for_unsigned_hold(&mut fixture, "0 of 2").await?;
     for key in ["ann", "eve"] {
-        run_ok(&fixture, &[0], &sign_command(&fixture, &format!("r{} --yes", push.rollout), key)).await?;
+        run_ok(&fixture, &[0], &sign_command(&fixture, &format!("r{} --yes", push.rollout), key))
+            .await?;
     }
     wait_for_unsigned_hold(&mut fixture, "ann@work is the same person as ann@home").await
 }
@@ -164,7 +172,9 @@ async fn signer_counts_once_and_unprotected_host_is_listed() -> Result<()> {
 async fn passphrase_prompt_uses_terminal_despite_display() -> Result<()> {
     let Some(mut fixture) = set_up()? else { return Ok(()) };
     let mut protect = Command::new("ssh-keygen");
-    protect.args(["-p", "-a", "1", "-P", "", "-N", "open sesame", "-f", "ann"]).current_dir(fixture.dir());
+    protect
+        .args(["-p", "-a", "1", "-P", "", "-N", "open sesame", "-f", "ann"])
+        .current_dir(fixture.dir());
     ensure!(protect.output()?.status.success());
     require_signatures(&fixture, 0)?;
     fixture.fleet.start_all()?;
@@ -177,11 +187,15 @@ async fn passphrase_prompt_uses_terminal_despite_display() -> Result<()> {
     let mut script = tokio::process::Command::new("script");
     let command_line =
         format!("\"$PROGRAM\" {}", sign_command(&fixture, &format!("r{}", push.rollout), "ann"));
-    script.args(["-q", "-e", "-c", &command_line, "/dev/null"]).env_clear().env("PATH", env::var("PATH")?);
+    script
+        .args(["-q", "-e", "-c", &command_line, "/dev/null"])
+        .env_clear()
+        .env("PATH", env::var("PATH")?);
     script.envs(cli.get_envs().filter_map(|(name, value)| Some((name, value?))));
     script.env("PROGRAM", cli.get_program()).env("DISPLAY", ":0");
     script.env("SSH_ASKPASS", fixture.dir().join("not-installed"));
-    let mut child = script.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
+    let mut child =
+        script.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
     let (mut stdin, mut output) =
         child.stdin.take().zip(child.stdout.take()).context("missing stdin and stdout")?;
     let mut screen = Vec::new();
@@ -220,8 +234,12 @@ async fn ssh_keygen_crash_is_reported() -> Result<()> {
     fixture.fleet.wait_until_formed().await?;
     let push = fixture.push(&fixture.release(&Recipe::good("release-1"))?, policy()).await?;
     wait_for_unsigned_hold(&mut fixture, "0 of 2 people signed").await?;
-    let (code, output) =
-        run_cli(&fixture, &[0], &sign_command(&fixture, &format!("r{} --yes", push.rollout), "ann")).await?;
+    let (code, output) = run_cli(
+        &fixture,
+        &[0],
+        &sign_command(&fixture, &format!("r{} --yes", push.rollout), "ann"),
+    )
+    .await?;
     assert!(code == 5 && output.contains(reason), "{output}");
     Ok(())
 }
@@ -230,12 +248,18 @@ async fn ssh_keygen_crash_is_reported() -> Result<()> {
 #[ignore = "needs ssh-keygen"]
 async fn joint_push_migrates_only_after_all_signatures() -> Result<()> {
     let Some(mut fixture) = set_up()? else { return Ok(()) };
-    require_signatures(&fixture, 0)?
-        .replace("[service.web]", "[service.worker]\ncommand = ['bin/worker', '600']\n[service.web]")?;
+    require_signatures(&fixture, 0)?.replace(
+        "[service.web]",
+        "[service.worker]\ncommand = ['bin/worker', '600']\n[service.web]",
+    )?;
     fixture.fleet.start_all()?;
     fixture.fleet.wait_until_formed().await?;
-    tests::wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL))
-        .await?;
+    tests::wait_for_output(
+        &fixture,
+        "cluster show",
+        &format!("level {}", model::fleet::SUPPORTED_LEVEL),
+    )
+    .await?;
     let source = fixture.release(&Recipe::good("one"))?;
     fs::copy("/bin/sleep", format!("{source}/bin/worker"))?;
     run_ok(&fixture, &[0], &format!("push {source} --service worker --service web")).await?;
@@ -245,8 +269,15 @@ async fn joint_push_migrates_only_after_all_signatures() -> Result<()> {
     let rollout = web(&status).and_then(|web| web.active.as_ref()).context("missing rollout")?.id;
     for key in ["ann", "bob"] {
         assert_eq!(fixture.migration_count("one"), 0);
-        run_ok(&fixture, &[0], &sign_command(&fixture, &format!("r{rollout} --service web --yes"), key))
-            .await?;
+        run_ok(
+            &fixture,
+            &[0],
+            &sign_command(&fixture, &format!("r{rollout} --service web --yes"), key),
+        )
+        .await?;
     }
-    poll_until("the migration has run", async || (fixture.migration_count("one") == 1).then_some(())).await
+    poll_until("the migration has run", async || {
+        (fixture.migration_count("one") == 1).then_some(())
+    })
+    .await
 }

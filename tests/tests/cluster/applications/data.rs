@@ -5,7 +5,8 @@ use std::{fs, io::Write as _, os::unix::process::CommandExt as _, process::Comma
 use anyhow::{Context, Result};
 use rustix::process::Signal;
 use tests::{
-    AgentCommand, TestFleet, WAIT_TIMEOUT, expect_exit, poll_until, report_skip, run_ok, wait_for_output,
+    AgentCommand, TestFleet, WAIT_TIMEOUT, expect_exit, poll_until, report_skip, run_ok,
+    wait_for_output,
 };
 
 async fn start(mut fixture: TestFleet, web_config: &str) -> Result<TestFleet> {
@@ -15,7 +16,8 @@ async fn start(mut fixture: TestFleet, web_config: &str) -> Result<TestFleet> {
     }
     fixture.fleet.start_all()?;
     fixture.fleet.wait_until_formed().await?;
-    wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL)).await?;
+    wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL))
+        .await?;
     fixture.set_policy("").await?;
     Ok(fixture)
 }
@@ -23,14 +25,19 @@ async fn start(mut fixture: TestFleet, web_config: &str) -> Result<TestFleet> {
 /// The command that pushes a new release.
 fn push_command(fixture: &TestFleet, services: &[&str], persistent: &str) -> Result<String> {
     let root = fixture.dir().join(format!("{}-{persistent}", services[0]));
-    let table =
-        |name| format!("[service.{name}]\ncommand = ['sleep', '1000']\npersistent = ['{persistent}']\n");
+    let table = |name| {
+        format!("[service.{name}]\ncommand = ['sleep', '1000']\npersistent = ['{persistent}']\n")
+    };
     fs::create_dir(&root)?;
     fs::write(
         root.join("deployinator.toml"),
         format!("version = 1\n{}", services.iter().map(table).collect::<String>()),
     )?;
-    Ok(format!("push {} --wait --policy {}", root.display(), fixture.dir().join("policy.toml").display()))
+    Ok(format!(
+        "push {} --wait --policy {}",
+        root.display(),
+        fixture.dir().join("policy.toml").display()
+    ))
 }
 
 /// Runs a command on a terminal, and declines any question.
@@ -65,13 +72,17 @@ async fn renamed_folder_prompts_and_hint_keeps_data() -> Result<()> {
     let current = fixture.fleet.agents[1].state.join("current/web");
     fs::write(current.join("storage/photo"), "")?;
     assert_eq!(run_and_decline(&fixture, &rename, false).await?, Some(5));
-    let warning = expect_exit(&fixture, &[], 0, &preview, (0, "h2: web will no longer see")).await?;
+    let warning =
+        expect_exit(&fixture, &[], 0, &preview, (0, "h2: web will no longer see")).await?;
     let hint = warning.split('`').find(|it| it.starts_with("ln ")).context("missing hint")?;
     assert!(Command::new("sh").args(["-c", hint]).status()?.success());
     assert_eq!(run_and_decline(&fixture, &rename, false).await?, Some(0));
     assert!(current.join("uploads/photo").exists());
 
-    assert_eq!(run_and_decline(&fixture, &push_command(&fixture, &["web"], "other")?, true).await?, Some(0));
+    assert_eq!(
+        run_and_decline(&fixture, &push_command(&fixture, &["web"], "other")?, true).await?,
+        Some(0)
+    );
     wait_for_output(&fixture, "status", "data/web/storage").await.map(drop)
 }
 
@@ -87,9 +98,11 @@ async fn other_applications_need_readable_by() -> Result<()> {
         return Ok(());
     }
     let account = |id| format!("user = '{id}'\ngroup = '{id}'\n");
-    let fixture =
-        start(TestFleet::headless(1, &format!("[service.worker]\n{}", account(WORKER)))?, &account(WEB))
-            .await?;
+    let fixture = start(
+        TestFleet::headless(1, &format!("[service.worker]\n{}", account(WORKER)))?,
+        &account(WEB),
+    )
+    .await?;
     run_ok(&fixture, &[0], &push_command(&fixture, &["web", "worker"], "storage")?).await?;
     run_ok(&fixture, &[0], "run --service web -- install -m 644 /dev/null storage/photo").await?;
     run_ok(&fixture, &[0], "run --service web -- chmod 755 storage/").await?;
@@ -102,8 +115,9 @@ async fn other_applications_need_readable_by() -> Result<()> {
         agent.state.join("data/web/storage/photo"),
     ];
     let readable = |user| {
-        let can_read =
-            |file: &&_| Command::new("cat").arg(file).uid(user).gid(user).output().unwrap().status.success();
+        let can_read = |file: &&_| {
+            Command::new("cat").arg(file).uid(user).gid(user).output().unwrap().status.success()
+        };
         files.iter().filter(can_read).count()
     };
 

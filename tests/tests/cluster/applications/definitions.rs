@@ -5,7 +5,8 @@ use std::{fs, net::TcpListener, os::unix::fs::PermissionsExt as _, path::Path};
 use anyhow::{Context, Result};
 use demo::{fleet::SERVICE_PORT, releases::Recipe};
 use tests::{
-    AgentCommand, TestFleet, expect_exit, poll_until, query_release_at, run_ok, service_pid, wait_for_output,
+    AgentCommand, TestFleet, expect_exit, poll_until, query_release_at, run_ok, service_pid,
+    wait_for_output,
 };
 
 const HTTP_PROBE: &str = "probe = { kind = 'http', path = '/healthz' }";
@@ -14,7 +15,8 @@ const SAME_RELEASE_PROBE: &str =
     "probe = { kind = 'command', command = ['sh', '-c', 'grep -qx $WHICH NAME'] }";
 const WORKER: &str = "[service.worker]\ncommand = ['sleep', '1000']";
 
-/// Starts hosts that set neither port nor probe. `extra` is added to `[service.web]`. The last host also runs `worker`.
+/// Starts hosts that set neither port nor probe. `extra` is added to `[service.web]`. The last host
+/// also runs `worker`.
 async fn start(mut fixture: TestFleet, extra: &str) -> Result<TestFleet> {
     for (number, agent) in fixture.fleet.agents.iter().enumerate() {
         let daemon = AgentCommand::new(fixture.agent_program(), &agent.config);
@@ -26,15 +28,21 @@ async fn start(mut fixture: TestFleet, extra: &str) -> Result<TestFleet> {
     }
     fixture.fleet.start_all()?;
     fixture.fleet.wait_until_formed().await?;
-    wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL)).await?;
+    wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL))
+        .await?;
     wait_for_output(&fixture, "status", "worker").await?;
     fixture.set_policy("").await?;
-    run_ok(&fixture, &[0], &format!("policy set {} worker", fixture.dir().join("policy.toml").display()))
-        .await?;
+    run_ok(
+        &fixture,
+        &[0],
+        &format!("policy set {} worker", fixture.dir().join("policy.toml").display()),
+    )
+    .await?;
     Ok(fixture)
 }
 
-/// A release whose programs are in the folder `name`, not in `bin/`. `web_keys` is appended to `[service.web]`.
+/// A release whose programs are in the folder `name`, not in `bin/`. `web_keys` is appended to
+/// `[service.web]`.
 fn release(fixture: &TestFleet, name: &str, web_keys: &str) -> Result<String> {
     let source = fixture.release(&Recipe::good(name))?;
     let root = Path::new(&source);
@@ -52,7 +60,11 @@ async fn served_release(fixture: &TestFleet, port: u16) -> Result<String> {
         query_release_at(fixture.fleet.agents[0].address.ip(), port).await.ok()
     })
     .await?;
-    Ok(answer.split_whitespace().find(|word| word.contains("dir-")).context("missing release id")?.to_owned())
+    Ok(answer
+        .split_whitespace()
+        .find(|word| word.contains("dir-"))
+        .context("missing release id")?
+        .to_owned())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -71,18 +83,23 @@ async fn port_and_probe_follow_rollout_reboot_and_rollback() -> Result<()> {
     )?;
     let preview = run_ok(&fixture, &[0], &format!("push {two} --dry-run")).await?;
     assert!(
-        preview.contains("port = 8300 (was 8200)") && preview.contains("setup HOST --service clock"),
+        preview.contains("port = 8300 (was 8200)")
+            && preview.contains("setup HOST --service clock"),
         "{preview}"
     );
     run_ok(&fixture, &[0], &format!("push {two} --wait")).await?;
     let second = served_release(&fixture, 8301).await?;
     assert!(first != second && fixture.migration_count("two") == 1);
 
-    // This release exits at once, so the host reverts to the previous release, including its port and probe.
+    // This release exits at once, so the host reverts to the previous release, including its port
+    // and probe.
     let bad = release(&fixture, "bad", &format!("port = 8400\n{HTTP_PROBE}\n{WORKER}"))?;
     fs::write(Path::new(&bad).join("bad/serve"), "#!/bin/sh\nexit 1\n")?;
     expect_exit(&fixture, &[], 0, &format!("push {bad} --wait"), (1, "rolled back")).await?;
-    assert_eq!((served_release(&fixture, 8301).await?, load.stop().await.failed), (second.clone(), 0));
+    assert_eq!(
+        (served_release(&fixture, 8301).await?, load.stop().await.failed),
+        (second.clone(), 0)
+    );
 
     fixture.reboot(0)?;
     assert_eq!(served_release(&fixture, 8301).await?, second);
@@ -97,7 +114,9 @@ async fn port_and_probe_follow_rollout_reboot_and_rollback() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn each_process_uses_its_own_releases_probe() -> Result<()> {
-    for (host_config, web_keys) in [("beside = 8210", ""), ("", "instances = 2\ninstances_at_once = 1")] {
+    for (host_config, web_keys) in
+        [("beside = 8210", ""), ("", "instances = 2\ninstances_at_once = 1")]
+    {
         let fixture = start(TestFleet::new(1).await?, host_config).await?;
         let push = async |name: &str, code| {
             // Only this release has the probe's program.
@@ -106,7 +125,9 @@ async fn each_process_uses_its_own_releases_probe() -> Result<()> {
             let script = Path::new(&source).join(name).join("probe");
             fs::write(
                 &script,
-                format!("#!/bin/bash\n[ $WHICH = {name} ] && : < /dev/tcp/$DEMO_BIND/$PORT && exit {code}\n"),
+                format!(
+                    "#!/bin/bash\n[ $WHICH = {name} ] && : < /dev/tcp/$DEMO_BIND/$PORT && exit {code}\n"
+                ),
             )?;
             fs::set_permissions(script, fs::Permissions::from_mode(0o755))?;
             expect_exit(&fixture, &[], 0, &format!("push {source} --wait"), (code, "")).await
@@ -133,7 +154,10 @@ async fn bad_definitions_are_refused_before_a_host_changes() -> Result<()> {
     let _taken = TcpListener::bind((agent.address.ip(), 8500))?;
     let worker_at = |port| format!("port = 8200\n{WORKER}\nport = {port}");
     for (number, (web, refusal)) in [
-        ("port = 8200\nuser = 'root'".into(), "line 7: service.web.user: only the hosts can set it"),
+        (
+            "port = 8200\nuser = 'root'".into(),
+            "line 7: service.web.user: only the hosts can set it",
+        ),
         ("port = 80".into(), "line 6: service.web.port: only the hosts can set a port below 1024"),
         (
             "writable = ['../data']".into(),
@@ -153,10 +177,14 @@ async fn bad_definitions_are_refused_before_a_host_changes() -> Result<()> {
         let source = release(&fixture, &format!("bad{number}"), &web)?;
         expect_exit(&fixture, &[], 0, &format!("push {source}"), (5, refusal)).await?;
     }
-    let missing =
-        release(&fixture, "missing", "port = 8200\n[service.worker]\ncommand = ['no-such-program']")?;
+    let missing = release(
+        &fixture,
+        "missing",
+        "port = 8200\n[service.worker]\ncommand = ['no-such-program']",
+    )?;
     run_ok(&fixture, &[0], &format!("push {missing}")).await?;
-    wait_for_output(&fixture, "status", "no-such-program, which is not in the release or in PATH").await?;
+    wait_for_output(&fixture, "status", "no-such-program, which is not in the release or in PATH")
+        .await?;
     assert_eq!((service_pid(agent)?, fixture.migration_count("missing")), (pid, 0));
     Ok(())
 }
@@ -169,7 +197,8 @@ async fn host_settings_override_release_and_are_reported() -> Result<()> {
     run_ok(&fixture, &[0], &format!("push {one} --wait")).await?;
     served_release(&fixture, 8300).await?;
     wait_for_output(&fixture, "status", "overrides the release's settings of web: port.").await?;
-    let status = wait_for_output(&fixture, "status", "gives web other variables than h1 does").await?;
+    let status =
+        wait_for_output(&fixture, "status", "gives web other variables than h1 does").await?;
     assert!(!status.contains("DEMO_BIND"), "{status}");
     Ok(())
 }
@@ -177,10 +206,12 @@ async fn host_settings_override_release_and_are_reported() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn service_writes_to_its_own_folders_only() -> Result<()> {
     let is_root = rustix::process::geteuid().is_root();
-    let fixture = start(TestFleet::headless(1, "")?, if is_root { "user = 'nobody'" } else { "" }).await?;
+    let fixture =
+        start(TestFleet::headless(1, "")?, if is_root { "user = 'nobody'" } else { "" }).await?;
     let mut file_counts = Vec::new();
     for name in ["one", "two"] {
-        let source = release(&fixture, name, "writable = ['tmp']\npersistent = ['public/uploads']")?;
+        let source =
+            release(&fixture, name, "writable = ['tmp']\npersistent = ['public/uploads']")?;
         let home = if is_root { "~/file" } else { "" };
         let write = format!("#!/bin/sh\ntouch tmp/{name} public/uploads/{name} {home}\n");
         fs::write(Path::new(&source).join(name).join("migrate"), write)?;
@@ -196,7 +227,8 @@ async fn service_writes_to_its_own_folders_only() -> Result<()> {
     assert_eq!(file_counts, [2, 3]);
     assert!(fixture.fleet.agents[0].state.join("current/web/public/uploads/one").exists());
     if is_root {
-        expect_exit(&fixture, &[], 0, "run --service web -- touch NAME", (1, "Permission denied")).await?;
+        expect_exit(&fixture, &[], 0, "run --service web -- touch NAME", (1, "Permission denied"))
+            .await?;
     }
     Ok(())
 }
@@ -214,15 +246,21 @@ async fn archives_upload_once_queue_and_promote() -> Result<()> {
             format!("#!/bin/sh\ntouch {gate:?}.ran\nuntil [ -e {gate:?} ]; do sleep 0.1; done\n"),
         )?;
         run_ok(&staging, &[0], &format!("pack {source} --to {source}.tar.zst")).await?;
-        let pushed = run_ok(&staging, &[0], &format!("push {source}.tar.zst --git-rev {name}")).await;
+        let pushed =
+            run_ok(&staging, &[0], &format!("push {source}.tar.zst --git-rev {name}")).await;
         assert_eq!(pushed?.matches("uploaded").count(), 1);
-        poll_until("the first migration runs", async || gate.with_extension("ran").exists().then_some(()))
-            .await?;
+        poll_until("the first migration runs", async || {
+            gate.with_extension("ran").exists().then_some(())
+        })
+        .await?;
         fs::remove_dir_all(source)?;
     }
     let tls = staging.dir().join(demo::trust::PERSON);
-    let add =
-        format!("fleets add staging --agent {} --tls {}", staging.fleet.agents[0].address, tls.display());
+    let add = format!(
+        "fleets add staging --agent {} --tls {}",
+        staging.fleet.agents[0].address,
+        tls.display()
+    );
     run_ok(&prod, &[0], &add).await?;
     expect_exit(
         &prod,
@@ -278,7 +316,8 @@ async fn adding_and_dropping_a_worker_keeps_rollback_usable() -> Result<()> {
 #[ignore = "slow"]
 async fn release_without_definitions_cannot_drop_port() -> Result<()> {
     let fixture = start(TestFleet::headless(1, "")?, "").await?;
-    run_ok(&fixture, &[0], &format!("push {} --wait", release(&fixture, "one", "port = 8200")?)).await?;
+    run_ok(&fixture, &[0], &format!("push {} --wait", release(&fixture, "one", "port = 8200")?))
+        .await?;
     let plain = format!("push {} web", fixture.release(&Recipe::good("plain"))?);
     expect_exit(&fixture, &[], 0, &plain, (5, "would lose the port 8200")).await.map(drop)
 }
@@ -292,9 +331,9 @@ async fn every_agent_refuses_a_bad_definition() -> Result<()> {
     let exclude = "hosts exclude h2 --service web --reason WHY";
     for agent in [0, 1] {
         for flag in ["", " --dry-run"] {
-            let refusal =
-                "h2 cannot run this release: deployinator.toml: line 6: service.worker: port 8500 is taken";
-            expect_exit(&fixture, &[], agent, &format!("push {worker}{flag}"), (5, refusal)).await?;
+            let refusal = "h2 cannot run this release: deployinator.toml: line 6: service.worker: port 8500 is taken";
+            expect_exit(&fixture, &[], agent, &format!("push {worker}{flag}"), (5, refusal))
+                .await?;
             expect_exit(&fixture, &[], agent, &format!("push {web}{flag}"), (5, exclude)).await?;
         }
     }

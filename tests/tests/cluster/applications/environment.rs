@@ -18,7 +18,10 @@ async fn variables_and_current_link_follow_the_release() -> Result<()> {
     let start_log = fixture.dir().join("seen");
     let link = fixture.fleet.agents[0].state.join("current/web");
     let bad = Recipe { bad: Some(Defect::Exit), ..Recipe::good("bad") };
-    fixture.watch(&fixture.push(&fixture.release(&bad)?, tests::policy()).await?).wait_for_end().await?;
+    fixture
+        .watch(&fixture.push(&fixture.release(&bad)?, tests::policy()).await?)
+        .wait_for_end()
+        .await?;
     assert!(!link.is_symlink());
     let prelude = format!("echo \"${{0##*/}} $A $B $PATH\" >> {start_log:?}");
     for name in ["one", "two"] {
@@ -26,15 +29,21 @@ async fn variables_and_current_link_follow_the_release() -> Result<()> {
         let manifest = format!(
             "[environment]\nA = '{name}'\nB = 'any'\nPATH = '/bin'\nDEMO_BIND = 'invalid'\n[environment.demo]\nB = 'demo'\n[environment.other]\nB = 'other'"
         );
-        let source =
-            release(&fixture, &Recipe { prelude: prelude.clone(), ..Recipe::good(name) }, &manifest)?;
+        let source = release(
+            &fixture,
+            &Recipe { prelude: prelude.clone(), ..Recipe::good(name) },
+            &manifest,
+        )?;
         fs::write(Path::new(&source).join("bin/migrate"), format!("#!/bin/sh\n{prelude}\n"))?;
         run_ok(&fixture, &[0], &format!("push {source} --wait")).await?;
         assert_eq!(fs::read_to_string(link.join("NAME"))?.trim(), name);
     }
     run_ok(&fixture, &[0], "rollback --wait").await?;
     let starts = ["migrate one", "serve one", "migrate two", "serve two", "serve one"];
-    assert_eq!(fs::read_to_string(start_log)?, starts.map(|it| format!("{it} demo /bin\n")).concat());
+    assert_eq!(
+        fs::read_to_string(start_log)?,
+        starts.map(|it| format!("{it} demo /bin\n")).concat()
+    );
     assert_eq!(run_ok(&fixture, &[0], "run -- printenv A").await?, "one\n");
     assert_eq!(fs::read_to_string(link.join("NAME"))?, "one\n");
     Ok(())
@@ -67,7 +76,10 @@ async fn command_replaces_bin_serve_and_is_validated() -> Result<()> {
         let source = fixture.release(&Recipe { prelude, ..Recipe::good("two") })?;
         fs::copy(format!("{source}/bin/serve"), format!("{source}/bin/worker"))?;
         expect_exit(&fixture, &[], 0, &format!("push {source} --wait"), (0, "completed")).await?;
-        daemon.replace("[service.web]", "[service.web]\ncommand = ['bin/typo', 'a b', '', '$PORT']")?;
+        daemon.replace(
+            "[service.web]",
+            "[service.web]\ncommand = ['bin/typo', 'a b', '', '$PORT']",
+        )?;
         assert!(format!("{:?}", daemon.check().await?).contains("no executable bin/typo"));
         daemon.replace("bin/typo", "bin/worker")?;
         wait_for_output(&fixture, "status", "at its next change: command").await?;
@@ -90,7 +102,8 @@ async fn drained_host_offers_no_release_below_the_floor() -> Result<()> {
     let link = drained.state.join("current/web");
     run_ok(&fixture, &[0], &format!("hosts drain {} --wait", drained.host)).await?;
     assert!(link.is_symlink());
-    let source = release(&fixture, &Recipe::good("two"), "[schema]\ngeneration = 1\ntolerates = 1")?;
+    let source =
+        release(&fixture, &Recipe::good("two"), "[schema]\ngeneration = 1\ntolerates = 1")?;
     run_ok(&fixture, &[0], &format!("push {source} --downtime --wait")).await?;
     tests::poll_until("the link is removed", async || (!link.is_symlink()).then_some(())).await?;
     expect_exit(

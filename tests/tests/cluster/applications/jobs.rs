@@ -11,7 +11,8 @@ use demo::releases::Recipe;
 use rustix::process::{Pid, Signal};
 use serde_json::Value;
 use tests::{
-    AgentCommand, TestFleet, expect_exit, poll_until, run_ok, signal, wait_for_new_cluster, wait_for_output,
+    AgentCommand, TestFleet, expect_exit, poll_until, run_ok, signal, wait_for_new_cluster,
+    wait_for_output,
 };
 use tokio::time::{sleep, timeout};
 
@@ -25,7 +26,8 @@ const WAIT: &str = "until [ -e $TEST_DIR/finish ]; do sleep 0.1; done";
 async fn start(mut fixture: TestFleet) -> Result<TestFleet> {
     fixture.fleet.start_all()?;
     fixture.fleet.wait_until_formed().await?;
-    wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL)).await?;
+    wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL))
+        .await?;
     let hosts = fixture.fleet.agents.len();
     poll_until("all hosts vote", async || {
         tests::cluster_show(&fixture, 0).await.ok().filter(|it| it.voters.len() == hosts)
@@ -50,11 +52,17 @@ fn release(fixture: &TestFleet, name: &str, keys: &str, script: &str) -> Result<
 }
 
 async fn deploy(fixture: &TestFleet, name: &str, keys: &str, script: &str) -> Result<()> {
-    run_ok(fixture, &[0], &format!("push {} --wait", release(fixture, name, keys, script)?)).await.map(drop)
+    run_ok(fixture, &[0], &format!("push {} --wait", release(fixture, name, keys, script)?))
+        .await
+        .map(drop)
 }
 
 fn starts(fixture: &TestFleet) -> Vec<String> {
-    fs::read_to_string(fixture.dir().join("starts")).unwrap_or_default().lines().map(str::to_owned).collect()
+    fs::read_to_string(fixture.dir().join("starts"))
+        .unwrap_or_default()
+        .lines()
+        .map(str::to_owned)
+        .collect()
 }
 
 /// Waits longer than `poll_until`, because due times are a minute apart.
@@ -64,7 +72,9 @@ async fn wait_for_starts(fixture: &TestFleet, count: usize) -> Result<()> {
             sleep(Duration::from_millis(50)).await;
         }
     };
-    timeout(Duration::from_secs(100), started).await.with_context(|| format!("wait for start {count}"))
+    timeout(Duration::from_secs(100), started)
+        .await
+        .with_context(|| format!("wait for start {count}"))
 }
 
 fn let_job_finish(fixture: &TestFleet) -> Result<()> {
@@ -88,11 +98,14 @@ fn run_record(fixture: &TestFleet, run: &str) -> Option<Value> {
     serde_json::from_slice(&fs::read(runs_dir(fixture).join(run).join("run.json")).ok()?).ok()
 }
 
-/// Waits until the fleet has the run's result, and checks that the output of `status` contains `expected`.
+/// Waits until the fleet has the run's result, and checks that the output of `status` contains
+/// `expected`.
 async fn assert_run_result(fixture: &TestFleet, run: &str, expected: &str) -> Result<()> {
     let has_result = |status: &api::v1::StatusResponse| {
         let job = tests::web(status).and_then(|web| web.jobs.first());
-        job.is_some_and(|job| job.lock.is_none() && job.last.as_ref().is_some_and(|last| last.run == run))
+        job.is_some_and(|job| {
+            job.lock.is_none() && job.last.as_ref().is_some_and(|last| last.run == run)
+        })
     };
     fixture.wait_at(0, "the run has a result", has_result).await?;
     expect_exit(fixture, &[], 0, "status", (0, expected)).await.map(drop)
@@ -126,14 +139,19 @@ async fn job_runs_once_per_due_time_through_failover_and_rollout() -> Result<()>
     // Skew the agents' clocks so that their next minute begins in 20 seconds.
     let second = i64::try_from(SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs() % 60)?;
     for agent in &mut fixture.fleet.agents {
-        agent.environment.push(("DEPLOYINATOR_WRONG_CLOCK_MS".into(), ((40 - second) * 1000).to_string()));
+        agent
+            .environment
+            .push(("DEPLOYINATOR_WRONG_CLOCK_MS".into(), ((40 - second) * 1000).to_string()));
     }
     let mut fixture = start(fixture).await?;
     deploy(&fixture, "one", EVERY_MINUTE, WAIT).await?;
     wait_for_starts(&fixture, 1).await?;
 
-    // The first scheduled run is still going, and the second is due while the canary has the new release.
-    fixture.set_policy("[[gate]]\nname = 'review'\nat = 'wave'\napprovals = 1\nself_approval = true").await?;
+    // The first scheduled run is still going, and the second is due while the canary has the new
+    // release.
+    fixture
+        .set_policy("[[gate]]\nname = 'review'\nat = 'wave'\napprovals = 1\nself_approval = true")
+        .await?;
     let push = format!("push {} --until held", release(&fixture, "two", EVERY_MINUTE, "")?);
     expect_exit(&fixture, &[], 0, &push, (3, "review")).await?;
     for count in [1, 2] {
@@ -153,7 +171,8 @@ async fn job_runs_once_per_due_time_through_failover_and_rollout() -> Result<()>
     let (times, releases): (Vec<_>, Vec<_>) =
         starts.iter().filter_map(|line| line.split_once(":00Z ")).unzip();
     assert_eq!(releases, ["one one", "one one", "two two"], "{starts:?}");
-    let minutes = times.iter().map(|time| time[time.len() - 2..].parse()).collect::<Result<Vec<u32>, _>>()?;
+    let minutes =
+        times.iter().map(|time| time[time.len() - 2..].parse()).collect::<Result<Vec<u32>, _>>()?;
     assert!(minutes.windows(2).all(|pair| pair[1] == (pair[0] + 1) % 60), "{starts:?}");
     Ok(())
 }
@@ -173,15 +192,18 @@ async fn timeout_is_enforced_without_agent_or_keeper() -> Result<()> {
     fixture.fleet.start(0)?;
     assert_run_result(&fixture, &run, "timed out").await?;
 
-    // Kill the run's keeper and shell. The timeout must still end their child `sleep`, whose pid is not recorded.
+    // Kill the run's keeper and shell. The timeout must still end their child `sleep`, whose pid is
+    // not recorded.
     let run = detach(&fixture, "h1").await?;
-    let pid_of =
-        |key: &str| Pid::from_raw(run_record(&fixture, &run)?[key]["pid"].as_i64()?.try_into().ok()?);
+    let pid_of = |key: &str| {
+        Pid::from_raw(run_record(&fixture, &run)?[key]["pid"].as_i64()?.try_into().ok()?)
+    };
     let shell = poll_until("the command is recorded", async || pid_of("process")).await?;
     let children = format!("/proc/{0}/task/{0}/children", shell.as_raw_nonzero());
-    let child =
-        poll_until("sleep runs", async || fs::read_to_string(&children).ok().filter(|it| !it.is_empty()))
-            .await?;
+    let child = poll_until("sleep runs", async || {
+        fs::read_to_string(&children).ok().filter(|it| !it.is_empty())
+    })
+    .await?;
     signal(pid_of("keeper").context("missing keeper pid")?, Signal::KILL)?;
     signal(shell, Signal::KILL)?;
     assert_run_result(&fixture, &run, "timed out").await?;
@@ -200,7 +222,8 @@ async fn repeated_failure_notifies_once() -> Result<()> {
         assert_run_result(&fixture, &run, "exit code 7").await?;
         receiver.wait_for_message("needs_person").await?;
     }
-    // Notifications arrive in order. Once the one about this rollout is here, all those about the job have arrived.
+    // Notifications arrive in order. Once the one about this rollout is here, all those about the
+    // job have arrived.
     let pushed = fixture.serve(&Recipe::good("two")).await?;
     receiver.wait_for_message(&pushed.release.context("missing release")?.id).await?;
     let messages = receiver.distinct_bodies();
@@ -258,14 +281,16 @@ async fn downtime_waits_for_running_job() -> Result<()> {
     assert_eq!(fixture.migration_count("two"), 0);
     run_ok(&fixture, &[0], &format!("runs stop {run}")).await?;
     assert_run_result(&fixture, &run, "stopped").await?;
-    poll_until("the migration runs", async || (fixture.migration_count("two") == 1).then_some(())).await
+    poll_until("the migration runs", async || (fixture.migration_count("two") == 1).then_some(()))
+        .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn frequent_job_evicts_only_its_own_runs() -> Result<()> {
     let fixture = start(TestFleet::headless(1, "")?).await?;
-    deploy(&fixture, "one", &format!("{RARELY}\n[job.often]\ncommand = ['true']\n{RARELY}"), "").await?;
+    deploy(&fixture, "one", &format!("{RARELY}\n[job.often]\ncommand = ['true']\n{RARELY}"), "")
+        .await?;
     let rare = detach(&fixture, "h1").await?;
     for _ in 0..35 {
         run_ok(&fixture, &[0], "run --job often").await?;
@@ -285,7 +310,8 @@ async fn recovered_cluster_restores_the_lock() -> Result<()> {
     let old = tests::cluster_show(&fixture, 0).await?.cluster;
     fixture.fleet.destroy_host(1)?;
     fixture.fleet.destroy_host(2)?;
-    wait_for_output(&fixture, "cluster recover --lost h2 h3 --reason fire --yes", "was rebuilt on").await?;
+    wait_for_output(&fixture, "cluster recover --lost h2 h3 --reason fire --yes", "was rebuilt on")
+        .await?;
     wait_for_new_cluster(&fixture, 0, &old).await?;
     wait_for_output(&fixture, "run --job report --detach", "still running on h1").await?;
     let_job_finish(&fixture)?;

@@ -51,7 +51,8 @@ impl<'a> Project<'a> {
     }
 
     async fn assert_exit(&self, arguments: &str, code: i32, expected: &[&str]) -> Result<String> {
-        let output = tokio::time::timeout(tests::WAIT_TIMEOUT, self.command(arguments).output()).await??;
+        let output =
+            tokio::time::timeout(tests::WAIT_TIMEOUT, self.command(arguments).output()).await??;
         let text = String::from_utf8([output.stdout, output.stderr].concat())?;
         ensure!(
             output.status.code() == Some(code) && expected.iter().all(|word| text.contains(word)),
@@ -72,7 +73,8 @@ async fn other_application_is_refused_until_renamed() -> Result<()> {
     let shop = Project::new(&fixture, "shop", "name = 'shop'")?;
     let wiki = Project::new(&fixture, "wiki", "name = 'wiki'")?;
     shop.deploy().await?;
-    let refusal = ["one belongs to the application shop", "--service wiki-one", "--rename-from shop"];
+    let refusal =
+        ["one belongs to the application shop", "--service wiki-one", "--rename-from shop"];
     for command in [
         "push .",
         "push . --no-upload",
@@ -106,7 +108,9 @@ async fn first_application_name_prompts_or_warns() -> Result<()> {
     let shop = Project::new(&fixture, "shop", "name = 'shop'")?;
     let push = format!("push {}", fixture.dir().join("shop").display());
     assert_eq!(crate::applications::data::run_and_decline(&fixture, &push, false).await?, Some(5));
-    shop.assert_exit("push .", 0, &["one has a release without an application name"]).await.map(drop)
+    shop.assert_exit("push .", 0, &["one has a release without an application name"])
+        .await
+        .map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -125,7 +129,8 @@ async fn commands_use_the_projects_services() -> Result<()> {
     shop.assert_exit("runs list", 0, &[run]).await?;
     shop.assert_exit(&format!("runs logs {run} --follow"), 0, &["hello"]).await?;
     shop.assert_exit("stop --reason test", 64, &["stop one, two:"]).await?;
-    shop.assert_exit("stop --reason test --yes --wait", 0, &["one is draining", "two is draining"]).await?;
+    shop.assert_exit("stop --reason test --yes --wait", 0, &["one is draining", "two is draining"])
+        .await?;
     shop.assert_exit("start --wait", 0, &["one is starting", "two is starting"]).await.map(drop)
 }
 
@@ -147,11 +152,19 @@ async fn command_for_one_service_suggests_others_of_the_push() -> Result<()> {
     project.assert_exit("pause", 0, &["of one", "of two"]).await?;
     project.assert_exit("resume", 0, &[]).await?;
     project
-        .assert_exit(&format!("approve {rollout} one"), 0, &[&format!("approve {rollout} --service two")])
+        .assert_exit(
+            &format!("approve {rollout} one"),
+            0,
+            &[&format!("approve {rollout} --service two")],
+        )
         .await?;
     project.assert_exit(&format!("approve {rollout}"), 0, &["of two"]).await?;
     project
-        .assert_exit("gate open freeze one --reason test --yes", 0, &["gate open freeze --service two"])
+        .assert_exit(
+            "gate open freeze one --reason test --yes",
+            0,
+            &["gate open freeze --service two"],
+        )
         .await?;
     project.assert_exit("gate open freeze --reason test --yes", 0, &["of two"]).await?;
     project.assert_exit(&format!("watch {rollout}"), 0, &[]).await.map(drop)
@@ -163,7 +176,12 @@ async fn older_fleet_reports_the_unsupported_key(release: Released) -> Result<()
     let fixture = start(Some(release)).await?;
     let shop = Project::new(&fixture, "shop", "name = 'shop'")?;
     for command in ["push .", "push . --no-upload", "push . --dry-run"] {
-        shop.assert_exit(command, 5, &["the key \"name\"", "upgrade all agents, or delete the key"]).await?;
+        shop.assert_exit(
+            command,
+            5,
+            &["the key \"name\"", "upgrade all agents, or delete the key"],
+        )
+        .await?;
     }
     Ok(())
 }

@@ -37,8 +37,12 @@ async fn set_up(hosts: usize) -> Result<TestFleet> {
     for host in 0..hosts {
         declare(&fixture, host, &["blog", "mailer"]).await?;
     }
-    run_ok(&fixture, &[0], &format!("secrets import {}/blog.env --service blog", fixture.dir().display()))
-        .await?;
+    run_ok(
+        &fixture,
+        &[0],
+        &format!("secrets import {}/blog.env --service blog", fixture.dir().display()),
+    )
+    .await?;
     push(&fixture).await?;
     Ok(fixture)
 }
@@ -51,13 +55,15 @@ async fn push(fixture: &TestFleet) -> Result<String> {
 /// Sets the services that a host has besides `web`, and waits until the fleet knows.
 async fn declare(fixture: &TestFleet, host: usize, services: &[&str]) -> Result<()> {
     let file = &fixture.fleet.agents[host].config;
-    let mut text = fs::read_to_string(file)?.replace("[service.blog]", "").replace("[service.mailer]", "");
+    let mut text =
+        fs::read_to_string(file)?.replace("[service.blog]", "").replace("[service.mailer]", "");
     text.extend(services.iter().map(|name| format!("\n[service.{name}]")));
     fs::write(file, text)?;
     fixture.fleet.signal(host, Signal::HUP)?;
     poll_until("the host declares its services", async || {
         let status = fixture.fleet.status_of(0).await.ok()?;
-        let declared = status.services.iter().filter(|it| it.host(&format!("h{}", host + 1)).is_some());
+        let declared =
+            status.services.iter().filter(|it| it.host(&format!("h{}", host + 1)).is_some());
         (declared.count() == services.len() + 1).then_some(())
     })
     .await
@@ -77,12 +83,19 @@ async fn remove_deletes_everything_except_data() -> Result<()> {
     .await?;
     let load = fixture.load()?;
     expect_exit(&fixture, &[], 0, "remove blgo --yes", (5, "blgo")).await?;
-    expect_exit(&fixture, &[], 0, "remove blog --yes", (5, "still in the configuration of h1")).await?;
+    expect_exit(&fixture, &[], 0, "remove blog --yes", (5, "still in the configuration of h1"))
+        .await?;
 
     declare(&fixture, 0, &[]).await?;
     wait_for_output(&fixture, "status", "no longer needed").await?;
-    expect_exit(&fixture, &[], 0, "remove blog mailer", (64, "last copy of the secrets of blog: TOKEN"))
-        .await?;
+    expect_exit(
+        &fixture,
+        &[],
+        0,
+        "remove blog mailer",
+        (64, "last copy of the secrets of blog: TOKEN"),
+    )
+    .await?;
     assert!(fs::exists(format!("/proc/{pid}"))?);
     expect_exit(&fixture, &[], 0, "remove blog mailer --yes", (0, "h1 keeps")).await?;
     assert!(!fs::exists(format!("/proc/{pid}"))?);
@@ -115,7 +128,10 @@ async fn delete_data_keeps_shared_and_linked_folders() -> Result<()> {
     symlink(fixture.dir().join("blog"), state.join("data/blog/external"))?;
     declare(&fixture, 0, &["mailer"]).await?;
     let output = run_ok(&fixture, &[0], "remove blog --yes --delete-data").await?;
-    assert!(output.contains("uploads (used by mailer)") && output.contains("blog (linked)"), "{output}");
+    assert!(
+        output.contains("uploads (used by mailer)") && output.contains("blog (linked)"),
+        "{output}"
+    );
     assert!(!state.join("data/blog/drafts").exists());
     assert!(state.join("data/mailer/uploads/photo").exists());
     assert!(fixture.dir().join("blog/bin/serve").exists());

@@ -42,9 +42,11 @@ fn pid_of(child: &Child) -> Result<Pid> {
 }
 
 async fn wait_for_exit(pid: &str) -> Result<()> {
-    poll_until("the process exits", async || fs::read_link(Path::new("/proc").join(pid).join("exe")).err())
-        .await
-        .map(drop)
+    poll_until("the process exits", async || {
+        fs::read_link(Path::new("/proc").join(pid).join("exe")).err()
+    })
+    .await
+    .map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -84,7 +86,8 @@ async fn lost_connection_stops_command_without_eof() -> Result<()> {
     let (mut fixture, _) = TestFleet::serving(1).await?;
     let committed = fixture.dir().join("committed");
     for lost in ["cli", "agent"] {
-        let mut child = shell(&fixture, &[], &format!("echo $$; cat && touch {committed:?}")).spawn()?;
+        let mut child =
+            shell(&fixture, &[], &format!("echo $$; cat && touch {committed:?}")).spawn()?;
         let _input = child.stdin.take();
         let pid = first_line(&mut child).await?;
         if lost == "cli" {
@@ -107,7 +110,8 @@ async fn detached_run_survives_restart_and_pins_release() -> Result<()> {
     let pinned = fs::read_link(&link)?;
     let gate = fixture.dir().join("gate");
     let id =
-        detach(&fixture, &format!("until [ -e {gate:?} ]; do sleep 0.1; done; cat NAME; exit 7")).await?;
+        detach(&fixture, &format!("until [ -e {gate:?} ]; do sleep 0.1; done; cat NAME; exit 7"))
+            .await?;
     fixture.fleet.kill(0)?;
     AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[0].config)
         .replace("[store]", "[store]\nkeep_releases = 2")?;
@@ -131,7 +135,8 @@ async fn detached_run_survives_restart_and_pins_release() -> Result<()> {
 async fn stopped_or_unobserved_run_is_not_a_success() -> Result<()> {
     let (fixture, _) = TestFleet::serving(1).await?;
     for expected in [(130, "was stopped"), (69, "no recorded result")] {
-        let id = detach(&fixture, "trap 'exit 0' TERM; echo $PPID is the keeper; sleep 600 & wait").await?;
+        let id = detach(&fixture, "trap 'exit 0' TERM; echo $PPID is the keeper; sleep 600 & wait")
+            .await?;
         let output = wait_for_output(&fixture, &format!("runs logs {id}"), "is the keeper").await?;
         if expected.0 == 69 {
             let keeper = output.split(' ').next().context("missing pid")?;
@@ -199,8 +204,8 @@ async fn closed_stdout_ends_follow_but_not_the_command() -> Result<()> {
     signal(Pid::from_raw(pid.parse()?).context("missing pid")?, Signal::TERM)?;
     wait_for_exit(&pid).await?;
 
-    // An attached command runs to its end although stdout is closed, as with `ssh`. It sleeps for longer than
-    // `runs logs` takes to give up on a closed stdout.
+    // An attached command runs to its end although stdout is closed, as with `ssh`. It sleeps for
+    // longer than `runs logs` takes to give up on a closed stdout.
     let mut attached = shell(&fixture, &[], "echo $$; sleep 3").spawn()?;
     first_line(&mut attached).await?;
     attached.stdout = None;
@@ -229,6 +234,10 @@ async fn small_pieces_of_input_wait_for_a_busy_command() -> Result<()> {
     drop(input);
     fs::write(&sent, "")?;
     let output = timeout(WAIT_TIMEOUT, child.wait_with_output()).await??;
-    assert_eq!(str::from_utf8(&output.stdout)?.trim(), (BACKLOG + PIECES).to_string(), "{output:?}");
+    assert_eq!(
+        str::from_utf8(&output.stdout)?.trim(),
+        (BACKLOG + PIECES).to_string(),
+        "{output:?}"
+    );
     Ok(())
 }

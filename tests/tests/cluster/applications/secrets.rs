@@ -7,11 +7,12 @@ use api::v1::{self, transfer_client::TransferClient};
 use demo::{releases::Recipe, trust};
 use rustix::process::Signal;
 use tests::{
-    AgentCommand, TestFleet, WAIT_TIMEOUT, expect_exit, poll_until, run_ok, service_pid, wait_for_output, web,
+    AgentCommand, TestFleet, WAIT_TIMEOUT, expect_exit, poll_until, run_ok, service_pid,
+    wait_for_output, web,
 };
 
-/// A release that exits if the password starts with `wrong`. The script omits the full value, so that the search for
-/// leaked values does not find it in the release.
+/// A release that exits if the password starts with `wrong`. The script omits the full value, so
+/// that the search for leaked values does not find it in the release.
 fn recipe(name: &str) -> Recipe {
     let prelude = "echo \"starts with $PASSWORD\"; case $PASSWORD in wrong*) exit 3;; esac".into();
     Recipe { prelude, ..Recipe::good(name) }
@@ -34,14 +35,17 @@ fn import_command(fixture: &TestFleet, text: &str, options: &str) -> Result<Stri
 /// Waits until the host's process has this password.
 async fn wait_for_password(fixture: &TestFleet, host: usize, password: &str) -> Result<()> {
     let has_password = async || {
-        let variables =
-            fs::read_to_string(format!("/proc/{}/environ", service_pid(&fixture.fleet.agents[host]).ok()?));
+        let variables = fs::read_to_string(format!(
+            "/proc/{}/environ",
+            service_pid(&fixture.fleet.agents[host]).ok()?
+        ));
         variables.ok()?.split('\0').any(|it| it == format!("PASSWORD={password}")).then_some(())
     };
     poll_until(&format!("host {host} runs with {password}"), has_password).await
 }
 
-/// The files below `dir` that contain `marker`, except for the imported `input.env` and staged releases.
+/// The files below `dir` that contain `marker`, except for the imported `input.env` and staged
+/// releases.
 fn files_with(dir: &Path, marker: &str) -> Vec<String> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
@@ -75,7 +79,11 @@ async fn bad_value_stops_at_canary_and_values_do_not_leak() -> Result<()> {
     let source = fixture.release(&recipe("one"))?;
     fs::write(format!("{source}/bin/migrate"), "#!/bin/sh\ntest -n \"$PASSWORD\"\n")?;
     assert_eq!(
-        fixture.watch(&fixture.push(&source, tests::policy()).await?).wait_for_end().await?.exit_code,
+        fixture
+            .watch(&fixture.push(&source, tests::policy()).await?)
+            .wait_for_end()
+            .await?
+            .exit_code,
         0
     );
     let load = fixture.load()?;
@@ -88,17 +96,26 @@ async fn bad_value_stops_at_canary_and_values_do_not_leak() -> Result<()> {
     assert_eq!(run_ok(&fixture, &[3], "secrets list").await?, listed);
     wait_for_password(&fixture, 0, "marker-one").await?;
 
-    output += &run_ok(&fixture, &[1], &import_command(&fixture, "PASSWORD=marker-three", "--wait")?).await?;
+    output +=
+        &run_ok(&fixture, &[1], &import_command(&fixture, "PASSWORD=marker-three", "--wait")?)
+            .await?;
     assert_eq!(load.stop().await.failed, 0);
     assert_eq!(run_ok(&fixture, &[2], "run -- printenv KEY").await?, "a\nb\n");
-    run_ok(&fixture, &[0], &format!("cluster backup --to {}", fixture.dir().join("backup").display()))
-        .await?;
+    run_ok(
+        &fixture,
+        &[0],
+        &format!("cluster backup --to {}", fixture.dir().join("backup").display()),
+    )
+    .await?;
     for command in ["events", "logs", "status --output json", "secrets list --output json"] {
         output += &run_ok(&fixture, &[0], command).await?;
     }
     assert!(!output.contains("marker-"), "{output}");
     let is_deleted = async || {
-        ["marker-one", "marker-two"].iter().all(|old| files_with(fixture.dir(), old).is_empty()).then_some(())
+        ["marker-one", "marker-two"]
+            .iter()
+            .all(|old| files_with(fixture.dir(), old).is_empty())
+            .then_some(())
     };
     poll_until("the old values are deleted", is_deleted).await?;
     let mut files = files_with(fixture.dir(), "marker-three");
@@ -144,7 +161,8 @@ async fn staged_value_survives_rollback_and_offline_reboot() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn new_host_gets_secrets_only_after_grant() -> Result<()> {
-    let mut fixture = start_fleet(TestFleet::headless(1, "[people]\nci.role = 'deployer'\n")?).await?;
+    let mut fixture =
+        start_fleet(TestFleet::headless(1, "[people]\nci.role = 'deployer'\n")?).await?;
     let command = import_command(&fixture, "PASSWORD=marker-one", "")?;
     expect_exit(&fixture, &fixture.person("ci")?, 0, &command, (5, "needs operator")).await?;
     run_ok(&fixture, &[0], &command).await?;
@@ -155,13 +173,18 @@ async fn new_host_gets_secrets_only_after_grant() -> Result<()> {
 
     let stored = fs::read(fixture.fleet.agents[0].state.join("services/web/secrets/values.json"))?;
     let stored: serde_json::Value = serde_json::from_slice(&stored)?;
-    let batch =
-        stored["values"].as_object().and_then(|it| it.keys().next()).context("missing batch")?.clone();
+    let batch = stored["values"]
+        .as_object()
+        .and_then(|it| it.keys().next())
+        .context("missing batch")?
+        .clone();
     let values = vec![v1::SecretValue { batch, name: "PASSWORD".into(), value: String::new() }];
     let channel =
-        trust::connect_as(fixture.fleet.credentials_of(new_host)?, fixture.fleet.agents[0].address).await?;
-    let refused =
-        TransferClient::new(channel).secrets(v1::SecretValues { service: "web".into(), values }).await;
+        trust::connect_as(fixture.fleet.credentials_of(new_host)?, fixture.fleet.agents[0].address)
+            .await?;
+    let refused = TransferClient::new(channel)
+        .secrets(v1::SecretValues { service: "web".into(), values })
+        .await;
     assert_eq!(refused.unwrap_err().code(), tonic::Code::PermissionDenied);
     assert!(service_pid(&fixture.fleet.agents[new_host]).is_err());
     assert_eq!(files_with(&fixture.fleet.agents[new_host].state, "marker-one"), [""; 0]);
@@ -281,5 +304,8 @@ async fn values_are_masked_in_probes_and_erased_from_runs() -> Result<()> {
     .await?;
     assert!(!failure.contains("marker"), "{failure}");
     run_ok(&fixture, &[0], "secrets unset PASSWORD --wait").await?;
-    poll_until("the value is erased", async || files_with(&runs, "marker-one").is_empty().then_some(())).await
+    poll_until("the value is erased", async || {
+        files_with(&runs, "marker-one").is_empty().then_some(())
+    })
+    .await
 }

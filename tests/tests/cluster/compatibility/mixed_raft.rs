@@ -1,4 +1,5 @@
-//! Raft between current agents and those of earlier releases that support TLS, with either version as the leader.
+//! Raft between current agents and those of earlier releases that support TLS, with either version
+//! as the leader.
 //!
 //! Each test stops one of three voters, so that every quorum needs both releases.
 
@@ -10,7 +11,8 @@ use demo::{fleet::SERVICE, programs::Released, releases::Recipe};
 use tests::{AgentCommand, TestFleet, client, cluster_show, poll_until, test_operator};
 use tokio::task::JoinSet;
 
-/// Enough entries to get the start of the log purged: agents snapshot every 1,000 entries and keep the last 500.
+/// Enough entries to get the start of the log purged: agents snapshot every 1,000 entries and keep
+/// the last 500.
 const ENTRIES_TO_PURGE: usize = 1200;
 /// Concurrent callers that fill the log.
 const CALLERS: usize = 8;
@@ -50,8 +52,13 @@ fn start(fixture: &mut TestFleet, number: usize, version: Version) -> Result<()>
     fixture.fleet.start(number)
 }
 
-/// Restarts a follower as `version`, with election timeouts that outlast the test: it can lead only after a hand-over.
-async fn restart_without_elections(fixture: &mut TestFleet, number: usize, version: Version) -> Result<()> {
+/// Restarts a follower as `version`, with election timeouts that outlast the test: it can lead only
+/// after a hand-over.
+async fn restart_without_elections(
+    fixture: &mut TestFleet,
+    number: usize,
+    version: Version,
+) -> Result<()> {
     fixture.fleet.stop(number).await?;
     disable_elections(fixture, number)?;
     start(fixture, number, version)?;
@@ -69,9 +76,11 @@ async fn wait_until_leader(fixture: &TestFleet, number: usize) -> Result<()> {
     let host = &fixture.fleet.agents[number].host;
     let confirmed =
         |cluster: &v1::ClusterShowResponse| !cluster.stale && cluster.leader.as_ref() == Some(host);
-    poll_until(&format!("{host} leads"), async || cluster_show(fixture, number).await.ok().filter(confirmed))
-        .await
-        .map(drop)
+    poll_until(&format!("{host} leads"), async || {
+        cluster_show(fixture, number).await.ok().filter(confirmed)
+    })
+    .await
+    .map(drop)
 }
 
 /// Commits at least `entries` log entries through one agent. Each adds an event.
@@ -96,7 +105,8 @@ async fn commit(fixture: &TestFleet, number: usize, entries: usize) -> Result<()
     callers.join_all().await.into_iter().collect()
 }
 
-/// Waits until the follower has every event that the leader has now. A voter lists events from its own replica.
+/// Waits until the follower has every event that the leader has now. A voter lists events from its
+/// own replica.
 async fn wait_for_catch_up(fixture: &TestFleet, follower: usize, leader: usize) -> Result<()> {
     // The text of events differs between releases, so only their identities are compared.
     let events = async |number| -> Result<Vec<_>> {
@@ -108,11 +118,15 @@ async fn wait_for_catch_up(fixture: &TestFleet, follower: usize, leader: usize) 
     poll_until("the follower catches up", has_all).await
 }
 
-/// Kills the leader, and makes an agent of version `candidate` win the election. It needs the vote of the only other
-/// running agent, whose version is `voter`.
+/// Kills the leader, and makes an agent of version `candidate` win the election. It needs the vote
+/// of the only other running agent, whose version is `voter`.
 ///
 /// Returns the hosts by their new roles. The killed leader is `other`.
-async fn force_election(release: Released, candidate: Version, voter: Version) -> Result<(TestFleet, Hosts)> {
+async fn force_election(
+    release: Released,
+    candidate: Version,
+    voter: Version,
+) -> Result<(TestFleet, Hosts)> {
     let (mut fixture, Hosts { leader, follower, other }) = old_cluster(release).await?;
     fixture.fleet.stop(follower).await?;
     start(&mut fixture, follower, candidate)?;
@@ -140,14 +154,15 @@ async fn check_election_and_replication(
     wait_for_catch_up(&fixture, other, leader).await?;
     fixture.fleet.stop(follower).await?;
     commit(&fixture, leader, ENTRIES_TO_PURGE).await?;
-    // Change the leader to force a snapshot transfer. This leader keeps the entries that it is still trying to send to
-    // the stopped follower, but its successor has already purged them.
+    // Change the leader to force a snapshot transfer. This leader keeps the entries that it is
+    // still trying to send to the stopped follower, but its successor has already purged them.
     fixture.fleet.stop(leader).await?;
     start(&mut fixture, follower, follower_version)?;
     wait_until_leader(&fixture, other).await?;
     commit(&fixture, other, 1).await?;
     wait_for_catch_up(&fixture, follower, other).await?;
-    // The API does not show whether a snapshot was used. The new agent logs that, as the sender or as the receiver.
+    // The API does not show whether a snapshot was used. The new agent logs that, as the sender or
+    // as the receiver.
     let (witness, line) = match leader_version {
         Version::New => (other, "sent a snapshot"),
         Version::Old(_) => (follower, "received a snapshot"),
@@ -173,10 +188,11 @@ async fn new_leader_replicates_to_old_follower(release: Released) -> Result<()> 
     check_election_and_replication(release, Version::New, Version::Old(release)).await
 }
 
-/// The successor needs the vote of the leader that stops. That leader's lease is still valid, so it grants the vote
-/// only if it recognises the request as a hand-over.
+/// The successor needs the vote of the leader that stops. That leader's lease is still valid, so it
+/// grants the vote only if it recognises the request as a hand-over.
 async fn handover_between_versions_needs_no_timeout(release: Released) -> Result<()> {
-    let (mut fixture, Hosts { leader: first, follower: second, other: third }) = old_cluster(release).await?;
+    let (mut fixture, Hosts { leader: first, follower: second, other: third }) =
+        old_cluster(release).await?;
     restart_without_elections(&mut fixture, second, Version::New).await?;
     restart_without_elections(&mut fixture, third, Version::Old(release)).await?;
 

@@ -1,4 +1,5 @@
-//! Runs the current programs on the state that each release left behind. The scripts in `tests/released` recorded it.
+//! Runs the current programs on the state that each release left behind. The scripts in
+//! `tests/released` recorded it.
 
 mod answers;
 mod application;
@@ -20,14 +21,18 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use api::v1;
 use demo::programs::Released;
-use tests::{AgentCommand, TestFleet, cluster_show, for_each_recording, run_ok, wait_for_new_cluster, web};
+use tests::{
+    AgentCommand, TestFleet, cluster_show, for_each_recording, run_ok, wait_for_new_cluster, web,
+};
 use tokio::{net::TcpListener, process::Command};
 
 /// Scripts that replace `ssh` and systemd.
 const STAND_INS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/released/stand-ins");
 /// Points an AWS build at a closed port on loopback.
-const NO_AWS: [(&str, &str); 2] =
-    [("AWS_EC2_METADATA_SERVICE_ENDPOINT", "http://127.0.0.1:1"), ("AWS_ENDPOINT_URL", "http://127.0.0.1:1")];
+const NO_AWS: [(&str, &str); 2] = [
+    ("AWS_EC2_METADATA_SERVICE_ENDPOINT", "http://127.0.0.1:1"),
+    ("AWS_ENDPOINT_URL", "http://127.0.0.1:1"),
+];
 /// The release that all recorded hosts serve.
 const SERVED_RELEASE: &str = "dir-ea1b70c1607e7ffaab6798e683ddf939010430a1";
 
@@ -42,7 +47,11 @@ fn recording_path(release: Released, file: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("released").join(release.commit).join(file)
 }
 
-async fn restore_fleet(release: Released, archive: &str, hosts: usize) -> Result<(TcpListener, TestFleet)> {
+async fn restore_fleet(
+    release: Released,
+    archive: &str,
+    hosts: usize,
+) -> Result<(TcpListener, TestFleet)> {
     let mut fixture = TestFleet::plaintext(hosts).await?;
     let lock = recording::restore(&mut fixture, &recording_path(release, archive)).await?;
     Ok((lock, fixture))
@@ -72,10 +81,14 @@ async fn recorded_fleet_resumes_with_compatible_output(release: Released) -> Res
         .collect();
     let completed = v1::Outcome::Completed;
     let rolled_back = v1::Outcome::RolledBack;
-    assert_eq!(outcomes, [v1::Outcome::FailedInMigration, completed, rolled_back, completed, completed]);
+    assert_eq!(
+        outcomes,
+        [v1::Outcome::FailedInMigration, completed, rolled_back, completed, completed]
+    );
 
     // The commands include pushes of a quarantined release, an already migrated one, and a new one.
-    answers::compare(&fixture, &recording_path(release, "answers.txt"), || fixture.fleet.cli()).await?;
+    answers::compare(&fixture, &recording_path(release, "answers.txt"), || fixture.fleet.cli())
+        .await?;
     let runs = fs::read_to_string(fixture.dir().join("runs"))?;
     assert_eq!(runs, "run\n", "only the new release should migrate");
     Ok(())
@@ -104,11 +117,14 @@ async fn recorded_configurations_are_accepted(release: Released) -> Result<()> {
     let fixture = TestFleet::headless(1, "")?;
     // Only parsing is checked: this host or build may lack features that the files use.
     for file in ["static.toml", "cloud.toml"] {
-        let mut daemon =
-            AgentCommand::new(fixture.agent_program(), &recording_path(release, "configuration").join(file));
+        let mut daemon = AgentCommand::new(
+            fixture.agent_program(),
+            &recording_path(release, "configuration").join(file),
+        );
         daemon.environment = NO_AWS.map(|(name, value)| (name.into(), value.into())).into();
         let result = daemon.check().await?;
-        let lacks_aws = result.output.lines().all(|line| line.contains("this build has no AWS support"));
+        let lacks_aws =
+            result.output.lines().all(|line| line.contains("this build has no AWS support"));
         ensure!(
             (result.code != 64 || lacks_aws) && !result.output.contains(&format!("{file}: ")),
             "{result:?}"
@@ -121,10 +137,16 @@ async fn recorded_arguments_are_accepted(release: Released) -> Result<()> {
     let fixture = TestFleet::headless(1, "")?;
     for line in fs::read_to_string(recording_path(release, "arguments.txt"))?.lines() {
         let mut arguments = line.split(' ');
-        let program = fixture.agent_program().with_file_name(arguments.next().context("missing program")?);
-        // A trailing `--help` prevents any action, and succeeds only if all earlier arguments parse.
-        let output =
-            Command::new(program).args(arguments).arg("--help").stdin(Stdio::null()).output().await?;
+        let program =
+            fixture.agent_program().with_file_name(arguments.next().context("missing program")?);
+        // A trailing `--help` prevents any action, and succeeds only if all earlier arguments
+        // parse.
+        let output = Command::new(program)
+            .args(arguments)
+            .arg("--help")
+            .stdin(Stdio::null())
+            .output()
+            .await?;
         let stderr = String::from_utf8_lossy(&output.stderr);
         ensure!(output.status.success(), "`{line}`: {stderr}");
     }

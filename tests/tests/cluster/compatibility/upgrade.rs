@@ -1,7 +1,7 @@
 //! Rolling upgrades and downgrades of the agents in a working fleet.
 //!
-//! Old agents are built from a release's commit. A future agent is simulated by a switch in debug builds that adds a
-//! fleet level. At that level, an enrolment also emits an event in each service.
+//! Old agents are built from a release's commit. A future agent is simulated by a switch in debug
+//! builds that adds a fleet level. At that level, an enrolment also emits an event in each service.
 
 use std::fs;
 
@@ -15,8 +15,8 @@ use demo::{
 use model::fleet::SUPPORTED_LEVEL;
 use rustix::process::Pid;
 use tests::{
-    TestFleet, client, for_each_release, host, keeper_of, phase_of, policy, poll_until, run_ok, service_pid,
-    test_operator,
+    TestFleet, client, for_each_release, host, keeper_of, phase_of, policy, poll_until, run_ok,
+    service_pid, test_operator,
 };
 
 /// The agent version that a host runs.
@@ -44,7 +44,8 @@ impl Version {
             Self::Released(release) => Some(release.agent()?),
             Self::Current | Self::Next => None,
         };
-        let next = matches!(self, Self::Next).then(|| ("DEPLOYINATOR_NEXT_LEVEL".to_owned(), "1".to_owned()));
+        let next = matches!(self, Self::Next)
+            .then(|| ("DEPLOYINATOR_NEXT_LEVEL".to_owned(), "1".to_owned()));
         agent.environment = next.into_iter().collect();
         Ok(())
     }
@@ -55,11 +56,19 @@ async fn show(fixture: &TestFleet, number: usize) -> Result<v1::ClusterShowRespo
     Ok(client.cluster_show(v1::ClusterShowRequest {}).await?.into_inner())
 }
 
-/// Starts agents of the earlier Deployinator `release`, with TLS if it supports that, and deploys `release-1`.
+/// Starts agents of the earlier Deployinator `release`, with TLS if it supports that, and deploys
+/// `release-1`.
 async fn old_fleet(release: Released, hosts: usize) -> Result<(TestFleet, v1::PushResponse)> {
-    let mut fixture =
-        if release.level < 2 { TestFleet::plaintext(hosts).await? } else { TestFleet::new(hosts).await? };
-    fixture.fleet.agents.iter_mut().try_for_each(|agent| Version::Released(release).install(agent))?;
+    let mut fixture = if release.level < 2 {
+        TestFleet::plaintext(hosts).await?
+    } else {
+        TestFleet::new(hosts).await?
+    };
+    fixture
+        .fleet
+        .agents
+        .iter_mut()
+        .try_for_each(|agent| Version::Released(release).install(agent))?;
     fixture.fleet.start_all()?;
     fixture.fleet.wait_until_formed().await?;
     let first = fixture.serve(&Recipe::good("release-1")).await?;
@@ -69,7 +78,9 @@ async fn old_fleet(release: Released, hosts: usize) -> Result<(TestFleet, v1::Pu
 
 async fn wait_for_level(fixture: &TestFleet, level: u32) -> Result<()> {
     let raised = |cluster: &v1::ClusterShowResponse| cluster.fleet_level == level;
-    poll_until("the level is raised", async || show(fixture, 0).await.ok().filter(raised)).await.map(drop)
+    poll_until("the level is raised", async || show(fixture, 0).await.ok().filter(raised))
+        .await
+        .map(drop)
 }
 
 /// Restarts an agent as another version, and waits until the fleet sees it.
@@ -106,7 +117,10 @@ fn processes(fixture: &TestFleet) -> Result<Vec<(Pid, u32)>> {
 async fn finish_rollout(fixture: &mut TestFleet, push: &v1::PushResponse) -> Result<()> {
     let ended = fixture.watch(push).wait_for_end().await?;
     ensure!(ended.exit_code == 0, "unexpected result: {ended:#?}");
-    fixture.wait_until_all_serve(&push.release.as_ref().context("missing release")?.id).await.map(drop)
+    fixture
+        .wait_until_all_serve(&push.release.as_ref().context("missing release")?.id)
+        .await
+        .map(drop)
 }
 
 /// Drains a host, upgrades its agent, and admits it again.
@@ -124,19 +138,26 @@ async fn drain_and_upgrade(fixture: &mut TestFleet, number: usize) -> Result<()>
     replace_agent(fixture, number, Version::Next).await?;
     client(fixture.fleet.agents[number].address).await?.admit_host(request()).await?;
     let serves = |status: &v1::StatusResponse| {
-        host(status, &name)
-            .is_some_and(|host| host.change.is_none() && host.availability() == v1::Availability::In)
+        host(status, &name).is_some_and(|host| {
+            host.change.is_none() && host.availability() == v1::Availability::In
+        })
     };
     fixture.wait_at(other, &format!("{name} is in service again"), serves).await.map(drop)
 }
 
 /// Starts the old agent on a host, and waits for it to fail. Returns its log output.
-async fn run_outdated_agent(fixture: &mut TestFleet, number: usize, release: Released) -> Result<String> {
+async fn run_outdated_agent(
+    fixture: &mut TestFleet,
+    number: usize,
+    release: Released,
+) -> Result<String> {
     let log = fixture.fleet.agents[number].log.clone();
     let before = std::fs::read_to_string(&log).unwrap_or_default().len();
     Version::Released(release).install(&mut fixture.fleet.agents[number])?;
     fixture.fleet.start(number)?;
-    let status = poll_until("the older agent exits", async || fixture.fleet.take_exit_status(number)).await?;
+    let status =
+        poll_until("the older agent exits", async || fixture.fleet.take_exit_status(number))
+            .await?;
     ensure!(!status.success(), "unexpected result: {status}");
     Ok(std::fs::read_to_string(&log)?.split_off(before))
 }
@@ -148,7 +169,8 @@ async fn fleet_level_rises_after_the_last_upgrade(release: Released) -> Result<(
     replace_agent(&mut fixture, 0, Version::Next).await?;
     assert_eq!(processes(&fixture)?, before, "replacing an agent must not restart other processes");
 
-    // Upgrade the agent of the host that the rollout is changing. The new agent resumes the step with the old keeper.
+    // Upgrade the agent of the host that the rollout is changing. The new agent resumes the step
+    // with the old keeper.
     let slow = Recipe { start_ms: 1200, ..Recipe::good("release-2") };
     let push = fixture.push(&fixture.release(&slow)?, policy()).await?;
     let mut watch = fixture.watch(&push);
@@ -157,7 +179,8 @@ async fn fleet_level_rises_after_the_last_upgrade(release: Released) -> Result<(
     replace_agent(&mut fixture, if second == 0 { 1 } else { second }, Version::Next).await?;
     finish_rollout(&mut fixture, &push).await?;
 
-    let rest: Vec<usize> = (0..5).filter(|number| fixture.fleet.agents[*number].program.is_some()).collect();
+    let rest: Vec<usize> =
+        (0..5).filter(|number| fixture.fleet.agents[*number].program.is_some()).collect();
     let [one, other, last] = rest[..] else { panic!("expected three old agents: {rest:?}") };
     let before = processes(&fixture)?;
     replace_agent(&mut fixture, one, Version::Next).await?;
@@ -165,8 +188,16 @@ async fn fleet_level_rises_after_the_last_upgrade(release: Released) -> Result<(
     drain_and_upgrade(&mut fixture, other).await?;
     let before = processes(&fixture)?;
     for number in 0..5 {
-        assert_eq!(show(&fixture, number).await?.fleet_level, release.level, "agent {last} is still old");
-        assert_eq!(service_enrolments(&fixture, number).await?, 0, "the newer behaviour should be off");
+        assert_eq!(
+            show(&fixture, number).await?.fleet_level,
+            release.level,
+            "agent {last} is still old"
+        );
+        assert_eq!(
+            service_enrolments(&fixture, number).await?,
+            0,
+            "the newer behaviour should be off"
+        );
     }
     replace_agent(&mut fixture, last, Version::Next).await?;
     wait_for_level(&fixture, Version::Next.level()).await?;
@@ -207,13 +238,21 @@ async fn mixed_fleet_accepts_pushes_and_downgrades(release: Released) -> Result<
         for number in 0..2 {
             let before = processes(&fixture)?;
             replace_agent(&mut fixture, number, version).await?;
-            assert_eq!(processes(&fixture)?, before, "replacing an agent must not restart other processes");
+            assert_eq!(
+                processes(&fixture)?,
+                before,
+                "replacing an agent must not restart other processes"
+            );
             if number == 0 {
                 push_through(&mut fixture, &[0, 1]).await?;
             }
         }
         push_through(&mut fixture, &[2]).await?;
-        assert_eq!(show(&fixture, 0).await?.fleet_level, release.level, "a downgrade must remain possible");
+        assert_eq!(
+            show(&fixture, 0).await?.fleet_level,
+            release.level,
+            "a downgrade must remain possible"
+        );
     }
     let totals = load.stop().await;
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
@@ -312,7 +351,9 @@ async fn agent_starts_keeper_after_its_binary_is_deleted() -> Result<()> {
     fixture.fleet.start_all()?;
     fixture.fleet.wait_until_formed().await?;
     let keeper = async |fixture: &TestFleet, except: Option<Pid>| {
-        let found = async || keeper_of(&fixture.fleet.agents[0]).ok().filter(|found| Some(*found) != except);
+        let found = async || {
+            keeper_of(&fixture.fleet.agents[0]).ok().filter(|found| Some(*found) != except)
+        };
         poll_until("the host has a keeper", found).await
     };
     let first = keeper(&fixture, None).await?;

@@ -7,7 +7,8 @@ use api::v1;
 use demo::releases::Recipe;
 use tests::{AgentCommand, TestFleet, client, poll_until, web};
 
-/// Longer than the 30 seconds that agents wait for an unreachable host before they form a cluster without it.
+/// Longer than the 30 seconds that agents wait for an unreachable host before they form a cluster
+/// without it.
 const FORMING_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A fleet whose agents expect three hosts; none is started.
@@ -35,7 +36,9 @@ async fn four_of_five_hosts_form_and_fifth_joins_later() -> Result<()> {
     let address = fixture.fleet.agents[4].address;
     let missing = fixture.fleet.agents[2].address;
     let expected = [
-        format!("h3 at {missing} refuses the connection: its agent is not running, or listens elsewhere"),
+        format!(
+            "h3 at {missing} refuses the connection: its agent is not running, or listens elsewhere"
+        ),
         "2 of 5 listed hosts answer: h1, h5".to_owned(),
     ];
     let reported = poll_until("an agent lists reachable and unreachable hosts", async || {

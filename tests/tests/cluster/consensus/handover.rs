@@ -14,10 +14,11 @@ async fn status_stays_fresh_while_the_leader_is_removed() -> Result<()> {
     let leader = fixture.leader().await?;
     let leader = &fixture.fleet.agents[leader];
     let mut client = client(leader.address).await?;
-    // The removed host's agent is still running, so it enrols again, and keeps its vote if it is quick enough. Repeat
-    // the removal until another host leads.
+    // The removed host's agent is still running, so it enrols again, and keeps its vote if it is
+    // quick enough. Repeat the removal until another host leads.
     let removals = poll_until("the leader has handed over", async || {
-        let request = v1::RemoveHostRequest { host: leader.host.clone(), by: test_operator("a test") };
+        let request =
+            v1::RemoveHostRequest { host: leader.host.clone(), by: test_operator("a test") };
         let _ = client.remove_host(request).await;
         None
     });
@@ -29,7 +30,11 @@ async fn status_stays_fresh_while_the_leader_is_removed() -> Result<()> {
 }
 
 /// Queries one agent without a pause, until it names another leader.
-async fn assert_fresh_until_handover(fixture: &TestFleet, number: usize, leader: &str) -> Result<()> {
+async fn assert_fresh_until_handover(
+    fixture: &TestFleet,
+    number: usize,
+    leader: &str,
+) -> Result<()> {
     let agent = &fixture.fleet.agents[number];
     let mut client = client(agent.address).await?;
     loop {

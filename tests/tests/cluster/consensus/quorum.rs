@@ -7,8 +7,8 @@ use api::v1::{self, cluster_backup_response::Item};
 use demo::releases::{Defect, Recipe};
 use rustix::process::{Signal, kill_process};
 use tests::{
-    TestFleet, WAIT_TIMEOUT, client, cluster_show, exit_code_of, host, next_step_of, policy, poll_until,
-    service_pid, web,
+    TestFleet, WAIT_TIMEOUT, client, cluster_show, exit_code_of, host, next_step_of, policy,
+    poll_until, service_pid, web,
 };
 
 #[tokio::test(flavor = "multi_thread")]
@@ -22,10 +22,14 @@ async fn lost_majority_fails_push_but_keeps_services() -> Result<()> {
     let source = fixture.release(&Recipe::good("release-2"))?;
     for _ in 0..2 {
         let began = Instant::now();
-        let refusal = fixture.push_at(1, &source, Some(policy())).await?.expect_err("there is no majority");
+        let refusal =
+            fixture.push_at(1, &source, Some(policy())).await?.expect_err("there is no majority");
         let took = began.elapsed();
         // The test runner recognises a timeout by the text "deadline has elapsed".
-        assert!(took < Duration::from_secs(5), "deadline has elapsed: refused after {took:?}: {refusal:?}");
+        assert!(
+            took < Duration::from_secs(5),
+            "deadline has elapsed: refused after {took:?}: {refusal:?}"
+        );
         assert_eq!(exit_code_of(&refusal), Some(69), "{refusal:?}");
         for missing in ["h1", "h3"] {
             assert!(refusal.message().contains(missing), "{missing} is missing: {refusal:?}");
@@ -33,10 +37,12 @@ async fn lost_majority_fails_push_but_keeps_services() -> Result<()> {
         assert!(next_step_of(&refusal).is_some(), "{refusal:?}");
     }
     let stale = |status: &v1::StatusResponse| status.stale && status.missing.len() == 2;
-    let status = fixture.wait_at(1, "the status is marked stale and names two missing hosts", stale).await?;
+    let status =
+        fixture.wait_at(1, "the status is marked stale and names two missing hosts", stale).await?;
     for missing in ["h1", "h3"] {
         assert!(
-            status.missing.iter().any(|name| name.contains(missing)) && status.stale_reason.contains(missing),
+            status.missing.iter().any(|name| name.contains(missing))
+                && status.stale_reason.contains(missing),
             "{status:#?}"
         );
     }
@@ -77,10 +83,15 @@ async fn leader_without_majority_fails_a_push_within_five_seconds() -> Result<()
     }
     for _ in 0..2 {
         let began = Instant::now();
-        let refusal =
-            fixture.push_at(leader, &source, Some(policy())).await?.expect_err("there is no majority");
+        let refusal = fixture
+            .push_at(leader, &source, Some(policy()))
+            .await?
+            .expect_err("there is no majority");
         let took = began.elapsed();
-        assert!(took < Duration::from_secs(5), "deadline has elapsed: refused after {took:?}: {refusal:?}");
+        assert!(
+            took < Duration::from_secs(5),
+            "deadline has elapsed: refused after {took:?}: {refusal:?}"
+        );
         assert_eq!(exit_code_of(&refusal), Some(69), "{refusal:?}");
     }
     Ok(())
@@ -193,20 +204,30 @@ async fn uncommitted_push_is_uncertain_and_applies_once() -> Result<()> {
 async fn follower_reads_from_last_responsive_voter() -> Result<()> {
     let (mut fixture, _) = TestFleet::serving(4).await?;
     let voters = cluster_show(&fixture, 0).await?.voters;
-    let voters: Vec<usize> = voters.iter().map(|voter| fixture.number(&voter.host)).collect::<Result<_>>()?;
+    let voters: Vec<usize> =
+        voters.iter().map(|voter| fixture.number(&voter.host)).collect::<Result<_>>()?;
     let [dead, stalled, last] = voters[..] else { bail!("expected three voters: {voters:?}") };
     let follower = fixture.other_than(&[dead, stalled, last])?;
     fixture.fleet.kill(dead)?;
     kill_process(fixture.fleet.pid(stalled)?, Signal::STOP)?;
-    let has_stale_state =
-        |status: &v1::StatusResponse| status.stale && web(status).is_some_and(|web| web.completed.is_some());
+    let has_stale_state = |status: &v1::StatusResponse| {
+        status.stale && web(status).is_some_and(|web| web.completed.is_some())
+    };
     fixture
-        .wait_at(follower, "an agent without a replica returns the last voter's state", has_stale_state)
+        .wait_at(
+            follower,
+            "an agent without a replica returns the last voter's state",
+            has_stale_state,
+        )
         .await?;
     let follower_client = client(fixture.fleet.agents[follower].address).await?;
     let header = poll_until("the follower returns a backup", async || {
-        let mut parts =
-            follower_client.clone().cluster_backup(v1::ClusterBackupRequest {}).await.ok()?.into_inner();
+        let mut parts = follower_client
+            .clone()
+            .cluster_backup(v1::ClusterBackupRequest {})
+            .await
+            .ok()?
+            .into_inner();
         parts.message().await.ok()??.item
     });
     let Item::About(header) = header.await? else { bail!("the backup has no header") };

@@ -1,6 +1,8 @@
-//! In a large fleet, each non-voting host follows one member of the Raft group, which relays its calls to the leader.
+//! In a large fleet, each non-voting host follows one member of the Raft group, which relays its
+//! calls to the leader.
 //!
-//! These tests lower `cluster.relay_above`, so that three voters and one follower count as a large fleet.
+//! These tests lower `cluster.relay_above`, so that three voters and one follower count as a large
+//! fleet.
 
 use std::fs;
 
@@ -25,7 +27,8 @@ struct Roles {
 async fn roles(fixture: &mut TestFleet) -> Result<Roles> {
     let leader = fixture.leader().await?;
     let voters = cluster_show(fixture, leader).await?.voters;
-    let voters = voters.iter().map(|voter| fixture.number(&voter.host)).collect::<Result<Vec<_>>>()?;
+    let voters =
+        voters.iter().map(|voter| fixture.number(&voter.host)).collect::<Result<Vec<_>>>()?;
     let follower = fixture.other_than(&voters)?;
     Ok(Roles { leader, voters, follower })
 }
@@ -36,7 +39,11 @@ async fn enable_relaying(fixture: &mut TestFleet, numbers: &[usize]) -> Result<(
 }
 
 /// Restarts these agents one by one, with a part of their configuration replaced.
-async fn restart(fixture: &mut TestFleet, numbers: &[usize], (old, new): (&str, &str)) -> Result<()> {
+async fn restart(
+    fixture: &mut TestFleet,
+    numbers: &[usize],
+    (old, new): (&str, &str),
+) -> Result<()> {
     for &number in numbers {
         fixture.fleet.stop(number).await?;
         let config = &fixture.fleet.agents[number].config;
@@ -72,7 +79,8 @@ async fn make_leader(fixture: &mut TestFleet, voter: usize, follower: usize) -> 
 fn followed_members(fixture: &TestFleet, follower: usize) -> Vec<usize> {
     let agents = &fixture.fleet.agents;
     let log = fs::read_to_string(&agents[follower].log).unwrap_or_default();
-    let member = |line: &str| agents.iter().position(|agent| line.contains(&agent.advertised.to_string()));
+    let member =
+        |line: &str| agents.iter().position(|agent| line.contains(&agent.advertised.to_string()));
     log.lines().filter(|line| line.contains("follows a member")).filter_map(member).collect()
 }
 
@@ -82,19 +90,24 @@ fn last_followed(fixture: &TestFleet, follower: usize) -> Option<usize> {
 }
 
 /// Cuts the follower off from the leader, and waits until it follows another member.
-async fn partition_from_leader(fixture: &TestFleet, network: &Network, roles: &Roles) -> Result<usize> {
+async fn partition_from_leader(
+    fixture: &TestFleet,
+    network: &Network,
+    roles: &Roles,
+) -> Result<usize> {
     network.partition(roles.follower, roles.leader);
     let other = || last_followed(fixture, roles.follower).filter(|member| *member != roles.leader);
     poll_until("the host follows a member other than the leader", async || other()).await
 }
 
-/// Waits until the leader knows the current pid of the follower's service. Only sightings report that pid, so this
-/// proves that a sighting has arrived.
+/// Waits until the leader knows the current pid of the follower's service. Only sightings report
+/// that pid, so this proves that a sighting has arrived.
 async fn wait_for_sighting(fixture: &TestFleet, roles: &Roles) -> Result<()> {
     let agent = &fixture.fleet.agents[roles.follower];
     let pid = tests::service_pid(agent)?;
     let has_sighting = |status: &v1::StatusResponse| {
-        host(status, &agent.host).is_some_and(|host| host.pid == Some(pid) && host.silent_ms.is_none())
+        host(status, &agent.host)
+            .is_some_and(|host| host.pid == Some(pid) && host.silent_ms.is_none())
     };
     fixture
         .wait_at(roles.leader, "the leader has a new sighting of the follower", has_sighting)
@@ -129,7 +142,8 @@ async fn wait_for_assigned_member(
         // Mirrors how agents assign hosts to members.
         let others: Vec<usize> = voters.iter().copied().filter(|voter| *voter != leader).collect();
         let usual = voters[hash % voters.len()];
-        let assigned = if usual == leader { others[hash / voters.len() % others.len()] } else { usual };
+        let assigned =
+            if usual == leader { others[hash / voters.len() % others.len()] } else { usual };
         last_followed(fixture, follower).filter(|member| *member == assigned)
     })
     .await
@@ -198,12 +212,14 @@ async fn host_follows_leader_only_as_last_resort() -> Result<()> {
 async fn hosts_call_leader_directly_if_it_refuses_relays() -> Result<()> {
     let (mut fixture, network) = TestFleet::proxied(4).await?;
     let roles = roles(&mut fixture).await?;
-    let others: Vec<usize> = roles.voters.iter().copied().filter(|voter| *voter != roles.leader).collect();
+    let others: Vec<usize> =
+        roles.voters.iter().copied().filter(|voter| *voter != roles.leader).collect();
     enable_relaying(&mut fixture, &others).await?;
     // On a busy machine leadership may have moved meanwhile.
     make_leader(&mut fixture, roles.leader, roles.follower).await?;
     let member = partition_from_leader(&fixture, &network, &roles).await?;
-    let find_warning = || fs::read_to_string(&fixture.fleet.agents[member].log).ok()?.find("cannot relay");
+    let find_warning =
+        || fs::read_to_string(&fixture.fleet.agents[member].log).ok()?.find("cannot relay");
     poll_until("the member says that it cannot relay", async || find_warning()).await?;
     network.heal();
     fixture.serve(&Recipe::good("release-2")).await?;
@@ -241,8 +257,13 @@ async fn relaying_works_with_older_agents(release: Released) -> Result<()> {
 }
 
 /// A client of the agent `at`, with the certificate of host `caller`.
-async fn agent_client(fixture: &TestFleet, caller: usize, at: usize) -> Result<AgentClient<Channel>> {
-    let channel = trust::connect_as(fixture.fleet.credentials_of(caller)?, fixture.fleet.agents[at].address);
+async fn agent_client(
+    fixture: &TestFleet,
+    caller: usize,
+    at: usize,
+) -> Result<AgentClient<Channel>> {
+    let channel =
+        trust::connect_as(fixture.fleet.credentials_of(caller)?, fixture.fleet.agents[at].address);
     Ok(AgentClient::new(channel.await?))
 }
 
@@ -259,8 +280,7 @@ async fn only_members_relay_and_only_for_one_hop() -> Result<()> {
         let member = voters.into_iter().find(|voter| *voter != leader).context("no other voter")?;
         let cluster = cluster_show(&fixture, leader).await?.cluster;
         let leader_host = &fixture.fleet.agents[leader].host;
-        let report =
-            json!({ "host": leader_host, "service": "web", "report": { "runs": { "release": null } } });
+        let report = json!({ "host": leader_host, "service": "web", "report": { "runs": { "release": null } } });
         let command = json!({ "proposer": format!("{leader_host}/test"), "sequence": 1, "at": 0, "act": { "report": report } });
         let report = |may_relay| v1::ProposeRequest {
             version: 1,
@@ -271,11 +291,23 @@ async fn only_members_relay_and_only_for_one_hop() -> Result<()> {
         };
         let denied = Some(Code::PermissionDenied);
 
-        for (caller, expected) in [(follower, denied), (member, if is_large { None } else { denied })] {
+        for (caller, expected) in
+            [(follower, denied), (member, if is_large { None } else { denied })]
+        {
             let mut client = agent_client(&fixture, caller, leader).await?;
-            let batch = v1::RelaySightingsRequest { version: 1, cluster: cluster.clone(), sightings: vec![] };
-            assert_eq!(client.relay_sightings(batch).await.err().map(|status| status.code()), expected);
-            assert_eq!(client.propose(report(false)).await.err().map(|status| status.code()), expected);
+            let batch = v1::RelaySightingsRequest {
+                version: 1,
+                cluster: cluster.clone(),
+                sightings: vec![],
+            };
+            assert_eq!(
+                client.relay_sightings(batch).await.err().map(|status| status.code()),
+                expected
+            );
+            assert_eq!(
+                client.propose(report(false)).await.err().map(|status| status.code()),
+                expected
+            );
         }
 
         let mut client = agent_client(&fixture, follower, member).await?;
@@ -304,7 +336,11 @@ async fn only_members_relay_and_only_for_one_hop() -> Result<()> {
             assert_eq!(refused, Some(Code::FailedPrecondition), "one host must not fill a batch");
         }
         for may_relay in [false, true] {
-            let listed = client.listed(v1::ListedRequest { version: 1, cluster: cluster.clone(), may_relay });
+            let listed = client.listed(v1::ListedRequest {
+                version: 1,
+                cluster: cluster.clone(),
+                may_relay,
+            });
             let listed = listed.await.map(|listed| listed.into_inner().addresses.len());
             let target_health = v1::StandingRequest {
                 version: 1,

@@ -1,24 +1,32 @@
-//! `bin/migrate` runs once under the migration lock, despite crashes. An unknown result is never retried automatically.
+//! `bin/migrate` runs once under the migration lock, despite crashes. An unknown result is never
+//! retried automatically.
 
 use anyhow::{Context, Result};
 use api::v1::{self, MigrationWord, Outcome, RolloutWord};
 use demo::{fleet::SERVICE, releases::Recipe};
 use rustix::process::Signal;
 use tests::{
-    TestFleet, WAIT_TIMEOUT, client, exit_code_of, hold, keeper_of, policy, poll_until, rollout_phase,
-    signal, test_operator, web,
+    TestFleet, WAIT_TIMEOUT, client, exit_code_of, hold, keeper_of, policy, poll_until,
+    rollout_phase, signal, test_operator, web,
 };
 
-/// Pushes release 2, and waits until its migration runs. Also returns the index of the migrating host.
+/// Pushes release 2, and waits until its migration runs. Also returns the index of the migrating
+/// host.
 async fn start_migration(migrate_ms: u64) -> Result<(TestFleet, v1::PushResponse, usize)> {
     let (mut fixture, _) = TestFleet::serving(3).await?;
     let source = fixture.release(&Recipe { migrate_ms, ..Recipe::good("release-2") })?;
     let push = fixture.push(&source, policy()).await?;
-    let locked = |status: &v1::StatusResponse| web(status).is_some_and(|web| web.migration_lock.is_some());
-    let status = fixture.fleet.wait_for("a host has the migration lock", WAIT_TIMEOUT, locked).await?;
-    let lock = web(&status).and_then(|web| web.migration_lock.clone()).context("missing migration lock")?;
-    poll_until("the migration runs", async || (fixture.migration_count("release-2") == 1).then_some(()))
-        .await?;
+    let locked =
+        |status: &v1::StatusResponse| web(status).is_some_and(|web| web.migration_lock.is_some());
+    let status =
+        fixture.fleet.wait_for("a host has the migration lock", WAIT_TIMEOUT, locked).await?;
+    let lock = web(&status)
+        .and_then(|web| web.migration_lock.clone())
+        .context("missing migration lock")?;
+    poll_until("the migration runs", async || {
+        (fixture.migration_count("release-2") == 1).then_some(())
+    })
+    .await?;
     let number = fixture.number(&lock.host)?;
     Ok((fixture, push, number))
 }
@@ -51,12 +59,14 @@ async fn unknown_migration_result_waits_for_operator() -> Result<()> {
     let is_held = |status: &v1::StatusResponse| {
         hold(status, "halted").is_some() || hold(status, "migration_unknown").is_some()
     };
-    let status = fixture.fleet.wait_for("a hold reports the unknown result", WAIT_TIMEOUT, is_held).await?;
+    let status =
+        fixture.fleet.wait_for("a hold reports the unknown result", WAIT_TIMEOUT, is_held).await?;
     let release = push.release.clone().context("missing release")?.id;
-    let migration =
-        web(&status).and_then(|web| web.migrations.iter().find(|migration| migration.release == release));
-    let state =
-        migration.and_then(|migration| migration.state.clone()).context("missing migration's state")?;
+    let migration = web(&status)
+        .and_then(|web| web.migrations.iter().find(|migration| migration.release == release));
+    let state = migration
+        .and_then(|migration| migration.state.clone())
+        .context("missing migration's state")?;
     assert_eq!(state.word(), MigrationWord::Unknown, "{state:#?}");
     assert_eq!(fixture.pids().await?, before, "no host should change");
 
@@ -67,7 +77,8 @@ async fn unknown_migration_result_waits_for_operator() -> Result<()> {
         verdict: v1::Verdict::Succeeded.into(),
     };
     let mut client = client(fixture.fleet.agents[0].address).await?;
-    let refusal = client.resolve_migration(resolve.clone()).await.expect_err("a reason is required");
+    let refusal =
+        client.resolve_migration(resolve.clone()).await.expect_err("a reason is required");
     assert_eq!(exit_code_of(&refusal), Some(5), "{refusal:?}");
     resolve.by = test_operator("the table is there");
     client.resolve_migration(resolve).await?;
@@ -82,8 +93,9 @@ async fn unknown_migration_result_waits_for_operator() -> Result<()> {
 async fn per_host_migrations_run_once_each_in_sequence() -> Result<()> {
     let (fixture, _) = TestFleet::serving(3).await?;
     let source = fixture.release(&Recipe { migrate_ms: 300, ..Recipe::good("release-2") })?;
-    let push =
-        fixture.push(&source, v1::Policy { migrate_per: v1::MigratePer::Host.into(), ..policy() }).await?;
+    let push = fixture
+        .push(&source, v1::Policy { migrate_per: v1::MigratePer::Host.into(), ..policy() })
+        .await?;
     let mut watch = fixture.watch(&push);
     let ended = watch.wait_for_end().await?;
     assert_eq!((ended.outcome(), ended.exit_code), (Outcome::Completed, 0), "{ended:#?}");

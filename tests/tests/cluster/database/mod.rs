@@ -1,4 +1,5 @@
-//! Migrations and the schema floor. The separate test binary `databases` covers them with a real PostgreSQL.
+//! Migrations and the schema floor. The separate test binary `databases` covers them with a real
+//! PostgreSQL.
 
 mod migrations;
 mod schema;

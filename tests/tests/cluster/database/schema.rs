@@ -1,5 +1,5 @@
-//! The schema floor, the backup hook and joint pushes, without a database. The separate test binary `databases` uses a
-//! real database.
+//! The schema floor, the backup hook and joint pushes, without a database. The separate test binary
+//! `databases` uses a real database.
 
 use std::{fs, os::unix::fs::PermissionsExt as _};
 
@@ -8,7 +8,8 @@ use api::v1;
 use demo::{programs::Released, releases::Recipe};
 use model::fleet::SUPPORTED_LEVEL;
 use tests::{
-    TestFleet, WAIT_TIMEOUT, expect_exit, hold, poll_until, run_ok, service_pid, wait_for_output, web,
+    TestFleet, WAIT_TIMEOUT, expect_exit, hold, poll_until, run_ok, service_pid, wait_for_output,
+    web,
 };
 
 const WORKER: &str = "[service.worker]\ncommand = ['bin/worker']\n";
@@ -36,7 +37,8 @@ fn write_script(path: &str, body: &str) -> Result<()> {
 /// Writes the release `gN`, whose programs record their starts for [`take_starts`].
 fn release(fixture: &TestFleet, generation: u32, tolerates: u32) -> Result<String> {
     let name = format!("g{generation}");
-    let record = format!("echo $DEPLOYINATOR_HOST ${{0##*/}} {name} >> {:?}", fixture.dir().join("starts"));
+    let record =
+        format!("echo $DEPLOYINATOR_HOST ${{0##*/}} {name} >> {:?}", fixture.dir().join("starts"));
     let root = fixture.release(&Recipe { prelude: record.clone(), ..Recipe::good(&name) })?;
     write_script(&format!("{root}/bin/worker"), &format!("{record}\nexec sleep 600"))?;
     let manifest = format!("[schema]\ngeneration = {generation}\ntolerates = {tolerates}\n");
@@ -68,7 +70,11 @@ async fn assert_refused(fixture: &TestFleet, arguments: &str, reason: &str) -> R
 
 async fn wait_for_hold(fixture: &mut TestFleet, name: &str) -> Result<()> {
     let description = format!("web has the hold {name}");
-    fixture.fleet.wait_for(&description, WAIT_TIMEOUT, |status| hold(status, name).is_some()).await.map(drop)
+    fixture
+        .fleet
+        .wait_for(&description, WAIT_TIMEOUT, |status| hold(status, name).is_some())
+        .await
+        .map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -82,10 +88,15 @@ async fn releases_below_the_floor_never_start() -> Result<()> {
     run_ok(&fixture, &[0], "contract --wait").await?;
     take_starts(&fixture, 5).await?;
 
-    for command in ["rollback", "rollback --dry-run", &format!("rollback --to {old}"), &format!("push {old}")]
+    for command in
+        ["rollback", "rollback --dry-run", &format!("rollback --to {old}"), &format!("push {old}")]
     {
-        let refusal =
-            assert_refused(&fixture, command, "schema version 1, but the database needs at least 2").await?;
+        let refusal = assert_refused(
+            &fixture,
+            command,
+            "schema version 1, but the database needs at least 2",
+        )
+        .await?;
         assert!(refusal.contains("schema set 1"), "{refusal}");
     }
     assert_refused(
@@ -95,7 +106,8 @@ async fn releases_below_the_floor_never_start() -> Result<()> {
     )
     .await?;
 
-    // Reboot h2 and h3. Only h2 may start the service, because the last release of h3 is below the floor.
+    // Reboot h2 and h3. Only h2 may start the service, because the last release of h3 is below the
+    // floor.
     for host in [1, 2] {
         fixture.reboot(host)?;
         fixture.wait_at(host, "the host is back", |status| !status.stale).await?;
@@ -118,7 +130,8 @@ async fn invalid_manifest_is_refused_by_path_and_by_upload() -> Result<()> {
         let source = release(&fixture, 2, 3)?;
         let push = format!("push {source} {option}");
         let manifest = format!("{source}/deployinator.toml");
-        assert_refused(&fixture, &push, "schema.tolerates (3) is above schema.generation (2)").await?;
+        assert_refused(&fixture, &push, "schema.tolerates (3) is above schema.generation (2)")
+            .await?;
         fs::write(&manifest, "[schema\n")?;
         assert_refused(&fixture, &push, "deployinator.toml: line 1 is not valid TOML").await?;
         fs::write(&manifest, b"\x80\x81")?;
@@ -168,7 +181,8 @@ async fn silent_host_holds_a_downtime_and_a_contract() -> Result<()> {
     run_ok(&fixture, &[0], "hosts include h3").await?;
     wait_for_output(&fixture, "rollback --dry-run", "needs at least 2").await?;
     let status = fixture.fleet.status().await?;
-    let completed = web(&status).and_then(|web| web.completed.clone()).context("missing release")?;
+    let completed =
+        web(&status).and_then(|web| web.completed.clone()).context("missing release")?;
     assert_eq!(fixture.served_releases().await?, vec![completed.id; 3]);
     Ok(())
 }
@@ -195,9 +209,19 @@ async fn backup_hook_times_out_and_gets_only_host_variables() -> Result<()> {
     fs::write(&manifest, fs::read_to_string(&manifest)? + "[environment]\nB = 'release'\n")?;
     write_script(&hook, "while :; do sleep 1; done")?;
     set_policy(&fixture, "web", "deadlines.migrate = '1s'").await?;
-    expect_exit(&fixture, &[], 0, &format!("push {source} --wait"), (3, "before_migrate failed on h1"))
-        .await?;
-    assert!(!demo::reaper::descendants().into_iter().any(|pid| demo::reaper::uses_dir(pid, hook.as_ref())));
+    expect_exit(
+        &fixture,
+        &[],
+        0,
+        &format!("push {source} --wait"),
+        (3, "before_migrate failed on h1"),
+    )
+    .await?;
+    assert!(
+        !demo::reaper::descendants()
+            .into_iter()
+            .any(|pid| demo::reaper::uses_dir(pid, hook.as_ref()))
+    );
     assert_eq!((service_pid(&fixture.fleet.agents[0])?, fixture.migration_count("g2")), (pid, 0));
 
     // A failed hook must not quarantine the release. If it did, `resume` would be refused.
@@ -206,7 +230,8 @@ async fn backup_hook_times_out_and_gets_only_host_variables() -> Result<()> {
     for command in ["resume", "watch", "contract --wait"] {
         run_ok(&fixture, &[0], command).await?;
     }
-    let runs = ["migrate 0", "migrate 1", "contract 1"].map(|run| format!("a b / host unset {run}\n"));
+    let runs =
+        ["migrate 0", "migrate 1", "contract 1"].map(|run| format!("a b / host unset {run}\n"));
     assert_eq!(fs::read_to_string(format!("{hook}.runs"))?, runs.concat());
     assert_refused(&fixture, "rollback", "dump-contract").await.map(drop)
 }
@@ -214,17 +239,27 @@ async fn backup_hook_times_out_and_gets_only_host_variables() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs an older release"]
 async fn schema_features_are_refused_with_an_older_agent() -> Result<()> {
-    let mut fixture =
-        TestFleet::headless(3, &format!("[service.worker]\nport = {}\n", demo::fleet::BESIDE_PORT))?;
+    let mut fixture = TestFleet::headless(
+        3,
+        &format!("[service.worker]\nport = {}\n", demo::fleet::BESIDE_PORT),
+    )?;
     fixture.fleet.agents[0].program = Some(Released::SECOND.agent()?);
     fixture.fleet.start_all()?;
     fixture.fleet.wait_until_formed().await?;
     let source = release(&fixture, 1, 0)?;
     let plain = fixture.release(&Recipe::good("plain"))?;
-    for arguments in [source.clone(), format!("{plain} --downtime"), format!("{plain} --service worker")] {
+    for arguments in
+        [source.clone(), format!("{plain} --downtime"), format!("{plain} --service worker")]
+    {
         for agent in [1, 0] {
-            expect_exit(&fixture, &[], agent, &format!("push {arguments} --service web"), (5, "upgrade"))
-                .await?;
+            expect_exit(
+                &fixture,
+                &[],
+                agent,
+                &format!("push {arguments} --service web"),
+                (5, "upgrade"),
+            )
+            .await?;
         }
     }
     assert_eq!(fixture.history_at(1).await?, []);
@@ -245,11 +280,14 @@ async fn push_behind_a_partners_gate_is_reported_as_held() -> Result<()> {
     let new = release(&fixture, 2, 2)?;
     run_ok(&fixture, &[0], &format!("push {old} {BOTH_SERVICES}")).await?;
     set_policy(&fixture, "web", "downtime = true").await?;
-    set_policy(&fixture, "worker", "downtime = true\n[[gate]]\nname = 'review'\napprovals = 1").await?;
-    expect_exit(&fixture, &[], 0, &format!("push {new} worker --until held"), (3, "review")).await?;
+    set_policy(&fixture, "worker", "downtime = true\n[[gate]]\nname = 'review'\napprovals = 1")
+        .await?;
+    expect_exit(&fixture, &[], 0, &format!("push {new} worker --until held"), (3, "review"))
+        .await?;
     for option in ["--dry-run", "--until held"] {
         let output =
-            expect_exit(&fixture, &[], 0, &format!("push {new} web {option}"), (3, "review")).await?;
+            expect_exit(&fixture, &[], 0, &format!("push {new} web {option}"), (3, "review"))
+                .await?;
         assert!(output.contains("--service worker"), "{output}");
     }
     Ok(())
@@ -285,7 +323,8 @@ async fn joint_push_failure_rolls_back_both_services() -> Result<()> {
     write_script(&format!("{bad}/bin/worker"), "exit 1")?;
     expect_exit(&fixture, &[], 0, &format!("push {bad} {BOTH_SERVICES}"), (1, "worker")).await?;
     let services = fixture.fleet.status().await?.services;
-    let is_rolled_back = |it: &v1::ServiceStatus| it.active.is_none() && it.hosts[0].current == it.completed;
+    let is_rolled_back =
+        |it: &v1::ServiceStatus| it.active.is_none() && it.hosts[0].current == it.completed;
     assert!(services.iter().all(is_rolled_back), "{services:#?}");
     let mut starts = take_starts(&fixture, 3).await?;
     starts[1..].sort();
@@ -301,7 +340,8 @@ async fn joint_push_of_an_archive_migrates_once() -> Result<()> {
     let files = tests::FileServer::start().await?;
     set_policy(&fixture, "worker", "").await?;
     for (generation, is_uploaded) in [(1, true), (2, false)] {
-        let pack = format!("pack {} -o {}", release(&fixture, generation, 0)?, fixture.dir().display());
+        let pack =
+            format!("pack {} -o {}", release(&fixture, generation, 0)?, fixture.dir().display());
         let archive = run_ok(&fixture, &[], &pack).await?.trim_end().to_owned();
         let source = if is_uploaded { archive } else { files.put(archive.as_ref())? };
         run_ok(&fixture, &[0], &format!("push {source} {BOTH_SERVICES}")).await?;
@@ -320,14 +360,20 @@ async fn joint_rollback_skips_service_already_on_target() -> Result<()> {
     let fixture = start_fleet(TestFleet::headless(1, WORKER)?).await?;
     set_policy(&fixture, "worker", "").await?;
     for generation in 1..=3 {
-        run_ok(&fixture, &[0], &format!("push {} {BOTH_SERVICES}", release(&fixture, generation, 0)?))
-            .await?;
+        run_ok(
+            &fixture,
+            &[0],
+            &format!("push {} {BOTH_SERVICES}", release(&fixture, generation, 0)?),
+        )
+        .await?;
     }
     take_starts(&fixture, 6).await?;
     run_ok(&fixture, &[0], "rollback worker --wait").await?;
     assert_eq!(take_starts(&fixture, 1).await?, ["h1 worker g2"]);
-    assert_refused(&fixture, &format!("rollback {BOTH_SERVICES}"), "cannot roll back together").await?;
-    run_ok(&fixture, &[0], &format!("rollback {BOTH_SERVICES} --to {}", release(&fixture, 2, 0)?)).await?;
+    assert_refused(&fixture, &format!("rollback {BOTH_SERVICES}"), "cannot roll back together")
+        .await?;
+    run_ok(&fixture, &[0], &format!("rollback {BOTH_SERVICES} --to {}", release(&fixture, 2, 0)?))
+        .await?;
     assert_eq!(take_starts(&fixture, 1).await?, ["h1 serve g2"]);
     Ok(())
 }

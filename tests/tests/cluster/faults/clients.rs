@@ -1,4 +1,5 @@
-//! Stalled clients, oversized requests and overload. The agent's memory stays bounded, and other clients still work.
+//! Stalled clients, oversized requests and overload. The agent's memory stays bounded, and other
+//! clients still work.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,8 +11,8 @@ use anyhow::{Context, Result, ensure};
 use api::v1::{self, HostPhase, watch_response::Item};
 use demo::{fleet::SERVICE, releases::Recipe};
 use tests::{
-    RolloutUnderLoad, TestFleet, WAIT_TIMEOUT, client, exit_code_of, memory_mib, policy, poll_until, run_cli,
-    test_operator,
+    RolloutUnderLoad, TestFleet, WAIT_TIMEOUT, client, exit_code_of, memory_mib, policy,
+    poll_until, run_cli, test_operator,
 };
 use tokio::{
     net::TcpStream,
@@ -31,12 +32,14 @@ fn watch_request(rollout: u64) -> v1::WatchRequest {
     v1::WatchRequest { service: SERVICE.into(), rollout: Some(rollout), after: None }
 }
 
-/// Reads a watch to its end, and checks that events are ordered and unique. Reported gaps are allowed.
+/// Reads a watch to its end, and checks that events are ordered and unique. Reported gaps are
+/// allowed.
 async fn read_to_end(mut stream: Streaming<v1::WatchResponse>) -> Result<v1::Ended> {
     let mut last = None;
     loop {
-        let message =
-            timeout(WAIT_TIMEOUT, stream.message()).await.context("waited for a message of a watch")??;
+        let message = timeout(WAIT_TIMEOUT, stream.message())
+            .await
+            .context("waited for a message of a watch")??;
         match message
             .context("the watch ended without the end of its rollout")?
             .item
@@ -65,7 +68,8 @@ async fn stalled_clients_block_nothing_and_catch_up() -> Result<()> {
     for _ in 0..30 {
         let mut client = client(agent).await?;
         watches.push(client.watch(watch_request(rollout.push.rollout)).await?.into_inner());
-        let request = v1::EventsRequest { service: None, after: None, follow: true, with_system: true };
+        let request =
+            v1::EventsRequest { service: None, after: None, follow: true, with_system: true };
         events.push(client.events(request).await?.into_inner());
     }
     let before = memory_mib(fixture.fleet.pid(0)?)?;
@@ -80,8 +84,11 @@ async fn stalled_clients_block_nothing_and_catch_up() -> Result<()> {
     for mut stream in events {
         let mut last = None;
         while last < push.after.map(|after| after.revision) {
-            let message = timeout(WAIT_TIMEOUT, stream.message()).await.context("waited for an event")??;
-            if let Some(v1::events_response::Item::Event(event)) = message.context("missing event")?.item {
+            let message =
+                timeout(WAIT_TIMEOUT, stream.message()).await.context("waited for an event")??;
+            if let Some(v1::events_response::Item::Event(event)) =
+                message.context("missing event")?.item
+            {
                 let position = event.cursor.map(|cursor| cursor.revision);
                 ensure!(last <= position, "{position:?} came after {last:?}");
                 last = position;
@@ -96,8 +103,13 @@ fn oversized_requests() -> Vec<v1::PushRequest> {
     let service = SERVICE.to_owned();
     let source = "/somewhere".to_owned();
     let long = "x".repeat(5 << 20);
-    let valid =
-        v1::PushRequest { service, source, policy: None, by: test_operator("a test"), ..Default::default() };
+    let valid = v1::PushRequest {
+        service,
+        source,
+        policy: None,
+        by: test_operator("a test"),
+        ..Default::default()
+    };
     let operator = |name: &str, reason: &str| {
         Some(v1::Operator { name: name.into(), reason: reason.into(), caller: None })
     };
@@ -131,7 +143,8 @@ async fn oversized_requests_are_refused_during_rollout() -> Result<()> {
     rollout.watch.wait_for_phase(HostPhase::Probing).await?;
     let before = memory_mib(fixture.fleet.pid(0)?)?;
     let long = "x".repeat(5 << 20);
-    let mut client = client(fixture.fleet.agents[0].address).await?.max_encoding_message_size(64 << 20);
+    let mut client =
+        client(fixture.fleet.agents[0].address).await?.max_encoding_message_size(64 << 20);
     for (number, request) in oversized_requests().into_iter().enumerate() {
         assert_refused(
             &format!("push {number}"),
@@ -144,13 +157,17 @@ async fn oversized_requests_are_refused_during_rollout() -> Result<()> {
     let request = v1::RemoveHostRequest { host: "h1".into(), by: reason.clone() };
     assert_refused("remove", &client.remove_host(request).await.expect_err("oversized request"));
     let request = v1::ClusterBootstrapRequest { without: Vec::new(), by: reason };
-    assert_refused("bootstrap", &client.cluster_bootstrap(request).await.expect_err("oversized request"));
+    assert_refused(
+        "bootstrap",
+        &client.cluster_bootstrap(request).await.expect_err("oversized request"),
+    );
     let request = v1::StatusRequest { service: Some(long.clone()) };
     assert_refused("status", &client.status(request).await.expect_err("oversized request"));
     let request = v1::WatchRequest { service: long.clone(), rollout: None, after: None };
     assert_refused("watch", &client.watch(request).await.expect_err("oversized request"));
     // A message above the transport's size limit is not even read.
-    let request = v1::PauseRequest { service: SERVICE.into(), by: test_operator(&"x".repeat(20 << 20)) };
+    let request =
+        v1::PauseRequest { service: SERVICE.into(), by: test_operator(&"x".repeat(20 << 20)) };
     let refusal = client.pause(request).await.expect_err("oversized request");
     assert!(refusal.message().len() < 1000, "{:?} {:.300}", refusal.code(), refusal.message());
     rollout.assert_outcome(&mut fixture).await?;
@@ -160,7 +177,11 @@ async fn oversized_requests_are_refused_during_rollout() -> Result<()> {
 }
 
 /// Opens `count` watches of a rollout on one agent, and reads each to its end.
-async fn spawn_watchers(agent: SocketAddr, rollout: u64, count: usize) -> Result<JoinSet<Result<u32>>> {
+async fn spawn_watchers(
+    agent: SocketAddr,
+    rollout: u64,
+    count: usize,
+) -> Result<JoinSet<Result<u32>>> {
     let mut opening = JoinSet::new();
     // An agent allows 200 streams per connection, so use several connections.
     for _ in 0..count / 50 {
@@ -168,7 +189,8 @@ async fn spawn_watchers(agent: SocketAddr, rollout: u64, count: usize) -> Result
         opening.spawn(async move {
             let mut streams = Vec::new();
             for _ in 0..50 {
-                let stream = timeout(WAIT_TIMEOUT, client.clone().watch(watch_request(rollout))).await;
+                let stream =
+                    timeout(WAIT_TIMEOUT, client.clone().watch(watch_request(rollout))).await;
                 streams.push(stream.context("waited for a watch")??.into_inner());
             }
             anyhow::Ok(streams)
@@ -192,7 +214,8 @@ async fn thousand_watchers_all_see_the_rollout_end() -> Result<()> {
     let mut rollout = RolloutUnderLoad::push(&mut fixture, slow_release(), policy()).await?;
     rollout.watch.wait_for_phase(HostPhase::Probing).await?;
     let agent = fixture.fleet.agents[busy].address;
-    let pause = v1::PauseRequest { service: SERVICE.into(), by: test_operator("to let them gather") };
+    let pause =
+        v1::PauseRequest { service: SERVICE.into(), by: test_operator("to let them gather") };
     client(agent).await?.pause(pause).await?;
     let before = memory_mib(fixture.fleet.pid(busy)?)?;
     let mut watching = spawn_watchers(agent, rollout.push.rollout, 1000).await?;
@@ -252,7 +275,9 @@ async fn streams_over_the_limit_are_refused_until_one_ends() -> Result<()> {
         assert_eq!(refusal.code(), Code::ResourceExhausted);
     };
     let events = v1::EventsRequest { service: None, after: None, follow: true, with_system: true };
-    assert_limit_error(client(agent).await?.events(events).await.expect_err("the stream limit is reached"));
+    assert_limit_error(
+        client(agent).await?.events(events).await.expect_err("the stream limit is reached"),
+    );
     assert_limit_error(
         client(agent)
             .await?
@@ -271,8 +296,11 @@ async fn streams_over_the_limit_are_refused_until_one_ends() -> Result<()> {
     // Every open stream receives the event, including the older ones.
     for mut stream in streams {
         loop {
-            let message = timeout(WAIT_TIMEOUT, stream.message()).await.context("waited for an event")??;
-            let Some(v1::events_response::Item::Event(event)) = message.context("missing event")?.item else {
+            let message =
+                timeout(WAIT_TIMEOUT, stream.message()).await.context("waited for an event")??;
+            let Some(v1::events_response::Item::Event(event)) =
+                message.context("missing event")?.item
+            else {
                 continue;
             };
             if event.kind == "rollout_began" && event.rollout == Some(push.rollout) {
@@ -309,13 +337,15 @@ async fn connection_flood_does_not_exhaust_descriptors() -> Result<()> {
         let open = std::fs::read_dir(format!("/proc/{pid}/fd")).ok()?.count();
         (open > 64).then_some(open)
     };
-    let open = poll_until("the agent reaches its connection limit", async || open_files_at_limit()).await?;
+    let open = poll_until("the agent reaches its connection limit", async || open_files_at_limit())
+        .await?;
     ensure!(open < 300, "{open} of 320 files are open");
     rollout.watch = fixture.watch_without(&rollout.push, &[0]);
     let ended = rollout.watch.wait_for_end().await?;
     assert_eq!(ended.exit_code, 0, "{ended:#?}{}", rollout.watch.event_log());
     drop(connections);
-    poll_until("the busy agent answers again", async || fixture.fleet.status_of(0).await.ok()).await?;
+    poll_until("the busy agent answers again", async || fixture.fleet.status_of(0).await.ok())
+        .await?;
     rollout.assert_outcome(&mut fixture).await?;
     Ok(())
 }
@@ -347,7 +377,9 @@ async fn push_repeatedly(
             basis: None,
             ..Default::default()
         };
-        answers.spawn(async move { (index, client.push(request).await.map(tonic::Response::into_inner)) });
+        answers.spawn(async move {
+            (index, client.push(request).await.map(tonic::Response::into_inner))
+        });
     }
     Ok(answers.join_all().await)
 }
@@ -359,11 +391,17 @@ async fn push_flood_gets_consistent_responses() -> Result<()> {
     let load = fixture.load()?;
     let before = memory_mib(fixture.fleet.pid(0)?)?;
     let names = ["release-2", "release-3", "release-4"];
-    let sources = names.iter().map(|name| fixture.release(&Recipe { migrates: false, ..Recipe::good(name) }));
+    let sources =
+        names.iter().map(|name| fixture.release(&Recipe { migrates: false, ..Recipe::good(name) }));
     let sources: Vec<String> = sources.collect::<Result<_>>()?;
     let mut pushing = JoinSet::new();
     for agent in &fixture.fleet.agents {
-        pushing.spawn(push_repeatedly(agent.address, sources.clone(), Duration::from_millis(15), 240));
+        pushing.spawn(push_repeatedly(
+            agent.address,
+            sources.clone(),
+            Duration::from_millis(15),
+            240,
+        ));
     }
     let mut answers = Vec::new();
     while let Some(batch) = pushing.join_next().await {
@@ -379,13 +417,20 @@ async fn push_flood_gets_consistent_responses() -> Result<()> {
             }
             Ok(_) => (),
             Err(refusal) => {
-                ensure!(exit_code_of(refusal).is_some(), "the refusal has no exit code: {refusal:?}");
-                *refused.entry(format!("{:?}: {}", refusal.code(), refusal.message())).or_default() += 1;
+                ensure!(
+                    exit_code_of(refusal).is_some(),
+                    "the refusal has no exit code: {refusal:?}"
+                );
+                *refused
+                    .entry(format!("{:?}: {}", refusal.code(), refusal.message()))
+                    .or_default() += 1;
             }
         }
     }
     eprintln!("{} rollouts were made; refused: {refused:#?}", created.len());
-    for (index, push) in answers.iter().filter_map(|(index, answer)| Some((index, answer.as_ref().ok()?))) {
+    for (index, push) in
+        answers.iter().filter_map(|(index, answer)| Some((index, answer.as_ref().ok()?)))
+    {
         ensure!(
             created.get(&push.rollout) == Some(index),
             "{push:?} joined a rollout that was not created for source {index}"
@@ -393,8 +438,9 @@ async fn push_flood_gets_consistent_responses() -> Result<()> {
     }
     // Each rollout superseded the previous one, and the last one completes.
     let last = *created.keys().next_back().context("missing rollout")?;
-    let push =
-        answers.iter().find_map(|(_, answer)| answer.as_ref().ok().filter(|push| push.rollout == last));
+    let push = answers
+        .iter()
+        .find_map(|(_, answer)| answer.as_ref().ok().filter(|push| push.rollout == last));
     let push = push.context("missing last push")?.clone();
     assert_eq!(fixture.watch(&push).wait_for_end().await?.exit_code, 0);
     fixture.wait_until_all_serve(&push.release.context("missing release")?.id).await?;

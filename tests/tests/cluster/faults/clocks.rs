@@ -24,7 +24,9 @@ async fn rollouts_tolerate_hours_of_clock_skew() -> Result<()> {
     let clocks = vec![(one_hour_ahead, -HOUR_MS), (Vec::new(), 0), (two_hours_ahead, HOUR_MS)];
     let mut fixture = TestFleet::with_clocks(clocks).await?;
 
-    fixture.wait_at(1, "the wrong clocks are named", |status| status.wrong_clocks == ["h1", "h3"]).await?;
+    fixture
+        .wait_at(1, "the wrong clocks are named", |status| status.wrong_clocks == ["h1", "h3"])
+        .await?;
 
     // Kill the leader, so that its successor continues the timers on a different clock.
     let policy = v1::Policy { wave_soak_ms: Some(500), ..policy() };

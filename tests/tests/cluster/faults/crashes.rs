@@ -1,11 +1,13 @@
-//! Agents and keepers that crash, stop or hang. No step is repeated or skipped, and no request fails.
+//! Agents and keepers that crash, stop or hang. No step is repeated or skipped, and no request
+//! fails.
 
 use anyhow::{Context, Result, bail};
 use api::v1::{self, HostPhase};
 use demo::releases::Recipe;
 use rustix::process::Signal;
 use tests::{
-    AgentCommand, TestFleet, WAIT_TIMEOUT, keeper_of, phase_of, policy, poll_until, service_pid, signal, web,
+    AgentCommand, TestFleet, WAIT_TIMEOUT, keeper_of, phase_of, policy, poll_until, service_pid,
+    signal, web,
 };
 
 /// How often a test tries to kill an agent during a given phase. Each attempt uses a new fleet.
@@ -17,8 +19,8 @@ fn phase_count(events: &[v1::Event], name: &str, phase: HostPhase) -> usize {
     events.iter().filter(|event| event.host.as_deref() == Some(name)).filter(moved).count()
 }
 
-/// Kills and restarts the slot holder's agent during `phase`. On a busy machine a short phase can end before the kill,
-/// so this retries with a new fleet.
+/// Kills and restarts the slot holder's agent during `phase`. On a busy machine a short phase can
+/// end before the kill, so this retries with a new fleet.
 async fn crash_holder_during(phase: HostPhase) -> Result<()> {
     for _ in 0..MAX_ATTEMPTS {
         if try_crash_holder(phase).await? {
@@ -32,9 +34,9 @@ async fn crash_holder_during(phase: HostPhase) -> Result<()> {
 async fn try_crash_holder(phase: HostPhase) -> Result<bool> {
     let (mut fixture, _) = TestFleet::serving(3).await?;
     let load = fixture.load()?;
-    // Make the target phase long enough for the kill to land in it. The load's slow requests already prolong
-    // `Draining`. To prolong `Starting`, pad the release: its verification begins with the drain, and is then still
-    // running when the drain ends.
+    // Make the target phase long enough for the kill to land in it. The load's slow requests
+    // already prolong `Draining`. To prolong `Starting`, pad the release: its verification
+    // begins with the drain, and is then still running when the drain ends.
     let recipe = Recipe {
         start_ms: if phase == HostPhase::Probing { 1000 } else { 100 },
         padding_bytes: if phase == HostPhase::Starting { 64 << 20 } else { 0 },
@@ -70,9 +72,14 @@ async fn try_crash_holder(phase: HostPhase) -> Result<bool> {
     assert_eq!(fixture.migration_count("release-2"), 1);
     assert_eq!(fixture.served_releases().await?, vec![release; 3]);
     if let Some(pid) = pid {
-        assert_eq!(service_pid(&fixture.fleet.agents[number])?, pid, "the service must not restart");
+        assert_eq!(
+            service_pid(&fixture.fleet.agents[number])?,
+            pid,
+            "the service must not restart"
+        );
     }
-    for step in [HostPhase::Draining, HostPhase::Stopping, HostPhase::Starting, HostPhase::Soaking] {
+    for step in [HostPhase::Draining, HostPhase::Stopping, HostPhase::Starting, HostPhase::Soaking]
+    {
         assert_eq!(
             phase_count(&watch.events, &holder, step),
             1,
@@ -133,7 +140,12 @@ async fn rollout_survives_leader_crash() -> Result<()> {
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
     assert_eq!(fixture.migration_count("release-2"), 1);
     for agent in &fixture.fleet.agents {
-        assert_eq!(phase_count(&watch.events, &agent.host, HostPhase::Starting), 1, "{}", watch.event_log());
+        assert_eq!(
+            phase_count(&watch.events, &agent.host, HostPhase::Starting),
+            1,
+            "{}",
+            watch.event_log()
+        );
     }
     Ok(())
 }
@@ -175,7 +187,10 @@ async fn service_survives_agent_and_keeper_crashes() -> Result<()> {
 
     for number in 0..3 {
         fixture.fleet.kill(number)?;
-        assert_eq!(service_pid(&fixture.fleet.agents[number])?, before[&fixture.fleet.agents[number].host]);
+        assert_eq!(
+            service_pid(&fixture.fleet.agents[number])?,
+            before[&fixture.fleet.agents[number].host]
+        );
         fixture.fleet.start(number)?;
     }
     assert_eq!(fixture.pids().await?, expected, "services should survive agent crashes");
@@ -219,7 +234,8 @@ async fn stopping_leader_hands_over_without_election() -> Result<()> {
     // From here on an election takes longer than this test waits.
     for number in (0..3).filter(|number| *number != leader) {
         fixture.fleet.stop(number).await?;
-        let config = AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[number].config);
+        let config =
+            AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[number].config);
         config.replace("election_min = \"800ms\"", "election_min = \"9m\"")?;
         config.replace("election_max = \"1500ms\"", "election_max = \"10m\"")?;
         fixture.fleet.start(number)?;
@@ -231,7 +247,8 @@ async fn stopping_leader_hands_over_without_election() -> Result<()> {
     fixture.wait_for_new_leader(leader).await?;
     let source = fixture.release(&Recipe::good("release-2"))?;
     let push = fixture.push_at(witness, &source, Some(policy())).await??;
-    // The stopped host uses up the unavailability budget, so the rollout continues only once it is back.
+    // The stopped host uses up the unavailability budget, so the rollout continues only once it is
+    // back.
     fixture.fleet.start(leader)?;
     let ended = fixture.watch(&push).wait_for_end().await?;
     assert_eq!(ended.exit_code, 0, "{ended:#?}");
@@ -251,14 +268,18 @@ async fn silent_holder_keeps_its_slot_and_is_reported() -> Result<()> {
     let witness = fixture.other_than(&[number])?;
     let reports_silent_holder = |status: &v1::StatusResponse| {
         web(status).is_some_and(|web| {
-            let silent =
-                |hold: &v1::Hold| hold.name == "host_silent" && hold.host.as_deref() == Some(&*holder);
+            let silent = |hold: &v1::Hold| {
+                hold.name == "host_silent" && hold.host.as_deref() == Some(&*holder)
+            };
             web.holds.iter().any(|hold| {
-                silent(hold) && hold.text.contains("holds a slot") && hold.ends_when.contains("locks break")
+                silent(hold)
+                    && hold.text.contains("holds a slot")
+                    && hold.ends_when.contains("locks break")
             })
         })
     };
-    let status = fixture.wait_at(witness, "a hold names the silent holder", reports_silent_holder).await?;
+    let status =
+        fixture.wait_at(witness, "a hold names the silent holder", reports_silent_holder).await?;
     let web = web(&status).context("missing service")?;
     assert_eq!(
         web.slots.as_ref().context("missing slots")?.holders,
@@ -266,7 +287,10 @@ async fn silent_holder_keeps_its_slot_and_is_reported() -> Result<()> {
         "no other host may hold a slot"
     );
     let hold = web.holds.iter().find(|hold| hold.name == "host_silent").context("missing hold")?;
-    assert!(hold.lasted_ms < u64::try_from(WAIT_TIMEOUT.as_millis())?, "implausible duration: {hold:#?}");
+    assert!(
+        hold.lasted_ms < u64::try_from(WAIT_TIMEOUT.as_millis())?,
+        "implausible duration: {hold:#?}"
+    );
 
     fixture.fleet.signal(number, Signal::CONT)?;
     let mut watch = fixture.watch(&push);
@@ -277,7 +301,12 @@ async fn silent_holder_keeps_its_slot_and_is_reported() -> Result<()> {
         "{ended:#?}{}",
         watch.event_log()
     );
-    assert_eq!(phase_count(&watch.events, &holder, HostPhase::Starting), 1, "{}", watch.event_log());
+    assert_eq!(
+        phase_count(&watch.events, &holder, HostPhase::Starting),
+        1,
+        "{}",
+        watch.event_log()
+    );
     fixture.wait_until_all_serve(&push.release.context("missing release")?.id).await?;
     let totals = load.stop().await;
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));

@@ -1,7 +1,7 @@
 //! Full and read-only state directories.
 //!
-//! An agent never acts on state that it cannot persist, and reports which file it could not write. The service keeps
-//! running, and the rollout resumes once the disk is writable.
+//! An agent never acts on state that it cannot persist, and reports which file it could not write.
+//! The service keeps running, and the rollout resumes once the disk is writable.
 
 mod reserve;
 
@@ -14,7 +14,8 @@ fn slow_release() -> Recipe {
     Recipe { start_ms: 4000, ..Recipe::good("release-2") }
 }
 
-/// Whether a hold names this unreachable host, either as the next to update or as using up the budget.
+/// Whether a hold names this unreachable host, either as the next to update or as using up the
+/// budget.
 fn reports_silent(status: &v1::StatusResponse, name: &str) -> bool {
     let names_host = |hold: &v1::Hold| {
         hold.name == "host_silent" && hold.host.as_deref() == Some(name)
@@ -38,8 +39,8 @@ async fn assert_write_failure(fixture: &mut TestFleet, number: usize, cause: &st
     Ok(())
 }
 
-/// Breaks the leader's or the slot holder's disk during a rollout, and checks that only its agent exits. Then repairs
-/// the disk and restarts the agent.
+/// Breaks the leader's or the slot holder's disk during a rollout, and checks that only its agent
+/// exits. Then repairs the disk and restarts the agent.
 async fn check_disk_fault(
     on_leader: bool,
     break_disk: fn(&mut Disk) -> Result<()>,
@@ -57,8 +58,8 @@ async fn check_disk_fault(
     let is_reported = |status: &v1::StatusResponse| !status.stale && reports_silent(status, &name);
     fixture.wait_at(witness, "a hold names the host whose agent ended", is_reported).await?;
     tests::service_pid(&fixture.fleet.agents[victim]).context("the service should keep running")?;
-    // A restarted agent, as under systemd, must fail the same way. The agent's database shrank when it was closed, so
-    // first use up the space that this freed.
+    // A restarted agent, as under systemd, must fail the same way. The agent's database shrank when
+    // it was closed, so first use up the space that this freed.
     break_disk(&mut disks[victim])?;
     fixture.fleet.start(victim)?;
     assert_write_failure(&mut fixture, victim, cause).await?;
@@ -89,7 +90,10 @@ async fn leader_exits_on_full_disk_and_is_replaced() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs namespaces"]
 async fn holder_exits_on_read_only_disk_and_resumes_later() -> Result<()> {
-    with_own_mounts(|| check_disk_fault(false, |disk| disk.make_read_only(""), "Read-only file system")).await
+    with_own_mounts(|| {
+        check_disk_fault(false, |disk| disk.make_read_only(""), "Read-only file system")
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -101,19 +105,26 @@ async fn staging_waits_for_disk_space() -> Result<()> {
         disks[1].fill_inodes_leaving(4)?;
         let mut rollout = RolloutUnderLoad::push(&mut fixture, slow_release(), policy()).await?;
         let is_reported = |status: &v1::StatusResponse| {
-            host(status, "h2").is_some_and(|host| host.stage_trouble().contains("No space left on device"))
+            host(status, "h2")
+                .is_some_and(|host| host.stage_trouble().contains("No space left on device"))
                 && web(status).is_some_and(|web| {
                     web.holds.iter().any(|hold| hold.name == "staging" && hold.text.contains("h2"))
                 })
         };
-        fixture.fleet.wait_for("a hold says why h2 has not staged", tests::WAIT_TIMEOUT, is_reported).await?;
+        fixture
+            .fleet
+            .wait_for("a hold says why h2 has not staged", tests::WAIT_TIMEOUT, is_reported)
+            .await?;
         // Fill the disk before freeing inodes, or staging could succeed in between.
         disks[1].fill_leaving(32 << 20)?;
         disks[1].free_inodes()?;
         let is_reported = |status: &v1::StatusResponse| {
             host(status, "h2").is_some_and(|host| host.stage_trouble().contains("of free space"))
         };
-        fixture.fleet.wait_for("h2 says how much it needs", tests::WAIT_TIMEOUT, is_reported).await?;
+        fixture
+            .fleet
+            .wait_for("h2 says how much it needs", tests::WAIT_TIMEOUT, is_reported)
+            .await?;
         disks[1].repair()?;
         rollout.watch = fixture.watch(&rollout.push);
         rollout.assert_outcome(&mut fixture).await?;

@@ -1,4 +1,5 @@
-//! Network faults between agents. The rollout finishes correctly once the network heals, and no request fails.
+//! Network faults between agents. The rollout finishes correctly once the network heals, and no
+//! request fails.
 
 use std::time::Duration;
 
@@ -46,7 +47,8 @@ async fn leader_that_cannot_receive_is_replaced() -> Result<()> {
     disconnect_leader(Network::block_incoming).await
 }
 
-/// Isolates the slot holder while it is probing. Checks that a hold names it, and that it finishes or reverts alone.
+/// Isolates the slot holder while it is probing. Checks that a hold names it, and that it finishes
+/// or reverts alone.
 async fn isolate_holder(recipe: Recipe) -> Result<()> {
     let bad = recipe.bad.is_some();
     let (mut fixture, network) = TestFleet::proxied(3).await?;
@@ -58,10 +60,12 @@ async fn isolate_holder(recipe: Recipe) -> Result<()> {
     network.cut(number);
     let witness = fixture.other_than(&[number])?;
     let is_reported = |status: &v1::StatusResponse| {
-        let silent = |hold: &v1::Hold| hold.name == "host_silent" && hold.host.as_deref() == Some(&*holder);
+        let silent =
+            |hold: &v1::Hold| hold.name == "host_silent" && hold.host.as_deref() == Some(&*holder);
         !status.stale && web(status).is_some_and(|web| web.holds.iter().any(silent))
     };
-    let status = fixture.wait_at(witness, "a hold names the holder that was cut off", is_reported).await?;
+    let status =
+        fixture.wait_at(witness, "a hold names the holder that was cut off", is_reported).await?;
     let slots = web(&status).and_then(|web| web.slots.clone()).context("missing slots")?;
     assert_eq!(slots.holders, std::slice::from_ref(&holder), "no other host may hold a slot");
     let expected = if bad { before } else { rollout.release()? };
@@ -98,10 +102,15 @@ async fn lagging_agent_does_not_deny_an_unseen_rollout() -> Result<()> {
     network.cut(lagging);
     let release = fixture.release(&Recipe::good("release-2"))?;
     let push = fixture.push_at(leader, &release, Some(policy())).await??;
-    let request = v1::WatchRequest { service: SERVICE.into(), rollout: Some(push.rollout), after: None };
+    let request =
+        v1::WatchRequest { service: SERVICE.into(), rollout: Some(push.rollout), after: None };
     let refused = client(fixture.fleet.agents[lagging].address).await?.watch(request).await.err();
     let refused = refused.context("the agent accepted a watch of an unseen rollout")?;
-    assert_eq!((refused.code(), tests::exit_code_of(&refused)), (Code::OutOfRange, Some(69)), "{refused}");
+    assert_eq!(
+        (refused.code(), tests::exit_code_of(&refused)),
+        (Code::OutOfRange, Some(69)),
+        "{refused}"
+    );
     assert!(
         refused.message().contains(&fixture.fleet.agents[leader].host),
         "the error should name the leader: {refused}"
@@ -120,7 +129,8 @@ async fn rollout_tolerates_200_ms_of_latency() -> Result<()> {
     Ok(())
 }
 
-/// Followers keep no connections to each other, and with this latency connecting takes longer than the vote timeout.
+/// Followers keep no connections to each other, and with this latency connecting takes longer than
+/// the vote timeout.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn election_succeeds_over_slow_new_connections() -> Result<()> {

@@ -1,7 +1,7 @@
 //! Faults at seeded random moments of good and bad rollouts under load.
 //!
-//! Each test runs a few seeds, or the one in `DEPLOYINATOR_SEED`, and reports which seed failed. `cargo xtask soak`
-//! runs more of them.
+//! Each test runs a few seeds, or the one in `DEPLOYINATOR_SEED`, and reports which seed failed.
+//! `cargo xtask soak` runs more of them.
 
 mod losses;
 mod user_commands;
@@ -105,7 +105,9 @@ async fn restart_until_healthy(fixture: &mut TestFleet) -> Result<()> {
         restart_exited(fixture, Duration::from_millis(500)).await?;
         let mut healthy = 0;
         for number in 0..fixture.fleet.agents.len() {
-            healthy += usize::from(fixture.fleet.status_of(number).await.is_ok_and(|status| !status.stale));
+            healthy += usize::from(
+                fixture.fleet.status_of(number).await.is_ok_and(|status| !status.stale),
+            );
         }
         if healthy == fixture.fleet.agents.len() {
             return Ok(());
@@ -119,7 +121,8 @@ async fn restart_until_healthy(fixture: &mut TestFleet) -> Result<()> {
 
 /// Fills one host's disk, or makes some of it read-only, for a while.
 async fn run_with_disk_fault(mut rng: Rng) -> Result<()> {
-    let bad = rng.pick(&[None, None, Some(Defect::Health), Some(Defect::Exit), Some(Defect::Migrate)]);
+    let bad =
+        rng.pick(&[None, None, Some(Defect::Health), Some(Defect::Exit), Some(Defect::Migrate)]);
     let recipe = random_release(&mut rng, bad);
     let policy = random_policy(&mut rng);
     let (mut fixture, mut disks) = TestFleet::with_disks(3).await?;
@@ -174,7 +177,13 @@ async fn inject_network_faults(mut rng: Rng, network: &Network) {
 async fn rollout_survives_network_faults() -> Result<()> {
     let name = "rollout_survives_network_faults";
     seeded(name, 1..=1, |mut rng| async move {
-        let bad = rng.pick(&[None, None, Some(Defect::Health), Some(Defect::Exit), Some(Defect::Migrate)]);
+        let bad = rng.pick(&[
+            None,
+            None,
+            Some(Defect::Health),
+            Some(Defect::Exit),
+            Some(Defect::Migrate),
+        ]);
         let recipe = random_release(&mut rng, bad);
         let policy = random_policy(&mut rng);
         let (mut fixture, network) = TestFleet::proxied(3).await?;

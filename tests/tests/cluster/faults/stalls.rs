@@ -1,25 +1,32 @@
-//! Agents that SIGSTOP stalls for longer than every timeout. A hold names the host, and no step is repeated or skipped.
+//! Agents that SIGSTOP stalls for longer than every timeout. A hold names the host, and no step is
+//! repeated or skipped.
 
 use anyhow::{Context, Result};
 use api::v1::{self, HostPhase};
 use demo::releases::{Defect, Recipe};
 use rustix::process::{Pid, Signal};
 use tests::{
-    RolloutUnderLoad, TestFleet, exit_code_of, keeper_of, policy, poll_until, query_release, service_pids,
-    signal as send, web,
+    RolloutUnderLoad, TestFleet, exit_code_of, keeper_of, policy, poll_until, query_release,
+    service_pids, signal as send, web,
 };
 
 /// Whether a hold says that this host is silent.
 fn reports_silent(status: &v1::StatusResponse, host: &str) -> bool {
     web(status).is_some_and(|web| {
-        web.holds.iter().any(|hold| hold.name == "host_silent" && hold.host.as_deref() == Some(host))
+        web.holds
+            .iter()
+            .any(|hold| hold.name == "host_silent" && hold.host.as_deref() == Some(host))
     })
 }
 
-/// Stalls one agent while a host is probing, checks the status, resumes the agent, and verifies the outcome.
+/// Stalls one agent while a host is probing, checks the status, resumes the agent, and verifies the
+/// outcome.
 ///
 /// `choose` picks the agent, given the slot holder and the leader.
-async fn stall_agent(recipe: Recipe, choose: fn(&TestFleet, usize, usize) -> Result<usize>) -> Result<()> {
+async fn stall_agent(
+    recipe: Recipe,
+    choose: fn(&TestFleet, usize, usize) -> Result<usize>,
+) -> Result<()> {
     let (mut fixture, _) = TestFleet::serving(3).await?;
     let leader = fixture.leader().await?;
     // The health deadline is short enough to pass during the stall.
@@ -56,20 +63,25 @@ async fn stalled_leader_is_replaced_and_steps_down() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "stress test"]
 async fn stalled_holder_does_not_fail_a_good_release() -> Result<()> {
-    stall_agent(Recipe { start_ms: 700, ..Recipe::good("release-2") }, |_, holder, _| Ok(holder)).await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "stress test"]
-async fn stalled_holder_reverts_a_bad_release_after_resuming() -> Result<()> {
-    stall_agent(Recipe { bad: Some(Defect::Health), ..Recipe::good("release-2") }, |_, holder, _| Ok(holder))
+    stall_agent(Recipe { start_ms: 700, ..Recipe::good("release-2") }, |_, holder, _| Ok(holder))
         .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "stress test"]
+async fn stalled_holder_reverts_a_bad_release_after_resuming() -> Result<()> {
+    stall_agent(
+        Recipe { bad: Some(Defect::Health), ..Recipe::good("release-2") },
+        |_, holder, _| Ok(holder),
+    )
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "stress test"]
 async fn rollout_waits_for_a_stalled_voter() -> Result<()> {
-    stall_agent(slow_release(), |fixture, holder, leader| fixture.other_than(&[holder, leader])).await
+    stall_agent(slow_release(), |fixture, holder, leader| fixture.other_than(&[holder, leader]))
+        .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -90,14 +102,19 @@ async fn stalled_majority_is_reported_and_recovers() -> Result<()> {
         query_release(ip).await.ok().filter(|served| *served == release)
     })
     .await?;
-    let names: Vec<&str> = stalled.iter().map(|number| &*fixture.fleet.agents[*number].host).collect();
+    let names: Vec<&str> =
+        stalled.iter().map(|number| &*fixture.fleet.agents[*number].host).collect();
     let names_all_stalled = |status: &v1::StatusResponse| {
-        status.stale && names.iter().all(|name| status.missing.iter().any(|missing| missing == name))
+        status.stale
+            && names.iter().all(|name| status.missing.iter().any(|missing| missing == name))
     };
-    let status = fixture.wait_at(holder, "the status names the two stalled hosts", names_all_stalled).await?;
+    let status = fixture
+        .wait_at(holder, "the status names the two stalled hosts", names_all_stalled)
+        .await?;
     assert!(names.iter().all(|name| status.stale_reason.contains(name)), "{status:#?}");
     let source = fixture.release(&Recipe::good("release-3"))?;
-    let refusal = fixture.push_at(holder, &source, Some(policy())).await?.expect_err("there is no majority");
+    let refusal =
+        fixture.push_at(holder, &source, Some(policy())).await?.expect_err("there is no majority");
     assert_eq!(exit_code_of(&refusal), Some(69), "{refusal:?}");
     assert!(names.iter().all(|name| refusal.message().contains(name)), "{refusal:?}");
     for number in stalled {
@@ -113,7 +130,8 @@ async fn stalled_majority_is_reported_and_recovers() -> Result<()> {
 fn signal_host(fixture: &mut TestFleet, number: usize, signal: Signal) -> Result<()> {
     fixture.fleet.signal(number, signal)?;
     let agent = &fixture.fleet.agents[number];
-    let services = service_pids(agent).into_iter().filter_map(|pid| Pid::from_raw(pid.cast_signed()));
+    let services =
+        service_pids(agent).into_iter().filter_map(|pid| Pid::from_raw(pid.cast_signed()));
     std::iter::once(keeper_of(agent)?).chain(services).try_for_each(|pid| send(pid, signal))
 }
 
@@ -126,7 +144,8 @@ async fn stall_host(phase: HostPhase, policy: v1::Policy) -> Result<()> {
     let number = fixture.number(&holder)?;
     signal_host(&mut fixture, number, Signal::STOP)?;
     let witness = fixture.other_than(&[number])?;
-    let is_reported = |status: &v1::StatusResponse| !status.stale && reports_silent(status, &holder);
+    let is_reported =
+        |status: &v1::StatusResponse| !status.stale && reports_silent(status, &holder);
     fixture.wait_at(witness, "a hold names the stalled host", is_reported).await?;
     // This sleep is the length of the stall, not a wait for a condition.
     tokio::time::sleep(std::time::Duration::from_secs(7)).await;

@@ -1,8 +1,8 @@
 //! The step of `action.yml`, run as GitHub's runner would run it.
 
 use std::{
-    collections::BTreeMap, env, fs, os::unix::fs::PermissionsExt as _, path::Path, process::Command,
-    time::Duration,
+    collections::BTreeMap, env, fs, os::unix::fs::PermissionsExt as _, path::Path,
+    process::Command, time::Duration,
 };
 
 use anyhow::{Context, Result, ensure};
@@ -32,8 +32,10 @@ impl Job {
     /// Runs the step, and expects this exit code and these words in its summary.
     async fn expect_exit(&self, code: i32, expected: &[&str]) -> Result<()> {
         let action = fs::read_to_string(Path::new(ROOT).join("action.yml"))?;
-        let script =
-            action.lines().find_map(|line| line.trim().strip_prefix("run: ")).context("missing step")?;
+        let script = action
+            .lines()
+            .find_map(|line| line.trim().strip_prefix("run: "))
+            .context("missing step")?;
         let dir = tempfile::tempdir()?;
         let summary = dir.path().join("summary");
         let outputs = dir.path().join("outputs");
@@ -42,7 +44,8 @@ impl Job {
         step.env_clear().env("PATH", env::var("PATH")?).envs(self.environment.clone());
         step.env("GITHUB_ACTION_PATH", ROOT).env("RUNNER_TEMP", dir.path());
         step.env("GITHUB_STEP_SUMMARY", &summary).env("GITHUB_OUTPUT", &outputs);
-        for (variable, input) in action.lines().filter_map(|line| line.split_once(": ${{ inputs.")) {
+        for (variable, input) in action.lines().filter_map(|line| line.split_once(": ${{ inputs."))
+        {
             let input = input.trim_end_matches(" }}");
             ensure!(action.contains(&format!("\n  {input}:\n")), "{input} is not declared");
             step.env(variable.trim(), self.inputs.get(input).map_or("", String::as_str));
@@ -64,16 +67,19 @@ impl Job {
 async fn action_verifies_download_pushes_and_reports() -> Result<()> {
     let issuer = oidc::fake::Issuer::start().await?;
     let rule = "[people.ci]\nrole = 'deployer'\noidc.claims.repository_id = '7'";
-    let mut fixture = TestFleet::headless(1, &format!("{rule}\noidc.issuer = '{}'\n", issuer.url()))?;
+    let mut fixture =
+        TestFleet::headless(1, &format!("{rule}\noidc.issuer = '{}'\n", issuer.url()))?;
     fixture.fleet.start_all()?;
     fixture.fleet.wait_until_formed().await?;
     fixture.serve(&Recipe::good("release-1")).await?;
     let files = FileServer::start().await?;
     let cli = fixture.fleet.cli();
     let tls = cli.get_envs().find(|(name, _)| *name == "DEPLOYINATOR_TLS");
-    let tls = tls.and_then(|(_, folder)| folder?.to_str()).context("missing person's certificate")?;
+    let tls =
+        tls.and_then(|(_, folder)| folder?.to_str()).context("missing person's certificate")?;
 
-    // Serve a wrapper script instead of the CLI itself, because packing a debug build would take seconds.
+    // Serve a wrapper script instead of the CLI itself, because packing a debug build would take
+    // seconds.
     let program = fixture.dir().join("deployinator");
     let tarball = fixture.dir().join("package.tar.gz");
     fs::write(&program, format!("#!/bin/sh\nexec '{}' \"$@\"\n", cli.get_program().display()))?;
@@ -91,7 +97,9 @@ async fn action_verifies_download_pushes_and_reports() -> Result<()> {
 
     job.with("cli-sha256", &"0".repeat(64)).expect_exit(64, &["the download's SHA-256 is"]).await?;
     job.with("cli-sha256", "").expect_exit(64, &["64 hexadecimal digits"]).await?;
-    job.with("cli-url", &format!("{}/missing", files.url())).expect_exit(69, &["check cli-url"]).await?;
+    job.with("cli-url", &format!("{}/missing", files.url()))
+        .expect_exit(69, &["check cli-url"])
+        .await?;
     job.with("release", "").expect_exit(64, &["release is required"]).await?;
     job.with("timeout", "$(echo 1m) --help").expect_exit(64, &["$(echo 1m) --help"]).await?;
     assert_eq!(fixture.history_at(0).await?.len(), 1, "nothing should be pushed");
@@ -105,7 +113,8 @@ async fn action_verifies_download_pushes_and_reports() -> Result<()> {
         .with("tls", &format!("ca:demo:{tls}/ca.crt"))
         .expect_exit(0, &["### Deployinator: completed", "retrying in 2 s", "ci, deployer"])
         .await?;
-    let bad = fixture.release(&Recipe { bad: Some(Defect::Migrate), ..Recipe::good("release-3") })?;
+    let bad =
+        fixture.release(&Recipe { bad: Some(Defect::Migrate), ..Recipe::good("release-3") })?;
     job.with_download(&files, &program)?
         .with("release", &bad)
         .expect_exit(1, &["### Deployinator: failed", "migration"])
@@ -119,7 +128,8 @@ async fn action_verifies_download_pushes_and_reports() -> Result<()> {
 async fn github_outage_fails_only_jobs_that_need_a_token() -> Result<()> {
     let issuer = oidc::fake::Issuer::start().await?;
     let rule = "[people.ci]\nrole = 'deployer'\noidc.claims.repository_id = '7'";
-    let mut fixture = TestFleet::headless(1, &format!("{rule}\noidc.issuer = '{}'\n", issuer.url()))?;
+    let mut fixture =
+        TestFleet::headless(1, &format!("{rule}\noidc.issuer = '{}'\n", issuer.url()))?;
     fixture.fleet.start_all()?;
     fixture.fleet.wait_until_formed().await?;
     let tls = format!("ca:demo:{}/h1.tls/ca.crt", fixture.dir().display());
@@ -133,7 +143,8 @@ async fn github_outage_fails_only_jobs_that_need_a_token() -> Result<()> {
     let output = whoami.output().await?;
     ensure!(output.status.success() && output.stderr.is_empty(), "{output:?}");
 
-    // Delete the job's key. The agent does not know the new key, so the job needs a token in the middle of its call.
+    // Delete the job's key. The agent does not know the new key, so the job needs a token in the
+    // middle of its call.
     for file in fs::read_dir(fixture.dir().join("job/deployinator/keys/demo"))? {
         let path = file?.path();
         if path.extension().is_some_and(|extension| extension == "key") {
@@ -168,18 +179,27 @@ async fn action_passes_services_and_downtime() -> Result<()> {
     let mut fixture = TestFleet::headless(1, "[service.worker]\nport = 8180\n")?;
     fixture.fleet.start_all()?;
     fixture.fleet.wait_until_formed().await?;
-    tests::wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL))
-        .await?;
+    tests::wait_for_output(
+        &fixture,
+        "cluster show",
+        &format!("level {}", model::fleet::SUPPORTED_LEVEL),
+    )
+    .await?;
     let files = FileServer::start().await?;
     let cli = fixture.fleet.cli();
     let tls = cli.get_envs().find(|(name, _)| *name == "DEPLOYINATOR_TLS");
-    let tls = tls.and_then(|(_, folder)| folder?.to_str()).context("missing person's certificate")?;
+    let tls =
+        tls.and_then(|(_, folder)| folder?.to_str()).context("missing person's certificate")?;
     let program = fixture.dir().join("deployinator");
     let policy = fixture.dir().join("policy.toml");
-    fs::write(&program, format!("#!/bin/sh\necho \"$*\"\nexec '{}' \"$@\"\n", cli.get_program().display()))?;
+    fs::write(
+        &program,
+        format!("#!/bin/sh\necho \"$*\"\nexec '{}' \"$@\"\n", cli.get_program().display()),
+    )?;
     fs::write(&policy, "soak = '200ms'")?;
     for service in ["web", "worker"] {
-        tests::run_ok(&fixture, &[0], &format!("policy set {} {service}", policy.display())).await?;
+        tests::run_ok(&fixture, &[0], &format!("policy set {} {service}", policy.display()))
+            .await?;
     }
     let job = Job::default()
         .with_download(&files, &program)?
@@ -196,7 +216,8 @@ async fn action_passes_services_and_downtime() -> Result<()> {
     }
     let job = job.with("release", &fixture.release(&Recipe::good("three"))?);
     job.with("downtime", "yes").expect_exit(64, &["downtime must be true or false"]).await?;
-    // The action accepts `@system` as a service. The fleet refuses it, because its configuration has no [system] table.
+    // The action accepts `@system` as a service. The fleet refuses it, because its configuration
+    // has no [system] table.
     job.with("service", "@system").expect_exit(5, &["--service=@system -- "]).await
 }
 
@@ -216,15 +237,19 @@ async fn action_uses_cli_on_path_with_release_options() -> Result<()> {
     let key = key.to_str().context("missing path")?;
 
     let job_with_cli = job(format!("{}:{}", dir.path().display(), env::var("PATH")?));
-    let expected_command =
-        format!("ec2:shop push --wait --nix-key={key} --manifest=a b --platform=linux/arm64 -- ./result");
+    let expected_command = format!(
+        "ec2:shop push --wait --nix-key={key} --manifest=a b --platform=linux/arm64 -- ./result"
+    );
     job_with_cli
         .with("nix-key", key)
         .with("manifest", "a b")
         .with("platform", "linux/arm64")
         .expect_exit(1, &[&expected_command])
         .await?;
-    job_with_cli.with("nix-key", "cache-1:secret").expect_exit(64, &["must name a readable file"]).await?;
+    job_with_cli
+        .with("nix-key", "cache-1:secret")
+        .expect_exit(64, &["must name a readable file"])
+        .await?;
     job_with_cli.with("cli-sha256", &"0".repeat(64)).expect_exit(64, &["set cli-url too"]).await?;
 
     let path_without_cli = env::split_paths(&env::var("PATH")?)

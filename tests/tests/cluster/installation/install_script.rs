@@ -24,8 +24,11 @@ impl DownloadSite {
         let dir = tempfile::tempdir()?;
         let certificate = Certificate::new()?;
         fs::write(dir.path().join("ca.pem"), certificate.pem())?;
-        let files =
-            if has_tls { FileServer::start_tls(&certificate).await? } else { FileServer::start().await? };
+        let files = if has_tls {
+            FileServer::start_tls(&certificate).await?
+        } else {
+            FileServer::start().await?
+        };
         Ok(Self { dir, files })
     }
 
@@ -33,7 +36,8 @@ impl DownloadSite {
         self.dir.path().join("my programs")
     }
 
-    /// Publishes a tarball in the layout of `cargo xtask package`, and returns its checksum. Its CLI runs `body`.
+    /// Publishes a tarball in the layout of `cargo xtask package`, and returns its checksum. Its
+    /// CLI runs `body`.
     fn publish(&self, architecture: &str, body: &str) -> Result<String> {
         let dir = self.dir.path();
         let name = format!("deployinator-9.0.0-{architecture}.tar.gz");
@@ -48,7 +52,8 @@ impl DownloadSite {
         Ok(fs::read_to_string(dir.join("SHA256SUMS"))?[..64].to_owned())
     }
 
-    /// Simulates macOS on Apple silicon, with stub tools that reject GNU options or format their output like BSD tools.
+    /// Simulates macOS on Apple silicon, with stub tools that reject GNU options or format their
+    /// output like BSD tools.
     fn pretend_macos(&self) -> Result<()> {
         let tools = self.dir.path().join("tools");
         let path = env::var("PATH")?;
@@ -74,11 +79,16 @@ impl DownloadSite {
         script.env("HOME", self.dir.path()).env("CURL_CA_BUNDLE", self.dir.path().join("ca.pem"));
         let output = script.output().await?;
         let printed = String::from_utf8([output.stdout, output.stderr].concat())?;
-        ensure!(output.status.code() == Some(code) && printed.contains(text), "{}: {printed}", output.status);
+        ensure!(
+            output.status.code() == Some(code) && printed.contains(text),
+            "{}: {printed}",
+            output.status
+        );
         Ok(())
     }
 
-    /// Returns the content of the installed CLI. Fails if the script has left temporary files in the prefix.
+    /// Returns the content of the installed CLI. Fails if the script has left temporary files in
+    /// the prefix.
     fn installed_cli(&self) -> Result<String> {
         ensure!(fs::read_dir(self.prefix())?.count() == 1, "temporary files are left");
         Ok(fs::read_to_string(self.prefix().join("bin/deployinator"))?)

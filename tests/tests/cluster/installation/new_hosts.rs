@@ -20,13 +20,18 @@ async fn check_connect_reports_failures_until_joined() -> Result<()> {
     let mut fixture = TestFleet::new(2).await?;
     let (code, output) = check_connectivity(&fixture).await?;
     assert_eq!(code, Some(69), "{output}");
-    for line in ["ok: inventory: ", "failed: peers: 0 of 1 answer", "failed: cluster: connect to "] {
+    for line in ["ok: inventory: ", "failed: peers: 0 of 1 answer", "failed: cluster: connect to "]
+    {
         assert!(output.contains(line), "{output}");
     }
     fixture.fleet.start_all()?;
-    let passes = async || check_connectivity(&fixture).await.ok().filter(|(code, _)| *code == Some(0));
+    let passes =
+        async || check_connectivity(&fixture).await.ok().filter(|(code, _)| *code == Some(0));
     let (_, output) = poll_until("all steps pass", passes).await?;
-    assert!(output.contains("ok: peers: 1 of 1 answer\nok: cluster: this host has joined"), "{output}");
+    assert!(
+        output.contains("ok: peers: 1 of 1 answer\nok: cluster: this host has joined"),
+        "{output}"
+    );
     Ok(())
 }
 
@@ -35,7 +40,8 @@ async fn first_policy_applies_before_the_first_release() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let file = folder.path().join("web.toml");
     fs::write(&file, "soak = '123ms'\nafter_canary = 'together'\n")?;
-    let mut fixture = TestFleet::with_service_config(2, &format!("first_policy = {file:?}\n")).await?;
+    let mut fixture =
+        TestFleet::with_service_config(2, &format!("first_policy = {file:?}\n")).await?;
     fixture.fleet.start_all()?;
     fixture.fleet.wait_until_formed().await?;
     wait_for_output(&fixture, "policy show --service web", "123ms").await?;

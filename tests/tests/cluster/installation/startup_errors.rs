@@ -1,4 +1,5 @@
-//! Errors that keep an agent from starting. It reports the cause and the fix, and leaves state and services alone.
+//! Errors that keep an agent from starting. It reports the cause and the fix, and leaves state and
+//! services alone.
 
 use std::{fs, net::TcpListener, path::Path};
 
@@ -29,8 +30,11 @@ async fn invalid_config_reports_all_problems() -> Result<()> {
     let file = daemon.config.display().to_string();
     let result = daemon.run_to_exit().await?;
     assert_eq!(result.code, 64, "{result:#?}");
-    for key in ["cluster.bootstrap_expect", "cluster.bootstrap", "service.web.port", "timers.heartbeat"] {
-        let is_reported = result.output.lines().any(|line| line.contains(&format!("{file}: {key}: ")));
+    for key in
+        ["cluster.bootstrap_expect", "cluster.bootstrap", "service.web.port", "timers.heartbeat"]
+    {
+        let is_reported =
+            result.output.lines().any(|line| line.contains(&format!("{file}: {key}: ")));
         assert!(is_reported, "{key} is not reported: {}", result.output);
     }
     assert!(!fixture.fleet.agents[0].state.exists(), "the state directory must not be created");
@@ -47,11 +51,15 @@ async fn invalid_config_reports_all_problems() -> Result<()> {
 async fn build_without_aws_refuses_aws_settings() -> Result<()> {
     let (fixture, mut daemon) = unstarted_fleet(1)?;
     // If the program is an AWS build by mistake, the test must fail without reaching AWS.
-    let closed_endpoints =
-        ["AWS_EC2_METADATA_SERVICE_ENDPOINT", "AWS_ENDPOINT_URL"].map(|name| (name, "http://127.0.0.1:1"));
-    let empty_files = ["AWS_CONFIG_FILE", "AWS_SHARED_CREDENTIALS_FILE"].map(|name| (name, "/dev/null"));
+    let closed_endpoints = ["AWS_EC2_METADATA_SERVICE_ENDPOINT", "AWS_ENDPOINT_URL"]
+        .map(|name| (name, "http://127.0.0.1:1"));
+    let empty_files =
+        ["AWS_CONFIG_FILE", "AWS_SHARED_CREDENTIALS_FILE"].map(|name| (name, "/dev/null"));
     daemon.environment.extend(
-        closed_endpoints.into_iter().chain(empty_files).map(|(name, value)| (name.into(), value.into())),
+        closed_endpoints
+            .into_iter()
+            .chain(empty_files)
+            .map(|(name, value)| (name.into(), value.into())),
     );
     let plain = fs::read_to_string(&daemon.config)?;
     let arn = "arn:aws:elasticloadbalancing:eu-west-1:123456789012:targetgroup/api/1";
@@ -67,7 +75,10 @@ async fn build_without_aws_refuses_aws_settings() -> Result<()> {
     // A missing certificate, as in a build sandbox, must not hide the refusal.
     fs::remove_dir_all(fixture.dir().join("h1.tls"))?;
     for (text, keys) in [
-        (services.as_str(), &["balancer.kind = \"aws\"", "channel.url", "service.NAME.secrets"][..]),
+        (
+            services.as_str(),
+            &["balancer.kind = \"aws\"", "channel.url", "service.NAME.secrets"][..],
+        ),
         (ec2.as_str(), &["inventory.kind = \"ec2\""]),
     ] {
         fs::write(&daemon.config, text)?;
@@ -99,7 +110,10 @@ async fn plaintext_beyond_loopback_requires_insecure() -> Result<()> {
     fs::write(&daemon.config, plaintext.replace(address, "192.0.2.1"))?;
     let result = daemon.run_to_exit().await?;
     assert_eq!(result.code, 64, "{result:#?}");
-    assert_contains_all(&result.output, &["agent.listen", "loopback", "transport.tls", "transport.insecure"]);
+    assert_contains_all(
+        &result.output,
+        &["agent.listen", "loopback", "transport.tls", "transport.insecure"],
+    );
 
     let allowed = fs::read_to_string(&daemon.config)? + "\n[transport]\ninsecure = true\n";
     fs::write(&daemon.config, allowed)?;
@@ -133,7 +147,10 @@ async fn unusable_state_directory_is_refused() -> Result<()> {
     let original = fs::read_to_string(&identity)?;
     let cases = [
         (original.replace("\"format\": 1", "\"format\": 999"), vec!["format 999", "newer"]),
-        (original.replace("\"h1\"", "\"h7\""), vec!["belongs to host h7", "this is h1", "its own directory"]),
+        (
+            original.replace("\"h1\"", "\"h7\""),
+            vec!["belongs to host h7", "this is h1", "its own directory"],
+        ),
         (
             original[..original.len() / 2].to_owned(),
             vec!["identity.json", "damaged", "cannot be repaired automatically"],
@@ -181,7 +198,11 @@ async fn damaged_state_stops_agent_but_not_service() -> Result<()> {
         fs::write(&path, original)?;
     }
     fixture.fleet.start(0)?;
-    assert_eq!(fixture.pids().await?, pids, "the agent should adopt its service once the files are restored");
+    assert_eq!(
+        fixture.pids().await?,
+        pids,
+        "the agent should adopt its service once the files are restored"
+    );
     let source = fixture.release(&Recipe::good("release-2"))?;
     let push = fixture.push(&source, policy()).await?;
     assert_eq!(fixture.watch(&push).wait_for_end().await?.exit_code, 0);
@@ -216,9 +237,9 @@ async fn cluster_name_mismatch_prevents_joining() -> Result<()> {
         let other = &fixture.fleet.agents[1 - number].host;
         let log = agent.log.clone();
         let is_reported = || {
-            log_of(&log)
-                .lines()
-                .any(|line| line.contains("cluster") && line.contains("elsewhere") && line.contains("demo"))
+            log_of(&log).lines().any(|line| {
+                line.contains("cluster") && line.contains("elsewhere") && line.contains("demo")
+            })
         };
         poll_until(&format!("the log of {} has both cluster names", agent.host), async || {
             is_reported().then_some(())
@@ -230,7 +251,10 @@ async fn cluster_name_mismatch_prevents_joining() -> Result<()> {
             .await
             .expect_err("the agent has no cluster");
         assert_eq!(tests::exit_code_of(&refusal), Some(69), "{refusal:?}");
-        assert!(refusal.message().contains(other), "the error should name the missing host: {refusal:?}");
+        assert!(
+            refusal.message().contains(other),
+            "the error should name the missing host: {refusal:?}"
+        );
     }
     Ok(())
 }
@@ -241,17 +265,26 @@ async fn duplicate_host_id_is_refused() -> Result<()> {
     let (mut fixture, _) = TestFleet::serving(3).await?;
     let pids = fixture.pids().await?;
     let duplicate = fixture.fleet.add()?;
-    let imposter = AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[duplicate].config);
-    // The new host calls itself h1, with its own state directory and address. Its inventory omits the real h1.
+    let imposter =
+        AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[duplicate].config);
+    // The new host calls itself h1, with its own state directory and address. Its inventory omits
+    // the real h1.
     let text = fs::read_to_string(&imposter.config)?;
-    let line = text.lines().find(|line| line.contains("host = \"h1\"")).context("missing h1 in the list")?;
-    fs::write(&imposter.config, text.replace(&format!("{line}\n"), "").replace("\"h4\"", "\"h1\""))?;
+    let line = text
+        .lines()
+        .find(|line| line.contains("host = \"h1\""))
+        .context("missing h1 in the list")?;
+    fs::write(
+        &imposter.config,
+        text.replace(&format!("{line}\n"), "").replace("\"h4\"", "\"h1\""),
+    )?;
     // It also has a certificate for that name.
     trust::host("h1", &fixture.dir().join("h4.tls"))?;
     fixture.fleet.start(duplicate)?;
     let log = fixture.fleet.agents[duplicate].log.clone();
-    let is_reported =
-        || log_of(&log).lines().any(|line| line.contains("h1") && line.contains("rejected this host"));
+    let is_reported = || {
+        log_of(&log).lines().any(|line| line.contains("h1") && line.contains("rejected this host"))
+    };
     poll_until("the duplicate logs its rejection", async || is_reported().then_some(())).await?;
     let status = fixture.fleet.status_of(0).await?;
     let hosts = &web(&status).context("missing service")?.hosts;

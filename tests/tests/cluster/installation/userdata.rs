@@ -1,4 +1,5 @@
-//! Userdata scripts, run in a temporary folder. They report each failure, and continue once it is fixed.
+//! Userdata scripts, run in a temporary folder. They report each failure, and continue once it is
+//! fixed.
 
 use std::{
     fs,
@@ -61,8 +62,10 @@ impl Host {
         let mut command = Command::new("timeout");
         command.args(["60", "sh"]).arg(file).env("PATH", path).env("DESTDIR", self.dir.path());
         command.env("TMPDIR", self.dir.path()).env("AWS_ENDPOINT_URL", self.cloud.api_url());
-        command
-            .env("AWS_EC2_METADATA_SERVICE_ENDPOINT", format!("{}/{}", self.cloud.metadata_url(), self.id));
+        command.env(
+            "AWS_EC2_METADATA_SERVICE_ENDPOINT",
+            format!("{}/{}", self.cloud.metadata_url(), self.id),
+        );
         command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
         command.spawn().context("run userdata")
     }
@@ -111,14 +114,20 @@ fn package(dir: &Path, program: &str) -> Result<(PathBuf, String)> {
     fs::create_dir_all(&bin)?;
     fs::write(bin.join("deployinatord"), program)?;
     let mut tar = Command::new("tar");
-    tar.args(["-czf"]).arg(&file).args(["--transform=s,^,deployinator-1/,", "-C"]).arg(dir.join("made"));
+    tar.args(["-czf"])
+        .arg(&file)
+        .args(["--transform=s,^,deployinator-1/,", "-C"])
+        .arg(dir.join("made"));
     run_checked(tar.arg("bin/deployinatord"))?;
     let sum = String::from_utf8(run_checked(Command::new("sha256sum").arg(&file))?.stdout)?;
     Ok((file, sum[..64].to_owned()))
 }
 
 fn script(url: &str, sum: &str) -> Result<String> {
-    userdata("package.sh.tftpl", &[("config", CONFIG), ("package_url", url), ("package_sha256", sum)])
+    userdata(
+        "package.sh.tftpl",
+        &[("config", CONFIG), ("package_url", url), ("package_sha256", sum)],
+    )
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -131,11 +140,17 @@ async fn package_installs_once_despite_truncated_download() -> Result<()> {
     files.truncate_responses(1);
     host.wait_for_success(host.start(&script)?).await?;
     assert!(host.output().contains("tries again in 2 s"), "{}", host.output());
-    assert_eq!(fs::read_to_string(host.path("etc/deployinator/20-fleet.toml"))?, format!("{CONFIG}\n"));
+    assert_eq!(
+        fs::read_to_string(host.path("etc/deployinator/20-fleet.toml"))?,
+        format!("{CONFIG}\n")
+    );
     assert_eq!(fs::read_to_string(host.path("usr/local/bin/deployinatord"))?, "one");
     let startup_calls = "deployinatord check\nsystemctl daemon-reload\nsystemctl enable deployinatord\nsystemctl restart deployinatord\n";
     assert_eq!(host.take_calls(), format!("{startup_calls}deployinatord check --help\n"));
-    assert!(!host.output().contains("join"), "without --connect, the script should not report on joining");
+    assert!(
+        !host.output().contains("join"),
+        "without --connect, the script should not report on joining"
+    );
 
     // A second run keeps files that have changed since the first, and does not restart the agent.
     fs::write(host.path("usr/local/bin/deployinatord"), "newer")?;
@@ -166,8 +181,14 @@ async fn s3_errors_are_reported_and_retried() -> Result<()> {
     .await?;
     host.cloud().clear_faults().await?;
     // Sign the request with the wrong secret key.
-    host.install_program("curl", "#!/bin/sh\nPATH=${PATH#*:}\nsed s/not-a-secret/another/ | curl \"$@\"\n")?;
-    host.wait_for_output("answered 403 SignatureDoesNotMatch: offer it by https:// if this stays so").await?;
+    host.install_program(
+        "curl",
+        "#!/bin/sh\nPATH=${PATH#*:}\nsed s/not-a-secret/another/ | curl \"$@\"\n",
+    )?;
+    host.wait_for_output(
+        "answered 403 SignatureDoesNotMatch: offer it by https:// if this stays so",
+    )
+    .await?;
     fs::remove_file(host.path("bin/curl"))?;
     host.wait_for_output(&format!("and not {sum}: upload that package again")).await?;
     assert!(!host.path("usr").exists(), "the package was installed despite a wrong checksum");
@@ -267,7 +288,10 @@ async fn nixos_switches_once_to_system_named_in_s3() -> Result<()> {
     symlink(&system, profiles.join("system"))?;
     host.install_program("nix-env", &format!("{RECORDING_STUB}[ -e \"$DESTDIR/cache\" ]\n"))?;
     host.install_program("switch-to-configuration", RECORDING_STUB)?;
-    fs::rename(host.path("bin/switch-to-configuration"), system.join("bin/switch-to-configuration"))?;
+    fs::rename(
+        host.path("bin/switch-to-configuration"),
+        system.join("bin/switch-to-configuration"),
+    )?;
     let variables = [
         ("config", CONFIG),
         ("system", "s3://ci/system"),
@@ -278,13 +302,18 @@ async fn nixos_switches_once_to_system_named_in_s3() -> Result<()> {
     host.cloud().put_object("ci", "system", b"nothing\n".to_vec()).await?;
     let child = host.start(&script)?;
     host.wait_for_output("s3://ci/system: names no store path").await?;
-    let build_result = br#"[{"drvPath":"/nix/store/a-system.drv","outputs":{"out":"/nix/store/b-system"}}]"#;
+    let build_result =
+        br#"[{"drvPath":"/nix/store/a-system.drv","outputs":{"out":"/nix/store/b-system"}}]"#;
     host.cloud().put_object("ci", "system", build_result.to_vec()).await?;
-    host.wait_for_output("is it in https://one s3://two, signed by one of one-1:a= two-1:b=").await?;
+    host.wait_for_output("is it in https://one s3://two, signed by one of one-1:a= two-1:b=")
+        .await?;
     fs::write(host.path("cache"), "")?;
     host.wait_for_success(child).await?;
     let calls = host.take_calls();
-    let set = format!("nix-env --profile {}/system --set /nix/store/b-system --option", profiles.display());
+    let set = format!(
+        "nix-env --profile {}/system --set /nix/store/b-system --option",
+        profiles.display()
+    );
     assert!(calls.starts_with(&set), "{calls}");
     assert!(
         calls.ends_with(
@@ -307,10 +336,20 @@ async fn system_that_needs_a_reboot_reboots_once() -> Result<()> {
     fs::create_dir_all(system.join("bin"))?;
     symlink(&system, profiles.join("system"))?;
     host.install_program("nix-env", RECORDING_STUB)?;
-    host.install_program("switch-to-configuration", &format!("{RECORDING_STUB}[ \"$1\" = boot ]\n"))?;
-    fs::rename(host.path("bin/switch-to-configuration"), system.join("bin/switch-to-configuration"))?;
-    let variables =
-        [("config", CONFIG), ("system", "/nix/store/b"), ("substituters", ""), ("trusted_public_keys", "")];
+    host.install_program(
+        "switch-to-configuration",
+        &format!("{RECORDING_STUB}[ \"$1\" = boot ]\n"),
+    )?;
+    fs::rename(
+        host.path("bin/switch-to-configuration"),
+        system.join("bin/switch-to-configuration"),
+    )?;
+    let variables = [
+        ("config", CONFIG),
+        ("system", "/nix/store/b"),
+        ("substituters", ""),
+        ("trusted_public_keys", ""),
+    ];
     let child = host.start(&userdata("nixos.sh.tftpl", &variables)?)?;
     host.wait_for_output("boots into /nix/store/b").await?;
     // The reboot is a stub, so the script keeps retrying.
@@ -326,10 +365,15 @@ async fn system_that_needs_a_reboot_reboots_once() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs curl"]
 async fn changed_userdata_does_not_undo_a_system_release() -> Result<()> {
-    let variables =
-        [("config", CONFIG), ("system", "s3://ci/system"), ("substituters", ""), ("trusted_public_keys", "")];
+    let variables = [
+        ("config", CONFIG),
+        ("system", "s3://ci/system"),
+        ("substituters", ""),
+        ("trusted_public_keys", ""),
+    ];
     let empty_ledger = serde_json::to_string(&model::system::ledger::Ledger::default())?;
-    for script in [script("s3://ci/package.tar.gz", "0")?, userdata("nixos.sh.tftpl", &variables)?] {
+    for script in [script("s3://ci/package.tar.gz", "0")?, userdata("nixos.sh.tftpl", &variables)?]
+    {
         for (field, state, setting) in [
             ("current", "var/lib/deployinator", ""),
             ("change", "srv/the state", "[agent]\nstate_dir = '/srv/the state'\n"),
@@ -373,14 +417,20 @@ async fn bare_image_boot_restores_the_system_release() -> Result<()> {
     write(&format!("{profile}/bin/switch-to-configuration"), RECORDING_STUB)?;
     write(&format!("{profile}/sw/bin/deployinatord"), "")?;
     write("var/lib/deployinator/system/ledger.json", r#"{"current":{}}"#)?;
-    let variables =
-        [("config", CONFIG), ("system", "/nix/store/b"), ("substituters", ""), ("trusted_public_keys", "")];
+    let variables = [
+        ("config", CONFIG),
+        ("system", "/nix/store/b"),
+        ("substituters", ""),
+        ("trusted_public_keys", ""),
+    ];
     let script = userdata("nixos.sh.tftpl", &variables)?;
     host.wait_for_success(host.start(&script)?).await?;
-    let repair = "switch-to-configuration switch\ndeployinatord check\nsystemctl restart deployinatord\n";
+    let repair =
+        "switch-to-configuration switch\ndeployinatord check\nsystemctl restart deployinatord\n";
     assert_eq!(host.take_calls(), repair);
 
-    // If a system release has no agent, the script changes nothing: the rollback guard handles that case.
+    // If a system release has no agent, the script changes nothing: the rollback guard handles that
+    // case.
     write("run/current-system/deployinator.json", "{}")?;
     host.wait_for_success(host.start(&script)?).await?;
     assert_eq!(host.take_calls(), "");

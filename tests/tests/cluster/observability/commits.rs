@@ -23,9 +23,10 @@ fn commit(checkout: &str) -> Result<String> {
 
 /// Runs a command outside CI, and returns the commit that `status` then shows.
 async fn commit_after(fixture: &TestFleet, command: &str) -> Result<Option<String>> {
-    let outside_ci =
-        ["GITHUB_SHA", "CI_COMMIT_SHA", "BUILDKITE_COMMIT"].map(|name| (name.into(), String::new()));
-    expect_exit(fixture, &outside_ci, 0, &format!("{command} --service web --wait"), (0, "")).await?;
+    let outside_ci = ["GITHUB_SHA", "CI_COMMIT_SHA", "BUILDKITE_COMMIT"]
+        .map(|name| (name.into(), String::new()));
+    expect_exit(fixture, &outside_ci, 0, &format!("{command} --service web --wait"), (0, ""))
+        .await?;
     let status = run_ok(fixture, &[0], "status").await?;
     Ok(status.lines().find_map(|line| line.strip_prefix("  commit: ")).map(str::to_owned))
 }
@@ -33,7 +34,8 @@ async fn commit_after(fixture: &TestFleet, command: &str) -> Result<Option<Strin
 #[tokio::test(flavor = "multi_thread")]
 async fn commit_follows_the_live_release() -> Result<()> {
     let fixture = TestFleet::formed(1).await?;
-    wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL)).await?;
+    wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL))
+        .await?;
     fixture.set_policy("").await?;
     let checkout = fixture.release(&Recipe::good("one"))?;
     let push = format!("push {checkout} --exclude .git");
@@ -41,7 +43,10 @@ async fn commit_follows_the_live_release() -> Result<()> {
     assert_eq!(commit_after(&fixture, &push).await?.as_ref(), Some(&first));
 
     fs::write(Path::new(&checkout).join("new"), "")?;
-    assert_eq!(commit_after(&fixture, &push).await?, Some(format!("{first} with uncommitted changes")));
+    assert_eq!(
+        commit_after(&fixture, &push).await?,
+        Some(format!("{first} with uncommitted changes"))
+    );
     let second = commit(&checkout)?;
     let secrets = fixture.dir().join("secrets.env");
     fs::write(&secrets, "KEY=a-long-value\n")?;

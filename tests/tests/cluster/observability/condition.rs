@@ -22,8 +22,13 @@ async fn crashes_report_degraded_then_down() -> Result<()> {
         wait_for_output(&fixture, "status", headline).await?;
         expect_exit(&fixture, &[], 0, "status --check", (1, headline)).await?;
     }
-    assert!(run_ok(&fixture, &[0], "status --output json").await?.contains(r#""condition":"down""#));
-    assert!(fs::read_to_string(&fixture.fleet.agents[0].log)?.contains("the service is down on this host"));
+    assert!(
+        run_ok(&fixture, &[0], "status --output json").await?.contains(r#""condition":"down""#)
+    );
+    assert!(
+        fs::read_to_string(&fixture.fleet.agents[0].log)?
+            .contains("the service is down on this host")
+    );
     Ok(())
 }
 
@@ -42,7 +47,8 @@ async fn no_op_command_fails_only_when_service_is_down() -> Result<()> {
         .release
         .expect("missing release");
     fs::write(&broken, "")?;
-    let results = [(0, "DEGRADED, 0 of 1 in service (1 instance still serves)"), (2, "DOWN, 0 of 1")];
+    let results =
+        [(0, "DEGRADED, 0 of 1 in service (1 instance still serves)"), (2, "DOWN, 0 of 1")];
     for (pid, expected) in service_pids(&fixture.fleet.agents[0]).into_iter().zip(results) {
         signal(Pid::from_raw(pid.try_into()?).expect("missing pid"), Signal::KILL)?;
         wait_for_output(&fixture, "status", expected.1).await?;
@@ -55,9 +61,11 @@ async fn no_op_command_fails_only_when_service_is_down() -> Result<()> {
             expect_exit(&fixture, &[], 0, &command, expected).await?;
         }
     }
-    for command in
-        [format!("rollback --from {} --wait", old.id), format!("push {}", new.source), "watch".into()]
-    {
+    for command in [
+        format!("rollback --from {} --wait", old.id),
+        format!("push {}", new.source),
+        "watch".into(),
+    ] {
         expect_exit(&fixture, &[], 0, &command, (0, "warning: web is DOWN")).await?;
     }
     Ok(())

@@ -1,4 +1,5 @@
-//! Answers to daily questions: why a push failed, what uses the memory, and what all instances wrote.
+//! Answers to daily questions: why a push failed, what uses the memory, and what all instances
+//! wrote.
 
 use std::process::Stdio;
 
@@ -24,7 +25,8 @@ async fn failed_push_shows_error_once_and_a_logs_hint() -> Result<()> {
     let fixture = with_two_instances(1).await?;
     let crash = "echo \"Error: no database for $$\"; seq -f '    at frame (/app/server.js:%g)' 2000; exit 1";
     let source = fixture.release(&recipe_with_prelude(crash))?;
-    let (code, output) = run_cli(&fixture, &[0], &format!("push {source} --service web --wait")).await?;
+    let (code, output) =
+        run_cli(&fixture, &[0], &format!("push {source} --service web --wait")).await?;
     assert_eq!((code, output.matches("no database").count()), (1, 1), "{output}");
 
     let (_, hint) = output.split_once("full output: `deployinator ").context(output.clone())?;
@@ -37,7 +39,8 @@ async fn failed_push_shows_error_once_and_a_logs_hint() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn status_counts_the_memory_of_children_and_orphans() -> Result<()> {
     let fixture = with_two_instances(2).await?;
-    // This holds 32 MiB: `dd` keeps its buffer while it is blocked on a pipe that `sleep` never reads.
+    // This holds 32 MiB: `dd` keeps its buffer while it is blocked on a pipe that `sleep` never
+    // reads.
     let allocate = "sh -c 'dd if=/dev/zero bs=32M count=1 | sleep 600'";
     fixture.serve(&recipe_with_prelude(&format!("{allocate} &\n(setsid {allocate} &)"))).await?;
     for name in ["h1", "h2"] {
@@ -50,7 +53,8 @@ async fn status_counts_the_memory_of_children_and_orphans() -> Result<()> {
     wait_for_output(&fixture, "status", "in service, memory 1").await?;
     wait_for_output(&fixture, "status --output json", "\"memory_bytes\":1").await?;
 
-    // The keeper has adopted the orphans as its children. It must still notice when an instance itself exits.
+    // The keeper has adopted the orphans as its children. It must still notice when an instance
+    // itself exits.
     let status = fixture.fleet.status().await?;
     let pid = host(&status, "h2")
         .and_then(|it| it.health.as_ref()?.instances[1].pid)
@@ -65,10 +69,12 @@ async fn status_counts_the_memory_of_children_and_orphans() -> Result<()> {
 async fn interleaved_short_lines_of_all_hosts_arrive() -> Result<()> {
     let fixture = with_two_instances(3).await?;
     let finished = fixture.dir().join("finished");
-    let script = format!("(for n in $(seq 1200); do echo tick; sleep 0.01; done; echo >> {finished:?}) &");
+    let script =
+        format!("(for n in $(seq 1200); do echo tick; sleep 0.01; done; echo >> {finished:?}) &");
     fixture.serve(&recipe_with_prelude(&script)).await?;
     for count in 1..=6 {
-        let has_finished = async || std::fs::read(&finished).ok().filter(|lines| lines.len() >= count);
+        let has_finished =
+            async || std::fs::read(&finished).ok().filter(|lines| lines.len() >= count);
         poll_until("another instance has finished", has_finished).await?;
     }
     let mut logs = Command::from(fixture.fleet.cli());

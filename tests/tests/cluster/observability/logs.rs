@@ -24,8 +24,13 @@ struct CliResult {
 
 async fn run(fixture: &TestFleet, arguments: &[&str]) -> Result<CliResult> {
     let mut command = tokio::process::Command::from(fixture.fleet.cli());
-    command.args(["logs", "--service", "web"]).args(arguments).stdin(Stdio::null()).kill_on_drop(true);
-    let ended = timeout(WAIT_TIMEOUT, command.output()).await.context("waited until `logs` exited")?;
+    command
+        .args(["logs", "--service", "web"])
+        .args(arguments)
+        .stdin(Stdio::null())
+        .kill_on_drop(true);
+    let ended =
+        timeout(WAIT_TIMEOUT, command.output()).await.context("waited until `logs` exited")?;
     let ProcessOutput { status, stdout, stderr } = ended?;
     let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
     Ok(CliResult { code: status.code(), out: text(stdout), err: text(stderr) })
@@ -33,7 +38,8 @@ async fn run(fixture: &TestFleet, arguments: &[&str]) -> Result<CliResult> {
 
 /// A service that also writes "tick 1", "tick 2", and so on.
 fn ticking_recipe(name: &str) -> Recipe {
-    let prelude = "(i=0; while :; do i=$((i + 1)); echo \"tick $i\"; sleep 0.02; done) &".to_owned();
+    let prelude =
+        "(i=0; while :; do i=$((i + 1)); echo \"tick $i\"; sleep 0.02; done) &".to_owned();
     Recipe { prelude, ..Recipe::good(name) }
 }
 
@@ -59,7 +65,10 @@ fn ticks(items: &[Value]) -> Result<BTreeMap<(String, u64), Vec<u64>>> {
         let attempt = item["attempt"].as_u64();
         let key = (host.context("missing host")?.to_owned(), attempt.context("missing attempt")?);
         let before = ticks.entry(key.clone()).or_default();
-        ensure!(before.last().is_none_or(|last| last + 1 == tick), "{key:?}: {tick} after {before:?}");
+        ensure!(
+            before.last().is_none_or(|last| last + 1 == tick),
+            "{key:?}: {tick} after {before:?}"
+        );
         before.push(tick);
     }
     Ok(ticks)
@@ -71,7 +80,8 @@ async fn logs_of_all_hosts_are_merged_and_labelled() -> Result<()> {
     let release = first.release.context("missing release")?.id;
     let result = run(&fixture, &["--output", "json"]).await?;
     assert_eq!((result.code, result.err.as_str()), (Some(0), ""), "{result:#?}");
-    let items: Vec<Value> = result.out.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
+    let items: Vec<Value> =
+        result.out.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
     assert!(items.iter().all(is_line), "{items:#?}");
     assert!(items.iter().all(|item| item["at_ms"].is_u64()), "{items:#?}");
     let migrated: Vec<&Value> = items.iter().filter(|item| item["stream"] == "migrate").collect();
@@ -81,9 +91,13 @@ async fn logs_of_all_hosts_are_merged_and_labelled() -> Result<()> {
         "{migrated:#?}"
     );
     for host in ["h1", "h2", "h3"] {
-        let served = items.iter().find(|item| is_from_host(item, host) && item["stream"] == "serve");
+        let served =
+            items.iter().find(|item| is_from_host(item, host) && item["stream"] == "serve");
         let served = served.with_context(|| format!("missing line of {host} in {items:#?}"))?;
-        assert!(served["text"].as_str().context("expected a string")?.contains("listens on"), "{served:#?}");
+        assert!(
+            served["text"].as_str().context("expected a string")?.contains("listens on"),
+            "{served:#?}"
+        );
         assert_eq!(served["release"], release.as_str());
         assert_eq!((&served["restored"], &served["service"]), (&false.into(), &"web".into()));
     }
@@ -92,9 +106,13 @@ async fn logs_of_all_hosts_are_merged_and_labelled() -> Result<()> {
     let result = run(&fixture, &[]).await?;
     for host in ["h1", "h2", "h3"] {
         let label = format!("web {host} {short_id} #");
-        assert!(result.out.lines().any(|line| line.starts_with(&label)), "expected {label:?} in {result:#?}");
+        assert!(
+            result.out.lines().any(|line| line.starts_with(&label)),
+            "expected {label:?} in {result:#?}"
+        );
     }
-    let hosts_in = |out: &str| out.lines().map(|line| line[4..6].to_owned()).collect::<BTreeSet<_>>();
+    let hosts_in =
+        |out: &str| out.lines().map(|line| line[4..6].to_owned()).collect::<BTreeSet<_>>();
     let result = run(&fixture, &["--host", "h2", "--host", "h3", "--tail", "1"]).await?;
     assert_eq!(
         (hosts_in(&result.out), result.out.lines().count()),
@@ -132,7 +150,8 @@ async fn follow_shows_new_and_restored_releases() -> Result<()> {
     }
     assert_eq!(fixture.watch(&push).wait_for_end().await?.exit_code, 0);
     let stopped = |item: &Value| {
-        item["release"] == old.as_str() && item["text"].as_str().is_some_and(|text| text.ends_with(" stops"))
+        item["release"] == old.as_str()
+            && item["text"].as_str().is_some_and(|text| text.ends_with(" stops"))
     };
     assert_eq!(logs.items.iter().filter(|item| stopped(item)).count(), 3, "{:#?}", logs.items);
     assert!(logs.items.iter().all(|item| item["restored"] == false), "{:#?}", logs.items);
@@ -147,7 +166,10 @@ async fn follow_shows_new_and_restored_releases() -> Result<()> {
     assert_eq!((&failed["release"], &failed["restored"]), (&bad.as_str().into(), &false.into()));
     let restored = logs.wait_for("a release was restored", |item| item["restored"] == true).await?;
     assert_eq!((&restored["release"], &restored["host"]), (&new.as_str().into(), &failed["host"]));
-    assert_eq!(restored["fence"], failed["fence"], "expected the grant that started the bad release");
+    assert_eq!(
+        restored["fence"], failed["fence"],
+        "expected the grant that started the bad release"
+    );
     assert!(failed["attempt"].as_u64() < restored["attempt"].as_u64());
     assert_eq!(fixture.watch(&push).wait_for_end().await?.exit_code, 1);
     let host = restored["host"].as_str().context("missing host")?;
@@ -162,14 +184,17 @@ async fn follow_fails_over_without_duplicate_lines() -> Result<()> {
     let (mut fixture, _) = TestFleet::serving_recipe(3, &ticking_recipe("release-1")).await?;
     let mut logs = JsonOutput::start(&fixture, &["logs", "-f", "--service", "web"])?;
     for host in ["h1", "h2", "h3"] {
-        logs.wait_for(&format!("{host} ticked"), |item| is_from_host(item, host) && tick(item).is_some())
-            .await?;
+        logs.wait_for(&format!("{host} ticked"), |item| {
+            is_from_host(item, host) && tick(item).is_some()
+        })
+        .await?;
     }
     // The CLI is connected to the first agent in its list.
     fixture.fleet.kill(0)?;
     logs.wait_for("the lost agent is reported", |item| item["item"] == "lost").await?;
-    let is_unreachable =
-        |item: &Value| item["item"] == "host" && is_from_host(item, "h1") && item["reached"] == false;
+    let is_unreachable = |item: &Value| {
+        item["item"] == "host" && is_from_host(item, "h1") && item["reached"] == false
+    };
     let report = logs.wait_for("h1 is reported as unreachable", is_unreachable).await?;
     assert!(report["reason"].as_str().is_some_and(|reason| !reason.is_empty()), "{report:#?}");
     for host in ["h2", "h3"] {
@@ -179,10 +204,12 @@ async fn follow_fails_over_without_duplicate_lines() -> Result<()> {
         .await?;
     }
     fixture.fleet.start(0)?;
-    let is_reachable =
-        |item: &Value| item["item"] == "host" && is_from_host(item, "h1") && item["reached"] == true;
+    let is_reachable = |item: &Value| {
+        item["item"] == "host" && is_from_host(item, "h1") && item["reached"] == true
+    };
     logs.wait_for("h1 is reported as back", is_reachable).await?;
-    logs.wait_for("h1 ticked again", |item| is_from_host(item, "h1") && tick(item).is_some()).await?;
+    logs.wait_for("h1 ticked again", |item| is_from_host(item, "h1") && tick(item).is_some())
+        .await?;
     assert_eq!(ticks(&logs.items)?.len(), 3, "each host should have one attempt");
     assert!(logs.items.iter().all(|item| item["item"] != "gap"), "{:#?}", logs.items);
     Ok(())
@@ -196,8 +223,9 @@ async fn stalled_host_is_reported_and_others_continue() -> Result<()> {
     logs.wait_for("h3 ticked", |item| is_from_host(item, "h3") && tick(item).is_some()).await?;
     fixture.fleet.signal(2, Signal::STOP)?;
     let while_stalled = async {
-        let is_unreachable =
-            |item: &Value| item["item"] == "host" && is_from_host(item, "h3") && item["reached"] == false;
+        let is_unreachable = |item: &Value| {
+            item["item"] == "host" && is_from_host(item, "h3") && item["reached"] == false
+        };
         logs.wait_for("h3 is reported as unreachable", is_unreachable).await?;
         for host in ["h1", "h2"] {
             logs.wait_for(&format!("{host} ticked again"), |item| {
@@ -212,11 +240,17 @@ async fn stalled_host_is_reported_and_others_continue() -> Result<()> {
     let result = result?;
     assert_eq!(result.code, Some(69), "partial output should fail: {result:#?}");
     assert!(result.err.contains("h3: unreachable, "), "{result:#?}");
-    assert_eq!(result.out.lines().count(), 4, "expected two lines from each other host: {result:#?}");
-    let is_reachable =
-        |item: &Value| item["item"] == "host" && is_from_host(item, "h3") && item["reached"] == true;
+    assert_eq!(
+        result.out.lines().count(),
+        4,
+        "expected two lines from each other host: {result:#?}"
+    );
+    let is_reachable = |item: &Value| {
+        item["item"] == "host" && is_from_host(item, "h3") && item["reached"] == true
+    };
     logs.wait_for("h3 is reported as back", is_reachable).await?;
-    logs.wait_for("h3 ticked again", |item| is_from_host(item, "h3") && tick(item).is_some()).await?;
+    logs.wait_for("h3 ticked again", |item| is_from_host(item, "h3") && tick(item).is_some())
+        .await?;
     assert_eq!(ticks(&logs.items)?.len(), 3);
     Ok(())
 }
@@ -230,7 +264,10 @@ async fn joining_host_is_followed_and_serves_all_logs() -> Result<()> {
     let joiner = fixture.fleet.add()?;
     fixture.fleet.start(joiner)?;
     let name = fixture.fleet.agents[joiner].host.clone();
-    logs.wait_for("the new host's lines arrived", |item| is_line(item) && is_from_host(item, &name)).await?;
+    logs.wait_for("the new host's lines arrived", |item| {
+        is_line(item) && is_from_host(item, &name)
+    })
+    .await?;
     // Only one of two hosts votes, so the joiner has to get the host list from that voter.
     let address = fixture.fleet.agents[joiner].address.to_string();
     let shown = poll_until("the joiner shows all hosts", async || {
@@ -246,7 +283,10 @@ async fn joining_host_is_followed_and_serves_all_logs() -> Result<()> {
 /// Resident memory of a process, in bytes.
 fn resident_bytes(pid: u32) -> Result<u64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("missing VmRSS line")?;
+    let line = status
+        .lines()
+        .find_map(|line| line.strip_prefix("VmRSS:"))
+        .context("missing VmRSS line")?;
     Ok(line.trim().trim_end_matches(" kB").parse::<u64>()? << 10)
 }
 
@@ -283,7 +323,8 @@ async fn start_fleet(hosts: usize, service_config: &str, recipe: &Recipe) -> Res
 async fn instances_have_distinct_labels() -> Result<()> {
     let fixture = start_fleet(1, "instances = 2", &Recipe::good("release-1")).await?;
     let result = run(&fixture, &["--tail", "1"]).await?;
-    let mut labels: Vec<&str> = result.out.lines().filter_map(|line| line.split(' ').nth(1)).collect();
+    let mut labels: Vec<&str> =
+        result.out.lines().filter_map(|line| line.split(' ').nth(1)).collect();
     labels.sort_unstable();
     assert_eq!((result.code, labels), (Some(0), vec!["h1/0", "h1/1"]), "{result:#?}");
     Ok(())
@@ -301,8 +342,12 @@ async fn noisy_fleet() -> Result<TestFleet> {
 #[ignore = "slow"]
 async fn stalled_reader_is_bounded_and_blocks_no_other() -> Result<()> {
     let fixture = noisy_fleet().await?;
-    let request =
-        v1::LogsRequest { service: "web".into(), tail_lines: 10, follow: true, ..Default::default() };
+    let request = v1::LogsRequest {
+        service: "web".into(),
+        tail_lines: 10,
+        follow: true,
+        ..Default::default()
+    };
     let agent = &fixture.fleet.agents[0];
     let mut slow = client(agent.address).await?.logs(request).await?.into_inner();
     ensure!(slow.message().await?.is_some(), "missing first message");
@@ -319,14 +364,17 @@ async fn stalled_reader_is_bounded_and_blocks_no_other() -> Result<()> {
     wait_for_logged_bytes(4 << 20).await?;
     let before = resident_bytes(pid)?;
 
-    let mut other =
-        JsonOutput::start(&fixture, &["logs", "-f", "--service", "web", "--host", "h2", "--tail", "0"])?;
+    let mut other = JsonOutput::start(
+        &fixture,
+        &["logs", "-f", "--service", "web", "--host", "h2", "--tail", "0"],
+    )?;
     let mut last = 0;
     for _ in 0..3 {
         // More than the log limit.
         wait_for_logged_bytes(4 << 20).await?;
-        let next = other
-            .wait_for("another reader sees new lines", |item| tick(item).is_some_and(|tick| last < tick));
+        let next = other.wait_for("another reader sees new lines", |item| {
+            tick(item).is_some_and(|tick| last < tick)
+        });
         last = tick(&next.await?).context("missing tick")?;
     }
     let grown = resident_bytes(pid)?.saturating_sub(before);

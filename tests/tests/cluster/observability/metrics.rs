@@ -1,4 +1,5 @@
-//! The metrics listener. The separate test binary `monitoring` covers the series and alerts with a real Prometheus.
+//! The metrics listener. The separate test binary `monitoring` covers the series and alerts with a
+//! real Prometheus.
 
 use std::{fs, net::SocketAddr, time::Duration};
 
@@ -18,7 +19,12 @@ fn metric_value(text: &str, name: &str, label: &str) -> Option<f64> {
     line.rsplit(' ').next()?.parse().ok()
 }
 
-async fn wait_for_metric(address: SocketAddr, name: &str, label: &str, expected: f64) -> Result<String> {
+async fn wait_for_metric(
+    address: SocketAddr,
+    name: &str,
+    label: &str,
+    expected: f64,
+) -> Result<String> {
     let mut last = String::new();
     let description = format!("{name} {label} is {expected}");
     let found = poll_until(&description, async || {
@@ -33,7 +39,8 @@ async fn agents_answer_while_forming_and_without_a_majority() -> Result<()> {
     let mut fixture = TestFleet::headless(3, "")?;
     let addresses = enable_metrics(&fixture)?;
     fixture.fleet.start(0)?;
-    let forming = wait_for_metric(addresses[0], "build_info", r#"cluster="demo",host="h1""#, 1.0).await?;
+    let forming =
+        wait_for_metric(addresses[0], "build_info", r#"cluster="demo",host="h1""#, 1.0).await?;
     assert_eq!(metric_value(&forming, "connected", ""), Some(0.0));
 
     fixture.fleet.start(1)?;
@@ -43,7 +50,8 @@ async fn agents_answer_while_forming_and_without_a_majority() -> Result<()> {
     let old_leader = fixture.leader().await?;
     wait_for_metric(addresses[old_leader], "voters", "answering", 3.0).await?;
     let follower =
-        wait_for_metric(addresses[fixture.other_than(&[old_leader])?], "connected", "", 1.0).await?;
+        wait_for_metric(addresses[fixture.other_than(&[old_leader])?], "connected", "", 1.0)
+            .await?;
     assert_eq!(metric_value(&follower, "voters", ""), None);
 
     fixture.fleet.kill(old_leader)?;

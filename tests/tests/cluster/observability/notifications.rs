@@ -13,8 +13,8 @@ use demo::{
 use rustix::process::{Pid, Signal};
 use serde_json::json;
 use tests::{
-    AgentCommand, TestFleet, WAIT_TIMEOUT, WebServer, cluster_show, policy, poll_until, run_ok, service_pid,
-    signal, wait_for_new_cluster, wait_for_output,
+    AgentCommand, TestFleet, WAIT_TIMEOUT, WebServer, cluster_show, policy, poll_until, run_ok,
+    service_pid, signal, wait_for_new_cluster, wait_for_output,
 };
 
 use self::receiver::Receiver;
@@ -24,7 +24,8 @@ const ACCEPT: fn(usize, &str) -> Option<u16> = |_, _| Some(200);
 async fn start_fleet(hosts: usize, tables: &str) -> Result<TestFleet> {
     let mut fixture = TestFleet::headless(hosts, tables)?;
     for number in 0..hosts {
-        daemon(&fixture, number).replace("[agent]", "[agent]\nlog = 'info,agent=debug,hyper_util=debug'")?;
+        daemon(&fixture, number)
+            .replace("[agent]", "[agent]\nlog = 'info,agent=debug,hyper_util=debug'")?;
     }
     fixture.fleet.start_all()?;
     fixture.fleet.wait_until_formed().await?;
@@ -32,8 +33,9 @@ async fn start_fleet(hosts: usize, tables: &str) -> Result<TestFleet> {
         cluster_show(&fixture, 0).await.ok().filter(|it| it.voters.len() == hosts)
     })
     .await?;
-    // Wait until the leader has added every notification target, because a target gets no message about a rollout that
-    // ended before that. A backup has one `dropped_reported` field for each target.
+    // Wait until the leader has added every notification target, because a target gets no message
+    // about a rollout that ended before that. A backup has one `dropped_reported` field for
+    // each target.
     let targets = tables.matches("[notify.").count();
     poll_until("the targets are known", async || {
         backup(&fixture).await.ok().filter(|it| it.matches("dropped_reported").count() == targets)
@@ -77,12 +79,15 @@ fn break_service(fixture: &TestFleet) -> Result<()> {
 async fn messages_survive_receiver_outage_and_failover() -> Result<()> {
     let mut late_receiver = Receiver::unstarted()?;
     let live_receiver = Receiver::spawn(ACCEPT)?;
-    let mut fixture =
-        start_fleet(3, &(late_receiver.webhook_config("late") + &live_receiver.webhook_config("live")))
-            .await?;
+    let mut fixture = start_fleet(
+        3,
+        &(late_receiver.webhook_config("late") + &live_receiver.webhook_config("live")),
+    )
+    .await?;
     let prelude = format!("[ ! -e '{}' ] || exit 3", fixture.dir().join("broken").display());
     fixture.serve(&Recipe { prelude, ..Recipe::good("release-1") }).await?;
-    let status = wait_for_output(&fixture, "status", "notify.late: connect to the receiver").await?;
+    let status =
+        wait_for_output(&fixture, "status", "notify.late: connect to the receiver").await?;
 
     let bad = |name| fixture.release(&Recipe { bad: Some(Defect::Exit), ..Recipe::good(name) });
     let failed = fixture.push(&bad("release-2")?, policy()).await?;
@@ -95,8 +100,8 @@ async fn messages_survive_receiver_outage_and_failover() -> Result<()> {
     let text = live_receiver.wait_for_message("explain halted").await?.text;
     assert!(text.contains("exited") && text.contains("deployinator abort"), "{text}");
     replace_leader(&mut fixture).await?;
-    // Cause an outage. By the time the new leader reports it, any duplicate message about the halt would have been
-    // sent too. The test checks below that there is none.
+    // Cause an outage. By the time the new leader reports it, any duplicate message about the halt
+    // would have been sent too. The test checks below that there is none.
     break_service(&fixture)?;
     live_receiver.wait_for_message("web is down: 0 of 3").await?;
     fs::remove_file(fixture.dir().join("broken"))?;
@@ -116,14 +121,21 @@ async fn messages_survive_receiver_outage_and_failover() -> Result<()> {
     .await?;
     let messages = late_receiver.distinct_bodies();
     let count = |kind| messages.iter().filter(|it| it["type"] == kind).count();
-    assert_eq!(["ended", "service_down", "service_recovered"].map(count), [4, 1, 1], "{messages:#?}");
+    assert_eq!(
+        ["ended", "service_down", "service_recovered"].map(count),
+        [4, 1, 1],
+        "{messages:#?}"
+    );
     assert_eq!(
         messages.iter().filter(|it| it["data"]["holds"] == json!(["halted"])).count(),
         1,
         "{messages:#?}"
     );
     late_receiver.requests().iter().for_each(receiver::ReceivedRequest::assert_signed);
-    fixture.fleet.wait_for("the notice is gone", WAIT_TIMEOUT, |status| status.notices.is_empty()).await?;
+    fixture
+        .fleet
+        .wait_for("the notice is gone", WAIT_TIMEOUT, |status| status.notices.is_empty())
+        .await?;
 
     assert!(state.contains("web needs action"), "the backup should contain the outbox");
     let logs = fixture.fleet.agents.iter().map(|agent| fs::read_to_string(&agent.log).unwrap());
@@ -151,8 +163,10 @@ async fn faulty_receivers_do_not_cause_delays() -> Result<()> {
     })?;
     let file = fixture.dir().join("policy.toml");
     fs::write(&file, "soak = '100ms'")?;
-    let options =
-        format!("--service api --service jobs --reason <!channel> --policy {} --wait", file.display());
+    let options = format!(
+        "--service api --service jobs --reason <!channel> --policy {} --wait",
+        file.display()
+    );
     run_ok(&fixture, &[0], &format!("push {sleeper} {options}")).await?;
     hanging.wait_for_message("of api, jobs: completed").await?;
     fixture.serve(&Recipe::good("release-1")).await?;
@@ -164,7 +178,10 @@ async fn faulty_receivers_do_not_cause_delays() -> Result<()> {
         (3, 2),
         "a joint push should send one message"
     );
-    assert!(requests[1].at - requests[0].at >= Duration::from_secs(3), "Retry-After should be honoured");
+    assert!(
+        requests[1].at - requests[0].at >= Duration::from_secs(3),
+        "Retry-After should be honoured"
+    );
     assert!(requests[0].text.contains("&lt;!channel&gt;") && !requests[0].text.contains('<'));
 
     strict.wait_for_message("of web: completed").await?;
@@ -217,9 +234,11 @@ async fn target_exists_while_any_host_configures_it() -> Result<()> {
 async fn restore_delivers_pending_messages_with_same_ids() -> Result<()> {
     let mut late_receiver = Receiver::unstarted()?;
     let live_receiver = Receiver::spawn(ACCEPT)?;
-    let mut fixture =
-        start_fleet(1, &(late_receiver.webhook_config("late") + &live_receiver.webhook_config("live")))
-            .await?;
+    let mut fixture = start_fleet(
+        1,
+        &(late_receiver.webhook_config("late") + &live_receiver.webhook_config("live")),
+    )
+    .await?;
     fixture.serve(&Recipe::good("release-1")).await?;
     let original = live_receiver.wait_for_message("completed").await?;
     backup(&fixture).await?;
@@ -258,7 +277,9 @@ async fn older_agent_disables_sending_with_a_notice() -> Result<()> {
     })
     .await?;
     fixture.fleet.stop(0).await?;
-    fixture.wait_at(1, "the status says why", |it| it.notices.iter().any(|it| it.text.contains(why))).await?;
+    fixture
+        .wait_at(1, "the status says why", |it| it.notices.iter().any(|it| it.text.contains(why)))
+        .await?;
     assert!(receiver.requests().is_empty());
     Ok(())
 }
@@ -277,7 +298,10 @@ async fn notify_test_and_check_redact_their_errors() -> Result<()> {
             .output()
             .await?;
         let text = String::from_utf8([output.stdout, output.stderr].concat())?;
-        assert!(output.status.code() == Some(code) && text.contains(expected), "{arguments}: {text}");
+        assert!(
+            output.status.code() == Some(code) && text.contains(expected),
+            "{arguments}: {text}"
+        );
         receiver.assert_not_revealed(&text);
         anyhow::Ok(())
     };
@@ -300,18 +324,27 @@ async fn messages_report_gates_approvals_and_alarms() -> Result<()> {
     alarm.set_body("ok");
     let fixture = start_fleet(
         1,
-        &format!("{}[alarms]\nallow = ['{url}']\npoll = '100ms'\n", receiver.webhook_config("team")),
+        &format!(
+            "{}[alarms]\nallow = ['{url}']\npoll = '100ms'\n",
+            receiver.webhook_config("team")
+        ),
     )
     .await?;
     fixture.serve(&Recipe::good("release-1")).await?;
-    let gate = |at| format!("[[gate]]\nname = 'at-{at}'\nat = '{at}'\napprovals = 1\nself_approval = true\n");
-    let errors = format!("[[alarm]]\nname = 'errors'\nurl = '{url}'\nlasting = '1s'\nthen = 'rollback'");
+    let gate = |at| {
+        format!("[[gate]]\nname = 'at-{at}'\nat = '{at}'\napprovals = 1\nself_approval = true\n")
+    };
+    let errors =
+        format!("[[alarm]]\nname = 'errors'\nurl = '{url}'\nlasting = '1s'\nthen = 'rollback'");
     fixture.set_policy(&(gate("start") + &gate("done") + &errors)).await?;
     let push = fixture.push_at(0, &fixture.release(&Recipe::good("release-2"))?, None).await??;
 
     let message = receiver.wait_for_message("at-start has 0 of 1").await?;
     let approve = format!("approve r{}", push.rollout);
-    assert!(message.text.contains("web needs an approval") && message.text.contains(&approve), "{message:?}");
+    assert!(
+        message.text.contains("web needs an approval") && message.text.contains(&approve),
+        "{message:?}"
+    );
     assert!(message.text.contains("push of dir-"), "{message:?}");
     run_ok(&fixture, &[0], &approve).await?;
     receiver.wait_for_message("at-done has 0 of 1").await?;
@@ -319,7 +352,10 @@ async fn messages_report_gates_approvals_and_alarms() -> Result<()> {
     receiver.wait_for_message("incident-4711").await?;
     alarm.set_failing(true);
     let text = receiver.wait_for_message("rolled_back").await?.text;
-    assert!(text.contains("alarm errors fired") && text.contains("at-start approved by engineer"), "{text}");
+    assert!(
+        text.contains("alarm errors fired") && text.contains("at-start approved by engineer"),
+        "{text}"
+    );
     assert!(!text.contains("is quarantined"), "{text}");
     Ok(())
 }

@@ -20,21 +20,28 @@ async fn run(fixture: &TestFleet, arguments: &str) -> Result<CliResult> {
     command.args(arguments.split(' ')).env("USER", "ann").stdin(Stdio::null()).kill_on_drop(true);
     let output = timeout(WAIT_TIMEOUT * 2, command.output()).await;
     let output = output.with_context(|| format!("waited until `{arguments}` exited"))??;
-    let code =
-        output.status.code().with_context(|| format!("`{arguments}` exited with {}", output.status))?;
+    let code = output
+        .status
+        .code()
+        .with_context(|| format!("`{arguments}` exited with {}", output.status))?;
     let text = [output.stdout, output.stderr].concat();
     Ok(CliResult { code, text: String::from_utf8_lossy(&text).into_owned() })
 }
 
-/// Extracts the suggested command that contains `needle`, fills in placeholders, and adds `--yes` if needed.
+/// Extracts the suggested command that contains `needle`, fills in placeholders, and adds `--yes`
+/// if needed.
 fn suggested_command(text: &str, needle: &str) -> Result<String> {
     let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
-    let mut commands =
-        text.split('`').skip(1).step_by(2).filter_map(|suggestion| suggestion.strip_prefix("deployinator "));
+    let mut commands = text
+        .split('`')
+        .skip(1)
+        .step_by(2)
+        .filter_map(|suggestion| suggestion.strip_prefix("deployinator "));
     let suggestion = commands
         .find(|suggestion| suggestion.contains(needle))
         .with_context(|| format!("no `{needle}` in {text}"))?;
-    let suggestion = suggestion.replace("WHY", "tested").replace("succeeded|failed|retry", "succeeded");
+    let suggestion =
+        suggestion.replace("WHY", "tested").replace("succeeded|failed|retry", "succeeded");
     let needs_confirmation = ["locks break", "hosts remove", "migration resolve", "quarantine"];
     Ok(if needs_confirmation.iter().any(|verb| suggestion.starts_with(verb)) {
         format!("{suggestion} --yes")
@@ -57,16 +64,22 @@ async fn advice_breaks_a_dead_hosts_migration_lock() -> Result<()> {
     let source = fixture.release(&Recipe { migrate_ms: 60_000, ..Recipe::good("release-2") })?;
     let long = v1::Policy { migrate_deadline_ms: Some(120_000), ..policy() };
     let push = fixture.push(&source, long).await?;
-    poll_until("the migration runs", async || (fixture.migration_count("release-2") == 1).then_some(()))
-        .await?;
-    let locked = |status: &v1::StatusResponse| web(status).is_some_and(|web| web.migration_lock.is_some());
-    let status = fixture.fleet.wait_for("a host has the migration lock", WAIT_TIMEOUT, locked).await?;
-    let holder = web(&status).and_then(|web| web.migration_lock.clone()).context("missing lock")?.host;
+    poll_until("the migration runs", async || {
+        (fixture.migration_count("release-2") == 1).then_some(())
+    })
+    .await?;
+    let locked =
+        |status: &v1::StatusResponse| web(status).is_some_and(|web| web.migration_lock.is_some());
+    let status =
+        fixture.fleet.wait_for("a host has the migration lock", WAIT_TIMEOUT, locked).await?;
+    let holder =
+        web(&status).and_then(|web| web.migration_lock.clone()).context("missing lock")?.host;
     let number = fixture.number(&holder)?;
     let witness = fixture.other_than(&[number])?;
     fixture.fleet.kill(number)?;
     demo::reaper::kill_using_dir(&fixture.fleet.agents[number].state);
-    let silent = |status: &v1::StatusResponse| !status.stale && hold(status, "host_silent").is_some();
+    let silent =
+        |status: &v1::StatusResponse| !status.stale && hold(status, "host_silent").is_some();
     fixture.wait_at(witness, "a hold names the silent host", silent).await?;
 
     let text = run(&fixture, "status web").await?.text;
@@ -79,9 +92,12 @@ async fn advice_breaks_a_dead_hosts_migration_lock() -> Result<()> {
         holds.find(|remedy| remedy.contains("hosts remove"))
     };
     let status = fixture
-        .wait_at(witness, "a hold suggests removing the host", |status| removal_advice(status).is_some())
+        .wait_at(witness, "a hold suggests removing the host", |status| {
+            removal_advice(status).is_some()
+        })
         .await?;
-    follow_advice(&fixture, &removal_advice(&status).context("missing hold")?, "hosts remove").await?;
+    follow_advice(&fixture, &removal_advice(&status).context("missing hold")?, "hosts remove")
+        .await?;
     let ended = fixture.watch_without(&push, &[number]).wait_for_end().await?;
     assert_eq!((ended.outcome(), ended.exit_code), (Outcome::Completed, 0), "{ended:#?}");
     Ok(())
@@ -118,7 +134,11 @@ async fn advice_fixes_a_slow_start_failure() -> Result<()> {
     let slow = fixture.release(&Recipe { start_ms: 3000, ..Recipe::good("release-2") })?;
     let result = run(&fixture, &format!("push {slow} web --policy {short} --wait")).await?;
     assert_eq!(result.code, 1, "{result:#?}");
-    assert!(result.text.contains("deadlines.healthy") && result.text.contains("--policy"), "{}", result.text);
+    assert!(
+        result.text.contains("deadlines.healthy") && result.text.contains("--policy"),
+        "{}",
+        result.text
+    );
     follow_advice(&fixture, &result.text, "quarantine").await?;
     let result = run(&fixture, &format!("push {slow} web --policy {long} --wait")).await?;
     assert_eq!(result.code, 0, "{result:#?}");
@@ -138,7 +158,8 @@ async fn repeated_rollback_goes_further_back() -> Result<()> {
     for index in [1, 0] {
         let result = run(&fixture, "rollback --wait").await?;
         assert_eq!(result.code, 0, "{result:#?}");
-        let headline = format!("web rolls back from {} to {}", &ids[index + 1][..12], &ids[index][..12]);
+        let headline =
+            format!("web rolls back from {} to {}", &ids[index + 1][..12], &ids[index][..12]);
         assert!(result.text.starts_with(&headline), "expected {headline:?} first: {}", result.text);
         fixture.wait_until_all_serve(&ids[index]).await?;
     }
@@ -150,7 +171,8 @@ async fn repeated_rollback_goes_further_back() -> Result<()> {
     fixture.wait_until_all_serve(&ids[2]).await?;
 
     let result =
-        run(&fixture, &format!("push {} web", fixture.dir().join("pushed/release-3").display())).await?;
+        run(&fixture, &format!("push {} web", fixture.dir().join("pushed/release-3").display()))
+            .await?;
     assert!(
         result.code == 0 && result.text.contains("runs") && result.text.contains("already"),
         "{result:#?}"
@@ -163,7 +185,8 @@ async fn repeated_rollback_goes_further_back() -> Result<()> {
 #[ignore = "slow"]
 async fn rollback_to_named_release_works_mid_rollout() -> Result<()> {
     let (mut fixture, _) = TestFleet::serving(1).await?;
-    let second = fixture.serve(&Recipe::good("release-2")).await?.release.context("missing release")?.id;
+    let second =
+        fixture.serve(&Recipe::good("release-2")).await?.release.context("missing release")?.id;
     fixture.serve(&Recipe::good("release-3")).await?;
     let slow = fixture.release(&Recipe { start_ms: 2000, ..Recipe::good("release-4") })?;
     let push = fixture.push(&slow, policy()).await?;

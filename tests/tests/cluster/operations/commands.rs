@@ -6,7 +6,9 @@ use anyhow::{Context, Result};
 use api::v1::{self, HostPhase, Outcome};
 use demo::releases::Recipe;
 use rustix::process::Signal;
-use tests::{TestFleet, WAIT_TIMEOUT, hold, host, keeper_of, phase_of, policy, poll_until, signal, web};
+use tests::{
+    TestFleet, WAIT_TIMEOUT, hold, host, keeper_of, phase_of, policy, poll_until, signal, web,
+};
 use tokio::time::timeout;
 
 #[derive(Debug)]
@@ -22,8 +24,10 @@ async fn run(fixture: &TestFleet, arguments: &str) -> Result<CliResult> {
     let output = timeout(WAIT_TIMEOUT * 2, command.output()).await;
     let output = output.with_context(|| format!("waited until `{arguments}` exited"))??;
     let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
-    let code =
-        output.status.code().with_context(|| format!("`{arguments}` exited with {}", output.status))?;
+    let code = output
+        .status
+        .code()
+        .with_context(|| format!("`{arguments}` exited with {}", output.status))?;
     Ok(CliResult { code, out: text(output.stdout), err: text(output.stderr) })
 }
 
@@ -77,11 +81,16 @@ async fn rollout_is_paused_resumed_and_aborted() -> Result<()> {
 async fn host_commands_and_restart_take_effect() -> Result<()> {
     let (mut fixture, first) = TestFleet::serving(3).await?;
     let release = first.release.context("missing release")?.id;
-    let output = run_ok(&fixture, "hosts drain h2 --service web --wait --timeout 60s --reason disk").await?;
-    assert!(output.contains("h2 is drained") && output.contains("hosts admit h2 --service web"), "{output}");
+    let output =
+        run_ok(&fixture, "hosts drain h2 --service web --wait --timeout 60s --reason disk").await?;
+    assert!(
+        output.contains("h2 is drained") && output.contains("hosts admit h2 --service web"),
+        "{output}"
+    );
     let status = fixture.fleet.status().await?;
     assert_eq!(phase_of(&status, "h2"), HostPhase::Parked);
-    let silent = web(&status).context("missing service")?.hosts.iter().find(|host| host.silent_ms.is_some());
+    let silent =
+        web(&status).context("missing service")?.hosts.iter().find(|host| host.silent_ms.is_some());
     assert!(silent.is_none(), "unexpected unreachable host: {silent:#?}");
     let output = run_ok(&fixture, "hosts list").await?;
     assert!(
@@ -100,7 +109,8 @@ async fn host_commands_and_restart_take_effect() -> Result<()> {
     run_ok(&fixture, "hosts exclude h3 --reason fan --yes").await?;
     let second = fixture.release(&Recipe::good("release-2"))?;
     let pushed =
-        run_ok(&fixture, &format!("push {second} --service web --until canary --timeout 60s")).await?;
+        run_ok(&fixture, &format!("push {second} --service web --until canary --timeout 60s"))
+            .await?;
     assert!(pushed.contains("the canary wave has soaked"), "{pushed}");
     run_ok(&fixture, "watch --service web --timeout 60s").await?;
     let status = fixture.fleet.status().await?;
@@ -129,14 +139,18 @@ async fn lock_break_and_host_removal_unblock_a_rollout() -> Result<()> {
     let survivor = fixture.other_than(&[number])?;
     fixture.fleet.kill(number)?;
     demo::reaper::kill_using_dir(&fixture.fleet.agents[number].state);
-    let silent = |status: &v1::StatusResponse| !status.stale && hold(status, "host_silent").is_some();
+    let silent =
+        |status: &v1::StatusResponse| !status.stale && hold(status, "host_silent").is_some();
     fixture.wait_at(survivor, "a hold names the silent host", silent).await?;
     let output = run_ok(&fixture, "locks list").await?;
     assert!(output.contains(&holder) && output.contains("unreachable for"), "{output}");
     let break_result =
         run(&fixture, &format!("locks break {holder} --service web --reason hangs --yes")).await?;
     assert_eq!(break_result.code, 0, "{break_result:#?}");
-    assert!(break_result.err.contains("more hosts than max_unavailable allows"), "{break_result:#?}");
+    assert!(
+        break_result.err.contains("more hosts than max_unavailable allows"),
+        "{break_result:#?}"
+    );
     let removed = run_ok(&fixture, &format!("hosts remove {holder} --reason burned --yes")).await?;
     assert!(removed.contains("is removed"), "{removed}");
     let ended = fixture.watch_without(&push, &[number]).wait_for_end().await?;
@@ -155,9 +169,12 @@ async fn quarantine_and_policy_commands_take_effect() -> Result<()> {
     let result = run(&fixture, &format!("push {source} --service web --wait")).await?;
     assert_eq!(result.code, 1, "{result:#?}");
     let output = run_ok(&fixture, "quarantine list").await?;
-    let release =
-        output.split_whitespace().find(|word| word.starts_with("dir-")).context("missing release")?;
-    run_ok(&fixture, &format!("quarantine lift {release} --service web --reason disk --yes")).await?;
+    let release = output
+        .split_whitespace()
+        .find(|word| word.starts_with("dir-"))
+        .context("missing release")?;
+    run_ok(&fixture, &format!("quarantine lift {release} --service web --reason disk --yes"))
+        .await?;
     assert!(run_ok(&fixture, "quarantine list").await?.contains("no release is quarantined"));
 
     let file = fixture.dir().join("shown.toml");
@@ -196,9 +213,12 @@ async fn stalled_voters_do_not_block_read_commands() -> Result<()> {
         result.code == 69 && result.out.contains("STALE") && result.out.contains("missing: h1, h2")
     };
     for command in ["status", "history --service web", "hosts list", "cluster show"] {
-        // Retry: until the running voter notices that the other two have stalled, it may still wait for their answers.
-        poll_until(command, async || run(&fixture, command).await.ok().filter(|result| is_stale(result)))
-            .await?;
+        // Retry: until the running voter notices that the other two have stalled, it may still wait
+        // for their answers.
+        poll_until(command, async || {
+            run(&fixture, command).await.ok().filter(|result| is_stale(result))
+        })
+        .await?;
     }
     for number in [0, 1] {
         signal(fixture.fleet.pid(number)?, Signal::CONT)?;
@@ -212,11 +232,17 @@ async fn suggested_command_resolves_an_unknown_migration() -> Result<()> {
     let (mut fixture, _) = TestFleet::serving(3).await?;
     let source = fixture.release(&Recipe { migrate_ms: 1500, ..Recipe::good("release-2") })?;
     let pushed = fixture.push(&source, policy()).await?;
-    let locked = |status: &v1::StatusResponse| web(status).is_some_and(|web| web.migration_lock.is_some());
-    let status = fixture.fleet.wait_for("a host has the migration lock", WAIT_TIMEOUT, locked).await?;
-    let lock = web(&status).and_then(|web| web.migration_lock.clone()).context("missing migration lock")?;
-    poll_until("the migration runs", async || (fixture.migration_count("release-2") == 1).then_some(()))
-        .await?;
+    let locked =
+        |status: &v1::StatusResponse| web(status).is_some_and(|web| web.migration_lock.is_some());
+    let status =
+        fixture.fleet.wait_for("a host has the migration lock", WAIT_TIMEOUT, locked).await?;
+    let lock = web(&status)
+        .and_then(|web| web.migration_lock.clone())
+        .context("missing migration lock")?;
+    poll_until("the migration runs", async || {
+        (fixture.migration_count("release-2") == 1).then_some(())
+    })
+    .await?;
     signal(keeper_of(&fixture.fleet.agents[fixture.number(&lock.host)?])?, Signal::KILL)?;
     fixture
         .fleet
@@ -233,7 +259,8 @@ async fn suggested_command_resolves_an_unknown_migration() -> Result<()> {
         .split('`')
         .find(|word| word.starts_with("deployinator migration resolve"))
         .context("missing command")?;
-    let command = suggestion.trim_start_matches("deployinator ").replace("succeeded|failed|retry", "failed");
+    let command =
+        suggestion.trim_start_matches("deployinator ").replace("succeeded|failed|retry", "failed");
     let unconfirmed = run(&fixture, &command.replace("WHY", "half")).await?;
     assert!(unconfirmed.code == 64 && unconfirmed.err.contains("--yes"), "{unconfirmed:#?}");
     let resolved = run_ok(&fixture, &format!("{} --yes", command.replace("WHY", "half"))).await?;

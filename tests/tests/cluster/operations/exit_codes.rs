@@ -30,7 +30,8 @@ fn start(fixture: &TestFleet, arguments: &[&str]) -> Result<Child> {
 
 async fn wait_for_exit(child: Child) -> Result<CliResult> {
     let output = timeout(WAIT_TIMEOUT * 2, child.wait_with_output()).await;
-    let Output { status, stdout, stderr } = output.context("waited until deployinator exited")??;
+    let Output { status, stdout, stderr } =
+        output.context("waited until deployinator exited")??;
     let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
     let code = status.code().with_context(|| format!("deployinator exited with {status}"))?;
     Ok(CliResult { code, out: text(stdout), err: text(stderr) })
@@ -48,8 +49,11 @@ fn write_policy(fixture: &TestFleet, name: &str, text: &str) -> Result<String> {
 }
 
 async fn push(fixture: &TestFleet, source: &str, extra_arguments: &[&str]) -> Result<CliResult> {
-    let arguments: Vec<&str> =
-        ["push", source, "--service", "web", "--wait"].iter().chain(extra_arguments).copied().collect();
+    let arguments: Vec<&str> = ["push", source, "--service", "web", "--wait"]
+        .iter()
+        .chain(extra_arguments)
+        .copied()
+        .collect();
     run(fixture, &arguments).await
 }
 
@@ -81,15 +85,24 @@ async fn push_exit_code_reflects_the_outcome() -> Result<()> {
     assert_eq!(result.code, 5, "{result:#?}");
     assert!(result.err.contains("quarantine"), "{result:#?}");
 
-    let unmigrated = fixture.release(&Recipe { bad: Some(Defect::Migrate), ..Recipe::good("release-3") })?;
+    let unmigrated =
+        fixture.release(&Recipe { bad: Some(Defect::Migrate), ..Recipe::good("release-3") })?;
     assert_eq!(push(&fixture, &unmigrated, &[]).await?.code, 1);
 
-    let crashing = fixture.release(&Recipe { bad: Some(Defect::Exit), ..Recipe::good("release-4") })?;
+    let crashing =
+        fixture.release(&Recipe { bad: Some(Defect::Exit), ..Recipe::good("release-4") })?;
     let result = push(&fixture, &crashing, &["--policy", &pause]).await?;
     assert_eq!(result.code, 3, "{result:#?}");
-    assert!(format!("{}{}", result.out, result.err).contains("abort"), "expected advice: {result:#?}");
-    let abort =
-        api::v1::AbortRequest { service: "web".into(), by: test_operator("over"), leave: false, basis: None };
+    assert!(
+        format!("{}{}", result.out, result.err).contains("abort"),
+        "expected advice: {result:#?}"
+    );
+    let abort = api::v1::AbortRequest {
+        service: "web".into(),
+        by: test_operator("over"),
+        leave: false,
+        basis: None,
+    };
     client(fixture.fleet.agents[0].address).await?.abort(abort).await?;
     let history = fixture.history_at(0).await?;
     let aborted = history
@@ -99,7 +112,10 @@ async fn push_exit_code_reflects_the_outcome() -> Result<()> {
     let result = run(&fixture, &["watch", &format!("r{}", aborted.id), "--service", "web"]).await?;
     assert_eq!(result.code, 1, "aborted: {result:#?}");
     let result = run(&fixture, &["watch", "--service", "web"]).await?;
-    assert_eq!(result.code, 1, "watch should default to the aborted rollout, not its rollback: {result:#?}");
+    assert_eq!(
+        result.code, 1,
+        "watch should default to the aborted rollout, not its rollback: {result:#?}"
+    );
 
     let slow = fixture.release(&Recipe { start_ms: 1500, ..Recipe::good("release-5") })?;
     let result = push(&fixture, &slow, &["--policy", &fast, "--timeout", "300ms"]).await?;
@@ -120,7 +136,8 @@ async fn push_exit_code_reflects_the_outcome() -> Result<()> {
 #[ignore = "slow"]
 async fn failed_rollback_exits_2_and_keeps_the_slot() -> Result<()> {
     let flag = std::env::temp_dir().join(format!("deployinator-test-flag-{}", std::process::id()));
-    let prelude = format!("if [ -e '{}' ]; then echo the old one is broken now; exit 9; fi", flag.display());
+    let prelude =
+        format!("if [ -e '{}' ]; then echo the old one is broken now; exit 9; fi", flag.display());
     let (mut fixture, first) =
         TestFleet::serving_recipe(3, &Recipe { prelude, ..Recipe::good("release-1") }).await?;
     let fast = write_policy(&fixture, "policy.toml", POLICY)?;
@@ -136,8 +153,11 @@ async fn failed_rollback_exits_2_and_keeps_the_slot() -> Result<()> {
     let web = web(&status).context("missing service")?;
     let holders = &web.slots.as_ref().context("missing slots")?.holders;
     assert_eq!(holders.len(), 1, "{web:#?}");
-    let hold =
-        web.holds.iter().find(|hold| hold.name == "host_stuck").with_context(|| format!("{web:#?}"))?;
+    let hold = web
+        .holds
+        .iter()
+        .find(|hold| hold.name == "host_stuck")
+        .with_context(|| format!("{web:#?}"))?;
     assert_eq!(hold.host.as_ref(), holders.first());
     assert!(hold.ends_when.contains("locks break"), "{hold:#?}");
     // Without the flag, the old release starts again and frees the slot.
@@ -164,17 +184,25 @@ async fn rejected_commands_have_specific_exit_codes() -> Result<()> {
     ] {
         let result = run(&fixture, &arguments).await?;
         assert_eq!(result.code, code, "{arguments:?}: {result:#?}");
-        assert!(result.err.contains(expected), "{arguments:?} is refused without {expected:?}: {result:#?}");
+        assert!(
+            result.err.contains(expected),
+            "{arguments:?} is refused without {expected:?}: {result:#?}"
+        );
     }
     let result = run(&fixture, &["status", "--output", "json"]).await?;
     assert!(
-        result.code == 0 && result.out.trim_start().starts_with('{') && result.out.contains("\"h3\""),
+        result.code == 0
+            && result.out.trim_start().starts_with('{')
+            && result.out.contains("\"h3\""),
         "{result:#?}"
     );
 
     fixture.fleet.kill(0)?;
     let result = run(&fixture, &["history", "--service", "web"]).await?;
-    assert!(result.code == 0 && result.out.contains("test"), "the CLI should try another agent: {result:#?}");
+    assert!(
+        result.code == 0 && result.out.contains("test"),
+        "the CLI should try another agent: {result:#?}"
+    );
 
     fixture.fleet.kill(1)?;
     let result = push(&fixture, &good, &[]).await?;
@@ -197,7 +225,8 @@ async fn rollback_watch_events_and_history_agree() -> Result<()> {
     let (mut fixture, first) = TestFleet::serving(3).await?;
     let second = fixture.release(&Recipe::good("release-2"))?;
     assert_eq!(push(&fixture, &second, &[]).await?.code, 0);
-    let result = run(&fixture, &["rollback", "--service", "web", "--wait", "--reason", "ugly"]).await?;
+    let result =
+        run(&fixture, &["rollback", "--service", "web", "--wait", "--reason", "ugly"]).await?;
     assert_eq!(result.code, 0, "{result:#?}");
     fixture.wait_until_all_serve(&first.release.context("missing release")?.id).await?;
     let history = fixture.history_at(0).await?;

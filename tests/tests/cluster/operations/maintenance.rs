@@ -5,8 +5,8 @@ use api::v1::{self, HostPhase, Outcome};
 use demo::{fleet::SERVICE, releases::Recipe};
 use localbalancer::Faults;
 use tests::{
-    TestFleet, WAIT_TIMEOUT, client, exit_code_of, hold, host, phase_of, policy, service_pid, test_operator,
-    web,
+    TestFleet, WAIT_TIMEOUT, client, exit_code_of, hold, host, phase_of, policy, service_pid,
+    test_operator, web,
 };
 
 #[tokio::test(flavor = "multi_thread")]
@@ -23,7 +23,8 @@ async fn balancer_api_faults_fail_no_request() -> Result<()> {
         Faults { lose_answers: 4, slow_ms: 50, ..Default::default() },
     ] {
         fixture.balancer.as_ref().context("missing balancer")?.set_faults(faults);
-        let settled = watch.wait_for_event("a host settled", |event| event.kind == "host_settled").await?;
+        let settled =
+            watch.wait_for_event("a host settled", |event| event.kind == "host_settled").await?;
         let remaining = fixture.balancer.as_ref().context("missing balancer")?.faults();
         let remaining = remaining.throttle_calls + remaining.error_calls + remaining.lose_answers;
         assert!(remaining < 4, "{settled:?} triggered none of {faults:?}");
@@ -55,7 +56,8 @@ async fn dead_host_keeps_its_slot_until_removed() -> Result<()> {
     demo::reaper::kill_using_dir(&fixture.fleet.agents[number].state);
     let silent = |status: &v1::StatusResponse| {
         !status.stale
-            && hold(status, "host_silent").is_some_and(|hold| hold.host.as_deref() == Some(&*holder))
+            && hold(status, "host_silent")
+                .is_some_and(|hold| hold.host.as_deref() == Some(&*holder))
     };
     let status = fixture.wait_at(survivor, "a hold names the silent host", silent).await?;
     assert_eq!(
@@ -64,19 +66,24 @@ async fn dead_host_keeps_its_slot_until_removed() -> Result<()> {
     );
 
     let mut client = client(fixture.fleet.agents[survivor].address).await?;
-    let refusal =
-        client.remove_host(v1::RemoveHostRequest { host: holder.clone(), by: test_operator("") }).await;
+    let refusal = client
+        .remove_host(v1::RemoveHostRequest { host: holder.clone(), by: test_operator("") })
+        .await;
     let refusal = refusal.expect_err("a reason is required");
     assert_eq!(exit_code_of(&refusal), Some(5), "{refusal:?}");
     client
-        .remove_host(v1::RemoveHostRequest { host: holder.clone(), by: test_operator("it burned down") })
+        .remove_host(v1::RemoveHostRequest {
+            host: holder.clone(),
+            by: test_operator("it burned down"),
+        })
         .await?;
     let ended = fixture.watch_without(&push, &[number]).wait_for_end().await?;
     assert_eq!((ended.outcome(), ended.exit_code), (Outcome::Completed, 0), "{ended:#?}");
     let status = fixture.fleet.status_of(survivor).await?;
     assert_eq!(web(&status).context("missing service")?.hosts.len(), 2, "{status:#?}");
     let events = fixture.events_at(survivor).await?;
-    let recorded = events.iter().any(|event| event.kind == "dropped" && event.host.as_ref() == Some(&holder));
+    let recorded =
+        events.iter().any(|event| event.kind == "dropped" && event.host.as_ref() == Some(&holder));
     assert!(recorded, "an event should record that the rollout dropped {holder}");
     Ok(())
 }
@@ -102,7 +109,8 @@ async fn drained_host_is_out_until_it_is_admitted() -> Result<()> {
     assert!(targets.iter().all(|target| target.host.as_str() != "h2"), "{targets:#?}");
     client(fixture.fleet.agents[2].address).await?.admit_host(host_request("")).await?;
     let status = fixture.fleet.status().await?;
-    let release = web(&status).and_then(|web| web.completed.clone()).context("missing completed release")?.id;
+    let release =
+        web(&status).and_then(|web| web.completed.clone()).context("missing completed release")?.id;
     fixture.wait_until_all_serve(&release).await?;
     let totals = load.stop().await;
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
@@ -115,8 +123,10 @@ async fn restart_replaces_processes_within_slot_limit() -> Result<()> {
     let before = fixture.pids().await?;
     let load = fixture.load()?;
     fixture.balancer.as_ref().context("missing balancer")?.reset_counters(SERVICE);
-    let request = v1::RestartRequest { service: SERVICE.into(), by: test_operator("new certificates") };
-    let restart = client(fixture.fleet.agents[1].address).await?.restart(request).await?.into_inner();
+    let request =
+        v1::RestartRequest { service: SERVICE.into(), by: test_operator("new certificates") };
+    let restart =
+        client(fixture.fleet.agents[1].address).await?.restart(request).await?.into_inner();
     let ended = fixture.watch(&restart).wait_for_end().await?;
     assert_eq!((ended.outcome(), ended.exit_code), (Outcome::Completed, 0), "{ended:#?}");
     fixture.wait_until_all_serve(&first.release.context("missing release")?.id).await?;

@@ -4,8 +4,8 @@ use anyhow::{Context, Result, ensure};
 use api::v1;
 use demo::releases::Recipe;
 use tests::{
-    AgentCommand, TestFleet, client, cluster_show, host, keeper_of, policy, poll_until, run_cli, run_ok,
-    service_pid, test_operator, wait_for_new_cluster,
+    AgentCommand, TestFleet, client, cluster_show, host, keeper_of, policy, poll_until, run_cli,
+    run_ok, service_pid, test_operator, wait_for_new_cluster,
 };
 
 /// Corrupts a file's contents. `None` deletes the file.
@@ -31,7 +31,8 @@ async fn start_and_expect_failure(fixture: &mut TestFleet, number: usize) -> Res
     let log = fixture.fleet.agents[number].log.clone();
     let before = std::fs::read_to_string(&log).unwrap_or_default().len();
     fixture.fleet.start(number)?;
-    let status = poll_until("the agent exits", async || fixture.fleet.take_exit_status(number)).await?;
+    let status =
+        poll_until("the agent exits", async || fixture.fleet.take_exit_status(number)).await?;
     ensure!(!status.success(), "the agent exited with {status}");
     Ok(std::fs::read_to_string(&log)?.split_off(before))
 }
@@ -58,10 +59,17 @@ async fn damaged_voter_reports_the_file_and_rejoins() -> Result<()> {
         let log = start_and_expect_failure(&mut fixture, number).await?;
         let last = log.lines().last().unwrap_or_default();
         let remedy = format!("`deployinatord reset-cluster --state-dir {}`", state.display());
-        ensure!(last.contains(&file.display().to_string()) && last.contains(&remedy), "{description}: {log}");
+        ensure!(
+            last.contains(&file.display().to_string()) && last.contains(&remedy),
+            "{description}: {log}"
+        );
     }
     let agent = &fixture.fleet.agents[number];
-    assert_eq!((keeper_of(agent)?, service_pid(agent)?), processes, "the service should keep running");
+    assert_eq!(
+        (keeper_of(agent)?, service_pid(agent)?),
+        processes,
+        "the service should keep running"
+    );
 
     // The agent can rejoin with the restored file, or as a new node after a reset.
     std::fs::write(&file, &intact)?;
@@ -70,7 +78,8 @@ async fn damaged_voter_reports_the_file_and_rejoins() -> Result<()> {
     fixture.fleet.kill(number)?;
     std::fs::write(&file, &intact[..intact.len() / 2])?;
     start_and_expect_failure(&mut fixture, number).await?;
-    let request = v1::RemoveHostRequest { host: name.clone(), by: test_operator("its Raft file is damaged") };
+    let request =
+        v1::RemoveHostRequest { host: name.clone(), by: test_operator("its Raft file is damaged") };
     client(fixture.fleet.agents[leader].address).await?.remove_host(request).await?;
     for file_name in ["identity.json", "forming.json", "peers.json"] {
         std::fs::remove_file(state.join(file_name))?;
@@ -87,9 +96,14 @@ async fn damaged_voter_reports_the_file_and_rejoins() -> Result<()> {
     };
     fixture.wait_at(leader, "the new node's host is in service", serves).await?;
     let agent = &fixture.fleet.agents[number];
-    assert_eq!((keeper_of(agent)?, service_pid(agent)?), processes, "the service should keep running");
-    let push =
-        fixture.push_at(number, &fixture.release(&Recipe::good("release-2"))?, Some(policy())).await??;
+    assert_eq!(
+        (keeper_of(agent)?, service_pid(agent)?),
+        processes,
+        "the service should keep running"
+    );
+    let push = fixture
+        .push_at(number, &fixture.release(&Recipe::good("release-2"))?, Some(policy()))
+        .await??;
     assert_eq!(fixture.watch(&push).wait_for_end().await?.exit_code, 0);
     fixture.wait_until_all_serve(&push.release.context("missing release")?.id).await?;
     let totals = load.stop().await;
@@ -135,12 +149,20 @@ async fn damaged_sole_voter_recovers_from_a_backup() -> Result<()> {
     fixture.fleet.wait_until_formed().await?;
     let empty_cluster = cluster_show(&fixture, 0).await?.cluster;
     ensure!(empty_cluster != old_cluster);
-    run_ok(&fixture, &[0], &format!("cluster recover --from {file} --lost h1 --reason damaged --yes"))
-        .await?;
+    run_ok(
+        &fixture,
+        &[0],
+        &format!("cluster recover --from {file} --lost h1 --reason damaged --yes"),
+    )
+    .await?;
     wait_for_new_cluster(&fixture, 0, &empty_cluster).await?;
     fixture.wait_until_all_serve(&first.release.context("missing release")?.id).await?;
     let agent = &fixture.fleet.agents[0];
-    assert_eq!((keeper_of(agent)?, service_pid(agent)?), processes, "the service should keep running");
+    assert_eq!(
+        (keeper_of(agent)?, service_pid(agent)?),
+        processes,
+        "the service should keep running"
+    );
     assert_eq!(fixture.migration_count("release-1"), 1, "the migration should not run again");
     let push = fixture.serve(&Recipe::good("release-2")).await?;
     fixture.wait_until_all_serve(&push.release.context("missing release")?.id).await?;

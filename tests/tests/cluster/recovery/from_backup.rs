@@ -7,8 +7,8 @@ use api::v1::{self, agent_client::AgentClient};
 use demo::{releases::Recipe, trust};
 use rustix::process::Signal;
 use tests::{
-    TestFleet, WAIT_TIMEOUT, cluster_show, poll_until, run_cli, run_ok, service_pid, wait_for_new_cluster,
-    web,
+    TestFleet, WAIT_TIMEOUT, cluster_show, poll_until, run_cli, run_ok, service_pid,
+    wait_for_new_cluster, web,
 };
 
 /// Marks `cluster` as superseded by the lost cluster `to`, as the first half of a recovery does.
@@ -48,9 +48,12 @@ async fn backup_restores_after_all_disks_are_lost() -> Result<()> {
     let file = fixture.dir().join("fleet.backup").display().to_string();
     let output = run_ok(&fixture, &[1], &format!("cluster backup --to {file}")).await?;
     ensure!(output.contains(&old_cluster[..11]) && output.contains("h1, h2, h3"), "{output}");
-    let (code, text) =
-        run_cli(&fixture, &[0], &format!("cluster recover --from {file} --lost h1 h2 h3 --reason x --yes"))
-            .await?;
+    let (code, text) = run_cli(
+        &fixture,
+        &[0],
+        &format!("cluster recover --from {file} --lost h1 h2 h3 --reason x --yes"),
+    )
+    .await?;
     ensure!(code == 5 && text.contains("still has its log"), "{code}: {text}");
 
     for number in 0..3 {
@@ -61,10 +64,12 @@ async fn backup_restores_after_all_disks_are_lost() -> Result<()> {
     fixture.fleet.wait_until_formed().await?;
     let empty_cluster = cluster_show(&fixture, 0).await?.cluster;
     ensure!(empty_cluster != old_cluster);
-    // Simulate an interrupted recovery: the superseded cluster refuses pushes, and repeating the command completes it.
+    // Simulate an interrupted recovery: the superseded cluster refuses pushes, and repeating the
+    // command completes it.
     supersede(&fixture, &empty_cluster, &old_cluster).await?;
     let source = fixture.release(&Recipe::good("release-2"))?;
-    let (code, text) = run_cli(&fixture, &[0, 1, 2], &format!("push {source} --service web")).await?;
+    let (code, text) =
+        run_cli(&fixture, &[0, 1, 2], &format!("push {source} --service web")).await?;
     ensure!(
         code == 5 && text.contains("is superseded by") && text.contains("cluster recover --from"),
         "{code}: {text}"
@@ -81,7 +86,8 @@ async fn backup_restores_after_all_disks_are_lost() -> Result<()> {
         assert_eq!(wait_for_new_cluster(&fixture, number, &empty_cluster).await?, new_cluster);
     }
     let release = first.release.context("missing release")?.id;
-    let has_three_hosts = |status: &v1::StatusResponse| web(status).is_some_and(|web| web.hosts.len() == 3);
+    let has_three_hosts =
+        |status: &v1::StatusResponse| web(status).is_some_and(|web| web.hosts.len() == 3);
     fixture.fleet.wait_for("all three have enrolled again", WAIT_TIMEOUT, has_three_hosts).await?;
     fixture.wait_until_all_serve(&release).await?;
     assert_eq!(fixture.served_releases().await?, vec![release; 3]);
@@ -102,8 +108,8 @@ async fn restore_needs_a_majority_in_the_empty_cluster() -> Result<()> {
     }
     fixture.fleet.start_all()?;
     fixture.fleet.wait_until_formed().await?;
-    // Include the leader in the lost hosts. A surviving leader could accept a proposal that it cannot commit, and
-    // the outcome of that proposal would be unknown.
+    // Include the leader in the lost hosts. A surviving leader could accept a proposal that it
+    // cannot commit, and the outcome of that proposal would be unknown.
     let lost_leader = fixture.leader().await?;
     let lost_follower = fixture.other_than(&[lost_leader])?;
     let survivor = fixture.other_than(&[lost_leader, lost_follower])?;
@@ -124,8 +130,12 @@ async fn restore_needs_a_majority_in_the_empty_cluster() -> Result<()> {
     );
 
     let lost_names = host_names(&fixture, [lost_leader, lost_follower]);
-    run_ok(&fixture, &[survivor], &format!("cluster recover --lost {lost_names} --reason flood --yes"))
-        .await?;
+    run_ok(
+        &fixture,
+        &[survivor],
+        &format!("cluster recover --lost {lost_names} --reason flood --yes"),
+    )
+    .await?;
     let recovered_cluster = wait_for_new_cluster(&fixture, survivor, &empty_cluster).await?;
     run_ok(&fixture, &[survivor], &restore).await?;
     let new_cluster = wait_for_new_cluster(&fixture, survivor, &recovered_cluster).await?;
@@ -133,7 +143,8 @@ async fn restore_needs_a_majority_in_the_empty_cluster() -> Result<()> {
     for number in [lost_leader, lost_follower] {
         fixture.fleet.start(number)?;
     }
-    let has_three_hosts = |status: &v1::StatusResponse| web(status).is_some_and(|web| web.hosts.len() == 3);
+    let has_three_hosts =
+        |status: &v1::StatusResponse| web(status).is_some_and(|web| web.hosts.len() == 3);
     fixture.fleet.wait_for("all three have enrolled again", WAIT_TIMEOUT, has_three_hosts).await?;
     fixture.wait_until_all_serve(&first.release.context("missing release")?.id).await?;
     assert_eq!(wait_for_new_cluster(&fixture, lost_leader, &empty_cluster).await?, new_cluster);
@@ -170,20 +181,25 @@ async fn non_voters_restore_from_a_backup_twice() -> Result<()> {
     let one = survivors[0];
     let other = survivors[1];
     let old_cluster = cluster_show(&fixture, one).await?.cluster;
-    let pids = [service_pid(&fixture.fleet.agents[one])?, service_pid(&fixture.fleet.agents[other])?];
+    let pids =
+        [service_pid(&fixture.fleet.agents[one])?, service_pid(&fixture.fleet.agents[other])?];
     let file = fixture.dir().join("fleet.backup").display().to_string();
     run_ok(&fixture, &[one], &format!("cluster backup --to {file}")).await?;
 
-    // Keep this agent down until the new cluster has its voters, so that it is a non-voter there too.
+    // Keep this agent down until the new cluster has its voters, so that it is a non-voter there
+    // too.
     fixture.fleet.kill(other)?;
     for number in &lost {
         fixture.fleet.destroy_host(*number)?;
     }
     let voter_names = host_names(&fixture, lost.clone());
     // Non-voters have no copy of the log.
-    let (code, text) =
-        run_cli(&fixture, &[one], &format!("cluster recover --lost {voter_names} --reason fire --yes"))
-            .await?;
+    let (code, text) = run_cli(
+        &fixture,
+        &[one],
+        &format!("cluster recover --lost {voter_names} --reason fire --yes"),
+    )
+    .await?;
     ensure!(code == 5 && text.contains("--from"), "{code}: {text}");
     run_ok(
         &fixture,
@@ -200,19 +216,23 @@ async fn non_voters_restore_from_a_backup_twice() -> Result<()> {
     fixture.fleet.start(other)?;
     assert_eq!(wait_for_new_cluster(&fixture, other, &old_cluster).await?, new_cluster);
     let release = first.release.context("missing release")?.id;
-    let has_seven_hosts = |status: &v1::StatusResponse| web(status).is_some_and(|web| web.hosts.len() == 7);
+    let has_seven_hosts =
+        |status: &v1::StatusResponse| web(status).is_some_and(|web| web.hosts.len() == 7);
     fixture.fleet.wait_for("the new machines have joined", WAIT_TIMEOUT, has_seven_hosts).await?;
     fixture.wait_until_all_serve(&release).await?;
     for number in &lost {
         assert_eq!(wait_for_new_cluster(&fixture, *number, &old_cluster).await?, new_cluster);
     }
-    let pids_after = [service_pid(&fixture.fleet.agents[one])?, service_pid(&fixture.fleet.agents[other])?];
+    let pids_after =
+        [service_pid(&fixture.fleet.agents[one])?, service_pid(&fixture.fleet.agents[other])?];
     assert_eq!(pids_after, pids, "the services should keep running");
     assert_eq!(fixture.migration_count("release-1"), 1);
 
-    // Lose the new cluster's voters too. Two non-voters remain again, and neither knows more than the other.
+    // Lose the new cluster's voters too. Two non-voters remain again, and neither knows more than
+    // the other.
     let (voters, survivors) = wait_for_five_voters(&fixture, one).await?;
-    let contacted: Vec<usize> = survivors.iter().copied().filter(|number| *number != other).collect();
+    let contacted: Vec<usize> =
+        survivors.iter().copied().filter(|number| *number != other).collect();
     ensure!(contacted.len() == 1, "h{} should be a non-voter: {survivors:?}", other + 1);
     for number in &voters {
         fixture.fleet.destroy_host(*number)?;
@@ -245,12 +265,16 @@ async fn non_voters_restore_from_a_backup_twice() -> Result<()> {
 async fn original_backup_restores_a_lost_rebuilt_cluster() -> Result<()> {
     let (mut fixture, first) = TestFleet::serving(2).await?;
     let membership = cluster_show(&fixture, 0).await?;
-    let [voter] = &membership.voters[..] else { anyhow::bail!("expected one voter: {membership:?}") };
-    let one =
-        (0..2).find(|number| fixture.fleet.agents[*number].host == voter.host).context("missing voter")?;
+    let [voter] = &membership.voters[..] else {
+        anyhow::bail!("expected one voter: {membership:?}")
+    };
+    let one = (0..2)
+        .find(|number| fixture.fleet.agents[*number].host == voter.host)
+        .context("missing voter")?;
     let other = 1 - one;
     let old_cluster = membership.cluster.clone();
-    let [one_name, other_name] = [one, other].map(|number| fixture.fleet.agents[number].host.clone());
+    let [one_name, other_name] =
+        [one, other].map(|number| fixture.fleet.agents[number].host.clone());
     let file = fixture.dir().join("fleet.backup").display().to_string();
     run_ok(&fixture, &[one], &format!("cluster backup --to {file}")).await?;
     let recover = format!("cluster recover --from {file} --lost {one_name} --reason fire --yes");
@@ -259,7 +283,8 @@ async fn original_backup_restores_a_lost_rebuilt_cluster() -> Result<()> {
     run_ok(&fixture, &[other], &recover).await?;
     let second = wait_for_new_cluster(&fixture, other, &old_cluster).await?;
     fixture.fleet.start(one)?;
-    let has_two_hosts = |status: &v1::StatusResponse| web(status).is_some_and(|web| web.hosts.len() == 2);
+    let has_two_hosts =
+        |status: &v1::StatusResponse| web(status).is_some_and(|web| web.hosts.len() == 2);
     fixture.fleet.wait_for("both are in the second cluster", WAIT_TIMEOUT, has_two_hosts).await?;
     assert_eq!(wait_for_new_cluster(&fixture, one, &old_cluster).await?, second);
     // The second cluster cannot be replaced while a host still has its log.
@@ -274,8 +299,9 @@ async fn original_backup_restores_a_lost_rebuilt_cluster() -> Result<()> {
     assert_eq!(cluster_show(&fixture, one).await?.cluster, second);
 
     fixture.fleet.destroy_host(other)?;
-    let recover =
-        format!("cluster recover --from {file} --lost {one_name} {other_name} --reason flood --yes");
+    let recover = format!(
+        "cluster recover --from {file} --lost {one_name} {other_name} --reason flood --yes"
+    );
     run_ok(&fixture, &[one], &recover).await?;
     let third = wait_for_new_cluster(&fixture, one, &second).await?;
     ensure!(third != old_cluster, "{third}");

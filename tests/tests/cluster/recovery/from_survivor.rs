@@ -50,7 +50,8 @@ async fn minority_recovers_mid_rollout_and_voter_rejoins() -> Result<()> {
     };
     let old_cluster = cluster_show(&fixture, survivors[0]).await?.cluster;
     let agent_pids = [fixture.fleet.pid(survivors[0])?, fixture.fleet.pid(survivors[1])?];
-    let returning = *lost.iter().find(|number| **number != leader).context("missing returning host")?;
+    let returning =
+        *lost.iter().find(|number| **number != leader).context("missing returning host")?;
     for number in lost {
         if number == returning {
             fixture.fleet.kill(number).map(drop)?;
@@ -65,15 +66,23 @@ async fn minority_recovers_mid_rollout_and_voter_rejoins() -> Result<()> {
         (code == 69 && [&a, &b, &c].iter().all(|name| text.contains(*name))).then_some(())
     });
     stale.await?;
-    let (code, text) =
-        run_cli(&fixture, &survivors, &format!("cluster recover --lost {a} {b} --reason fire --yes")).await?;
+    let (code, text) = run_cli(
+        &fixture,
+        &survivors,
+        &format!("cluster recover --lost {a} {b} --reason fire --yes"),
+    )
+    .await?;
     ensure!(code == 5 && text.contains(&c), "{code}: {text}");
     let (code, text) =
-        run_cli(&fixture, &survivors, &format!("cluster recover --lost {a} {b} {c} --reason fire")).await?;
-    ensure!(code == 64 && text.contains("confirmation is required"), "{code}: {text}");
-    let preview =
-        run_ok(&fixture, &survivors, &format!("cluster recover --lost {a} {b} {c} --reason fire --dry-run"))
+        run_cli(&fixture, &survivors, &format!("cluster recover --lost {a} {b} {c} --reason fire"))
             .await?;
+    ensure!(code == 64 && text.contains("confirmation is required"), "{code}: {text}");
+    let preview = run_ok(
+        &fixture,
+        &survivors,
+        &format!("cluster recover --lost {a} {b} {c} --reason fire --dry-run"),
+    )
+    .await?;
     ensure!(preview.contains("acknowledged") && preview.contains("will be paused"), "{preview}");
     assert_eq!(
         cluster_show(&fixture, survivors[0]).await?.cluster,
@@ -81,10 +90,16 @@ async fn minority_recovers_mid_rollout_and_voter_rejoins() -> Result<()> {
         "a dry run should change nothing"
     );
 
-    let output =
-        run_ok(&fixture, &survivors, &format!("cluster recover --lost {a} {b} {c} --reason fire --yes"))
-            .await?;
-    ensure!(output.contains("was rebuilt on") && output.contains("resume --service web"), "{output}");
+    let output = run_ok(
+        &fixture,
+        &survivors,
+        &format!("cluster recover --lost {a} {b} {c} --reason fire --yes"),
+    )
+    .await?;
+    ensure!(
+        output.contains("was rebuilt on") && output.contains("resume --service web"),
+        "{output}"
+    );
     let new_cluster = wait_for_new_cluster(&fixture, survivors[0], &old_cluster).await?;
     assert_eq!(wait_for_new_cluster(&fixture, survivors[1], &old_cluster).await?, new_cluster);
     assert_eq!(
@@ -94,7 +109,11 @@ async fn minority_recovers_mid_rollout_and_voter_rejoins() -> Result<()> {
     );
     for number in survivors.into_iter().filter(|number| *number != updating_host) {
         let name = &fixture.fleet.agents[number].host;
-        assert_eq!(service_pid(&fixture.fleet.agents[number])?, pids[name], "{name} should keep serving");
+        assert_eq!(
+            service_pid(&fixture.fleet.agents[number])?,
+            pids[name],
+            "{name} should keep serving"
+        );
     }
     // A request for the old cluster is refused, and the refusal names the new one.
     let credentials = fixture.fleet.credentials_of(survivors[1])?;
@@ -107,7 +126,8 @@ async fn minority_recovers_mid_rollout_and_voter_rejoins() -> Result<()> {
     };
     // The agent may have forwarded `cluster show`, and may not have switched clusters yet.
     let refusal = poll_until("the agent refuses the old cluster", async || {
-        let mut agent = AgentClient::new(trust::connect_as(credentials.clone(), address).await.ok()?);
+        let mut agent =
+            AgentClient::new(trust::connect_as(credentials.clone(), address).await.ok()?);
         let refusal = agent.propose(command.clone()).await.err()?;
         (refusal.code() == tonic::Code::PermissionDenied).then_some(refusal)
     })
@@ -124,7 +144,10 @@ async fn minority_recovers_mid_rollout_and_voter_rejoins() -> Result<()> {
     };
     if returning != updating_host {
         assert_eq!(service_pid_before, Some(pids[&name]));
-        fixture.fleet.wait_for("the returning host reports its process", WAIT_TIMEOUT, reports_pid).await?;
+        fixture
+            .fleet
+            .wait_for("the returning host reports its process", WAIT_TIMEOUT, reports_pid)
+            .await?;
     }
 
     for number in lost.into_iter().filter(|number| *number != returning) {
@@ -158,8 +181,8 @@ async fn returning_majority_joins_the_new_cluster() -> Result<()> {
     }
     let [a, b, c] = lost.map(|number| fixture.fleet.agents[number].host.clone());
     let recover = format!("cluster recover --lost {a} --lost {b} --lost {c} --reason fire --yes");
-    // Recovery is refused while a majority could still answer, so retry until it is accepted. Once it has succeeded,
-    // the same command must be refused.
+    // Recovery is refused while a majority could still answer, so retry until it is accepted. Once
+    // it has succeeded, the same command must be refused.
     poll_until("the survivors are without a leader", async || {
         run_ok(&fixture, &survivors, &recover).await.ok()
     })
@@ -182,6 +205,9 @@ async fn returning_majority_joins_the_new_cluster() -> Result<()> {
     assert_eq!(fixture.pids().await?, pids, "the services should keep running");
     let push = fixture.serve(&Recipe::good("release-2")).await?;
     fixture.wait_until_all_serve(&push.release.context("missing release")?.id).await?;
-    assert_eq!((fixture.migration_count("release-1"), fixture.migration_count("release-2")), (1, 1));
+    assert_eq!(
+        (fixture.migration_count("release-1"), fixture.migration_count("release-2")),
+        (1, 1)
+    );
     Ok(())
 }

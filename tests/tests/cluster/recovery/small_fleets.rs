@@ -6,7 +6,8 @@ use std::{fs, process::Command};
 
 use anyhow::{Context, Result};
 use tests::{
-    cluster_show, expect_exit, poll_until, run_cli, service_pids, wait_for_new_cluster, wait_for_output,
+    cluster_show, expect_exit, poll_until, run_cli, service_pids, wait_for_new_cluster,
+    wait_for_output,
 };
 
 use self::fixture::Site;
@@ -43,7 +44,9 @@ async fn host_without_checkpoints_is_adopted_from_its_ledger() -> Result<()> {
     site.damage_logs(&[0])?;
     fs::remove_file(site.state_dir(0).join("checkpoints.json"))?;
     site.follow_hints().await?;
-    assert!(site.run("status").await?.contains("the gates, alarms and rollback target of web are gone"));
+    assert!(
+        site.run("status").await?.contains("the gates, alarms and rollback target of web are gone")
+    );
     site.deploy().await?;
     site.follow_hints().await
 }
@@ -60,7 +63,8 @@ async fn older_backup_keeps_the_adopted_release_and_secrets() -> Result<()> {
     site.damage_logs(&[0, 1])?;
     site.follow_hints().await?;
 
-    site.run(&format!("cluster recover --from {backup} --lost {voter} --reason lost --yes")).await?;
+    site.run(&format!("cluster recover --from {backup} --lost {voter} --reason lost --yes"))
+        .await?;
     site.follow_hints().await?;
     assert_eq!(site.fixture.history_at(0).await?.len(), 1);
     assert!(!site.run("secrets list").await?.contains("cannot get"));
@@ -83,7 +87,8 @@ async fn restore_on_a_reset_host_keeps_release_and_secrets() -> Result<()> {
     assert_eq!(reset(&site, 1 - voter)?.0, 0);
     site.fixture.fleet.start(1 - voter)?;
 
-    let restore = format!("cluster recover --from {backup} --lost h{} --reason lost --yes", voter + 1);
+    let restore =
+        format!("cluster recover --from {backup} --lost h{} --reason lost --yes", voter + 1);
     poll_until("the agent restores the backup", async || site.run(&restore).await.ok()).await?;
     site.follow_hints().await
 }
@@ -202,6 +207,7 @@ async fn reset_refuses_an_intact_log() -> Result<()> {
 
 fn reset(site: &Site, host: usize) -> Result<(i32, String)> {
     let mut command = Command::new(site.fixture.agent_program());
-    let output = command.args(["reset-cluster", "--state-dir"]).arg(site.state_dir(host)).output()?;
+    let output =
+        command.args(["reset-cluster", "--state-dir"]).arg(site.state_dir(host)).output()?;
     Ok((output.status.code().context("missing exit code")?, String::from_utf8(output.stderr)?))
 }

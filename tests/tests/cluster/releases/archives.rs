@@ -9,8 +9,8 @@ use demo::{
     programs::Released,
 };
 use tests::{
-    FileServer, TestFleet, WebServer, client, exit_code_of, host, next_step_of, pack_release, policy,
-    poll_until, query_release_at, run_cli, run_ok, test_operator,
+    FileServer, TestFleet, WebServer, client, exit_code_of, host, next_step_of, pack_release,
+    policy, poll_until, query_release_at, run_cli, run_ok, test_operator,
 };
 
 /// The release that users of the Terraform modules push first.
@@ -55,14 +55,21 @@ async fn missing_or_mismatched_archive_is_rejected() -> Result<()> {
     let address = files.put(&archive)?;
     let wrong_sha256 = "0".repeat(64);
     for (pushed, expected) in [
-        (format!("{}/none-{wrong_sha256}.tar.zst", files.url()), "it answered 404: upload the archive"),
+        (
+            format!("{}/none-{wrong_sha256}.tar.zst", files.url()),
+            "it answered 404: upload the archive",
+        ),
         (
             format!("{address} --sha256 {wrong_sha256}"),
             "the upload is incomplete, or it is a different archive",
         ),
     ] {
-        let (code, output) = run_cli(&fixture, &[0], &format!("push {pushed} --service web")).await?;
-        ensure!(code == 5 && output.contains(expected) && output.contains("next: "), "{code}: {output}");
+        let (code, output) =
+            run_cli(&fixture, &[0], &format!("push {pushed} --service web")).await?;
+        ensure!(
+            code == 5 && output.contains(expected) && output.contains("next: "),
+            "{code}: {output}"
+        );
     }
     assert_eq!(fixture.history_at(0).await?, []);
     Ok(())
@@ -72,8 +79,8 @@ async fn missing_or_mismatched_archive_is_rejected() -> Result<()> {
 #[ignore = "needs an older release"]
 async fn archive_of_a_stuck_directory_push_needs_abort() -> Result<()> {
     let mut fixture = TestFleet::new(3).await?;
-    // The late host runs an older agent. A current agent would fetch the deleted directory from the other hosts, and
-    // the rollout would not get stuck.
+    // The late host runs an older agent. A current agent would fetch the deleted directory from the
+    // other hosts, and the rollout would not get stuck.
     let contacted = 0;
     let late_host = 2;
     fixture.fleet.agents[late_host].program = Some(Released::SECOND.agent()?);
@@ -86,8 +93,9 @@ async fn archive_of_a_stuck_directory_push_needs_abort() -> Result<()> {
     fs::remove_dir_all(root)?;
     fixture.fleet.start(late_host)?;
     let name = fixture.fleet.agents[late_host].host.clone();
-    let has_staging_error =
-        |status: &v1::StatusResponse| host(status, &name).is_some_and(|host| host.stage_trouble.is_some());
+    let has_staging_error = |status: &v1::StatusResponse| {
+        host(status, &name).is_some_and(|host| host.stage_trouble.is_some())
+    };
     fixture.wait_at(contacted, &format!("{name} has no such directory"), has_staging_error).await?;
     let files = FileServer::start().await?;
     let address = files.put(&archive)?;
@@ -131,7 +139,8 @@ async fn channel_may_name_an_archive() -> Result<()> {
     let late_host = fixture.fleet.add()?;
     fixture.fleet.start(late_host)?;
     let ip = fixture.fleet.agents[late_host].address.ip();
-    poll_until("a new host serves it", async || query_release_at(ip, SERVICE_PORT).await.ok()).await?;
+    poll_until("a new host serves it", async || query_release_at(ip, SERVICE_PORT).await.ok())
+        .await?;
     assert_eq!(files.request_count(), 1, "hosts should share the archive");
     Ok(())
 }
@@ -163,12 +172,16 @@ async fn terraform_example_packs_and_serves() -> Result<()> {
     fixture.fleet.start_all()?;
     fixture.fleet.wait_until_formed().await?;
 
-    let output = run_ok(&fixture, &[], &format!("pack {HELLO} -o {}", fixture.dir().display())).await?;
+    let output =
+        run_ok(&fixture, &[], &format!("pack {HELLO} -o {}", fixture.dir().display())).await?;
     let files = FileServer::start().await?;
     let push = fixture.push(&files.put(Path::new(output.trim_end()))?, policy()).await?;
     let ended = fixture.watch(&push).wait_for_end().await?;
     assert_eq!(ended.exit_code, 0, "{ended:#?}");
     fixture.wait_until_all_serve(&push.release.context("missing release")?.id).await?;
-    assert_eq!(query_release_at(ip, port).await?, fs::read_to_string(format!("{HELLO}/public/index.html"))?);
+    assert_eq!(
+        query_release_at(ip, port).await?,
+        fs::read_to_string(format!("{HELLO}/public/index.html"))?
+    );
     Ok(())
 }

@@ -7,14 +7,17 @@ use demo::{
     releases::{Defect, Recipe},
 };
 use tests::{
-    TestFleet, WAIT_TIMEOUT, WebServer, client, expect_exit, policy, poll_until, run_ok, test_operator, web,
+    TestFleet, WAIT_TIMEOUT, WebServer, client, expect_exit, policy, poll_until, run_ok,
+    test_operator, web,
 };
 
 /// Starts three hosts that follow `url`, with the test policy.
 async fn fleet_with_channel(url: &str) -> Result<TestFleet> {
-    let mut fixture =
-        TestFleet::with_service_config(3, &format!("channel = {{ url = \"{url}\", poll = \"200ms\" }}\n"))
-            .await?;
+    let mut fixture = TestFleet::with_service_config(
+        3,
+        &format!("channel = {{ url = \"{url}\", poll = \"200ms\" }}\n"),
+    )
+    .await?;
     fixture.fleet.start_all()?;
     fixture.fleet.wait_until_formed().await?;
     let request = v1::SetPolicyRequest {
@@ -34,7 +37,8 @@ async fn wait_for_rollout(fixture: &mut TestFleet, count: usize) -> Result<v1::R
     let description = format!("rollout {count} is over");
     let newest = poll_until(&description, async || {
         let history = fixture.history_at(0).await.ok()?;
-        let newest = history.first().filter(|newest| history.len() == count && newest.ended_ms.is_some())?;
+        let newest =
+            history.first().filter(|newest| history.len() == count && newest.ended_ms.is_some())?;
         Some(newest.clone())
     });
     let newest = newest.await?;
@@ -49,13 +53,18 @@ fn channel(status: &v1::StatusResponse) -> Option<&v1::Channel> {
 
 /// Counts the occurrences of `expected` in all agents' logs.
 fn count_in_logs(fixture: &TestFleet, expected: &str) -> usize {
-    let logs = fixture.fleet.agents.iter().filter_map(|agent| std::fs::read_to_string(&agent.log).ok());
+    let logs =
+        fixture.fleet.agents.iter().filter_map(|agent| std::fs::read_to_string(&agent.log).ok());
     logs.map(|log| log.matches(expected).count()).sum()
 }
 
 async fn refusals(fixture: &TestFleet) -> Result<Vec<String>> {
     let events = fixture.events_at(0).await?;
-    Ok(events.into_iter().filter(|event| event.kind == "channel_refused").map(|event| event.text).collect())
+    Ok(events
+        .into_iter()
+        .filter(|event| event.kind == "channel_refused")
+        .map(|event| event.text)
+        .collect())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -74,22 +83,33 @@ async fn each_channel_release_is_rolled_out_once() -> Result<()> {
     ));
     let rollout = wait_for_rollout(&mut fixture, 2).await?;
     let provenance = rollout.provenance.context("missing provenance")?;
-    assert_eq!([provenance.git_rev, provenance.ci_run, provenance.author], ["1a2b", "https://ci/7", "ann"]);
+    assert_eq!(
+        [provenance.git_rev, provenance.ci_run, provenance.author],
+        ["1a2b", "https://ci/7", "ann"]
+    );
     assert_eq!(rollout.by.context("missing requester")?.name, format!("channel {}", server.url()));
     let unchanged = server.not_modified_count();
     server.wait_for_requests(3).await?;
     ensure!(unchanged < server.not_modified_count(), "polls should send the ETag");
-    assert_eq!(fixture.history_at(0).await?.len(), 2, "an unchanged channel should start no rollout");
+    assert_eq!(
+        fixture.history_at(0).await?.len(),
+        2,
+        "an unchanged channel should start no rollout"
+    );
 
     // The channel does not undo an operator's rollback.
-    let rollback =
-        v1::RollbackRequest { service: SERVICE.into(), by: test_operator("it is slow"), basis: None };
+    let rollback = v1::RollbackRequest {
+        service: SERVICE.into(),
+        by: test_operator("it is slow"),
+        basis: None,
+    };
     client(fixture.fleet.agents[1].address).await?.rollback(rollback).await?;
     wait_for_rollout(&mut fixture, 3).await?;
     server.wait_for_requests(3).await?;
     assert_eq!(fixture.history_at(0).await?.len(), 3);
 
-    // The rollback also survives a failover and a full restart, although each new leader reads the channel afresh.
+    // The rollback also survives a failover and a full restart, although each new leader reads the
+    // channel afresh.
     let leader = fixture.fleet.status().await?.leader.context("missing leader")?;
     let leader = fixture.number(&leader)?;
     fixture.fleet.kill(leader)?;
@@ -149,7 +169,8 @@ async fn refused_release_is_reported_once_and_retried() -> Result<()> {
     server.set_body(&bad);
     poll_until("the bad release is rolled back", async || {
         let history = fixture.history_at(0).await.ok()?;
-        (history.len() == 3 && history.iter().all(|rollout| rollout.ended_ms.is_some())).then_some(())
+        (history.len() == 3 && history.iter().all(|rollout| rollout.ended_ms.is_some()))
+            .then_some(())
     })
     .await?;
     server.wait_for_requests(3).await?;
@@ -179,13 +200,21 @@ async fn unreadable_channel_is_reported_and_harmless() -> Result<()> {
         .await?;
     server.wait_for_requests(2).await?;
     let first = fixture.serve(&Recipe::good("release-1")).await?;
-    assert_eq!(count_in_logs(&fixture, "the channel cannot be read"), 1, "the error should be logged once");
+    assert_eq!(
+        count_in_logs(&fixture, "the channel cannot be read"),
+        1,
+        "the error should be logged once"
+    );
     fixture.wait_until_all_serve(&first.release.context("missing release")?.id).await?;
 
     server.set_failing(false);
-    let is_readable =
-        |status: &v1::StatusResponse| channel(status).is_some_and(|channel| channel.trouble.is_none());
-    fixture.fleet.wait_for("the status says that the channel can be read", WAIT_TIMEOUT, is_readable).await?;
+    let is_readable = |status: &v1::StatusResponse| {
+        channel(status).is_some_and(|channel| channel.trouble.is_none())
+    };
+    fixture
+        .fleet
+        .wait_for("the status says that the channel can be read", WAIT_TIMEOUT, is_readable)
+        .await?;
     assert_eq!(count_in_logs(&fixture, "the channel can be read again"), 1);
     let second = fixture.release(&Recipe::good("release-2"))?;
     server.set_body(&second);
@@ -213,8 +242,9 @@ async fn file_channel_bootstraps_a_new_fleet() -> Result<()> {
 async fn watch_reports_the_channel_releases_result() -> Result<()> {
     let server = WebServer::start().await?;
     let fixture = fleet_with_channel(&server.url()).await?;
-    let publish =
-        |path: &str, commit: &str| server.set_body(&format!(r#"{{"path":"{path}","git_rev":"{commit}"}}"#));
+    let publish = |path: &str, commit: &str| {
+        server.set_body(&format!(r#"{{"path":"{path}","git_rev":"{commit}"}}"#))
+    };
     let watch = async |options: &str, result| {
         expect_exit(&fixture, &[], 0, format!("watch web {options}").trim_end(), result).await
     };

@@ -69,7 +69,8 @@ async fn https_archive_needs_trust_and_resumes() -> Result<()> {
     fs::remove_dir_all(root)?;
 
     let address = FileServer::start_tls(&untrusted).await?.put(&archive)?;
-    let refused = fixture.push_at(0, &address, None).await?.expect_err("that server is not trusted");
+    let refused =
+        fixture.push_at(0, &address, None).await?.expect_err("that server is not trusted");
     assert!(refused.message().contains("certificate"), "{refused:?}");
 
     let files = FileServer::start_tls(&trusted_certificate).await?;

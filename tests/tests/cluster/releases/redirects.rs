@@ -9,8 +9,8 @@ use tokio::{
     net::TcpListener,
 };
 
-/// Starts a server that redirects `/private/NAME` to `/public/NAME`, and `/public/NAME` to the file in `files`.
-/// Returns the server's URL and its request log.
+/// Starts a server that redirects `/private/NAME` to `/public/NAME`, and `/public/NAME` to the file
+/// in `files`. Returns the server's URL and its request log.
 async fn redirector(files: &FileServer) -> Result<(String, Arc<Mutex<Vec<String>>>)> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let url = format!("http://{}", listener.local_addr()?);
@@ -28,7 +28,8 @@ async fn redirector(files: &FileServer) -> Result<(String, Arc<Mutex<Vec<String>
                 None => format!("{target}{}?sig=SECRET", path.replace("/public/", "/releases/")),
             };
             request_log.lock().unwrap().push(request);
-            let answer = format!("HTTP/1.1 302 Found\r\nlocation: {location}\r\ncontent-length: 0\r\n\r\n");
+            let answer =
+                format!("HTTP/1.1 302 Found\r\nlocation: {location}\r\ncontent-length: 0\r\n\r\n");
             let _ = stream.write_all(answer.as_bytes()).await;
         }
     });
@@ -52,8 +53,9 @@ async fn download_follows_allowed_redirects_and_resumes() -> Result<()> {
     fixture.fleet.start_all()?;
     fixture.fleet.wait_until_formed().await?;
     let (_, archive) = pack_release(&fixture, "release-1").await?;
-    let address =
-        files.put(&archive)?.replace(&format!("{}/releases", files.url()), &format!("{url}/private"));
+    let address = files
+        .put(&archive)?
+        .replace(&format!("{}/releases", files.url()), &format!("{url}/private"));
 
     let (code, output) = run_cli(&fixture, &[0], &format!("push {address} --service web")).await?;
     ensure!(code == 5 && output.contains("outside service.web.sources"), "{code}: {output}");
@@ -69,7 +71,11 @@ async fn download_follows_allowed_redirects_and_resumes() -> Result<()> {
     assert_eq!(fixture.watch(&push).wait_for_end().await?.exit_code, 0);
     assert_eq!((files.request_count(), files.range_responses()), (3, 2));
     let requests = requests.lock().unwrap();
-    assert_eq!(requests.len(), 8, "each of four fetches should start at the pushed address: {requests:?}");
+    assert_eq!(
+        requests.len(),
+        8,
+        "each of four fetches should start at the pushed address: {requests:?}"
+    );
     for request in requests.iter() {
         assert_eq!(request.contains("TOKEN"), request.starts_with("GET /private/"), "{request}");
     }

@@ -1,4 +1,5 @@
-//! Hosts keep their releases when services modify them, sources are deleted, or later releases fail.
+//! Hosts keep their releases when services modify them, sources are deleted, or later releases
+//! fail.
 
 use std::fs;
 
@@ -27,8 +28,9 @@ async fn modified_release_survives_reboot_without_source() -> Result<()> {
     for _ in 0..2 {
         fixture.reboot(0)?;
         fixture.wait_until_all_serve(&release).await?;
-        let serves =
-            async || fixture.served_releases().await.ok().filter(|answers| answers[..] == [release.as_str()]);
+        let serves = async || {
+            fixture.served_releases().await.ok().filter(|answers| answers[..] == [release.as_str()])
+        };
         poll_until("the service answers", serves).await?;
     }
     Ok(())
@@ -40,15 +42,22 @@ async fn rollback_target_outlives_many_failed_releases() -> Result<()> {
     let (mut fixture, first) = TestFleet::serving(1).await?;
     fixture.serve(&Recipe::good("release-2")).await?;
     for number in 3..9 {
-        let recipe =
-            Recipe { bad: Some(Defect::Exit), migrates: false, ..Recipe::good(&format!("release-{number}")) };
+        let recipe = Recipe {
+            bad: Some(Defect::Exit),
+            migrates: false,
+            ..Recipe::good(&format!("release-{number}"))
+        };
         let push = fixture.push(&fixture.release(&recipe)?, policy()).await?;
         assert_ne!(fixture.watch(&push).wait_for_end().await?.exit_code, 0, "{recipe:?}");
     }
     fs::remove_dir_all(fixture.dir().join("pushed"))?;
-    let request =
-        v1::RollbackRequest { service: SERVICE.into(), by: test_operator("release 2 is ugly"), basis: None };
-    let rollback = client(fixture.fleet.agents[0].address).await?.rollback(request).await?.into_inner();
+    let request = v1::RollbackRequest {
+        service: SERVICE.into(),
+        by: test_operator("release 2 is ugly"),
+        basis: None,
+    };
+    let rollback =
+        client(fixture.fleet.agents[0].address).await?.rollback(request).await?.into_inner();
     assert_eq!(fixture.watch(&rollback).wait_for_end().await?.exit_code, 0);
     fixture.wait_until_all_serve(&release_id(&first)?).await?;
     Ok(())

@@ -1,5 +1,6 @@
-//! Uploads of releases that only the client has. All test hosts share this machine's file system, so the tests use
-//! the `sources` setting to stop hosts from reading the release directory directly.
+//! Uploads of releases that only the client has. All test hosts share this machine's file system,
+//! so the tests use the `sources` setting to stop hosts from reading the release directory
+//! directly.
 
 mod access;
 mod checkouts;
@@ -63,10 +64,22 @@ async fn uploads_are_replicated_and_incremental() -> Result<()> {
     let mut fixture = upload_only_fleet(4).await?;
     let root = release(&fixture, "release-1", 3)?;
     expect_exit(&fixture, &[], 0, &format!("push {root}/bin"), (5, "has no bin/serve")).await?;
-    expect_exit(&fixture, &[], 0, &format!("push {root} --no-upload"), (5, "outside service.web.sources"))
-        .await?;
-    expect_exit(&fixture, &[], 0, &format!("push {root}"), (0, "uploaded 4 of 4 files to h1 (3.0 MB)"))
-        .await?;
+    expect_exit(
+        &fixture,
+        &[],
+        0,
+        &format!("push {root} --no-upload"),
+        (5, "outside service.web.sources"),
+    )
+    .await?;
+    expect_exit(
+        &fixture,
+        &[],
+        0,
+        &format!("push {root}"),
+        (0, "uploaded 4 of 4 files to h1 (3.0 MB)"),
+    )
+    .await?;
     let first = last_pushed(&fixture, 0).await?;
     assert!((0..4).filter(|host| has_release(&fixture, *host, &first.id)).count() >= 3);
     fixture.wait_until_all_serve(&first.id).await?;
@@ -74,8 +87,14 @@ async fn uploads_are_replicated_and_incremental() -> Result<()> {
 
     fs::write(format!("{root}/NAME"), "second")?;
     fs::remove_file(format!("{root}/bin/migrate"))?;
-    expect_exit(&fixture, &[], 1, &format!("push {root} --dry-run"), (0, "uploaded 1 of 3 files to h2"))
-        .await?;
+    expect_exit(
+        &fixture,
+        &[],
+        1,
+        &format!("push {root} --dry-run"),
+        (0, "uploaded 1 of 3 files to h2"),
+    )
+    .await?;
     assert_eq!(last_pushed(&fixture, 0).await?, first);
     run_ok(&fixture, &[1], &format!("push {root} --wait")).await?;
     assert_eq!(fixture.served_releases().await?, vec![last_pushed(&fixture, 0).await?.id; 4]);
@@ -94,14 +113,26 @@ async fn files_are_uploaded_but_shared_directories_are_not() -> Result<()> {
     let output = run_ok(&fixture, &[0], &format!("push {root} --wait")).await?;
     let first = last_pushed(&fixture, 0).await?;
     assert!(
-        !output.contains("uploaded") && first.source == root && received_sizes(&fixture, 1)?.is_empty(),
+        !output.contains("uploaded")
+            && first.source == root
+            && received_sizes(&fixture, 1)?.is_empty(),
         "{output}"
     );
     ensure!(Command::new("tar").arg("-czf").arg(&gz).args(["-C", &root, "."]).status()?.success());
     for archive in [zst, gz] {
-        expect_exit(&fixture, &[], 0, &format!("push {}", archive.display()), (0, "uploaded 0 of 4 files"))
-            .await?;
-        assert_eq!(last_pushed(&fixture, 0).await?, first, "the same content should have the same id");
+        expect_exit(
+            &fixture,
+            &[],
+            0,
+            &format!("push {}", archive.display()),
+            (0, "uploaded 0 of 4 files"),
+        )
+        .await?;
+        assert_eq!(
+            last_pushed(&fixture, 0).await?,
+            first,
+            "the same content should have the same id"
+        );
     }
     expect_exit(
         &fixture,
@@ -139,7 +170,10 @@ async fn rollback_works_after_every_host_is_replaced() -> Result<()> {
         fixture.fleet.destroy_host(old)?;
         let name = fixture.fleet.agents[old].host.clone();
         let remove = format!("hosts remove {name} --reason replaced --yes");
-        poll_until("the old host is removed", async || run_ok(&fixture, &[new], &remove).await.ok()).await?;
+        poll_until("the old host is removed", async || {
+            run_ok(&fixture, &[new], &remove).await.ok()
+        })
+        .await?;
         let is_replaced = |cluster: &api::v1::ClusterShowResponse| {
             cluster.voters.len() == 3 && cluster.voters.iter().all(|it| it.host != name)
         };
@@ -158,8 +192,10 @@ async fn queued_upload_is_replicated_immediately() -> Result<()> {
     let fixture = upload_only_fleet(2).await?;
     let slow = fixture.release(&Recipe { migrate_ms: 600_000, ..Recipe::good("release-1") })?;
     run_ok(&fixture, &[0], &format!("push {slow}")).await?;
-    poll_until("the migration runs", async || (fixture.migration_count("release-1") == 1).then_some(()))
-        .await?;
+    poll_until("the migration runs", async || {
+        (fixture.migration_count("release-1") == 1).then_some(())
+    })
+    .await?;
     run_ok(&fixture, &[0], &format!("push {}", release(&fixture, "release-2", 1)?)).await?;
     assert_eq!(fixture.history_at(0).await?[0].phase_kind(), api::v1::RolloutWord::Queued);
     assert!(has_release(&fixture, 1, &last_pushed(&fixture, 0).await?.id));
@@ -170,18 +206,29 @@ async fn queued_upload_is_replicated_immediately() -> Result<()> {
 #[ignore = "needs an older release"]
 async fn older_agent_disables_uploads_but_not_directories() -> Result<()> {
     let mut fixture = TestFleet::new(2).await?;
-    // The older agent is the only voter, so the fleet level cannot rise before that agent has enrolled.
+    // The older agent is the only voter, so the fleet level cannot rise before that agent has
+    // enrolled.
     fixture.fleet.agents[0].program = Some(Released::SECOND.agent()?);
     let fixture = start_fleet(fixture).await?;
     let root = release(&fixture, "release-1", 0)?;
     for agent in [0, 1] {
-        expect_exit(&fixture, &[], agent, &format!("push {root}/bin/serve"), (5, "older than 0.3.0")).await?;
+        expect_exit(
+            &fixture,
+            &[],
+            agent,
+            &format!("push {root}/bin/serve"),
+            (5, "older than 0.3.0"),
+        )
+        .await?;
         run_ok(&fixture, &[agent], &format!("push {root} --wait")).await?;
     }
     assert_eq!(last_pushed(&fixture, 0).await?.source, root);
     let files = tests::FileServer::start().await?;
     let (_, archive) = pack_release(&fixture, "release-2").await?;
     let push = fixture.push(&files.put(Path::new(&archive))?, policy()).await?;
-    assert_eq!((fixture.watch(&push).wait_for_end().await?.exit_code, files.request_count()), (0, 2));
+    assert_eq!(
+        (fixture.watch(&push).wait_for_end().await?.exit_code, files.request_count()),
+        (0, 2)
+    );
     Ok(())
 }

@@ -53,20 +53,29 @@ async fn assert_rolled_back(
     let web = web(&status).context("missing service")?;
     let quarantine: Vec<&str> = web.quarantine.iter().map(|entry| entry.release.as_str()).collect();
     assert_eq!(quarantine, [failed], "{status:#?}");
-    let refusal = fixture.push_at(1, source, None).await?.expect_err("a quarantined release is refused");
+    let refusal =
+        fixture.push_at(1, source, None).await?.expect_err("a quarantined release is refused");
     assert_eq!(exit_code_of(&refusal), Some(5), "{refusal:?}");
-    assert!(refusal.message().contains(failed) && refusal.message().contains("quarantined"), "{refusal:?}");
-    assert!(next_step_of(&refusal).is_some_and(|next| next.contains("quarantine release")), "{refusal:?}");
+    assert!(
+        refusal.message().contains(failed) && refusal.message().contains("quarantined"),
+        "{refusal:?}"
+    );
+    assert!(
+        next_step_of(&refusal).is_some_and(|next| next.contains("quarantine release")),
+        "{refusal:?}"
+    );
     Ok(())
 }
 
-/// Pushes a bad release to a fleet that serves release 1 under load; its canary fails with `reason`.
+/// Pushes a bad release to a fleet that serves release 1 under load; its canary fails with
+/// `reason`.
 async fn assert_canary_fails(bad: Defect, reason: &str, tail: &str) -> Result<()> {
     let (mut fixture, first) = TestFleet::serving(3).await?;
     let before = fixture.pids().await?;
     let load = fixture.load()?;
     let source = fixture.release(&Recipe { bad: Some(bad), ..Recipe::good("release-2") })?;
-    let push = fixture.push(&source, v1::Policy { healthy_deadline_ms: Some(1500), ..policy() }).await?;
+    let push =
+        fixture.push(&source, v1::Policy { healthy_deadline_ms: Some(1500), ..policy() }).await?;
     let failed = push.release.clone().context("missing release")?.id;
     let mut watch = fixture.watch(&push);
     let ended = watch.wait_for_end().await?;
@@ -77,18 +86,23 @@ async fn assert_canary_fails(bad: Defect, reason: &str, tail: &str) -> Result<()
     assert!(ended.rollback.is_some(), "{ended:#?}");
     assert_eq!(ended.rollback_outcome(), v1::Outcome::Completed, "{ended:#?}");
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
-    assert!(!totals.releases.contains_key(&failed), "the bad release should serve no request: {totals:#?}");
+    assert!(
+        !totals.releases.contains_key(&failed),
+        "the bad release should serve no request: {totals:#?}"
+    );
     let event = watch.events.iter().find(|event| event.kind == "host_failed");
     let event = event.with_context(|| format!("no host failed:{}", watch.event_log()))?;
     assert!(event.text.contains(reason) && event.tail.contains(tail), "{event:#?}");
     let canary = event.host.clone().context("missing canary")?;
     let status = fixture.fleet.status().await?;
     let failure = host(&status, &canary).and_then(|host| host.last_failure.clone());
-    let failure = failure.with_context(|| format!("missing last failure of {canary}: {status:#?}"))?;
+    let failure =
+        failure.with_context(|| format!("missing last failure of {canary}: {status:#?}"))?;
     assert!(failure.reason.contains(reason) && failure.tail.contains(tail), "{failure:#?}");
     assert_eq!(failure.cause(), v1::Cause::Release);
     let after = fixture.pids().await?;
-    let changed: Vec<&String> = before.keys().filter(|host| before[*host] != after[*host]).collect();
+    let changed: Vec<&String> =
+        before.keys().filter(|host| before[*host] != after[*host]).collect();
     assert_eq!(changed, [&canary], "no other host should change");
     Ok(())
 }
@@ -108,12 +122,17 @@ async fn unhealthy_release_is_reverted_and_quarantined() -> Result<()> {
 async fn failed_migration_leaves_hosts_unchanged() -> Result<()> {
     let (mut fixture, first) = TestFleet::serving(3).await?;
     let before = fixture.pids().await?;
-    let source = fixture.release(&Recipe { bad: Some(Defect::Migrate), ..Recipe::good("release-2") })?;
+    let source =
+        fixture.release(&Recipe { bad: Some(Defect::Migrate), ..Recipe::good("release-2") })?;
     let push = fixture.push(&source, policy()).await?;
     let failed = push.release.clone().context("missing release")?.id;
     let mut watch = fixture.watch(&push);
     let ended = watch.wait_for_end().await?;
-    assert_eq!((ended.outcome(), ended.exit_code), (v1::Outcome::FailedInMigration, 1), "{ended:#?}");
+    assert_eq!(
+        (ended.outcome(), ended.exit_code),
+        (v1::Outcome::FailedInMigration, 1),
+        "{ended:#?}"
+    );
     assert!(!ended.reason.is_empty(), "{ended:#?}");
     assert_rolled_back(&mut fixture, &first, &source, &failed).await?;
     assert_eq!(fixture.pids().await?, before);
@@ -125,10 +144,11 @@ async fn failed_migration_leaves_hosts_unchanged() -> Result<()> {
         watch.event_log()
     );
     let status = fixture.fleet.status().await?;
-    let migration =
-        web(&status).and_then(|web| web.migrations.iter().find(|migration| migration.release == failed));
-    let state =
-        migration.and_then(|migration| migration.state.clone()).context("missing migration's state")?;
+    let migration = web(&status)
+        .and_then(|web| web.migrations.iter().find(|migration| migration.release == failed));
+    let state = migration
+        .and_then(|migration| migration.state.clone())
+        .context("missing migration's state")?;
     assert_eq!(state.word(), v1::MigrationWord::Failed);
     assert!(state.tail.contains(tail), "{state:#?}");
     Ok(())
@@ -138,7 +158,8 @@ async fn failed_migration_leaves_hosts_unchanged() -> Result<()> {
 #[ignore = "slow"]
 async fn first_rollout_that_fails_leaves_nothing_running() -> Result<()> {
     let mut fixture = TestFleet::formed(3).await?;
-    let source = fixture.release(&Recipe { bad: Some(Defect::Exit), ..Recipe::good("release-1") })?;
+    let source =
+        fixture.release(&Recipe { bad: Some(Defect::Exit), ..Recipe::good("release-1") })?;
     let push = fixture.push(&source, policy()).await?;
     let ended = fixture.watch(&push).wait_for_end().await?;
     assert_eq!((ended.outcome(), ended.exit_code), (v1::Outcome::Failed, 1), "{ended:#?}");
@@ -165,8 +186,9 @@ async fn on_failure_pause_halts_and_abort_rolls_back() -> Result<()> {
     let before = first.release.clone().context("missing release")?.id;
     let script = "if [ \"$DEPLOYINATOR_HOST\" = h3 ]; then echo not on h3; exit 7; fi".to_owned();
     let source = fixture.release(&Recipe { prelude: script, ..Recipe::good("release-2") })?;
-    let push =
-        fixture.push(&source, v1::Policy { on_failure: v1::OnFailure::Pause.into(), ..policy() }).await?;
+    let push = fixture
+        .push(&source, v1::Policy { on_failure: v1::OnFailure::Pause.into(), ..policy() })
+        .await?;
     let release = push.release.clone().context("missing release")?.id;
     let ended = fixture.watch(&push).wait_for_end().await?;
     assert_eq!((ended.outcome(), ended.exit_code), (v1::Outcome::Halted, 3), "{ended:#?}");
@@ -175,7 +197,8 @@ async fn on_failure_pause_halts_and_abort_rolls_back() -> Result<()> {
     let mixed = |status: &v1::StatusResponse| {
         let is_on = |name: &str, wanted: &str| {
             host(status, name).is_some_and(|host| {
-                host.change.is_none() && host.current.as_ref().is_some_and(|current| current.id == wanted)
+                host.change.is_none()
+                    && host.current.as_ref().is_some_and(|current| current.id == wanted)
             })
         };
         is_on("h1", &release)
@@ -185,8 +208,12 @@ async fn on_failure_pause_halts_and_abort_rolls_back() -> Result<()> {
     };
     let description = "the rollout is halted, with h1 and h2 on release 2 and h3 on release 1";
     fixture.fleet.wait_for(description, WAIT_TIMEOUT, mixed).await?;
-    let abort =
-        v1::AbortRequest { service: "web".into(), by: test_operator("it fails"), leave: false, basis: None };
+    let abort = v1::AbortRequest {
+        service: "web".into(),
+        by: test_operator("it fails"),
+        leave: false,
+        basis: None,
+    };
     client(fixture.fleet.agents[2].address).await?.abort(abort).await?;
     let ended = fixture.watch(&push).wait_for_end().await?;
     assert_eq!((ended.outcome(), ended.exit_code), (v1::Outcome::Aborted, 1), "{ended:#?}");
@@ -223,7 +250,10 @@ async fn max_unavailable_limits_parallel_updates() -> Result<()> {
     let counters = fixture.balancer.as_ref().context("missing balancer")?.counters("web");
     assert_eq!(ended.exit_code, 0, "{ended:#?}");
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
-    assert_eq!(counters.in_service_min, 3, "exactly two hosts should update at a time: {counters:?}");
+    assert_eq!(
+        counters.in_service_min, 3,
+        "exactly two hosts should update at a time: {counters:?}"
+    );
     let mut slots_in_use = 0;
     let mut max_slots_in_use = 0;
     for event in &watch.events {

@@ -19,7 +19,8 @@ const RESTART: &str = "restart --service web --wait";
 
 async fn start_fleet(hosts: usize, service_config: &str, first: &Recipe) -> Result<TestFleet> {
     let mut fixture =
-        TestFleet::with_service_config(hosts, &format!("beside = {BESIDE_PORT}\n{service_config}")).await?;
+        TestFleet::with_service_config(hosts, &format!("beside = {BESIDE_PORT}\n{service_config}"))
+            .await?;
     fixture.fleet.start_all()?;
     fixture.fleet.wait_until_formed().await?;
     fixture.serve(first).await?;
@@ -41,8 +42,9 @@ async fn after_first_overlap(hosts: usize) -> Result<TestFleet> {
     for _ in 0..2 {
         run_ok(&fixture, &[0], RESTART).await?;
     }
-    let has_one_process =
-        async || fixture.fleet.agents.iter().all(|agent| service_pids(agent).len() == 1).then_some(());
+    let has_one_process = async || {
+        fixture.fleet.agents.iter().all(|agent| service_pids(agent).len() == 1).then_some(())
+    };
     poll_until("the old processes have exited", has_one_process).await?;
     Ok(fixture)
 }
@@ -50,7 +52,8 @@ async fn after_first_overlap(hosts: usize) -> Result<TestFleet> {
 /// From now on no drain ends while the test runs.
 fn drain_forever(fixture: &TestFleet) {
     let deregistration_delay = Duration::from_secs(3600);
-    let options = GroupOptions { deregistration_delay, drains_in_full: true, ..GroupOptions::default() };
+    let options =
+        GroupOptions { deregistration_delay, drains_in_full: true, ..GroupOptions::default() };
     fixture.balancer.iter().for_each(|balancer| balancer.configure(SERVICE, options.clone()));
 }
 
@@ -72,23 +75,35 @@ async fn single_host_fails_no_request_during_updates() -> Result<()> {
     };
     let fixture = start_fleet(1, "instances = 2\n", &recipe("r1", None)).await?;
     let load = fixture.load()?;
-    let push = |name, bad| anyhow::Ok(format!("push {} --service web", fixture.release(&recipe(name, bad))?));
-    expect_exit(&fixture, &[], 0, &(push("r2", None)? + " --dry-run"), (0, "h1 (blue-green)")).await?;
-    expect_exit(&fixture, &[], 0, &(push("r2", None)? + " --wait"), (0, "granted → starting")).await?;
-    assert_eq!(ports_in_service(&fixture), [BESIDE_PORT, BESIDE_PORT + 1]);
-    expect_exit(&fixture, &[], 0, &(push("r3", Some(Defect::Exit))? + " --wait"), (1, "r3 on side a"))
+    let push = |name, bad| {
+        anyhow::Ok(format!("push {} --service web", fixture.release(&recipe(name, bad))?))
+    };
+    expect_exit(&fixture, &[], 0, &(push("r2", None)? + " --dry-run"), (0, "h1 (blue-green)"))
         .await?;
+    expect_exit(&fixture, &[], 0, &(push("r2", None)? + " --wait"), (0, "granted → starting"))
+        .await?;
+    assert_eq!(ports_in_service(&fixture), [BESIDE_PORT, BESIDE_PORT + 1]);
+    expect_exit(
+        &fixture,
+        &[],
+        0,
+        &(push("r3", Some(Defect::Exit))? + " --wait"),
+        (1, "r3 on side a"),
+    )
+    .await?;
     run_ok(&fixture, &[0], &(push("r4", None)? + " --wait")).await?;
     assert_eq!(ports_in_service(&fixture), [SERVICE_PORT, SERVICE_PORT + 1]);
-    poll_until("only r4 runs", async || (service_pids(&fixture.fleet.agents[0]).len() == 2).then_some(()))
-        .await?;
+    poll_until("only r4 runs", async || {
+        (service_pids(&fixture.fleet.agents[0]).len() == 2).then_some(())
+    })
+    .await?;
     let totals = load.stop().await;
     assert!(totals.requests > 0 && totals.failed == 0, "{totals:?}");
     assert_eq!(["r2", "r3", "r4"].map(|name| fixture.migration_count(name)), [1; 3]);
 
     let logs = run_ok(&fixture, &[0], "logs --service web").await?;
-    let positions =
-        ["r1 on side a", "r2 on side b", "r3 on side a", "r4 on side a"].map(|line| logs.find(line));
+    let positions = ["r1 on side a", "r2 on side b", "r3 on side a", "r4 on side a"]
+        .map(|line| logs.find(line));
     assert!(positions[0].is_some() && positions.is_sorted() && logs.contains("h1/b1"), "{logs}");
     Ok(())
 }
@@ -104,11 +119,16 @@ async fn drain_holds_the_next_push_but_not_a_rollback() -> Result<()> {
     run_ok(&fixture, &[0], "rollback --service web --wait").await?;
     assert_eq!(ports_in_service(&fixture), [SERVICE_PORT; 2]);
     for agent in &fixture.fleet.agents {
-        assert!(service_pids(agent).contains(&pids[&agent.host]), "{} restarted the old release", agent.host);
+        assert!(
+            service_pids(agent).contains(&pids[&agent.host]),
+            "{} restarted the old release",
+            agent.host
+        );
     }
     for (name, migrates) in [("r3", false), ("r4", true)] {
-        let push =
-            fixture.push(&fixture.release(&Recipe { migrates, ..Recipe::good(name) })?, policy()).await?;
+        let push = fixture
+            .push(&fixture.release(&Recipe { migrates, ..Recipe::good(name) })?, policy())
+            .await?;
         let is_waiting = |status: &v1::StatusResponse| {
             hold(status, "retiring").is_some_and(|hold| hold.rollout == Some(push.rollout))
         };
@@ -128,14 +148,17 @@ async fn crash_during_soak_returns_to_the_old_process() -> Result<()> {
     let mut watch = fixture.watch(&push);
     watch.wait_for_phase(HostPhase::Soaking).await?;
     wait_for_output(&fixture, "status", "(idle)").await?;
-    let serves = |h1: &v1::HostStatus| h1.availability() == v1::Availability::In && h1.pid.is_some();
-    let status =
-        fixture.wait_at(0, "h1 is in service", |status| host(status, "h1").is_some_and(serves)).await?;
+    let serves =
+        |h1: &v1::HostStatus| h1.availability() == v1::Availability::In && h1.pid.is_some();
+    let status = fixture
+        .wait_at(0, "h1 is in service", |status| host(status, "h1").is_some_and(serves))
+        .await?;
     let h1 = host(&status, "h1").context("missing h1")?;
     let new = rustix::process::Pid::from_raw(h1.pid().try_into()?).context("missing pid")?;
     tests::signal(new, rustix::process::Signal::KILL)?;
     watch.wait_for_event("the release is quarantined", |event| event.kind == "quarantined").await?;
-    poll_until("r1 is back", async || (ports_in_service(&fixture) == [SERVICE_PORT]).then_some(())).await?;
+    poll_until("r1 is back", async || (ports_in_service(&fixture) == [SERVICE_PORT]).then_some(()))
+        .await?;
     assert_eq!(service_pids(&fixture.fleet.agents[0]), [old]);
     Ok(())
 }
@@ -150,8 +173,11 @@ async fn failed_soak_keeps_serving_if_old_is_quarantined() -> Result<()> {
         .watch(&second)
         .wait_for_event("the canary is updated", |event| event.kind == "host_settled")
         .await?;
-    let long_soak =
-        v1::Policy { soak_ms: Some(600_000), on_failure: v1::OnFailure::Pause.into(), ..canary_only };
+    let long_soak = v1::Policy {
+        soak_ms: Some(600_000),
+        on_failure: v1::OnFailure::Pause.into(),
+        ..canary_only
+    };
     let third = fixture.push(&fixture.release(&Recipe::good("r3"))?, long_soak).await?;
     let canary = fixture.watch(&third).wait_for_phase(HostPhase::Soaking).await?;
     wait_for_output(&fixture, "status", "(idle)").await?;
@@ -162,11 +188,14 @@ async fn failed_soak_keeps_serving_if_old_is_quarantined() -> Result<()> {
     let process = rustix::process::Pid::from_raw(pid.try_into()?).context("missing pid")?;
     tests::signal(process, rustix::process::Signal::STOP)?;
     let is_stuck = |it: &v1::HostStatus| it.phase() == Some(HostPhase::Stuck);
-    fixture.wait_at(0, "the canary is stuck", |status| host(status, &canary).is_some_and(is_stuck)).await?;
+    fixture
+        .wait_at(0, "the canary is stuck", |status| host(status, &canary).is_some_and(is_stuck))
+        .await?;
     tests::signal(process, rustix::process::Signal::CONT)?;
     let agent = &fixture.fleet.agents[fixture.number(&canary)?];
-    let serves =
-        async || (service_pids(agent) == [pid] && ports_in_service(&fixture).len() == 2).then_some(());
+    let serves = async || {
+        (service_pids(agent) == [pid] && ports_in_service(&fixture).len() == 2).then_some(())
+    };
     poll_until("only r3 runs there, and it is in service", serves).await
 }
 
@@ -177,9 +206,13 @@ async fn broken_old_process_is_restarted() -> Result<()> {
     run_ok(&fixture, &[0], RESTART).await?;
     let only_pid = async || <[u32; 1]>::try_from(service_pids(&fixture.fleet.agents[0])).ok();
     let [old] = poll_until("one copy runs", only_pid).await?;
-    let stalls_old_process = Recipe { prelude: format!("kill -STOP {old}; exit 1"), ..Recipe::good("r2") };
+    let stalls_old_process =
+        Recipe { prelude: format!("kill -STOP {old}; exit 1"), ..Recipe::good("r2") };
     let push = fixture
-        .push(&fixture.release(&stalls_old_process)?, v1::Policy { stop_grace_ms: Some(100), ..policy() })
+        .push(
+            &fixture.release(&stalls_old_process)?,
+            v1::Policy { stop_grace_ms: Some(100), ..policy() },
+        )
         .await?;
     assert_eq!(fixture.watch(&push).wait_for_end().await?.exit_code, 1);
     assert_ne!(fixture.pids().await?["h1"], old);
@@ -190,8 +223,10 @@ async fn broken_old_process_is_restarted() -> Result<()> {
 #[ignore = "slow"]
 async fn single_copy_service_halts_without_quarantine() -> Result<()> {
     let lock = tempfile::NamedTempFile::new()?;
-    let prelude =
-        format!("exec 9<'{}'; flock -n 9 || {{ echo the lock is taken; exit 1; }}", lock.path().display());
+    let prelude = format!(
+        "exec 9<'{}'; flock -n 9 || {{ echo the lock is taken; exit 1; }}",
+        lock.path().display()
+    );
     let recipe = |name| Recipe { prelude: prelude.clone(), ..Recipe::good(name) };
     let fixture = start_fleet(1, "", &recipe("r1")).await?;
     let load = fixture.load()?;
@@ -245,14 +280,16 @@ async fn overlap_needs_new_agents_and_blocks_downgrade() -> Result<()> {
     upgrade(&mut fixture, 0).await?;
     fixture.serve(&Recipe::good("r1")).await?;
     let second = fixture.release(&Recipe::good("r2"))?;
-    let refused = fixture.push_at(0, &second, Some(v1::Policy { beside: Some(false), ..policy() })).await?;
+    let refused =
+        fixture.push_at(0, &second, Some(v1::Policy { beside: Some(false), ..policy() })).await?;
     assert!(refused.is_err_and(|status| status.message().contains("fleet level 2")));
     fixture.serve(&Recipe::good("r2")).await?;
     assert_eq!(ports_in_service(&fixture), [SERVICE_PORT; 2]);
 
     upgrade(&mut fixture, 1).await?;
     let third = fixture.release(&Recipe::good("r3"))?;
-    wait_for_output(&fixture, &format!("push {third} --service web --dry-run"), "h1 (blue-green)").await?;
+    wait_for_output(&fixture, &format!("push {third} --service web --dry-run"), "h1 (blue-green)")
+        .await?;
     fixture.serve(&Recipe::good("r3")).await?;
     assert_eq!(ports_in_service(&fixture), [SERVICE_PORT, BESIDE_PORT]);
 
@@ -290,7 +327,8 @@ async fn ports_cannot_be_swapped_during_a_drain() -> Result<()> {
 async fn first_overlap_detects_dependence_on_old_process() -> Result<()> {
     let fixture = start_fleet(1, "", &Recipe::good("r1")).await?;
     let old = tests::service_pid(&fixture.fleet.agents[0])?;
-    // Imitate a program whose second process only hands its work to the first: the new process dies with the old one.
+    // Imitate a program whose second process only hands its work to the first: the new process dies
+    // with the old one.
     let prelude = format!(
         "if kill -0 {old}; then (while kill -0 {old}; do sleep 0.02; done; kill -9 $$) & fi 2>/dev/null"
     );

@@ -1,4 +1,5 @@
-//! `push --dry-run` on a real fleet: every agent predicts the rollout correctly, and nothing changes.
+//! `push --dry-run` on a real fleet: every agent predicts the rollout correctly, and nothing
+//! changes.
 
 use std::{fs, process::Output};
 
@@ -23,9 +24,12 @@ async fn dry_run(
     extra_arguments: &[&str],
 ) -> Result<CliResult> {
     let mut command = tokio::process::Command::from(fixture.fleet.cli());
-    command.args(["push", source, "--service", "web", "--dry-run", "--agent", agent]).args(extra_arguments);
+    command
+        .args(["push", source, "--service", "web", "--dry-run", "--agent", agent])
+        .args(extra_arguments);
     let output = timeout(WAIT_TIMEOUT, command.kill_on_drop(true).output()).await;
-    let Output { status, stdout, stderr } = output.context("waited until deployinator exited")??;
+    let Output { status, stdout, stderr } =
+        output.context("waited until deployinator exited")??;
     let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
     let code = status.code().with_context(|| format!("deployinator exited with {status}"))?;
     Ok(CliResult { code, out: text(stdout), err: text(stderr) })
@@ -52,9 +56,11 @@ async fn every_agent_predicts_the_actual_rollout() -> Result<()> {
     let mut predictions = Vec::new();
     for agent in &fixture.fleet.agents {
         let extra_arguments = ["--output", "json", "--policy", &policy_path];
-        let result = dry_run(&fixture, &agent.address.to_string(), &source, &extra_arguments).await?;
+        let result =
+            dry_run(&fixture, &agent.address.to_string(), &source, &extra_arguments).await?;
         assert_eq!(result.code, 0, "{result:#?}");
-        let json: Value = serde_json::from_str(&result.out).with_context(|| format!("{result:#?}"))?;
+        let json: Value =
+            serde_json::from_str(&result.out).with_context(|| format!("{result:#?}"))?;
         assert_eq!(
             (&json["start"], &json["end"], &json["outcome"]),
             (&"now".into(), &"over".into(), &"completed".into())
@@ -62,16 +68,27 @@ async fn every_agent_predicts_the_actual_rollout() -> Result<()> {
         assert_eq!(json["migration"]["is"], "runs", "{json:#}");
         predictions.push(waves(&json));
     }
-    assert!(predictions.iter().all(|waves| *waves == predictions[0]), "agents differ: {predictions:?}");
-    assert_eq!(predictions[0].iter().map(Vec::len).collect::<Vec<_>>(), [1, 2, 1], "{predictions:?}");
+    assert!(
+        predictions.iter().all(|waves| *waves == predictions[0]),
+        "agents differ: {predictions:?}"
+    );
+    assert_eq!(
+        predictions[0].iter().map(Vec::len).collect::<Vec<_>>(),
+        [1, 2, 1],
+        "{predictions:?}"
+    );
     let address = fixture.fleet.agents[3].address.to_string();
     let result = dry_run(&fixture, &address, &source, &[]).await?;
     for expected in ["would start immediately", "h1", "h4", "nothing was changed"] {
-        assert!(result.code == 0 && result.out.contains(expected), "expected {expected:?} in {result:#?}");
+        assert!(
+            result.code == 0 && result.out.contains(expected),
+            "expected {expected:?} in {result:#?}"
+        );
     }
     let after = fixture.fleet.status_of(0).await?;
-    let service =
-        |status: &v1::StatusResponse| web(status).map(|web| (web.active.clone(), web.policy.clone()));
+    let service = |status: &v1::StatusResponse| {
+        web(status).map(|web| (web.active.clone(), web.policy.clone()))
+    };
     assert_eq!(service(&before), service(&after), "a dry run should change nothing");
     assert_eq!(fixture.history_at(0).await?.len(), 1);
     assert_eq!(fixture.migration_count("release-2"), 0);
@@ -130,7 +147,10 @@ async fn dry_run_reports_blockers_with_exit_codes() -> Result<()> {
         assert!(result.out.contains(expected), "expected {expected:?} in {result:#?}");
     }
     let status = fixture.fleet.status_of(0).await?;
-    assert!(hold(&status, "budget_spent").is_none(), "a dry run should create no hold: {status:#?}");
+    assert!(
+        hold(&status, "budget_spent").is_none(),
+        "a dry run should create no hold: {status:#?}"
+    );
 
     let other = fixture.other_than(&[0, killed])?;
     fixture.fleet.kill(other)?;
@@ -139,6 +159,9 @@ async fn dry_run_reports_blockers_with_exit_codes() -> Result<()> {
         dry_run(&fixture, &address, &good, &[]).await.ok().filter(|result| result.code == 69)
     })
     .await?;
-    assert!(result.code == 69 && result.err.contains(&host), "expected the missing host: {result:#?}");
+    assert!(
+        result.code == 69 && result.err.contains(&host),
+        "expected the missing host: {result:#?}"
+    );
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! Updates of several hosts at once, the fallback from a blue-green update to stopping the old release first, and
-//! rollbacks that must not get stuck.
+//! Updates of several hosts at once, the fallback from a blue-green update to stopping the old
+//! release first, and rollbacks that must not get stuck.
 
 use std::{fs, net::TcpListener};
 
@@ -14,9 +14,11 @@ use tests::{TestFleet, expect_exit, poll_until, run_cli, run_ok, service_pids, w
 const FALLBACK: &str = "now stops the old release first";
 
 async fn start_fleet(hosts: usize, first: &Recipe) -> Result<TestFleet> {
-    let mut fixture =
-        TestFleet::with_service_config(hosts, &format!("beside = {BESIDE_PORT}\nbeside_fallback = true\n"))
-            .await?;
+    let mut fixture = TestFleet::with_service_config(
+        hosts,
+        &format!("beside = {BESIDE_PORT}\nbeside_fallback = true\n"),
+    )
+    .await?;
     fixture.fleet.start_all()?;
     fixture.fleet.wait_until_formed().await?;
     fixture.serve(first).await?;
@@ -25,7 +27,8 @@ async fn start_fleet(hosts: usize, first: &Recipe) -> Result<TestFleet> {
 }
 
 async fn push(fixture: &TestFleet, recipe: &Recipe, expected: (i32, &str)) -> Result<String> {
-    expect_exit(fixture, &[], 0, &format!("push {} --wait", fixture.release(recipe)?), expected).await
+    expect_exit(fixture, &[], 0, &format!("push {} --wait", fixture.release(recipe)?), expected)
+        .await
 }
 
 /// A release whose `bin/serve` begins with these commands.
@@ -37,7 +40,8 @@ fn recipe_with_prelude(name: &str, commands: &str) -> Recipe {
 async fn hosts_change_together_without_a_failed_request() -> Result<()> {
     let fixture = start_fleet(3, &Recipe::good("r1")).await?;
     let load = fixture.load()?;
-    // h1 is the canary. The services on h2 and h3 wait for each other, so they start only if both update at once.
+    // h1 is the canary. The services on h2 and h3 wait for each other, so they start only if both
+    // update at once.
     let dir = fixture.dir().display();
     let barrier = format!(
         "touch '{dir}'/up-$DEPLOYINATOR_HOST
@@ -59,11 +63,16 @@ async fn hosts_change_together_without_a_failed_request() -> Result<()> {
 async fn stop_first_fallback_is_remembered() -> Result<()> {
     let fixture = start_fleet(2, &Recipe::good("r1")).await?;
     let load = fixture.load()?;
-    push(&fixture, &Recipe { bad: Some(Defect::Exit), ..Recipe::good("bad") }, (1, "quarantined")).await?;
-    let lock = format!("exec 9> '{}'/lock-$DEPLOYINATOR_HOST; flock -n 9 || exit 1", fixture.dir().display());
+    push(&fixture, &Recipe { bad: Some(Defect::Exit), ..Recipe::good("bad") }, (1, "quarantined"))
+        .await?;
+    let lock = format!(
+        "exec 9> '{}'/lock-$DEPLOYINATOR_HOST; flock -n 9 || exit 1",
+        fixture.dir().display()
+    );
     push(&fixture, &recipe_with_prelude("r2", &lock), (0, "starting: beside")).await?;
     push(&fixture, &recipe_with_prelude("r3", &lock), (0, FALLBACK)).await?;
-    let output = push(&fixture, &recipe_with_prelude("r4", &lock), (0, "could not run twice")).await?;
+    let output =
+        push(&fixture, &recipe_with_prelude("r4", &lock), (0, "could not run twice")).await?;
     let output = output + &run_ok(&fixture, &[0], "rollback --wait").await?;
     assert!(!output.contains("failed"), "{output}");
     expect_exit(&fixture, &[], 0, "restart web --wait", (0, FALLBACK)).await?;
@@ -82,7 +91,8 @@ async fn second_copy_that_fails_in_its_soak_falls_back() -> Result<()> {
     let policy = fixture.dir().join("long-soak.toml");
     fs::write(&policy, "after_canary = 'together'\nsoak = '8s'")?;
     run_ok(&fixture, &[0], &format!("policy set {} web", policy.display())).await?;
-    // The new process, which runs beside the old one, passes its probe. The test kills it once it is soaking.
+    // The new process, which runs beside the old one, passes its probe. The test kills it once it
+    // is soaking.
     let kill = fixture.dir().join("kill");
     let watchdog = format!(
         "[ $DEPLOYINATOR_SIDE = a ] || (until [ -e '{}' ]; do sleep 0.05; done; kill -9 $$) &",
@@ -124,7 +134,10 @@ async fn busy_port_or_new_instance_count_causes_fallback() -> Result<()> {
         let text = fs::read_to_string(&agent.config)?;
         fs::write(
             &agent.config,
-            text.replace("beside_fallback", "instances = 2\ninstances_at_once = 1\nbeside_fallback"),
+            text.replace(
+                "beside_fallback",
+                "instances = 2\ninstances_at_once = 1\nbeside_fallback",
+            ),
         )?;
     }
     push(&fixture, &Recipe::good("r3"), (0, FALLBACK)).await?;
@@ -138,7 +151,8 @@ async fn rollback_reports_dead_host_and_detects_its_return() -> Result<()> {
     let (mut fixture, _) = TestFleet::serving(3).await?;
     fixture.serve(&Recipe::good("r2")).await?;
     fixture.power_off(2)?;
-    let is_silent = |status: &_| tests::host(status, "h3").is_some_and(|host| host.silent_ms.is_some());
+    let is_silent =
+        |status: &_| tests::host(status, "h3").is_some_and(|host| host.silent_ms.is_some());
     fixture.wait_at(0, "h3 is unreachable", is_silent).await?;
     expect_exit(
         &fixture,
@@ -148,8 +162,14 @@ async fn rollback_reports_dead_host_and_detects_its_return() -> Result<()> {
         (75, "hosts exclude h3"),
     )
     .await?;
-    expect_exit(&fixture, &[], 0, "rollback --urgent", (0, "h3 is unreachable, and the rollback waits"))
-        .await?;
+    expect_exit(
+        &fixture,
+        &[],
+        0,
+        "rollback --urgent",
+        (0, "h3 is unreachable, and the rollback waits"),
+    )
+    .await?;
     run_ok(&fixture, &[0], "hosts exclude h3 --reason off --yes").await?;
     run_ok(&fixture, &[0], "watch").await?;
     push(&fixture, &Recipe::good("r3"), (0, "excluded hosts keep their release")).await?;
@@ -170,7 +190,10 @@ async fn rollback_blames_target_only_if_current_works() -> Result<()> {
     let markers = ["r2", "r3"].map(marker);
     for (name, marker) in ["r2", "r3"].into_iter().zip(&markers) {
         fixture
-            .serve(&recipe_with_prelude(name, &format!("[ ! -e '{}' ] || exit 1", marker.display())))
+            .serve(&recipe_with_prelude(
+                name,
+                &format!("[ ! -e '{}' ] || exit 1", marker.display()),
+            ))
             .await?;
         fs::write(marker, "")?;
     }
@@ -190,8 +213,12 @@ async fn rollback_confirms_repeats_and_refuses_lost_target() -> Result<()> {
     for number in 2..10 {
         fixture.serve(&Recipe::good(&format!("r{number}"))).await?;
     }
-    push(&fixture, &Recipe { bad: Some(Defect::Exit), ..Recipe::good("bad") }, (1, "rolled back")).await?;
-    assert_eq!(crate::applications::data::run_and_decline(&fixture, "rollback", false).await?, Some(5));
+    push(&fixture, &Recipe { bad: Some(Defect::Exit), ..Recipe::good("bad") }, (1, "rolled back"))
+        .await?;
+    assert_eq!(
+        crate::applications::data::run_and_decline(&fixture, "rollback", false).await?,
+        Some(5)
+    );
 
     let copy = fixture.fleet.agents[0].state.join("releases").join(&first.id);
     poll_until("the host has deleted its copy", async || (!copy.exists()).then_some(())).await?;
@@ -205,19 +232,25 @@ async fn rollback_confirms_repeats_and_refuses_lost_target() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn fallback_covers_rollbacks_but_not_a_sole_host() -> Result<()> {
-    let fixture =
-        start_fleet(2, &recipe_with_prelude("r1", &format!("export PORT={}", demo::fleet::SERVICE_PORT)))
-            .await?;
+    let fixture = start_fleet(
+        2,
+        &recipe_with_prelude("r1", &format!("export PORT={}", demo::fleet::SERVICE_PORT)),
+    )
+    .await?;
     let status = fixture.fleet.status().await?;
-    let first = tests::web(&status).and_then(|web| web.completed.clone()).context("missing release")?.id;
+    let first =
+        tests::web(&status).and_then(|web| web.completed.clone()).context("missing release")?.id;
     for name in ["r2", "r3"] {
         push(&fixture, &Recipe::good(name), (0, "starting: beside")).await?;
     }
     expect_exit(&fixture, &[], 0, &format!("rollback --to {first} --wait"), (0, FALLBACK)).await?;
     run_ok(&fixture, &[0], "hosts exclude h2 --reason off --yes").await?;
-    let output =
-        push(&fixture, &Recipe { bad: Some(Defect::Exit), ..Recipe::good("bad") }, (1, "quarantined"))
-            .await?;
+    let output = push(
+        &fixture,
+        &Recipe { bad: Some(Defect::Exit), ..Recipe::good("bad") },
+        (1, "quarantined"),
+    )
+    .await?;
     assert!(!output.contains(FALLBACK), "{output}");
     Ok(())
 }

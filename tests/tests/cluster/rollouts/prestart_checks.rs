@@ -1,4 +1,5 @@
-//! A host that cannot start a release keeps its service running, reports the cause, and resumes once it is fixed.
+//! A host that cannot start a release keeps its service running, reports the cause, and resumes
+//! once it is fixed.
 
 use std::{fs, net::TcpListener};
 
@@ -20,7 +21,8 @@ async fn missing_environment_file_holds_the_push() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let file = folder.path().join("web.env");
     fs::write(&file, "A=1\n")?;
-    let mut fixture = TestFleet::with_service_config(2, &format!("environment_files = [{file:?}]\n")).await?;
+    let mut fixture =
+        TestFleet::with_service_config(2, &format!("environment_files = [{file:?}]\n")).await?;
     fixture.fleet.start_all()?;
     fixture.fleet.wait_until_formed().await?;
     fixture.serve(&Recipe::good("release-1")).await?;
@@ -29,7 +31,8 @@ async fn missing_environment_file_holds_the_push() -> Result<()> {
     fs::remove_file(&file)?;
     let expected = format!("read environment file {}", file.display());
     let source = fixture.release(&Recipe::good("release-2"))?;
-    let (code, output) = run_cli(&fixture, &[0], &format!("push {source} --service web --dry-run")).await?;
+    let (code, output) =
+        run_cli(&fixture, &[0], &format!("push {source} --service web --dry-run")).await?;
     assert!(
         code == 3 && output.contains(&expected) && output.contains("would be blocked there"),
         "{code}: {output}"

@@ -9,8 +9,8 @@ use demo::{
     releases::{Defect, Recipe},
 };
 use tests::{
-    TestFleet, WAIT_TIMEOUT, client, exit_code_of, hold, next_step_of, policy, rollout_phase, test_operator,
-    web,
+    TestFleet, WAIT_TIMEOUT, client, exit_code_of, hold, next_step_of, policy, rollout_phase,
+    test_operator, web,
 };
 
 fn release_id(push: &v1::PushResponse) -> Result<String> {
@@ -74,10 +74,14 @@ async fn newer_push_supersedes_the_active_rollout() -> Result<()> {
         "a superseded release should not be quarantined"
     );
     let events = fixture.events_at(0).await?;
-    let granted = events.iter().filter(|event| event.rollout == Some(old.rollout) && event.kind == "granted");
+    let granted =
+        events.iter().filter(|event| event.rollout == Some(old.rollout) && event.kind == "granted");
     let granted: Vec<_> = granted.filter_map(|event| event.host.clone()).collect();
     assert_eq!(granted, [holder], "the updating host should finish and no other should start");
-    assert_eq!((fixture.migration_count("release-2"), fixture.migration_count("release-3")), (1, 1));
+    assert_eq!(
+        (fixture.migration_count("release-2"), fixture.migration_count("release-3")),
+        (1, 1)
+    );
     Ok(())
 }
 
@@ -104,9 +108,12 @@ async fn push_queues_behind_a_rollback() -> Result<()> {
     assert_eq!((ended.outcome(), ended.exit_code), (v1::Outcome::Completed, 0), "{ended:#?}");
     fixture.wait_until_all_serve(&release_id(&new)?).await?;
     let events = fixture.events_at(1).await?;
-    let rolled_back =
-        events.iter().position(|event| event.rollout == Some(old.rollout) && event.kind == "rollout_ended");
-    let began = events.iter().position(|event| event.rollout == Some(new.rollout) && event.kind == "granted");
+    let rolled_back = events
+        .iter()
+        .position(|event| event.rollout == Some(old.rollout) && event.kind == "rollout_ended");
+    let began = events
+        .iter()
+        .position(|event| event.rollout == Some(new.rollout) && event.kind == "granted");
     assert!(
         rolled_back.context("missing end of the old rollout")?
             < began.context("missing grant of the new rollout")?
@@ -141,7 +148,10 @@ async fn invalid_source_is_refused_without_side_effects() -> Result<()> {
         assert_eq!(exit_code_of(&refusal), Some(5), "{refusal:?}");
         let text = refusal.message();
         assert!(text.contains(expected), "{source:?} is refused without {expected:?}: {text}");
-        assert!(next_step_of(&refusal).is_some_and(|next| next.contains("bin/serve")), "{refusal:?}");
+        assert!(
+            next_step_of(&refusal).is_some_and(|next| next.contains("bin/serve")),
+            "{refusal:?}"
+        );
     }
     let good = fixture.release(&Recipe::good("release-2"))?;
     let request = v1::PushRequest {
@@ -153,8 +163,11 @@ async fn invalid_source_is_refused_without_side_effects() -> Result<()> {
         basis: None,
         ..Default::default()
     };
-    let refusal =
-        client(fixture.fleet.agents[0].address).await?.push(request).await.expect_err("no such service");
+    let refusal = client(fixture.fleet.agents[0].address)
+        .await?
+        .push(request)
+        .await
+        .expect_err("no such service");
     assert_eq!(exit_code_of(&refusal), Some(5), "{refusal:?}");
     assert!(
         refusal.message().contains("api") && refusal.message().contains(SERVICE),
@@ -216,8 +229,12 @@ async fn watch_fails_over_without_gaps_or_duplicates() -> Result<()> {
     let mut watch = fixture.watch(&push);
     let holder = watch.wait_for_phase(HostPhase::Probing).await?;
     let watched = watch.address();
-    let number =
-        fixture.fleet.agents.iter().position(|agent| agent.address == watched).context("missing agent")?;
+    let number = fixture
+        .fleet
+        .agents
+        .iter()
+        .position(|agent| agent.address == watched)
+        .context("missing agent")?;
     eprintln!("{holder} is probed; the watched agent {number} dies");
     fixture.fleet.kill(number)?;
     if fixture.fleet.agents[number].host != holder {
@@ -251,14 +268,21 @@ async fn rollback_restores_the_previous_release() -> Result<()> {
     let source = fixture.release(&Recipe::good("release-2"))?;
     let push = fixture.push(&source, policy()).await?;
     assert_eq!(fixture.watch(&push).wait_for_end().await?.exit_code, 0);
-    let request =
-        v1::RollbackRequest { service: SERVICE.into(), by: test_operator("release 2 is ugly"), basis: None };
-    let rollback = client(fixture.fleet.agents[1].address).await?.rollback(request).await?.into_inner();
+    let request = v1::RollbackRequest {
+        service: SERVICE.into(),
+        by: test_operator("release 2 is ugly"),
+        basis: None,
+    };
+    let rollback =
+        client(fixture.fleet.agents[1].address).await?.rollback(request).await?.into_inner();
     let ended = fixture.watch(&rollback).wait_for_end().await?;
     assert_eq!((ended.outcome(), ended.exit_code), (v1::Outcome::Completed, 0), "{ended:#?}");
     let status = fixture.wait_until_all_serve(&release_id(&first)?).await?;
     assert_eq!(fixture.served_releases().await?, vec![release_id(&first)?; 3]);
-    assert!(web(&status).is_some_and(|web| web.quarantine.is_empty()), "release 2 should not be quarantined");
+    assert!(
+        web(&status).is_some_and(|web| web.quarantine.is_empty()),
+        "release 2 should not be quarantined"
+    );
     let history = fixture.history_at(2).await?;
     assert_eq!(history[0].kind(), v1::RolloutKind::Rollback, "{history:#?}");
     assert_eq!(fixture.migration_count("release-1"), 1, "the migration should not run again");
@@ -317,12 +341,15 @@ async fn paused_rollout_starts_no_host_until_it_is_resumed() -> Result<()> {
     watch.wait_for_phase(HostPhase::Starting).await?;
     let pause = v1::PauseRequest { service: SERVICE.into(), by: test_operator("lunch") };
     client(fixture.fleet.agents[1].address).await?.pause(pause).await?;
-    watch.wait_for_event("the updating host finished", |event| event.kind == "host_settled").await?;
+    watch
+        .wait_for_event("the updating host finished", |event| event.kind == "host_settled")
+        .await?;
     let is_paused = |status: &v1::StatusResponse| {
         hold(status, "paused")
             .is_some_and(|hold| hold.text.contains("test") && hold.ends_when.contains("resume"))
             && rollout_phase(status) == Some(RolloutWord::Rolling)
-            && web(status).is_some_and(|web| web.slots.as_ref().is_some_and(|slots| slots.holders.is_empty()))
+            && web(status)
+                .is_some_and(|web| web.slots.as_ref().is_some_and(|slots| slots.holders.is_empty()))
     };
     let status = fixture
         .fleet
@@ -335,11 +362,18 @@ async fn paused_rollout_starts_no_host_until_it_is_resumed() -> Result<()> {
     client(fixture.fleet.agents[0].address).await?.resume(resume).await?;
     let ended = watch.wait_for_end().await?;
     assert_eq!((ended.outcome(), ended.exit_code), (v1::Outcome::Completed, 0), "{ended:#?}");
-    let paused =
-        watch.events.iter().position(|event| event.kind == "paused").context("missing pause event")?;
-    let resumed =
-        watch.events.iter().position(|event| event.kind == "resumed").context("missing resume event")?;
-    let granted = watch.events[paused..resumed].iter().filter(|event| event.kind == "granted").count();
+    let paused = watch
+        .events
+        .iter()
+        .position(|event| event.kind == "paused")
+        .context("missing pause event")?;
+    let resumed = watch
+        .events
+        .iter()
+        .position(|event| event.kind == "resumed")
+        .context("missing resume event")?;
+    let granted =
+        watch.events[paused..resumed].iter().filter(|event| event.kind == "granted").count();
     assert_eq!(granted, 0, "{}", watch.event_log());
     Ok(())
 }

@@ -11,14 +11,16 @@ use tonic::Code;
 /// While this file exists, releases 2 and 3 do not start.
 const BLOCK_START_FILE: &str = "gate";
 
-/// Deploys releases 1 to 3 to one host, and returns the fleet and the release ids. Each release has a migration, and
-/// releases 2 and 3 have a git revision.
+/// Deploys releases 1 to 3 to one host, and returns the fleet and the release ids. Each release has
+/// a migration, and releases 2 and 3 have a git revision.
 async fn after_three_releases() -> Result<(TestFleet, Vec<String>)> {
     let (fixture, first) = TestFleet::serving(1).await?;
     let mut ids = vec![first.release.context("missing release")?.id];
     for (name, revision) in [("release-2", "2222abcdef"), ("release-3", "3333abcdef")] {
-        let prelude =
-            format!("while [ -e '{}' ]; do sleep 0.05; done", fixture.dir().join(BLOCK_START_FILE).display());
+        let prelude = format!(
+            "while [ -e '{}' ]; do sleep 0.05; done",
+            fixture.dir().join(BLOCK_START_FILE).display()
+        );
         let source = fixture.release(&Recipe { prelude, ..Recipe::good(name) })?;
         run_ok(&fixture, &[0], &format!("push {source} --git-rev {revision} --wait")).await?;
         ids.push(completed_release(&fixture).await?);
@@ -38,11 +40,15 @@ async fn concurrent_rollbacks_go_back_one_release() -> Result<()> {
     let basis = Some(Basis { revision: fixture.fleet.status().await?.revision, active: None });
     // Keep the rollback from finishing until both commands have returned.
     fs::write(fixture.dir().join(BLOCK_START_FILE), "")?;
-    tokio::try_join!(run_ok(&fixture, &[0], "rollback web"), run_ok(&fixture, &[0], "rollback web"))?;
+    tokio::try_join!(
+        run_ok(&fixture, &[0], "rollback web"),
+        run_ok(&fixture, &[0], "rollback web")
+    )?;
     fs::remove_file(fixture.dir().join(BLOCK_START_FILE))?;
     fixture.wait_until_all_serve(&ids[1]).await?;
 
-    let stale_request = RollbackRequest { service: "web".into(), by: test_operator("the same alarm"), basis };
+    let stale_request =
+        RollbackRequest { service: "web".into(), by: test_operator("the same alarm"), basis };
     let refused = client(fixture.fleet.agents[0].address).await?.rollback(stale_request).await;
     assert_eq!(refused.err().map(|status| status.code()), Some(Code::Aborted));
     assert_eq!(fixture.history_at(0).await?.len(), 4);
@@ -55,7 +61,9 @@ async fn rollback_lists_crossed_migrations_and_runs_none() -> Result<()> {
     let (mut fixture, ids) = after_three_releases().await?;
     let output = run_ok(&fixture, &[0], &format!("rollback --to {} --dry-run", ids[0])).await?;
     let listed_migrations = |output: &str| {
-        ids.iter().map(|id| output.contains(&format!("bin/migrate of {}", &id[..12]))).collect::<Vec<_>>()
+        ids.iter()
+            .map(|id| output.contains(&format!("bin/migrate of {}", &id[..12])))
+            .collect::<Vec<_>>()
     };
     assert_eq!(listed_migrations(&output), [false, true, true], "{output}");
     assert_eq!(fixture.history_at(0).await?.len(), 3, "a dry run should change nothing");
@@ -70,10 +78,19 @@ async fn rollback_lists_crossed_migrations_and_runs_none() -> Result<()> {
 async fn rollback_from_an_inactive_release_is_a_no_op() -> Result<()> {
     let (mut fixture, ids) = after_three_releases().await?;
     let bad = fixture.release(&Recipe { bad: Some(Defect::Exit), ..Recipe::good("release-4") })?;
-    assert_eq!(run_cli(&fixture, &[0], &format!("push {bad} --git-rev 4444abcdef --wait")).await?.0, 1);
+    assert_eq!(
+        run_cli(&fixture, &[0], &format!("push {bad} --git-rev 4444abcdef --wait")).await?.0,
+        1
+    );
     for from in ["4444abcdef", &bad] {
-        expect_exit(&fixture, &[], 0, &format!("rollback --from {from} --wait"), (0, "nothing to do"))
-            .await?;
+        expect_exit(
+            &fixture,
+            &[],
+            0,
+            &format!("rollback --from {from} --wait"),
+            (0, "nothing to do"),
+        )
+        .await?;
     }
     expect_exit(&fixture, &[], 0, "rollback --dry-run", (0, "already rolled back")).await?;
     expect_exit(&fixture, &[], 0, "rollback --from 5555", (5, "no release")).await?;

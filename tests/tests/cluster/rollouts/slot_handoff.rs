@@ -38,9 +38,11 @@ async fn dead_leader_is_not_granted_a_slot() -> Result<()> {
     fixture.fleet.kill(leader)?;
     fixture.wait_for_new_leader(leader).await?;
 
-    // The dead host uses up `max_unavailable`. It holds no slot, so excluding it unblocks the rollout.
+    // The dead host uses up `max_unavailable`. It holds no slot, so excluding it unblocks the
+    // rollout.
     let survivor = fixture.other_than(&[leader])?;
-    let is_held = |status: &v1::StatusResponse| !status.stale && hold(status, "host_silent").is_some();
+    let is_held =
+        |status: &v1::StatusResponse| !status.stale && hold(status, "host_silent").is_some();
     fixture.wait_at(survivor, "a hold names the dead host", is_held).await?;
     let by = test_operator("its disk is gone");
     let exclude = v1::HostRequest { service: SERVICE.into(), host: dead.clone(), by };
@@ -52,13 +54,18 @@ async fn dead_leader_is_not_granted_a_slot() -> Result<()> {
         "{ended:#?}{}",
         watch.event_log()
     );
-    let was_granted =
-        watch.events.iter().any(|event| event.kind == "granted" && event.host.as_ref() == Some(&dead));
+    let was_granted = watch
+        .events
+        .iter()
+        .any(|event| event.kind == "granted" && event.host.as_ref() == Some(&dead));
     ensure!(!was_granted, "{dead} was given a slot: {}", watch.event_log());
 
     fixture.fleet.start(leader)?;
-    let include =
-        v1::HostRequest { service: SERVICE.into(), host: dead, by: tests::test_operator("it has a new one") };
+    let include = v1::HostRequest {
+        service: SERVICE.into(),
+        host: dead,
+        by: tests::test_operator("it has a new one"),
+    };
     client(fixture.fleet.agents[survivor].address).await?.include_host(include).await?;
     fixture.wait_until_all_serve(&push.release.context("missing release")?.id).await?;
     Ok(())

@@ -1,5 +1,5 @@
-//! Roles, refusals and compatibility of system releases, which update a host's operating system. The test agents run
-//! without systemd, so they refuse to apply any system release.
+//! Roles, refusals and compatibility of system releases, which update a host's operating system.
+//! The test agents run without systemd, so they refuse to apply any system release.
 
 use std::{fs, net::TcpListener, os::unix::fs::PermissionsExt as _};
 
@@ -19,7 +19,8 @@ async fn start_fleet(mut fixture: TestFleet) -> Result<TestFleet> {
     fixture.fleet.start_all()?;
     fixture.fleet.wait_until_formed().await?;
     let hosts = fixture.fleet.agents.len();
-    let has_reported = |host: &&v1::HostStatus| host.system.as_ref().is_some_and(|it| it.kind == "script");
+    let has_reported =
+        |host: &&v1::HostStatus| host.system.as_ref().is_some_and(|it| it.kind == "script");
     fixture
         .wait_at(0, "all hosts have reported their system", |status| {
             status.system.iter().flat_map(|it| &it.hosts).filter(has_reported).count() == hosts
@@ -55,15 +56,19 @@ async fn role_for_all_services_does_not_cover_the_system() -> Result<()> {
     AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[contacted].config)
         .replace("[people.eve]", "[people.eve]\nservices = ['@system']")?;
     fixture.fleet.start(contacted)?;
-    fixture.wait_at(contacted, "the agent's roles differ", |status| status.other_roles.len() == 1).await?;
+    fixture
+        .wait_at(contacted, "the agent's roles differ", |status| status.other_roles.len() == 1)
+        .await?;
 
     let push = format!("system push {}", release(&fixture)?);
     let bob = person(&fixture, "bob")?;
     let eve = person(&fixture, "eve")?;
     let ci = person(&fixture, "ci")?;
-    expect_exit(&fixture, &ci, contacted, &format!("{push} --wait"), (3, "refuses this system")).await?;
+    expect_exit(&fixture, &ci, contacted, &format!("{push} --wait"), (3, "refuses this system"))
+        .await?;
     expect_exit(&fixture, &ci, contacted, "system reboot", (5, "halted")).await?;
-    expect_exit(&fixture, &ci, contacted, "system reboot --witness", (5, "confirm each other")).await?;
+    expect_exit(&fixture, &ci, contacted, "system reboot --witness", (5, "confirm each other"))
+        .await?;
     expect_exit(&fixture, &ci, contacted, "restart", (5, "needs deployer of web")).await?;
     let refused = (5, "with \"@system\" in people.");
     let exclude = "hosts exclude h1 --reason test --yes";
@@ -104,7 +109,8 @@ async fn system_and_service_commands_stay_separate() -> Result<()> {
     ] {
         println!("{}", expect_exit(&fixture, &[], 0, arguments, expected).await?);
     }
-    let status: Value = serde_json::from_str(&run_ok(&fixture, &[0], "status --output json").await?)?;
+    let status: Value =
+        serde_json::from_str(&run_ok(&fixture, &[0], "status --output json").await?)?;
     assert_eq!(status["services"].as_array().map(Vec::len), Some(1));
     assert_eq!(status["system"]["service"], "@system");
     assert!(!run_ok(&fixture, &[0], "policy show").await?.contains("@system"));
@@ -117,8 +123,10 @@ async fn older_cli_does_not_list_the_system(released: Released) -> Result<()> {
     let fixture = start_fleet(TestFleet::plaintext(1).await?).await?;
     let push = format!("system push {} --wait", release(&fixture)?);
     expect_exit(&fixture, &[], 0, &push, (3, "h1 refuses this system")).await?;
-    for arguments in ["status", "events", "locks list", "hosts list", "cluster show", "policy show"] {
-        let mut old = tokio::process::Command::new(released.agent()?.with_file_name("deployinator"));
+    for arguments in ["status", "events", "locks list", "hosts list", "cluster show", "policy show"]
+    {
+        let mut old =
+            tokio::process::Command::new(released.agent()?.with_file_name("deployinator"));
         old.env_clear().env("DEPLOYINATOR_AGENTS", fixture.fleet.agents[0].address.to_string());
         let output = old.args(arguments.split(' ')).output().await?;
         let names_system = String::from_utf8_lossy(&output.stdout).contains("@system");
@@ -144,11 +152,16 @@ async fn witness_refuses_unrequested_callbacks() -> Result<()> {
     };
     let mut witness =
         ReachabilityClient::connect(format!("http://{}", fixture.fleet.agents[0].address)).await?;
-    assert_eq!(witness.call_back(request.clone()).await.unwrap_err().code(), tonic::Code::PermissionDenied);
-    let request = v1::CallBackRequest { address: fixture.fleet.agents[1].address.to_string(), ..request };
-    let answer =
-        tests::poll_until("the witness knows h2", async || witness.call_back(request.clone()).await.ok())
-            .await?;
+    assert_eq!(
+        witness.call_back(request.clone()).await.unwrap_err().code(),
+        tonic::Code::PermissionDenied
+    );
+    let request =
+        v1::CallBackRequest { address: fixture.fleet.agents[1].address.to_string(), ..request };
+    let answer = tests::poll_until("the witness knows h2", async || {
+        witness.call_back(request.clone()).await.ok()
+    })
+    .await?;
     assert!(answer.get_ref().failure().contains("has not asked"), "{answer:?}");
     assert!(bystander.accept().is_err(), "the witness must not connect to an unrelated listener");
     Ok(())

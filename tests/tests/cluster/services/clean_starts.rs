@@ -9,7 +9,8 @@ use tests::TestFleet;
 /// Imitates `nohup deployinatord run &` on a host with a strict umask.
 const NOHUP_WRAPPER: [&str; 3] = ["sh", "-c", "trap '' HUP; umask 077; exec \"$0\" \"$@\""];
 
-/// A script for a main process that runs the service as a child worker. On SIGHUP, it sends SIGTERM to the worker.
+/// A script for a main process that runs the service as a child worker. On SIGHUP, it sends SIGTERM
+/// to the worker.
 const MASTER: &str = r#"if [ -z "$WORKER" ]; then
     trap 'kill -TERM $worker' HUP
     WORKER=1 "$0" & worker=$!
@@ -22,7 +23,8 @@ fi"#;
 #[ignore = "slow"]
 async fn stop_signal_reaches_only_main_process_under_nohup() -> Result<()> {
     let mut fixture =
-        TestFleet::with_service_config(1, "stop_signal = \"SIGHUP\"\nkill_mode = \"mixed\"\n").await?;
+        TestFleet::with_service_config(1, "stop_signal = \"SIGHUP\"\nkill_mode = \"mixed\"\n")
+            .await?;
     fixture.fleet.agents[0].wrapper = NOHUP_WRAPPER.map(String::from).to_vec();
     fixture.fleet.start_all()?;
     fixture.fleet.wait_until_formed().await?;

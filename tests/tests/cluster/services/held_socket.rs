@@ -1,4 +1,5 @@
-//! Socket activation (`socket = "held"`) on one host without a balancer: the keepers own the listening sockets.
+//! Socket activation (`socket = "held"`) on one host without a balancer: the keepers own the
+//! listening sockets.
 
 use std::fs;
 
@@ -33,13 +34,15 @@ async fn connections_during_restart_reach_the_next_process() -> Result<()> {
     for (name, bad) in [("release-2", None), ("release-3", Some(Defect::Exit))] {
         let start_flag = fixture.dir().join(format!("{name}.gate"));
         let prelude = format!("until [ -e '{}' ]; do sleep 0.05; done", start_flag.display());
-        let push =
-            fixture.push(&fixture.release(&Recipe { bad, prelude, ..Recipe::good(name) })?, policy()).await?;
+        let push = fixture
+            .push(&fixture.release(&Recipe { bad, prelude, ..Recipe::good(name) })?, policy())
+            .await?;
         let mut watch = fixture.watch(&push);
         watch.wait_for_phase(HostPhase::Probing).await?;
         let mut clients = Vec::new();
         for port in [SERVICE_PORT, SERVICE_PORT + 1] {
-            let mut client = TcpStream::connect((fixture.fleet.agents[0].address.ip(), port)).await?;
+            let mut client =
+                TcpStream::connect((fixture.fleet.agents[0].address.ip(), port)).await?;
             client.write_all(b"GET / HTTP/1.0\r\n\r\n").await?;
             clients.push(client);
         }

@@ -5,12 +5,16 @@ use std::{fs, os::unix::fs::PermissionsExt as _};
 use anyhow::{Context, Result};
 use demo::{reaper, releases::Recipe};
 use rustix::process::{Pid, Signal};
-use tests::{TestFleet, WAIT_TIMEOUT, as_pid_1, keeper_of, poll_until, query_release, service_pid, signal};
+use tests::{
+    TestFleet, WAIT_TIMEOUT, as_pid_1, keeper_of, poll_until, query_release, service_pid, signal,
+};
 
-/// A fleet of one host whose agent starts under `init`. Returns `None` if this machine cannot create a PID namespace.
+/// A fleet of one host whose agent starts under `init`. Returns `None` if this machine cannot
+/// create a PID namespace.
 async fn container(service: &str) -> Result<Option<TestFleet>> {
     let Some(mut prefix) = as_pid_1() else { return Ok(None) };
-    // The harness starts `deployinatord run`. This wrapper replaces the subcommand `run` with `init`.
+    // The harness starts `deployinatord run`. This wrapper replaces the subcommand `run` with
+    // `init`.
     prefix.extend(["sh", "-c", "shift; exec \"$0\" init \"$@\""].map(String::from));
     let mut fixture = TestFleet::with_service_config(1, service).await?;
     fixture.fleet.agents[0].wrapper = prefix;
@@ -66,8 +70,10 @@ async fn init_restarts_the_agent_and_reaps_orphans() -> Result<()> {
     signal(find_child(init, "run")?, Signal::KILL)?;
     wait_for_log(&fixture, "(exit status: 64); restarting it in 500ms").await?;
     signal(keeper, Signal::KILL)?;
-    poll_until("the orphaned keeper is reaped", async || fs::metadata(format!("/proc/{keeper}")).err())
-        .await?;
+    poll_until("the orphaned keeper is reaped", async || {
+        fs::metadata(format!("/proc/{keeper}")).err()
+    })
+    .await?;
     query_release(host.address.ip()).await?;
 
     fs::write(&host.config, config)?;
@@ -80,7 +86,9 @@ async fn init_restarts_the_agent_and_reaps_orphans() -> Result<()> {
 #[ignore = "needs namespaces"]
 async fn service_stops_and_returns_with_the_container() -> Result<()> {
     // With `mixed`, the shell's child must get no signal before the shell exits.
-    for (stop, mode, expected) in [(Signal::TERM, "mixed", "0\n"), (Signal::INT, "control-group", "138\n")] {
+    for (stop, mode, expected) in
+        [(Signal::TERM, "mixed", "0\n"), (Signal::INT, "control-group", "138\n")]
+    {
         let service = format!("stop_signal = 'SIGUSR1'\nkill_mode = '{mode}'\n");
         let Some(mut fixture) = container(&service).await? else { return Ok(()) };
         let init = start(&mut fixture).await?;
@@ -88,10 +96,13 @@ async fn service_stops_and_returns_with_the_container() -> Result<()> {
         let result = fixture.dir().join("result");
         let serve = format!("{release}/bin/serve");
         fs::rename(&serve, format!("{serve}.child"))?;
-        let handler = format!("sleep 0.5; kill $!; wait $!; echo $? > \"{}\"; exit", result.display());
+        let handler =
+            format!("sleep 0.5; kill $!; wait $!; echo $? > \"{}\"; exit", result.display());
         fs::write(
             &serve,
-            format!("#!/bin/sh\ntrap '{handler}' USR1\n\"$0.child\" &\nwhile :; do sleep 0.1; done\n"),
+            format!(
+                "#!/bin/sh\ntrap '{handler}' USR1\n\"$0.child\" &\nwhile :; do sleep 0.1; done\n"
+            ),
         )?;
         fs::set_permissions(&serve, fs::Permissions::from_mode(0o755))?;
         let push = fixture.push(&release, tests::policy()).await?;
@@ -105,7 +116,10 @@ async fn service_stops_and_returns_with_the_container() -> Result<()> {
         assert!(!fixture.fleet.log_tail("h1").contains("deployinatord init:"));
 
         start(&mut fixture).await?;
-        assert_eq!(poll_until("the service answers", async || query_release(ip).await.ok()).await?, id);
+        assert_eq!(
+            poll_until("the service answers", async || query_release(ip).await.ok()).await?,
+            id
+        );
         assert_eq!(fixture.migration_count("one"), 1);
     }
     Ok(())

@@ -1,4 +1,5 @@
-//! Several instances per host: they are updated together, and a new count applies at the next deployment.
+//! Several instances per host: they are updated together, and a new count applies at the next
+//! deployment.
 
 use std::fs;
 
@@ -6,7 +7,9 @@ use anyhow::{Context, Result, bail};
 use api::v1::{self, HostPhase};
 use demo::{fleet::SERVICE_PORT, releases::Recipe};
 use localbalancer::TargetState;
-use tests::{TestFleet, WAIT_TIMEOUT, phase_of, policy, poll_until, query_release_at, service_pids};
+use tests::{
+    TestFleet, WAIT_TIMEOUT, phase_of, policy, poll_until, query_release_at, service_pids,
+};
 
 /// A fleet whose hosts have two instances each, that serves release 1.
 async fn with_two_instances(hosts: usize) -> Result<TestFleet> {
@@ -19,7 +22,8 @@ async fn with_two_instances(hosts: usize) -> Result<TestFleet> {
 
 /// How many targets get requests.
 fn targets_in_service(fixture: &TestFleet) -> usize {
-    let targets = fixture.balancer.as_ref().map(|balancer| balancer.targets("web")).unwrap_or_default();
+    let targets =
+        fixture.balancer.as_ref().map(|balancer| balancer.targets("web")).unwrap_or_default();
     targets.iter().filter(|target| target.state == TargetState::InService).count()
 }
 
@@ -42,7 +46,8 @@ async fn kill_holder_during(phase: HostPhase, recipe: Recipe) -> Result<()> {
     bail!("each of {MAX_ATTEMPTS} holders was killed too late")
 }
 
-/// Makes one attempt. Returns `false` if the slot holder had already left `phase` when its agent was killed.
+/// Makes one attempt. Returns `false` if the slot holder had already left `phase` when its agent
+/// was killed.
 async fn try_kill_holder(phase: HostPhase, recipe: &Recipe) -> Result<bool> {
     let mut fixture = with_two_instances(3).await?;
     assert_eq!(targets_in_service(&fixture), 6, "each instance should be a separate target");
@@ -86,7 +91,11 @@ async fn try_kill_holder(phase: HostPhase, recipe: &Recipe) -> Result<bool> {
     );
     if phase == HostPhase::Probing {
         assert_eq!(before.len(), 2, "both instances should have started before the agent died");
-        assert_eq!(service_pids(&fixture.fleet.agents[number]), before, "no instance should restart");
+        assert_eq!(
+            service_pids(&fixture.fleet.agents[number]),
+            before,
+            "no instance should restart"
+        );
     }
     Ok(true)
 }
@@ -94,14 +103,18 @@ async fn try_kill_holder(phase: HostPhase, recipe: &Recipe) -> Result<bool> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn rollout_survives_agent_kill_while_probing() -> Result<()> {
-    kill_holder_during(HostPhase::Probing, Recipe { start_ms: 1000, ..Recipe::good("release-2") }).await
+    kill_holder_during(HostPhase::Probing, Recipe { start_ms: 1000, ..Recipe::good("release-2") })
+        .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn rollout_survives_agent_kill_while_starting() -> Result<()> {
-    kill_holder_during(HostPhase::Starting, Recipe { padding_bytes: 64 << 20, ..Recipe::good("release-2") })
-        .await
+    kill_holder_during(
+        HostPhase::Starting,
+        Recipe { padding_bytes: 64 << 20, ..Recipe::good("release-2") },
+    )
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -117,7 +130,8 @@ async fn instance_count_applies_at_the_next_deployment() -> Result<()> {
         let status = fixture.fleet.stop(number).await?;
         assert!(status.success(), "{status}");
         let config = &fixture.fleet.agents[number].config;
-        let text = fs::read_to_string(config)?.replace("instances = 2", &format!("instances = {instances}"));
+        let text = fs::read_to_string(config)?
+            .replace("instances = 2", &format!("instances = {instances}"));
         fs::write(config, text)?;
         fixture.fleet.start(number)?;
         let settled = |status: &v1::StatusResponse| !status.stale && status.leader.is_some();
@@ -127,14 +141,18 @@ async fn instance_count_applies_at_the_next_deployment() -> Result<()> {
     let release = first.release.context("missing release")?.id;
     fixture.wait_until_all_serve(&release).await?;
     assert_eq!(service_pids(&fixture.fleet.agents[0]), before, "the instances should keep running");
-    assert_eq!((service_pids(&fixture.fleet.agents[1]).len(), targets_in_service(&fixture)), (2, 4));
+    assert_eq!(
+        (service_pids(&fixture.fleet.agents[1]).len(), targets_in_service(&fixture)),
+        (2, 4)
+    );
 
     let push = fixture.push(&fixture.release(&Recipe::good("release-2"))?, policy()).await?;
     let ended = fixture.watch(&push).wait_for_end().await?;
     assert_eq!(ended.exit_code, 0, "{ended:#?}");
     fixture.wait_until_all_serve(&push.release.context("missing release")?.id).await?;
-    let processes =
-        |fixture: &TestFleet| [0, 1].map(|number| service_pids(&fixture.fleet.agents[number]).len());
+    let processes = |fixture: &TestFleet| {
+        [0, 1].map(|number| service_pids(&fixture.fleet.agents[number]).len())
+    };
     assert_eq!((processes(&fixture), targets_in_service(&fixture)), ([1, 3], 4));
     let totals = load.stop().await;
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
@@ -155,13 +173,15 @@ async fn crashed_instance_restarts_alone_and_is_reported() -> Result<()> {
     assert!(restarted.await?.contains(&before[0]), "the other instance should not restart");
     let find_crash_event = async || {
         let events = fixture.events_at(1).await.ok()?;
-        let is_crash =
-            |event: &v1::Event| event.host.as_deref() == Some("h1") && event.text.contains("signal 9");
+        let is_crash = |event: &v1::Event| {
+            event.host.as_deref() == Some("h1") && event.text.contains("signal 9")
+        };
         events.into_iter().find(is_crash)
     };
     poll_until("an event reports the crash on h1", find_crash_event).await?;
     let is_in_service = |status: &v1::StatusResponse| {
-        tests::host(status, "h1").is_some_and(|host| host.availability == i32::from(v1::Availability::In))
+        tests::host(status, "h1")
+            .is_some_and(|host| host.availability == i32::from(v1::Availability::In))
     };
     fixture.fleet.wait_for("h1 is in service again", WAIT_TIMEOUT, is_in_service).await?;
     Ok(())

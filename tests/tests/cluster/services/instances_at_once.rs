@@ -5,7 +5,8 @@ use std::{collections::BTreeSet, fs};
 use anyhow::{Context, Result};
 use demo::{fleet::SERVICE_PORT, releases::Recipe};
 use tests::{
-    AgentCommand, TestFleet, policy, poll_until, query_release_at, run_ok, service_pids, wait_for_output,
+    AgentCommand, TestFleet, policy, poll_until, query_release_at, run_ok, service_pids,
+    wait_for_output,
 };
 
 const SERVICE_CONFIG: &str = "instances = 3\ninstances_at_once = 1\n";
@@ -24,7 +25,8 @@ fn gated_recipe(fixture: &TestFleet, name: &str) -> Recipe {
     )
 }
 
-/// Starts the host with release 1, whose instance 1 exits while the file `broken` exists. Returns the release's id.
+/// Starts the host with release 1, whose instance 1 exits while the file `broken` exists. Returns
+/// the release's id.
 async fn serve(fixture: &mut TestFleet) -> Result<String> {
     fixture.fleet.start_all()?;
     fixture.fleet.wait_until_formed().await?;
@@ -68,7 +70,8 @@ fn pids(fixture: &TestFleet) -> BTreeSet<u32> {
 async fn two_instances_serve_through_every_operation() -> Result<()> {
     let (fixture, first) = start_with_balancer().await?;
     let load = fixture.load()?;
-    let second = fixture.serve(&Recipe::good("release-2")).await?.release.context("missing release")?.id;
+    let second =
+        fixture.serve(&Recipe::good("release-2")).await?.release.context("missing release")?.id;
     assert_all_serve(&fixture, &second).await?;
     let before = pids(&fixture);
     run_ok(&fixture, &[0], "restart --wait").await?;
@@ -77,14 +80,22 @@ async fn two_instances_serve_through_every_operation() -> Result<()> {
     assert_all_serve(&fixture, &first).await?;
 
     let before = pids(&fixture);
-    let bad = fixture.release(&recipe_for_second_instance("release-3", "echo no database; exit 3"))?;
+    let bad =
+        fixture.release(&recipe_for_second_instance("release-3", "echo no database; exit 3"))?;
     let mut watch = fixture.watch(&fixture.push(&bad, policy()).await?);
     let ended = watch.wait_for_end().await?;
     assert_eq!(ended.exit_code, 1, "{ended:#?}");
     let events = format!("{:?}", fixture.events_at(0).await?);
-    assert!(events.contains("instance 1: exited with code 3") && events.contains("no database"), "{events}");
+    assert!(
+        events.contains("instance 1: exited with code 3") && events.contains("no database"),
+        "{events}"
+    );
     assert_all_serve(&fixture, &first).await?;
-    assert_eq!(pids(&fixture).intersection(&before).count(), 1, "the third instance should not restart");
+    assert_eq!(
+        pids(&fixture).intersection(&before).count(),
+        1,
+        "the third instance should not restart"
+    );
 
     let totals = load.stop().await;
     assert_eq!((totals.failed, fewest_in_service(&fixture)?), (0, 2), "{:?}", totals.reasons);
@@ -118,7 +129,8 @@ async fn failed_rollback_leaves_two_instances_serving() -> Result<()> {
 async fn killed_agent_resumes_at_the_same_instance() -> Result<()> {
     let (mut fixture, first) = start_with_balancer().await?;
     let load = fixture.load()?;
-    let push = fixture.push(&fixture.release(&gated_recipe(&fixture, "release-2"))?, policy()).await?;
+    let push =
+        fixture.push(&fixture.release(&gated_recipe(&fixture, "release-2"))?, policy()).await?;
     let second = push.release.clone().context("missing release")?.id;
     wait_for_output(&fixture, "status", "the probe is failing on instance 1 (2 of 3)").await?;
     assert_eq!(
@@ -133,7 +145,11 @@ async fn killed_agent_resumes_at_the_same_instance() -> Result<()> {
 
     assert_eq!(fixture.watch(&push).wait_for_end().await?.exit_code, 0);
     assert_all_serve(&fixture, &second).await?;
-    assert_eq!(pids(&fixture).intersection(&before).count(), 2, "only the third instance should restart");
+    assert_eq!(
+        pids(&fixture).intersection(&before).count(),
+        2,
+        "only the third instance should restart"
+    );
     let totals = load.stop().await;
     assert_eq!((totals.failed, fewest_in_service(&fixture)?), (0, 2), "{:?}", totals.reasons);
     Ok(())
@@ -143,7 +159,8 @@ async fn killed_agent_resumes_at_the_same_instance() -> Result<()> {
 #[ignore = "slow"]
 async fn reboot_mid_update_updates_all_instances() -> Result<()> {
     let (mut fixture, _) = start_with_balancer().await?;
-    let push = fixture.push(&fixture.release(&gated_recipe(&fixture, "release-2"))?, policy()).await?;
+    let push =
+        fixture.push(&fixture.release(&gated_recipe(&fixture, "release-2"))?, policy()).await?;
     wait_for_output(&fixture, "status", "the probe is failing on instance 1 (2 of 3)").await?;
     fixture.power_off(0)?;
     fs::write(fixture.dir().join("gate"), "")?;
@@ -162,14 +179,16 @@ async fn held_sockets_update_in_turn_without_a_balancer() -> Result<()> {
         &format!("[service.web]\nsocket = 'held'\nready = 'notify'\n{SERVICE_CONFIG}"),
     )?;
     let first = serve(&mut fixture).await?;
-    let push = fixture.push(&fixture.release(&gated_recipe(&fixture, "release-2"))?, policy()).await?;
+    let push =
+        fixture.push(&fixture.release(&gated_recipe(&fixture, "release-2"))?, policy()).await?;
     let second = push.release.clone().context("missing release")?.id;
     wait_for_output(&fixture, "status", "the probe is failing on instance 1 (2 of 3)").await?;
     assert_eq!(
         [served_release(&fixture, 0).await?, served_release(&fixture, 2).await?],
         [second.clone(), first]
     );
-    let waiting = tokio::net::TcpStream::connect((fixture.fleet.agents[0].address.ip(), SERVICE_PORT + 1));
+    let waiting =
+        tokio::net::TcpStream::connect((fixture.fleet.agents[0].address.ip(), SERVICE_PORT + 1));
     drop(waiting.await.context("socket of instance 1 should stay open")?);
     fs::write(fixture.dir().join("gate"), "")?;
     assert_eq!(fixture.watch(&push).wait_for_end().await?.exit_code, 0);

@@ -12,11 +12,19 @@ async fn completed_release(fixture: &TestFleet) -> Result<String> {
     Ok(web(&status).and_then(|web| web.completed.clone()).context("missing completed release")?.id)
 }
 
-async fn assert_serves_without_agent(fixture: &mut TestFleet, number: usize, release: &str) -> Result<()> {
-    let ended = poll_until("the agent exits", async || fixture.fleet.take_exit_status(number)).await?;
+async fn assert_serves_without_agent(
+    fixture: &mut TestFleet,
+    number: usize,
+    release: &str,
+) -> Result<()> {
+    let ended =
+        poll_until("the agent exits", async || fixture.fleet.take_exit_status(number)).await?;
     assert_eq!(ended.code(), Some(1));
     let ip = fixture.fleet.agents[number].address.ip();
-    assert_eq!(poll_until("the service answers", async || query_release(ip).await.ok()).await?, release);
+    assert_eq!(
+        poll_until("the service answers", async || query_release(ip).await.ok()).await?,
+        release
+    );
     Ok(())
 }
 
@@ -27,7 +35,10 @@ async fn reboot_with_disk_fault(inject_fault: fn(&Disk) -> Result<()>) -> Result
     inject_fault(&disks[0])?;
     fixture.fleet.start(0)?;
     let ip = fixture.fleet.agents[0].address.ip();
-    assert_eq!(poll_until("the service answers", async || query_release(ip).await.ok()).await?, release);
+    assert_eq!(
+        poll_until("the service answers", async || query_release(ip).await.ok()).await?,
+        release
+    );
     let pid = tests::service_pid(&fixture.fleet.agents[0])?;
     if fixture.fleet.take_exit_status(0).is_none() {
         fixture.fleet.kill(0)?;
@@ -35,7 +46,11 @@ async fn reboot_with_disk_fault(inject_fault: fn(&Disk) -> Result<()>) -> Result
     disks[0].repair()?;
     fixture.fleet.start(0)?;
     fixture.wait_until_all_serve(&release).await?;
-    assert_eq!(tests::service_pids(&fixture.fleet.agents[0]), [pid], "the agent should adopt the process");
+    assert_eq!(
+        tests::service_pids(&fixture.fleet.agents[0]),
+        [pid],
+        "the agent should adopt the process"
+    );
     assert_eq!(fixture.migration_count("release-1"), 1);
     Ok(())
 }
@@ -82,7 +97,10 @@ async fn readdressed_voters_reconnect_by_inventory() -> Result<()> {
     let port = fixture.fleet.agents[0].address.port();
     for agent in &mut fixture.fleet.agents {
         let config = fs::read_to_string(&agent.config)?;
-        fs::write(&agent.config, config.replace(&format!(":{port}\""), &format!(":{}\"", port + 5)))?;
+        fs::write(
+            &agent.config,
+            config.replace(&format!(":{port}\""), &format!(":{}\"", port + 5)),
+        )?;
         agent.address.set_port(port + 5);
     }
     fixture.fleet.start_all()?;

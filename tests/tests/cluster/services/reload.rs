@@ -6,23 +6,26 @@ use anyhow::Result;
 use demo::{fleet::SERVICE_PORT, releases::Recipe};
 use rustix::process::Signal;
 use tests::{
-    AgentCommand, TestFleet, expect_exit, poll_until, query_release_at, run_cli, run_ok, service_pid,
-    wait_for_output,
+    AgentCommand, TestFleet, expect_exit, poll_until, query_release_at, run_cli, run_ok,
+    service_pid, wait_for_output,
 };
 
 /// One host, whose service writes some of its variables to the file `seen`.
 async fn start_fleet() -> Result<(TestFleet, AgentCommand)> {
     let fixture = TestFleet::formed(1).await?;
-    let prelude =
-        format!("echo \"$DEPLOYINATOR_SERVICE ${{GREETING-}}\" > '{}'", fixture.dir().join("seen").display());
+    let prelude = format!(
+        "echo \"$DEPLOYINATOR_SERVICE ${{GREETING-}}\" > '{}'",
+        fixture.dir().join("seen").display()
+    );
     fixture.serve(&Recipe { prelude, ..Recipe::good("release-1") }).await?;
     let daemon = AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[0].config);
     Ok((fixture, daemon))
 }
 
 async fn wait_until_status_lacks(fixture: &TestFleet, needle: &str) -> Result<()> {
-    let is_gone =
-        async || run_cli(fixture, &[0], "status").await.ok().filter(|(_, output)| !output.contains(needle));
+    let is_gone = async || {
+        run_cli(fixture, &[0], "status").await.ok().filter(|(_, output)| !output.contains(needle))
+    };
     poll_until(&format!("the status is without {needle:?}"), is_gone).await.map(drop)
 }
 
@@ -41,8 +44,10 @@ async fn restart_applies_pending_environment_and_port() -> Result<()> {
     )
     .await?;
     fixture.fleet.signal(0, Signal::HUP)?;
-    poll_until("the agent has reloaded", async || fs::read_to_string(&agent.log).ok()?.find("was reloaded"))
-        .await?;
+    poll_until("the agent has reloaded", async || {
+        fs::read_to_string(&agent.log).ok()?.find("was reloaded")
+    })
+    .await?;
     assert_eq!(service_pid(agent)?, pid, "a reload should restart nothing");
     run_ok(&fixture, &[0], "restart --wait").await?;
     assert_eq!(fs::read_to_string(fixture.dir().join("seen"))?, "web bonjour\n");
@@ -71,7 +76,8 @@ async fn reload_applies_only_valid_configuration() -> Result<()> {
     wait_for_output(&fixture, "status", "needs a reload of its agent").await?;
     fixture.fleet.signal(0, Signal::HUP)?;
     wait_for_output(&fixture, "status", "jobs  not deployed yet").await?;
-    wait_for_output(&fixture, "status", "needs a restart of its agent for timers.silent_after").await?;
+    wait_for_output(&fixture, "status", "needs a restart of its agent for timers.silent_after")
+        .await?;
     expect_exit(&fixture, &[], 0, "restart web", (5, "viewer")).await.map(drop)
 }
 
@@ -98,7 +104,9 @@ async fn empty_policy_file_gets_a_warning() -> Result<()> {
     let (fixture, _) = start_fleet().await?;
     let empty = fixture.dir().join("policy.toml");
     fs::write(&empty, "# nothing\n")?;
-    expect_exit(&fixture, &[], 0, &format!("policy set {}", empty.display()), (0, "is empty")).await.map(drop)
+    expect_exit(&fixture, &[], 0, &format!("policy set {}", empty.display()), (0, "is empty"))
+        .await
+        .map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -138,8 +146,12 @@ async fn github_entry_without_repository_gets_a_warning() -> Result<()> {
                  oidc.claims = { actor_id = '456' }\n[service.web]";
     daemon.replace("[service.web]", entry)?;
     fixture.fleet.signal(0, Signal::HUP)?;
-    wait_for_output(&fixture, "status", "h1: may accept tokens from other people's GitHub repositories")
-        .await?;
+    wait_for_output(
+        &fixture,
+        "status",
+        "h1: may accept tokens from other people's GitHub repositories",
+    )
+    .await?;
     run_ok(&fixture, &[0], "status").await?;
     daemon.replace("actor_id", "repository_id = '123', actor_id")?;
     fixture.fleet.signal(0, Signal::HUP)?;

@@ -9,15 +9,16 @@ use demo::{
     releases::Recipe,
 };
 use tests::{
-    TestFleet, WAIT_TIMEOUT, client, host, policy, poll_until, query_release, query_release_at, service_pids,
-    test_operator,
+    TestFleet, WAIT_TIMEOUT, client, host, policy, poll_until, query_release, query_release_at,
+    service_pids, test_operator,
 };
 
 const DB_PORT: u16 = SERVICE_PORT + 10;
 
 /// Starts one host that serves both `web` and `db`. `web` is configured to start after `db`.
 async fn web_after_db() -> Result<(TestFleet, IpAddr)> {
-    let mut fixture = TestFleet::with_service_config(1, "after = [\"db\"]\nafter_limit = \"60s\"\n").await?;
+    let mut fixture =
+        TestFleet::with_service_config(1, "after = [\"db\"]\nafter_limit = \"60s\"\n").await?;
     let agent = &fixture.fleet.agents[0];
     let ip = agent.address.ip();
     let db = format!(
@@ -43,7 +44,9 @@ async fn web_after_db() -> Result<(TestFleet, IpAddr)> {
     poll_until("db serves", async || query_release_at(ip, DB_PORT).await.ok()).await?;
     let steady = |status: &v1::StatusResponse| {
         let db = status.services.iter().find(|service| service.service == "db");
-        db.is_some_and(|db| db.active.is_none() && db.hosts.iter().all(|host| host.current.is_some()))
+        db.is_some_and(|db| {
+            db.active.is_none() && db.hosts.iter().all(|host| host.current.is_some())
+        })
     };
     fixture.fleet.wait_for("db's rollout is over", WAIT_TIMEOUT, steady).await?;
     Ok((fixture, ip))
@@ -63,7 +66,10 @@ async fn service_waits_for_its_dependency_after_boot() -> Result<()> {
     poll_until("web serves again", async || query_release(ip).await.ok()).await?;
     query_release_at(ip, DB_PORT).await.context("web was started before db was healthy")?;
     let after = service_pids(&fixture.fleet.agents[0]);
-    assert!(after.len() == 2 && !after.iter().any(|pid| before.contains(pid)), "{before:?}, {after:?}");
+    assert!(
+        after.len() == 2 && !after.iter().any(|pid| before.contains(pid)),
+        "{before:?}, {after:?}"
+    );
     Ok(())
 }
 

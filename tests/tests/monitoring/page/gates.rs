@@ -25,7 +25,10 @@ async fn run_suggested_command(
     let command = browser.eval(&format!("$('{section} .command code').textContent")).await?;
     run_pasted(
         fixture,
-        &format!("{} {options}", command.as_str().context("missing command")?.replace("WHY", "urgent")),
+        &format!(
+            "{} {options}",
+            command.as_str().context("missing command")?.replace("WHY", "urgent")
+        ),
     )
     .await
 }
@@ -35,11 +38,13 @@ async fn page_commands_pass_gates_until_an_alarm_fires() -> Result<()> {
     let alarm = WebServer::start().await?;
     let url = alarm.url();
     alarm.set_body("ok");
-    let mut fixture = TestFleet::headless(3, &format!("[alarms]\nallow = ['{url}']\npoll = '200ms'\n"))?;
+    let mut fixture =
+        TestFleet::headless(3, &format!("[alarms]\nallow = ['{url}']\npoll = '200ms'\n"))?;
     fixture.fleet.start_all()?;
     fixture.fleet.wait_until_formed().await?;
     fixture.serve(&Recipe::good("first")).await?;
-    let tomorrow = humantime::format_rfc3339(SystemTime::now() + Duration::from_hours(24)).to_string();
+    let tomorrow =
+        humantime::format_rfc3339(SystemTime::now() + Duration::from_hours(24)).to_string();
     let gates = GATES.replace("TOMORROW", tomorrow.split_once('T').context("missing date")?.0);
     fixture
         .set_policy(&format!(
@@ -54,7 +59,8 @@ async fn page_commands_pass_gates_until_an_alarm_fires() -> Result<()> {
     browser.wait_until("!$('main img') && $$('#freeze .command').length == 1").await?;
     browser.assert_renders("frozen").await?;
     browser.visit(&format!("{}services/web", page.url)).await?;
-    run_ok(&fixture, &[0], &format!("push {} web", fixture.release(&Recipe::good("second"))?)).await?;
+    run_ok(&fixture, &[0], &format!("push {} web", fixture.release(&Recipe::good("second"))?))
+        .await?;
     browser.wait_for_text("#attention-web", "frozen by").await?;
     run_suggested_command(&fixture, &browser, "#freeze", "").await?;
 
@@ -66,7 +72,9 @@ async fn page_commands_pass_gates_until_an_alarm_fires() -> Result<()> {
     browser.wait_for_text("[data-gate=holidays]", "Overridden").await?;
     browser.wait_for_text("[data-gate=errors]", "Quiet").await?;
     browser.wait_for_text(".step.warn", "Other hosts").await?;
-    browser.wait_until("$('#phases .lane svg.bar:last-of-type').classList.contains('waiting')").await?;
+    browser
+        .wait_until("$('#phases .lane svg.bar:last-of-type').classList.contains('waiting')")
+        .await?;
     browser.wait_until("!/fence|wave 0|availability/.test($('main').textContent)").await?;
     browser.assert_renders("approval").await?;
     run_suggested_command(&fixture, &browser, "#attention-web", "").await?;

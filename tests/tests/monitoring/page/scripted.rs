@@ -54,7 +54,8 @@ fn service_in_rollout(began_ms: u64) -> v1::ServiceStatus {
         } else if number < UPDATED_HOSTS + HOSTS_PER_TURN {
             host.set_part(PartState::Changing);
             host.set_availability(v1::Availability::Out);
-            host.change = Some(v1::Change { phase: HostPhase::Draining.into(), ..Default::default() });
+            host.change =
+                Some(v1::Change { phase: HostPhase::Draining.into(), ..Default::default() });
             let text = format!("{} is draining", host.host);
             web.holds.push(v1::Hold {
                 name: "changing".into(),
@@ -70,21 +71,35 @@ fn service_in_rollout(began_ms: u64) -> v1::ServiceStatus {
         });
     }
     web.hosts[917].silent_ms = Some(42_000);
-    let phase = Some(v1::RolloutPhase { word: v1::RolloutWord::Rolling.into(), ..Default::default() });
+    let phase =
+        Some(v1::RolloutPhase { word: v1::RolloutWord::Rolling.into(), ..Default::default() });
     let before = web.completed.clone();
-    web.active =
-        Some(v1::Rollout { id: 57, target, before, phase, parts, waves: 2, began_ms, ..Default::default() });
+    web.active = Some(v1::Rollout {
+        id: 57,
+        target,
+        before,
+        phase,
+        parts,
+        waves: 2,
+        began_ms,
+        ..Default::default()
+    });
     web
 }
 
-/// The hosts' phase changes during the rollout. The rollout's first event is omitted, so the timeline starts partway.
+/// The hosts' phase changes during the rollout. The rollout's first event is omitted, so the
+/// timeline starts partway.
 fn events(began_ms: u64) -> Vec<StreamStep<Item>> {
     let mut steps = Vec::new();
     for number in 0..UPDATED_HOSTS + HOSTS_PER_TURN {
         let start_ms = began_ms + number / HOSTS_PER_TURN * TURN_MS;
         let delay_ms = number * 7_919 % 15_000;
         steps.push((start_ms, number, HostPhase::Draining));
-        let later = [(15_000, HostPhase::Probing), (25_000, HostPhase::Soaking), (45_000, HostPhase::Steady)];
+        let later = [
+            (15_000, HostPhase::Probing),
+            (25_000, HostPhase::Soaking),
+            (45_000, HostPhase::Steady),
+        ];
         if number < UPDATED_HOSTS {
             steps.extend(later.map(|(after_ms, to)| (start_ms + delay_ms + after_ms, number, to)));
         }
@@ -106,9 +121,11 @@ fn events(began_ms: u64) -> Vec<StreamStep<Item>> {
 
 async fn open(path: &str) -> Result<(FakeAgent, Page, Browser)> {
     let began_ms = api::millis(UNIX_EPOCH.elapsed()?) - UPDATED_HOSTS / HOSTS_PER_TURN * TURN_MS;
-    let mut stopped = v1::ServiceStatus { stopped: Some(Default::default()), ..service_status("reports", 1) };
+    let mut stopped =
+        v1::ServiceStatus { stopped: Some(Default::default()), ..service_status("reports", 1) };
     stopped.hosts[0].set_availability(v1::Availability::Out);
-    stopped.hosts[0].change = Some(v1::Change { phase: HostPhase::Parked.into(), ..Default::default() });
+    stopped.hosts[0].change =
+        Some(v1::Change { phase: HostPhase::Parked.into(), ..Default::default() });
     let services = vec![service_in_rollout(began_ms), service_status("api", 12), stopped];
     let status = v1::StatusResponse {
         cluster: "c1-88dd8c7e".into(),
@@ -117,7 +134,8 @@ async fn open(path: &str) -> Result<(FakeAgent, Page, Browser)> {
         ..Default::default()
     };
     let events = [events(began_ms)].into_iter().chain(vec![Vec::new(); 500]).collect();
-    let agent = FakeAgent::start(Script { status: Some(Ok(status)), events, ..Script::default() }).await;
+    let agent =
+        FakeAgent::start(Script { status: Some(Ok(status)), events, ..Script::default() }).await;
     let mut cli = std::process::Command::new(Programs::find()?.cli);
     cli.env_clear();
     let page = Page::start(cli, &["--no-open", "--agent", &agent.address().to_string()]).await?;
@@ -136,7 +154,9 @@ async fn thousand_hosts_fit_on_a_few_screens() -> Result<()> {
     browser.wait_for_text("#hosts tbody tr:first-child", &host_name(917)).await?;
     browser.wait_for_text("#timeline", "starts partway").await?;
     browser.assert_renders("large-service").await?;
-    browser.wait_until("$$('#hosts tbody tr').length == 4 && $('html').scrollHeight < 3000").await?;
+    browser
+        .wait_until("$$('#hosts tbody tr').length == 4 && $('html').scrollHeight < 3000")
+        .await?;
     browser.eval("$('#hosts .more a').click()").await?;
     browser.wait_until("$$('#hosts tbody tr').length == 1000").await
 }
@@ -145,7 +165,9 @@ async fn thousand_hosts_fit_on_a_few_screens() -> Result<()> {
 async fn update_keeps_scroll_focus_selection_and_open_details() -> Result<()> {
     let (agent, _page, browser) = open("services/web").await?;
     browser.wait_for_text("#timeline", "starts partway").await?;
-    browser.eval("(window.row = $('#hosts tbody tr:last-child')).querySelector('summary').focus()").await?;
+    browser
+        .eval("(window.row = $('#hosts tbody tr:last-child')).querySelector('summary').focus()")
+        .await?;
     browser.press(&[ENTER]).await?;
     browser
         .eval("getSelection().selectAllChildren($('[open] .names span')), $('[open] .names').scrollTop = 50")
@@ -169,7 +191,9 @@ async fn row_that_moves_keeps_the_focus() -> Result<()> {
     if let Some(Ok(status)) = &mut agent.script().status {
         status.services[1].hosts.clear();
     }
-    browser.wait_until("$$('tbody th').map(it => it.innerText).join() == 'api,web,reports,@system'").await?;
+    browser
+        .wait_until("$$('tbody th').map(it => it.innerText).join() == 'api,web,reports,@system'")
+        .await?;
     assert_eq!(browser.eval("document.activeElement.innerText").await?, "api");
     Ok(())
 }

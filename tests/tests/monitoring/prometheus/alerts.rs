@@ -24,7 +24,8 @@ async fn monitored_fleet() -> Result<(TestFleet, Prometheus)> {
     Ok((fixture, prometheus))
 }
 
-/// Waits until the alert fires, and returns when it became active. Any interruption changes that time.
+/// Waits until the alert fires, and returns when it became active. Any interruption changes that
+/// time.
 async fn firing_since(prometheus: &Prometheus, labels: &str) -> Result<Value> {
     let query = format!(
         "ALERTS_FOR_STATE and ignoring (alertstate) ALERTS{{alertstate='firing', cluster='demo', {labels}}}"
@@ -32,7 +33,8 @@ async fn firing_since(prometheus: &Prometheus, labels: &str) -> Result<Value> {
     Ok(prometheus.wait_for(&query).await?["value"][1].take())
 }
 
-/// Kills the leader once the alerts fire, and checks that they keep firing. Returns the killed host's index.
+/// Kills the leader once the alerts fire, and checks that they keep firing. Returns the killed
+/// host's index.
 async fn assert_alerts_survive_failover(
     fixture: &mut TestFleet,
     prometheus: &Prometheus,
@@ -45,7 +47,8 @@ async fn assert_alerts_survive_failover(
     let leader = fixture.leader().await?;
     fixture.fleet.kill(leader)?;
     firing_since(prometheus, "alertname='DeployinatorHostsSilent'").await?;
-    // Wait until the old leader's samples have left the rules' time window, so that only the new leader's count.
+    // Wait until the old leader's samples have left the rules' time window, so that only the new
+    // leader's count.
     let old = format!("deployinator_leading{{host='{}'}}", fixture.fleet.agents[leader].host);
     prometheus.wait_for(&format!("absent_over_time({old}{ELECTION_WINDOW} offset 2s)")).await?;
     for (labels, before) in alerts.iter().zip(before) {
@@ -59,7 +62,10 @@ async fn crash_loop_and_lost_majority_fire_alerts() -> Result<()> {
     let (mut fixture, prometheus) = monitored_fleet().await?;
     fs::write(fixture.dir().join("broken"), "")?;
     for agent in &fixture.fleet.agents {
-        signal(Pid::from_raw(service_pid(agent)?.try_into()?).context("missing pid")?, Signal::KILL)?;
+        signal(
+            Pid::from_raw(service_pid(agent)?.try_into()?).context("missing pid")?,
+            Signal::KILL,
+        )?;
     }
     prometheus.wait_for("min(deployinator_service_restarts_total) >= 4").await?;
     let alerts = [
@@ -67,7 +73,9 @@ async fn crash_loop_and_lost_majority_fire_alerts() -> Result<()> {
         "alertname='DeployinatorServiceDown', service='web'",
     ];
     let killed = assert_alerts_survive_failover(&mut fixture, &prometheus, &alerts).await?;
-    prometheus.wait_for("max(deployinator_service_healthy + deployinator_service_in_service) == 0").await?;
+    prometheus
+        .wait_for("max(deployinator_service_healthy + deployinator_service_in_service) == 0")
+        .await?;
 
     prometheus.wait_for("absent(ALERTS{alertname='DeployinatorNoLeader'})").await?;
     fixture.fleet.kill(fixture.other_than(&[killed])?)?;
@@ -77,8 +85,11 @@ async fn crash_loop_and_lost_majority_fire_alerts() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn halted_rollout_alert_lasts_until_abort() -> Result<()> {
     let (mut fixture, prometheus) = monitored_fleet().await?;
-    let source = fixture.release(&Recipe { bad: Some(Defect::Exit), ..Recipe::good("release-2") })?;
-    fixture.push(&source, v1::Policy { on_failure: v1::OnFailure::Pause.into(), ..policy() }).await?;
+    let source =
+        fixture.release(&Recipe { bad: Some(Defect::Exit), ..Recipe::good("release-2") })?;
+    fixture
+        .push(&source, v1::Policy { on_failure: v1::OnFailure::Pause.into(), ..policy() })
+        .await?;
     prometheus.wait_for("deployinator_rollout_phase{phase='halted'}").await?;
     let alert = "alertname='DeployinatorNeedsPerson', service='web'";
     let killed = assert_alerts_survive_failover(&mut fixture, &prometheus, &[alert]).await?;

@@ -1,4 +1,5 @@
-//! Tests of the dashboard's panels. Grafana does not run: the tests apply the tiles' value mappings themselves.
+//! Tests of the dashboard's panels. Grafana does not run: the tests apply the tiles' value mappings
+//! themselves.
 
 use anyhow::{Context, Result};
 use demo::releases::{Defect, Recipe};
@@ -38,21 +39,28 @@ pub(super) fn queries() -> Result<Vec<String>> {
 }
 
 fn panel(title: &str) -> Result<Value> {
-    items(&dashboard()?["panels"]).find(|it| it["title"] == title).cloned().context(title.to_owned())
+    items(&dashboard()?["panels"])
+        .find(|it| it["title"] == title)
+        .cloned()
+        .context(title.to_owned())
 }
 
 fn query(panel: &Value) -> &str {
     panel["targets"][0]["expr"].as_str().unwrap_or_default()
 }
 
-/// Formats a series as its name, followed by the text and colour of its value if that has a mapping.
+/// Formats a series as its name, followed by the text and colour of its value if that has a
+/// mapping.
 fn describe(panel: &Value, series: &Value) -> Option<String> {
     let mut name = panel["targets"][0]["legendFormat"].as_str()?.to_owned();
     for label in ["service", "gate", "phase", "outcome"] {
-        name =
-            name.replace(&format!("{{{{{label}}}}}"), series["metric"][label].as_str().unwrap_or_default());
+        name = name.replace(
+            &format!("{{{{{label}}}}}"),
+            series["metric"][label].as_str().unwrap_or_default(),
+        );
     }
-    let mapped = &panel["fieldConfig"]["defaults"]["mappings"][0]["options"][series["value"][1].as_str()?];
+    let mapped =
+        &panel["fieldConfig"]["defaults"]["mappings"][0]["options"][series["value"][1].as_str()?];
     Some(match mapped["text"].as_str().zip(mapped["color"].as_str()) {
         Some((text, color)) => format!("{}: {text}, {color}", name.trim()),
         None => name,
@@ -72,18 +80,24 @@ async fn wait_for_tile(prometheus: &Prometheus, title: &str, expected: &str) -> 
     found.await.with_context(|| format!("the tile shows {last:?}"))
 }
 
-/// Without a mapping for null, Grafana gives a tile without data the colour of the lowest threshold. With the text
-/// mode `name`, it hides the tile's value text.
+/// Without a mapping for null, Grafana gives a tile without data the colour of the lowest
+/// threshold. With the text mode `name`, it hides the tile's value text.
 #[test]
 fn tile_without_data_is_neither_green_nor_blank() -> Result<()> {
     for tile in items(&dashboard()?["panels"]).filter(|it| it["type"] == "stat") {
         let title = &tile["title"];
         let defaults = &tile["fieldConfig"]["defaults"];
         let null = items(&defaults["mappings"]).find(|it| it["options"]["match"] == "null");
-        let result = &null.with_context(|| format!("{title} has no mapping for null"))?["options"]["result"];
-        // A fleet need not have certificates, so missing data in the certificate tile is not shown as an error.
+        let result =
+            &null.with_context(|| format!("{title} has no mapping for null"))?["options"]["result"];
+        // A fleet need not have certificates, so missing data in the certificate tile is not shown
+        // as an error.
         let color = if title == "Next certificate expiry" { "text" } else { "red" };
-        assert_eq!((&result["text"], &result["color"]), (&defaults["noValue"], &color.into()), "{title}");
+        assert_eq!(
+            (&result["text"], &result["color"]),
+            (&defaults["noValue"], &color.into()),
+            "{title}"
+        );
         assert_ne!(tile["options"]["textMode"], "name", "{title}");
     }
     Ok(())
@@ -106,7 +120,8 @@ async fn panels_follow_a_service_through_its_rollouts() -> Result<()> {
     }
     wait_for_tile(&prometheus, "Services", "web: healthy, green").await?;
     wait_for_tile(&prometheus, OUTCOME, "web completed").await?;
-    let failing = fixture.release(&Recipe { bad: Some(Defect::Exit), ..Recipe::good("release-3") })?;
+    let failing =
+        fixture.release(&Recipe { bad: Some(Defect::Exit), ..Recipe::good("release-3") })?;
     fixture.push(&failing, policy()).await?;
     wait_for_tile(&prometheus, OUTCOME, "web rolled_back").await?;
     let failed_probes = panel("Failed probes")?;
@@ -129,7 +144,8 @@ async fn panels_follow_a_service_through_its_rollouts() -> Result<()> {
         prometheus.wait_for(&format!("abs(time() - ({query}) / 1000) < 600")).await?;
     }
 
-    let pid = Pid::from_raw(service_pid(&fixture.fleet.agents[0])?.try_into()?).context("missing pid")?;
+    let pid =
+        Pid::from_raw(service_pid(&fixture.fleet.agents[0])?.try_into()?).context("missing pid")?;
     signal(pid, Signal::STOP)?;
     prometheus.wait_for(&format!("{failed_probes} > 0")).await?;
     wait_for_tile(&prometheus, "Services", "web: down, red").await?;

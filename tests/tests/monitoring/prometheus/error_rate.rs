@@ -1,4 +1,5 @@
-//! Alarms on real traffic, with the files and commands of the guide. Only addresses and times differ.
+//! Alarms on real traffic, with the files and commands of the guide. Only addresses and times
+//! differ.
 
 use std::{fs, process::Stdio};
 
@@ -6,7 +7,8 @@ use anyhow::{Context, Result, bail, ensure};
 use demo::{load::Load, releases::Recipe};
 use rustix::process::Signal;
 use tests::{
-    TestFleet, WAIT_TIMEOUT, code_block, code_blocks, expect_exit, poll_until, run_ok, wait_for_output,
+    TestFleet, WAIT_TIMEOUT, code_block, code_blocks, expect_exit, poll_until, run_ok,
+    wait_for_output,
 };
 use tokio::{process::Command, time::timeout};
 
@@ -15,8 +17,8 @@ use super::server::Prometheus;
 const GATES: &str = include_str!("../../../../docs/examples/gates-and-alarms.md");
 const ALARMS: &str = include_str!("../../../../docs/reference/alarms.md");
 
-/// Rewrites an example's addresses and durations, and keeps its time window always open, because forwarded calls need
-/// the real clock. The cluster tests cover the unchanged window.
+/// Rewrites an example's addresses and durations, and keeps its time window always open, because
+/// forwarded calls need the real clock. The cluster tests cover the unchanged window.
 fn adapt(fixture: &TestFleet, example: &str) -> String {
     example
         .replace("prometheus:9090", &Prometheus::address(fixture).to_string())
@@ -53,7 +55,8 @@ async fn shell(fixture: &TestFleet, person: &str, script: &str, code: i32) -> Re
     shell.env_clear().env("PATH", fixture.agent_program().parent().context("missing folder")?);
     shell.env("DEPLOYINATOR_AGENTS", fixture.fleet.addresses().join(","));
     shell.env("HOME", fixture.dir()).env("USER", person).envs(fixture.person(person)?);
-    let output = timeout(2 * WAIT_TIMEOUT, shell.stdin(Stdio::null()).kill_on_drop(true).output()).await;
+    let output =
+        timeout(2 * WAIT_TIMEOUT, shell.stdin(Stdio::null()).kill_on_drop(true).output()).await;
     let output = output.with_context(|| script.to_owned())??;
     let text = String::from_utf8(output.stdout)?;
     println!("{person}$ {script}\n{text}");
@@ -65,16 +68,24 @@ async fn shell(fixture: &TestFleet, person: &str, script: &str, code: i32) -> Re
 async fn assert_bad_canary_rolls_back(fixture: &TestFleet) -> Result<()> {
     let before = fixture.served_releases().await?;
     let load = fixture.load()?;
-    fixture.release(&Recipe { prelude: "export DEMO_BAD=requests".into(), ..Recipe::good("bad") })?;
+    fixture
+        .release(&Recipe { prelude: "export DEMO_BAD=requests".into(), ..Recipe::good("bad") })?;
     let output = shell(fixture, "ci", "deployinator push ./bad web --wait", 1).await?;
     assert!(output.contains("rolled back") && output.contains("alarm errors fired"), "{output}");
     assert_eq!(fixture.served_releases().await?, before);
     assert!(load.stop().await.reasons.keys().any(|reason| reason.contains("500")));
 
-    let push =
-        fixture.history_at(0).await?.iter().find_map(|it| it.rollback_of).context("missing rollback")?;
+    let push = fixture
+        .history_at(0)
+        .await?
+        .iter()
+        .find_map(|it| it.rollback_of)
+        .context("missing rollback")?;
     let events = fixture.events_at(0).await?;
-    assert_eq!(events.iter().filter(|it| it.rollout == Some(push) && it.kind == "granted").count(), 1);
+    assert_eq!(
+        events.iter().filter(|it| it.rollout == Some(push) && it.kind == "granted").count(),
+        1
+    );
     assert!(events.iter().all(|it| it.kind != "quarantined" && it.kind != "host_failed"));
     Ok(())
 }
@@ -106,7 +117,9 @@ async fn guide_policy_passes_good_and_reverts_bad_release() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn canary_alarm_reverts_errors_and_waits_for_traffic() -> Result<()> {
     let (fixture, prometheus, load) = start_fleet().await?;
-    fixture.set_policy(&(adapt(&fixture, code_block(ALARMS, "Prometheus")?) + "lasting = '4s'")).await?;
+    fixture
+        .set_policy(&(adapt(&fixture, code_block(ALARMS, "Prometheus")?) + "lasting = '4s'"))
+        .await?;
     assert_bad_canary_rolls_back(&fixture).await?;
 
     load.stop().await;

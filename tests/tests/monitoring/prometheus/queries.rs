@@ -22,7 +22,8 @@ async fn invalid_query_results_are_unknown_with_reasons() -> Result<()> {
     fixture.serve(&Recipe::good("release-1")).await?;
     let _prometheus = Prometheus::start(&fixture, &targets).await?;
 
-    // Every query uses `$changed`, so an unknown result blocks the rollout only after the canary has been updated.
+    // Every query uses `$changed`, so an unknown result blocks the rollout only after the canary
+    // has been updated.
     let mut cases = vec![
         (r#"up{instance=~"$changed"} > 1"#, "has no result"),
         (r#"up{instance=~"$unchanged", instance!~`$changed`}"#, "has 2 results"),
@@ -31,7 +32,8 @@ async fn invalid_query_results_are_unknown_with_reasons() -> Result<()> {
         (r#"up{instance=~"$changed"}[1m]"#, "returns a range"),
         (r#"sum(up{instance=~"$changed"}"#, "is invalid"),
     ];
-    // The guide's queries must be valid, and without data they must report an unknown result instead of passing.
+    // The guide's queries must be valid, and without data they must report an unknown result
+    // instead of passing.
     cases.extend(GUIDE.split("'''").skip(1).step_by(2).map(|query| (query, "has no result")));
     let alarms = cases.iter().enumerate().map(|(number, (query, _))| {
         format!("[[alarm]]\nname = 'query{number}'\nprometheus = '{url}'\nquery = '''{query}'''\n")

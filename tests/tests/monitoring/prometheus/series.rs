@@ -43,8 +43,8 @@ const EXPECTED_SERIES: [&str; 19] = [
     "process_resident_memory_bytes > 1e6 < 1e9 and time() - process_start_time_seconds > 0 < 600",
 ];
 
-/// Two hosts in a rollout that overrides a freeze, with a pending contract, system releases, a broken channel
-/// and a receiver that is down.
+/// Two hosts in a rollout that overrides a freeze, with a pending contract, system releases, a
+/// broken channel and a receiver that is down.
 async fn busy_fleet() -> Result<(TestFleet, Vec<SocketAddr>)> {
     let mut fixture = TestFleet::new(2).await?;
     let url = fixture.dir().join("url");
@@ -57,7 +57,8 @@ async fn busy_fleet() -> Result<(TestFleet, Vec<SocketAddr>)> {
         channel.display()
     );
     for agent in &fixture.fleet.agents {
-        AgentCommand::new(fixture.agent_program(), &agent.config).replace("[service.web]", &tables)?;
+        AgentCommand::new(fixture.agent_program(), &agent.config)
+            .replace("[service.web]", &tables)?;
     }
     let targets = enable_metrics(&fixture)?;
     fixture.fleet.start_all()?;
@@ -76,7 +77,9 @@ async fn busy_fleet() -> Result<(TestFleet, Vec<SocketAddr>)> {
     run_ok(&fixture, &[0], "run --job mail").await?;
     let unhealthy = release(&Recipe { bad: Some(Defect::Health), ..Recipe::good("release-2") })?;
     fixture
-        .set_policy("deadlines.healthy = '10m'\n[[gate]]\nname = 'review'\nat = 'done'\napprovals = 1")
+        .set_policy(
+            "deadlines.healthy = '10m'\n[[gate]]\nname = 'review'\nat = 'done'\napprovals = 1",
+        )
         .await?;
     run_ok(&fixture, &[0], "freeze --reason private-token").await?;
     run_ok(&fixture, &[0], &format!("push {unhealthy} web")).await?;

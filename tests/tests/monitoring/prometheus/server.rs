@@ -15,7 +15,8 @@ use tests::{TestFleet, http, poll_until};
 use super::{GUIDE, RULES};
 
 const INSTALL_HINT: &str = "`cargo verify --only monitoring` installs Prometheus";
-/// A shorter replacement for the `[2m]` range that the alert rules use to keep firing through a leader election.
+/// A shorter replacement for the `[2m]` range that the alert rules use to keep firing through a
+/// leader election.
 pub(super) const ELECTION_WINDOW: &str = "[20s]";
 
 pub(super) struct Prometheus {
@@ -24,7 +25,8 @@ pub(super) struct Prometheus {
 }
 
 impl Prometheus {
-    /// Starts a server with the guide's configuration and the packaged rules, both with shorter durations.
+    /// Starts a server with the guide's configuration and the packaged rules, both with shorter
+    /// durations.
     pub(super) async fn start(fixture: &TestFleet, targets: &[SocketAddr]) -> Result<Self> {
         let dir = fixture.dir().join("prometheus");
         fs::create_dir(&dir)?;
@@ -40,18 +42,29 @@ impl Prometheus {
     pub(super) async fn start_for_service(fixture: &TestFleet) -> Result<Self> {
         let dir = fixture.dir().join("prometheus");
         fs::create_dir(&dir)?;
-        let targets: Vec<_> =
-            fixture.fleet.agents.iter().map(|it| SocketAddr::new(it.address.ip(), SERVICE_PORT)).collect();
+        let targets: Vec<_> = fixture
+            .fleet
+            .agents
+            .iter()
+            .map(|it| SocketAddr::new(it.address.ip(), SERVICE_PORT))
+            .collect();
         let job = json!({ "job_name": "web", "scrape_interval": "500ms", "static_configs": [{ "targets": targets }] });
-        Self::run(fixture, &dir, &json!({ "scrape_configs": [job] }).to_string(), targets.len()).await
+        Self::run(fixture, &dir, &json!({ "scrape_configs": [job] }).to_string(), targets.len())
+            .await
     }
 
-    /// The server's listen address. The port can be fixed, because each fixture has its own loopback addresses.
+    /// The server's listen address. The port can be fixed, because each fixture has its own
+    /// loopback addresses.
     pub(super) fn address(fixture: &TestFleet) -> SocketAddr {
         SocketAddr::new(fixture.fleet.agents[0].address.ip(), 7190)
     }
 
-    async fn run(fixture: &TestFleet, dir: &Path, configuration: &str, targets: usize) -> Result<Self> {
+    async fn run(
+        fixture: &TestFleet,
+        dir: &Path,
+        configuration: &str,
+        targets: usize,
+    ) -> Result<Self> {
         fs::write(dir.join("prometheus.yml"), configuration)?;
         let address = Self::address(fixture);
         let mut command = Command::new("prometheus");
@@ -67,7 +80,8 @@ impl Prometheus {
     /// The series that a query returns.
     pub(super) async fn query(&self, query: &str) -> Result<Vec<Value>> {
         let encoded: String = query.bytes().map(|byte| format!("%{byte:02X}")).collect();
-        let (status, body) = http(self.address, &format!("GET /api/v1/query?query={encoded}")).await?;
+        let (status, body) =
+            http(self.address, &format!("GET /api/v1/query?query={encoded}")).await?;
         ensure!(status == 200, "{query}: {body}");
         let mut response: Value = serde_json::from_str(&body)?;
         Ok(serde_json::from_value(response["data"]["result"].take())?)
@@ -94,7 +108,8 @@ impl Drop for Prometheus {
 fn configuration(targets: &[SocketAddr]) -> Result<String> {
     let (_, example) = GUIDE.split_once("```yaml\n").context("the guide has no configuration")?;
     let (example, _) = example.split_once("- targets:").context("the guide has no targets")?;
-    // The scrape interval is also the scrape's timeout. It must exceed the 2 s that a leader without a majority takes.
+    // The scrape interval is also the scrape's timeout. It must exceed the 2 s that a leader
+    // without a majority takes.
     let example = example.replace("/usr/share/deployinator/monitoring/", "").replace("15s", "3s");
     Ok(format!(
         "global:\n  evaluation_interval: 500ms\n{example}- targets: {}\n",

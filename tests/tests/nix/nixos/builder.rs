@@ -48,7 +48,9 @@ fn builder_signs_uploads_and_updates_the_channel() -> Result<()> {
         .as_str()
         .context("missing script")?
         .replace("/run/deployinator-builder", path_str(&run));
-    stdout_of(std::process::Command::new("bash").args(["-euc", &script]).env("PATH", &path).output()?)?;
+    stdout_of(
+        std::process::Command::new("bash").args(["-euc", &script]).env("PATH", &path).output()?,
+    )?;
     assert_eq!(fs::read_to_string(run.join("token"))?, "secret of /ci/token");
     assert_eq!(fs::read_to_string(run.join("signing-key"))?, "secret of /ci/key");
 
@@ -58,17 +60,25 @@ fn builder_signs_uploads_and_updates_the_channel() -> Result<()> {
     std::os::unix::fs::symlink(&release, &link)?;
     let publish = |arguments: &[&str]| {
         let mut command = nix.command(&format!("{publish}/bin/deployinator-publish"));
-        command.env("PATH", &path).env("SIGNING_KEY", nix.path("cache-1.sec")).env("GITHUB_SHA", "1a2b");
+        command
+            .env("PATH", &path)
+            .env("SIGNING_KEY", nix.path("cache-1.sec"))
+            .env("GITHUB_SHA", "1a2b");
         command.env_remove("GITHUB_RUN_ID").env_remove("GITHUB_ACTOR").args(arguments).output()
     };
     let link = path_str(&link);
     stdout_of(publish(&[link])?)?;
-    let narinfo = fs::read_to_string(nix.path("cache").join(format!("{}.narinfo", hash(&release))))?;
-    ensure!(narinfo.contains("\nSig: cache-1:") && narinfo.contains("\nCompression: zstd"), "{narinfo}");
+    let narinfo =
+        fs::read_to_string(nix.path("cache").join(format!("{}.narinfo", hash(&release))))?;
+    ensure!(
+        narinfo.contains("\nSig: cache-1:") && narinfo.contains("\nCompression: zstd"),
+        "{narinfo}"
+    );
     let channel_entry = format!("{{\"path\":\"{release}\",\"git_rev\":\"1a2b\"}}\n");
     assert_eq!(fs::read_to_string(&sent)?, format!("s3 cp - s3://releases/web\n{channel_entry}"));
 
-    // Terraform outputs the channel URL with a `region` parameter, so the script must accept that form.
+    // Terraform outputs the channel URL with a `region` parameter, so the script must accept that
+    // form.
     stdout_of(publish(&["--channel", "s3://releases/jobs?region=eu-west-1", link])?)?;
     assert_eq!(fs::read_to_string(&sent)?, format!("s3 cp - s3://releases/jobs\n{channel_entry}"));
 
@@ -93,7 +103,9 @@ fn runner_uses_host_name_and_builds_flakes_on_disk() -> Result<()> {
     let module = builder(&fixture, "");
     // Building the system also runs ShellCheck on the module's scripts.
     let system = fixture.system(&module)?;
-    let unit = fs::read_to_string(format!("{system}/etc/systemd/system/github-runner-deployinator.service"))?;
+    let unit = fs::read_to_string(format!(
+        "{system}/etc/systemd/system/github-runner-deployinator.service"
+    ))?;
     for expected in [
         " configure https://github.com/acme %H\n",
         "\nWorkingDirectory=/var/cache/deployinator-builder\n",
@@ -102,7 +114,10 @@ fn runner_uses_host_name_and_builds_flakes_on_disk() -> Result<()> {
     ] {
         assert!(unit.contains(expected), "{expected} is not in {unit}");
     }
-    assert_eq!(fixture.eval(&module, "users.users.github-runner-deployinator.isSystemUser")?, json!(true));
+    assert_eq!(
+        fixture.eval(&module, "users.users.github-runner-deployinator.isSystemUser")?,
+        json!(true)
+    );
     let options = fixture.eval(&module, "nix.extraOptions")?;
     assert_eq!(options, "extra-experimental-features = nix-command flakes");
 
@@ -131,7 +146,10 @@ fn terraform_builder_has_auto_upgrade_name_and_label() -> Result<()> {
         .replace("./deployinator/", &format!("{ROOT}/nixos/"));
     assert_eq!(fixture.eval(&module, "system.autoUpgrade.enable")?, json!(true));
     let runner = fixture.eval(&module, RUNNER)?;
-    assert_eq!((&runner["name"], &runner["extraLabels"]), (&json!("runner_name"), &json!(["label"])));
+    assert_eq!(
+        (&runner["name"], &runner["extraLabels"]),
+        (&json!("runner_name"), &json!(["label"]))
+    );
     assert_eq!(runner["extraEnvironment"], json!({ "AWS_REGION": "region" }));
     assert_eq!(
         runner["extraPackages"][1],

@@ -27,8 +27,12 @@ fn secret_paths_are_refused_and_stay_out_of_the_store() -> Result<()> {
         ("notify.team.secret_file", "notify.team.secret_file = @;"),
     ] {
         fixture.assert_refused(&module(setting, path_str(&secret)), &[key, "in quotes"])?;
-        // A quoted store path is accepted, because the user has put that file in the store deliberately.
-        fixture.eval(&module(setting, "\"/nix/store/00000000000000000000000000000000-a\""), CONFIG_ATTR)?;
+        // A quoted store path is accepted, because the user has put that file in the store
+        // deliberately.
+        fixture.eval(
+            &module(setting, "\"/nix/store/00000000000000000000000000000000-a\""),
+            CONFIG_ATTR,
+        )?;
     }
     for entry in fs::read_dir(fixture.nix.store_dir())? {
         let path = entry?.path();
@@ -62,10 +66,12 @@ fn aws_settings_need_a_package_with_aws() -> Result<()> {
 fn mk_default_overrides_a_services_path() -> Result<()> {
     let fixture = NixosFixture::new()?;
     let module = host(
-        &[LISTEN, STORE, WEB, "service.web.environment.PATH = lib.mkDefault \"/opt/bin\";"].concat(),
+        &[LISTEN, STORE, WEB, "service.web.environment.PATH = lib.mkDefault \"/opt/bin\";"]
+            .concat(),
         "",
     );
-    let written = fs::read_to_string(fixture.build(&format!("{{ lib, ... }}: {module}"), CONFIG_ATTR)?)?;
+    let written =
+        fs::read_to_string(fixture.build(&format!("{{ lib, ... }}: {module}"), CONFIG_ATTR)?)?;
     assert!(written.contains(r#""PATH" = "/opt/bin""#), "{written}");
     Ok(())
 }
@@ -124,7 +130,10 @@ fn agent_that_nix_trusts_by_its_group_may_choose_caches() -> Result<()> {
         "systemd.services.deployinatord.serviceConfig.Group = \"ops\";",
     ] {
         fixture.eval(&module("@ops", member), CONFIG_ATTR)?;
-        fixture.assert_refused(&module("@wheel", member), &["Add deploy to nix.settings.trusted-users"])?;
+        fixture.assert_refused(
+            &module("@wheel", member),
+            &["Add deploy to nix.settings.trusted-users"],
+        )?;
     }
     fixture.eval(&module("*", ""), CONFIG_ATTR)?;
     Ok(())

@@ -1,4 +1,5 @@
-//! The refusals and failures of the Terraform example's smoke test, with fakes of the programs that it calls.
+//! The refusals and failures of the Terraform example's smoke test, with fakes of the programs that
+//! it calls.
 
 use std::{fs, process::Command};
 
@@ -7,7 +8,8 @@ use serde_json::{Value, json};
 
 use super::{NixosFixture, ROOT};
 
-/// A fake AWS CLI with three instances. Instance `i-3` has the example's tag only while the file `tagged` exists.
+/// A fake AWS CLI with three instances. Instance `i-3` has the example's tag only while the file
+/// `tagged` exists.
 const AWS: &str = r#"case $* in
 *describe-instances*deployinator:example*) echo i-1; echo i-2; [ ! -e tagged ] || echo i-3 ;;
 *describe-instances*) printf 'i-%s\n' 1 2 3 ;;
@@ -19,9 +21,12 @@ echo "$*" >> changes
 exec sleep 60"#;
 
 fn status(services: &[&str], hosts: &[&str]) -> Value {
-    let hosts: Vec<_> = hosts.iter().map(|host| json!({ "host": host, "availability": "in" })).collect();
-    let services: Vec<_> =
-        services.iter().map(|name| json!({ "service": name, "holds": [], "hosts": hosts })).collect();
+    let hosts: Vec<_> =
+        hosts.iter().map(|host| json!({ "host": host, "availability": "in" })).collect();
+    let services: Vec<_> = services
+        .iter()
+        .map(|name| json!({ "service": name, "holds": [], "hosts": hosts }))
+        .collect();
     json!({ "leader": "i-1", "stale": null, "services": services })
 }
 
@@ -44,7 +49,11 @@ fn smoke_test_checks_the_fleet_and_its_deadline() -> Result<()> {
             .current_dir(file(""))
             .output()?;
         let text = String::from_utf8([output.stdout, output.stderr].concat())?;
-        assert!(output.status.code() == Some(code) && text.contains(expected), "{}: {text}", output.status);
+        assert!(
+            output.status.code() == Some(code) && text.contains(expected),
+            "{}: {text}",
+            output.status
+        );
         Ok(())
     };
     let services = ["web", "worker"];
@@ -53,9 +62,20 @@ fn smoke_test_checks_the_fleet_and_its_deadline() -> Result<()> {
     assert_exit(status(&services, &hosts), &[], 64, "pass --yes")?;
     assert_exit(status(&services, &hosts), &["--yes"], 5, "i-3: no tag deployinator:example")?;
     fs::write(file("tagged"), "")?;
-    assert_exit(status(&["api", "web", "worker"], &hosts), &["--yes"], 5, "other hosts or services")?;
-    assert_exit(status(&services, &["i-1", "i-2", "i-9"]), &["--yes"], 5, "other hosts or services")?;
-    let console = "i-3 is not in the fleet's status; its console says:\n    deployinator: failed: inventory";
+    assert_exit(
+        status(&["api", "web", "worker"], &hosts),
+        &["--yes"],
+        5,
+        "other hosts or services",
+    )?;
+    assert_exit(
+        status(&services, &["i-1", "i-2", "i-9"]),
+        &["--yes"],
+        5,
+        "other hosts or services",
+    )?;
+    let console =
+        "i-3 is not in the fleet's status; its console says:\n    deployinator: failed: inventory";
     assert_exit(status(&services, &hosts[..2]), &["--yes"], 1, console)?;
     assert!(!file("changes").exists());
 

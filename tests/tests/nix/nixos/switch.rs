@@ -1,4 +1,5 @@
-//! Switches between fake systems in a folder, with a fake `systemctl` for which every unit is active.
+//! Switches between fake systems in a folder, with a fake `systemctl` for which every unit is
+//! active.
 
 use std::{fs, os::unix::fs::symlink, path::PathBuf, process::Command};
 
@@ -7,7 +8,8 @@ use tests::userdata;
 
 use super::{LISTEN, NixosFixture, STORE, WEB, host, stdout_of};
 
-/// A fake `systemctl` that appends state-changing calls to the file `calls`. `reboot` also kills its caller.
+/// A fake `systemctl` that appends state-changing calls to the file `calls`. `reboot` also kills
+/// its caller.
 const SYSTEMCTL: &str = r#"case $1 in
 is-active) exit 0 ;;
 is-failed) exec test -e "$DESTDIR/failed" ;;
@@ -51,20 +53,28 @@ impl Host {
 
     /// Returns the exit code of the switch.
     fn switch(&self, system: &str) -> Result<i32> {
-        let switched =
-            self.command(&format!("{system}/bin/switch-to-configuration")).arg("switch").output()?;
+        let switched = self
+            .command(&format!("{system}/bin/switch-to-configuration"))
+            .arg("switch")
+            .output()?;
         switched.status.code().context("missing exit code")
     }
 
-    /// Makes `system` the running system, and runs the EC2 user data script as amazon-init does at each boot.
+    /// Makes `system` the running system, and runs the EC2 user data script as amazon-init does at
+    /// each boot.
     fn boot(&self, system: &str) -> Result<String> {
         let current = self.root.join("run/current-system");
         let _ = fs::remove_file(&current);
         symlink(system, current)?;
-        // The fake `nix-env` always points the system profile at the symlink `wanted`, which each test creates.
+        // The fake `nix-env` always points the system profile at the symlink `wanted`, which each
+        // test creates.
         let wanted = fs::read_link(self.root.join("wanted"))?.display().to_string();
-        let variables =
-            [("config", ""), ("system", "/nix/store/a"), ("substituters", ""), ("trusted_public_keys", "")];
+        let variables = [
+            ("config", ""),
+            ("system", "/nix/store/a"),
+            ("substituters", ""),
+            ("trusted_public_keys", ""),
+        ];
         let script = userdata("nixos.sh.tftpl", &variables)?.replace("/nix/store/a", &wanted);
         // The test's store is not in /nix.
         let script = script.replace("/nix/store/*) return", "/*) return");
@@ -78,7 +88,8 @@ impl Host {
         calls
     }
 
-    /// Builds a stand-in for the stock NixOS machine image: a system without the Deployinator module.
+    /// Builds a stand-in for the stock NixOS machine image: a system without the Deployinator
+    /// module.
     fn image(&self, module: &str) -> Result<String> {
         let built = self.fixture.system(module)?;
         let image = self.root.join("image");
@@ -118,12 +129,16 @@ fn units_find_their_programs_without_usr_bin() -> Result<()> {
         ("deployinatord", "deployinatord deployinatord-keeper nix nix-store"),
         ("deployinator-services", "mkdir sleep"),
     ] {
-        let text =
-            fs::read_to_string(format!("{system}/etc/systemd/system/{unit}.service.d/overrides.conf"))?;
-        let path =
-            text.lines().find_map(|line| line.strip_prefix("Environment=PATH=")).context("missing PATH")?;
-        let finds =
-            |program: &str| path.split(':').any(|folder| PathBuf::from(folder).join(program).exists());
+        let text = fs::read_to_string(format!(
+            "{system}/etc/systemd/system/{unit}.service.d/overrides.conf"
+        ))?;
+        let path = text
+            .lines()
+            .find_map(|line| line.strip_prefix("Environment=PATH="))
+            .context("missing PATH")?;
+        let finds = |program: &str| {
+            path.split(':').any(|folder| PathBuf::from(folder).join(program).exists())
+        };
         for program in programs.split(' ') {
             assert!(finds(program), "{unit} does not find {program} in {path}");
         }

@@ -7,14 +7,18 @@ use serde_json::{Value, json};
 
 use super::{CONFIG_ATTR, LISTEN, NixosFixture, ROOT, STORE, WEB, host};
 
-/// The module of a host without services. `keys` goes into `settings.system`, and `extra` at the top level.
+/// The module of a host without services. `keys` goes into `settings.system`, and `extra` at the
+/// top level.
 pub(super) fn system_host(keys: &str, extra: &str) -> String {
     host(&format!("{LISTEN} {STORE} system = {{ {keys} }};"), extra)
 }
 
 /// Builds the system, and reads its `deployinator.json`.
 pub(super) fn manifest(fixture: &NixosFixture, module: &str) -> Result<Value> {
-    Ok(serde_json::from_slice(&fs::read(format!("{}/deployinator.json", fixture.system(module)?))?)?)
+    Ok(serde_json::from_slice(&fs::read(format!(
+        "{}/deployinator.json",
+        fixture.system(module)?
+    ))?)?)
 }
 
 #[test]
@@ -25,16 +29,20 @@ fn system_has_its_manifest_and_resumes_the_guard() -> Result<()> {
     for (keys, extra, name) in
         [("", "", Some("h1")), ("name = \"web\";", userdata, Some("web")), ("", userdata, None)]
     {
-        let expected =
-            json!({ "name": name, "agent": agent, "trial_boot_obstacles": [], "pre_switch_checks": null });
+        let expected = json!({ "name": name, "agent": agent, "trial_boot_obstacles": [], "pre_switch_checks": null });
         assert_eq!(manifest(&fixture, &system_host(keys, extra))?, expected);
     }
 
     let settings = format!("{LISTEN} {STORE} system = {{ }}; agent.state_dir = \"/srv/state\";");
     let module = host(&settings, "");
-    assert_eq!(fixture.eval(&module, "boot.kernelParams")?, json!(["panic=1", "boot.panic_on_fail"]));
+    assert_eq!(
+        fixture.eval(&module, "boot.kernelParams")?,
+        json!(["panic=1", "boot.panic_on_fail"])
+    );
     let units = format!("{}/etc/systemd/system", fixture.system(&module)?);
-    let unit = fs::read_to_string(format!("{units}/sysinit.target.wants/deployinator-guard-resume.service"))?;
+    let unit = fs::read_to_string(format!(
+        "{units}/sysinit.target.wants/deployinator-guard-resume.service"
+    ))?;
     for expected in [
         r#"ExecStart="/srv/state/system/guard" guard --dir "/srv/state/system""#,
         "DefaultDependencies=no",
@@ -59,7 +67,11 @@ fn manifest_names_the_program_with_the_pre_switch_checks() -> Result<()> {
     let manifest = manifest(&fixture, &module)?;
     let program = manifest["pre_switch_checks"].as_str().context("missing path")?;
     for (action, passes) in [("boot", true), ("switch", false)] {
-        assert_eq!(Command::new(program).args(["/new", action]).status()?.success(), passes, "{action}");
+        assert_eq!(
+            Command::new(program).args(["/new", action]).status()?.success(),
+            passes,
+            "{action}"
+        );
     }
     Ok(())
 }
@@ -84,7 +96,10 @@ fn default_logins_are_the_administrators_plain_keys() -> Result<()> {
         let written = fs::read_to_string(fixture.build(&system_host(keys, &extra), CONFIG_ATTR)?)?;
         let login = |user| format!(r#"{{ "key" = "ssh-rsa AAAA{user}", "user" = "{user}" }}"#);
         let logins = logins.split_whitespace().map(login).collect::<Vec<_>>().join(", ");
-        assert!(written.contains(&format!(r#""ssh" = [{logins}], "ssh_port" = {port} "#)), "{written}");
+        assert!(
+            written.contains(&format!(r#""ssh" = [{logins}], "ssh_port" = {port} "#)),
+            "{written}"
+        );
     }
     let without_sshd = fs::read_to_string(fixture.build(&system_host("", users), CONFIG_ATTR)?)?;
     assert!(without_sshd.contains(r#""system" = { "kind" = "nixos" }"#), "{without_sshd}");
@@ -96,7 +111,11 @@ fn settings_that_defeat_system_releases_are_refused() -> Result<()> {
     let fixture = NixosFixture::new()?;
     for (keys, extra, expected) in [
         ("", "system.autoUpgrade.enable = true;", "system.autoUpgrade would replace"),
-        ("", "systemd.services.deployinatord.serviceConfig.User = \"web\";", "system releases need root"),
+        (
+            "",
+            "systemd.services.deployinatord.serviceConfig.User = \"web\";",
+            "system releases need root",
+        ),
         ("kind = \"script\";", "", "takes only NixOS systems"),
         ("channel.url = \"https://example.com/system\";", "", "set system.signatures"),
     ] {

@@ -11,14 +11,21 @@ use super::{
 };
 use crate::test_nix::path_str;
 
-/// Options in `boot` that prevent a trial boot of a new system. Each is paired with text that its warning must contain.
+/// Options in `boot` that prevent a trial boot of a new system. Each is paired with text that its
+/// warning must contain.
 const OBSTACLES: &[(&str, &str)] = &[
     (r#"loader.grub.default = "saved";"#, "would boot again; remove boot.loader.grub.default"),
     ("loader.grub.default = 2;", "may not be the old system; remove boot.loader.grub.default"),
     (r#"loader.grub.users.ann.password = "made-up";"#, "boot.loader.grub.users"),
     ("loader.grub.configurationLimit = 0;", "configurationLimit to 1 or more, with lib.mkForce"),
-    (r#"loader.grub.mirroredBoots = [ { path = "/boot"; } { path = "/boot2"; } ];"#, "from /boot2,"),
-    (r#"loader.grub = { extraEntriesBeforeNixOS = true; extraEntries = "menuentry A {}"; };"#, "BeforeNixOS"),
+    (
+        r#"loader.grub.mirroredBoots = [ { path = "/boot"; } { path = "/boot2"; } ];"#,
+        "from /boot2,",
+    ),
+    (
+        r#"loader.grub = { extraEntriesBeforeNixOS = true; extraEntries = "menuentry A {}"; };"#,
+        "BeforeNixOS",
+    ),
     (r#"loader.grub.extraConfig = "menuentry A {}";"#, "move the entries"),
     (r#"loader.grub.extraConfig = "serial\n  set default=1";"#, "`set default`"),
     (r#"loader.grub.extraConfig = "set superusers=ann";"#, "`set superusers`"),
@@ -26,7 +33,10 @@ const OBSTACLES: &[(&str, &str)] = &[
     ("loader.timeout = null;", "boot.loader.timeout"),
     ("loader.timeout = -1;", "boot.loader.timeout"),
     ("loader = { systemd-boot.enable = true; timeout = null; };", "boot.loader.timeout"),
-    (r#"loader.systemd-boot = { enable = true; extraInstallCommands = "echo default @saved"; };"#, "@saved"),
+    (
+        r#"loader.systemd-boot = { enable = true; extraInstallCommands = "echo default @saved"; };"#,
+        "@saved",
+    ),
     ("lanzaboote.enable = true; loader.external.enable = true;", "boot.lanzaboote.enable"),
     ("loader.limine.enable = true;", "boot.loader.limine.enable"),
     ("loader.grub.enable = false;", "no boot loader"),
@@ -35,7 +45,10 @@ const OBSTACLES: &[(&str, &str)] = &[
 /// Checks that the module gives exactly one warning, and that it contains `expected`.
 fn assert_warns(fixture: &NixosFixture, module: &str, expected: &str) -> Result<()> {
     let warnings: Vec<String> = serde_json::from_value(fixture.eval(module, "warnings")?)?;
-    assert!(matches!(&warnings[..], [warning] if warning.contains(expected)), "{module}: {warnings:?}");
+    assert!(
+        matches!(&warnings[..], [warning] if warning.contains(expected)),
+        "{module}: {warnings:?}"
+    );
     Ok(())
 }
 
@@ -123,7 +136,11 @@ fn interpolated_path_to_secrets_gets_a_warning() -> Result<()> {
         let setting = format!("service.web.environment_files = [ \"{file}\" ];");
         format!("{{ pkgs, ... }}: {}", host(&[LISTEN, STORE, WEB, &setting].concat(), ""))
     };
-    assert_warns(&fixture, &module(&format!("${{{}}}", path_str(&secret))), "service.web.environment_files")?;
+    assert_warns(
+        &fixture,
+        &module(&format!("${{{}}}", path_str(&secret))),
+        "service.web.environment_files",
+    )?;
     assert_no_warning(&fixture, &module(path_str(&secret)))?;
     assert_no_warning(&fixture, &module("${pkgs.jq}/public.env"))
 }

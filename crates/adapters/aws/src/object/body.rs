@@ -23,6 +23,8 @@ impl ArchiveBody {
 impl Body for ArchiveBody {
     async fn next(&mut self) -> Result<Option<Bytes>, Fault> {
         let chunk = self.response.chunk().await;
-        chunk.map_err(|error| Fault::new(FaultKind::Transient, format!("read {}", self.address), error))
+        chunk.map_err(|error| {
+            Fault::new(FaultKind::Transient, format!("read {}", self.address), error)
+        })
     }
 }

@@ -6,18 +6,20 @@ use model::Backoff;
 
 use super::Bucket;
 
-/// Parameter Store's default quota is 40 calls per second per account. At this rate, ten hosts that read their secrets
-/// concurrently leave a quarter of the quota for other programs.
+/// Parameter Store's default quota is 40 calls per second per account. At this rate, ten hosts that
+/// read their secrets concurrently leave a quarter of the quota for other programs.
 pub const PARAMETERS_PER_SECOND: u32 = 3;
 /// Higher than the rate for Parameter Store, because Secrets Manager has a much larger quota.
 pub const SECRETS_PER_SECOND: u32 = 20;
 /// The rate for a configuration check, which runs once and must finish within seconds.
 pub const CHECKS_PER_SECOND: u32 = 30;
-/// Large enough to read 30 parameters within the two seconds that a service start waits for its secrets.
+/// Large enough to read 30 parameters within the two seconds that a service start waits for its
+/// secrets.
 const BURST: u32 = 25;
 
 const BACKOFF: Backoff = Backoff { first: Duration::from_millis(500), max: Duration::from_secs(8) };
-/// Just enough doublings to reach the maximum backoff. More would slow down recovery after a success.
+/// Just enough doublings to reach the maximum backoff. More would slow down recovery after a
+/// success.
 const MAX_DOUBLINGS: u32 = 4;
 
 /// Decides when the next read may begin. The caller supplies a monotonic time.
@@ -32,10 +34,15 @@ impl Limiter {
     /// Starts with a full burst.
     #[must_use]
     pub fn new(reads_per_second: u32) -> Self {
-        Self { bucket: Bucket::new(reads_per_second, BURST), paused_until: Duration::ZERO, doublings: 0 }
+        Self {
+            bucket: Bucket::new(reads_per_second, BURST),
+            paused_until: Duration::ZERO,
+            doublings: 0,
+        }
     }
 
-    /// Takes a token, or returns how long to wait before retrying. Nothing is reserved, so a cancelled wait costs no token.
+    /// Takes a token, or returns how long to wait before retrying. Nothing is reserved, so a
+    /// cancelled wait costs no token.
     pub fn wait(&mut self, now: Duration) -> Option<Duration> {
         let wait = self.paused_until.saturating_sub(now).max(self.bucket.wait(now));
         if wait.is_zero() {

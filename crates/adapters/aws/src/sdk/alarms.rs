@@ -13,7 +13,8 @@ use super::{
 use crate::{error::CallError, permissions::Action, rate_limit::Bucket};
 
 const RESPONSE_LIMIT_BYTES: usize = 512 * 1024;
-/// A response has one list per alarm type. Its key is the plural of the type, such as `MetricAlarms`.
+/// A response has one list per alarm type. Its key is the plural of the type, such as
+/// `MetricAlarms`.
 const ALARM_TYPES: [&str; 3] = ["MetricAlarm", "CompositeAlarm", "LogAlarm"];
 
 /// Reads alarms. It has its own rate limit, so load balancer calls never wait for it.
@@ -52,11 +53,14 @@ impl Alarms {
         }
     }
 
-    /// Asks for log alarms separately, so that an endpoint without that type still serves the other alarms.
+    /// Asks for log alarms separately, so that an endpoint without that type still serves the other
+    /// alarms.
     async fn find(&self, alarm: &AlarmArn) -> Result<Value, CallError> {
         let (standard_types, log_types) = ALARM_TYPES.split_at(2);
-        let response =
-            self.api.rate_limited(Action::DescribeAlarms, self.describe(alarm, standard_types)).await?;
+        let response = self
+            .api
+            .rate_limited(Action::DescribeAlarms, self.describe(alarm, standard_types))
+            .await?;
         if entry(alarm, &response).is_some() {
             return Ok(response);
         }
@@ -65,19 +69,24 @@ impl Alarms {
 
     async fn describe(&self, alarm: &AlarmArn, types: &[&str]) -> Result<Value, CallError> {
         let transport_error = |message| CallError::Transport { message };
-        let url =
-            endpoint(&self.config, Service::CloudWatch, &alarm.region).await.map_err(transport_error)?;
+        let url = endpoint(&self.config, Service::CloudWatch, &alarm.region)
+            .await
+            .map_err(transport_error)?;
         let credentials = self.credential_cache.credentials().await?;
         // CloudWatch omits composite and log alarms unless `AlarmTypes` requests them.
         let body = json!({ "AlarmNames": [alarm.name], "AlarmTypes": types });
         let mut request =
             post(&url, "application/x-amz-json-1.0", body.to_string()).map_err(transport_error)?;
-        request.headers_mut().insert("x-amz-target", "GraniteServiceVersion20100801.DescribeAlarms");
+        request
+            .headers_mut()
+            .insert("x-amz-target", "GraniteServiceVersion20100801.DescribeAlarms");
         sign_request(&mut request, Service::CloudWatch, credentials, &alarm.region)
             .map_err(transport_error)?;
         let (response, bytes) = send(&self.client, request, RESPONSE_LIMIT_BYTES).await?;
         match response.status().as_u16() {
-            200 => serde_json::from_slice(&bytes).map_err(|_| CallError::Unreadable { status: 200 }),
+            200 => {
+                serde_json::from_slice(&bytes).map_err(|_| CallError::Unreadable { status: 200 })
+            }
             status => Err(CallError::read(status, &String::from_utf8_lossy(&bytes))),
         }
     }
@@ -85,7 +94,8 @@ impl Alarms {
 
 fn entry<'r>(alarm: &AlarmArn, response: &'r Value) -> Option<&'r Value> {
     let lists = ALARM_TYPES.into_iter().filter_map(|kind| response[format!("{kind}s")].as_array());
-    // Compare ARNs: the request contains only the name, but the configured ARN may belong to another account.
+    // Compare ARNs: the request contains only the name, but the configured ARN may belong to
+    // another account.
     lists.flatten().find(|entry| entry["AlarmArn"] == alarm.arn)
 }
 
@@ -119,9 +129,11 @@ mod tests {
 
     #[test]
     fn partially_evaluated_alarm_is_unknown() {
-        let alarm: AlarmArn = "arn:aws:cloudwatch:eu-central-1:123456789012:alarm:web".parse().unwrap();
+        let alarm: AlarmArn =
+            "arn:aws:cloudwatch:eu-central-1:123456789012:alarm:web".parse().unwrap();
         let read = |evaluation: Option<&str>| {
-            let entry = json!({ "AlarmArn": alarm.arn, "StateValue": "OK", "EvaluationState": evaluation });
+            let entry =
+                json!({ "AlarmArn": alarm.arn, "StateValue": "OK", "EvaluationState": evaluation });
             reading(&alarm, &json!({ "MetricAlarms": [entry] }))
         };
         assert_eq!(read(None), AlarmReading::Quiet);

@@ -1,13 +1,15 @@
 //! Invalidates cached credentials that AWS rejects as expired or invalid.
 //!
-//! The SDK caches credentials until their stated expiry. If AWS rejects them earlier (the role was replaced, or a clock
-//! is wrong), the SDK would keep using them for hours.
+//! The SDK caches credentials until their stated expiry. If AWS rejects them earlier (the role was
+//! replaced, or a clock is wrong), the SDK would keep using them for hours.
 
 use std::sync::{Arc, PoisonError, RwLock};
 
 use aws_config::identity::IdentityCache;
 use aws_smithy_runtime_api::client::{
-    identity::{IdentityFuture, ResolveCachedIdentity, SharedIdentityCache, SharedIdentityResolver},
+    identity::{
+        IdentityFuture, ResolveCachedIdentity, SharedIdentityCache, SharedIdentityResolver,
+    },
     runtime_components::RuntimeComponents,
 };
 use aws_smithy_types::config_bag::ConfigBag;
@@ -39,6 +41,8 @@ impl ResolveCachedIdentity for ResettableCache {
         config: &'a ConfigBag,
     ) -> IdentityFuture<'a> {
         let cache = self.0.read().unwrap_or_else(PoisonError::into_inner).clone();
-        IdentityFuture::new(async move { cache.resolve_cached_identity(resolver, components, config).await })
+        IdentityFuture::new(async move {
+            cache.resolve_cached_identity(resolver, components, config).await
+        })
     }
 }

@@ -67,8 +67,8 @@ impl GroupState {
         self.records.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records a target's zone and QUIC server id. The group discards them on deregistration, but may require them to
-    /// register the target again.
+    /// Records a target's zone and QUIC server id. The group discards them on deregistration, but
+    /// may require them to register the target again.
     pub(super) fn save_parameters(&self, health: &TargetHealthDescription) {
         let Some(target) = health.target() else { return };
         // Only IP targets accept a zone.
@@ -86,8 +86,12 @@ impl GroupState {
     }
 
     /// Adds the recorded zone and QUIC server id to the target, if there are any.
-    pub(super) fn with_saved_parameters(&self, description: TargetDescription) -> TargetDescription {
-        let saved = self.records().get(&key(&description)).and_then(|record| record.registered.clone());
+    pub(super) fn with_saved_parameters(
+        &self,
+        description: TargetDescription,
+    ) -> TargetDescription {
+        let saved =
+            self.records().get(&key(&description)).and_then(|record| record.registered.clone());
         saved.unwrap_or(description)
     }
 
@@ -102,8 +106,13 @@ impl GroupState {
     }
 
     /// Whether this agent deregistered the target within the last `time`.
-    pub(super) fn deregistered_within(&self, description: &TargetDescription, time: Duration) -> bool {
-        let deregistered_at = self.records().get(&key(description)).and_then(|record| record.deregistered_at);
+    pub(super) fn deregistered_within(
+        &self,
+        description: &TargetDescription,
+        time: Duration,
+    ) -> bool {
+        let deregistered_at =
+            self.records().get(&key(description)).and_then(|record| record.deregistered_at);
         deregistered_at.is_some_and(|deregistered_at| deregistered_at.elapsed() < time)
     }
 }
@@ -119,8 +128,9 @@ pub(super) fn kind_of(group: &Group, description: &TargetGroup) -> Result<Kind, 
         Some(TargetTypeEnum::Ip) => TargetType::Ip,
         other => {
             let type_name = other.map_or("nothing", |other| other.as_str());
-            let message =
-                format!("its targets are of type {type_name}; only the types instance and ip are supported");
+            let message = format!(
+                "its targets are of type {type_name}; only the types instance and ip are supported"
+            );
             return Err(Fault::new(
                 FaultKind::Permanent,
                 format!("describe target group {}", group.name),

@@ -1,6 +1,7 @@
 //! Caches target health per group, so that one request serves all hosts.
 //!
-//! Guarantees: a result is no older than the caller allows, and each group has at most one request in flight.
+//! Guarantees: a result is no older than the caller allows, and each group has at most one request
+//! in flight.
 //!
 //! Out of scope: background refresh. Groups are only queried on demand.
 
@@ -47,16 +48,21 @@ struct Snapshot {
 type HealthByTarget = BTreeMap<(String, i32), Result<TargetHealth, UnknownHealth>>;
 
 impl Session {
-    /// Creates a cache with a separate rate limit, so that queries for other hosts do not delay this host's own calls.
+    /// Creates a cache with a separate rate limit, so that queries for other hosts do not delay
+    /// this host's own calls.
     #[must_use]
     pub fn health_cache(&self) -> HealthCache {
-        HealthCache { session: self.clone().with_rate_limit(Bucket::default()), groups: Arc::default() }
+        HealthCache {
+            session: self.clone().with_rate_limit(Bucket::default()),
+            groups: Arc::default(),
+        }
     }
 }
 
 impl HealthCache {
-    /// Returns the target's health and the age of that result. A cached result is used if it is no older than `max_age`.
-    /// `target` must have the port with which it is registered in the group.
+    /// Returns the target's health and the age of that result. A cached result is used if it is no
+    /// older than `max_age`. `target` must have the port with which it is registered in the
+    /// group.
     ///
     /// # Errors
     /// The health is unavailable, or the target does not fit the group's target type.
@@ -72,7 +78,9 @@ impl HealthCache {
         // Spawn the request, so that it continues for other waiters if this caller is cancelled.
         let joined = tokio::spawn(async move { cache.get(&wanted, max_age).await }).await;
         let attempted = || format!("ask target group {} about all its targets", group.name);
-        joined.unwrap_or_else(|join_error| Err(Fault::new(FaultKind::Transient, attempted(), join_error)))
+        joined.unwrap_or_else(|join_error| {
+            Err(Fault::new(FaultKind::Transient, attempted(), join_error))
+        })
     }
 
     fn group_cache(&self, region: &str, group: &Group) -> Arc<GroupCache> {
@@ -87,16 +95,23 @@ impl HealthCache {
 }
 
 impl GroupCache {
-    async fn get(&self, target: &Target, max_age: Duration) -> Result<(TargetHealth, Duration), Fault> {
+    async fn get(
+        &self,
+        target: &Target,
+        max_age: Duration,
+    ) -> Result<(TargetHealth, Duration), Fault> {
         let group_state = &self.group.groups[0];
-        let attempted = || format!("ask target group {} about {}", group_state.group.name, target.host);
+        let attempted =
+            || format!("ask target group {} about {}", group_state.group.name, target.host);
         let mut last = self.last.lock().await;
         let snapshot = match last.take().filter(|snapshot| snapshot.is_within(max_age)) {
             Some(snapshot) => last.insert(snapshot),
             None => {
                 let fetched_at = Instant::now();
-                let health = self.fetch().await.map_err(|fault| (fault.kind, Chain(&fault).to_string()));
-                // Timestamp a failure when the request ends, so that all waiters reuse it even if the request was slow.
+                let health =
+                    self.fetch().await.map_err(|fault| (fault.kind, Chain(&fault).to_string()));
+                // Timestamp a failure when the request ends, so that all waiters reuse it even if
+                // the request was slow.
                 let fetched_at = if health.is_ok() { fetched_at } else { Instant::now() };
                 last.insert(Snapshot { fetched_at, health })
             }
@@ -109,8 +124,8 @@ impl GroupCache {
         let key = (description.id.unwrap_or_default(), description.port.unwrap_or_default());
         // The response lists only registered targets.
         let target_health = health.get(&key).cloned().unwrap_or(Ok(TargetHealth::Absent));
-        let target_health =
-            target_health.map_err(|unknown| Fault::new(FaultKind::Transient, attempted(), unknown))?;
+        let target_health = target_health
+            .map_err(|unknown| Fault::new(FaultKind::Transient, attempted(), unknown))?;
         Ok((target_health, snapshot.fetched_at.elapsed()))
     }
 
@@ -136,12 +151,15 @@ impl Snapshot {
 
 impl TargetGroups {
     /// Lists all targets in the group.
-    pub(super) async fn list_targets(&self, group: &Group) -> Result<Vec<TargetHealthDescription>, Fault> {
+    pub(super) async fn list_targets(
+        &self,
+        group: &Group,
+    ) -> Result<Vec<TargetHealthDescription>, Fault> {
         let request = self.client.describe_target_health().target_group_arn(&group.arn);
         let response = self.api.call(Action::DescribeTargetHealth, request.send()).await;
         let attempted = || format!("list the targets of target group {}", group.name);
-        let response =
-            response.map_err(|error| error.into_fault(Action::DescribeTargetHealth, attempted()))?;
+        let response = response
+            .map_err(|error| error.into_fault(Action::DescribeTargetHealth, attempted()))?;
         Ok(response.target_health_descriptions.unwrap_or_default())
     }
 }

@@ -60,7 +60,8 @@ pub enum IdentityError {
     InvalidResponse { path: &'static str, problem: String },
 }
 
-/// Queries the metadata service at its standard address, or at `AWS_EC2_METADATA_SERVICE_ENDPOINT`. `endpoint` is for tests.
+/// Queries the metadata service at its standard address, or at `AWS_EC2_METADATA_SERVICE_ENDPOINT`.
+/// `endpoint` is for tests.
 ///
 /// # Errors
 /// See [`IdentityError`]. Errors may be temporary while the instance is starting.
@@ -107,7 +108,9 @@ impl MetadataClient {
     }
 
     pub(super) fn at(endpoint: &str) -> Result<Self, IdentityError> {
-        Ok(Self { client: builder().endpoint(endpoint).map_err(IdentityError::Unreachable)?.build() })
+        Ok(Self {
+            client: builder().endpoint(endpoint).map_err(IdentityError::Unreachable)?.build(),
+        })
     }
 
     /// `None` if the instance is not in an Auto Scaling group, or if the request fails.
@@ -160,7 +163,11 @@ impl MetadataClient {
     /// The VPC id. `None` if a request fails.
     pub(super) async fn vpc(&self) -> Option<String> {
         let mac = self.best_effort("/latest/meta-data/mac", "its interface").await?;
-        self.best_effort(&format!("/latest/meta-data/network/interfaces/macs/{mac}/vpc-id"), "its VPC").await
+        self.best_effort(
+            &format!("/latest/meta-data/network/interfaces/macs/{mac}/vpc-id"),
+            "its VPC",
+        )
+        .await
     }
 
     /// Reads `path` with a short timeout. Logs failures and returns `None` for them.
@@ -191,18 +198,22 @@ impl MetadataClient {
                 let response: String = response.into();
                 Ok(Some(response.trim().to_owned()).filter(|response| !response.is_empty()))
             }
-            Err(ImdsError::ErrorResponse(response)) => match response.response().status().as_u16() {
-                404 => Ok(None),
-                status => Err(IdentityError::Refused { status }),
-            },
+            Err(ImdsError::ErrorResponse(response)) => {
+                match response.response().status().as_u16() {
+                    404 => Ok(None),
+                    status => Err(IdentityError::Refused { status }),
+                }
+            }
             Err(error) => Err(connection_error(&error)),
         }
     }
 
     async fn address(&self, path: &'static str) -> Result<Option<IpAddr>, IdentityError> {
         let Some(text) = self.optional(path).await? else { return Ok(None) };
-        let invalid =
-            |_| IdentityError::InvalidResponse { path, problem: format!("{text:?} is not an IP address") };
+        let invalid = |_| IdentityError::InvalidResponse {
+            path,
+            problem: format!("{text:?} is not an IP address"),
+        };
         text.parse().map(Some).map_err(invalid)
     }
 

@@ -1,11 +1,11 @@
 //! Discovers the fleet's instances by their tags.
 //!
-//! Requests are served from a cached listing, which is refreshed in the background on a [`PollSchedule`]. Only the first
-//! request, or one after a long idle period, waits for EC2. Frequent requests therefore cause no extra calls, and a
-//! slow EC2 does not delay callers.
+//! Requests are served from a cached listing, which is refreshed in the background on a
+//! [`PollSchedule`]. Only the first request, or one after a long idle period, waits for EC2.
+//! Frequent requests therefore cause no extra calls, and a slow EC2 does not delay callers.
 //!
-//! During a zone outage, EC2 rejects the tag query. The leader then queries the known instances zone by zone, so that it
-//! still detects terminations in other zones.
+//! During a zone outage, EC2 rejects the tag query. The leader then queries the known instances
+//! zone by zone, so that it still detects terminations in other zones.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,7 +32,8 @@ use crate::{
     rate_limit::{PollOutcome, PollSchedule},
 };
 
-/// The states to query. An instance in any other state is neither reachable nor known to be terminated.
+/// The states to query. An instance in any other state is neither reachable nor known to be
+/// terminated.
 const STATES: [&str; 3] = ["pending", "running", "terminated"];
 const PAGE_SIZE: i32 = 1000;
 const PAGES_LIMIT: usize = 50;
@@ -109,7 +110,8 @@ impl Inventory for Ec2Inventory {
         inner.poll_if_due();
         {
             let state = inner.lock();
-            let fresh = state.last_success.is_some() && Instant::now() < state.due + inner.fleet.poll * 2;
+            let fresh =
+                state.last_success.is_some() && Instant::now() < state.due + inner.fleet.poll * 2;
             if fresh || !state.is_polling {
                 return inner.cached(&state);
             }
@@ -147,8 +149,12 @@ impl Inner {
 
     /// Describes the tag query, for error messages.
     fn attempted(&self) -> String {
-        let tags: Vec<String> =
-            self.fleet.tags.iter().map(|(tag, values)| format!("{tag}={}", values.join("|"))).collect();
+        let tags: Vec<String> = self
+            .fleet
+            .tags
+            .iter()
+            .map(|(tag, values)| format!("{tag}={}", values.join("|")))
+            .collect();
         format!("list the instances with tag {}", tags.join(" and "))
     }
 
@@ -158,7 +164,8 @@ impl Inner {
             return Ok(state.listing.all());
         }
         let last_error = state.last_error.clone();
-        let (kind, message) = last_error.unwrap_or((FaultKind::Transient, "no answer yet".to_owned()));
+        let (kind, message) =
+            last_error.unwrap_or((FaultKind::Transient, "no answer yet".to_owned()));
         Err(Fault::new(kind, self.attempted(), message))
     }
 
@@ -224,15 +231,17 @@ impl Inner {
         }
     }
 
-    /// The known instances by zone, if this is the leader and EC2 has failed long enough to suggest a zone outage.
+    /// The known instances by zone, if this is the leader and EC2 has failed long enough to suggest
+    /// a zone outage.
     fn fallback_zones(&self) -> Option<BTreeMap<String, Vec<String>>> {
         let state = self.lock();
         let since = state.outage_since.filter(|_| state.is_leading)?;
         (self.fleet.poll * OUTAGE_POLLS <= since.elapsed()).then(|| state.listing.by_zone())
     }
 
-    /// Checks the instances for terminations, one zone at a time. According to the EC2 API reference, a request succeeds if
-    /// it names only instances in unaffected zones. Returns whether any request succeeded.
+    /// Checks the instances for terminations, one zone at a time. According to the EC2 API
+    /// reference, a request succeeds if it names only instances in unaffected zones. Returns
+    /// whether any request succeeded.
     async fn poll_by_zone(&self, zones: &BTreeMap<String, Vec<String>>) -> bool {
         let mut any_succeeded = false;
         for (zone, ids) in zones {
@@ -274,14 +283,17 @@ impl Inner {
                 return;
             }
             let pause = self.fleet.poll.max(Duration::from_secs(5));
-            state.termination_check_due = Instant::now() + pause.mul_f64(0.8 + 0.4 * rand::random::<f64>());
+            state.termination_check_due =
+                Instant::now() + pause.mul_f64(0.8 + 0.4 * rand::random::<f64>());
         }
         unlisted.truncate(MAX_IDS_PER_REQUEST);
         let inner = self.clone();
         tokio::spawn(async move {
             // Use a filter, because EC2 rejects an `InstanceIds` list that contains an unknown id.
-            let filters =
-                [filter("instance-id", &unlisted), filter("instance-state-name", &["terminated".to_owned()])];
+            let filters = [
+                filter("instance-id", &unlisted),
+                filter("instance-state-name", &["terminated".to_owned()]),
+            ];
             match inner.describe(filters.into()).await {
                 Ok(response) => {
                     inner.lock().listing.apply_terminations(&response);
@@ -307,7 +319,9 @@ impl Inner {
                 return Ok(instances);
             }
         }
-        Err(CallError::Transport { message: format!("the response has more than {PAGES_LIMIT} pages") })
+        Err(CallError::Transport {
+            message: format!("the response has more than {PAGES_LIMIT} pages"),
+        })
     }
 }
 
@@ -329,18 +343,26 @@ fn instance_info(instance: &Instance) -> Option<InstanceInfo> {
     });
     let ipv6 = ip(instance.ipv6_address()).or_else(|| listing::of_first_interface(interfaces));
     // A stop and start resets the launch time, but not the first interface's attach time.
-    let attached = instance.network_interfaces().iter().filter_map(|interface| interface.attachment());
+    let attached =
+        instance.network_interfaces().iter().filter_map(|interface| interface.attachment());
     let attached = attached.map(|attachment| (attachment.device_index(), attachment.attach_time()));
     let launched = listing::of_first_interface(attached).or(instance.launch_time());
     Some(InstanceInfo {
         id: instance.instance_id()?.to_owned(),
-        state: instance.state().and_then(|state| state.name()).map_or("", |name| name.as_str()).to_owned(),
+        state: instance
+            .state()
+            .and_then(|state| state.name())
+            .map_or("", |name| name.as_str())
+            .to_owned(),
         addresses: Addresses {
             private_ipv4: ip(instance.private_ip_address()),
             public_ipv4: ip(instance.public_ip_address()),
             ipv6,
         },
-        zone: instance.placement().and_then(|placement| placement.availability_zone()).map(str::to_owned),
+        zone: instance
+            .placement()
+            .and_then(|placement| placement.availability_zone())
+            .map(str::to_owned),
         launched_secs: launched.map_or(0, |time| u64::try_from(time.secs()).unwrap_or(0)),
     })
 }
@@ -361,11 +383,13 @@ mod tests {
             let attachment = attachment.attach_time(DateTime::from_secs(attached)).build();
             InstanceNetworkInterface::builder().attachment(attachment).build()
         };
-        let started_again = Instance::builder().instance_id("i-1").launch_time(DateTime::from_secs(900));
+        let started_again =
+            Instance::builder().instance_id("i-1").launch_time(DateTime::from_secs(900));
         let launched = |instance: Instance| instance_info(&instance).map(|info| info.launched_secs);
         assert_eq!(launched(started_again.clone().build()), Some(900));
-        let with_interfaces =
-            started_again.network_interfaces(interface(1, 50)).network_interfaces(interface(0, 100));
+        let with_interfaces = started_again
+            .network_interfaces(interface(1, 50))
+            .network_interfaces(interface(0, 100));
         assert_eq!(launched(with_interfaces.build()), Some(100));
     }
 }

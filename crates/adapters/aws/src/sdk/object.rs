@@ -1,7 +1,7 @@
 //! Reads a channel or a release archive from S3.
 //!
-//! Only `GetObject` is needed, so this avoids `aws-sdk-s3`. Its checksum support changes the features of shared crates,
-//! which would force another slow, memory-hungry build of `aws-sdk-ec2`.
+//! Only `GetObject` is needed, so this avoids `aws-sdk-s3`. Its checksum support changes the
+//! features of shared crates, which would force another slow, memory-hungry build of `aws-sdk-ec2`.
 
 mod archive;
 
@@ -53,8 +53,14 @@ impl Object {
         };
         let url = location.url(&region, variant, endpoint_override(config, Service::S3).as_deref());
         let credential_cache = CredentialCache::new(config.credentials_provider());
-        let inner =
-            Inner { address: address.to_string(), url, region, credential_cache, client: Client::new(), api };
+        let inner = Inner {
+            address: address.to_string(),
+            url,
+            region,
+            credential_cache,
+            client: Client::new(),
+            api,
+        };
         Some(Self { inner: Arc::new(inner) })
     }
 
@@ -63,8 +69,8 @@ impl Object {
         let Inner { url, region, credential_cache, client, .. } = &*self.inner;
         let credentials = credential_cache.credentials().await?;
         let transport_error = |message| CallError::Transport { message };
-        let mut request =
-            HttpRequest::get(url).map_err(|error| transport_error(root_cause(&error).to_string()))?;
+        let mut request = HttpRequest::get(url)
+            .map_err(|error| transport_error(root_cause(&error).to_string()))?;
         for (name, value) in headers {
             request
                 .headers_mut()
@@ -75,8 +81,12 @@ impl Object {
         call(client, request).await
     }
 
-    /// Reads an error response, including the bucket's region if present. Rejected credentials are reloaded on the next call.
-    async fn read_error(&self, mut response: Response) -> Result<(CallError, Option<String>), CallError> {
+    /// Reads an error response, including the bucket's region if present. Rejected credentials are
+    /// reloaded on the next call.
+    async fn read_error(
+        &self,
+        mut response: Response,
+    ) -> Result<(CallError, Option<String>), CallError> {
         let bytes = read(&mut response, LIMIT_BYTES).await?;
         let error = CallError::read(response.status().as_u16(), &String::from_utf8_lossy(&bytes));
         self.inner.credential_cache.invalidate_if_rejected(&self.inner.api, &error);
@@ -99,7 +109,10 @@ impl Channel for Object {
                 304 => Ok(Ok(Poll::NotModified)),
                 200 => {
                     let bytes = read(&mut response, LIMIT_BYTES).await?;
-                    Ok(Ok(Poll::Content(Content { bytes, tag: response.header("etag").map(str::to_owned) })))
+                    Ok(Ok(Poll::Content(Content {
+                        bytes,
+                        tag: response.header("etag").map(str::to_owned),
+                    })))
                 }
                 _ => match self.read_error(response).await? {
                     (error, _) if object::is_not_found(&error) => Ok(Ok(Poll::NotFound)),
@@ -109,9 +122,11 @@ impl Channel for Object {
         };
         match self.inner.api.rate_limited(Action::GetObject, call).await {
             Ok(Ok(poll)) => Ok(poll),
-            Ok(Err((error, region))) => {
-                Err(Fault::new(error.kind(), self.attempted(), object::message(&error, region.as_deref())))
-            }
+            Ok(Err((error, region))) => Err(Fault::new(
+                error.kind(),
+                self.attempted(),
+                object::message(&error, region.as_deref()),
+            )),
             Err(error) => Err(error.into_fault(Action::GetObject, self.attempted())),
         }
     }

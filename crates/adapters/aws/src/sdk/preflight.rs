@@ -14,8 +14,8 @@ use crate::{Group, permissions::Action};
 /// How long the results of an unfinished preflight stay valid.
 const PROGRESS_TTL: Duration = Duration::from_secs(120);
 
-/// The partial results of a preflight, from which a retry resumes. When the account is throttled, all four calls rarely
-/// succeed in one attempt.
+/// The partial results of a preflight, from which a retry resumes. When the account is throttled,
+/// all four calls rarely succeed in one attempt.
 #[derive(Debug, Default)]
 pub(super) struct PreflightProgress {
     began: Option<Instant>,
@@ -26,22 +26,34 @@ pub(super) struct PreflightProgress {
 }
 
 impl TargetGroups {
-    /// Checks that at least one of the load balancers is enabled in `zone`. Otherwise the target would get no requests.
-    async fn check_zone(&self, group: &Group, balancers: &[String], zone: &str) -> Result<(), Fault> {
+    /// Checks that at least one of the load balancers is enabled in `zone`. Otherwise the target
+    /// would get no requests.
+    async fn check_zone(
+        &self,
+        group: &Group,
+        balancers: &[String],
+        zone: &str,
+    ) -> Result<(), Fault> {
         let attempted = || format!("describe the load balancers of target group {}", group.name);
-        let request = self.client.describe_load_balancers().set_load_balancer_arns(Some(balancers.to_vec()));
+        let request =
+            self.client.describe_load_balancers().set_load_balancer_arns(Some(balancers.to_vec()));
         let response = self.api.call(Action::DescribeLoadBalancers, request.send()).await;
-        let response =
-            response.map_err(|error| error.into_fault(Action::DescribeLoadBalancers, attempted()))?;
+        let response = response
+            .map_err(|error| error.into_fault(Action::DescribeLoadBalancers, attempted()))?;
         let zones_of = |balancer: &LoadBalancer| -> Vec<String> {
             let zones = balancer.availability_zones().iter().filter_map(|zone| zone.zone_name());
             zones.map(str::to_owned).collect()
         };
         let load_balancers = response.load_balancers();
         if load_balancers.len() < balancers.len() {
-            return Err(Fault::new(FaultKind::Transient, attempted(), "the response omits some of them"));
+            return Err(Fault::new(
+                FaultKind::Transient,
+                attempted(),
+                "the response omits some of them",
+            ));
         }
-        if load_balancers.iter().any(|balancer| zones_of(balancer).iter().any(|name| name == zone)) {
+        if load_balancers.iter().any(|balancer| zones_of(balancer).iter().any(|name| name == zone))
+        {
             return Ok(());
         }
         let description = load_balancers.iter().map(|balancer| {
@@ -55,17 +67,18 @@ impl TargetGroups {
         Err(Fault::new(FaultKind::Permanent, attempted(), message))
     }
 
-    /// Predicts why the group would reject the target. AWS only reports this at registration, when the host is already
-    /// out of service.
+    /// Predicts why the group would reject the target. AWS only reports this at registration, when
+    /// the host is already out of service.
     async fn registration_blocker(
         &self,
         group_state: &GroupState,
         target_group: &TargetGroup,
         target: &Target,
     ) -> Option<String> {
-        const MANUAL_REGISTRATION_HINT: &str = "register it once by hand (aws elbv2 register-targets)";
-        let description =
-            group_state.with_saved_parameters(self.target_description(group_state, target).await.ok()?);
+        const MANUAL_REGISTRATION_HINT: &str =
+            "register it once by hand (aws elbv2 register-targets)";
+        let description = group_state
+            .with_saved_parameters(self.target_description(group_state, target).await.ok()?);
         let protocol_name = target_group.protocol().map_or("", |protocol| protocol.as_str());
         if matches!(protocol_name, "QUIC" | "TCP_QUIC") && description.quic_server_id().is_none() {
             return Some(format!(
@@ -106,13 +119,15 @@ impl TargetGroups {
     ) -> Result<(), Fault> {
         let mut progress = group_state.progress.lock().await;
         if progress.began.is_none_or(|began| began.elapsed() > PROGRESS_TTL) {
-            *progress = PreflightProgress { began: Some(Instant::now()), ..PreflightProgress::default() };
+            *progress =
+                PreflightProgress { began: Some(Instant::now()), ..PreflightProgress::default() };
         }
         let is_new = progress.group.is_none();
         let mut result = self.resume_preflight(group_state, target, zone, &mut progress).await;
         if !is_new && result.as_ref().is_err_and(|fault| fault.kind == FaultKind::Permanent) {
             // The cached results may predate a fix, so check again from the start.
-            *progress = PreflightProgress { began: Some(Instant::now()), ..PreflightProgress::default() };
+            *progress =
+                PreflightProgress { began: Some(Instant::now()), ..PreflightProgress::default() };
             result = self.resume_preflight(group_state, target, zone, &mut progress).await;
         }
         if result.as_ref().err().is_none_or(|fault| fault.kind == FaultKind::Permanent) {
@@ -145,7 +160,11 @@ impl TargetGroups {
         // Cache the kind to save a later request.
         let _ = group_state.kind.set(kind);
         let permanent = |message: &str| {
-            Err(Fault::new(FaultKind::Permanent, format!("describe target group {}", group.name), message))
+            Err(Fault::new(
+                FaultKind::Permanent,
+                format!("describe target group {}", group.name),
+                message,
+            ))
         };
         if target_group.load_balancer_arns().is_empty() {
             return permanent(
@@ -180,7 +199,8 @@ impl TargetGroups {
             return permanent(&why);
         }
         // `RegisterTargets` has no dry run, so its permission cannot be checked here.
-        // Pass `is_network = false`, so that a target that an NLB is still registering counts as initial, not unused.
+        // Pass `is_network = false`, so that a target that an NLB is still registering counts as
+        // initial, not unused.
         match cached_health.as_ref().map(|(_, health)| health_of(health, false).target_health()) {
             Some(Ok(TargetHealth::Unused { reason })) => {
                 permanent(&format!("{} gets no requests: {reason}", target.host))

@@ -1,13 +1,15 @@
 //! Proves an AWS identity without a shared secret.
 //!
-//! The prover signs an STS `GetCallerIdentity` request and gives the [`Proof`] to the verifier. The verifier sends the
-//! request, and STS returns the signer's identity. See [`Sts::prove`] and [`Sts::verify`].
+//! The prover signs an STS `GetCallerIdentity` request and gives the [`Proof`] to the verifier. The
+//! verifier sends the request, and STS returns the signer's identity. See [`Sts::prove`] and
+//! [`Sts::verify`].
 //!
-//! Guarantees: the verifier never forwards a request supplied by the prover. It builds the request from its own
-//! endpoint table and the [`Binding`]. A proof is therefore valid for one challenge, one cluster and one TLS key, within
-//! five minutes. STS rejects a signature over anything else.
+//! Guarantees: the verifier never forwards a request supplied by the prover. It builds the request
+//! from its own endpoint table and the [`Binding`]. A proof is therefore valid for one challenge,
+//! one cluster and one TLS key, within five minutes. STS rejects a signature over anything else.
 //!
-//! Out of scope: authorization, rate limiting of STS requests, and caching of results. The caller handles these.
+//! Out of scope: authorization, rate limiting of STS requests, and caching of results. The caller
+//! handles these.
 
 mod caller;
 mod regions;
@@ -65,7 +67,8 @@ pub struct Binding {
     pub cluster: ClusterId,
     /// A random challenge from the verifier, which prevents precomputed proofs.
     pub nonce: [u8; 32],
-    /// The SHA-256 of the prover's public key. The verifier takes it from the connection that carries the proof.
+    /// The SHA-256 of the prover's public key. The verifier takes it from the connection that
+    /// carries the proof.
     pub key: [u8; 32],
 }
 
@@ -89,17 +92,19 @@ pub struct Sts {
 }
 
 impl Session {
-    /// Creates an STS client. A proof's signature covers the host name, so the prover and the verifier must use the
-    /// same STS endpoint override.
+    /// Creates an STS client. A proof's signature covers the host name, so the prover and the
+    /// verifier must use the same STS endpoint override.
     #[must_use]
     pub fn sts(&self) -> Sts {
         let endpoint = endpoint_override(&self.config, Service::Sts);
-        let client = if may_use_proxy(endpoint.as_deref()) { Client::new() } else { Client::new().direct() };
+        let client =
+            if may_use_proxy(endpoint.as_deref()) { Client::new() } else { Client::new().direct() };
         Sts { endpoint, client }
     }
 
-    /// The instance role's credentials, for signing a proof. They come only from the metadata service, because
-    /// credentials from the environment or a profile would prove a different identity.
+    /// The instance role's credentials, for signing a proof. They come only from the metadata
+    /// service, because credentials from the environment or a profile would prove a different
+    /// identity.
     ///
     /// # Errors
     /// The session is not on an instance, the instance has no role, or the metadata request failed.
@@ -113,9 +118,9 @@ impl Session {
             ));
         };
         let result = match timeout(CALL_TIMEOUT, instance.credentials()).await {
-            Ok(result) => {
-                result.map_err(|error| CallError::NoCredentials { message: root_cause(&error).to_string() })
-            }
+            Ok(result) => result.map_err(|error| CallError::NoCredentials {
+                message: root_cause(&error).to_string(),
+            }),
             Err(_) => Err(CallError::Timeout),
         };
         result.map_err(|failure| Fault::new(failure.kind(), attempted, failure.summary()))
@@ -123,7 +128,8 @@ impl Session {
 }
 
 impl Sts {
-    /// Signs a proof dated `time`. A host gets its credentials from [`Session::instance_credentials`].
+    /// Signs a proof dated `time`. A host gets its credentials from
+    /// [`Session::instance_credentials`].
     ///
     /// # Errors
     /// The region is unknown, or the credentials are unusable.
@@ -134,7 +140,8 @@ impl Sts {
         time: SystemTime,
         binding: &Binding,
     ) -> Result<Proof, Fault> {
-        let failed = |message: String| Fault::new(FaultKind::Permanent, "sign a proof of identity", message);
+        let failed =
+            |message: String| Fault::new(FaultKind::Permanent, "sign a proof of identity", message);
         let mut request = self.unsigned_request(region, binding).map_err(failed)?;
         sign_request_at(&mut request, Service::Sts, credentials, region, time).map_err(failed)?;
         let header = |name| request.headers().get(name).map(str::to_owned);
@@ -164,7 +171,9 @@ impl Sts {
         });
         match caller {
             Ok(caller) => Ok(caller?),
-            Err(error) if error.is_auth_failure() => Err(Refusal::Signature(error.summary()).into()),
+            Err(error) if error.is_auth_failure() => {
+                Err(Refusal::Signature(error.summary()).into())
+            }
             Err(error) => {
                 let attempted = format!("ask STS in {} who signed a proof", proof.region);
                 Err(Fault::new(error.kind(), attempted, error.summary()).into())
@@ -189,8 +198,9 @@ impl Sts {
 
     /// Sends the request to STS. The client follows no redirects, and uses the host's trusted CAs.
     async fn call_sts(&self, proof: &Proof, binding: &Binding) -> Result<Vec<u8>, CallError> {
-        let request =
-            self.unsigned_request(&proof.region, binding).and_then(|request| with_signature(request, proof));
+        let request = self
+            .unsigned_request(&proof.region, binding)
+            .and_then(|request| with_signature(request, proof));
         let request = request.map_err(|message| CallError::Transport { message })?;
         let result = timeout(CALL_TIMEOUT, send(&self.client, request, LIMIT_BYTES)).await;
         let (response, bytes) = result.unwrap_or(Err(CallError::Timeout))?;
@@ -202,8 +212,8 @@ impl Sts {
     }
 }
 
-/// Allows a proxy only for https, which the proxy merely tunnels. Over plain http, it could forge the STS response.
-/// All regional endpoints use https.
+/// Allows a proxy only for https, which the proxy merely tunnels. Over plain http, it could forge
+/// the STS response. All regional endpoints use https.
 fn may_use_proxy(endpoint_override: Option<&str>) -> bool {
     endpoint_override.is_none_or(|url| Url::parse(url).is_ok_and(|url| url.is_https()))
 }

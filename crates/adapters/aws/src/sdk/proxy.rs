@@ -1,6 +1,8 @@
-//! The HTTP client of the SDK. It uses the environment's proxy, except for the metadata service and other local addresses.
+//! The HTTP client of the SDK. It uses the environment's proxy, except for the metadata service and
+//! other local addresses.
 //!
-//! The SDK's default client also proxies local addresses, which would let the proxy read or replace the role's credentials.
+//! The SDK's default client also proxies local addresses, which would let the proxy read or replace
+//! the role's credentials.
 
 use std::{
     collections::HashMap,
@@ -15,19 +17,23 @@ use aws_smithy_http_client::{
     tls::{Provider, rustls_provider::CryptoMode},
 };
 use aws_smithy_runtime_api::client::{
-    http::{HttpClient, HttpConnector, HttpConnectorFuture, HttpConnectorSettings, SharedHttpConnector},
+    http::{
+        HttpClient, HttpConnector, HttpConnectorFuture, HttpConnectorSettings, SharedHttpConnector,
+    },
     orchestrator::HttpRequest,
     runtime_components::RuntimeComponents,
 };
 use httpclient::Url;
 
 /// Headers that identify a request to the metadata service, even if its endpoint is overridden.
-const METADATA_HEADERS: [&str; 2] = ["x-aws-ec2-metadata-token", "x-aws-ec2-metadata-token-ttl-seconds"];
+const METADATA_HEADERS: [&str; 2] =
+    ["x-aws-ec2-metadata-token", "x-aws-ec2-metadata-token-ttl-seconds"];
 
 /// The connect and read timeouts.
 type Timeouts = (Option<Duration>, Option<Duration>);
 
-/// Caches connectors, because the SDK requests one for every call and each has its own connection pool.
+/// Caches connectors, because the SDK requests one for every call and each has its own connection
+/// pool.
 #[derive(Debug, Default)]
 pub(super) struct SdkClient(Mutex<HashMap<Timeouts, SharedHttpConnector>>);
 
@@ -38,7 +44,8 @@ impl HttpClient for SdkClient {
         components: &RuntimeComponents,
     ) -> SharedHttpConnector {
         let connector = |proxy| {
-            let mut builder = Connector::builder().connector_settings(settings.clone()).proxy_config(proxy);
+            let mut builder =
+                Connector::builder().connector_settings(settings.clone()).proxy_config(proxy);
             builder.set_sleep_impl(components.sleep_impl());
             builder.tls_provider(Provider::Rustls(CryptoMode::AwsLc)).build()
         };
@@ -48,7 +55,10 @@ impl HttpClient for SdkClient {
             SharedHttpConnector::new(Router { direct, proxied })
         };
         let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        cache.entry((settings.connect_timeout(), settings.read_timeout())).or_insert_with(router).clone()
+        cache
+            .entry((settings.connect_timeout(), settings.read_timeout()))
+            .or_insert_with(router)
+            .clone()
     }
 }
 
@@ -64,7 +74,8 @@ impl HttpConnector for Router {
     }
 }
 
-/// Whether the request must bypass the proxy. Container credential endpoints do, because they are link-local.
+/// Whether the request must bypass the proxy. Container credential endpoints do, because they are
+/// link-local.
 fn is_local(request: &HttpRequest) -> bool {
     let is_metadata = METADATA_HEADERS.iter().any(|name| request.headers().contains_key(name));
     is_metadata

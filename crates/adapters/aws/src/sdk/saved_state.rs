@@ -39,12 +39,13 @@ impl PriorDeregistration {
 }
 
 impl TargetGroups {
-    /// The registrations to persist: those with a zone, and those behind an NLB, which may need a QUIC server id and keeps
-    /// sending traffic after deregistration.
+    /// The registrations to persist: those with a zone, and those behind an NLB, which may need a
+    /// QUIC server id and keeps sending traffic after deregistration.
     pub async fn registered(&self, target: &Target) -> Vec<Registration> {
         let mut registered = Vec::new();
         for group_state in &*self.groups {
-            // Skip the group if a lookup fails. Deregistration makes the same lookups, and will report the error.
+            // Skip the group if a lookup fails. Deregistration makes the same lookups, and will
+            // report the error.
             let (Ok(kind), Ok(description)) =
                 (self.kind(group_state).await, self.target_description(group_state, target).await)
             else {
@@ -53,7 +54,8 @@ impl TargetGroups {
             if !kind.is_network && kind.target_type == TargetType::Instance {
                 continue;
             }
-            // Refresh, because an operator may have re-registered the target. On failure, use the cached parameters.
+            // Refresh, because an operator may have re-registered the target. On failure, use the
+            // cached parameters.
             let _ = timeout(LOOKUP_TIMEOUT, self.health(group_state, target)).await;
             let TargetDescription { id, port, availability_zone: zone, quic_server_id, .. } =
                 group_state.with_saved_parameters(description);
@@ -70,16 +72,20 @@ impl TargetGroups {
     /// Restores the state saved by a previous agent process.
     #[must_use]
     pub fn with_saved_state(self, saved: &SavedState) -> Self {
-        self.prior_deregistration.set(saved.deregistered_ago.and_then(|ago| Instant::now().checked_sub(ago)));
+        self.prior_deregistration
+            .set(saved.deregistered_ago.and_then(|ago| Instant::now().checked_sub(ago)));
         for group_state in &*self.groups {
-            for target in saved.targets.iter().filter(|target| target.group == group_state.group.arn) {
+            for target in
+                saved.targets.iter().filter(|target| target.group == group_state.group.arn)
+            {
                 let builder = TargetDescription::builder()
                     .id(&target.id)
                     .port(target.port)
                     .set_availability_zone(target.zone.clone())
                     .set_quic_server_id(target.quic_server_id.clone());
-                group_state
-                    .save_parameters(&TargetHealthDescription::builder().target(builder.build()).build());
+                group_state.save_parameters(
+                    &TargetHealthDescription::builder().target(builder.build()).build(),
+                );
             }
         }
         self

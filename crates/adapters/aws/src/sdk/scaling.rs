@@ -56,8 +56,9 @@ impl Session {
         };
         let Some(name) = name else { return Ok(None) };
         let permanent = |message: String| Fault::new(FaultKind::Permanent, attempted, message);
-        let region =
-            self.region().ok_or_else(|| permanent("its region is unknown: set AWS_REGION".to_owned()))?;
+        let region = self
+            .region()
+            .ok_or_else(|| permanent("its region is unknown: set AWS_REGION".to_owned()))?;
         let url = endpoint(&self.config, Service::AutoScaling, region).await.map_err(permanent)?;
         Ok(Some(ScalingGroup {
             name,
@@ -70,7 +71,8 @@ impl Session {
         }))
     }
 
-    /// Whether the instance's metadata shows that it is in an Auto Scaling group. This needs no API call.
+    /// Whether the instance's metadata shows that it is in an Auto Scaling group. This needs no API
+    /// call.
     ///
     /// # Errors
     /// The metadata service does not answer.
@@ -83,17 +85,21 @@ impl Session {
     }
 
     async fn group_of(&self, instance: &str) -> Result<Option<String>, Fault> {
-        let request = aws_sdk_ec2::Client::new(&self.config).describe_instances().instance_ids(instance);
+        let request =
+            aws_sdk_ec2::Client::new(&self.config).describe_instances().instance_ids(instance);
         let response = self.api.call(Action::DescribeInstances, request.send()).await;
         let attempted = || format!("ask for the tags of {instance}");
-        let response = response.map_err(|error| error.into_fault(Action::DescribeInstances, attempted()))?;
-        let instances = response.reservations().iter().flat_map(|reservation| reservation.instances());
+        let response =
+            response.map_err(|error| error.into_fault(Action::DescribeInstances, attempted()))?;
+        let instances =
+            response.reservations().iter().flat_map(|reservation| reservation.instances());
         let tag = instances.flat_map(|instance| instance.tags()).find(|tag| tag.key() == Some(TAG));
         Ok(tag.and_then(|tag| tag.value()).map(str::to_owned))
     }
 
-    /// Configuration warnings for the local instance's Auto Scaling group. `expected` is `cluster.bootstrap_expect`.
-    /// Empty if the host is not in a group, or if the metadata service is unavailable.
+    /// Configuration warnings for the local instance's Auto Scaling group. `expected` is
+    /// `cluster.bootstrap_expect`. Empty if the host is not in a group, or if the metadata
+    /// service is unavailable.
     pub async fn scaling_warnings(&self, expected: usize) -> Vec<String> {
         // The request fails outside EC2.
         if !self.has_lifecycle_state().await.unwrap_or(false) {
@@ -135,7 +141,8 @@ impl ScalingGroup {
     async fn description(&self) -> Result<BTreeMap<String, String>, Fault> {
         let parameters =
             [("AutoScalingGroupNames.member.1", self.name.as_str()), ("IncludeInstances", "false")];
-        let groups = self.describe(Action::DescribeAutoScalingGroups, "AutoScalingGroups", &parameters);
+        let groups =
+            self.describe(Action::DescribeAutoScalingGroups, "AutoScalingGroups", &parameters);
         Ok(groups.await?.into_iter().next().unwrap_or_default())
     }
 
@@ -166,8 +173,12 @@ impl ScalingGroup {
     /// # Errors
     /// The request failed.
     pub async fn complete(&self, hook: &Hook) -> Result<bool, Fault> {
-        self.lifecycle_action(Action::CompleteLifecycleAction, hook, &[("LifecycleActionResult", "CONTINUE")])
-            .await
+        self.lifecycle_action(
+            Action::CompleteLifecycleAction,
+            hook,
+            &[("LifecycleActionResult", "CONTINUE")],
+        )
+        .await
     }
 
     async fn lifecycle_action(
@@ -231,7 +242,11 @@ impl ScalingGroup {
         response.map_err(|failure| self.fault(action, failure))
     }
 
-    async fn query(&self, action: Action, parameters: &[(&'static str, &str)]) -> Result<String, CallError> {
+    async fn query(
+        &self,
+        action: Action,
+        parameters: &[(&'static str, &str)],
+    ) -> Result<String, CallError> {
         let mut body = String::new();
         let mut form = QueryWriter::new(&mut body, action.name(), VERSION);
         for (name, value) in parameters {

@@ -1,4 +1,5 @@
-//! Reads secrets from Parameter Store and Secrets Manager. Each needs only one API call, so no SDK client is used.
+//! Reads secrets from Parameter Store and Secrets Manager. Each needs only one API call, so no SDK
+//! client is used.
 
 use std::{
     collections::BTreeSet,
@@ -29,7 +30,8 @@ const LIMIT_BYTES: usize = 512 * 1024;
 /// Maximum number of concurrent reads during a configuration check.
 const CHECK_CONCURRENCY: usize = 16;
 
-/// Reads secrets. Each store has its own rate limit, so these reads never delay load balancer calls.
+/// Reads secrets. Each store has its own rate limit, so these reads never delay load balancer
+/// calls.
 #[derive(Debug)]
 pub struct Secrets {
     config: SdkConfig,
@@ -48,13 +50,17 @@ pub(super) struct Queues {
 
 impl Default for Queues {
     fn default() -> Self {
-        Self { parameters: Queue::new(PARAMETERS_PER_SECOND), secrets: Queue::new(SECRETS_PER_SECOND) }
+        Self {
+            parameters: Queue::new(PARAMETERS_PER_SECOND),
+            secrets: Queue::new(SECRETS_PER_SECOND),
+        }
     }
 }
 
 #[derive(Debug)]
 struct Queue {
-    /// Held by the read at the front of the queue. The lock is fair, so reads proceed in FIFO order.
+    /// Held by the read at the front of the queue. The lock is fair, so reads proceed in FIFO
+    /// order.
     head: tokio::sync::Mutex<()>,
     limiter: Mutex<Limiter>,
     began: Instant,
@@ -105,15 +111,18 @@ impl Session {
         }
     }
 
-    /// Reads each secret once for a configuration check, retrying throttled reads. Returns the error of each failed
-    /// read, and the number of secrets that were still unchecked when `limit` expired.
+    /// Reads each secret once for a configuration check, retrying throttled reads. Returns the
+    /// error of each failed read, and the number of secrets that were still unchecked when
+    /// `limit` expired.
     pub async fn check_secrets(
         &self,
         secrets: &BTreeSet<Secret>,
         limit: Duration,
     ) -> (Vec<(Secret, String)>, usize) {
-        let queues =
-            Queues { parameters: Queue::new(CHECKS_PER_SECOND), secrets: Queue::new(CHECKS_PER_SECOND) };
+        let queues = Queues {
+            parameters: Queue::new(CHECKS_PER_SECOND),
+            secrets: Queue::new(CHECKS_PER_SECOND),
+        };
         let reader = Secrets { queues: Arc::new(queues), ..self.secrets() };
         let reads: Vec<_> = secrets.iter().map(|secret| reader.check(secret)).collect();
         let mut reads = stream::iter(reads).buffer_unordered(CHECK_CONCURRENCY);
@@ -132,7 +141,8 @@ impl Session {
 }
 
 impl Secrets {
-    /// Reads the secret's current value, after waiting for the rate limiter and any throttling backoff.
+    /// Reads the secret's current value, after waiting for the rate limiter and any throttling
+    /// backoff.
     ///
     /// # Errors
     /// The request failed, or the value is not text. The fault never contains the value.
@@ -140,7 +150,8 @@ impl Secrets {
         let attempted = || format!("read {secret}");
         let permanent = |message: &str| Fault::new(FaultKind::Permanent, attempted(), message);
         let region = secret.region.as_deref().or(self.config.region().map(AsRef::as_ref));
-        let region = region.ok_or_else(|| permanent("its region is unknown: name it by its ARN"))?;
+        let region =
+            region.ok_or_else(|| permanent("its region is unknown: name it by its ARN"))?;
         let (service, action, body) = match secret.provider {
             Provider::ParameterStore => {
                 let body = json!({ "Name": secret.id, "WithDecryption": true });
@@ -183,13 +194,14 @@ impl Secrets {
         };
         let call = async {
             let credentials = self.credential_cache.credentials().await?;
-            let mut request =
-                post(&url, "application/x-amz-json-1.1", body.to_string()).map_err(transport_error)?;
+            let mut request = post(&url, "application/x-amz-json-1.1", body.to_string())
+                .map_err(transport_error)?;
             request.headers_mut().insert("x-amz-target", format!("{target}.{}", action.name()));
             sign_request(&mut request, service, credentials, region).map_err(transport_error)?;
             let (response, bytes) = send(&self.client, request, LIMIT_BYTES).await?;
             match response.status().as_u16() {
-                200 => serde_json::from_slice(&bytes).map_err(|_| CallError::Unreadable { status: 200 }),
+                200 => serde_json::from_slice(&bytes)
+                    .map_err(|_| CallError::Unreadable { status: 200 }),
                 status => Err(CallError::read(status, &String::from_utf8_lossy(&bytes))),
             }
         };

@@ -1,4 +1,5 @@
-//! Signed requests to the AWS services whose SDK client is not built in. They are sent with `httpclient`.
+//! Signed requests to the AWS services whose SDK client is not built in. They are sent with
+//! `httpclient`.
 //!
 //! An SDK client is worth its build time only if the agent uses many of the service's operations.
 
@@ -74,7 +75,11 @@ pub(super) fn endpoint_override(config: &SdkConfig, service: Service) -> Option<
 }
 
 /// The endpoint of a service's API. Not for S3, where each bucket has its own endpoint.
-pub(super) async fn endpoint(config: &SdkConfig, service: Service, region: &str) -> Result<String, String> {
+pub(super) async fn endpoint(
+    config: &SdkConfig,
+    service: Service,
+    region: &str,
+) -> Result<String, String> {
     match endpoint_override(config, service) {
         Some(url) => Ok(url),
         None => {
@@ -85,7 +90,8 @@ pub(super) async fn endpoint(config: &SdkConfig, service: Service, region: &str)
     }
 }
 
-/// Derives a service's endpoint from the ELB endpoint, because the ELB client's resolver supports all partitions.
+/// Derives a service's endpoint from the ELB endpoint, because the ELB client's resolver supports
+/// all partitions.
 async fn regional_endpoint(
     service: Service,
     region: &str,
@@ -93,14 +99,17 @@ async fn regional_endpoint(
     dual_stack: bool,
 ) -> Result<String, String> {
     let resolve = async |dual_stack| {
-        let parameters = Params::builder().region(region).use_fips(fips).use_dual_stack(dual_stack).build();
+        let parameters =
+            Params::builder().region(region).use_fips(fips).use_dual_stack(dual_stack).build();
         let parameters = parameters.map_err(|error| error.to_string())?;
-        let resolved = ResolveEndpoint::resolve_endpoint(&DefaultResolver::new(), &parameters).await;
+        let resolved =
+            ResolveEndpoint::resolve_endpoint(&DefaultResolver::new(), &parameters).await;
         resolved.map(|resolved| resolved.url().to_owned()).map_err(|error| error.to_string())
     };
     let mut url = resolve(dual_stack).await?;
     if service == Service::SecretsManager {
-        // In the commercial, GovCloud and China partitions, Secrets Manager's standard endpoint is already dual-stack.
+        // In the commercial, GovCloud and China partitions, Secrets Manager's standard endpoint is
+        // already dual-stack.
         if url.ends_with(".api.aws") || url.ends_with(".api.amazonwebservices.com.cn") {
             url = resolve(false).await?;
         }
@@ -117,7 +126,11 @@ async fn regional_endpoint(
 }
 
 /// Builds an unsigned POST request.
-pub(super) fn post(url: &str, content_type: &'static str, body: String) -> Result<HttpRequest, String> {
+pub(super) fn post(
+    url: &str,
+    content_type: &'static str,
+    body: String,
+) -> Result<HttpRequest, String> {
     let mut request = HttpRequest::new(SdkBody::from(body));
     let cause = |error: &(dyn std::error::Error + 'static)| root_cause(error).to_string();
     request.set_method("POST").map_err(|error| cause(&error))?;
@@ -126,7 +139,8 @@ pub(super) fn post(url: &str, content_type: &'static str, body: String) -> Resul
     Ok(request)
 }
 
-/// Sends a request and reads the response body. An oversized body is truncated to the limit plus one byte.
+/// Sends a request and reads the response body. An oversized body is truncated to the limit plus
+/// one byte.
 pub(super) async fn send(
     client: &Client,
     request: HttpRequest,
@@ -137,8 +151,8 @@ pub(super) async fn send(
     Ok((response, bytes))
 }
 
-/// Sends a request without reading the response body. Sets no timeout: the caller applies a single timeout that covers
-/// both loading the credentials and sending the request.
+/// Sends a request without reading the response body. Sets no timeout: the caller applies a single
+/// timeout that covers both loading the credentials and sending the request.
 pub(super) async fn call(client: &Client, request: HttpRequest) -> Result<Response, CallError> {
     let method = request.method().parse::<Method>().map_err(transport_error)?;
     let body = request.body().bytes().unwrap_or_default().to_vec();
@@ -147,7 +161,10 @@ pub(super) async fn call(client: &Client, request: HttpRequest) -> Result<Respon
 }
 
 /// Reads the response's body, as [`send`] does.
-pub(super) async fn read(response: &mut Response, limit_bytes: usize) -> Result<Vec<u8>, CallError> {
+pub(super) async fn read(
+    response: &mut Response,
+    limit_bytes: usize,
+) -> Result<Vec<u8>, CallError> {
     response.prefix(limit_bytes + 1).await.map_err(transport_error)
 }
 
@@ -191,7 +208,8 @@ pub(super) fn sign_request_at(
         .map_err(|error| root_cause(&error).to_string())?
         .into();
     let body = SignableBody::Bytes(request.body().bytes().unwrap_or_default());
-    let signable = SignableRequest::new(request.method(), request.uri(), request.headers().iter(), body);
+    let signable =
+        SignableRequest::new(request.method(), request.uri(), request.headers().iter(), body);
     let signature = signable.and_then(|signable| sign(signable, &parameters));
     let (instructions, _) = signature.map_err(|error| root_cause(&error).to_string())?.into_parts();
     for (name, value) in instructions.headers() {
@@ -254,23 +272,87 @@ mod tests {
     async fn fips_and_dual_stack_endpoints_vary_by_service() {
         use Service::{CloudWatch, ParameterStore, SecretsManager};
         for (service, region, fips, dual_stack, host) in [
-            (SecretsManager, "eu-central-1", false, false, "secretsmanager.eu-central-1.amazonaws.com"),
-            (SecretsManager, "eu-central-1", false, true, "secretsmanager.eu-central-1.amazonaws.com"),
-            (SecretsManager, "eu-central-1", true, false, "secretsmanager-fips.eu-central-1.amazonaws.com"),
-            (SecretsManager, "eu-central-1", true, true, "secretsmanager-fips.eu-central-1.amazonaws.com"),
-            (SecretsManager, "us-gov-west-1", false, true, "secretsmanager.us-gov-west-1.amazonaws.com"),
-            (SecretsManager, "us-gov-west-1", true, false, "secretsmanager-fips.us-gov-west-1.amazonaws.com"),
-            (SecretsManager, "us-gov-west-1", true, true, "secretsmanager-fips.us-gov-west-1.amazonaws.com"),
-            (SecretsManager, "cn-north-1", false, true, "secretsmanager.cn-north-1.amazonaws.com.cn"),
-            (SecretsManager, "cn-north-1", true, true, "secretsmanager-fips.cn-north-1.amazonaws.com.cn"),
-            (SecretsManager, "us-iso-east-1", false, true, "secretsmanager.us-iso-east-1.api.aws.ic.gov"),
+            (
+                SecretsManager,
+                "eu-central-1",
+                false,
+                false,
+                "secretsmanager.eu-central-1.amazonaws.com",
+            ),
+            (
+                SecretsManager,
+                "eu-central-1",
+                false,
+                true,
+                "secretsmanager.eu-central-1.amazonaws.com",
+            ),
+            (
+                SecretsManager,
+                "eu-central-1",
+                true,
+                false,
+                "secretsmanager-fips.eu-central-1.amazonaws.com",
+            ),
+            (
+                SecretsManager,
+                "eu-central-1",
+                true,
+                true,
+                "secretsmanager-fips.eu-central-1.amazonaws.com",
+            ),
+            (
+                SecretsManager,
+                "us-gov-west-1",
+                false,
+                true,
+                "secretsmanager.us-gov-west-1.amazonaws.com",
+            ),
+            (
+                SecretsManager,
+                "us-gov-west-1",
+                true,
+                false,
+                "secretsmanager-fips.us-gov-west-1.amazonaws.com",
+            ),
+            (
+                SecretsManager,
+                "us-gov-west-1",
+                true,
+                true,
+                "secretsmanager-fips.us-gov-west-1.amazonaws.com",
+            ),
+            (
+                SecretsManager,
+                "cn-north-1",
+                false,
+                true,
+                "secretsmanager.cn-north-1.amazonaws.com.cn",
+            ),
+            (
+                SecretsManager,
+                "cn-north-1",
+                true,
+                true,
+                "secretsmanager-fips.cn-north-1.amazonaws.com.cn",
+            ),
+            (
+                SecretsManager,
+                "us-iso-east-1",
+                false,
+                true,
+                "secretsmanager.us-iso-east-1.api.aws.ic.gov",
+            ),
             (ParameterStore, "eu-central-1", true, true, "ssm-fips.eu-central-1.api.aws"),
             (ParameterStore, "us-gov-west-1", true, false, "ssm.us-gov-west-1.amazonaws.com"),
             (CloudWatch, "eu-central-1", true, true, "monitoring-fips.eu-central-1.api.aws"),
             (CloudWatch, "us-gov-west-1", true, true, "monitoring.us-gov-west-1.api.aws"),
         ] {
             let url = regional_endpoint(service, region, fips, dual_stack).await;
-            assert_eq!(url, Ok(format!("https://{host}")), "FIPS: {fips}, dual stack: {dual_stack}");
+            assert_eq!(
+                url,
+                Ok(format!("https://{host}")),
+                "FIPS: {fips}, dual stack: {dual_stack}"
+            );
         }
     }
 }

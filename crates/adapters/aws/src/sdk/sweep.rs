@@ -1,7 +1,8 @@
 //! Deregisters the targets that terminated hosts left behind.
 //!
-//! Instance targets disappear with their instance, but IP targets stay registered and unhealthy. Only unhealthy targets
-//! are removed, because a responding address may have been reassigned to another machine.
+//! Instance targets disappear with their instance, but IP targets stay registered and unhealthy.
+//! Only unhealthy targets are removed, because a responding address may have been reassigned to
+//! another machine.
 
 use std::{collections::BTreeSet, net::IpAddr};
 
@@ -27,8 +28,8 @@ pub struct SweepReport {
 }
 
 impl Session {
-    /// Deregisters the unhealthy IP targets whose address is in `terminated` and whose port is in the service's range,
-    /// which starts at `group.port`.
+    /// Deregisters the unhealthy IP targets whose address is in `terminated` and whose port is in
+    /// the service's range, which starts at `group.port`.
     ///
     /// # Errors
     /// A request failed.
@@ -46,11 +47,16 @@ impl Session {
         }
         let mut dead: Vec<TargetDescription> = Vec::new();
         for entry in &targets.list_targets(group).await? {
-            let Some(target) = entry.target().filter(|target| is_orphaned(target, group, terminated)) else {
+            let Some(target) =
+                entry.target().filter(|target| is_orphaned(target, group, terminated))
+            else {
                 continue;
             };
-            let description =
-                format!("{}:{}", target.id().unwrap_or_default(), target.port().unwrap_or_default());
+            let description = format!(
+                "{}:{}",
+                target.id().unwrap_or_default(),
+                target.port().unwrap_or_default()
+            );
             match health_of(entry, false).target_health() {
                 Ok(TargetHealth::Unhealthy { .. }) => {
                     swept.deregistered.push(description);
@@ -58,18 +64,28 @@ impl Session {
                 }
                 Ok(TargetHealth::Absent | TargetHealth::Draining) => {}
                 // Even an unused target may be alive.
-                Ok(TargetHealth::Initial | TargetHealth::InService | TargetHealth::Unused { .. })
+                Ok(
+                    TargetHealth::Initial | TargetHealth::InService | TargetHealth::Unused { .. },
+                )
                 | Err(_) => {
                     swept.remaining.push(description);
                 }
             }
         }
         if !dead.is_empty() {
-            let call =
-                targets.client.deregister_targets().target_group_arn(&group.arn).set_targets(Some(dead));
+            let call = targets
+                .client
+                .deregister_targets()
+                .target_group_arn(&group.arn)
+                .set_targets(Some(dead));
             let response = self.api.call(Action::DeregisterTargets, call.send()).await;
-            let attempted =
-                || format!("deregister from target group {} {}", group.name, swept.deregistered.join(", "));
+            let attempted = || {
+                format!(
+                    "deregister from target group {} {}",
+                    group.name,
+                    swept.deregistered.join(", ")
+                )
+            };
             response.map_err(|error| error.into_fault(Action::DeregisterTargets, attempted()))?;
         }
         Ok(swept)
@@ -77,7 +93,9 @@ impl Session {
 }
 
 fn is_orphaned(target: &TargetDescription, group: &Group, terminated: &BTreeSet<IpAddr>) -> bool {
-    let is_terminated = target.id().and_then(|id| id.parse().ok()).is_some_and(|ip| terminated.contains(&ip));
+    let is_terminated =
+        target.id().and_then(|id| id.parse().ok()).is_some_and(|ip| terminated.contains(&ip));
     let first = i32::from(group.port);
-    is_terminated && target.port().is_some_and(|port| (first..first + MAX_INSTANCES).contains(&port))
+    is_terminated
+        && target.port().is_some_and(|port| (first..first + MAX_INSTANCES).contains(&port))
 }

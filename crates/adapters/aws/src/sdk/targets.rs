@@ -27,14 +27,16 @@ use crate::{Group, health::Health, is_instance_id, lifecycle, permissions::Actio
 const DELAY_ATTRIBUTE: &str = "deregistration_delay.timeout_seconds";
 /// The largest deregistration delay that AWS allows.
 const DELAY_LIMIT_SECS: u64 = 3_600;
-/// The attribute that makes an NLB close open connections at the end of a drain. An ALB always closes them.
+/// The attribute that makes an NLB close open connections at the end of a drain. An ALB always
+/// closes them.
 const TERMINATION_ATTRIBUTE: &str = "deregistration_delay.connection_termination.enabled";
-/// An NLB may send new connections to a deregistered target for this long, regardless of the configured delay. AWS's
-/// NLB guide recommends at least this delay.
+/// An NLB may send new connections to a deregistered target for this long, regardless of the
+/// configured delay. AWS's NLB guide recommends at least this delay.
 const MIN_NLB_DRAIN: Duration = Duration::from_secs(120);
 /// How long the delay is cached, so that instances that deregister together share one request.
 const DELAY_TTL: Duration = Duration::from_secs(10);
-/// Timeout for optional lookups, such as the deregistration delay. The drain proceeds without their result.
+/// Timeout for optional lookups, such as the deregistration delay. The drain proceeds without their
+/// result.
 pub(super) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A service's target groups. The host is a target in each. Clones share the cached state.
@@ -62,7 +64,15 @@ impl TargetGroups {
     ) -> Self {
         let groups = groups.into_iter().map(GroupState::new).collect();
         let prior_deregistration = Arc::default();
-        Self { client, api, instance, groups, prior_deregistration, first_port, network_drain: MIN_NLB_DRAIN }
+        Self {
+            client,
+            api,
+            instance,
+            groups,
+            prior_deregistration,
+            first_port,
+            network_drain: MIN_NLB_DRAIN,
+        }
     }
 
     /// Overrides the shortest drain behind an NLB, for tests.
@@ -75,12 +85,17 @@ impl TargetGroups {
         let attempted = || format!("describe target group {}", group.name);
         let request = self.client.describe_target_groups().target_group_arns(&group.arn);
         let response = self.api.call(Action::DescribeTargetGroups, request.send()).await;
-        let response =
-            response.map_err(|error| error.into_fault(Action::DescribeTargetGroups, attempted()))?;
+        let response = response
+            .map_err(|error| error.into_fault(Action::DescribeTargetGroups, attempted()))?;
         let mut groups = response.target_groups.unwrap_or_default().into_iter();
-        let target_group = groups.find(|target_group| target_group.target_group_arn() == Some(&group.arn));
+        let target_group =
+            groups.find(|target_group| target_group.target_group_arn() == Some(&group.arn));
         target_group.ok_or_else(|| {
-            Fault::new(FaultKind::Transient, attempted(), "the response describes another target group")
+            Fault::new(
+                FaultKind::Transient,
+                attempted(),
+                "the response describes another target group",
+            )
         })
     }
 
@@ -102,7 +117,8 @@ impl TargetGroups {
             TargetType::Ip => target.address.ip().to_string(),
             TargetType::Instance if is_instance_id(target.host.as_str()) => target.host.to_string(),
             TargetType::Instance => {
-                let attempted = format!("name {} in target group {}", target.host, group_state.group.name);
+                let attempted =
+                    format!("name {} in target group {}", target.host, group_state.group.name);
                 let message = "its targets are instances, and this host is not named by an instance id: set \
                              inventory.kind = \"ec2\", or agent.host to the instance id, or use a group whose targets \
                              are addresses";
@@ -130,21 +146,22 @@ impl TargetGroups {
         let request = self.client.describe_target_health().target_group_arn(&group_state.group.arn);
         let request = request.targets(description.clone()).send();
         let response = self.api.call(Action::DescribeTargetHealth, request).await;
-        let response =
-            response.map_err(|error| error.into_fault(Action::DescribeTargetHealth, attempted()))?;
-        let entry = response.target_health_descriptions.unwrap_or_default().into_iter().find(|entry| {
-            entry
-                .target()
-                .is_some_and(|listed| listed.id() == description.id() && listed.port() == description.port())
-        });
+        let response = response
+            .map_err(|error| error.into_fault(Action::DescribeTargetHealth, attempted()))?;
+        let entry =
+            response.target_health_descriptions.unwrap_or_default().into_iter().find(|entry| {
+                entry.target().is_some_and(|listed| {
+                    listed.id() == description.id() && listed.port() == description.port()
+                })
+            });
         let message = "the response omits it";
         let entry = entry.ok_or_else(|| Fault::new(FaultKind::Transient, attempted(), message))?;
         group_state.save_parameters(&entry);
         Ok(entry)
     }
 
-    /// Fails if the lifecycle state or a spot interruption forbids registration. Requests sent to an instance that is
-    /// about to be terminated would be cut off.
+    /// Fails if the lifecycle state or a spot interruption forbids registration. Requests sent to
+    /// an instance that is about to be terminated would be cut off.
     async fn check_lifecycle(&self, target: &Target) -> Result<(), Fault> {
         let Some(instance) = &self.instance else { return Ok(()) };
         let state = instance.target_lifecycle_state().await.unwrap_or_default();
@@ -158,9 +175,9 @@ impl TargetGroups {
         Err(Fault::new(FaultKind::Permanent, format!("register {}", target.host), message))
     }
 
-    /// Like [`Self::check_lifecycle`], but also deregisters the target on failure. The target may just have been
-    /// registered, possibly by a call whose response was lost. A deregistration error takes precedence over the
-    /// lifecycle error, so that the caller retries.
+    /// Like [`Self::check_lifecycle`], but also deregisters the target on failure. The target may
+    /// just have been registered, possibly by a call whose response was lost. A deregistration
+    /// error takes precedence over the lifecycle error, so that the caller retries.
     async fn check_lifecycle_or_deregister(&self, target: &Target) -> Result<(), Fault> {
         let checked = self.check_lifecycle(target).await;
         if checked.is_err() {
@@ -178,16 +195,22 @@ impl TargetGroups {
         }
         let attributes = self.attributes(group_state).await?;
         let value = attributes.get(DELAY_ATTRIBUTE).map_or("", String::as_str);
-        let Some(seconds) = value.parse().ok().filter(|seconds| *seconds <= DELAY_LIMIT_SECS) else {
-            let message =
-                format!("the answer has no {DELAY_ATTRIBUTE} of 0 to {DELAY_LIMIT_SECS}: {value:?}");
-            return Err(Fault::new(FaultKind::Transient, attributes_context(&group_state.group), message));
+        let Some(seconds) = value.parse().ok().filter(|seconds| *seconds <= DELAY_LIMIT_SECS)
+        else {
+            let message = format!(
+                "the answer has no {DELAY_ATTRIBUTE} of 0 to {DELAY_LIMIT_SECS}: {value:?}"
+            );
+            return Err(Fault::new(
+                FaultKind::Transient,
+                attributes_context(&group_state.group),
+                message,
+            ));
         };
         let mut drain = Duration::from_secs(seconds);
         if is_network {
             drain = drain.max(self.network_drain);
-            if let Some(warning) =
-                connection_termination_warning(&group_state.group, &attributes).filter(|_| cached.is_none())
+            if let Some(warning) = connection_termination_warning(&group_state.group, &attributes)
+                .filter(|_| cached.is_none())
             {
                 warn!("{warning}");
             }
@@ -196,11 +219,18 @@ impl TargetGroups {
         Ok(drain)
     }
 
-    async fn attributes(&self, group_state: &GroupState) -> Result<BTreeMap<String, String>, Fault> {
-        let request = self.client.describe_target_group_attributes().target_group_arn(&group_state.group.arn);
+    async fn attributes(
+        &self,
+        group_state: &GroupState,
+    ) -> Result<BTreeMap<String, String>, Fault> {
+        let request =
+            self.client.describe_target_group_attributes().target_group_arn(&group_state.group.arn);
         let response = self.api.call(Action::DescribeTargetGroupAttributes, request.send()).await;
         let response = response.map_err(|error| {
-            error.into_fault(Action::DescribeTargetGroupAttributes, attributes_context(&group_state.group))
+            error.into_fault(
+                Action::DescribeTargetGroupAttributes,
+                attributes_context(&group_state.group),
+            )
         })?;
         let attributes = response.attributes.unwrap_or_default().into_iter();
         Ok(attributes.filter_map(|attribute| Some((attribute.key?, attribute.value?))).collect())
@@ -230,7 +260,8 @@ impl TargetGroups {
             )
         };
         let call = self.client.register_targets().target_group_arn(&group_state.group.arn);
-        let response = self.api.call(Action::RegisterTargets, call.targets(description.clone()).send()).await;
+        let response =
+            self.api.call(Action::RegisterTargets, call.targets(description.clone()).send()).await;
         response.map_err(|error| error.into_fault(Action::RegisterTargets, attempted()))?;
         group_state.mark_registered(&description);
         self.prior_deregistration.set(None);
@@ -247,9 +278,14 @@ impl TargetGroups {
             )
         };
         let call = self.client.deregister_targets().target_group_arn(&group_state.group.arn);
-        match self.api.call(Action::DeregisterTargets, call.targets(description.clone()).send()).await {
+        match self
+            .api
+            .call(Action::DeregisterTargets, call.targets(description.clone()).send())
+            .await
+        {
             Ok(_) => {
-                // If a previous agent process deregistered the target, keep that start time for the drain.
+                // If a previous agent process deregistered the target, keep that start time for the
+                // drain.
                 if !self.prior_deregistration.is_set() {
                     group_state.mark_deregistered(&description);
                 }
@@ -263,7 +299,8 @@ impl TargetGroups {
 
     async fn deregister_all(&self, target: &Target) -> Result<(), Fault> {
         first_error(
-            join_all(self.groups.iter().map(|group_state| self.deregister(group_state, target))).await,
+            join_all(self.groups.iter().map(|group_state| self.deregister(group_state, target)))
+                .await,
         )
     }
 
@@ -284,8 +321,9 @@ impl TargetGroups {
             group_state.deregistered_within(description, self.network_drain)
                 || self.prior_deregistration.is_within(self.network_drain)
         };
-        let is_nlb_draining =
-            is_network && health == TargetHealth::Absent && entry.target().is_some_and(left_recently);
+        let is_nlb_draining = is_network
+            && health == TargetHealth::Absent
+            && entry.target().is_some_and(left_recently);
         Ok((name, if is_nlb_draining { TargetHealth::Draining } else { health }))
     }
 }
@@ -295,9 +333,11 @@ impl Balancer for TargetGroups {
     async fn join(&self, target: &Target) -> Result<(), Fault> {
         self.check_lifecycle_or_deregister(target).await?;
         first_error(
-            join_all(self.groups.iter().map(|group_state| self.register(group_state, target))).await,
+            join_all(self.groups.iter().map(|group_state| self.register(group_state, target)))
+                .await,
         )?;
-        // Check again: Auto Scaling may have begun termination, and deregistered the target just before this registration.
+        // Check again: Auto Scaling may have begun termination, and deregistered the target just
+        // before this registration.
         self.check_lifecycle_or_deregister(target).await
     }
 
@@ -310,26 +350,39 @@ impl Balancer for TargetGroups {
         let (deregistered, drain_times) = tokio::join!(self.deregister_all(target), drain_times);
         deregistered?;
         let drain_times = drain_times.map_or_else(
-            |_| Err(Fault::new(FaultKind::Transient, "ask how long targets drain", "no answer in time")),
+            |_| {
+                Err(Fault::new(
+                    FaultKind::Transient,
+                    "ask how long targets drain",
+                    "no answer in time",
+                ))
+            },
             |drain_times| drain_times.into_iter().collect::<Result<Vec<_>, _>>(),
         );
         let log_failure = |fault: &Fault| {
             warn!(error = %ports::fault::Chain(fault), "the length of the drain is unknown");
         };
-        Ok(drain_times.inspect_err(log_failure).ok().and_then(|drain_times| drain_times.into_iter().max()))
+        Ok(drain_times
+            .inspect_err(log_failure)
+            .ok()
+            .and_then(|drain_times| drain_times.into_iter().max()))
     }
 
     async fn health(&self, target: &Target) -> Result<TargetHealth, Fault> {
         let per_group =
-            join_all(self.groups.iter().map(|group_state| self.health_in(group_state, target))).await;
-        let per_group: Vec<(&str, TargetHealth)> = per_group.into_iter().collect::<Result<_, Fault>>()?;
+            join_all(self.groups.iter().map(|group_state| self.health_in(group_state, target)))
+                .await;
+        let per_group: Vec<(&str, TargetHealth)> =
+            per_group.into_iter().collect::<Result<_, Fault>>()?;
         Ok(combine_health(&per_group))
     }
 
     async fn two_targets_obstacle(&self) -> Result<Option<String>, Fault> {
         for GroupState { group, .. } in &*self.groups {
             let target_group = self.describe(group).await?;
-            if let Some(port) = target_group.health_check_port().filter(|port| *port != "traffic-port") {
+            if let Some(port) =
+                target_group.health_check_port().filter(|port| *port != "traffic-port")
+            {
                 return Ok(Some(format!(
                     "target group {} checks health at port {port}, where one release would answer for the other: set it to traffic-port",
                     group.name
@@ -347,7 +400,9 @@ impl Balancer for TargetGroups {
         };
         first_error(
             join_all(
-                self.groups.iter().map(|group_state| self.preflight(group_state, target, zone.as_deref())),
+                self.groups
+                    .iter()
+                    .map(|group_state| self.preflight(group_state, target, zone.as_deref())),
             )
             .await,
         )
@@ -359,8 +414,12 @@ fn attributes_context(group: &Group) -> String {
 }
 
 /// Warns if NLB connections can outlive the group's drain.
-fn connection_termination_warning(group: &Group, attributes: &BTreeMap<String, String>) -> Option<String> {
-    let terminates_connections = attributes.get(TERMINATION_ATTRIBUTE).is_some_and(|value| value == "true");
+fn connection_termination_warning(
+    group: &Group,
+    attributes: &BTreeMap<String, String>,
+) -> Option<String> {
+    let terminates_connections =
+        attributes.get(TERMINATION_ATTRIBUTE).is_some_and(|value| value == "true");
     (!terminates_connections).then(|| {
         format!(
             "target group {} lets open connections outlive the drain, and they break when the old release is \
@@ -391,5 +450,9 @@ pub(super) fn health_of(entry: &TargetHealthDescription, is_network: bool) -> He
 fn target_label(target: &Target, description: &TargetDescription) -> String {
     let id = description.id().unwrap_or_default();
     let port = description.port().unwrap_or_default();
-    if id == target.host.as_str() { format!("{id}:{port}") } else { format!("{} ({id}:{port})", target.host) }
+    if id == target.host.as_str() {
+        format!("{id}:{port}")
+    } else {
+        format!("{} ({id}:{port})", target.host)
+    }
 }

@@ -6,21 +6,27 @@ use model::planner::AlarmReading;
 use crate::fixture::{REGION, TestAccount};
 
 async fn read(account: &TestAccount, account_id: &str, name: &str) -> AlarmReading {
-    let arn =
-        format!("arn:aws:cloudwatch:{REGION}:{account_id}:alarm:{name}").parse().expect("ARN should parse");
+    let arn = format!("arn:aws:cloudwatch:{REGION}:{account_id}:alarm:{name}")
+        .parse()
+        .expect("ARN should parse");
     account.session().alarms().read(&arn).await
 }
 
 #[track_caller]
 fn assert_unknown(reading: &AlarmReading, cause: &str) {
-    assert!(matches!(reading, AlarmReading::Unknown { reason } if reason.contains(cause)), "{reading:?}");
+    assert!(
+        matches!(reading, AlarmReading::Unknown { reason } if reason.contains(cause)),
+        "{reading:?}"
+    );
 }
 
 #[tokio::test]
 async fn metric_composite_and_log_alarms_have_three_states() {
     let account = TestAccount::new().await;
     let account_id = Settings::default().account;
-    for (kind, name) in [("MetricAlarm", "web:p99"), ("CompositeAlarm", "all"), ("LogAlarm", "panics")] {
+    for (kind, name) in
+        [("MetricAlarm", "web:p99"), ("CompositeAlarm", "all"), ("LogAlarm", "panics")]
+    {
         let read_with_state = async |state: &str| {
             account.control.put_object(kind, name, state.into()).await.expect("set the state");
             read(&account, &account_id, name).await

@@ -40,7 +40,8 @@ impl BalancerFixture {
         let second = Service::new(first.address.port()).await;
         let ids = [account.instance(first.ip()).await, account.instance(second.ip()).await];
         let (group, listener_address) = account.group("web", &fast_options(kind)).await;
-        let (balancer, one) = balancer_and_target(&account.session(), &[&group], &ids[0], first.address);
+        let (balancer, one) =
+            balancer_and_target(&account.session(), &[&group], &ids[0], first.address);
         let two = Target { host: ids[1].parse().unwrap(), address: second.address };
         let services = [first, second];
         let targets = [one, two];
@@ -48,7 +49,10 @@ impl BalancerFixture {
     }
 
     fn service(&self, target: &Target) -> &Service {
-        self.services.iter().find(|service| service.address == target.address).expect("missing target")
+        self.services
+            .iter()
+            .find(|service| service.address == target.address)
+            .expect("missing target")
     }
 }
 
@@ -70,8 +74,11 @@ impl Fixture for BalancerFixture {
     async fn begin_request(&self, target: &Target) {
         let listener_address = self.listener_address;
         let request = tokio::spawn(async move {
-            let mut connection = TcpStream::connect(listener_address).await.expect("reach the load balancer");
-            let text = format!("GET /hold HTTP/1.1\r\nHost: {listener_address}\r\nConnection: close\r\n\r\n");
+            let mut connection =
+                TcpStream::connect(listener_address).await.expect("reach the load balancer");
+            let text = format!(
+                "GET /hold HTTP/1.1\r\nHost: {listener_address}\r\nConnection: close\r\n\r\n"
+            );
             connection.write_all(text.as_bytes()).await.expect("send");
             let mut answer = String::new();
             let _ = connection.read_to_string(&mut answer).await;
@@ -95,7 +102,11 @@ impl Fixture for BalancerFixture {
             FaultKind::Transient => Cause::Html,
             FaultKind::Permanent => Cause::Denied,
         };
-        self.account.control.add_fault(&Fault::new("elasticloadbalancing:*", cause).calls(1)).await.unwrap();
+        self.account
+            .control
+            .add_fault(&Fault::new("elasticloadbalancing:*", cause).calls(1))
+            .await
+            .unwrap();
     }
 
     async fn lose_next_answer(&self) {
@@ -130,8 +141,10 @@ async fn wait_for_request(in_flight: &AtomicU32) {
 }
 
 async fn wait_for_health(balancer: &TargetGroups, target: &Target, wanted: TargetHealth) {
-    wait_for(&format!("{wanted:?}"), async || balancer.health(target).await.expect("query health") == wanted)
-        .await;
+    wait_for(&format!("{wanted:?}"), async || {
+        balancer.health(target).await.expect("query health") == wanted
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -141,12 +154,14 @@ async fn health_combines_all_target_groups() {
     let id = account.instance(service.ip()).await;
     let (http, _) = account.group("http", &fast_options(TargetType::Instance)).await;
     let (tls, _) = account.group("tls", &fast_options(TargetType::Ip)).await;
-    let (balancer, target) = balancer_and_target(&account.session(), &[&http, &tls], &id, service.address);
+    let (balancer, target) =
+        balancer_and_target(&account.session(), &[&http, &tls], &id, service.address);
     balancer.check(&target).await.expect("preflight should pass");
     balancer.join(&target).await.expect("join");
     wait_for_health(&balancer, &target, TargetHealth::InService).await;
-    let balancer_for =
-        |group: &GroupView| balancer_and_target(&account.session(), &[group], &id, service.address).0;
+    let balancer_for = |group: &GroupView| {
+        balancer_and_target(&account.session(), &[group], &id, service.address).0
+    };
     balancer_for(&tls).leave(&target).await.expect("leave the TLS group only");
     assert_eq!(
         balancer.health(&target).await.unwrap(),
@@ -171,7 +186,8 @@ async fn service_instances_are_separate_targets() {
     let (group, _) = account.group("web", &fast_options(TargetType::Instance)).await;
     let group_port = 9000;
     let target_group = Group { arn: group.arn.clone(), name: group.name.clone(), port: group_port };
-    let balancer = account.session().target_groups(REGION, vec![target_group], first.address.port());
+    let balancer =
+        account.session().target_groups(REGION, vec![target_group], first.address.port());
     let target = |n: u16| Target {
         host: id.parse().unwrap(),
         address: SocketAddr::new(first.address.ip(), first.address.port() + n),
@@ -195,7 +211,8 @@ async fn health_reports_dropped_and_stopped_targets() {
     let service = Service::new(0).await;
     let id = account.instance(service.ip()).await;
     let (group, _) = account.group("web", &fast_options(TargetType::Instance)).await;
-    let (balancer, target) = balancer_and_target(&account.session(), &[&group], &id, service.address);
+    let (balancer, target) =
+        balancer_and_target(&account.session(), &[&group], &id, service.address);
     balancer.join(&target).await.expect("join");
     wait_for_health(&balancer, &target, TargetHealth::InService).await;
     account.control.drop_target("web", &id, service.address.port()).await.unwrap();
@@ -242,7 +259,8 @@ async fn api_calls_match_the_policy() {
     let service = Service::new(0).await;
     let id = account.instance(service.ip()).await;
     let (group, _) = account.group("web", &fast_options(TargetType::Instance)).await;
-    let metadata = account.control.open_metadata(&id, ([127, 0, 0, 1], 0).into()).await.expect("metadata");
+    let metadata =
+        account.control.open_metadata(&id, ([127, 0, 0, 1], 0).into()).await.expect("metadata");
     let session = account
         .session()
         .with_metadata_endpoint(&format!("http://{metadata}"))
@@ -263,12 +281,17 @@ async fn api_calls_match_the_policy() {
         .expect("address should be in S3");
     ports::Channel::poll(&object, None).await.expect("poll");
     for (backend, name) in [("ssm", "/web"), ("secretsmanager", "web")] {
-        account.control.put_object(backend, name, b"secret".to_vec()).await.expect("store the secret");
+        account
+            .control
+            .put_object(backend, name, b"secret".to_vec())
+            .await
+            .expect("store the secret");
         let secret = format!("{backend}:{name}").parse().expect("address should be valid");
         assert_eq!(session.secrets().read(&secret).await.expect("read it"), "secret");
     }
     call_scaling_group(&account, &id, &session).await;
-    let alarm = "arn:aws:cloudwatch:eu-central-1:123456789012:alarm:p99".parse().expect("ARN should parse");
+    let alarm =
+        "arn:aws:cloudwatch:eu-central-1:123456789012:alarm:p99".parse().expect("ARN should parse");
     account.session().alarms().read(&alarm).await;
     let called: std::collections::BTreeSet<String> =
         account.control.calls().await.unwrap().into_iter().map(|count| count.action).collect();
@@ -287,7 +310,8 @@ async fn sweep_removes_only_unhealthy_orphaned_targets() {
     let (group, _) = account.group("web", &fast_options(TargetType::Ip)).await;
     for service in [&alive, &dead, &other] {
         account.instance(service.ip()).await;
-        let (balancer, target) = balancer_and_target(&account.session(), &[&group], "h1", service.address);
+        let (balancer, target) =
+            balancer_and_target(&account.session(), &[&group], "h1", service.address);
         balancer.join(&target).await.expect("join");
         wait_for_health(&balancer, &target, TargetHealth::InService).await;
     }
@@ -296,7 +320,10 @@ async fn sweep_removes_only_unhealthy_orphaned_targets() {
     let state = async |service: &Service| {
         let targets = account.control.targets("web").await.unwrap();
         let ip = service.address.ip().to_string();
-        targets.into_iter().find(|target| target.id == ip).map_or("gone".to_owned(), |target| target.state)
+        targets
+            .into_iter()
+            .find(|target| target.id == ip)
+            .map_or("gone".to_owned(), |target| target.state)
     };
     for service in [&dead, &other] {
         wait_for("the target to be unhealthy", async || state(service).await == "unhealthy").await;
@@ -304,17 +331,31 @@ async fn sweep_removes_only_unhealthy_orphaned_targets() {
     let orphaned_ips = [alive.address.ip(), dead.address.ip()].into();
     for port in [alive.address.port(), dead.address.port()] {
         let target_group = Group { arn: group.arn.clone(), name: group.name.clone(), port };
-        let swept = account.session().sweep(REGION, &target_group, &orphaned_ips).await.expect("sweep");
-        assert!(swept.deregistered.iter().all(|target| *target == dead.address.to_string()), "{swept:?}");
-        assert!(swept.remaining.iter().all(|target| *target == alive.address.to_string()), "{swept:?}");
+        let swept =
+            account.session().sweep(REGION, &target_group, &orphaned_ips).await.expect("sweep");
+        assert!(
+            swept.deregistered.iter().all(|target| *target == dead.address.to_string()),
+            "{swept:?}"
+        );
+        assert!(
+            swept.remaining.iter().all(|target| *target == alive.address.to_string()),
+            "{swept:?}"
+        );
     }
     wait_for("the dead target to be removed", async || state(&dead).await == "gone").await;
-    assert_eq!((state(&alive).await.as_str(), state(&other).await.as_str()), ("healthy", "unhealthy"));
+    assert_eq!(
+        (state(&alive).await.as_str(), state(&other).await.as_str()),
+        ("healthy", "unhealthy")
+    );
     // Without a listener there are no health checks, so nothing is swept.
     account.control.detach("web").await.unwrap();
-    let target_group = Group { arn: group.arn.clone(), name: group.name.clone(), port: other.address.port() };
-    let swept =
-        account.session().sweep(REGION, &target_group, &[other.address.ip()].into()).await.expect("sweep");
+    let target_group =
+        Group { arn: group.arn.clone(), name: group.name.clone(), port: other.address.port() };
+    let swept = account
+        .session()
+        .sweep(REGION, &target_group, &[other.address.ip()].into())
+        .await
+        .expect("sweep");
     assert_eq!((swept.deregistered, swept.remaining), (vec![], vec![other.address.to_string()]));
 }
 
@@ -325,10 +366,13 @@ async fn leave_returns_longest_known_drain_time() {
     let service = Service::new(0).await;
     let id = account.instance(service.ip()).await;
     let (short, _) = account.group("short", &fast_options(TargetType::Instance)).await;
-    let longer =
-        GroupOptions { deregistration_delay: Duration::from_secs(7), ..fast_options(TargetType::Instance) };
+    let longer = GroupOptions {
+        deregistration_delay: Duration::from_secs(7),
+        ..fast_options(TargetType::Instance)
+    };
     let (long, _) = account.group("long", &longer).await;
-    let (balancer, target) = balancer_and_target(&account.session(), &[&short, &long], &id, service.address);
+    let (balancer, target) =
+        balancer_and_target(&account.session(), &[&short, &long], &id, service.address);
     balancer.join(&target).await.expect("join");
     let all = [0, 1, 2, 3].map(|_| balancer.leave(&target));
     for delay in futures_util::future::join_all(all).await {
@@ -341,7 +385,11 @@ async fn leave_returns_longest_known_drain_time() {
             balancer_and_target(&account.session(), &[&short, &long], &id, service.address);
         balancer.join(&target).await.expect("join");
         account.control.add_fault(&Fault::new(GET_ATTRIBUTES, cause)).await.unwrap();
-        assert_eq!(balancer.leave(&target).await.expect("leave despite the fault"), None, "{cause:?}");
+        assert_eq!(
+            balancer.leave(&target).await.expect("leave despite the fault"),
+            None,
+            "{cause:?}"
+        );
         assert_eq!(
             balancer.health(&target).await.expect("query health"),
             TargetHealth::Draining,

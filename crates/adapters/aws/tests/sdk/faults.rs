@@ -15,7 +15,8 @@ async fn registration_fault(cause: Cause) -> PortFault {
     let service = Service::new(0).await;
     let id = account.instance(service.ip()).await;
     let (group, _) = account.group("web", &fast_options(TargetType::Instance)).await;
-    let (balancer, target) = balancer_and_target(&account.session(), &[&group], &id, service.address);
+    let (balancer, target) =
+        balancer_and_target(&account.session(), &[&group], &id, service.address);
     let action = "elasticloadbalancing:RegisterTargets";
     account.control.add_fault(&Fault::new(action, cause)).await.unwrap();
     let fault = balancer.join(&target).await.expect_err("injected fault");
@@ -60,7 +61,10 @@ async fn faults_have_expected_kind_and_message() {
 #[tokio::test]
 async fn slow_call_times_out() {
     let fault = registration_fault(Cause::Slow { ms: 60_000 }).await;
-    assert_eq!((fault.kind, fault.source.to_string().as_str()), (FaultKind::Transient, "no answer in time"));
+    assert_eq!(
+        (fault.kind, fault.source.to_string().as_str()),
+        (FaultKind::Transient, "no answer in time")
+    );
 }
 
 #[tokio::test]
@@ -69,9 +73,11 @@ async fn stale_response_is_passed_through() {
     let service = Service::new(0).await;
     let id = account.instance(service.ip()).await;
     let (group, _) = account.group("web", &fast_options(TargetType::Instance)).await;
-    let (balancer, target) = balancer_and_target(&account.session(), &[&group], &id, service.address);
+    let (balancer, target) =
+        balancer_and_target(&account.session(), &[&group], &id, service.address);
     assert_eq!(balancer.health(&target).await.unwrap(), TargetHealth::Absent);
-    let stale = Fault::new("elasticloadbalancing:DescribeTargetHealth", Cause::Stale { ms: 60_000 });
+    let stale =
+        Fault::new("elasticloadbalancing:DescribeTargetHealth", Cause::Stale { ms: 60_000 });
     balancer.join(&target).await.expect("join");
     account.control.add_fault(&stale).await.unwrap();
     // The stale response predates the group or the target. The adapter passes it on unchanged.
@@ -90,14 +96,19 @@ async fn missing_credentials_error_suggests_a_role() {
         .behavior_version(BehaviorVersion::v2026_01_12())
         .region(Region::new(REGION))
         .endpoint_url(account.server.api_url())
-        .credentials_provider(aws_credential_types::provider::SharedCredentialsProvider::new(NoCredentials))
+        .credentials_provider(aws_credential_types::provider::SharedCredentialsProvider::new(
+            NoCredentials,
+        ))
         .build();
-    let (balancer, target) = balancer_and_target(&Session::new(config), &[&group], "h1", service.address);
+    let (balancer, target) =
+        balancer_and_target(&Session::new(config), &[&group], "h1", service.address);
     let fault = balancer.health(&target).await.expect_err("no credentials");
     assert_eq!(fault.kind, FaultKind::Transient, "a role may be attached later");
     let message = Chain(&fault).to_string();
     assert!(
-        message.starts_with("describe target group web: there are no credentials: give the instance a role"),
+        message.starts_with(
+            "describe target group web: there are no credentials: give the instance a role"
+        ),
         "{message}"
     );
 }
@@ -106,7 +117,9 @@ async fn missing_credentials_error_suggests_a_role() {
 struct NoCredentials;
 
 impl aws_credential_types::provider::ProvideCredentials for NoCredentials {
-    fn provide_credentials<'a>(&'a self) -> aws_credential_types::provider::future::ProvideCredentials<'a>
+    fn provide_credentials<'a>(
+        &'a self,
+    ) -> aws_credential_types::provider::future::ProvideCredentials<'a>
     where
         Self: 'a,
     {
@@ -122,10 +135,14 @@ async fn refused_connection_is_transient() {
     let (group, _) = account.group("web", &fast_options(TargetType::Ip)).await;
     let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let config = account.config().into_builder().endpoint_url(format!("http://{closed}")).build();
-    let (balancer, target) = balancer_and_target(&Session::new(config), &[&group], "h1", service.address);
+    let (balancer, target) =
+        balancer_and_target(&Session::new(config), &[&group], "h1", service.address);
     let started = std::time::Instant::now();
     let fault = balancer.health(&target).await.expect_err("closed port");
     assert_eq!(fault.kind, FaultKind::Transient);
     assert!(fault.source.to_string().contains("refused"), "{}", Chain(&fault));
-    assert!(started.elapsed() < Duration::from_secs(10), "deadline has elapsed: call should fail promptly");
+    assert!(
+        started.elapsed() < Duration::from_secs(10),
+        "deadline has elapsed: call should fail promptly"
+    );
 }

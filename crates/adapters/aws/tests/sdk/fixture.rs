@@ -13,8 +13,8 @@ use aws::{Group, Session, TargetGroups, rate_limit::Bucket};
 use aws_config::{BehaviorVersion, Region, SdkConfig};
 use aws_credential_types::{Credentials, provider::SharedCredentialsProvider};
 use fakeaws::{
-    CheckProtocol, Control, GroupOptions, GroupView, NewBalancer, NewInstance, NewListener, Options, Server,
-    Settings, TargetType,
+    CheckProtocol, Control, GroupOptions, GroupView, NewBalancer, NewInstance, NewListener,
+    Options, Server, Settings, TargetType,
 };
 use ports::Target;
 use tokio::{
@@ -43,7 +43,8 @@ impl TestAccount {
     /// Uses `settings`, except that instances skip the pending state.
     pub(crate) async fn with(settings: Settings) -> Self {
         let settings = Settings { pending: Duration::ZERO, ..settings };
-        let server = Server::start(Options { settings, ..Options::default() }).await.expect("start fakeaws");
+        let server =
+            Server::start(Options { settings, ..Options::default() }).await.expect("start fakeaws");
         let control = server.control();
         Self { server, control }
     }
@@ -65,7 +66,11 @@ impl TestAccount {
     }
 
     /// Creates a target group behind a load balancer. Also returns the listener's address.
-    pub(crate) async fn group(&self, name: &str, options: &GroupOptions) -> (GroupView, SocketAddr) {
+    pub(crate) async fn group(
+        &self,
+        name: &str,
+        options: &GroupOptions,
+    ) -> (GroupView, SocketAddr) {
         let group = self.control.put_group(name, options).await.expect("make a group");
         let balancer = NewBalancer { name: format!("lb-{name}"), ..NewBalancer::default() };
         self.control.make_balancer(&balancer).await.expect("make a load balancer");
@@ -119,7 +124,12 @@ impl Service {
         };
         tokio::spawn(async move {
             while let Ok((connection, _)) = listener.accept().await {
-                tokio::spawn(respond(connection, healthy.clone(), in_flight.clone(), release.clone()));
+                tokio::spawn(respond(
+                    connection,
+                    healthy.clone(),
+                    in_flight.clone(),
+                    release.clone(),
+                ));
             }
         });
         service
@@ -161,7 +171,8 @@ async fn respond(
 /// A loopback address that is unique within this process.
 pub(crate) fn unique_ip() -> Ipv4Addr {
     static NEXT: AtomicU32 = AtomicU32::new(0);
-    let [a, b] = u16::try_from(std::process::id() % 60_000).expect("value should fit in u16").to_be_bytes();
+    let [a, b] =
+        u16::try_from(std::process::id() % 60_000).expect("value should fit in u16").to_be_bytes();
     let next = u8::try_from(NEXT.fetch_add(1, Ordering::Relaxed)).expect("too many test addresses");
     Ipv4Addr::new(127, 16 + a % 100, b, next + 2)
 }
@@ -170,7 +181,10 @@ pub(crate) fn unique_ip() -> Ipv4Addr {
 pub(crate) async fn wait_for(description: &str, mut condition: impl AsyncFnMut() -> bool) {
     let until = Instant::now() + DEADLINE;
     while !condition().await {
-        assert!(Instant::now() < until, "deadline has elapsed: waited {DEADLINE:?} for {description}");
+        assert!(
+            Instant::now() < until,
+            "deadline has elapsed: waited {DEADLINE:?} for {description}"
+        );
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -193,8 +207,12 @@ pub(crate) fn balancer_and_target(
     host: &str,
     service: SocketAddr,
 ) -> (TargetGroups, Target) {
-    let to_group =
-        |group: &&GroupView| Group { arn: group.arn.clone(), name: group.name.clone(), port: service.port() };
-    let balancer = session.target_groups(REGION, groups.iter().map(to_group).collect(), service.port());
+    let to_group = |group: &&GroupView| Group {
+        arn: group.arn.clone(),
+        name: group.name.clone(),
+        port: service.port(),
+    };
+    let balancer =
+        session.target_groups(REGION, groups.iter().map(to_group).collect(), service.port());
     (balancer, Target { host: host.parse().expect("name should be valid"), address: service })
 }

@@ -25,7 +25,11 @@ async fn cached_health(
 }
 
 /// Registers 100 targets on one IP address. Only the first one responds.
-async fn register_hundred(account: &TestAccount, group: &GroupView, first: SocketAddr) -> Vec<Target> {
+async fn register_hundred(
+    account: &TestAccount,
+    group: &GroupView,
+    first: SocketAddr,
+) -> Vec<Target> {
     let target = |offset| Target {
         host: format!("h{offset}").parse().expect("name should be valid"),
         address: SocketAddr::new(first.ip(), first.port() - offset),
@@ -46,7 +50,8 @@ async fn hundred_steady_hosts_share_one_call() {
     // Use AWS's default rate limits.
     let account = TestAccount::with(Settings::default()).await;
     let service = Service::new(0).await;
-    let slow = GroupOptions { health_interval: Duration::from_secs(600), ..fast_options(TargetType::Ip) };
+    let slow =
+        GroupOptions { health_interval: Duration::from_secs(600), ..fast_options(TargetType::Ip) };
     let (group, _) = account.group("web", &slow).await;
     let targets = register_hundred(&account, &group, service.address).await;
     let session = account.session();
@@ -58,9 +63,10 @@ async fn hundred_steady_hosts_share_one_call() {
     account.control.reset_calls().await.unwrap();
     let health_cache = session.health_cache();
     for _ in 0..5 {
-        let all =
-            join_all(targets.iter().map(|target| cached_health(&health_cache, &group, target, MAX_AGE)))
-                .await;
+        let all = join_all(
+            targets.iter().map(|target| cached_health(&health_cache, &group, target, MAX_AGE)),
+        )
+        .await;
         let all: Vec<TargetHealth> =
             all.into_iter().map(|health| health.expect("missing response")).collect();
         assert_eq!((&all[0], &all[1]), (&TargetHealth::InService, &TargetHealth::Initial));
@@ -81,8 +87,9 @@ async fn cached_health_matches_direct_query() {
     let health_cache = session.health_cache();
     let compare_health = async || {
         let direct = balancer.health(&target).await.expect("direct query");
-        let cached =
-            cached_health(&health_cache, &group, &target, Duration::ZERO).await.expect("cached query");
+        let cached = cached_health(&health_cache, &group, &target, Duration::ZERO)
+            .await
+            .expect("cached query");
         assert_eq!(cached, direct);
         direct
     };
@@ -100,9 +107,13 @@ async fn cached_health_matches_direct_query() {
     assert_eq!(health, TargetHealth::Unused { reason: "healthy: zonal_shift_active".into() });
     account.control.detach("web").await.expect("detach the listener");
     let health = compare_health().await;
-    assert!(matches!(&health, TargetHealth::Unused { reason } if reason.contains("Target.NotInUse")));
+    assert!(
+        matches!(&health, TargetHealth::Unused { reason } if reason.contains("Target.NotInUse"))
+    );
     let other = Target { host: "h1".parse().expect("name should be valid"), ..target.clone() };
-    let fault = cached_health(&health_cache, &group, &other, MAX_AGE).await.expect_err("not an instance id");
+    let fault = cached_health(&health_cache, &group, &other, MAX_AGE)
+        .await
+        .expect_err("not an instance id");
     assert_eq!(fault.kind, FaultKind::Permanent);
 }
 
@@ -114,7 +125,9 @@ async fn throttled_call_is_not_repeated_per_host() {
     account.control.add_fault(&Fault::new(HEALTH, Cause::Throttle)).await.unwrap();
     let health_cache = account.session().health_cache();
     let (_, target) = balancer_and_target(&account.session(), &[&group], "h1", service.address);
-    for cached in join_all((0..50).map(|_| cached_health(&health_cache, &group, &target, MAX_AGE))).await {
+    for cached in
+        join_all((0..50).map(|_| cached_health(&health_cache, &group, &target, MAX_AGE))).await
+    {
         assert_eq!(cached.expect_err("throttled").kind, FaultKind::Throttled);
     }
     assert_eq!(account.calls(HEALTH).await, 1);

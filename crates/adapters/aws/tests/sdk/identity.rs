@@ -8,8 +8,11 @@ use crate::fixture::TestAccount;
 async fn launch_instance(new: NewInstance) -> (TestAccount, String, String) {
     let account = TestAccount::new().await;
     let view = account.control.launch(&new).await.expect("launch");
-    let metadata =
-        account.control.open_metadata(&view.id, "127.0.0.1:0".parse().unwrap()).await.expect("metadata");
+    let metadata = account
+        .control
+        .open_metadata(&view.id, "127.0.0.1:0".parse().unwrap())
+        .await
+        .expect("metadata");
     (account, view.id, format!("http://{metadata}"))
 }
 
@@ -31,7 +34,11 @@ async fn identity_is_read_from_metadata() {
         (Some("eu-central-1"), Some("eu-central-1b"))
     );
     assert_eq!(found.addresses.get(AddressKind::PrivateIpv4), Some("10.0.0.7".parse().unwrap()));
-    assert_eq!(found.addresses.get(AddressKind::PublicIpv4), None, "instance should have no public address");
+    assert_eq!(
+        found.addresses.get(AddressKind::PublicIpv4),
+        None,
+        "instance should have no public address"
+    );
     assert_eq!(found.addresses.get(AddressKind::Ipv6), Some("fd00::7".parse().unwrap()));
     assert_eq!(found.tags.unwrap().get("Name").map(String::as_str), Some("web 1"));
 }

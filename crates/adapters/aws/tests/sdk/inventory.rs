@@ -11,8 +11,12 @@ use crate::fixture::{REGION, TAG, TestAccount, unique_ip, wait_for};
 
 fn inventory(account: &TestAccount, address: AddressKind) -> Ec2Inventory {
     let tags = [(TAG.0.to_owned(), vec![TAG.1.to_owned()])].into();
-    let inventory =
-        account.session().inventory(Fleet { tags, address, port: 7100, poll: Duration::from_millis(50) });
+    let inventory = account.session().inventory(Fleet {
+        tags,
+        address,
+        port: 7100,
+        poll: Duration::from_millis(50),
+    });
     // The leader polls without the per-host delay.
     inventory.set_leading(true);
     inventory
@@ -22,9 +26,15 @@ fn host_states(listed: &[ListedHost]) -> BTreeSet<(String, ListedState)> {
     listed.iter().map(|listed| (listed.host.to_string(), listed.state)).collect()
 }
 
-async fn wait_for_list(inventory: &Ec2Inventory, description: &str, wanted: &[(&str, ListedState)]) {
-    let wanted: BTreeSet<_> = wanted.iter().map(|(host, state)| ((*host).to_owned(), *state)).collect();
-    wait_for(description, async || host_states(&inventory.list().await.expect("list")) == wanted).await;
+async fn wait_for_list(
+    inventory: &Ec2Inventory,
+    description: &str,
+    wanted: &[(&str, ListedState)],
+) {
+    let wanted: BTreeSet<_> =
+        wanted.iter().map(|(host, state)| ((*host).to_owned(), *state)).collect();
+    wait_for(description, async || host_states(&inventory.list().await.expect("list")) == wanted)
+        .await;
 }
 
 #[tokio::test]
@@ -77,8 +87,12 @@ async fn termination_is_permanent_but_stop_is_not() {
     wait_for_list(&inventory, "the termination", &[(&gone, terminated)]).await;
     account.control.act(&gone, InstanceAction::Forget).await.unwrap();
     account.control.act(&stopped, InstanceAction::Start).await.unwrap();
-    wait_for_list(&inventory, "the stopped one to be back", &[(&gone, terminated), (&stopped, present)])
-        .await;
+    wait_for_list(
+        &inventory,
+        "the stopped one to be back",
+        &[(&gone, terminated), (&stopped, present)],
+    )
+    .await;
 }
 
 #[tokio::test]
@@ -108,11 +122,16 @@ async fn failed_poll_keeps_previous_listing() {
     let id = account.instance(unique_ip()).await;
     let inventory = inventory(&account, AddressKind::PrivateIpv4);
     wait_for_list(&inventory, "the host", &[(&id, ListedState::Present)]).await;
-    for kind in [FaultKind::Throttle, FaultKind::Html, FaultKind::CutAnswer, FaultKind::LoseAnswer] {
+    for kind in [FaultKind::Throttle, FaultKind::Html, FaultKind::CutAnswer, FaultKind::LoseAnswer]
+    {
         account.control.reset_calls().await.unwrap();
         account.control.add_fault(&Fault::new("ec2:*", kind).calls(1)).await.unwrap();
         wait_for(&format!("{kind:?} to be injected"), async || {
-            assert_eq!(host_states(&inventory.list().await.expect("cached listing")).len(), 1, "{kind:?}");
+            assert_eq!(
+                host_states(&inventory.list().await.expect("cached listing")).len(),
+                1,
+                "{kind:?}"
+            );
             account.control.faults().await.unwrap().is_empty()
         })
         .await;
@@ -132,7 +151,8 @@ async fn termination_is_detected_during_zone_outage() {
     wait_for_list(&inventory, "both", &[(&impaired, present), (&gone, present)]).await;
     account.control.set_disrupted_zones(&[&zones[0]]).await.unwrap();
     account.control.act(&gone, InstanceAction::Terminate).await.unwrap();
-    wait_for_list(&inventory, "the termination", &[(&impaired, present), (&gone, terminated)]).await;
+    wait_for_list(&inventory, "the termination", &[(&impaired, present), (&gone, terminated)])
+        .await;
 }
 
 #[tokio::test]
@@ -143,7 +163,10 @@ async fn first_poll_failure_is_reported() {
     let fault = inventory.list().await.expect_err("access denied");
     assert_eq!(fault.kind, Kind::Permanent);
     let message = ports::fault::Chain(&fault).to_string();
-    assert!(message.starts_with("list the instances with tag deployinator:cluster=prod: "), "{message}");
+    assert!(
+        message.starts_with("list the instances with tag deployinator:cluster=prod: "),
+        "{message}"
+    );
     assert!(message.contains("may not ec2:DescribeInstances"), "{message}");
     let again = inventory.list().await.expect_err("listing should still fail");
     assert_eq!(ports::fault::Chain(&again).to_string(), message, "the error is cached");
@@ -154,7 +177,8 @@ async fn repeated_listing_uses_the_cache() {
     let account = TestAccount::new().await;
     account.instance(unique_ip()).await;
     let tags = [(TAG.0.to_owned(), vec![TAG.1.to_owned()])].into();
-    let fleet = Fleet { tags, address: AddressKind::PrivateIpv4, port: 1, poll: Duration::from_secs(600) };
+    let fleet =
+        Fleet { tags, address: AddressKind::PrivateIpv4, port: 1, poll: Duration::from_secs(600) };
     let inventory = account.session().inventory(fleet);
     for _ in 0..500 {
         inventory.list().await.expect("list");
@@ -169,7 +193,12 @@ async fn listing_uses_configured_address_kind() {
     let public = "203.0.113.7".parse().unwrap();
     let ipv6 = "fd00::7".parse().unwrap();
     let private_ipv4 = Some(unique_ip());
-    let new = NewInstance { private_ipv4, public_ipv4: Some(public), tags: tags(), ..NewInstance::default() };
+    let new = NewInstance {
+        private_ipv4,
+        public_ipv4: Some(public),
+        tags: tags(),
+        ..NewInstance::default()
+    };
     account.control.launch(&new).await.unwrap();
     let new = NewInstance {
         private_ipv4: Some(unique_ip()),

@@ -10,7 +10,8 @@ async fn terminating_instance_is_not_registered() {
     let account = TestAccount::new().await;
     let service = Service::new(0).await;
     let id = account.instance(service.ip()).await;
-    let metadata = account.control.open_metadata(&id, ([127, 0, 0, 1], 0).into()).await.expect("metadata");
+    let metadata =
+        account.control.open_metadata(&id, ([127, 0, 0, 1], 0).into()).await.expect("metadata");
     let (group, _) = account.group("web", &fast_options(TargetType::Instance)).await;
     let session = account
         .session()
@@ -22,7 +23,10 @@ async fn terminating_instance_is_not_registered() {
         let fault = balancer.join(&target).await.expect_err("join is blocked");
         assert_eq!(fault.kind, FaultKind::Permanent);
         let message = ports::fault::Chain(&fault).to_string();
-        assert!(message.starts_with(&format!("register {id}: its Auto Scaling group ")), "{message}");
+        assert!(
+            message.starts_with(&format!("register {id}: its Auto Scaling group ")),
+            "{message}"
+        );
         assert!(message.contains(state), "{message}");
         let fault = balancer.check(&target).await.expect_err("preflight should fail");
         assert_eq!(ports::fault::Chain(&fault).to_string(), message);
@@ -50,7 +54,8 @@ async fn registration_racing_termination_is_undone() {
     let account = TestAccount::new().await;
     let service = Service::new(0).await;
     let id = account.instance(service.ip()).await;
-    let metadata = account.control.open_metadata(&id, ([127, 0, 0, 1], 0).into()).await.expect("metadata");
+    let metadata =
+        account.control.open_metadata(&id, ([127, 0, 0, 1], 0).into()).await.expect("metadata");
     let (group, _) = account.group("web", &fast_options(TargetType::Instance)).await;
     let session = account
         .session()
@@ -59,12 +64,16 @@ async fn registration_racing_termination_is_undone() {
     let (balancer, target) = balancer_and_target(&session, &[&group], &id, service.address);
     let wait_for_deregistration = || async {
         let is_absent = async || {
-            matches!(balancer.health(&target).await, Ok(TargetHealth::Absent | TargetHealth::Draining))
+            matches!(
+                balancer.health(&target).await,
+                Ok(TargetHealth::Absent | TargetHealth::Draining)
+            )
         };
         wait_for("the target to be deregistered", is_absent).await;
     };
 
-    // Termination begins during the registration. `join` detects that when it rechecks the lifecycle state afterwards.
+    // Termination begins during the registration. `join` detects that when it rechecks the
+    // lifecycle state afterwards.
     account.control.add_fault(&Fault::new(REGISTER, Cause::Slow { ms: 3_000 })).await.unwrap();
     let terminate = async {
         wait_for("the registration", async || account.calls(REGISTER).await == 1).await;
@@ -82,13 +91,19 @@ async fn registration_racing_termination_is_undone() {
     assert_eq!(balancer.join(&target).await.expect_err("no answer").kind, FaultKind::Transient);
     account.control.clear_faults().await.unwrap();
     account.control.set_lifecycle(&id, Some("Terminated")).await.expect("set lifecycle state");
-    // The retry must undo the registration. If that fails, `join` returns the deregistration's error instead of the
-    // permanent rejection, so that the caller tries again.
+    // The retry must undo the registration. If that fails, `join` returns the deregistration's
+    // error instead of the permanent rejection, so that the caller tries again.
     account.control.add_fault(&Fault::new(DEREGISTER, Cause::Throttle)).await.unwrap();
-    assert_eq!(balancer.join(&target).await.expect_err("deregistration fails").kind, FaultKind::Throttled);
+    assert_eq!(
+        balancer.join(&target).await.expect_err("deregistration fails").kind,
+        FaultKind::Throttled
+    );
     account.control.clear_faults().await.unwrap();
     let health = balancer.health(&target).await.expect("query health");
     assert!(!matches!(health, TargetHealth::Absent | TargetHealth::Draining), "{health:?}");
-    assert_eq!(balancer.join(&target).await.expect_err("join is blocked").kind, FaultKind::Permanent);
+    assert_eq!(
+        balancer.join(&target).await.expect_err("join is blocked").kind,
+        FaultKind::Permanent
+    );
     wait_for_deregistration().await;
 }

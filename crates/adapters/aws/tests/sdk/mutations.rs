@@ -112,15 +112,23 @@ impl StubSts {
     }
 
     /// Verifies a valid proof while the stub returns `head` and `body`.
-    async fn verify(&self, sts: &Sts, proof: &Proof, head: &str, body: &[u8]) -> Result<Caller, VerifyError> {
+    async fn verify(
+        &self,
+        sts: &Sts,
+        proof: &Proof,
+        head: &str,
+        body: &[u8],
+    ) -> Result<Caller, VerifyError> {
         let length = body.len();
-        let head = format!("HTTP/1.1 {head}\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n");
+        let head =
+            format!("HTTP/1.1 {head}\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n");
         self.answer.send_replace([head.as_bytes(), body].concat());
         sts.verify(proof, &binding()).await
     }
 
     fn sts(&self, account: &TestAccount) -> Sts {
-        let config = account.config().into_builder().endpoint_url(format!("http://{}", self.address));
+        let config =
+            account.config().into_builder().endpoint_url(format!("http://{}", self.address));
         Session::new(config.build()).sts()
     }
 }
@@ -143,7 +151,8 @@ async fn mutated_responses_parse_exactly_or_fail() {
     let stub = StubSts::new().await;
     let sts = stub.sts(&account);
     let good = response_body(ARN, USER_ID);
-    let original = stub.verify(&sts, &proof, "200 OK", good.as_bytes()).await.expect("valid response");
+    let original =
+        stub.verify(&sts, &proof, "200 OK", good.as_bytes()).await.expect("valid response");
     let mut rng = StdRng::seed_from_u64(SEED);
     let mut refused = 0;
     let mut accepted = 0;
@@ -166,7 +175,8 @@ async fn mutated_responses_parse_exactly_or_fail() {
             "{text}"
         );
         if caller.check_instance(&"i-0123456789abcdef0".parse().unwrap(), &original).is_ok() {
-            let Principal::Role { id: expected_id, session: expected_session, .. } = &original.principal
+            let Principal::Role { id: expected_id, session: expected_session, .. } =
+                &original.principal
             else {
                 panic!("{text}")
             };
@@ -187,8 +197,10 @@ async fn unknown_response_fields_are_ignored() {
     let stub = StubSts::new().await;
     let sts = stub.sts(&account);
     let good = response_body(ARN, USER_ID);
-    let expected = stub.verify(&sts, &proof, "200 OK", good.as_bytes()).await.expect("valid response");
-    let extended = good.replace('{', r#"{"More":{"Arn":"arn:aws:iam::123456789012:root"},"Size":1,"#);
+    let expected =
+        stub.verify(&sts, &proof, "200 OK", good.as_bytes()).await.expect("valid response");
+    let extended =
+        good.replace('{', r#"{"More":{"Arn":"arn:aws:iam::123456789012:root"},"Size":1,"#);
     let caller = stub.verify(&sts, &proof, "200 OK", extended.as_bytes()).await;
     assert_eq!(caller.expect("new fields are allowed"), expected);
 }
@@ -221,7 +233,11 @@ async fn malformed_responses_are_rejected() {
             response_body(&ARN.replace("1234", "4321"), USER_ID),
             "answered 200, which is not an AWS response",
         ),
-        ("200 OK", good.clone() + &" ".repeat(64 * 1024), "answered 200, which is not an AWS response"),
+        (
+            "200 OK",
+            good.clone() + &" ".repeat(64 * 1024),
+            "answered 200, which is not an AWS response",
+        ),
         ("201 Created", good.clone(), "answered 201, which is not an AWS response"),
         (&redirect, good.clone(), "answered 307, which is not an AWS response"),
     ] {
@@ -238,7 +254,8 @@ async fn malformed_responses_are_rejected() {
         ("arn:aws:iam::123456789012:root", "123456789012"),
         ("arn:aws:sts::123456789012:federated-user/ann", "123456789012:ann"),
     ] {
-        let verdict = stub.verify(&sts, &proof, "200 OK", response_body(arn, user_id).as_bytes()).await;
+        let verdict =
+            stub.verify(&sts, &proof, "200 OK", response_body(arn, user_id).as_bytes()).await;
         assert!(
             matches!(&verdict, Err(VerifyError::Refused(Refusal::Principal(parsed))) if parsed == arn),
             "{verdict:?}"

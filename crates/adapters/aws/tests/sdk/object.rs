@@ -50,7 +50,9 @@ async fn oversized_object_is_truncated() {
     let account = TestAccount::new().await;
     account.control.put_object("releases", "web", vec![b'a'; LIMIT_BYTES * 3]).await.unwrap();
     let object = account.session().object(&"s3://releases/web".parse().unwrap()).unwrap();
-    let Poll::Content(content) = object.poll(None).await.unwrap() else { panic!("expected content") };
+    let Poll::Content(content) = object.poll(None).await.unwrap() else {
+        panic!("expected content")
+    };
     assert_eq!(content.bytes.len(), LIMIT_BYTES + 1);
 }
 
@@ -91,7 +93,9 @@ async fn download_resumes_and_detects_replacement() {
     account.control.remove_object("releases", "web.tar.zst").await.unwrap();
     let fault = object.open(None).await.unwrap_err();
     assert!(
-        Chain(&fault).to_string().ends_with("there is no such object: upload it, or correct the address")
+        Chain(&fault)
+            .to_string()
+            .ends_with("there is no such object: upload it, or correct the address")
     );
     assert_eq!(fault.kind, Kind::Permanent);
 }

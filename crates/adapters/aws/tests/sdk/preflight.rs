@@ -19,12 +19,14 @@ async fn preflight_errors_name_the_cause() {
     let id = account.instance(service.ip()).await;
     let (group, _) = account.group("web", &fast_options(TargetType::Instance)).await;
     let check = async |group: &GroupView, host: &str| {
-        let (balancer, target) = balancer_and_target(&account.session(), &[group], host, service.address);
+        let (balancer, target) =
+            balancer_and_target(&account.session(), &[group], host, service.address);
         let fault = balancer.check(&target).await.expect_err("preflight should fail");
         assert_eq!(fault.kind, FaultKind::Permanent, "{fault:?}");
         ports::fault::Chain(&fault).to_string()
     };
-    let (balancer, target) = balancer_and_target(&account.session(), &[&group], &id, service.address);
+    let (balancer, target) =
+        balancer_and_target(&account.session(), &[&group], &id, service.address);
     balancer.check(&target).await.expect("preflight should pass");
 
     let gone = GroupView { arn: group.arn.replace("/web/", "/wab/"), name: "wab".into() };
@@ -45,7 +47,10 @@ async fn preflight_errors_name_the_cause() {
     for permission in permissions {
         account.control.add_fault(&Fault::new(permission, Cause::Denied)).await.unwrap();
         let message = check(&group, &id).await;
-        assert!(message.contains(&format!("this host's role may not {permission}: allow it")), "{message}");
+        assert!(
+            message.contains(&format!("this host's role may not {permission}: allow it")),
+            "{message}"
+        );
         account.control.clear_faults().await.unwrap();
     }
 
@@ -61,7 +66,8 @@ async fn preflight_resumes_only_after_throttling() {
     let service = Service::new(0).await;
     let id = account.instance(service.ip()).await;
     let (group, _) = account.group("web", &fast_options(TargetType::Instance)).await;
-    let (balancer, target) = balancer_and_target(&account.session(), &[&group], &id, service.address);
+    let (balancer, target) =
+        balancer_and_target(&account.session(), &[&group], &id, service.address);
     let action = |call: &str| format!("elasticloadbalancing:{call}");
     let throttle_only = async |call: &str| {
         account.control.clear_faults().await.unwrap();
@@ -127,7 +133,10 @@ async fn start_metadata_stub(responses: Vec<(&'static str, String)>) -> String {
             }
             let head = String::from_utf8_lossy(&head).into_owned();
             let path = head.split(' ').nth(1).unwrap_or_default();
-            let text = responses.iter().find(|(end, _)| path.ends_with(end)).map(|(_, text)| text.as_str());
+            let text = responses
+                .iter()
+                .find(|(end, _)| path.ends_with(end))
+                .map(|(_, text)| text.as_str());
             let text = text.or(path.ends_with("/api/token").then_some("token"));
             let status = if text.is_some() { "200 OK" } else { "404 Not Found" };
             let body = text.unwrap_or_default();
@@ -147,23 +156,41 @@ async fn preflight_rejects_unregistrable_targets() {
     let account = TestAccount::new().await;
     let service = Service::new(0).await;
     let (group, _) = account.group("web", &fast_options(TargetType::Ip)).await;
-    let quic = GroupOptions { protocol: Some("TCP_QUIC".to_owned()), ..fast_options(TargetType::Ip) };
+    let quic =
+        GroupOptions { protocol: Some("TCP_QUIC".to_owned()), ..fast_options(TargetType::Ip) };
     let (quic, _) = account.group("quic", &quic).await;
-    let check = async |group: &GroupView, address: SocketAddr, responses: Vec<(&'static str, String)>| {
-        let session = account
-            .session()
-            .with_metadata_endpoint(&start_metadata_stub(responses).await)
-            .expect("address should be valid");
-        let (balancer, target) = balancer_and_target(&session, &[group], "h1", address);
-        balancer.check(&target).await.map_err(|fault| Chain(&fault).to_string())
-    };
-    let other_vpc = || vec![("/mac", "0a:01".to_owned()), ("/0a:01/vpc-id", "vpc-other".to_owned())];
+    let check =
+        async |group: &GroupView, address: SocketAddr, responses: Vec<(&'static str, String)>| {
+            let session = account
+                .session()
+                .with_metadata_endpoint(&start_metadata_stub(responses).await)
+                .expect("address should be valid");
+            let (balancer, target) = balancer_and_target(&session, &[group], "h1", address);
+            balancer.check(&target).await.map_err(|fault| Chain(&fault).to_string())
+        };
+    let other_vpc =
+        || vec![("/mac", "0a:01".to_owned()), ("/0a:01/vpc-id", "vpc-other".to_owned())];
     let public = vec![("/public-ipv4", service.ip().to_string())];
     for (group, address, responses, why) in [
         (&group, "[fd00::1]:80".parse().unwrap(), vec![], "its targets are ipv4 addresses"),
-        (&group, service.address, public, "is the host's public address, which no target group accepts"),
-        (&group, service.address, other_vpc(), "and this host is in vpc-other: register it once by hand"),
-        (&quic, service.address, vec![], "its targets need a QuicServerId: register it once by hand"),
+        (
+            &group,
+            service.address,
+            public,
+            "is the host's public address, which no target group accepts",
+        ),
+        (
+            &group,
+            service.address,
+            other_vpc(),
+            "and this host is in vpc-other: register it once by hand",
+        ),
+        (
+            &quic,
+            service.address,
+            vec![],
+            "its targets need a QuicServerId: register it once by hand",
+        ),
     ] {
         let text = check(group, address, responses).await.expect_err(why);
         assert!(text.starts_with("describe target group ") && text.contains(why), "{text}");

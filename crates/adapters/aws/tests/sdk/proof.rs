@@ -4,7 +4,9 @@ use std::time::{Duration, SystemTime};
 
 use aws::{
     Session,
-    proof::{Binding, Caller, Credentials, IdentityMismatch, Principal, Proof, Refusal, Sts, VerifyError},
+    proof::{
+        Binding, Caller, Credentials, IdentityMismatch, Principal, Proof, Refusal, Sts, VerifyError,
+    },
 };
 use aws_sigv4::{
     http_request::{SignableBody, SignableRequest, SigningSettings, sign},
@@ -81,7 +83,8 @@ fn authorization_header(
         _ => "more",
     };
     let identity = credentials.clone().into();
-    let parameters = v4::SigningParams::builder().identity(&identity).region(region).name("sts").time(at);
+    let parameters =
+        v4::SigningParams::builder().identity(&identity).region(region).name("sts").time(at);
     let parameters =
         parameters.settings(SigningSettings::default()).build().expect("signing parameters").into();
     let headers = headers.iter().map(|name| (*name, value(name)));
@@ -96,8 +99,13 @@ fn authorization_header(
         .to_owned()
 }
 
-const HEADERS: [&str; 5] =
-    ["accept", "content-type", "x-deployinator-cluster", "x-deployinator-key", "x-deployinator-nonce"];
+const HEADERS: [&str; 5] = [
+    "accept",
+    "content-type",
+    "x-deployinator-cluster",
+    "x-deployinator-key",
+    "x-deployinator-nonce",
+];
 
 #[tokio::test]
 async fn proof_identifies_instance_or_user() {
@@ -140,8 +148,10 @@ async fn instance_credentials_require_a_role() {
         (session, "there are no credentials: give the instance a role"),
         (account.session(), "this host is not known to be an instance"),
     ] {
-        let fault =
-            session.instance_credentials().await.expect_err("environment credentials should be ignored");
+        let fault = session
+            .instance_credentials()
+            .await
+            .expect_err("environment credentials should be ignored");
         assert!(Chain(&fault).to_string().contains(message), "{}", Chain(&fault));
     }
 }
@@ -174,7 +184,8 @@ async fn clock_skew_is_rejected_without_calling_sts() {
     let now = SystemTime::now();
     for (time, message) in [
         (now - 20 * MINUTE, "signed 20 min before now"),
-        // STS would accept this future date, which would let a temporary holder of the credentials sign for later use.
+        // STS would accept this future date, which would let a temporary holder of the credentials
+        // sign for later use.
         (now + 14 * MINUTE, "min after now"),
         (now + 20 * MINUTE, "min after now"),
     ] {
@@ -204,8 +215,10 @@ async fn signed_headers_and_scope_must_match() {
     };
     assert_eq!(proof_signing(&HEADERS), good);
     let longer = [&HEADERS[..], &["x-more"]].concat();
-    // STS itself would accept a proof that signs fewer headers, whatever the values of the unsigned headers.
-    for headers in [&HEADERS[..4], &HEADERS[..2], &[HEADERS[0], HEADERS[1], HEADERS[2], HEADERS[4]], &longer]
+    // STS itself would accept a proof that signs fewer headers, whatever the values of the unsigned
+    // headers.
+    for headers in
+        [&HEADERS[..4], &HEADERS[..2], &[HEADERS[0], HEADERS[1], HEADERS[2], HEADERS[4]], &longer]
     {
         let refusal = refusal(&sts, &proof_signing(headers), &binding()).await;
         assert!(matches!(refusal, Refusal::Headers(_)), "{headers:?}: {refusal}");
@@ -231,7 +244,9 @@ async fn roles_are_compared_by_account_and_id() {
     .await;
     let check = async |new: NewKey| {
         let caller = verified_caller(&account, create_key(&account, &new).await).await;
-        caller.check_instance(&id.parse().unwrap(), &verifier).map_err(|mismatch| mismatch.to_string())
+        caller
+            .check_instance(&id.parse().unwrap(), &verifier)
+            .map_err(|mismatch| mismatch.to_string())
     };
     let foreign = check(NewKey::session("host", id).in_account("210987654321")).await.unwrap_err();
     assert!(
@@ -244,13 +259,16 @@ async fn roles_are_compared_by_account_and_id() {
         let error = check(NewKey::session("host", name)).await.unwrap_err();
         assert!(error.starts_with(&format!("its session is named {name:?}")), "{error}");
     }
-    // A caller that can assume the role can name its session after any instance, and passes this check. The verifier
-    // must therefore also check with EC2.
+    // A caller that can assume the role can name its session after any instance, and passes this
+    // check. The verifier must therefore also check with EC2.
     assert_eq!(check(NewKey::session("host", id)).await, Ok(()));
 
     account.control.recreate_role("host").await.expect("make the role again");
     let recreated = check(NewKey::session("host", id)).await.unwrap_err();
-    assert!(recreated.contains("a role that was deleted and recreated is a different role"), "{recreated}");
+    assert!(
+        recreated.contains("a role that was deleted and recreated is a different role"),
+        "{recreated}"
+    );
 }
 
 #[tokio::test]
@@ -282,8 +300,9 @@ async fn unknown_regions_are_rejected() {
 /// Sends no requests: the signature identifies the endpoint.
 #[test]
 fn each_partition_has_its_own_domain() {
-    let config =
-        aws_config::SdkConfig::builder().behavior_version(aws_config::BehaviorVersion::v2026_01_12()).build();
+    let config = aws_config::SdkConfig::builder()
+        .behavior_version(aws_config::BehaviorVersion::v2026_01_12())
+        .build();
     let sts = Session::new(config).sts();
     let credentials = Credentials::new("AKIAIOSFODNN7EXAMPLE", "secret", None, None, "test");
     let now = SystemTime::now();
@@ -296,7 +315,8 @@ fn each_partition_has_its_own_domain() {
         ("us-iso-east-1", "sts.us-iso-east-1.c2s.ic.gov"),
     ] {
         let proof = sts.prove(credentials.clone(), region, now, &binding()).expect("prove");
-        let expected = authorization_header(&credentials, &format!("https://{host}/"), region, now, &HEADERS);
+        let expected =
+            authorization_header(&credentials, &format!("https://{host}/"), region, now, &HEADERS);
         assert_eq!(proof.authorization, expected, "{region}");
     }
 }
@@ -315,7 +335,11 @@ async fn sts_failure_is_reported_as_unavailable() {
         (FaultKind::Drop, Kind::Transient, "ask STS in eu-central-1 who signed a proof: "),
         (FaultKind::CutAnswer, Kind::Transient, "ask STS in eu-central-1 who signed a proof: "),
     ] {
-        account.control.add_fault(&Fault::new(GET_IDENTITY, fault).calls(1)).await.expect("add a fault");
+        account
+            .control
+            .add_fault(&Fault::new(GET_IDENTITY, fault).calls(1))
+            .await
+            .expect("add a fault");
         match sts.verify(&proof, &binding()).await {
             Err(VerifyError::Unavailable(fault)) => {
                 assert_eq!(fault.kind, kind, "{}", Chain(&fault));
@@ -324,7 +348,14 @@ async fn sts_failure_is_reported_as_unavailable() {
             other => panic!("{other:?}"),
         }
     }
-    account.control.set_credentials(fakeaws::Credentials::Expired).await.expect("expire the credentials");
+    account
+        .control
+        .set_credentials(fakeaws::Credentials::Expired)
+        .await
+        .expect("expire the credentials");
     let refusal = refusal(&sts, &proof, &binding()).await;
-    assert!(refusal.to_string().contains("its credentials are no longer valid (ExpiredToken"), "{refusal}");
+    assert!(
+        refusal.to_string().contains("its credentials are no longer valid (ExpiredToken"),
+        "{refusal}"
+    );
 }

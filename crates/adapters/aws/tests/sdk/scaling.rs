@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use aws::Session;
 use aws_config::Region;
-use fakeaws::{Fault, FaultKind as Cause, NewInstance, SCALING_TAG, ScalingOptions, TerminationHook};
+use fakeaws::{
+    Fault, FaultKind as Cause, NewInstance, SCALING_TAG, ScalingOptions, TerminationHook,
+};
 use model::termination::Initiator;
 
 use crate::fixture::{TestAccount, wait_for};
@@ -18,7 +20,8 @@ async fn launch_in_group(account: &TestAccount, tags_in_metadata: bool) -> (Stri
     let lifecycle = Some("InService".to_owned());
     let new = NewInstance { tags, tags_in_metadata, lifecycle, ..NewInstance::default() };
     let id = account.control.launch(&new).await.expect("launch").id;
-    let metadata = account.control.open_metadata(&id, ([127, 0, 0, 1], 0).into()).await.expect("metadata");
+    let metadata =
+        account.control.open_metadata(&id, ([127, 0, 0, 1], 0).into()).await.expect("metadata");
     let session = account
         .session()
         .with_metadata_endpoint(&format!("http://{metadata}"))
@@ -38,10 +41,15 @@ pub(crate) async fn call_scaling_group(account: &TestAccount, id: &str, session:
         .put_scaling_group(GROUP, &with_hook("deployinator-drain", Duration::from_secs(300)))
         .await
         .unwrap();
-    account.control.set_tags(id, &[(SCALING_TAG.to_owned(), GROUP.to_owned())].into()).await.unwrap();
+    account
+        .control
+        .set_tags(id, &[(SCALING_TAG.to_owned(), GROUP.to_owned())].into())
+        .await
+        .unwrap();
     account.control.set_lifecycle(id, Some("InService")).await.unwrap();
     assert_eq!(session.scaling_warnings(1).await, [""; 0]);
-    let group = session.scaling_group().await.expect("look up the group").expect("missing group or hook");
+    let group =
+        session.scaling_group().await.expect("look up the group").expect("missing group or hook");
     let hook = group.hook().await.expect("call should succeed").expect("missing group or hook");
     group.complete(&hook).await.expect("call should succeed");
 }
@@ -55,7 +63,8 @@ async fn state(account: &TestAccount, id: &str) -> String {
 async fn termination_notice_follows_metadata() {
     let account = TestAccount::new().await;
     let (id, session) = launch_in_group(&account, false).await;
-    let initiator = async || session.notice().await.expect("read notice").map(|notice| notice.initiator);
+    let initiator =
+        async || session.notice().await.expect("read notice").map(|notice| notice.initiator);
     assert_eq!(initiator().await, None);
     account.control.interrupt(&id, Some("terminate")).await.unwrap();
     assert_eq!(initiator().await, Some(Initiator::Spot));
@@ -73,20 +82,32 @@ async fn termination_notice_follows_metadata() {
 async fn heartbeats_delay_termination_until_completion() {
     let account = TestAccount::new().await;
     let timeout = Duration::from_secs(3);
-    let options =
-        ScalingOptions { before_hooks: Duration::from_secs(1), ..with_hook("deployinator-drain", timeout) };
+    let options = ScalingOptions {
+        before_hooks: Duration::from_secs(1),
+        ..with_hook("deployinator-drain", timeout)
+    };
     account.control.put_scaling_group(GROUP, &options).await.unwrap();
     let (id, session) = launch_in_group(&account, false).await;
-    let group = session.scaling_group().await.expect("look up the group").expect("missing group or hook");
+    let group =
+        session.scaling_group().await.expect("look up the group").expect("missing group or hook");
     let hook = group.hook().await.expect("call should succeed").expect("missing group or hook");
-    assert_eq!((hook.name.as_str(), hook.heartbeat_interval()), ("deployinator-drain", timeout / 2));
+    assert_eq!(
+        (hook.name.as_str(), hook.heartbeat_interval()),
+        ("deployinator-drain", timeout / 2)
+    );
     assert!(!group.heartbeat(&hook).await.expect("call should succeed"), "no active action");
     account.control.scale_in(&id).await.unwrap();
     assert!(!group.complete(&hook).await.expect("call should succeed"), "hook has not started");
-    wait_for("the hook to start", async || group.heartbeat(&hook).await.expect("call should succeed")).await;
+    wait_for("the hook to start", async || {
+        group.heartbeat(&hook).await.expect("call should succeed")
+    })
+    .await;
     let hook_started = account.control.now().await.unwrap();
     wait_for("the hook's timeout to pass", async || {
-        assert!(group.heartbeat(&hook).await.expect("call should succeed"), "heartbeats extend the hook");
+        assert!(
+            group.heartbeat(&hook).await.expect("call should succeed"),
+            "heartbeats extend the hook"
+        );
         hook_started + timeout < account.control.now().await.unwrap()
     })
     .await;
@@ -106,7 +127,11 @@ async fn metadata_tags_avoid_ec2_lookup() {
         .unwrap();
     for (tags_in_metadata, calls) in [(true, 0), (false, 1)] {
         let (_, session) = launch_in_group(&account, tags_in_metadata).await;
-        let group = session.scaling_group().await.expect("look up the group").expect("missing group or hook");
+        let group = session
+            .scaling_group()
+            .await
+            .expect("look up the group")
+            .expect("missing group or hook");
         assert!(group.hook().await.expect("call should succeed").is_some());
         assert_eq!(account.calls("ec2:DescribeInstances").await, calls);
     }
@@ -159,7 +184,8 @@ async fn endpoint_is_resolved_in_every_partition() {
     let tags = [(SCALING_TAG.to_owned(), GROUP.to_owned())].into();
     let new = NewInstance { tags, tags_in_metadata: true, ..NewInstance::default() };
     let id = account.control.launch(&new).await.expect("launch").id;
-    let metadata = account.control.open_metadata(&id, ([127, 0, 0, 1], 0).into()).await.expect("metadata");
+    let metadata =
+        account.control.open_metadata(&id, ([127, 0, 0, 1], 0).into()).await.expect("metadata");
     for (region, dual_stack, url) in [
         ("eu-west-1", false, "https://autoscaling.eu-west-1.amazonaws.com"),
         ("eu-west-1", true, "https://autoscaling.eu-west-1.api.aws"),
@@ -170,9 +196,13 @@ async fn endpoint_is_resolved_in_every_partition() {
             account.config().into_builder().region(Region::new(region)).use_dual_stack(dual_stack);
         // The tags come from the fake metadata service, so the real endpoint is never called.
         config.set_endpoint_url(None);
-        let session = Session::new(config.build()).with_metadata_endpoint(&format!("http://{metadata}"));
-        let group =
-            session.expect("address should be valid").scaling_group().await.expect("look up the group");
+        let session =
+            Session::new(config.build()).with_metadata_endpoint(&format!("http://{metadata}"));
+        let group = session
+            .expect("address should be valid")
+            .scaling_group()
+            .await
+            .expect("look up the group");
         let group = format!("{:?}", group.expect("missing group or hook"));
         assert!(group.contains(&format!("{url:?}")), "{group}");
     }

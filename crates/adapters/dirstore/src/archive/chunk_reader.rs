@@ -9,7 +9,8 @@ use std::{
 use ports::origin::Bytes;
 use tokio::sync::mpsc::Receiver;
 
-/// Reads chunks from a channel. Reaches EOF when the sender is dropped, even if the download failed.
+/// Reads chunks from a channel. Reaches EOF when the sender is dropped, even if the download
+/// failed.
 pub(super) struct ChunkReader {
     from: Receiver<Bytes>,
     buffer: Bytes,
@@ -27,8 +28,11 @@ impl ChunkReader {
         while self.buffer.len() < count {
             let Some(next) = self.from.blocking_recv() else { break };
             self.received.set(self.received.get() + next.len() as u64);
-            self.buffer =
-                if self.buffer.is_empty() { next } else { [&self.buffer[..], &next[..]].concat().into() };
+            self.buffer = if self.buffer.is_empty() {
+                next
+            } else {
+                [&self.buffer[..], &next[..]].concat().into()
+            };
         }
         &self.buffer
     }

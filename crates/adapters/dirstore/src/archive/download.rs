@@ -23,7 +23,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// A download that makes no progress for this long fails.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// If unpacking fails with at most this much left, the download finishes anyway: a digest mismatch is a clearer error.
+/// If unpacking fails with at most this much left, the download finishes anyway: a digest mismatch
+/// is a clearer error.
 const MAX_DRAIN_BYTES: u64 = 8 << 20;
 
 pub(super) struct Download<'a> {
@@ -43,7 +44,10 @@ pub(super) struct Download<'a> {
 }
 
 impl<'a> Download<'a> {
-    pub(super) async fn begin(origin: &'a dyn Origin, archive: &'a Archive) -> Result<Self, StoreError> {
+    pub(super) async fn begin(
+        origin: &'a dyn Origin,
+        archive: &'a Archive,
+    ) -> Result<Self, StoreError> {
         let opened = origin.open(&archive.address, None).await?;
         Ok(Self {
             origin,
@@ -68,7 +72,8 @@ impl<'a> Download<'a> {
         self.bytes_read
     }
 
-    /// Streams the archive to `into` and verifies its digest. `on_progress` receives the number of bytes so far.
+    /// Streams the archive to `into` and verifies its digest. `on_progress` receives the number of
+    /// bytes so far.
     pub(super) async fn feed(
         &mut self,
         into: Sender<Bytes>,
@@ -80,7 +85,8 @@ impl<'a> Download<'a> {
             hash.update(&bytes);
             on_progress(self.bytes_read);
             has_receiver = has_receiver && into.send(bytes).await.is_ok();
-            let remaining = self.length().map_or(u64::MAX, |length| length.saturating_sub(self.bytes_read));
+            let remaining =
+                self.length().map_or(u64::MAX, |length| length.saturating_sub(self.bytes_read));
             if !has_receiver && remaining > MAX_DRAIN_BYTES {
                 return Ok(());
             }
@@ -97,16 +103,19 @@ impl<'a> Download<'a> {
         )))
     }
 
-    /// Attributes a content error to a changed ETag or a `Content-Encoding`, unless the digest matched.
+    /// Attributes a content error to a changed ETag or a `Content-Encoding`, unless the digest
+    /// matched.
     pub(super) fn explain(&self, error: StoreError) -> StoreError {
         match (error, &self.head.encoding) {
             (error, _) if self.is_verified => error,
             (StoreError::InvalidRelease(_), _) if self.etag_changed => {
                 StoreError::InvalidRelease(REPLACED.to_owned())
             }
-            (StoreError::InvalidRelease(problem), Some(encoding)) => StoreError::InvalidRelease(format!(
-                "{problem}. The server sent it with Content-Encoding {encoding:?}: if the server compresses it, turn that off for this file"
-            )),
+            (StoreError::InvalidRelease(problem), Some(encoding)) => {
+                StoreError::InvalidRelease(format!(
+                    "{problem}. The server sent it with Content-Encoding {encoding:?}: if the server compresses it, turn that off for this file"
+                ))
+            }
             (error, _) => error,
         }
     }
@@ -116,8 +125,9 @@ impl<'a> Download<'a> {
         loop {
             match self.next_chunk().await {
                 Ok(Some(mut bytes)) => {
-                    let skip =
-                        bytes.split_to(bytes.len().min(usize::try_from(self.skip).unwrap_or(usize::MAX)));
+                    let skip = bytes.split_to(
+                        bytes.len().min(usize::try_from(self.skip).unwrap_or(usize::MAX)),
+                    );
                     self.skip -= skip.len() as u64;
                     if !bytes.is_empty() {
                         self.bytes_read += bytes.len() as u64;
@@ -134,19 +144,24 @@ impl<'a> Download<'a> {
     async fn next_chunk(&mut self) -> Result<Option<Bytes>, Fault> {
         let bytes = timeout(IDLE_TIMEOUT, self.body.next()).await;
         let timed_out = |_| {
-            self.fault(FaultKind::Transient, format!("no data received for {} s", IDLE_TIMEOUT.as_secs()))
+            self.fault(
+                FaultKind::Transient,
+                format!("no data received for {} s", IDLE_TIMEOUT.as_secs()),
+            )
         };
         let bytes = bytes.map_err(timed_out)??;
         match self.head.length {
             Some(length) if bytes.is_none() && self.bytes_read < length => {
-                let message = format!("the download ended after {} of {length} bytes", self.bytes_read);
+                let message =
+                    format!("the download ended after {} of {length} bytes", self.bytes_read);
                 Err(self.fault(FaultKind::Transient, message))
             }
             _ => Ok(bytes),
         }
     }
 
-    /// Reopens the download at the current offset. Returns the last fault if it is permanent, or after [`STALL_TIMEOUT`].
+    /// Reopens the download at the current offset. Returns the last fault if it is permanent, or
+    /// after [`STALL_TIMEOUT`].
     async fn reconnect(&mut self, mut fault: Fault) -> Result<(), Fault> {
         let resume = Resume { from: self.bytes_read, tag: self.head.tag.clone() };
         while self.bytes_read > 0
@@ -158,8 +173,10 @@ impl<'a> Download<'a> {
             match self.origin.open(&self.archive.address, Some(&resume)).await {
                 Ok(opened) => {
                     let continues = opened.head.continues(&self.head, self.bytes_read);
-                    continues.map_err(|message| self.fault(FaultKind::Permanent, message.to_owned()))?;
-                    self.etag_changed |= opened.head.tag.is_some() && opened.head.tag != self.head.tag;
+                    continues
+                        .map_err(|message| self.fault(FaultKind::Permanent, message.to_owned()))?;
+                    self.etag_changed |=
+                        opened.head.tag.is_some() && opened.head.tag != self.head.tag;
                     (self.body, self.skip) = (opened.body, self.bytes_read - opened.head.from);
                     return Ok(());
                 }

@@ -1,6 +1,7 @@
 //! Tracks running and recently finished downloads.
 //!
-//! A fetch continues after its callers stop waiting, so that a retried push and the later staging can reuse it.
+//! A fetch continues after its callers stop waiting, so that a retried push and the later staging
+//! can reuse it.
 
 use std::{
     collections::HashMap,
@@ -85,7 +86,8 @@ pub(super) struct ArchiveInfo {
     pub(super) bytes: u64,
 }
 
-/// Keyed by digest and address. Digests are public, so a digest alone must not give access to a release.
+/// Keyed by digest and address. Digests are public, so a digest alone must not give access to a
+/// release.
 type Releases = HashMap<(Digest, String), ArchiveInfo>;
 
 #[derive(Debug, Default)]
@@ -102,8 +104,8 @@ impl Fetches {
         self.next_number.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Subscribes to the fetch of `source`, calling `begin` if there is none. Returns `None` if `enforce_limit` is set
-    /// and too many fetches are running.
+    /// Subscribes to the fetch of `source`, calling `begin` if there is none. Returns `None` if
+    /// `enforce_limit` is set and too many fetches are running.
     pub(super) fn join(
         &self,
         source: &str,
@@ -113,8 +115,9 @@ impl Fetches {
         self.sweep();
         let mut by_source = self.by_source();
         while !by_source.contains_key(source) && by_source.len() >= MAX_COPIES {
-            let finished =
-                by_source.iter().filter_map(|(source, fetch)| Some((fetch.borrow().ended_at()?, source)));
+            let finished = by_source
+                .iter()
+                .filter_map(|(source, fetch)| Some((fetch.borrow().ended_at()?, source)));
             match finished.min().map(|(_, oldest)| oldest.clone()) {
                 Some(oldest) => discard(by_source.remove(&oldest).into_iter().collect()),
                 None if enforce_limit => return None,
@@ -132,8 +135,8 @@ impl Fetches {
         tokio::spawn(self.clone().sweep_later());
     }
 
-    /// Waits until a copy that was unpacked just now has expired, then removes expired results. Otherwise only the next
-    /// fetch would remove the copy, and there may never be one.
+    /// Waits until a copy that was unpacked just now has expired, then removes expired results.
+    /// Otherwise only the next fetch would remove the copy, and there may never be one.
     pub(super) async fn sweep_later(self: Arc<Self>) {
         tokio::time::sleep(COPY_TTL + Duration::from_secs(1)).await;
         self.sweep();
@@ -158,10 +161,12 @@ impl Fetches {
         self.discard_if(|_, state| state.is_expired());
     }
 
-    /// Removes unpacked copies of this archive, so that a copy from another address can replace them.
+    /// Removes unpacked copies of this archive, so that a copy from another address can replace
+    /// them.
     pub(super) fn discard_copies(&self, digest: &Digest) {
         self.discard_if(|source, state| {
-            state.ended_at().is_some() && Archive::read(source).is_ok_and(|other| other.sha256 == *digest)
+            state.ended_at().is_some()
+                && Archive::read(source).is_ok_and(|other| other.sha256 == *digest)
         });
     }
 
@@ -182,10 +187,12 @@ impl Fetches {
         }
     }
 
-    /// Drops a finished result, so that the next request fetches again. A running fetch is unaffected.
+    /// Drops a finished result, so that the next request fetches again. A running fetch is
+    /// unaffected.
     pub(super) fn forget(&self, source: &str) {
         let mut by_source = self.by_source();
-        let is_finished = |fetch: &watch::Receiver<State>| matches!(&*fetch.borrow(), State::Finished(..));
+        let is_finished =
+            |fetch: &watch::Receiver<State>| matches!(&*fetch.borrow(), State::Finished(..));
         if by_source.get(source).is_some_and(is_finished) {
             by_source.remove(source);
         }

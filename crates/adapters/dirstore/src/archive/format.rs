@@ -8,11 +8,13 @@ use super::chunk_reader::ChunkReader;
 
 const GZIP: [u8; 2] = [0x1f, 0x8b];
 const ZSTD: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
-/// The offset of a tar header's magic bytes. Peeking this far also covers the whole header of a zstd frame.
+/// The offset of a tar header's magic bytes. Peeking this far also covers the whole header of a
+/// zstd frame.
 const TAR_MAGIC_AT: usize = 257;
 const TAR_MAGIC: &[u8] = b"ustar";
 
-/// The content of a download. Each reader consumes the whole input, so that the digest can be verified.
+/// The content of a download. Each reader consumes the whole input, so that the digest can be
+/// verified.
 pub(super) enum Content {
     Tar {
         stream: Box<dyn Read>,
@@ -45,7 +47,8 @@ pub(super) fn detect(mut chunks: ChunkReader) -> io::Result<Content> {
     })
 }
 
-/// Reads all members of a gzip file, and ignores what follows them, as `gzip` does: bsdtar pads its output with zeros.
+/// Reads all members of a gzip file, and ignores what follows them, as `gzip` does: bsdtar pads its
+/// output with zeros.
 struct Gunzip(Option<GzDecoder<ChunkReader>>);
 
 impl Read for Gunzip {

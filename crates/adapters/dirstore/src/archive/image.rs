@@ -18,8 +18,8 @@ use crate::{
     tree::{Bounds, PRIVATE, Tree},
 };
 
-/// If a layer expands by more than this ratio, its full size is checked before the rest is written. This keeps an
-/// oversized layer from filling the disk.
+/// If a layer expands by more than this ratio, its full size is checked before the rest is written.
+/// This keeps an oversized layer from filling the disk.
 const USUAL_RATIO: u64 = 10;
 
 /// Options that apply if the source is an image.
@@ -36,8 +36,8 @@ impl Default for ImageOptions {
     }
 }
 
-/// Converts the OCI layout that was unpacked into `root` to an image release in the same place. `hashes` holds the hash
-/// of each unpacked file.
+/// Converts the OCI layout that was unpacked into `root` to an image release in the same place.
+/// `hashes` holds the hash of each unpacked file.
 pub(super) fn convert_unpacked(
     release_dir: Option<&ReleaseDir>,
     hashes: &HashMap<PathBuf, FileHash>,
@@ -48,21 +48,37 @@ pub(super) fn convert_unpacked(
     let moved = fs::rename(root, &folder.0).and_then(|()| fs::canonicalize(&folder.0));
     let moved = moved.map_err(StoreError::io("move aside", root))?;
     let hash_of = |blob: &Blob| hashes.get(blob.path.strip_prefix(&moved).ok()?).copied();
-    convert(release_dir, &Layout::open(&moved, &options.selection, true)?, &hash_of, options, root, &mut drop)
+    convert(
+        release_dir,
+        &Layout::open(&moved, &options.selection, true)?,
+        &hash_of,
+        options,
+        root,
+        &mut drop,
+    )
 }
 
-/// Converts an OCI layout on the user's machine. Its blobs may be links to other folders, as in Bazel's output.
+/// Converts an OCI layout on the user's machine. Its blobs may be links to other folders, as in
+/// Bazel's output.
 pub(super) fn convert_local(
     folder: &Path,
     options: &ImageOptions,
     to: &Path,
     progress: &mut dyn FnMut(StageProgress),
 ) -> Result<Unpacked, StoreError> {
-    convert(None, &Layout::open(folder, &options.selection, false)?, &|_| None, options, to, progress)
+    convert(
+        None,
+        &Layout::open(folder, &options.selection, false)?,
+        &|_| None,
+        options,
+        to,
+        progress,
+    )
 }
 
-/// Writes the image to the new directory `to` as a release. `hash_of` returns a hash only for blobs that were unpacked
-/// into temporary files. If such a blob is uncompressed, it is hard-linked instead of copied.
+/// Writes the image to the new directory `to` as a release. `hash_of` returns a hash only for blobs
+/// that were unpacked into temporary files. If such a blob is uncompressed, it is hard-linked
+/// instead of copied.
 fn convert(
     release_dir: Option<&ReleaseDir>,
     Layout { config, layers, revision }: &Layout,
@@ -74,9 +90,11 @@ fn convert(
     let bounds = ImageBounds(release_dir);
     let mut tree = Tree::new(to, &bounds)?;
     let size = |blob: &Blob| blob.path.metadata().map_or(0, |metadata| metadata.len());
-    let mut totals = StageProgress { bytes: layers.iter().map(size).sum(), ..StageProgress::default() };
+    let mut totals =
+        StageProgress { bytes: layers.iter().map(size).sum(), ..StageProgress::default() };
     let mut added = BTreeSet::new();
-    for (layer, blob) in config.layers.iter().zip(layers).filter(|(layer, _)| added.insert(*layer)) {
+    for (layer, blob) in config.layers.iter().zip(layers).filter(|(layer, _)| added.insert(*layer))
+    {
         add_layer(&mut tree, &bounds, layer, blob, hash_of(blob))?;
         totals.bytes_done += size(blob);
         progress(totals);
@@ -119,7 +137,8 @@ fn add_layer(
         _ => blob.read(|from| {
             let unchecked_bytes = stored_bytes.saturating_mul(USUAL_RATIO);
             let check = &|| bounds.measure(blob);
-            let mut from = CheckedReader { from, has_failed: false, unchecked_bytes, check, refusal: None };
+            let mut from =
+                CheckedReader { from, has_failed: false, unchecked_bytes, check, refusal: None };
             let written = tree.file(&path, PRIVATE, None, &mut from);
             match from.refusal {
                 Some(refusal) => Err(refusal),
@@ -135,7 +154,8 @@ fn add_layer(
     }
 }
 
-/// Distinguishes a failed read from a failed write, and calls `check` once it has read `unchecked_bytes`.
+/// Distinguishes a failed read from a failed write, and calls `check` once it has read
+/// `unchecked_bytes`.
 struct CheckedReader<'a> {
     from: &'a mut dyn io::Read,
     has_failed: bool,
@@ -154,7 +174,8 @@ impl io::Read for CheckedReader<'_> {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
         let read = self.from.read(into);
-        let count = read.inspect_err(|error| self.has_failed = error.kind() != io::ErrorKind::Interrupted)?;
+        let count =
+            read.inspect_err(|error| self.has_failed = error.kind() != io::ErrorKind::Interrupted)?;
         self.unchecked_bytes = self.unchecked_bytes.saturating_sub(count as u64);
         Ok(count)
     }
@@ -172,12 +193,13 @@ impl ImageBounds<'_> {
         self.problem(0, bytes, 0).map_or(Ok(()), |problem| Err(StoreError::InvalidRelease(problem)))
     }
 
-    /// Checks a layer's uncompressed size against the limit, without writing it to disk. Ignores decompression errors,
-    /// because the caller is reading the same layer and reports them.
+    /// Checks a layer's uncompressed size against the limit, without writing it to disk. Ignores
+    /// decompression errors, because the caller is reading the same layer and reports them.
     fn measure(&self, blob: &Blob) -> Result<(), StoreError> {
         let limit = self.limits().bytes.saturating_add(1);
         self.check(
-            blob.read(|from| io::copy(&mut io::Read::take(from, limit), &mut io::sink()))?.unwrap_or(0),
+            blob.read(|from| io::copy(&mut io::Read::take(from, limit), &mut io::sink()))?
+                .unwrap_or(0),
         )
     }
 }

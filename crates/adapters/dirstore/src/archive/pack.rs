@@ -1,7 +1,7 @@
 //! Packs a release into a `.tar.zst`.
 //!
-//! Guarantees: the output is reproducible. Entries are sorted, timestamps and owners are fixed, and modes record only
-//! whether an entry is executable and whether it is private.
+//! Guarantees: the output is reproducible. Entries are sorted, timestamps and owners are fixed, and
+//! modes record only whether an entry is executable and whether it is private.
 
 use std::{
     io::{self, Write},
@@ -72,16 +72,21 @@ fn write_archive(
 ) -> Result<Packed, StoreError> {
     let write_error = |error| StoreError::io("write", "the archive")(error);
     let has = |target| root.join(content::entry_point(target)).symlink_metadata().is_ok();
-    let target = if has(Target::System) && !has(Target::Service) { Target::System } else { Target::Service };
+    let target =
+        if has(Target::System) && !has(Target::Service) { Target::System } else { Target::Service };
     let entries = read::release_for_upload(root, include, target)?;
-    let advice = "which an archive does not keep; remove them (setcap -r), or push the directory itself";
+    let advice =
+        "which an archive does not keep; remove them (setcap -r), or push the directory itself";
     capabilities::reject_any(root, &entries, advice)?;
     let mut encoder = Encoder::new(Hashing::new(to), COMPRESSION_LEVEL).map_err(write_error)?;
     // The size in the frame header lets a host check its disk space before downloading the rest.
-    encoder.set_pledged_src_size(Some(length(&entries).map_err(write_error)?)).map_err(write_error)?;
+    encoder
+        .set_pledged_src_size(Some(length(&entries).map_err(write_error)?))
+        .map_err(write_error)?;
     encoder.include_checksum(true).map_err(write_error)?;
     let mut tar = Builder::new(encoder);
-    let mut progress = StageProgress { bytes: content::bytes(&entries), ..StageProgress::default() };
+    let mut progress =
+        StageProgress { bytes: content::bytes(&entries), ..StageProgress::default() };
     let mut listing = Listing::default();
     for entry in &entries {
         write_header(&mut tar, entry).map_err(write_error)?;
@@ -93,13 +98,19 @@ fn write_archive(
                 tar.get_mut().write_all(part).map_err(write_error)
             })?;
             let padding = [0; BLOCK_BYTES as usize];
-            tar.get_mut().write_all(&padding[..padding_after(bytes) as usize]).map_err(write_error)?;
+            tar.get_mut()
+                .write_all(&padding[..padding_after(bytes) as usize])
+                .map_err(write_error)?;
         }
         listing.0.push(ListingEntry::new(entry, content));
     }
     let mut written = tar.into_inner().and_then(Encoder::finish).map_err(write_error)?;
     written.flush().map_err(write_error)?;
-    Ok(Packed { sha256: hex(&written.hash.finalize().into()), bytes: written.bytes, release: listing.id() })
+    Ok(Packed {
+        sha256: hex(&written.hash.finalize().into()),
+        bytes: written.bytes,
+        release: listing.id(),
+    })
 }
 
 fn write_header(tar: &mut Builder<impl Write>, entry: &Entry) -> io::Result<()> {
@@ -120,7 +131,8 @@ fn write_header(tar: &mut Builder<impl Write>, entry: &Entry) -> io::Result<()> 
         Kind::Link { target } => {
             header.set_entry_type(EntryType::Symlink);
             let target = target.as_os_str().as_bytes();
-            // Write the target verbatim. The `tar` crate would normalize it, which would change the release id.
+            // Write the target verbatim. The `tar` crate would normalize it, which would change the
+            // release id.
             if header.set_link_name_literal(target).is_err() {
                 let mut long = Header::new_gnu();
                 long.set_entry_type(EntryType::GNULongLink);

@@ -60,18 +60,22 @@ impl Archives {
         &self.directories
     }
 
-    /// The configuration of an image that is staged, or was uploaded or fetched to this host. Performs blocking I/O.
+    /// The configuration of an image that is staged, or was uploaded or fetched to this host.
+    /// Performs blocking I/O.
     #[must_use]
     pub fn image_config(&self, release: &ReleaseId) -> Option<ociimage::Config> {
         let copies = self.fetches.all_finished();
-        let unstaged = copies.iter().filter(|it| it.listing.id() == *release).map(|it| it.folder.0.clone());
+        let unstaged =
+            copies.iter().filter(|it| it.listing.id() == *release).map(|it| it.folder.0.clone());
         let staged = self.directories.release_dir.root_of(release);
         unstaged.chain([staged]).find_map(|root| ociimage::Config::read(&root).ok())
     }
 
-    /// Fetches an archive, or joins a running fetch. Staging, which passes `progress`, bypasses the concurrency limit.
+    /// Fetches an archive, or joins a running fetch. Staging, which passes `progress`, bypasses the
+    /// concurrency limit.
     async fn fetch(&self, source: &str, progress: Option<&Progress>) -> FetchResult {
-        let archive = Archive::read(source).map_err(|why| Arc::new(StoreError::InvalidRelease(why)))?;
+        let archive =
+            Archive::read(source).map_err(|why| Arc::new(StoreError::InvalidRelease(why)))?;
         let mut fetch = loop {
             match self.fetches.join(source, progress.is_none(), || self.begin(archive.clone())) {
                 Some(fetch) => break fetch,
@@ -107,14 +111,18 @@ impl Archives {
         tokio::spawn(async move {
             let result = download_and_unpack(&*origin, release_dir, &archive, folder, &state).await;
             if let Ok(Fetched { listing, summary, bytes, .. }) = &result {
-                let info = ArchiveInfo { release: listing.id(), summary: summary.clone(), bytes: *bytes };
+                let info =
+                    ArchiveInfo { release: listing.id(), summary: summary.clone(), bytes: *bytes };
                 fetches.cache_info(&archive, info);
                 fetches.discard_copies(&archive.sha256);
             }
             if let Err(error) = &result {
                 tracing::warn!(archive = %archive.address, "fetch: {}", Chain(error));
             }
-            state.send_replace(State::Finished(Instant::now(), result.map(Arc::new).map_err(Arc::new)));
+            state.send_replace(State::Finished(
+                Instant::now(),
+                result.map(Arc::new).map_err(Arc::new),
+            ));
             drop(state);
             fetches.sweep_later().await;
         });
@@ -128,10 +136,17 @@ impl Archives {
         self.directories.staged().await.ok()?.contains(&info.release).then_some((archive, info))
     }
 
-    /// Checks that an already staged archive is still available to other hosts, including future ones.
-    async fn check_available(&self, archive: &Archive, info: &ArchiveInfo) -> Result<(), StoreError> {
-        // The push cannot wait for a slow server. Hosts that need the archive report their own failures.
-        let Ok(opened) = timeout(PRESENCE_TIMEOUT, self.origin.open(&archive.address, None)).await else {
+    /// Checks that an already staged archive is still available to other hosts, including future
+    /// ones.
+    async fn check_available(
+        &self,
+        archive: &Archive,
+        info: &ArchiveInfo,
+    ) -> Result<(), StoreError> {
+        // The push cannot wait for a slow server. Hosts that need the archive report their own
+        // failures.
+        let Ok(opened) = timeout(PRESENCE_TIMEOUT, self.origin.open(&archive.address, None)).await
+        else {
             return Ok(());
         };
         match opened?.head.length {
@@ -175,7 +190,8 @@ async fn download_and_unpack(
             bytes: 0,
         })
     });
-    let on_progress = |read| drop(state.send_replace(State::Running(download_progress(read, length))));
+    let on_progress =
+        |read| drop(state.send_replace(State::Running(download_progress(read, length))));
     let feed_result = download.feed(sender, on_progress).await;
     let unpacked = unpacking.await.unwrap_or_else(|join_error| {
         Err(StoreError::io("unpack", archive.address.to_string())(io::Error::other(join_error)))
@@ -267,14 +283,17 @@ impl ReleaseStore for Archives {
         let fetched = fetched.map_err(|error| Fault::new(error.kind(), &attempted, error))?;
         let id = release.id.clone();
         let unpacked = fetched.clone();
-        let adopt =
-            move |release_dir: &ReleaseDir| release_dir.adopt(&id, &unpacked.listing, &unpacked.folder.0);
+        let adopt = move |release_dir: &ReleaseDir| {
+            release_dir.adopt(&id, &unpacked.listing, &unpacked.folder.0)
+        };
         self.directories.with_write_lock(attempted, adopt).await?;
         self.fetches.forget(&release.source);
         self.fetches.forget(&upload);
         // Make the repair copies in the background, so that they do not delay the service's start.
         tokio::spawn(
-            self.directories.clone().make_repair_copies(release.id.clone(), fetched.listing.clone()),
+            self.directories
+                .clone()
+                .make_repair_copies(release.id.clone(), fetched.listing.clone()),
         );
         Ok(())
     }

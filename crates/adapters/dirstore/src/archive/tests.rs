@@ -73,7 +73,8 @@ impl FakeOrigin {
 
     /// Stores an archive and returns its URL.
     fn put(&self, bytes: Vec<u8>) -> String {
-        let address = format!("https://releases.example/web-{}.tar.zst", hex(&Sha256::digest(&bytes).into()));
+        let address =
+            format!("https://releases.example/web-{}.tar.zst", hex(&Sha256::digest(&bytes).into()));
         self.lock().archives.insert(address.clone(), bytes.into());
         address
     }
@@ -104,7 +105,8 @@ impl Origin for FakeOrigin {
         state.offsets.push(resume.map_or(0, |resume| resume.from));
         let gone = || Fault::new(FaultKind::Permanent, "read", "it answered 404");
         let whole = state.archives.get(&address.to_string()).cloned().ok_or_else(gone)?;
-        let from = resume.map_or(0, |resume| resume.from).min(if state.no_ranges { 0 } else { u64::MAX });
+        let from =
+            resume.map_or(0, |resume| resume.from).min(if state.no_ranges { 0 } else { u64::MAX });
         if let Some(replacement) = state.replacement.take() {
             state.archives.values_mut().for_each(|archive| *archive = replacement.clone());
         }
@@ -117,7 +119,8 @@ impl Origin for FakeOrigin {
         let rest = whole.slice(usize::try_from(from).unwrap()..);
         let cut = state.cuts.pop_front().filter(|cut| *cut < rest.len());
         let body = FakeBody(rest.slice(..cut.unwrap_or(rest.len())), cut.is_some(), self.clone());
-        Ok(OpenArchive { head: Head { from, length, tag, encoding: state.encoding.clone() }, body }.boxed())
+        Ok(OpenArchive { head: Head { from, length, tag, encoding: state.encoding.clone() }, body }
+            .boxed())
     }
 }
 
@@ -155,7 +158,8 @@ impl TestStore {
         fs::create_dir_all(root.join("bin")).expect("create the source");
         write(&root, "bin/serve", &format!("#!/bin/sh\necho {number}\n"), 0o755);
         // Incompressible data makes the archive span several chunks.
-        let noise: Vec<u8> = (0..400).flat_map(|part| Sha256::digest(format!("{number} {part}"))).collect();
+        let noise: Vec<u8> =
+            (0..400).flat_map(|part| Sha256::digest(format!("{number} {part}"))).collect();
         fs::write(root.join("noise"), noise).expect("write the file");
         root
     }
@@ -224,7 +228,8 @@ impl Fixture for TestStore {
     }
     async fn tamper(&self, release: &ReleaseId) {
         let serve = self.releases().join(release.as_str()).join("bin/serve");
-        let content = hex(&Sha256::digest(fs::read(&serve).expect("release should be staged")).into());
+        let content =
+            hex(&Sha256::digest(fs::read(&serve).expect("release should be staged")).into());
         let copy = self.releases().join(".originals/files").join(content);
         let copy_created = async {
             while !copy.exists() {
@@ -234,7 +239,8 @@ impl Fixture for TestStore {
         tokio::time::timeout(Duration::from_secs(30), copy_created)
             .await
             .expect("staging should create a repair copy");
-        fs::set_permissions(&serve, Permissions::from_mode(0o755)).expect("release should be staged");
+        fs::set_permissions(&serve, Permissions::from_mode(0o755))
+            .expect("release should be staged");
         fs::write(&serve, "something else").expect("release should be staged");
         fs::remove_file(copy).expect("remove the repair copy");
     }
@@ -257,9 +263,13 @@ async fn archive_stages_like_its_source_directory() {
     assert_eq!(release.id, fixture.resolve(root.to_str().unwrap()).await.id);
     fixture.store.stage(&release, &Progress::ignored()).await.expect("release should be staged");
     let copy = fixture.store.verify(&release.id).await.expect("verify");
-    for (path, expected) in
-        [("", 0o555), ("bin/serve", 0o555), ("noise", 0o444), ("share/empty", 0o555), ("share/key", 0o400)]
-    {
+    for (path, expected) in [
+        ("", 0o555),
+        ("bin/serve", 0o555),
+        ("noise", 0o444),
+        ("share/empty", 0o555),
+        ("share/key", 0o400),
+    ] {
         let mode = fs::symlink_metadata(copy.join(path)).unwrap().permissions().mode() & 0o7777;
         assert_eq!(mode, expected, "mode of {path:?}");
     }
@@ -292,7 +302,11 @@ async fn interrupted_download_resumes() {
         let release = fixture.resolve(&source).await;
         let second = if no_ranges { 3000 } else { 5500 };
         assert_eq!(fixture.origin.lock().offsets, [0, 2500, second], "{no_ranges} {no_length}");
-        fixture.store.stage(&release, &Progress::ignored()).await.expect("release should be staged");
+        fixture
+            .store
+            .stage(&release, &Progress::ignored())
+            .await
+            .expect("release should be staged");
     }
 }
 
@@ -317,7 +331,10 @@ async fn prepare_reports_progress_and_keeps_downloading() {
         "there is nothing to fetch"
     );
     fixture.origin.lock().is_stalled = true;
-    assert_eq!(fixture.store.prepare(&source, Duration::ZERO).await.unwrap(), Some(StageProgress::default()));
+    assert_eq!(
+        fixture.store.prepare(&source, Duration::ZERO).await.unwrap(),
+        Some(StageProgress::default())
+    );
     fixture.origin.lock().is_stalled = false;
     while fixture.store.prepare(&source, Duration::from_millis(20)).await.unwrap().is_some() {}
     fixture.resolve(&source).await;

@@ -50,8 +50,8 @@ pub(super) fn unpack(
     image: &ImageOptions,
 ) -> Result<Unpacked, StoreError> {
     let received = Rc::new(Cell::new(0));
-    let content =
-        format::detect(ChunkReader::new(chunks, received.clone())).map_err(|error| read_error(&error))?;
+    let content = format::detect(ChunkReader::new(chunks, received.clone()))
+        .map_err(|error| read_error(&error))?;
     let bounds = ArchiveBounds { release_dir, target, length, received };
     let unpacked = if let Content::Tar { bytes: Some(bytes), .. } = content { bytes } else { 0 };
     if let Some(problem) = bounds.limits().problem(0, unpacked) {
@@ -64,10 +64,13 @@ pub(super) fn unpack(
         // The executable may be a service's program, which must not run as root by mistake.
         Content::Executable(_) if target == Target::System => {
             return Err(StoreError::InvalidRelease(
-                "a single executable is not a system release: put it into a directory as bin/apply".into(),
+                "a single executable is not a system release: put it into a directory as bin/apply"
+                    .into(),
             ));
         }
-        Content::Executable(program) => tree.file(Path::new("bin/serve"), 0o755, None, program).map(drop)?,
+        Content::Executable(program) => {
+            tree.file(Path::new("bin/serve"), 0o755, None, program).map(drop)?
+        }
     }
     if target == Target::Service && ociimage::is_layout(to) {
         return image::convert_unpacked(release_dir, &tree.into_hashes(), image, to);
@@ -78,7 +81,8 @@ pub(super) fn unpack(
 
 fn untar(tree: &mut Tree<'_>, stream: impl Read) -> Result<(), StoreError> {
     let metadata_budget = Rc::new(Cell::new(MAX_METADATA_BYTES));
-    let mut archive = tar::Archive::new(LimitedReader { from: stream, remaining: metadata_budget.clone() });
+    let mut archive =
+        tar::Archive::new(LimitedReader { from: stream, remaining: metadata_budget.clone() });
     for entry in archive.entries().map_err(|error| read_error(&error))? {
         let mut entry = entry.map_err(|error| read_error(&error))?;
         metadata_budget.set(u64::MAX);
@@ -90,16 +94,19 @@ fn untar(tree: &mut Tree<'_>, stream: impl Read) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Treats a file name that the OS rejects as an invalid release, because a retry would fail on every host.
+/// Treats a file name that the OS rejects as an invalid release, because a retry would fail on
+/// every host.
 pub(super) fn reject_invalid_name(error: StoreError) -> StoreError {
     match error {
         StoreError::Io { source, .. }
             if matches!(source.kind(), ErrorKind::InvalidFilename | ErrorKind::InvalidInput) =>
         {
-            StoreError::InvalidRelease(format!("it contains a name that the file system rejects ({source})"))
+            StoreError::InvalidRelease(format!(
+                "it contains a name that the file system rejects ({source})"
+            ))
         }
-        // `Tree` rejects exact duplicates earlier, so this name collides only because the file system ignores case or
-        // Unicode normalization.
+        // `Tree` rejects exact duplicates earlier, so this name collides only because the file
+        // system ignores case or Unicode normalization.
         StoreError::Io { source, path, .. }
             if cfg!(target_os = "macos") && source.kind() == ErrorKind::AlreadyExists =>
         {
@@ -113,14 +120,18 @@ pub(super) fn reject_invalid_name(error: StoreError) -> StoreError {
     }
 }
 
-fn unpack_entry(tree: &mut Tree<'_>, entry: &mut tar::Entry<'_, impl Read>) -> Result<(), StoreError> {
+fn unpack_entry(
+    tree: &mut Tree<'_>,
+    entry: &mut tar::Entry<'_, impl Read>,
+) -> Result<(), StoreError> {
     let kind = entry.header().entry_type();
     if kind.is_pax_global_extensions() {
         return Ok(());
     }
     let path = relative_path(&entry.path().map_err(|error| read_error(&error))?)?;
     let mode = entry.header().mode().map_err(|error| read_error(&error))?;
-    let target = entry.link_name().map_err(|error| read_error(&error))?.map(|target| target.into_owned());
+    let target =
+        entry.link_name().map_err(|error| read_error(&error))?.map(|target| target.into_owned());
     let target = target.filter(|target| !target.as_os_str().is_empty());
     let is_file = kind.is_file() || kind.is_contiguous() || kind.is_gnu_sparse();
     // Old tar versions store a directory as a file whose name ends with a slash.
@@ -128,14 +139,18 @@ fn unpack_entry(tree: &mut Tree<'_>, entry: &mut tar::Entry<'_, impl Read>) -> R
         return tree.folder(&path, mode);
     }
     if path.as_os_str().is_empty() {
-        return Err(StoreError::InvalidRelease("the archive's root entry is not a directory".into()));
+        return Err(StoreError::InvalidRelease(
+            "the archive's root entry is not a directory".into(),
+        ));
     }
     if is_file && !is_pax_sparse(entry) {
         return tree.file(&path, mode, Some(entry.size()), entry).map(drop);
     }
     match target {
         Some(target) if kind.is_symlink() => return tree.link(&path, &target),
-        Some(target) if kind.is_hard_link() => return tree.hard_link(&path, &relative_path(&target)?),
+        Some(target) if kind.is_hard_link() => {
+            return tree.hard_link(&path, &relative_path(&target)?);
+        }
         _ => (),
     }
     let description = if is_file {
@@ -183,7 +198,10 @@ impl Bounds for ArchiveBounds<'_> {
         let max_bytes = packed.saturating_mul(MAX_COMPRESSION_RATIO).max(RATIO_EXEMPT_BYTES);
         let max_name_bytes = max_bytes.min(MAX_TOTAL_NAME_BYTES);
         if max_name_bytes < name_bytes {
-            return Some(format!("its file names add up to more than {}", format_bytes(max_name_bytes)));
+            return Some(format!(
+                "its file names add up to more than {}",
+                format_bytes(max_name_bytes)
+            ));
         }
         let ratio_error = || {
             let packed = format_bytes(packed);

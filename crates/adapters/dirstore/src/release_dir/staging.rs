@@ -21,7 +21,8 @@ use crate::{
 };
 
 impl ReleaseDir {
-    /// Copies a release from its source, for `service`. Returns its listing, unless it was staged before.
+    /// Copies a release from its source, for `service`. Returns its listing, unless it was staged
+    /// before.
     pub(crate) fn stage(
         &self,
         release: &Release,
@@ -36,7 +37,8 @@ impl ReleaseDir {
         let temp_dir = self.temp_dir(id);
         write::remove(&temp_dir)?;
         let copied = self.copy(id, source, service, &temp_dir, progress);
-        let installed = copied.and_then(|listing| self.install(id, &listing, &temp_dir).map(|()| listing));
+        let installed =
+            copied.and_then(|listing| self.install(id, &listing, &temp_dir).map(|()| listing));
         if installed.is_err() {
             // Report the original error. If cleanup fails, the next attempt repeats it.
             let _ = write::remove(&temp_dir);
@@ -53,13 +55,20 @@ impl ReleaseDir {
         }
     }
 
-    /// Moves an unpacked archive into the store. Its files were hashed during unpacking and are not read again.
-    pub(crate) fn adopt(&self, id: &ReleaseId, listing: &Listing, folder: &Path) -> Result<(), StoreError> {
+    /// Moves an unpacked archive into the store. Its files were hashed during unpacking and are not
+    /// read again.
+    pub(crate) fn adopt(
+        &self,
+        id: &ReleaseId,
+        listing: &Listing,
+        folder: &Path,
+    ) -> Result<(), StoreError> {
         check_id(folder, listing, id)?;
         if self.needs_install(id, folder)? { self.install(id, listing, folder) } else { Ok(()) }
     }
 
-    /// Whether the release still has to be installed. A corrupt staged release is repaired from `source` instead.
+    /// Whether the release still has to be installed. A corrupt staged release is repaired from
+    /// `source` instead.
     fn needs_install(&self, id: &ReleaseId, source: &Path) -> Result<bool, StoreError> {
         match self.verify(id) {
             Ok(_) => self.order.record(id, &self.on_disk()?).map(|()| false),
@@ -91,7 +100,8 @@ impl ReleaseDir {
         let uses = ReleaseUsage::read(&self.originals.uses_path())?;
         let base = service.and_then(|service| uses.last_started(service));
         let base = base.and_then(|base| Some((self.donor(base, id)?, self.listing(base).ok()?)));
-        let mut totals = StageProgress { bytes: content::bytes(&entries), ..StageProgress::default() };
+        let mut totals =
+            StageProgress { bytes: content::bytes(&entries), ..StageProgress::default() };
         self.make_room(entries.len(), totals.bytes)?;
         let mut count = |bytes| {
             totals.bytes_done += bytes;
@@ -108,36 +118,54 @@ impl ReleaseDir {
         }
         for batch in files.chunks(BATCH_FILES) {
             if let Some((donor, listing)) = &base {
-                let unchanged =
-                    parallel::map(batch, |(entry, _)| find_unchanged(source, entry, listing).transpose());
-                tree.share(donor, &unchanged.into_iter().flatten().collect::<Result<Vec<_>, _>>()?)?;
+                let unchanged = parallel::map(batch, |(entry, _)| {
+                    find_unchanged(source, entry, listing).transpose()
+                });
+                tree.share(
+                    donor,
+                    &unchanged.into_iter().flatten().collect::<Result<Vec<_>, _>>()?,
+                )?;
             }
             for (entry, bytes) in batch {
-                if tree.has(&entry.path) { count(*bytes) } else { tree.copy(source, entry, &mut count)? }
+                if tree.has(&entry.path) {
+                    count(*bytes)
+                } else {
+                    tree.copy(source, entry, &mut count)?
+                }
             }
         }
         let (listing, _) = tree.end()?;
         check_id(source, &listing, id).map(|()| listing)
     }
 
-    /// Chooses how the release `new` can share unchanged files with the staged release `base`: by reflink or by hard
-    /// link. Returns `None` if the files must be copied.
+    /// Chooses how the release `new` can share unchanged files with the staged release `base`: by
+    /// reflink or by hard link. Returns `None` if the files must be copied.
     pub(crate) fn donor(&self, base: &ReleaseId, new: &ReleaseId) -> Option<Donor> {
         let may_link = |uses: ReleaseUsage| uses.is_read_only(base) && !uses.has_writer(new);
-        let method = match *self.has_reflinks.get_or_init(|| sharing::has_reflinks(&self.temp_path("probe")))
+        let method = match *self
+            .has_reflinks
+            .get_or_init(|| sharing::has_reflinks(&self.temp_path("probe")))
         {
             true => Method::Reflink,
-            false if ReleaseUsage::read(&self.originals.uses_path()).is_ok_and(may_link) => Method::HardLink,
+            false if ReleaseUsage::read(&self.originals.uses_path()).is_ok_and(may_link) => {
+                Method::HardLink
+            }
             false => return None,
         };
         Some(Donor { root: self.root_of(base), method })
     }
 
-    fn install(&self, id: &ReleaseId, listing: &Listing, finished: &Path) -> Result<(), StoreError> {
+    fn install(
+        &self,
+        id: &ReleaseId,
+        listing: &Listing,
+        finished: &Path,
+    ) -> Result<(), StoreError> {
         layers::check(finished, listing)?;
         self.originals.layers.record(finished, listing);
         layers::share(&self.originals, finished, listing)?;
-        // Write the metadata first. Orphaned metadata is ignored, but a release without metadata would look old.
+        // Write the metadata first. Orphaned metadata is ignored, but a release without metadata
+        // would look old.
         self.order.record(id, &self.on_disk()?)?;
         self.originals.record(id, listing)?;
         let root = self.root_of(id);
@@ -147,7 +175,8 @@ impl ReleaseDir {
         Ok(())
     }
 
-    /// Verifies `source` and takes repair copies from it. The staged files are not touched until the next start.
+    /// Verifies `source` and takes repair copies from it. The staged files are not touched until
+    /// the next start.
     fn repair_from_source(&self, id: &ReleaseId, source: &Path) -> Result<(), StoreError> {
         let listing = read::list(source, &self.scan_source(source)?.0)?;
         check_id(source, &listing, id)?;
@@ -160,7 +189,8 @@ impl ReleaseDir {
         self.order.record(id, &self.on_disk()?)
     }
 
-    /// Makes repair copies if there is enough space. A failure is only logged, because the release can run without them.
+    /// Makes repair copies if there is enough space. A failure is only logged, because the release
+    /// can run without them.
     pub(crate) fn make_repair_copies(&self, id: &ReleaseId, listing: &Listing) {
         let root = self.root_of(id);
         let copy = || {
@@ -189,7 +219,13 @@ impl ReleaseDir {
         self.has_space(&self.limits, &Disk::of(&self.folder)?, entries, bytes)
     }
 
-    fn has_space(&self, limits: &Limits, disk: &Disk, entries: usize, bytes: u64) -> Result<(), StoreError> {
+    fn has_space(
+        &self,
+        limits: &Limits,
+        disk: &Disk,
+        entries: usize,
+        bytes: u64,
+    ) -> Result<(), StoreError> {
         match limits.shortage(entries, bytes, disk.free) {
             Some(problem) => Err(StoreError::NoSpace { path: self.folder.clone(), problem }),
             None => Ok(()),
@@ -209,8 +245,8 @@ fn staged_mode(entry: &Entry) -> u32 {
     ListingEntry::new(entry, [0; 32]).mode()
 }
 
-/// Finds the entry of `base` with the same path and content as the scanned file. Returns `None` if there is none, or if
-/// the file has capabilities, which only copying preserves.
+/// Finds the entry of `base` with the same path and content as the scanned file. Returns `None` if
+/// there is none, or if the file has capabilities, which only copying preserves.
 fn find_unchanged<'a>(
     source: &Path,
     entry: &Entry,
@@ -225,5 +261,9 @@ fn find_unchanged<'a>(
 /// Checks that the listing matches the pushed release id.
 fn check_id(source: &Path, listing: &Listing, id: &ReleaseId) -> Result<(), StoreError> {
     let found = listing.id();
-    if found == *id { Ok(()) } else { Err(StoreError::SourceMismatch { path: source.to_owned(), found }) }
+    if found == *id {
+        Ok(())
+    } else {
+        Err(StoreError::SourceMismatch { path: source.to_owned(), found })
+    }
 }

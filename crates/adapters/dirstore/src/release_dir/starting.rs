@@ -18,8 +18,9 @@ use crate::{
 impl ReleaseDir {
     /// Gives `user` read access to the release's private files. `None` means the agent's own user.
     ///
-    /// If the user can write to the release, files that are hard-linked to other releases are replaced with copies. If
-    /// that fails, `on_unshare_error` either returns the error or ignores it.
+    /// If the user can write to the release, files that are hard-linked to other releases are
+    /// replaced with copies. If that fails, `on_unshare_error` either returns the error or
+    /// ignores it.
     pub(crate) fn grant_access(
         &self,
         id: &ReleaseId,
@@ -41,8 +42,9 @@ impl ReleaseDir {
             // Do not record this user, so that the next start tries to unshare the files again.
             uses.revoke_access(id, service);
         }
-        // Ignore a failed write unless the release has private files. Without them, the usage record only decides
-        // whether later releases may hard-link to this one, which is no reason to block a start on a full disk.
+        // Ignore a failed write unless the release has private files. Without them, the usage
+        // record only decides whether later releases may hard-link to this one, which is no
+        // reason to block a start on a full disk.
         if uses != before
             && let Err(error) = uses.write(&path)
             && listing.0.iter().any(ListingEntry::is_private)
@@ -57,7 +59,8 @@ impl ReleaseDir {
     }
 
     fn unshare(&self, id: &ReleaseId, listing: &Listing) -> Result<(), StoreError> {
-        // Only an agent that runs as root makes hard links between releases. Services cannot write to an image's layers.
+        // Only an agent that runs as root makes hard links between releases. Services cannot write
+        // to an image's layers.
         if id.is_image() || !rustix::process::geteuid().is_root() {
             return Ok(());
         }
@@ -86,7 +89,8 @@ impl ReleaseDir {
         if id.is_image() {
             return Ok(());
         }
-        // Only warn if unsharing fails: this start may be a rollback on a full disk, which must not be blocked.
+        // Only warn if unsharing fails: this start may be a rollback on a full disk, which must not
+        // be blocked.
         self.grant_access(id, service, user, |error| {
             tracing::warn!(release = %id, "{service} can write to files that other releases share: {}", Chain(&error));
             Ok(())

@@ -48,8 +48,15 @@ async fn modified_files_are_restored_without_source() {
         damage(&copy);
         assert_eq!(fixture.prepare_start(&release).await, copy, "{case}");
         fs::remove_dir_all(copy.join("sbin")).ok();
-        assert_eq!(fixture.resolve(&copy).await.id, release.id, "{case}: content should be restored");
-        assert!(fixture.names().iter().all(|name| !name.starts_with(".tmp-")), "{case} left temporary files");
+        assert_eq!(
+            fixture.resolve(&copy).await.id,
+            release.id,
+            "{case}: content should be restored"
+        );
+        assert!(
+            fixture.names().iter().all(|name| !name.starts_with(".tmp-")),
+            "{case} left temporary files"
+        );
     }
 }
 
@@ -68,8 +75,10 @@ async fn overwritten_file_is_moved_aside() {
         );
         fixture.prepare_start(&release).await;
         let changed_dir = fixture.releases().join(".originals/changed").join(release.id.as_str());
-        let saved: Vec<_> =
-            fs::read_dir(changed_dir).unwrap().map(|entry| entry.unwrap().path().join("data")).collect();
+        let saved: Vec<_> = fs::read_dir(changed_dir)
+            .unwrap()
+            .map(|entry| entry.unwrap().path().join("data"))
+            .collect();
         let [saved] = &saved[..] else { panic!("{saved:?}") };
         assert_eq!(fs::read_to_string(saved).unwrap(), text);
     }
@@ -81,7 +90,11 @@ async fn damage_without_repair_copy_requires_restaging() {
         let fixture = TestStore::new().await;
         let root = release_with_data(&fixture);
         let release = fixture.resolve(&root).await;
-        fixture.store.stage(&release, &Progress::ignored()).await.expect("release should be staged");
+        fixture
+            .store
+            .stage(&release, &Progress::ignored())
+            .await
+            .expect("release should be staged");
         let copy = fixture.store.verify(&release.id).await.expect("verify");
         make_writable(&copy);
         fixture.store.verify(&release.id).await.expect("write permission is ignored");
@@ -99,7 +112,10 @@ async fn damage_without_repair_copy_requires_restaging() {
         fs::rename(&root, &hidden).unwrap();
         let fault = fixture.store.stage(&release, &Progress::ignored()).await.expect_err(case);
         let message = Chain(&fault).to_string();
-        assert!(message.contains("it cannot be staged again: there is no directory"), "{case}: {message}");
+        assert!(
+            message.contains("it cannot be staged again: there is no directory"),
+            "{case}: {message}"
+        );
         assert!(copy.join("uploaded").exists(), "{case}: the only copy was removed");
 
         fs::rename(&hidden, &root).unwrap();
@@ -141,7 +157,8 @@ fn change_between_scan_and_read_is_detected() {
 #[tokio::test]
 async fn repair_copies_respect_free_space_limit() {
     for (copies_leave_percent, expected_copies) in [(0, 1), (100, 0)] {
-        let fixture = TestStore::with_limits(Limits { copies_leave_percent, ..Limits::default() }).await;
+        let fixture =
+            TestStore::with_limits(Limits { copies_leave_percent, ..Limits::default() }).await;
         let (release, _) = fixture.stage_and_remove_source(&fixture.release()).await;
         let copies = || fs::read_dir(fixture.releases().join(".originals/files")).unwrap().count();
         assert_eq!(copies(), expected_copies, "bin/serve should be copied only if there is room");

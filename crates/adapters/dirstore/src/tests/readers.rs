@@ -1,4 +1,5 @@
-//! Access to private files. Switching users needs root; without root, only the file modes are checked.
+//! Access to private files. Switching users needs root; without root, only the file modes are
+//! checked.
 
 use std::{os::unix::process::CommandExt as _, process::Command};
 
@@ -81,8 +82,15 @@ async fn restored_files_stay_private() {
     fs::remove_file(copy.join("master.key")).unwrap();
     atomicfile::remove_tree(&copy.join("keys")).unwrap();
     fixture.prepare_start(&release).await;
-    assert_eq!(["master.key", "keys", "page"].map(|path| mode(&copy.join(path))), [0o400, 0o500, 0o444]);
-    assert_eq!(mode(&fixture.releases().join(".originals")), 0o700, "repair copies should be private too");
+    assert_eq!(
+        ["master.key", "keys", "page"].map(|path| mode(&copy.join(path))),
+        [0o400, 0o500, 0o444]
+    );
+    assert_eq!(
+        mode(&fixture.releases().join(".originals")),
+        0o700,
+        "repair copies should be private too"
+    );
 }
 
 #[tokio::test]
@@ -96,8 +104,13 @@ async fn file_capabilities_are_kept() {
     write(&root, "bin/web", "a program", 0o755);
     let name = "security.capability";
     let net_bind_service = [1, 0, 0, 2, 0, 4, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
-    rustix::fs::setxattr(root.join("bin/web"), name, &net_bind_service, rustix::fs::XattrFlags::empty())
-        .unwrap();
+    rustix::fs::setxattr(
+        root.join("bin/web"),
+        name,
+        &net_bind_service,
+        rustix::fs::XattrFlags::empty(),
+    )
+    .unwrap();
     let (release, copy) = fixture.stage_and_remove_source(&root).await;
     let capabilities = |path: &Path| {
         let mut value = [0; 64];

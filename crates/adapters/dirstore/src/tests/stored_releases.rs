@@ -19,7 +19,11 @@ async fn files_added_by_service_are_kept() {
     let count_entries = |copy: &Path| fs::read_dir(copy).unwrap().count();
     let before = count_entries(&copy);
     assert_eq!(fixture.store.verify(&release.id).await.expect("release should be intact"), copy);
-    fixture.store.stage(&release, &Progress::ignored()).await.expect("staging should not need the source");
+    fixture
+        .store
+        .stage(&release, &Progress::ignored())
+        .await
+        .expect("staging should not need the source");
     assert!(fixture.store.staged().await.unwrap().contains(&release.id));
     assert_eq!(count_entries(&copy), before, "added files are kept");
 }
@@ -58,8 +62,8 @@ async fn collect_removes_unused_repair_copies() {
     assert_eq!(fs::read_dir(fixture.releases().join(".originals/lists")).unwrap().count(), KEEP);
 }
 
-/// A release id must match the id that Deployinator's first version computed for the same files. Otherwise the
-/// release's migration would run again.
+/// A release id must match the id that Deployinator's first version computed for the same files.
+/// Otherwise the release's migration would run again.
 #[tokio::test]
 async fn id_matches_first_released_version() {
     let fixture = TestStore::new().await;
@@ -67,7 +71,8 @@ async fn id_matches_first_released_version() {
     for folder in ["bin", "public/empty", "a"] {
         fs::create_dir_all(root.join(folder)).unwrap();
     }
-    let serve = "#!/bin/sh\nexec python3 -m http.server \"$PORT\" --bind \"$BIND\" --directory public\n";
+    let serve =
+        "#!/bin/sh\nexec python3 -m http.server \"$PORT\" --bind \"$BIND\" --directory public\n";
     write(&root, "bin/serve", serve, 0o750);
     write(&root, "public/healthz", "ok", 0o644);
     write(&root, "bin/migrate", "#!/bin/sh\nexit 0\n", 0o755);

@@ -9,16 +9,20 @@ use crate::{
     fake_nix::{self, NAME},
 };
 
-const INVALID_PATH_ARM: &str = "*--check-validity*) echo \"error: path '/s/x' is not valid\" >&2; exit 1 ;;";
+const INVALID_PATH_ARM: &str =
+    "*--check-validity*) echo \"error: path '/s/x' is not valid\" >&2; exit 1 ;;";
 
-/// Returns an empty store and a store path. `arms` are shell `case` arms for the fake `nix` script. In them, the
-/// placeholder `INFO` stands for a command that prints the path's info as JSON.
+/// Returns an empty store and a store path. `arms` are shell `case` arms for the fake `nix` script.
+/// In them, the placeholder `INFO` stands for a command that prints the path's info as JSON.
 fn store(folder: &Path, arms: &str) -> (Store, String) {
     let path = folder.join("nix/store").join(NAME).display().to_string();
-    let info = format!(r#"{{"{path}":{{"narHash":"sha256-x","ca":"fixed:r:sha256:1","signatures":[]}}}}"#);
+    let info =
+        format!(r#"{{"{path}":{{"narHash":"sha256-x","ca":"fixed:r:sha256:1","signatures":[]}}}}"#);
     let settings = r#"{"substituters":{"value":["https://cache.invalid"]}}"#;
-    let arms =
-        format!("*show-config*) echo '{settings}' ;;\n{}", arms.replace("INFO", &format!("echo '{info}'")));
+    let arms = format!(
+        "*show-config*) echo '{settings}' ;;\n{}",
+        arms.replace("INFO", &format!("echo '{info}'"))
+    );
     (fake_nix::open(fake_nix::options(folder, INVALID_PATH_ARM, &arms)), path)
 }
 
@@ -66,7 +70,8 @@ async fn concurrent_pushes_use_separate_listing_folders() {
     let fetch = format!(
         "*prefetch-file*) for word; do case $word in */listing*) mkdir {dir}/$(basename $word) || touch {dir}/clash ;; esac; done; exit 1 ;;"
     );
-    let (store, path) = store(folder.path(), &format!("{fetch}\n*path-info*) INFO ;;\n*) exit 1 ;;"));
+    let (store, path) =
+        store(folder.path(), &format!("{fetch}\n*path-info*) INFO ;;\n*) exit 1 ;;"));
     let _ = tokio::join!(store.resolve(&path), store.resolve(&path));
     let created = ["listing-0", "listing-1"].map(|name| folder.path().join(name).exists());
     assert!(

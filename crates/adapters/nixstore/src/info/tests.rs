@@ -13,8 +13,7 @@ fn path_info_parses_list_and_map_formats() {
     let expected = Info { signed_by: vec!["lab-1".into()], content_addressed: false };
     let old = r#"[{"path":"/s/a","valid":false},
         {"path":"/s/b","narHash":"sha256-x","narSize":8,"references":[],"signatures":["lab-1:sig=="]}]"#;
-    let new =
-        r#"{"/s/a":null,"/s/b":{"ca":null,"narHash":"sha256-x","narSize":8,"signatures":["lab-1:sig=="]}}"#;
+    let new = r#"{"/s/a":null,"/s/b":{"ca":null,"narHash":"sha256-x","narSize":8,"signatures":["lab-1:sig=="]}}"#;
     for json in [old, new] {
         let found = path_infos(json).unwrap();
         assert_eq!(found["/s/a"], None, "{json}");
@@ -34,8 +33,14 @@ fn trust_depends_on_keys_and_cache_settings() {
     assert!(trusting_key("lab").trusts("file:///c?priority=3&trusted=true", &signed));
     assert!(trusting_key("lab").trusts("file:///c?trusted=yes", &signed));
     assert!(!trusting_key("lab").trusts("file:///c?trusted=false", &signed));
-    assert!(trusting_key("lab").trusts("file:///c", &Info { content_addressed: true, ..signed.clone() }));
-    assert!(Settings { accepts_unsigned: true, ..trusting_key("lab") }.trusts("file:///c", &Info::default()));
+    assert!(
+        trusting_key("lab")
+            .trusts("file:///c", &Info { content_addressed: true, ..signed.clone() })
+    );
+    assert!(
+        Settings { accepts_unsigned: true, ..trusting_key("lab") }
+            .trusts("file:///c", &Info::default())
+    );
     assert!(!trusting_key("lab").trusts("file:///c", &Info::default()));
 }
 
@@ -43,8 +48,11 @@ fn trust_depends_on_keys_and_cache_settings() {
 fn settings_parse_lists_and_strings() {
     let list = r#"{"substituters":{"value":["a","b"]},"trusted-public-keys":{"value":["k:1"]},"require-sigs":{"value":true}}"#;
     let text = r#"{"substituters":{"value":"a b"},"trusted-public-keys":{"value":"k:1"}}"#;
-    let expected =
-        Settings { caches: vec!["a".into(), "b".into()], keys: vec!["k:1".into()], accepts_unsigned: false };
+    let expected = Settings {
+        caches: vec!["a".into(), "b".into()],
+        keys: vec!["k:1".into()],
+        accepts_unsigned: false,
+    };
     assert_eq!(Settings::read(list), Ok(expected.clone()));
     assert_eq!(Settings::read(text), Ok(expected));
     let permissive = Settings::read(r#"{"require-sigs":{"value":false}}"#).unwrap();
@@ -67,7 +75,11 @@ warning: something
     let newer = Plan::read(&lines(
         "this path will be fetched (0.00 KiB download, 1.50 GiB unpacked):\n  /nix/store/a",
     ));
-    assert!((3 << 29..(3 << 29) + (1 << 26)).contains(&newer.unpacked_bytes), "{}", newer.unpacked_bytes);
+    assert!(
+        (3 << 29..(3 << 29) + (1 << 26)).contains(&newer.unpacked_bytes),
+        "{}",
+        newer.unpacked_bytes
+    );
     assert_eq!(Plan::read(&[]), Plan::default());
 }
 
@@ -89,16 +101,25 @@ this path will be fetched (0.00 MiB download, 0.00 MiB unpacked):
 
 #[test]
 fn unreachable_cache_matches_rewritten_url() {
-    // URL formats from Nix's source: 2.35 omits credentials, and 2.33 and later resolve `s3://` URLs.
+    // URL formats from Nix's source: 2.35 omits credentials, and 2.33 and later resolve `s3://`
+    // URLs.
     for (cache, output) in [
         ("https://me:secret@a/x?priority=3", "https://a/x/nix-cache-info"),
         ("https://me:secret@a/x", "https://me:secret@a/x/nix-cache-info"),
-        ("s3://mine?region=eu-central-1", "https://mine.s3.eu-central-1.amazonaws.com/nix-cache-info"),
+        (
+            "s3://mine?region=eu-central-1",
+            "https://mine.s3.eu-central-1.amazonaws.com/nix-cache-info",
+        ),
         ("s3://mine?endpoint=b:9000&scheme=http", "http://b:9000/mine/nix-cache-info"),
         ("s3://mine", "s3://mine/nix-cache-info"),
     ] {
         let plan = Plan { unreachable: vec![output.to_owned()], ..Plan::default() };
-        let others = ["https://a/xy", "https://b.example/x", "s3://min", "s3://other"].map(str::to_owned);
-        assert_eq!(plan.reachable_caches(&[&[cache.to_owned()][..], &others].concat()), others, "{cache}");
+        let others =
+            ["https://a/xy", "https://b.example/x", "s3://min", "s3://other"].map(str::to_owned);
+        assert_eq!(
+            plan.reachable_caches(&[&[cache.to_owned()][..], &others].concat()),
+            others,
+            "{cache}"
+        );
     }
 }

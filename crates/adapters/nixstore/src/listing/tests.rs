@@ -18,7 +18,8 @@ fn location(text: &str) -> Location {
 #[test]
 fn programs_are_parsed_from_bin_listing() {
     let read = |json: &str| parse_node(&serde_json::from_str(json).unwrap());
-    let expected = |serve, migrate| Ok(Node::Directory { serve, migrate, contract: false, switch: false });
+    let expected =
+        |serve, migrate| Ok(Node::Directory { serve, migrate, contract: false, switch: false });
     assert_eq!(
         read(&directory(&format!("\"serve\":{EXECUTABLE},\"migrate\":{EXECUTABLE}"))),
         expected(true, true)
@@ -39,15 +40,18 @@ fn programs_are_parsed_from_bin_listing() {
 fn node_at_looks_up_nested_paths() {
     let bin = directory(&format!("\"serve\":{EXECUTABLE}"));
     let lib = directory(&format!("\"bin\":{bin},\"other\":{EXECUTABLE}"));
-    let whole = format!(r#"{{"root":{},"version":1}}"#, directory(&format!("\"bin\":{bin},\"lib\":{lib}")));
-    let expected = Ok(Node::Directory { serve: true, migrate: false, contract: false, switch: false });
+    let whole =
+        format!(r#"{{"root":{},"version":1}}"#, directory(&format!("\"bin\":{bin},\"lib\":{lib}")));
+    let expected =
+        Ok(Node::Directory { serve: true, migrate: false, contract: false, switch: false });
     assert_eq!(node_at(&location("bin"), &whole), expected);
     assert_eq!(node_at(&location("lib/../lib/./bin"), &whole), expected);
     assert_eq!(node_at(&location("lib/other"), &whole), Ok(Node::File));
     for missing in ["sbin", "lib/sbin", "lib/other/bin"] {
         assert_eq!(node_at(&location(missing), &whole), Ok(Node::Missing), "{missing}");
     }
-    for unreadable in [&whole[..whole.len() / 2], "", "<html>", "[]", r#"{"error":"no such file"}"#] {
+    for unreadable in [&whole[..whole.len() / 2], "", "<html>", "[]", r#"{"error":"no such file"}"#]
+    {
         assert!(node_at(&location("bin"), unreadable).is_err(), "{unreadable}");
     }
 }
@@ -71,7 +75,10 @@ fn listing_url_depends_on_cache_scheme() {
     for (cache, expected) in [
         ("https://me@a/x/?priority=1", Some(format!("https://me@a/x/{HASH}.ls"))),
         ("file:///c", Some(format!("file:///c/{HASH}.ls"))),
-        ("s3://mine?region=x&endpoint=b:9", Some(format!("s3://mine/{HASH}.ls?region=x&endpoint=b:9"))),
+        (
+            "s3://mine?region=x&endpoint=b:9",
+            Some(format!("s3://mine/{HASH}.ls?region=x&endpoint=b:9")),
+        ),
         ("s3://mine", Some(format!("s3://mine/{HASH}.ls"))),
         ("ssh-ng://host", None),
         ("daemon", None),

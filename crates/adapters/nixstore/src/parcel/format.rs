@@ -1,4 +1,5 @@
-//! The format of a parcel: one zstd stream with [`MAGIC`], one line of JSON that lists the paths, and their NARs in that order.
+//! The format of a parcel: one zstd stream with [`MAGIC`], one line of JSON that lists the paths,
+//! and their NARs in that order.
 
 use std::{
     fmt::Write as _,
@@ -38,12 +39,17 @@ impl PathInfo {
     pub(super) fn summary(&self) -> ClosurePath {
         ClosurePath {
             path: self.path.clone(),
-            signed_by: self.signatures.iter().map(|signature| name_of(signature).to_owned()).collect(),
+            signed_by: self
+                .signatures
+                .iter()
+                .map(|signature| name_of(signature).to_owned())
+                .collect(),
             is_content_addressed: self.ca.is_some(),
         }
     }
 
-    /// Renders the path's narinfo. The receiver generates it, so that a sender cannot choose its `URL` field.
+    /// Renders the path's narinfo. The receiver generates it, so that a sender cannot choose its
+    /// `URL` field.
     fn narinfo(&self, path: &StorePath, is_root: bool) -> io::Result<String> {
         let mut fields =
             self.references.iter().chain(&self.signatures).chain(&self.ca).chain([&self.nar_hash]);
@@ -62,8 +68,9 @@ impl PathInfo {
         for signature in &self.signatures {
             let _ = writeln!(text, "Sig: {signature}");
         }
-        // Omit `CA` for the root: Nix accepts content-addressed paths unsigned, and anyone can create one. A dependency
-        // may keep it, because the signature of the referring path covers the dependency.
+        // Omit `CA` for the root: Nix accepts content-addressed paths unsigned, and anyone can
+        // create one. A dependency may keep it, because the signature of the referring path
+        // covers the dependency.
         if let Some(ca) = self.ca.as_ref().filter(|_| !is_root) {
             let _ = writeln!(text, "CA: {ca}");
         }
@@ -136,9 +143,17 @@ impl Reader {
     }
 
     /// Writes a binary cache to the new folder `to`.
-    pub(super) fn unpack(&mut self, store_dir: &Path, root: &StorePath, to: &Path) -> io::Result<()> {
+    pub(super) fn unpack(
+        &mut self,
+        store_dir: &Path,
+        root: &StorePath,
+        to: &Path,
+    ) -> io::Result<()> {
         fs::create_dir(to)?;
-        fs::write(to.join("nix-cache-info"), format!("StoreDir: {}\nPriority: 1\n", store_dir.display()))?;
+        fs::write(
+            to.join("nix-cache-info"),
+            format!("StoreDir: {}\nPriority: 1\n", store_dir.display()),
+        )?;
         for info in &self.paths {
             let path = StorePath::parse(store_dir, &info.path);
             let path = path.map_err(|problem| invalid(format!("{:?} {problem}", info.path)))?;

@@ -21,14 +21,19 @@ pub struct LocalClosure {
 }
 
 impl LocalClosure {
-    /// Reads the closure of `path`, first signing it if a secret `key` file is given. Nix may write below `scratch`.
+    /// Reads the closure of `path`, first signing it if a secret `key` file is given. Nix may write
+    /// below `scratch`.
     ///
     /// # Errors
     /// Nix is not installed, the path is not in its store, or the key is unusable.
     pub async fn open(path: &str, key: Option<&Path>, scratch: &Path) -> Result<Self, Fault> {
         let store_dir = Path::new(path).parent().unwrap_or(Path::new("/")).to_owned();
-        let fault = |verb: &'static str| move |error: StoreError| error.into_fault(&format!("{verb} {path}"));
-        let root = StorePath::parse(&store_dir, path).map_err(StoreError::NotAPath).map_err(fault("read"))?;
+        let fault = |verb: &'static str| {
+            move |error: StoreError| error.into_fault(&format!("{verb} {path}"))
+        };
+        let root = StorePath::parse(&store_dir, path)
+            .map_err(StoreError::NotAPath)
+            .map_err(fault("read"))?;
         let nix = Nix::new(Options { store_dir, ..Options::in_folder(scratch) });
         if let Some(key) = key {
             let sign = Invocation::nix(READ_CLOSURE_TIMEOUT).args([
@@ -75,7 +80,8 @@ impl LocalClosure {
         progress: Progress,
     ) -> Result<(), Fault> {
         let missing: BTreeSet<&String> = missing.iter().collect();
-        let paths = self.paths.iter().filter(|info| missing.contains(&info.path)).cloned().collect();
+        let paths =
+            self.paths.iter().filter(|info| missing.contains(&info.path)).cloned().collect();
         let written = self.nix.write_parcel(paths, to, progress).await;
         written.map_err(|error| error.into_fault(&format!("upload {}", self.root)))
     }

@@ -1,8 +1,9 @@
 //! Parcels of store paths.
 //!
-//! The receiver unpacks a parcel into a temporary binary cache, and lets Nix substitute from it. Nix then checks hashes
-//! and signatures as for any cache; `nix-store --import` would skip the signatures. Nix stores the signatures in its
-//! database, so any host can export the paths again without a signing key.
+//! The receiver unpacks a parcel into a temporary binary cache, and lets Nix substitute from it.
+//! Nix then checks hashes and signatures as for any cache; `nix-store --import` would skip the
+//! signatures. Nix stores the signatures in its database, so any host can export the paths again
+//! without a signing key.
 
 mod format;
 mod local;
@@ -14,7 +15,9 @@ use ports::store::Progress;
 
 use self::format::PathInfo;
 pub use self::local::LocalClosure;
-use crate::{LOCAL_TIMEOUT, caches::unreadable, command::Nix, error::StoreError, info, path::StorePath};
+use crate::{
+    LOCAL_TIMEOUT, caches::unreadable, command::Nix, error::StoreError, info, path::StorePath,
+};
 
 impl Nix {
     /// The closure of a valid path, sorted.
@@ -27,7 +30,8 @@ impl Nix {
         let parse = |item: &serde_json::Value| {
             serde_json::from_value(item.clone()).map_err(|error| error.to_string())
         };
-        let infos = info::by_path(&json, parse).map_err(|why| unreadable("list the closure", why))?;
+        let infos =
+            info::by_path(&json, parse).map_err(|why| unreadable("list the closure", why))?;
         Ok(infos.into_iter().map(|(path, info)| PathInfo { path, ..info }).collect())
     }
 
@@ -39,7 +43,8 @@ impl Nix {
     ) -> Result<(), StoreError> {
         let dump = self.dumper().await?;
         blocking(move || {
-            format::write(&paths, dump, to, &progress).map_err(StoreError::io("pack", "the closure"))
+            format::write(&paths, dump, to, &progress)
+                .map_err(StoreError::io("pack", "the closure"))
         })
         .await
     }

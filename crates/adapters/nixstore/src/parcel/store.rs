@@ -39,8 +39,12 @@ impl Inner {
     }
 
     /// The paths that are not in this host's store.
-    async fn absent<'a>(&self, paths: &'a [ClosurePath]) -> Result<Vec<&'a ClosurePath>, StoreError> {
-        let mut invocation = Invocation::store(LOCAL_TIMEOUT).args(["--check-validity", "--print-invalid"]);
+    async fn absent<'a>(
+        &self,
+        paths: &'a [ClosurePath],
+    ) -> Result<Vec<&'a ClosurePath>, StoreError> {
+        let mut invocation =
+            Invocation::store(LOCAL_TIMEOUT).args(["--check-validity", "--print-invalid"]);
         for entry in paths {
             invocation = invocation.args([StorePath::parse(&self.options.store_dir, &entry.path)
                 .map_err(StoreError::NotAPath)?
@@ -58,27 +62,34 @@ impl Inner {
         (plan.fetched.into_iter().collect(), plan.unreachable)
     }
 
-    async fn missing(&self, release: &ReleaseId, closure: &[ClosurePath]) -> Result<Vec<String>, StoreError> {
+    async fn missing(
+        &self,
+        release: &ReleaseId,
+        closure: &[ClosurePath],
+    ) -> Result<Vec<String>, StoreError> {
         let settings = self.settings().await?;
         let root = self.path_of(release)?;
         let mut missing = self.absent(closure).await?;
-        let present =
-            closure.iter().filter(|entry| !missing.contains(entry) && is_trusted(&settings, &root, entry));
-        let unsigned =
-            self.locally_unsigned(&settings, present.map(|entry| entry.path.as_str()).collect()).await?;
+        let present = closure
+            .iter()
+            .filter(|entry| !missing.contains(entry) && is_trusted(&settings, &root, entry));
+        let unsigned = self
+            .locally_unsigned(&settings, present.map(|entry| entry.path.as_str()).collect())
+            .await?;
         let (cached, unreachable) =
             self.cached(&missing.iter().map(|entry| entry.path.as_str()).collect::<Vec<_>>()).await;
         missing.retain(|entry| !cached.contains(&entry.path));
         if let Err(not_signed) = check_signers(&settings, &root, &missing) {
             // Report a cache outage first, because the unreachable cache may have a signed copy.
-            let outage = if unreachable.is_empty() { None } else { self.find(&root, &settings).await.err() };
+            let outage =
+                if unreachable.is_empty() { None } else { self.find(&root, &settings).await.err() };
             return Err(outage.unwrap_or(not_signed));
         }
         Ok(missing.into_iter().map(|entry| entry.path.clone()).chain(unsigned).collect())
     }
 
-    /// Returns those `paths`, all in the local store, that have no trusted signature there. Other hosts would reject
-    /// them if this host exported them.
+    /// Returns those `paths`, all in the local store, that have no trusted signature there. Other
+    /// hosts would reject them if this host exported them.
     async fn locally_unsigned(
         &self,
         settings: &Settings,
@@ -92,7 +103,8 @@ impl Inner {
             .path_info(LOCAL_TIMEOUT, |invocation| invocation.args(["--offline"]).args(&paths))
             .await?;
         let infos = path_infos(&json).map_err(|why| unreadable("read the signatures", why))?;
-        let is_signed = |info: Info| settings.trusts("", &Info { content_addressed: false, ..info });
+        let is_signed =
+            |info: Info| settings.trusts("", &Info { content_addressed: false, ..info });
         Ok(infos
             .into_iter()
             .filter_map(|(path, info)| (!info.is_some_and(is_signed)).then_some(path))
@@ -113,7 +125,8 @@ impl Inner {
             let folder = folder.clone();
             move || store.unpack(&root, parcel, &folder)
         };
-        let imported = async { self.substitute(&root, &blocking(unpack).await?, &folder).await }.await;
+        let imported =
+            async { self.substitute(&root, &blocking(unpack).await?, &folder).await }.await;
         // If the removal fails, the next import cleans up.
         let _ = tokio::task::spawn_blocking(move || atomicfile::remove_tree(&folder)).await;
         imported.and_then(|()| content::migrates(&root, self.options.target))?;
@@ -137,9 +150,11 @@ impl Inner {
         let mut reader = Reader::open(parcel).map_err(invalid)?;
         let bytes = total_bytes(&reader.paths);
         self.check_space(to, bytes)?;
-        reader.unpack(&self.options.store_dir, root, to).map_err(|error| match error.raw_os_error() {
-            Some(_) => StoreError::io("write", to)(error),
-            None => invalid(error),
+        reader.unpack(&self.options.store_dir, root, to).map_err(|error| {
+            match error.raw_os_error() {
+                Some(_) => StoreError::io("write", to)(error),
+                None => invalid(error),
+            }
         })?;
         self.check_space(&self.options.store_dir, bytes)?;
         Ok(reader.paths.iter().map(PathInfo::summary).collect())
@@ -166,7 +181,8 @@ impl Inner {
             Err(StoreError::Nix { source, .. })
                 if source.stderr_contains("not signed by any of the keys") =>
             {
-                let signatures = vec!["a different key with the same name as a trusted key".to_owned()];
+                let signatures =
+                    vec!["a different key with the same name as a trusted key".to_owned()];
                 return Err(StoreError::NotSigned {
                     path: root.to_string(),
                     signatures,
@@ -175,7 +191,8 @@ impl Inner {
             }
             realised => realised?,
         };
-        let present = received.iter().filter(|entry| !absent.contains(entry)).map(|entry| entry.path.clone());
+        let present =
+            received.iter().filter(|entry| !absent.contains(entry)).map(|entry| entry.path.clone());
         let present: Vec<String> = present.collect();
         let copy_signatures = Invocation::nix(LOCAL_TIMEOUT)
             .args(["store", "copy-sigs", "--substituter", &cache])
@@ -183,9 +200,13 @@ impl Inner {
         if !present.is_empty()
             && let Err(error) = self.nix.output(copy_signatures).await
         {
-            tracing::warn!("cannot add signatures to store paths that this host has: {}", Chain(&error));
+            tracing::warn!(
+                "cannot add signatures to store paths that this host has: {}",
+                Chain(&error)
+            );
         }
-        // Uploaded paths are not in any binary cache, so repair damaged ones now, while the parcel's copy is available.
+        // Uploaded paths are not in any binary cache, so repair damaged ones now, while the
+        // parcel's copy is available.
         self.repair(&present, Some(&caches)).await
     }
 
@@ -201,8 +222,8 @@ impl Inner {
                 let in_base = self.paths_of_base(&base).await.unwrap_or_default();
                 paths.retain(|info| !in_base.contains(&info.path));
             }
-            // Omit the paths that the receiver can fetch from a cache. Nix queries caches only for paths that its store
-            // lacks, so run the query against an empty store.
+            // Omit the paths that the receiver can fetch from a cache. Nix queries caches only for
+            // paths that its store lacks, so run the query against an empty store.
             let empty = self.options.cache_dir.join("empty").display().to_string();
             let mut args = vec!["--store", &empty, "--option", "gc-reserved-space", "0"];
             args.extend(paths.iter().map(|info| info.path.as_str()));
@@ -214,8 +235,14 @@ impl Inner {
 }
 
 /// Compares only key names, to fail early with a clear error. Nix verifies the actual signatures.
-fn check_signers(settings: &Settings, root: &StorePath, paths: &[&ClosurePath]) -> Result<(), StoreError> {
-    let Some(entry) = paths.iter().find(|entry| !is_trusted(settings, root, entry)) else { return Ok(()) };
+fn check_signers(
+    settings: &Settings,
+    root: &StorePath,
+    paths: &[&ClosurePath],
+) -> Result<(), StoreError> {
+    let Some(entry) = paths.iter().find(|entry| !is_trusted(settings, root, entry)) else {
+        return Ok(());
+    };
     Err(StoreError::NotSigned {
         path: entry.path.clone(),
         signatures: entry.signed_by.clone(),
@@ -263,8 +290,11 @@ impl Parcels for Store {
         if closure.is_empty() {
             return Ok(None);
         }
-        let missing =
-            self.inner.missing(release, closure).await.map_err(|error| classify_error(release, error))?;
+        let missing = self
+            .inner
+            .missing(release, closure)
+            .await
+            .map_err(|error| classify_error(release, error))?;
         Ok(Some(Missing::StorePaths(missing)))
     }
 
@@ -274,8 +304,11 @@ impl Parcels for Store {
         _bases: &[ReleaseId],
         parcel: Box<dyn Read + Send>,
     ) -> Result<Imported, ResolveSourceError> {
-        let path =
-            self.inner.import(release, parcel).await.map_err(|error| classify_error(release, error))?;
+        let path = self
+            .inner
+            .import(release, parcel)
+            .await
+            .map_err(|error| classify_error(release, error))?;
         let uploaded = content::release(&path, self.inner.options.target)
             .map_err(|error| classify_error(release, error));
         let release = uploaded.map(|it| Release { source: release.upload_source(), ..it });

@@ -38,10 +38,14 @@ async fn fetch_enables_fallback_without_building() {
     let (store, release) = store(folder.path(), "true");
     store.stage(&release, &Progress::ignored()).await.expect("stage");
     let invocations = fake_nix::invocations(folder.path());
-    let fetches: Vec<&str> = invocations.lines().filter(|line| line.contains("--realise")).collect();
+    let fetches: Vec<&str> =
+        invocations.lines().filter(|line| line.contains("--realise")).collect();
     assert!(!fetches.is_empty(), "{invocations}");
     for fetch in fetches {
-        assert!(fetch.contains("--option fallback true") && fetch.contains("--option max-jobs 0"), "{fetch}");
+        assert!(
+            fetch.contains("--option fallback true") && fetch.contains("--option max-jobs 0"),
+            "{fetch}"
+        );
     }
 }
 
@@ -56,10 +60,14 @@ async fn only_reported_modification_counts_as_damage() {
             FaultKind::Transient,
         ),
         (
-            "echo \"error: cannot connect to socket at '/nix/s': Connection refused\" >&2; exit 1".into(),
+            "echo \"error: cannot connect to socket at '/nix/s': Connection refused\" >&2; exit 1"
+                .into(),
             FaultKind::Transient,
         ),
-        ("echo 'error: some words that a newer Nix may have' >&2; exit 1".into(), FaultKind::Transient),
+        (
+            "echo 'error: some words that a newer Nix may have' >&2; exit 1".into(),
+            FaultKind::Transient,
+        ),
         ("kill -9 $$".into(), FaultKind::Transient),
     ] {
         let folder = tempfile::tempdir().unwrap();
@@ -76,7 +84,8 @@ async fn only_reported_modification_counts_as_damage() {
     }
 }
 
-/// Since Nix 2.22, the daemon warns about every ignored setting, even if it is unrelated to the failure.
+/// Since Nix 2.22, the daemon warns about every ignored setting, even if it is unrelated to the
+/// failure.
 #[tokio::test]
 async fn only_relevant_ignored_settings_are_blamed() {
     let warning = |setting: &str| {
@@ -90,8 +99,10 @@ async fn only_relevant_ignored_settings_are_blamed() {
         ("trusted-public-keys", Some(vec!["cache-1:AAAA".to_owned()]), true),
     ] {
         let folder = tempfile::tempdir().unwrap();
-        let arms = format!("*--realise*) {}; echo 'error: it broke' >&2; exit 1 ;;", warning(setting));
-        let options = Options { trusted_public_keys: keys, ..fake_nix::options(folder.path(), &arms, "") };
+        let arms =
+            format!("*--realise*) {}; echo 'error: it broke' >&2; exit 1 ;;", warning(setting));
+        let options =
+            Options { trusted_public_keys: keys, ..fake_nix::options(folder.path(), &arms, "") };
         let source = folder.path().join("nix/store").join(NAME).display().to_string();
         let release = Release {
             id: NAME.parse().unwrap(),
@@ -101,7 +112,8 @@ async fn only_relevant_ignored_settings_are_blamed() {
             definition: None,
             secrets: None,
         };
-        let fault = fake_nix::open(options).stage(&release, &Progress::ignored()).await.expect_err(setting);
+        let fault =
+            fake_nix::open(options).stage(&release, &Progress::ignored()).await.expect_err(setting);
         let text = Chain(&fault).to_string();
         assert_eq!(text.contains("trusted-users"), is_blamed, "{setting}: {text}");
         assert_eq!(fault.kind == FaultKind::Permanent, is_blamed, "{setting}: {text}");

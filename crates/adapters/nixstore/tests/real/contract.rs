@@ -31,7 +31,8 @@ impl Fixture for TestStore {
     async fn not_a_release(&self) -> String {
         let folder = self.nix.path("empty");
         fs::create_dir_all(&folder).expect("create the directory");
-        let path = self.nix.run("nix-store", &["--add", folder.to_str().expect("path should be UTF-8")]);
+        let path =
+            self.nix.run("nix-store", &["--add", folder.to_str().expect("path should be UTF-8")]);
         self.nix.publish(&path);
         path
     }

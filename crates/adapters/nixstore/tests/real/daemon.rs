@@ -28,16 +28,20 @@ impl Drop for Daemon {
     }
 }
 
-/// Starts a daemon, and returns options that use it. Wrapper scripts set `NIX_REMOTE`, because all tests share the
-/// process environment. The daemon and its clients use the test's `nix.conf`.
+/// Starts a daemon, and returns options that use it. Wrapper scripts set `NIX_REMOTE`, because all
+/// tests share the process environment. The daemon and its clients use the test's `nix.conf`.
 pub(crate) fn start_daemon(nix: &TestNix, trusted: &str) -> (Daemon, Options) {
     let socket = nix.path("nix/var/nix/daemon-socket/socket");
     let mut daemon = nix.command("nix-daemon");
     daemon.args(["--option", "trusted-users", trusted]);
-    let daemon = Daemon(daemon.stdin(Stdio::null()).stderr(Stdio::null()).spawn().expect("nix-daemon"));
+    let daemon =
+        Daemon(daemon.stdin(Stdio::null()).stderr(Stdio::null()).spawn().expect("nix-daemon"));
     let deadline = Instant::now() + Duration::from_secs(30);
     while !socket.exists() {
-        assert!(Instant::now() < deadline, "deadline has elapsed: waited 30 s for the daemon's socket");
+        assert!(
+            Instant::now() < deadline,
+            "deadline has elapsed: waited 30 s for the daemon's socket"
+        );
         std::thread::sleep(Duration::from_millis(10));
     }
     let bin = nix.path("bin");
@@ -49,7 +53,8 @@ pub(crate) fn start_daemon(nix: &TestNix, trusted: &str) -> (Daemon, Options) {
             conf.display()
         );
         fs::write(bin.join(program), script).unwrap();
-        fs::set_permissions(bin.join(program), std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
+        fs::set_permissions(bin.join(program), std::os::unix::fs::PermissionsExt::from_mode(0o755))
+            .unwrap();
     }
     (daemon, Options { nix_bin: Some(bin), ..world::options(nix) })
 }
@@ -74,7 +79,8 @@ async fn store_works_through_daemon() {
     let removed = store.collect(&BTreeSet::new()).await.unwrap();
     assert_eq!(removed, [first.id, second.id]);
     assert!(!nix.is_valid(&one) && !nix.is_valid(&shared));
-    let unknown_path = format!("{}/00000000000000000000000000000000-none", nix.store_dir().display());
+    let unknown_path =
+        format!("{}/00000000000000000000000000000000-none", nix.store_dir().display());
     let text = format!("{:?}", store.resolve(&unknown_path).await.expect_err("unknown path"));
     assert!(text.contains("is not in any cache that this host uses"), "{text}");
 }
@@ -112,7 +118,8 @@ async fn untrusted_user_gets_accurate_cache_errors() {
     fs::rename(&aside, &info).unwrap();
     let text = stage_error(&store, &release).await;
     assert!(
-        text.contains("remembers a failed lookup for up to an hour") && text.contains("trusted-users"),
+        text.contains("remembers a failed lookup for up to an hour")
+            && text.contains("trusted-users"),
         "{text}"
     );
     resolve_and_stage(&store, &nix.build_into_cache(&Recipe::default())).await;
@@ -125,8 +132,10 @@ async fn repair_requires_trusted_user() {
     let path = nix.build_into_cache(&Recipe::default());
     let release = resolve_and_stage(&store, &path).await;
     nix.tamper(&path);
-    let fault =
-        store.stage(&release, &Progress::ignored()).await.expect_err("staging a damaged path should fail");
+    let fault = store
+        .stage(&release, &Progress::ignored())
+        .await
+        .expect_err("staging a damaged path should fail");
     let text = Chain(&fault).to_string();
     assert_eq!(fault.kind, FaultKind::Permanent, "{text}");
     assert!(text.contains("trusted-users") && text.contains("nix-store --repair-path"), "{text}");
@@ -141,7 +150,8 @@ async fn stopped_daemon_is_a_transient_fault() {
     let store = Store::open(options).unwrap();
     let release = resolve_and_stage(&store, &nix.build_into_cache(&Recipe::default())).await;
     drop(daemon);
-    let fault = store.verify(&release.id).await.expect_err("verification should fail without the daemon");
+    let fault =
+        store.verify(&release.id).await.expect_err("verification should fail without the daemon");
     assert_eq!(fault.kind, FaultKind::Transient, "{}", Chain(&fault));
     assert!(store.staged().await.unwrap().contains(&release.id));
 }

@@ -23,12 +23,20 @@ fn release(path: &str) -> Release {
         .expect("store path should be valid")
         .parse()
         .expect("store path should be valid");
-    Release { id, source: path.to_owned(), migrates: false, schema: None, definition: None, secrets: None }
+    Release {
+        id,
+        source: path.to_owned(),
+        migrates: false,
+        schema: None,
+        definition: None,
+        secrets: None,
+    }
 }
 
 /// Expects staging to fail and leave nothing staged. Returns the fault's kind and message.
 async fn stage_error(store: &Store, path: &str) -> (FaultKind, String) {
-    let fault = store.stage(&release(path), &Progress::ignored()).await.expect_err("staging should fail");
+    let fault =
+        store.stage(&release(path), &Progress::ignored()).await.expect_err("staging should fail");
     assert!(
         store.staged().await.expect("list staged releases").is_empty(),
         "a failed attempt counts as staged"
@@ -63,7 +71,8 @@ fn assert_contains(text: &str, fragments: &[&str]) {
 async fn missing_path_fails_until_published() {
     let nix = TestNix::new();
     let second = caches::start(Behaviour::Serves(nix.path("empty")));
-    let store = store_with(&nix, |options| options.substituters.as_mut().unwrap().push(second.clone()));
+    let store =
+        store_with(&nix, |options| options.substituters.as_mut().unwrap().push(second.clone()));
     let path = nix.build(&Recipe::default());
     nix.sign(&path, "cache-1");
     let backup = nix.path("kept");
@@ -71,8 +80,11 @@ async fn missing_path_fails_until_published() {
     nix.run("nix", &["copy", "--to", &backup_cache, &path]);
     nix.collect_garbage();
     fs::create_dir_all(nix.path("empty")).unwrap();
-    fs::write(nix.path("empty/nix-cache-info"), format!("StoreDir: {}\n", nix.store_dir().display()))
-        .unwrap();
+    fs::write(
+        nix.path("empty/nix-cache-info"),
+        format!("StoreDir: {}\n", nix.store_dir().display()),
+    )
+    .unwrap();
 
     let (problem, next) = resolve_error(&store, &path).await;
     assert_contains(&problem, &["is not in any cache that this host uses", &nix.cache(), &second]);
@@ -80,7 +92,10 @@ async fn missing_path_fails_until_published() {
     assert_contains(&next, &["nix copy"]);
     let (kind, text) = stage_error(&store, &path).await;
     assert_eq!(kind, FaultKind::Transient, "{text}");
-    assert_contains(&text, &["is not in any cache that this host uses", &nix.cache(), &second, "publish"]);
+    assert_contains(
+        &text,
+        &["is not in any cache that this host uses", &nix.cache(), &second, "publish"],
+    );
 
     // The miss is not cached, so the path is found right after it is published.
     nix.run("nix", &["copy", "--from", &backup_cache, "--no-check-sigs", &path]);
@@ -166,11 +181,16 @@ async fn closed_and_unresponsive_caches_are_reported() {
     let nix = TestNix::new();
     let path = nix.build_into_cache(&Recipe::default());
     // "ime" matches both "Timeout" and "timed out".
-    for (cache, why) in [(caches::closed_url(), "connect"), (caches::start(Behaviour::Unresponsive), "ime")] {
+    for (cache, why) in
+        [(caches::closed_url(), "connect"), (caches::start(Behaviour::Unresponsive), "ime")]
+    {
         let store = store_with(&nix, |options| options.substituters = Some(vec![cache.clone()]));
         match store.resolve(&path).await {
             Err(ResolveSourceError::Fault(fault)) => {
-                assert_contains(&Chain(&fault).to_string(), &["is not in any reachable cache", &cache]);
+                assert_contains(
+                    &Chain(&fault).to_string(),
+                    &["is not in any reachable cache", &cache],
+                );
             }
             other => panic!("{cache} gave {other:?}"),
         }
@@ -181,7 +201,10 @@ async fn closed_and_unresponsive_caches_are_reported() {
     // One reachable cache is enough.
     let both = vec![caches::closed_url(), nix.cache()];
     let store = store_with(&nix, |options| options.substituters = Some(both));
-    store.stage(&release(&path), &Progress::ignored()).await.expect("staging should use the second cache");
+    store
+        .stage(&release(&path), &Progress::ignored())
+        .await
+        .expect("staging should use the second cache");
 }
 
 #[tokio::test]
@@ -191,9 +214,15 @@ async fn unresponsive_cache_is_awaited_only_once() {
     let unresponsive = caches::start_with_handle(Behaviour::Unresponsive);
     let both = vec![unresponsive.address.clone(), nix.cache()];
     let store = store_with(&nix, |options| options.substituters = Some(both));
-    store.stage(&release(&path), &Progress::ignored()).await.expect("staging should use the second cache");
+    store
+        .stage(&release(&path), &Progress::ignored())
+        .await
+        .expect("staging should use the second cache");
     let connections = unresponsive.connections.load(Relaxed);
-    assert!(connections <= 2, "{connections} connections to the unresponsive cache, expected at most 2");
+    assert!(
+        connections <= 2,
+        "{connections} connections to the unresponsive cache, expected at most 2"
+    );
 }
 
 #[tokio::test]
@@ -207,7 +236,10 @@ async fn cache_going_down_does_not_block_staging() {
     store.stage(&release(&one), &Progress::ignored()).await.expect("path should be in the cache");
     assert_ne!(first.connections.load(Relaxed), 0, "Nix does not know the first cache");
     first.is_down.store(true, Relaxed);
-    store.stage(&release(&two), &Progress::ignored()).await.expect("staging should use the second cache");
+    store
+        .stage(&release(&two), &Progress::ignored())
+        .await
+        .expect("staging should use the second cache");
 }
 
 #[tokio::test]
@@ -217,7 +249,10 @@ async fn missing_path_error_mentions_cache_access() {
     let cache = caches::start(Behaviour::Denies(nix.path("cache")));
     let store = store_with(&nix, |options| options.substituters = Some(vec![cache.clone()]));
     let (_, text) = stage_error(&store, &path).await;
-    assert_contains(&text, &["is not in any cache that this host uses", &cache, "has access to the cache"]);
+    assert_contains(
+        &text,
+        &["is not in any cache that this host uses", &cache, "has access to the cache"],
+    );
 }
 
 #[tokio::test]
@@ -256,7 +291,8 @@ async fn missing_or_old_nix_error_suggests_a_fix() {
     let (kind, text) = stage_error(&store, &path).await;
     assert_eq!(kind, FaultKind::Permanent, "{text}");
     assert_contains(&text, &["there is no nix-store in", bin.to_str().unwrap(), "store.nix_bin"]);
-    let message = nixstore::installation_problem(Some(&bin)).expect("missing Nix should be reported");
+    let message =
+        nixstore::installation_problem(Some(&bin)).expect("missing Nix should be reported");
     assert_contains(&message, &["there is no nix-store in"]);
 
     let program = bin.join("nix-store");

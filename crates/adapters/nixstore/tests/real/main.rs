@@ -1,4 +1,5 @@
-//! Tests against real Nix. Each test uses its own temporary store, and needs neither root nor a network.
+//! Tests against real Nix. Each test uses its own temporary store, and needs neither root nor a
+//! network.
 //!
 //! Install the prerequisites with `cargo xtask setup nix`, then run `cargo xtask nix`.
 

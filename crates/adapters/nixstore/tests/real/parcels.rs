@@ -1,4 +1,5 @@
-//! Closure uploads. The same store acts first as the client and then as the host, and is emptied in between.
+//! Closure uploads. The same store acts first as the client and then as the host, and is emptied in
+//! between.
 
 use std::{
     fs::{self, File},
@@ -25,7 +26,10 @@ async fn packed(nix: &TestNix, path: &str, key: Option<&str>) -> (LocalClosure, 
     let closure = LocalClosure::open(path, key.as_deref(), &nix.path("client")).await.unwrap();
     let all: Vec<_> = closure.paths().into_iter().map(|one| one.path).collect();
     let file = nix.path("parcel");
-    closure.write_parcel(&all, Box::new(File::create(&file).unwrap()), Progress::ignored()).await.unwrap();
+    closure
+        .write_parcel(&all, Box::new(File::create(&file).unwrap()), Progress::ignored())
+        .await
+        .unwrap();
     nix.collect_garbage();
     (closure, fs::read(file).unwrap())
 }
@@ -51,7 +55,10 @@ async fn cached_paths_are_omitted_from_upload_and_export() {
     assert!(store.is_available(&closure.id(), &path).await);
 
     let file = nix.path("export");
-    store.export(&closure.id(), Extent::Since(None), Box::new(File::create(&file).unwrap())).await.unwrap();
+    store
+        .export(&closure.id(), Extent::Since(None), Box::new(File::create(&file).unwrap()))
+        .await
+        .unwrap();
     let exported = fs::read(file).unwrap();
     assert!(exported.len() < 10_000, "{} bytes", exported.len());
     nix.collect_garbage();
@@ -86,7 +93,10 @@ async fn import_requires_intact_signed_paths() {
             }
             let (closure, parcel) = packed(&nix, &path, key).await;
             let error = import(&store, &closure, &parcel).await.unwrap_err();
-            assert!(error.contains("is not signed by a key that this host trusts"), "{key:?}: {error}");
+            assert!(
+                error.contains("is not signed by a key that this host trusts"),
+                "{key:?}: {error}"
+            );
             assert!(!nix.is_valid(&path));
         }
     }
@@ -99,12 +109,15 @@ async fn daemon_import_requires_trusted_user_or_folder() {
         let (closure, parcel) = packed(&nix, &nix.build(&Recipe::default()), Some("cache-1")).await;
         let folder = format!("file://{}", path_str(&nix.path("state/nix/cache/incoming")));
         let listed = if trusts_folder { &folder } else { "" };
-        let conf =
-            format!("substituters =\ntrusted-substituters = {listed}\ntrusted-public-keys = {}\n", nix.key);
+        let conf = format!(
+            "substituters =\ntrusted-substituters = {listed}\ntrusted-public-keys = {}\n",
+            nix.key
+        );
         fs::write(nix.path("etc/nix.conf"), conf).unwrap();
         let (_daemon, options) = start_daemon(&nix, users);
         let store =
-            Store::open(Options { substituters: None, trusted_public_keys: None, ..options }).unwrap();
+            Store::open(Options { substituters: None, trusted_public_keys: None, ..options })
+                .unwrap();
         let imported = import(&store, &closure, &parcel).await;
         if users == "*" || trusts_folder {
             imported.unwrap();
@@ -123,7 +136,8 @@ async fn import_adds_signature_to_existing_path() {
     let add = || nix.run("nix-store", &["--add", path_str(&copy)]);
     let (closure, parcel) = packed(&nix, &add(), Some("cache-1")).await;
     let store = world::store(&nix);
-    let missing = async || store.missing(&closure.id(), &[], &closure.paths()).await.unwrap().unwrap();
+    let missing =
+        async || store.missing(&closure.id(), &[], &closure.paths()).await.unwrap().unwrap();
     assert_eq!(Missing::StorePaths(vec![add()]), missing().await);
     import(&store, &closure, &parcel).await.unwrap();
     assert_eq!(Missing::StorePaths(vec![]), missing().await);

@@ -15,7 +15,8 @@ use crate::{
 async fn resolve_prefers_listing_to_full_download() {
     const MIB: usize = 1 << 20;
     let nix = TestNix::new();
-    let path = nix.build_into_cache(&Recipe { migrate: "true".into(), pad: 50, ..Recipe::default() });
+    let path =
+        nix.build_into_cache(&Recipe { migrate: "true".into(), pad: 50, ..Recipe::default() });
     let listing = nix.path(&format!("cache/{}.ls", test_nix::hash(&path)));
     let cache = caches::start_with_handle(Behaviour::Serves(nix.path("cache")));
     let caches = Some(vec![format!("{}/?priority=10", cache.address)]);
@@ -35,7 +36,11 @@ async fn resolve_prefers_listing_to_full_download() {
     fs::remove_file(&listing).unwrap();
     assert!(bytes_to_resolve().await > 50 * MIB, "expected a full download");
 
-    assert_eq!(nix.run("nix", &["path-info", "--all"]), "", "resolving should add nothing to the store");
+    assert_eq!(
+        nix.run("nix", &["path-info", "--all"]),
+        "",
+        "resolving should add nothing to the store"
+    );
     for entry in fs::read_dir(nix.path("state/nix/cache")).unwrap() {
         let name = entry.unwrap().file_name();
         assert!(!name.to_string_lossy().starts_with("listing"), "{name:?} is left behind");
@@ -47,10 +52,13 @@ async fn schema_is_read_from_cache_or_store() {
     let nix = TestNix::new();
     let store = world::store(&nix);
     let write = |tolerates| {
-        format!("printf '[schema]\\ngeneration = 2\\ntolerates = {tolerates}' > $out/deployinator.toml")
+        format!(
+            "printf '[schema]\\ngeneration = 2\\ntolerates = {tolerates}' > $out/deployinator.toml"
+        )
     };
-    let schema =
-        |contracts| Ok(Some(model::Schema { generation: 2, tolerates: 1, contracts, ..Default::default() }));
+    let schema = |contracts| {
+        Ok(Some(model::Schema { generation: 2, tolerates: 1, contracts, ..Default::default() }))
+    };
     for (script, expected) in [
         (String::new(), Ok(None)),
         (format!("{}; touch $out/bin/contract", write(1)), schema(true)),
@@ -61,7 +69,9 @@ async fn schema_is_read_from_cache_or_store() {
         let path = nix.build(&Recipe { script, needs, ..Recipe::default() });
         let resolve = async || {
             let resolved = store.resolve(&path).await;
-            resolved.map(|it| it.schema).map_err(|it| it.to_string().contains("is above schema.generation"))
+            resolved
+                .map(|it| it.schema)
+                .map_err(|it| it.to_string().contains("is above schema.generation"))
         };
         assert_eq!(resolve().await, expected, "in the store");
         nix.sign(&path, "cache-1");

@@ -87,8 +87,10 @@ async fn damaged_dependency_is_repaired_by_staging() {
     store.verify(&release.id).await.expect("verify");
     // Force-delete the release.
     nix.run("nix-store", &["--delete", "--ignore-liveness", &one]);
-    let text = Chain(&store.verify(&release.id).await.expect_err("deleted release should fail verification"))
-        .to_string();
+    let text = Chain(
+        &store.verify(&release.id).await.expect_err("deleted release should fail verification"),
+    )
+    .to_string();
     assert!(text.contains("missing from the Nix store"), "{text}");
     assert_eq!(store.staged().await.unwrap(), BTreeSet::new());
     store.stage(&release, &Progress::ignored()).await.expect("restaging should succeed");
@@ -116,7 +118,8 @@ async fn aborted_staging_can_be_retried() {
     let nix = TestNix::new();
     let path = nix.build_into_cache(&Recipe { pad: 8, ..Recipe::default() });
     let cache = caches::start(Behaviour::Slow { folder: nix.path("cache"), step: 50_000 });
-    let store = Store::open(Options { substituters: Some(vec![cache]), ..world::options(&nix) }).unwrap();
+    let store =
+        Store::open(Options { substituters: Some(vec![cache]), ..world::options(&nix) }).unwrap();
     let release = store.resolve(&path).await.unwrap();
     let attempt = tokio::spawn({
         let store = store.clone();
@@ -214,7 +217,11 @@ async fn hashes_cover_closure_and_source_must_match_id() {
     let (shared, one, two) = publish_related(&nix);
     let release = resolve_and_stage(&store, &one).await;
     let hashes = store.hashes(&release.id).await.unwrap();
-    assert!([&one, &shared].iter().all(|path| hashes.contains(&format!("{path} sha256:"))), "{hashes}");
-    let swapped = store.stage(&Release { source: two, ..release }, &Progress::ignored()).await.unwrap_err();
+    assert!(
+        [&one, &shared].iter().all(|path| hashes.contains(&format!("{path} sha256:"))),
+        "{hashes}"
+    );
+    let swapped =
+        store.stage(&Release { source: two, ..release }, &Progress::ignored()).await.unwrap_err();
     assert!(Chain(&swapped).to_string().contains("is not the path of"), "{swapped:?}");
 }

@@ -1,5 +1,5 @@
-//! A shared fixture for tests with real Nix. It builds and publishes releases, then deletes them from the store so that
-//! staging has to fetch them.
+//! A shared fixture for tests with real Nix. It builds and publishes releases, then deletes them
+//! from the store so that staging has to fetch them.
 
 use std::{
     fs,
@@ -97,15 +97,23 @@ impl TestNix {
         let secret = self.path(&format!("{name}.sec"));
         let public = self.path(&format!("{name}.pub"));
         let _ = fs::remove_file(&secret);
-        self.run("nix-store", &["--generate-binary-cache-key", name, path_str(&secret), path_str(&public)]);
+        self.run(
+            "nix-store",
+            &["--generate-binary-cache-key", name, path_str(&secret), path_str(&public)],
+        );
         fs::read_to_string(public).expect("read the public key").trim().to_owned()
     }
 
     /// A Nix command that uses this store.
     pub(crate) fn command(&self, program: &str) -> Command {
         let mut command = Command::new(program);
-        command.env("HOME", self.path("home")).env("NIX_CONF_DIR", self.path("etc")).env("NIX_REMOTE", "");
-        command.env("NIX_STORE_DIR", self.store_dir()).env("NIX_STATE_DIR", self.path("nix/var/nix"));
+        command
+            .env("HOME", self.path("home"))
+            .env("NIX_CONF_DIR", self.path("etc"))
+            .env("NIX_REMOTE", "");
+        command
+            .env("NIX_STORE_DIR", self.store_dir())
+            .env("NIX_STATE_DIR", self.path("nix/var/nix"));
         command.env("NIX_LOG_DIR", self.path("nix/var/log/nix"));
         if program == "nix" {
             command.args(["--extra-experimental-features", "nix-command"]);
@@ -115,7 +123,9 @@ impl TestNix {
 
     pub(crate) fn try_run(&self, program: &str, args: &[&str]) -> Output {
         let output = self.command(program).args(args).output();
-        output.unwrap_or_else(|error| panic!("{program}: {error}; `cargo xtask setup nix` installs it"))
+        output.unwrap_or_else(|error| {
+            panic!("{program}: {error}; `cargo xtask setup nix` installs it")
+        })
     }
 
     /// Runs a Nix command on this store, and returns its stdout.
@@ -189,7 +199,8 @@ impl TestNix {
         let bin = Path::new(path).join("bin");
         let serve = bin.join("serve");
         for entry in [&bin, &serve] {
-            fs::set_permissions(entry, fs::Permissions::from_mode(0o755)).expect("modify the store path");
+            fs::set_permissions(entry, fs::Permissions::from_mode(0o755))
+                .expect("modify the store path");
         }
         fs::write(&serve, "something else").expect("modify the store path");
     }
@@ -197,7 +208,11 @@ impl TestNix {
 
 /// The hash part of a store path, which caches use in their file names.
 pub(crate) fn hash(path: &str) -> &str {
-    path.rsplit('/').next().and_then(|name| name.split_once('-')).expect("store path should be valid").0
+    path.rsplit('/')
+        .next()
+        .and_then(|name| name.split_once('-'))
+        .expect("store path should be valid")
+        .0
 }
 
 pub(crate) fn path_str(path: &Path) -> &str {

@@ -13,8 +13,7 @@ use crate::fixture::{
 #[tokio::test]
 async fn valid_token_yields_scalar_claims_as_text() {
     let fixture = Fixture::new().await;
-    let extra =
-        json!({ "ref": "main", "project_id": 7, "protected": true, "groups": ["a"], "user": { "id": 1 } });
+    let extra = json!({ "ref": "main", "project_id": 7, "protected": true, "groups": ["a"], "user": { "id": 1 } });
     for signer in [Rsa, Ec] {
         let verified =
             fixture.verify(&signer.token(&merged(fixture.claims(NOW), &extra)), NOW).await.unwrap();
@@ -90,7 +89,8 @@ async fn invalid_headers_are_rejected_with_reason() {
         (json!({ "kid": "own", "jwk": Ec.jwk() }), "no usable key \"own\""),
         (json!({ "crit": ["b64"] }), "`crit`"),
     ] {
-        let token = Ec.sign(merged(Ec.header(), &change).to_string(), fixture.claims(NOW).to_string());
+        let token =
+            Ec.sign(merged(Ec.header(), &change).to_string(), fixture.claims(NOW).to_string());
         assert_rejected(fixture.verify(&token, NOW).await, expected);
     }
 }

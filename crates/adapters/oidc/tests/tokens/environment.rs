@@ -1,4 +1,5 @@
-//! Behaviour that depends on environment variables. Each test reruns itself as a child process to set them.
+//! Behaviour that depends on environment variables. Each test reruns itself as a child process to
+//! set them.
 
 use std::{cell::RefCell, env, sync::Arc, time::Duration};
 
@@ -14,7 +15,8 @@ const CASE: &str = "OIDC_TEST_CASE";
 
 async fn rerun(test: &str, variables: &[(&str, &str)]) {
     let mut child = tokio::process::Command::new(env::current_exe().unwrap());
-    let output = child.arg(test).env_clear().envs(variables.iter().copied()).output().await.unwrap();
+    let output =
+        child.arg(test).env_clear().envs(variables.iter().copied()).output().await.unwrap();
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success() && text.contains(" 1 passed"), "{text}");
 }
@@ -31,8 +33,8 @@ async fn https_needs_a_trusted_root_and_the_right_name() {
             assert_rejected(verdict, &expected);
         };
     }
-    let [good, other] =
-        ["127.0.0.1", "other"].map(|name| rcgen::generate_simple_self_signed([name.to_owned()]).unwrap());
+    let [good, other] = ["127.0.0.1", "other"]
+        .map(|name| rcgen::generate_simple_self_signed([name.to_owned()]).unwrap());
     for (server, roots, expected) in [
         (&good, good.cert.pem(), ""),
         (&good, other.cert.pem(), "invalid peer certificate"),
@@ -52,8 +54,12 @@ async fn https_needs_a_trusted_root_and_the_right_name() {
         std::fs::write(&file, roots).unwrap();
         let token = Ec.token(&fixture.claims(NOW));
         let roots = file.path().to_str().unwrap();
-        let variables =
-            [(CASE, expected), ("ISSUER", &fixture.url), ("TOKEN", &token), ("SSL_CERT_FILE", roots)];
+        let variables = [
+            (CASE, expected),
+            ("ISSUER", &fixture.url),
+            ("TOKEN", &token),
+            ("SSL_CERT_FILE", roots),
+        ];
         rerun("https_needs", &variables).await;
     }
 }
@@ -87,7 +93,8 @@ async fn token_request_errors_name_the_cause() {
 #[tokio::test]
 async fn temporary_failures_are_retried_with_pauses() {
     if let Ok(expected) = env::var(CASE) {
-        // Pause the clock only for retry delays and for an unresponsive server, so that real responses do not time out.
+        // Pause the clock only for retry delays and for an unresponsive server, so that real
+        // responses do not time out.
         let is_silent = expected.contains("no answer");
         let pauses = RefCell::new(Vec::new());
         if is_silent {
@@ -105,12 +112,16 @@ async fn temporary_failures_are_retried_with_pauses() {
             }
         };
         let result = github_token("a", on_retry).await;
-        assert!(matches!(result, Err(oidc::Error::GithubUnavailable { attempts: 6, .. })), "{result:?}");
+        assert!(
+            matches!(result, Err(oidc::Error::GithubUnavailable { attempts: 6, .. })),
+            "{result:?}"
+        );
         return assert_eq!(*pauses.borrow(), [1, 2, 4, 8, 8]);
     }
     let fixture = Fixture::new().await;
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let mut cases = vec![("no answer within 20 s", format!("http://{}/", silent.local_addr().unwrap()))];
+    let mut cases =
+        vec![("no answer within 20 s", format!("http://{}/", silent.local_addr().unwrap()))];
     for status in ["403", "429", "500", "503"] {
         fixture.set_response(&format!("/{status}?audience=a"), &format!("{status} No"), "");
         cases.push((status, format!("{}/{status}", fixture.url)));
@@ -138,6 +149,7 @@ async fn a_job_gets_new_tokens_for_its_audience() {
     let issuer = oidc::fake::Issuer::start().await.unwrap();
     let mut variables = issuer.github_environment(&[("repository_id", "123")]);
     variables.push((CASE.to_owned(), issuer.url()));
-    let variables: Vec<_> = variables.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
+    let variables: Vec<_> =
+        variables.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
     rerun("a_job_gets", &variables).await;
 }

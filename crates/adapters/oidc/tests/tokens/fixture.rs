@@ -9,7 +9,9 @@ use std::{
 use aws_lc_rs::{
     rand::SystemRandom,
     rsa::KeySize,
-    signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _, RSA_PKCS1_SHA256, RsaKeyPair},
+    signature::{
+        ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _, RSA_PKCS1_SHA256, RsaKeyPair,
+    },
 };
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use oidc::{Error, VerifiedToken, Verifier};
@@ -24,7 +26,8 @@ pub(crate) const NOW: u64 = 1_800_000_000;
 pub(crate) const AUDIENCE: &str = "deployinator:prod";
 pub(crate) const DISCOVERY: &str = "/.well-known/openid-configuration";
 
-static RSA: LazyLock<RsaKeyPair> = LazyLock::new(|| RsaKeyPair::generate(KeySize::Rsa2048).unwrap());
+static RSA: LazyLock<RsaKeyPair> =
+    LazyLock::new(|| RsaKeyPair::generate(KeySize::Rsa2048).unwrap());
 static EC: LazyLock<EcdsaKeyPair> =
     LazyLock::new(|| EcdsaKeyPair::generate(&ECDSA_P256_SHA256_FIXED_SIGNING).unwrap());
 
@@ -56,7 +59,8 @@ impl Signer {
 
     pub(crate) fn jwk(self) -> Value {
         let key_parameters = match self {
-            // The byte range of the modulus, including its sign byte, in the DER encoding of a 2048-bit key.
+            // The byte range of the modulus, including its sign byte, in the DER encoding of a
+            // 2048-bit key.
             Self::Rsa => {
                 json!({ "kty": "RSA", "n": encode(&RSA.public_key().as_ref()[8..265]), "e": "AQAB" })
             }
@@ -108,8 +112,10 @@ impl Fixture {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let scheme = if tls.is_some() { "https" } else { "http" };
         let url = format!("{scheme}://{}", listener.local_addr().unwrap());
-        let fixture = Self { verifier: Verifier::new(vec![url.clone()]), url, state: Arc::default() };
-        let document = json!({ "issuer": fixture.url, "jwks_uri": format!("{}/keys", fixture.url) });
+        let fixture =
+            Self { verifier: Verifier::new(vec![url.clone()]), url, state: Arc::default() };
+        let document =
+            json!({ "issuer": fixture.url, "jwks_uri": format!("{}/keys", fixture.url) });
         fixture.set_response(DISCOVERY, "200 OK", document.to_string());
         fixture.publish(&[Signer::Rsa.jwk(), Signer::Ec.jwk()]);
         let state = fixture.state.clone();
@@ -119,7 +125,9 @@ impl Fixture {
                     None => drop(tokio::spawn(reply(stream, state.clone()))),
                     Some(tls) => {
                         drop(
-                            tls.accept(stream).await.map(|stream| tokio::spawn(reply(stream, state.clone()))),
+                            tls.accept(stream)
+                                .await
+                                .map(|stream| tokio::spawn(reply(stream, state.clone()))),
                         );
                     }
                 }
@@ -154,11 +162,17 @@ impl Fixture {
     }
 
     pub(crate) async fn verify(&self, token: &str, now: u64) -> Result<VerifiedToken, Error> {
-        self.verifier.verify(token, &[AUDIENCE.to_owned()], UNIX_EPOCH + Duration::from_secs(now)).await
+        self.verifier
+            .verify(token, &[AUDIENCE.to_owned()], UNIX_EPOCH + Duration::from_secs(now))
+            .await
     }
 
     /// Issues and verifies a valid token at `seconds` after [`NOW`].
-    pub(crate) async fn verify_at(&self, seconds: u64, signer: Signer) -> Result<VerifiedToken, Error> {
+    pub(crate) async fn verify_at(
+        &self,
+        seconds: u64,
+        signer: Signer,
+    ) -> Result<VerifiedToken, Error> {
         self.verify(&signer.token(&self.claims(NOW + seconds)), NOW + seconds).await
     }
 }
@@ -183,5 +197,8 @@ pub(crate) fn assert_rejected<T: std::fmt::Debug>(verdict: Result<T, Error>, exp
     let message = verdict.expect_err(expected).to_string();
     assert!(message.contains(expected), "{message:?} lacks {expected:?}");
     // `eyJ` is the base64 prefix of a token's header and claims.
-    assert!(!message.contains("eyJ") && !message.contains('\n') && message.len() < 400, "{message}");
+    assert!(
+        !message.contains("eyJ") && !message.contains('\n') && message.len() < 400,
+        "{message}"
+    );
 }

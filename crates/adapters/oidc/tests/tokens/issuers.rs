@@ -97,13 +97,19 @@ async fn unresponsive_issuer_times_out() {
 async fn invalid_issuer_responses_are_rejected() {
     let other = Fixture::new().await;
     let redirect = format!("302 Found\r\nLocation: {}/keys", other.url);
-    let keys_at = |url: &str| json!({ "issuer": "SELF", "jwks_uri": format!("{url}/keys") }).to_string();
+    let keys_at =
+        |url: &str| json!({ "issuer": "SELF", "jwks_uri": format!("{url}/keys") }).to_string();
     for (path, head, body, expected) in [
         (DISCOVERY, "200 OK", "<html>".to_owned(), "document is malformed"),
         (DISCOVERY, "200 OK", json!({ "issuer": "other" }).to_string(), "is for \"other\""),
         (DISCOVERY, "200 OK", json!({ "issuer": "SELF" }).to_string(), "no jwks_uri"),
         (DISCOVERY, "200 OK", keys_at(&other.url), "another server"),
-        (DISCOVERY, "200 OK", keys_at(&other.url.replace("127.0.0.1", "localhost")), "must be https"),
+        (
+            DISCOVERY,
+            "200 OK",
+            keys_at(&other.url.replace("127.0.0.1", "localhost")),
+            "must be https",
+        ),
         (DISCOVERY, "200 OK", keys_at(&other.url.replace("//", "//ann@")), "no user"),
         ("/keys", &redirect, String::new(), "answered 302"),
         ("/keys", "nonsense", String::new(), "request to 127.0.0.1"),

@@ -40,7 +40,9 @@ async fn mutated_tokens_are_rejected() {
         let mut forged = 0;
         for bytes in variants(&signer.token(&fixture.claims(NOW))).take(5000) {
             let token = String::from_utf8_lossy(&bytes);
-            forged += usize::from(fixture.verify(&token, NOW).await.expect_err(&token) == Error::Signature);
+            forged += usize::from(
+                fixture.verify(&token, NOW).await.expect_err(&token) == Error::Signature,
+            );
         }
         assert!(forged > 100, "{forged}");
     }
@@ -52,13 +54,16 @@ async fn mutated_claims_are_accepted_only_if_valid() {
     let fixture = Fixture::new().await;
     let mut accepted = 0;
     for bytes in variants(&fixture.claims(NOW).to_string()).take(4000) {
-        let Ok(verified) = fixture.verify(&Ec.sign(Ec.header().to_string(), &bytes), NOW).await else {
+        let Ok(verified) = fixture.verify(&Ec.sign(Ec.header().to_string(), &bytes), NOW).await
+        else {
             continue;
         };
         accepted += 1;
         let claims: Value = serde_json::from_slice(&bytes).unwrap();
         assert!(
-            claims["iss"] == fixture.url && claims["aud"] == AUDIENCE && claims["jti"] == verified.id,
+            claims["iss"] == fixture.url
+                && claims["aud"] == AUDIENCE
+                && claims["jti"] == verified.id,
             "{claims}"
         );
         let [issued, expires] = ["iat", "exp"].map(|name| claims[name].as_f64().unwrap() as u64);

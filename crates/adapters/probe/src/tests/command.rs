@@ -22,18 +22,24 @@ impl Script {
     fn new(body: &str) -> Self {
         let dir = tempfile::tempdir().expect("create a temporary directory");
         let program = dir.path().join("check");
-        // A shell writes the script. If this process opened it for writing, a child forked by another test could
-        // inherit the descriptor, and running the script would fail with ETXTBSY.
+        // A shell writes the script. If this process opened it for writing, a child forked by
+        // another test could inherit the descriptor, and running the script would fail with
+        // ETXTBSY.
         let mut write = std::process::Command::new("sh");
-        write.args(["-c", r#"printf %s "$1" >"$0""#]).arg(&program).arg(format!("#!/bin/sh\n{body}\n"));
+        write
+            .args(["-c", r#"printf %s "$1" >"$0""#])
+            .arg(&program)
+            .arg(format!("#!/bin/sh\n{body}\n"));
         assert!(write.status().unwrap().success());
-        fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).expect("make the script executable");
+        fs::set_permissions(&program, fs::Permissions::from_mode(0o755))
+            .expect("make the script executable");
         Self { dir, program }
     }
 
     fn spec(&self, arguments: &[&str], timeout: Duration) -> ProbeSpec {
         let program = self.program.display().to_string();
-        let argv = std::iter::once(program).chain(arguments.iter().map(ToString::to_string)).collect();
+        let argv =
+            std::iter::once(program).chain(arguments.iter().map(ToString::to_string)).collect();
         ProbeSpec::Command { argv, timeout }
     }
 
@@ -98,7 +104,8 @@ fn state(pid: u32) -> Option<char> {
     text.rsplit_once(") ")?.1.chars().next()
 }
 
-/// Waits until the processes have exited. Orphans may remain zombies, but our own children must be reaped.
+/// Waits until the processes have exited. Orphans may remain zombies, but our own children must be
+/// reaped.
 async fn wait_for_exit(pids: &[u32]) {
     wait_until(&format!("processes {pids:?} are gone"), || {
         pids.iter().all(|pid| matches!(state(*pid), None | Some('Z'))).then_some(())
@@ -128,7 +135,10 @@ async fn command_gets_environment_and_arguments() {
 async fn failure_includes_last_output_line() {
     for (body, message) in [
         ("exit 3", "check exited with code 3"),
-        ("echo one; echo 'queue is stuck'; echo; exit 1", "check exited with code 1: queue is stuck"),
+        (
+            "echo one; echo 'queue is stuck'; echo; exit 1",
+            "check exited with code 1: queue is stuck",
+        ),
         ("echo one; echo 'disk full' >&2; exit 1", "check exited with code 1: disk full"),
         ("printf 'no end of line'; exit 1", "check exited with code 1: no end of line"),
         (r"printf '\033[31mred\033[0m\n'; exit 1", "check exited with code 1: \x1b[31mred\x1b[0m"),
@@ -148,9 +158,13 @@ async fn spawn_errors_are_reported_as_not_run() {
     };
     // These errors must not count as failures of the service.
     let not_run = |message: &str| Err(ProbeFailure::NotRun(message.into()));
-    assert_eq!(run("/nowhere/check").await, not_run("run /nowhere/check: there is no such program"));
+    assert_eq!(
+        run("/nowhere/check").await,
+        not_run("run /nowhere/check: there is no such program")
+    );
     assert_eq!(run("/dev/null").await, not_run("run /dev/null: permission denied"));
-    let none = prober.probe(&ProbeSpec::Command { argv: vec![], timeout: TEST_TIMEOUT }, address()).await;
+    let none =
+        prober.probe(&ProbeSpec::Command { argv: vec![], timeout: TEST_TIMEOUT }, address()).await;
     assert_eq!(none, not_run("the command is empty"));
 }
 
@@ -191,13 +205,15 @@ async fn detached_child_does_not_delay_result() {
     let script = Script::new("setsid sleep 1000 & echo $! >> $DIR/pids; echo fled; exit 4");
     assert_eq!(script.probe(TEST_TIMEOUT).await, Err("check exited with code 4: fled".into()));
     let detached = script.pids(1).await;
-    let detached = rustix::process::Pid::from_raw(detached[0].cast_signed()).expect("pid should be valid");
+    let detached =
+        rustix::process::Pid::from_raw(detached[0].cast_signed()).expect("pid should be valid");
     let _ = rustix::process::kill_process(detached, rustix::process::Signal::KILL);
 }
 
 #[tokio::test]
 async fn commands_run_one_at_a_time() {
-    let script = Script::new("mkdir $DIR/one || exit 9; echo x >> $DIR/runs; sleep 0.05; rmdir $DIR/one");
+    let script =
+        Script::new("mkdir $DIR/one || exit 9; echo x >> $DIR/runs; sleep 0.05; rmdir $DIR/one");
     let prober = Arc::new(script.prober());
     let spec = script.spec(&[], TEST_TIMEOUT);
     let mut probes = tokio::task::JoinSet::new();

@@ -90,7 +90,8 @@ async fn closed_port_or_http1_server_fails() {
     let expected = Err(format!("connect to {address}: connection refused"));
     assert_eq!(probe(&grpc(None, TEST_TIMEOUT), address).await, expected);
     let service = service(Some("HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n")).await;
-    let failure = probe(&grpc(None, TEST_TIMEOUT), service.address).await.expect_err("not a gRPC server");
+    let failure =
+        probe(&grpc(None, TEST_TIMEOUT), service.address).await.expect_err("not a gRPC server");
     assert!(failure.starts_with("gRPC health: "), "{failure}");
 }
 

@@ -1,4 +1,5 @@
-//! Connection shutdown. After a probe, the server can bind its port again and has seen no connection error.
+//! Connection shutdown. After a probe, the server can bind its port again and has seen no
+//! connection error.
 
 use tokio::net::TcpSocket;
 
@@ -13,7 +14,8 @@ enum CloseOrder {
     First,
 }
 
-/// Serves one connection and returns how it ended. Sends `parts`, after reading a request if `reads_request` is set.
+/// Serves one connection and returns how it ended. Sends `parts`, after reading a request if
+/// `reads_request` is set.
 fn server(
     listener: TcpListener,
     reads_request: bool,
@@ -38,14 +40,17 @@ fn server(
                 .await
                 .expect("client should close the connection")
             {
-                Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => "clean EOF".to_owned(),
+                Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => {
+                    "clean EOF".to_owned()
+                }
                 other => format!("{other:?}"),
             },
         }
     })
 }
 
-/// Asserts that `address` can be bound without SO_REUSEADDR. Gives up well before a socket in TIME_WAIT would expire.
+/// Asserts that `address` can be bound without SO_REUSEADDR. Gives up well before a socket in
+/// TIME_WAIT would expire.
 async fn assert_can_rebind(address: SocketAddr) {
     let deadline = time::Instant::now() + TEST_TIMEOUT;
     loop {
@@ -53,7 +58,10 @@ async fn assert_can_rebind(address: SocketAddr) {
         match socket.bind(address).and_then(|()| socket.listen(1)) {
             Ok(_) => return,
             Err(error) => {
-                assert!(time::Instant::now() < deadline, "deadline has elapsed: {address}: {error}");
+                assert!(
+                    time::Instant::now() < deadline,
+                    "deadline has elapsed: {address}: {error}"
+                );
             }
         }
         time::sleep(Duration::from_millis(5)).await;
@@ -70,7 +78,8 @@ async fn listener() -> (TcpListener, SocketAddr) {
 async fn port_is_reusable_whichever_side_closes_first() {
     const KEEP_ALIVE: &[&str] = &["HTTP/1.1 200 OK\r\ncontent-length: 4\r\n", "\r\nwe", "ll"];
     const HTTP_1_0: &[&str] = &["HTTP/1.0 200 OK\r\n\r\n", "well"];
-    const CLOSED: &[&str] = &["HTTP/1.1 200 OK\r\nConnection: x, Close\r\ncontent-length: 4\r\n\r\n", "well"];
+    const CLOSED: &[&str] =
+        &["HTTP/1.1 200 OK\r\nConnection: x, Close\r\ncontent-length: 4\r\n\r\n", "well"];
     const NOT_HTTP: &[&str] = &["220 mail.example.org\r\n"];
     let tcp = ProbeSpec::Tcp { timeout: TEST_TIMEOUT };
     for (spec, parts, close_order, passes, expected_ending) in [
@@ -85,7 +94,11 @@ async fn port_is_reusable_whichever_side_closes_first() {
         let server = server(listener, matches!(spec, ProbeSpec::Http { .. }), parts, close_order);
         let probed = probe(&spec, address).await;
         assert_eq!(probed.is_ok(), passes, "{probed:?} after {parts:?}");
-        assert_eq!(server.await.expect("task should not panic"), expected_ending, "after {parts:?}");
+        assert_eq!(
+            server.await.expect("task should not panic"),
+            expected_ending,
+            "after {parts:?}"
+        );
         assert_can_rebind(address).await;
     }
 }
@@ -95,9 +108,13 @@ async fn port_is_reusable_after_grpc_probe() {
     let (listener, address) = listener().await;
     let (_reporter, service) = tonic_health::server::health_reporter();
     let incoming = tokio_stream::wrappers::TcpListenerStream::new(listener);
-    let serving = tonic::transport::Server::builder().add_service(service).serve_with_incoming(incoming);
+    let serving =
+        tonic::transport::Server::builder().add_service(service).serve_with_incoming(incoming);
     let server = tokio::spawn(serving);
-    assert_eq!(probe(&ProbeSpec::Grpc { service: None, timeout: TEST_TIMEOUT }, address).await, Ok(()));
+    assert_eq!(
+        probe(&ProbeSpec::Grpc { service: None, timeout: TEST_TIMEOUT }, address).await,
+        Ok(())
+    );
     server.abort();
     assert_can_rebind(address).await;
 }

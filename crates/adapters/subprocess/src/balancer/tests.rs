@@ -112,7 +112,8 @@ async fn calls_sharing_a_queue_run_in_order() {
 
 #[tokio::test]
 async fn timeout_fails_queued_calls_of_same_action() {
-    let script = Script::new("echo $1 >>calls; [ $1 = join ] && exit; echo connecting >&2; sleep 600");
+    let script =
+        Script::new("echo $1 >>calls; [ $1 = join ] && exit; echo connecting >&2; sleep 600");
     let program = Program { timeout: Duration::from_secs(2), ..script.program(TABLE) };
     let balancer = balancer(program, &CallQueue::default());
     let one = target(1);
@@ -172,7 +173,10 @@ async fn check_fails_with_cause_and_fix() {
             "echo absent; printf 'bad \\033token' >&2; exit 3",
             "`check` for h1 at 127.0.0.1:1: sh exited with code 3: bad token",
         ),
-        ("exit 3", "exited with code 3, without a message; run service.web.balancer.command by hand"),
+        (
+            "exit 3",
+            "exited with code 3, without a message; run service.web.balancer.command by hand",
+        ),
     ] {
         let fault = ScriptFixture::new(text).1.check(&target(1)).await.unwrap_err();
         assert!(Chain(&fault).to_string().contains(expected), "{text}: {}", Chain(&fault));
@@ -202,6 +206,9 @@ fn health_output_may_include_a_reason() {
         parse_health("unused  no listener\n"),
         Ok(TargetHealth::Unused { reason: "no listener".into() })
     );
-    assert_eq!(parse_health("unhealthy"), Ok(TargetHealth::Unhealthy { reason: "no reason given".into() }));
+    assert_eq!(
+        parse_health("unhealthy"),
+        Ok(TargetHealth::Unhealthy { reason: "no reason given".into() })
+    );
     assert_eq!(parse_health("initial first check"), Ok(TargetHealth::Initial));
 }

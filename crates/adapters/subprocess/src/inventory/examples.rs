@@ -1,4 +1,5 @@
-//! Tests of the programs in `packaging/inventory`, with shell functions in place of `doctl` and `getent`.
+//! Tests of the programs in `packaging/inventory`, with shell functions in place of `doctl` and
+//! `getent`.
 
 use ports::fault::Chain;
 use serde_json::{Value, json};
@@ -35,10 +36,16 @@ export -f getent
 
 /// Runs an example, and returns each host as "NAME ADDRESS ZONE LAUNCHED STATE".
 async fn run(script: &Script, fake: &str, example: &str) -> Result<Vec<String>, String> {
-    script.replace(&format!("{fake}\n{}/../../../packaging/inventory/{example}", env!("CARGO_MANIFEST_DIR")));
+    script.replace(&format!(
+        "{fake}\n{}/../../../packaging/inventory/{example}",
+        env!("CARGO_MANIFEST_DIR")
+    ));
     let mut program = script.program("inventory");
     program.command[0] = "bash".into();
-    let listed = ProgramInventory::new(options(program)).list().await.map_err(|it| Chain(&it).to_string())?;
+    let listed = ProgramInventory::new(options(program))
+        .list()
+        .await
+        .map_err(|it| Chain(&it).to_string())?;
     let format_host = |ListedHost { host, address, zone, launched, state }| {
         format!("{host} {} {} {launched} {state:?}", address.ip(), zone.as_deref().unwrap_or("-"))
     };
@@ -57,7 +64,8 @@ fn droplet(id: u32, number: u8, status: &str) -> Value {
 }
 
 fn api_error(path: &str, status: u16) -> String {
-    let detail = format!("GET https://api.digitalocean.com/v2/{path}: {status} (request \"1\") Refused");
+    let detail =
+        format!("GET https://api.digitalocean.com/v2/{path}: {status} (request \"1\") Refused");
     json!({ "errors": [{ "detail": detail }] }).to_string()
 }
 
@@ -72,8 +80,7 @@ async fn only_a_destroyed_droplet_is_terminated() {
         script.write("list", &json!([&[droplet(1, 1, "active")], others].concat()).to_string());
         run(&script, DOCTL, "droplets web").await.unwrap()
     };
-    let booting =
-        json!({ "id": 3, "name": "h3", "status": "new", "networks": {}, "region": { "slug": "nyc3" } });
+    let booting = json!({ "id": 3, "name": "h3", "status": "new", "networks": {}, "region": { "slug": "nyc3" } });
     assert_eq!(list_with(&[droplet(2, 2, "active"), booting]).await, [h1, h2]);
     assert_eq!(list_with(&[droplet(2, 2, "off")]).await, [h1, h2], "rebuilt under the same id");
     script.write("get-2", &json!([droplet(2, 2, "active")]).to_string());
@@ -85,7 +92,11 @@ async fn only_a_destroyed_droplet_is_terminated() {
     script.write("calls", "");
     assert_eq!(list_with(&[]).await, [h2_gone, h1]);
     assert_eq!(script.lines("calls").len(), 1, "a termination is looked up once");
-    assert_eq!(list_with(&[droplet(4, 2, "active")]).await, [h1, h2], "replaced under the same name");
+    assert_eq!(
+        list_with(&[droplet(4, 2, "active")]).await,
+        [h1, h2],
+        "replaced under the same name"
+    );
     script.write("get-4", &json!([droplet(4, 2, "active")]).to_string());
     assert_eq!(list_with(&[]).await, [h1], "the replacement is untagged");
 }
@@ -119,7 +130,10 @@ async fn dns_names_each_address_by_its_reverse_record() {
     let script = Script::new("");
     let listed = run(&script, GETENT, "dns web.example").await.unwrap();
     assert_eq!(listed, ["h1 10.0.0.1 - 0 Present", "h2 10.0.0.2 - 0 Present"]);
-    assert_eq!(run(&script, GETENT, "dns -6 web.example").await.unwrap(), ["h4 fd00::4 - 0 Present"]);
+    assert_eq!(
+        run(&script, GETENT, "dns -6 web.example").await.unwrap(),
+        ["h4 fd00::4 - 0 Present"]
+    );
     for (arguments, expected) in [
         ("dns web.example typo.example", "typo.example has no address"),
         ("dns other.example", "10.0.0.3 has no name: add a PTR record"),

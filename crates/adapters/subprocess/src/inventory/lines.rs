@@ -32,15 +32,17 @@ enum State {
     Terminated,
 }
 
-/// Parses the host list, and returns terminated hosts first. One invalid line fails the whole output, because the rest
-/// may be wrong too. The caller prefixes the error message with the program's name.
+/// Parses the host list, and returns terminated hosts first. One invalid line fails the whole
+/// output, because the rest may be wrong too. The caller prefixes the error message with the
+/// program's name.
 pub(super) fn parse(output: &str, options: &InventoryOptions) -> Result<Vec<ListedHost>, String> {
     let mut present = BTreeMap::new();
     let mut terminated = BTreeMap::new();
     let mut addresses = BTreeMap::new();
     for (number, text) in (1..).zip(output.lines()).filter(|(_, text)| !text.trim().is_empty()) {
-        let listed = parse_line(text, options)
-            .map_err(|problem| format!("printed an invalid line {number}: {}", printable(&problem)))?;
+        let listed = parse_line(text, options).map_err(|problem| {
+            format!("printed an invalid line {number}: {}", printable(&problem))
+        })?;
         let host = listed.host.clone();
         let address = listed.address;
         if listed.state == ListedState::Terminated {
@@ -55,7 +57,9 @@ pub(super) fn parse(output: &str, options: &InventoryOptions) -> Result<Vec<List
     terminated.retain(|host, _| !present.contains_key(host));
     let InventoryOptions { host, advertise, .. } = options;
     match present.get(host) {
-        _ if terminated.contains_key(host) => Err(format!("lists {host} as terminated, but runs on it")),
+        _ if terminated.contains_key(host) => {
+            Err(format!("lists {host} as terminated, but runs on it"))
+        }
         _ if present.is_empty() => Err("lists no running hosts".to_owned()),
         Some(own) if own.address != *advertise => {
             Err(format!("lists {host} at {}, but agent.advertise is {advertise}", own.address))
@@ -75,8 +79,8 @@ fn parse_line(text: &str, options: &InventoryOptions) -> Result<ListedHost, Stri
         };
         return Err(format!("{start:?} is not an object like {EXAMPLE}{advice}"));
     }
-    let Line { host, address, zone, launched, state } =
-        serde_json::from_str(text).map_err(|error| error.to_string().replace(" at line 1 ", " at "))?;
+    let Line { host, address, zone, launched, state } = serde_json::from_str(text)
+        .map_err(|error| error.to_string().replace(" at line 1 ", " at "))?;
     let with_port = address.parse::<IpAddr>().map(|ip| SocketAddr::new(ip, options.port));
     let address = with_port
         .or_else(|_| address.parse())
@@ -85,7 +89,9 @@ fn parse_line(text: &str, options: &InventoryOptions) -> Result<ListedHost, Stri
         return Err(format!("other hosts cannot reach {address}"));
     }
     if options.loopback_only && !address.ip().is_loopback() {
-        return Err(format!("{address} is not loopback, which requires transport.tls or transport.insecure"));
+        return Err(format!(
+            "{address} is not loopback, which requires transport.tls or transport.insecure"
+        ));
     }
     // Zones follow the rules for names, as in a static inventory.
     if let Some(Err(invalid)) = zone.as_deref().map(str::parse::<HostId>) {
@@ -105,5 +111,7 @@ fn whole_number(value: &Value) -> Result<u64, String> {
     let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     let (whole, fraction) = text.split_once('.').unwrap_or((&text, ""));
     let number = whole.parse().ok().filter(|_| fraction.bytes().all(|byte| byte.is_ascii_digit()));
-    number.ok_or_else(|| format!("`launched` must be a number from 0 up, such as a Unix time, not {value}"))
+    number.ok_or_else(|| {
+        format!("`launched` must be a number from 0 up, such as a Unix time, not {value}")
+    })
 }

@@ -33,7 +33,9 @@ fn h2() -> BTreeSet<HostId> {
 }
 
 fn backdate_last_run(inventory: &ProgramInventory, seconds: u64) {
-    inventory.state.send_modify(|state| state.last.as_mut().unwrap().ended -= Duration::from_secs(seconds));
+    inventory
+        .state
+        .send_modify(|state| state.last.as_mut().unwrap().ended -= Duration::from_secs(seconds));
 }
 
 #[tokio::test]
@@ -63,7 +65,8 @@ async fn all_fields_are_read() {
 #[tokio::test]
 async fn launch_time_may_have_a_fraction_or_quotes() {
     for launched in ["1767225600.0", "1767225600.25", "\"1767225600\""] {
-        let (_script, inventory) = listing(&[&H1.replace('}', &format!(", \"launched\": {launched}}}"))]);
+        let (_script, inventory) =
+            listing(&[&H1.replace('}', &format!(", \"launched\": {launched}}}"))]);
         assert_eq!(inventory.list().await.unwrap()[0].launched, 1_767_225_600);
     }
 }
@@ -83,8 +86,14 @@ async fn invalid_output_is_reported_without_terminating_hosts() {
         (r#"{"host": "h 1", "address": "10.0.0.1"}"#, "may contain only letters"),
         (r#"{"host": "h1", "address": "h1.example"}"#, "is neither IP nor IP:PORT"),
         (r#"{"host": "h3", "address": "0.0.0.0"}"#, "other hosts cannot reach 0.0.0.0:7400"),
-        (r#"{"host": "h1", "address": "10.0.0.1", "zone": "a b"}"#, "the zone \"a b\" may contain only"),
-        (r#"{"host": "h1", "address": "10.0.0.1", "state": "off"}"#, "expected `present` or `terminated`"),
+        (
+            r#"{"host": "h1", "address": "10.0.0.1", "zone": "a b"}"#,
+            "the zone \"a b\" may contain only",
+        ),
+        (
+            r#"{"host": "h1", "address": "10.0.0.1", "state": "off"}"#,
+            "expected `present` or `terminated`",
+        ),
         (r#"{"host": "h1", "address": "10.0.0.1", "status": "x"}"#, "unknown field `status`"),
         (
             r#"{"host": "h1", "address": "10.0.0.9"}"#,
@@ -103,11 +112,15 @@ async fn invalid_output_is_reported_without_terminating_hosts() {
 
 #[tokio::test]
 async fn failed_run_is_ignored_and_zone_is_kept() {
-    let (script, inventory) = listing(&[r#"{"host": "h1", "address": "10.0.0.1", "zone": "a"}"#, H2_GONE]);
+    let (script, inventory) =
+        listing(&[r#"{"host": "h1", "address": "10.0.0.1", "zone": "a"}"#, H2_GONE]);
     assert_eq!(inventory.own_zone().await.as_deref(), Some("a"));
     script.replace("cat hosts; echo page 2 failed >&2; exit 1");
     let fault = inventory.confirm_terminated(h2()).await.unwrap_err();
-    assert_eq!(Chain(&fault).to_string(), "run the inventory program: sh exited with code 1: page 2 failed");
+    assert_eq!(
+        Chain(&fault).to_string(),
+        "run the inventory program: sh exited with code 1: page 2 failed"
+    );
     assert_eq!(inventory.own_zone().await.as_deref(), Some("a"));
 }
 

@@ -70,10 +70,13 @@ impl Fixture {
         let is_host = name != "job";
         let book = Book::open(&file.with_extension("json"), "prod");
         let notary = Arc::new(FakeNotary { name, book, proofs: self.proofs.clone() });
-        let name =
-            format!("spiffe://prod/{}/{name}", if is_host { "host" } else { "person" }).parse().unwrap();
-        let own = SelfSignedKey { file, name, ca: is_host.then(|| self.dir.path().join("ca/ca.crt")) };
-        Credentials::new(Sources { folder: None, self_signed: Some(own), notary: Some(notary) }).unwrap()
+        let name = format!("spiffe://prod/{}/{name}", if is_host { "host" } else { "person" })
+            .parse()
+            .unwrap();
+        let own =
+            SelfSignedKey { file, name, ca: is_host.then(|| self.dir.path().join("ca/ca.crt")) };
+        Credentials::new(Sources { folder: None, self_signed: Some(own), notary: Some(notary) })
+            .unwrap()
     }
 
     async fn call(&self, caller: Credentials, agent: &'static str) -> Result<Identity, String> {
@@ -106,7 +109,9 @@ async fn ca_with_self_signed_keys_certifies_only_people() {
     let fixture = Fixture::new();
     let key = fixture.credentials("h1").own_key().unwrap();
     let ann = issue(&fixture.ca, Kind::Person, "ann", fixture.dir.path());
-    assert!(fixture.call(ann.clone(), "h1").await.unwrap_err().contains(&format!("--agent-key {key}")));
+    assert!(
+        fixture.call(ann.clone(), "h1").await.unwrap_err().contains(&format!("--agent-key {key}"))
+    );
     assert_eq!(
         fixture.call(ann.clone().with_pinned_keys(vec![key]), "h1").await,
         Ok(Identity::Certified(ann.name()))
@@ -129,7 +134,9 @@ async fn renewal_is_signed_and_waits_for_acceptance() {
         };
         assert_eq!(h1.renew(announce).await.unwrap(), is_known);
     }
-    assert!(announced.iter().all(|renewal| renewal.keys().unwrap().map(Some) == [old, h1.own_key()]));
+    assert!(
+        announced.iter().all(|renewal| renewal.keys().unwrap().map(Some) == [old, h1.own_key()])
+    );
     assert_eq!(fixture.credentials("h1").own_key(), h1.own_key());
     announced[0].keys[1].0[0] ^= 1;
     assert_eq!(announced[0].keys(), None);
@@ -164,8 +171,10 @@ async fn unusable_ca_warns_without_blocking_hosts() {
     for (year, expected) in [(2001, Some("has expired")), (3001, None)] {
         let mut ca = rcgen::CertificateParams::default();
         ca.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-        [ca.not_before, ca.not_after] = [year, year + 1].map(|year| rcgen::date_time_ymd(year, 1, 1));
-        std::fs::write(&file, ca.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap().pem()).unwrap();
+        [ca.not_before, ca.not_after] =
+            [year, year + 1].map(|year| rcgen::date_time_ymd(year, 1, 1));
+        std::fs::write(&file, ca.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap().pem())
+            .unwrap();
         assert_eq!(warning("prod", 14).as_deref(), expected);
         fixture.call(fixture.credentials("h2"), "h1").await.unwrap();
     }

@@ -1,8 +1,8 @@
 //! Reads an alarm from its source.
 //!
-//! Guarantees: only sources that this host's `[alarms]` allows are contacted, and each reading has a timeout. Redirects
-//! are not followed. The reason for an unknown reading never quotes a web server's response body, because anyone with
-//! the viewer role can see that reason.
+//! Guarantees: only sources that this host's `[alarms]` allows are contacted, and each reading has
+//! a timeout. Redirects are not followed. The reason for an unknown reading never quotes a web
+//! server's response body, because anyone with the viewer role can see that reason.
 
 mod prometheus;
 
@@ -24,7 +24,12 @@ type Sample = (AlarmReading, Option<String>);
 
 impl Adapters {
     /// Reads an alarm once. Any failure gives an unknown reading.
-    pub(crate) async fn read_alarm(&self, query: &AlarmQuery, fleet: &Fleet, settings: &Alarms) -> Sample {
+    pub(crate) async fn read_alarm(
+        &self,
+        query: &AlarmQuery,
+        fleet: &Fleet,
+        settings: &Alarms,
+    ) -> Sample {
         let http = Http { client: &self.alarm_client, settings };
         let reading = match settings.allowed(&query.alarm.source) {
             Ok(AllowedSource::Prometheus { endpoint, query: text }) => {
@@ -43,9 +48,12 @@ impl Adapters {
 
 /// Warnings about programs that cannot be started, and header files that cannot be read.
 pub(crate) fn alarm_warnings(settings: &Alarms) -> impl Iterator<Item = String> {
-    let programs = settings.programs.iter().filter_map(|(name, it)| alarm_program(name, it).start_problem());
-    let headers =
-        settings.headers.iter().filter_map(|it| headers_for(HEADERS_KEY, &settings.headers, &it.url).err());
+    let programs =
+        settings.programs.iter().filter_map(|(name, it)| alarm_program(name, it).start_problem());
+    let headers = settings
+        .headers
+        .iter()
+        .filter_map(|it| headers_for(HEADERS_KEY, &settings.headers, &it.url).err());
     let problems = programs.chain(headers.map(|fault| Chain(&fault).to_string()));
     problems.map(|problem| format!("an alarm will be unknown: {problem}"))
 }
@@ -71,10 +79,11 @@ struct Http<'a> {
 
 impl Http<'_> {
     async fn get(&self, url: &str) -> Result<Response, String> {
-        let headers =
-            headers_for(HEADERS_KEY, &self.settings.headers, url).map_err(|it| Chain(&it).to_string())?;
+        let headers = headers_for(HEADERS_KEY, &self.settings.headers, url)
+            .map_err(|it| Chain(&it).to_string())?;
         let headers = headers.0.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-        // Bypass caches: a proxy's cached response could predate the rollout wave that is being checked.
+        // Bypass caches: a proxy's cached response could predate the rollout wave that is being
+        // checked.
         let request = Request::get(url).header("cache-control", "no-cache").headers(headers);
         let limits = Limits { total: Some(self.settings.timeout), ..Limits::default() };
         self.client.send(request, limits).await.map_err(|error| describe_error(&error))
@@ -83,12 +92,15 @@ impl Http<'_> {
 
 fn describe_error(error: &httpclient::Error) -> String {
     match error {
-        httpclient::Error::Timeout { .. } => format!("{error}; check the server, or raise alarms.timeout"),
+        httpclient::Error::Timeout { .. } => {
+            format!("{error}; check the server, or raise alarms.timeout")
+        }
         _ => error.to_string(),
     }
 }
 
-/// Describes an unexpected HTTP status. Suggests `fix`, except for redirects and authentication errors.
+/// Describes an unexpected HTTP status. Suggests `fix`, except for redirects and authentication
+/// errors.
 fn describe_status(status: StatusCode, fix: &str) -> String {
     let fix = match status.as_u16() {
         300..=399 => "redirects are not followed, so use the final URL",

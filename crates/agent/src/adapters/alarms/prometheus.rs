@@ -19,10 +19,13 @@ const URL_LIMIT_BYTES: usize = 65_000;
 const RESPONSE_LIMIT_BYTES: usize = 64 << 10;
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
 
-const TOO_LONG: &str = "the query is too long with this many hosts; use $changed and $unchanged less often";
-const INCOMPLETE: &str = "the server warns that the result is incomplete; run the query there to see why";
+const TOO_LONG: &str =
+    "the query is too long with this many hosts; use $changed and $unchanged less often";
+const INCOMPLETE: &str =
+    "the server warns that the result is incomplete; run the query there to see why";
 const AGGREGATE_HINT: &str = "reduce it to one number with sum() or max()";
-const NOT_PROMETHEUS: &str = "the response is not a query result; set `prometheus` to the server's base URL";
+const NOT_PROMETHEUS: &str =
+    "the response is not a query result; set `prometheus` to the server's base URL";
 const NEEDS_SIGNATURE: &str = "the server answered 403; Amazon Managed Prometheus needs signed requests, so \
      query it through a signing proxy whose role allows aps:QueryMetrics";
 
@@ -35,18 +38,23 @@ pub(super) async fn read(http: &Http<'_>, endpoint: &str, query: &str) -> Result
     if !response.status().is_success() {
         return Err(explain_status(endpoint, response.status()));
     }
-    let body = response.prefix(RESPONSE_LIMIT_BYTES + 1).await.map_err(|error| describe_error(&error))?;
+    let body =
+        response.prefix(RESPONSE_LIMIT_BYTES + 1).await.map_err(|error| describe_error(&error))?;
     if body.len() > RESPONSE_LIMIT_BYTES {
         return Err(format!("the query's result is too large; {AGGREGATE_HINT}"));
     }
     let value = number(&body)?;
-    Ok((if value == 0.0 { AlarmReading::Quiet } else { AlarmReading::Firing }, Some(value.to_string())))
+    Ok((
+        if value == 0.0 { AlarmReading::Quiet } else { AlarmReading::Firing },
+        Some(value.to_string()),
+    ))
 }
 
 fn explain_status(endpoint: &str, status: StatusCode) -> String {
     let fix = match status.as_u16() {
-        // This path identifies an Amazon Managed Prometheus workspace, even behind a signing proxy. It needs signed
-        // requests, so the usual advice to check `alarms.headers` would not help.
+        // This path identifies an Amazon Managed Prometheus workspace, even behind a signing proxy.
+        // It needs signed requests, so the usual advice to check `alarms.headers` would not
+        // help.
         403 if endpoint.contains("/workspaces/ws-") => return NEEDS_SIGNATURE.into(),
         400 | 422 => "the query is invalid; run it in Prometheus to see why",
         404 => "set `prometheus` to the server's base URL",
@@ -59,8 +67,10 @@ fn explain_status(endpoint: &str, status: StatusCode) -> String {
 fn number(body: &[u8]) -> Result<f64, String> {
     let response: Value = serde_json::from_slice(body).map_err(|_| NOT_PROMETHEUS)?;
     let data = &response["data"];
-    let result =
-        data["result"].as_array().filter(|_| response["status"] == "success").ok_or(NOT_PROMETHEUS)?;
+    let result = data["result"]
+        .as_array()
+        .filter(|_| response["status"] == "success")
+        .ok_or(NOT_PROMETHEUS)?;
     let value = match (data["resultType"].as_str(), &result[..]) {
         (Some("scalar"), [_time, value]) => value,
         (Some("vector"), [sample]) => &sample["value"][1],
@@ -80,29 +90,35 @@ fn number(body: &[u8]) -> Result<f64, String> {
         }
         Some(number) if number == 0.0 && is_partial(&response) => Err(INCOMPLETE.into()),
         Some(number) => Ok(number),
-        None => Err("the query returns a range, a histogram or text; it must return one number".into()),
+        None => {
+            Err("the query returns a range, a histogram or text; it must return one number".into())
+        }
     }
 }
 
-/// Whether the server reports an incomplete result. VictoriaMetrics sets `isPartial`. Prometheus and Thanos name an
-/// unreachable store in `warnings`. That list also holds PromQL's remarks about the query itself, which are ignored.
+/// Whether the server reports an incomplete result. VictoriaMetrics sets `isPartial`. Prometheus
+/// and Thanos name an unreachable store in `warnings`. That list also holds PromQL's remarks about
+/// the query itself, which are ignored.
 fn is_partial(response: &Value) -> bool {
     let is_remark = |text: &str| text.contains("PromQL info") || text.contains("PromQL warning");
     let mut warnings = response["warnings"].as_array().into_iter().flatten();
-    response["isPartial"] == true || warnings.any(|warning| !warning.as_str().is_some_and(is_remark))
+    response["isPartial"] == true
+        || warnings.any(|warning| !warning.as_str().is_some_and(is_remark))
 }
 
 /// Replaces `$changed` and `$unchanged` in `text`.
 pub(super) fn expand(text: &str, query: &AlarmQuery, fleet: &Fleet) -> String {
     let pattern_for = |hosts: &[HostId]| {
-        let addresses = hosts.iter().filter_map(|host| fleet.hosts.get(host)).map(|host| host.address.ip());
+        let addresses =
+            hosts.iter().filter_map(|host| fleet.hosts.get(host)).map(|host| host.address.ip());
         pattern(hosts, addresses)
     };
-    text.replace(CHANGED, &pattern_for(&query.changed)).replace(UNCHANGED, &pattern_for(&query.unchanged))
+    text.replace(CHANGED, &pattern_for(&query.changed))
+        .replace(UNCHANGED, &pattern_for(&query.unchanged))
 }
 
-/// A regular expression for these names and addresses, with any port or none. It has no backslashes, whose meaning
-/// depends on the quotes around it.
+/// A regular expression for these names and addresses, with any port or none. It has no
+/// backslashes, whose meaning depends on the quotes around it.
 fn pattern(names: &[HostId], addresses: impl Iterator<Item = IpAddr>) -> String {
     let mut choices: Vec<String> = names.iter().map(ToString::to_string).collect();
     // Grouped by their first three bytes, so that a large fleet fits into a URL.
@@ -116,7 +132,9 @@ fn pattern(names: &[HostId], addresses: impl Iterator<Item = IpAddr>) -> String 
             IpAddr::V6(ip) => choices.push(format!("[[]{ip}[]]")),
         }
     }
-    choices.extend(networks.iter().map(|([a, b, c], last)| format!("{a}.{b}.{c}.({})", last.join("|"))));
+    choices.extend(
+        networks.iter().map(|([a, b, c], last)| format!("{a}.{b}.{c}.({})", last.join("|"))),
+    );
     format!("({})(:[0-9]+)?", choices.join("|").replace('.', "[.]"))
 }
 
@@ -130,7 +148,10 @@ mod tests {
             (r#""isPartial": false"#, true),
             (r#""warnings": ["PromQL info: metric might not be a counter"]"#, true),
             (r#""isPartial": true"#, false),
-            (r#""warnings": ["PromQL warning: a remark", "remote_read: connection refused"]"#, false),
+            (
+                r#""warnings": ["PromQL warning: a remark", "remote_read: connection refused"]"#,
+                false,
+            ),
         ] {
             let body = format!(
                 r#"{{"status": "success", "data": {{"resultType": "scalar", "result": [1, "0"]}}, {field}}}"#
@@ -154,7 +175,8 @@ mod tests {
 
     #[test]
     fn pattern_escapes_names_and_addresses() {
-        let addresses = ["10.0.0.1", "fd00::1", "10.0.0.12", "10.0.1.1"].map(|it| it.parse().unwrap());
+        let addresses =
+            ["10.0.0.1", "fd00::1", "10.0.0.12", "10.0.1.1"].map(|it| it.parse().unwrap());
         assert_eq!(
             pattern(&["web.1".parse().unwrap()], addresses.into_iter()),
             "(web[.]1|[[]fd00::1[]]|10[.]0[.]0[.](1|12)|10[.]0[.]1[.](1))(:[0-9]+)?"

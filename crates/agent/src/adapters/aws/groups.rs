@@ -19,7 +19,12 @@ impl BalancerGroups for Aws {
         self.health_cache.get(region, &group, target, age).await
     }
 
-    async fn sweep(&self, arn: &str, port: u16, addresses: &BTreeSet<IpAddr>) -> Result<SweepResult, Fault> {
+    async fn sweep(
+        &self,
+        arn: &str,
+        port: u16,
+        addresses: &BTreeSet<IpAddr>,
+    ) -> Result<SweepResult, Fault> {
         let (region, group) = group(arn, port);
         let swept = self.session.sweep(region, &group, addresses).await?;
         Ok(SweepResult { deregistered: swept.deregistered, remaining: swept.remaining })

@@ -3,10 +3,10 @@
 //! An instance is admitted only if all of these hold:
 //!
 //! - STS confirms that the caller has this host's role, with a session named after an instance.
-//! - EC2 lists that instance in the fleet, at the connection's source address. STS alone is not enough: anyone who can
-//!   assume the role can name a session after any instance.
-//! - The agent that listens on that instance has the same key, because any process there can read the instance's
-//!   credentials.
+//! - EC2 lists that instance in the fleet, at the connection's source address. STS alone is not
+//!   enough: anyone who can assume the role can name a session after any instance.
+//! - The agent that listens on that instance has the same key, because any process there can read
+//!   the instance's credentials.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -50,7 +50,11 @@ pub(crate) struct AwsIdentity {
 }
 
 impl AwsIdentity {
-    pub(super) fn new(session: Session, settings: Arc<Settings>, inventory: Arc<dyn Inventory>) -> Self {
+    pub(super) fn new(
+        session: Session,
+        settings: Arc<Settings>,
+        inventory: Arc<dyn Inventory>,
+    ) -> Self {
         let sts = session.sts();
         let own = Mutex::default();
         let sts_permits = Semaphore::new(MAX_STS_CALLS);
@@ -74,21 +78,29 @@ impl CloudIdentity for AwsIdentity {
         Ok(format!("STS knows this host as {} in account {}", own.principal, own.account))
     }
 
-    async fn verify(&self, proof: &str, binding: Binding, peer_ip: IpAddr) -> Result<Owner, String> {
-        let proof: Proof =
-            serde_json::from_str(proof).map_err(|error| format!("its proof is malformed: {error}"))?;
+    async fn verify(
+        &self,
+        proof: &str,
+        binding: Binding,
+        peer_ip: IpAddr,
+    ) -> Result<Owner, String> {
+        let proof: Proof = serde_json::from_str(proof)
+            .map_err(|error| format!("its proof is malformed: {error}"))?;
         let permit = self.sts_permits.acquire().await.map_err(|error| error.to_string())?;
         let caller = self.sts.verify(&proof, &self.proof_binding(binding)).await;
         let caller = caller.map_err(|error| Chain(&error).to_string())?;
         let own = self.own_identity(&caller).await?;
         drop(permit);
         let (is_role, name, session) = match caller.principal.clone() {
-            // A caller with the hosts' role never counts as a person. An instance with another role can, such as a
-            // bastion or a CI runner.
-            Principal::Role { id, session, .. } if own.has_role(&id) || is_recreated_role(&own, &caller) => {
+            // A caller with the hosts' role never counts as a person. An instance with another role
+            // can, such as a bastion or a CI runner.
+            Principal::Role { id, session, .. }
+                if own.has_role(&id) || is_recreated_role(&own, &caller) =>
+            {
                 let host = session.parse::<HostId>().map_err(|error| error.to_string())?;
                 caller.check_instance(&host, &own).map_err(|mismatch| mismatch.to_string())?;
-                check_agent_key(&host, self.listed_address(&host, peer_ip).await?, binding.key).await?;
+                check_agent_key(&host, self.listed_address(&host, peer_ip).await?, binding.key)
+                    .await?;
                 return Ok(Owner::Host { host, address: peer_ip });
             }
             Principal::Role { name, session, .. } => (true, name, session),
@@ -113,9 +125,10 @@ impl AwsIdentity {
         proof.map_err(|fault| Chain(&fault).to_string())
     }
 
-    /// This host's own identity, which it learns by sending its own proof to STS. The result is cached. It is looked up
-    /// again if `caller` has the same role name but a different role id: the role may have been deleted and recreated,
-    /// in which case this host may have the new id too.
+    /// This host's own identity, which it learns by sending its own proof to STS. The result is
+    /// cached. It is looked up again if `caller` has the same role name but a different role
+    /// id: the role may have been deleted and recreated, in which case this host may have the
+    /// new id too.
     async fn own_identity(&self, caller: &Caller) -> Result<Caller, String> {
         let mut own = self.own.lock().await;
         if let Some((fetched_at, cached)) = &*own
@@ -124,27 +137,32 @@ impl AwsIdentity {
             return Ok(cached.clone());
         }
         let identity = self.ask_sts().await;
-        let identity =
-            identity.map_err(|why| format!("this host cannot determine its own AWS identity: {why}"))?;
+        let identity = identity
+            .map_err(|why| format!("this host cannot determine its own AWS identity: {why}"))?;
         *own = Some((Instant::now(), identity.clone()));
         Ok(identity)
     }
 
     async fn ask_sts(&self) -> Result<Caller, String> {
-        let binding = self.proof_binding(Binding { nonce: rand::random(), key: KeyId(rand::random()) });
+        let binding =
+            self.proof_binding(Binding { nonce: rand::random(), key: KeyId(rand::random()) });
         let proof = self.sign(&binding).await?;
         self.sts.verify(&proof, &binding).await.map_err(|error| Chain(&error).to_string())
     }
 
-    /// The agent address that EC2 lists for `host`. An instance that is not listed yet is refused, and will retry.
+    /// The agent address that EC2 lists for `host`. An instance that is not listed yet is refused,
+    /// and will retry.
     async fn listed_address(&self, host: &HostId, peer_ip: IpAddr) -> Result<SocketAddr, String> {
         let listed = self.inventory.list().await.map_err(|fault| Chain(&fault).to_string())?;
         match listed.iter().find(|listed| listed.host == *host) {
             None => Err(format!("EC2 does not list {host} in this fleet yet")),
-            Some(entry) if entry.state == ListedState::Terminated => Err(format!("{host} is terminated")),
-            Some(entry) if entry.address.ip().to_canonical() != peer_ip => {
-                Err(format!("{host} is at {}, but the connection comes from {peer_ip}", entry.address.ip()))
+            Some(entry) if entry.state == ListedState::Terminated => {
+                Err(format!("{host} is terminated"))
             }
+            Some(entry) if entry.address.ip().to_canonical() != peer_ip => Err(format!(
+                "{host} is at {}, but the connection comes from {peer_ip}",
+                entry.address.ip()
+            )),
             Some(entry) => Ok(entry.address),
         }
     }
@@ -161,9 +179,10 @@ async fn check_agent_key(host: &HostId, address: SocketAddr, key: KeyId) -> Resu
 
 fn is_recreated_role(own: &Caller, other: &Caller) -> bool {
     match (&own.principal, &other.principal) {
-        (Principal::Role { name, id, .. }, Principal::Role { name: other_name, id: other_id, .. }) => {
-            own.account == other.account && name == other_name && id != other_id
-        }
+        (
+            Principal::Role { name, id, .. },
+            Principal::Role { name: other_name, id: other_id, .. },
+        ) => own.account == other.account && name == other_name && id != other_id,
         _ => false,
     }
 }

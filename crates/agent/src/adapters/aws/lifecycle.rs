@@ -12,7 +12,10 @@ use super::Aws;
 impl Lifecycle for Aws {
     async fn notice(&self) -> Result<Option<Notice>, Fault> {
         let attempted = "ask the metadata service for a termination notice";
-        self.session.notice().await.map_err(|error| Fault::new(FaultKind::Transient, attempted, error))
+        self.session
+            .notice()
+            .await
+            .map_err(|error| Fault::new(FaultKind::Transient, attempted, error))
     }
 
     async fn launch_hook(&self) -> Result<Option<Box<dyn lifecycle::Hook>>, Fault> {

@@ -11,7 +11,8 @@ use aws::{AddressKind, Fleet, Group, HealthCache, SavedState, Session, TargetGro
 use config::{Partial, Settings, TargetGroup};
 use model::planner::AlarmReading;
 use ports::{
-    Balancer, BalancerGroups, Channel, Fault, FaultKind, Inventory, Lifecycle, Secret, SecretSource,
+    Balancer, BalancerGroups, Channel, Fault, FaultKind, Inventory, Lifecycle, Secret,
+    SecretSource,
     alarm::AlarmArn,
     channel::Address,
     origin::{OpenArchive, Resume},
@@ -20,8 +21,8 @@ use ports::{
 use self::{identity::AwsIdentity, targets::Targets};
 use super::{AdapterError, CloudIdentity, LeaderHealth, instance::MetadataError};
 
-/// Timeout for checking secrets. Shorter than that of the whole configuration check, so that the errors found so far can
-/// still be reported.
+/// Timeout for checking secrets. Shorter than that of the whole configuration check, so that the
+/// errors found so far can still be reported.
 const SECRETS_CHECK_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// A session with AWS. Clones share it.
@@ -47,7 +48,8 @@ impl Aws {
         // Only an EC2 inventory implies that this host is an instance with a metadata service.
         let session = if uses_ec2 { session.on_instance() } else { session };
         match session.region() {
-            // Only the EC2 inventory needs a default region. A target group's ARN names its own region.
+            // Only the EC2 inventory needs a default region. A target group's ARN names its own
+            // region.
             None if uses_ec2 => Err(AdapterError::NoRegion),
             _ => Ok(Self::new(session)),
         }
@@ -60,7 +62,8 @@ impl Aws {
 
     /// Asks the metadata service for this instance's id, address and zone.
     pub(super) async fn instance(partial: &Partial) -> Result<config::Instance, MetadataError> {
-        let identity = aws::identity(None).await.map_err(|error| MetadataError::Request(error.into()))?;
+        let identity =
+            aws::identity(None).await.map_err(|error| MetadataError::Request(error.into()))?;
         let kind = address_kind(partial.address);
         let address = identity.addresses.get(kind);
         let address = address.ok_or_else(|| MetadataError::NoAddress {
@@ -95,7 +98,9 @@ impl Aws {
         groups: &[TargetGroup],
         target: &ports::Target,
     ) -> Result<(), Fault> {
-        self.target_groups(groups, target.address.port(), &SavedState::default()).check(target).await
+        self.target_groups(groups, target.address.port(), &SavedState::default())
+            .check(target)
+            .await
     }
 
     pub(super) fn balancer_groups(&self) -> Arc<dyn BalancerGroups> {
@@ -131,9 +136,15 @@ impl Aws {
         address: &Address,
         resume: Option<&Resume>,
     ) -> Result<OpenArchive, Fault> {
-        let no_region =
-            || Fault::new(FaultKind::Permanent, format!("read {address}"), AdapterError::BucketRegion);
-        self.session.object(address).ok_or_else(no_region)?.open(resume).await.map(OpenArchive::boxed)
+        let no_region = || {
+            Fault::new(FaultKind::Permanent, format!("read {address}"), AdapterError::BucketRegion)
+        };
+        self.session
+            .object(address)
+            .ok_or_else(no_region)?
+            .open(resume)
+            .await
+            .map(OpenArchive::boxed)
     }
 
     pub(super) async fn warnings(&self, settings: &Settings, warnings: &mut Vec<String>) {
@@ -141,9 +152,15 @@ impl Aws {
             warnings.extend(self.session.scaling_warnings(settings.cluster.bootstrap_expect).await);
             for (name, service) in &settings.services {
                 if let Some(config::Balancer::Aws { groups }) = &service.balancer {
-                    let groups = self.target_groups(groups, service.address.port(), &SavedState::default());
-                    warnings
-                        .extend(groups.warnings().await.iter().map(|text| format!("service {name}: {text}")));
+                    let groups =
+                        self.target_groups(groups, service.address.port(), &SavedState::default());
+                    warnings.extend(
+                        groups
+                            .warnings()
+                            .await
+                            .iter()
+                            .map(|text| format!("service {name}: {text}")),
+                    );
                 }
             }
         };
@@ -157,7 +174,8 @@ impl Aws {
         let (errors, unchecked) = self.session.check_secrets(&all, SECRETS_CHECK_TIMEOUT).await;
         let mut warnings = Vec::new();
         for (name, service) in &settings.services {
-            let service_secrets: BTreeSet<_> = service.secrets.values().map(Secret::without_key).collect();
+            let service_secrets: BTreeSet<_> =
+                service.secrets.values().map(Secret::without_key).collect();
             let errors = errors.iter().filter(|(secret, _)| service_secrets.contains(secret));
             warnings.extend(errors.map(|(_, error)| format!("service {name}: {error}")));
         }
@@ -171,7 +189,12 @@ impl Aws {
         warnings
     }
 
-    fn target_groups(&self, groups: &[TargetGroup], first_port: u16, saved: &SavedState) -> TargetGroups {
+    fn target_groups(
+        &self,
+        groups: &[TargetGroup],
+        first_port: u16,
+        saved: &SavedState,
+    ) -> TargetGroups {
         let region = groups.first().map_or("", |group| group.region.as_str());
         let to_group = |TargetGroup { arn, name, port, .. }: &TargetGroup| Group {
             arn: arn.clone(),
@@ -187,9 +210,11 @@ impl Aws {
     }
 }
 
-/// A test override for the two-minute drain time of NLB targets. Release builds ignore the environment variable.
+/// A test override for the two-minute drain time of NLB targets. Release builds ignore the
+/// environment variable.
 fn nlb_drain_for_tests() -> Option<Duration> {
-    let secs = cfg!(debug_assertions).then(|| std::env::var("DEPLOYINATOR_NLB_DRAIN_SECS").ok())??;
+    let secs =
+        cfg!(debug_assertions).then(|| std::env::var("DEPLOYINATOR_NLB_DRAIN_SECS").ok())??;
     secs.parse().ok().map(Duration::from_secs)
 }
 

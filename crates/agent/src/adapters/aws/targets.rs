@@ -1,8 +1,8 @@
 //! The [`Balancer`] for one service's AWS target groups.
 //!
-//! An idle host gets its target health from the leader, which queries AWS once for all hosts. A host queries AWS itself
-//! during a change, and when the leader cannot answer: there is no leader, it runs an older release, or it may not query the
-//! group.
+//! An idle host gets its target health from the leader, which queries AWS once for all hosts. A
+//! host queries AWS itself during a change, and when the leader cannot answer: there is no leader,
+//! it runs an older release, or it may not query the group.
 
 use std::{net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
@@ -33,12 +33,13 @@ impl Targets {
         leader: Arc<dyn LeaderHealth>,
     ) -> Self {
         let registrations = Registrations::open(dir);
-        let direct = aws.target_groups(groups, first_port, &registrations.saved_state(clock::now()));
+        let direct =
+            aws.target_groups(groups, first_port, &registrations.saved_state(clock::now()));
         Self { direct, groups: groups.to_vec(), first_port, leader, registrations }
     }
 
-    /// The target's health according to the leader, with the age of the oldest answer. Returns `None` unless the leader can
-    /// answer for every group.
+    /// The target's health according to the leader, with the age of the oldest answer. Returns
+    /// `None` unless the leader can answer for every group.
     async fn health_from_leader(
         &self,
         target: &Target,
@@ -46,12 +47,15 @@ impl Targets {
     ) -> Result<Option<(TargetHealth, Duration)>, Fault> {
         let port_offset = target.address.port().saturating_sub(self.first_port);
         let queries = self.groups.iter().map(|group| async move {
-            let address = SocketAddr::new(target.address.ip(), group.port.saturating_add(port_offset));
+            let address =
+                SocketAddr::new(target.address.ip(), group.port.saturating_add(port_offset));
             let group_target = Target { host: target.host.clone(), address };
             self.leader.target_health(&group.arn, &group_target, age).await
         });
         let answers: Vec<_> = join_all(queries).await.into_iter().collect::<Result<_, Fault>>()?;
-        let Some(answers) = answers.into_iter().collect::<Option<Vec<_>>>() else { return Ok(None) };
+        let Some(answers) = answers.into_iter().collect::<Option<Vec<_>>>() else {
+            return Ok(None);
+        };
         let oldest = answers.iter().map(|(_, age)| *age).max().unwrap_or_default();
         let names = self.groups.iter().map(|group| group.name.as_str());
         let by_group: Vec<_> =
@@ -78,7 +82,11 @@ impl Balancer for Targets {
         self.direct.health(target).await
     }
 
-    async fn health_within(&self, target: &Target, age: Duration) -> Result<(TargetHealth, Duration), Fault> {
+    async fn health_within(
+        &self,
+        target: &Target,
+        age: Duration,
+    ) -> Result<(TargetHealth, Duration), Fault> {
         if !age.is_zero()
             && let Some(health) = self.health_from_leader(target, age).await?
         {

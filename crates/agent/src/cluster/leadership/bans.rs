@@ -1,4 +1,5 @@
-//! Rejects a ban that would leave the cluster without a majority of voters, because it could then never be lifted.
+//! Rejects a ban that would leave the cluster without a majority of voters, because it could then
+//! never be lifted.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -32,7 +33,8 @@ impl Leadership {
                 && !self.is_silent(host)
                 && !fleet.keyring.bans.keys().any(|ban| matches_host(ban, host))
         };
-        let remaining = voters.iter().filter(is_usable).filter(|host| !matches_host(ban, host)).count();
+        let remaining =
+            voters.iter().filter(is_usable).filter(|host| !matches_host(ban, host)).count();
         if matches!(ban, Ban::Person(_))
             || fleet.keyring.bans.contains_key(ban)
             || voters.len() < 2 * remaining

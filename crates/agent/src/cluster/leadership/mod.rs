@@ -22,8 +22,8 @@ use tokio::sync::Notify;
 
 pub(crate) use self::host_drift::{HostProfile, HostProfiles, LEVEL_NOTICE};
 
-/// A host's status report for each of its services. The values are in `Arc`s to save memory, because a `BTreeMap`
-/// allocates room for eleven values even if it holds only one.
+/// A host's status report for each of its services. The values are in `Arc`s to save memory,
+/// because a `BTreeMap` allocates room for eleven values even if it holds only one.
 pub(crate) type ServiceReports = BTreeMap<ServiceName, Arc<Sighting>>;
 
 /// The leader's in-memory state; empty while this agent is not the leader. Clones share it.
@@ -51,14 +51,15 @@ pub(crate) struct LeaderState {
 pub(crate) struct ChannelContent {
     pub(crate) fingerprint: String,
     pub(crate) pointer: Option<channel::Pointer>,
-    /// Why the latest attempt to resolve the pointer found no release. The replicated state records only the first
-    /// reason, such as a download in progress, which may be outdated.
+    /// Why the latest attempt to resolve the pointer found no release. The replicated state
+    /// records only the first reason, such as a download in progress, which may be outdated.
     pub(crate) lookup_error: Option<String>,
 }
 
 impl LeaderState {
     fn new(sightings: Sightings) -> Self {
-        let (holds, reports, channel_errors, channel_contents, profiles, expired) = Default::default();
+        let (holds, reports, channel_errors, channel_contents, profiles, expired) =
+            Default::default();
         Self {
             sightings,
             holds,
@@ -105,8 +106,14 @@ impl Leadership {
         self.lock().as_mut().map(update)
     }
 
-    /// Records a host's status report. Returns `false`, and ignores the report, if this agent is not the leader.
-    pub(crate) fn record_report(&self, host: &HostId, reports: ServiceReports, profile: HostProfile) -> bool {
+    /// Records a host's status report. Returns `false`, and ignores the report, if this agent is
+    /// not the leader.
+    pub(crate) fn record_report(
+        &self,
+        host: &HostId,
+        reports: ServiceReports,
+        profile: HostProfile,
+    ) -> bool {
         let now = clock::now();
         let mut inner = self.lock();
         let Some(leadership) = inner.as_mut() else { return false };
@@ -144,7 +151,10 @@ impl Leadership {
         let now = clock::now();
         let inner = self.lock();
         let reports = inner.iter().flat_map(|leadership| &leadership.reports);
-        reports.filter(|(_, (at, _))| now.since(*at) < limit).map(|(host, _)| host.clone()).collect()
+        reports
+            .filter(|(_, (at, _))| now.since(*at) < limit)
+            .map(|(host, _)| host.clone())
+            .collect()
     }
 
     pub(crate) fn is_leader(&self) -> bool {
@@ -166,8 +176,9 @@ impl Leadership {
             expired,
         } = inner.as_mut()?;
         let holds = sightings.time_holds(holds, now);
-        let hosts =
-            reports.iter().map(|(host, (at, reports))| (host.clone(), (now.since(*at), reports.clone())));
+        let hosts = reports
+            .iter()
+            .map(|(host, (at, reports))| (host.clone(), (now.since(*at), reports.clone())));
         let silent = sightings.silences(now);
         let channel_errors = channel_errors.clone();
         let profiles = profiles.clone();
@@ -183,8 +194,8 @@ impl Leadership {
         })
     }
 
-    /// Records that a host has called with an expired certificate. Its reports are refused, so a new leader would
-    /// otherwise see the host as unreachable without knowing why.
+    /// Records that a host has called with an expired certificate. Its reports are refused, so a
+    /// new leader would otherwise see the host as unreachable without knowing why.
     pub(crate) fn record_expired(&self, host: HostId, expiry: Expiry) {
         if let Some(state) = self.lock().as_mut() {
             state.expired.insert(host, expiry);
@@ -201,8 +212,8 @@ impl Leadership {
         };
     }
 
-    /// The status report history and the current time, for planning ahead. Returns `None` if this agent is not the
-    /// leader.
+    /// The status report history and the current time, for planning ahead. Returns `None` if this
+    /// agent is not the leader.
     pub(crate) fn sightings(&self) -> Option<(Sightings, Timestamp)> {
         let now = clock::now();
         self.lock().as_ref().map(|leadership| (leadership.sightings.clone(), now))

@@ -1,4 +1,5 @@
-//! Queries that the leader makes on behalf of all hosts, because the hosts share the external API's rate limit.
+//! Queries that the leader makes on behalf of all hosts, because the hosts share the external API's
+//! rate limit.
 
 use std::{collections::BTreeSet, future::Future, net::SocketAddr, time::Duration};
 
@@ -60,8 +61,11 @@ impl LeaderHealth for Link {
 impl Link {
     /// The agent addresses in the leader's inventory, or `None` if no leader can answer.
     pub(crate) async fn inventory_addresses(&self) -> Option<BTreeSet<SocketAddr>> {
-        let request =
-            ListedRequest { version: VERSION, cluster: self.cluster().to_string(), may_relay: true };
+        let request = ListedRequest {
+            version: VERSION,
+            cluster: self.cluster().to_string(),
+            may_relay: true,
+        };
         let response = self.ask_leader(|mut leader| {
             let request = request.clone();
             async move { leader.listed(request).await }
@@ -74,8 +78,13 @@ impl Link {
     pub(crate) async fn track(&self, query: &[u8]) -> Result<Vec<u8>, Status> {
         let cluster = self.cluster().to_string();
         let host = self.host().to_string();
-        let request =
-            TrackRequest { version: VERSION, cluster, host, query: query.to_vec(), may_relay: true };
+        let request = TrackRequest {
+            version: VERSION,
+            cluster,
+            host,
+            query: query.to_vec(),
+            may_relay: true,
+        };
         let ask = |mut leader: AgentClient<Channel>| {
             let request = request.clone();
             async move { leader.track(request).await }
@@ -88,8 +97,8 @@ impl Link {
         }
     }
 
-    /// Asks the leader, and retries once after a random pause. A new leader may be elected by then; if not, the pause
-    /// keeps the hosts from all calling the external API at once.
+    /// Asks the leader, and retries once after a random pause. A new leader may be elected by then;
+    /// if not, the pause keeps the hosts from all calling the external API at once.
     async fn ask_leader<T, F>(&self, ask: impl Fn(AgentClient<Channel>) -> F) -> Result<T, Status>
     where
         F: Future<Output = Result<Response<T>, Status>>,
@@ -104,7 +113,10 @@ impl Link {
     }
 
     /// Asks the relay or the known leader, and follows one redirect.
-    async fn ask_leader_once<T, F>(&self, ask: &impl Fn(AgentClient<Channel>) -> F) -> Result<T, Status>
+    async fn ask_leader_once<T, F>(
+        &self,
+        ask: &impl Fn(AgentClient<Channel>) -> F,
+    ) -> Result<T, Status>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {

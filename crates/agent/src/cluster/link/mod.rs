@@ -1,9 +1,11 @@
-//! The agent's client for the replicated fleet state. It routes proposals, status reports and queries to the leader.
+//! The agent's client for the replicated fleet state. It routes proposals, status reports and
+//! queries to the leader.
 //!
-//! A command keeps its sequence number across retries, and the fleet answers a duplicate with the original reply, so
-//! retrying is always safe.
+//! A command keeps its sequence number across retries, and the fleet answers a duplicate with the
+//! original reply, so retrying is always safe.
 //!
-//! A host that is not a Raft member streams its assignment from one that is, called the *followed member* here.
+//! A host that is not a Raft member streams its assignment from one that is, called the *followed
+//! member* here.
 
 use std::{
     error::Error as _,
@@ -51,7 +53,8 @@ pub(crate) enum LinkError {
         /// The last error.
         last: String,
     },
-    /// A leader may have accepted the proposal, but its answer was lost. It may or may not be committed.
+    /// A leader may have accepted the proposal, but its answer was lost. It may or may not be
+    /// committed.
     #[error("propose to the fleet: the leader's answer was lost; last error: {last}")]
     AnswerLost {
         /// The last error.
@@ -94,8 +97,8 @@ struct Inner {
     reported_members: Mutex<Option<(Instant, Vec<String>)>>,
     /// The hosts that get the next free rollout slots, while this agent is the leader.
     successors: Mutex<model::planner::Successors>,
-    /// Held from the check of a ban until its commit. Otherwise two bans could each pass the check, and together leave
-    /// the cluster without a majority of voters.
+    /// Held from the check of a ban until its commit. Otherwise two bans could each pass the
+    /// check, and together leave the cluster without a majority of voters.
     ban_lock: tokio::sync::Mutex<()>,
     /// Locked for writing while this node must commit nothing.
     proposal_lock: Arc<tokio::sync::RwLock<()>>,
@@ -138,8 +141,8 @@ impl Link {
         &self.inner.host
     }
 
-    /// Whether `state`, the state directory id in an assignment, is this host's. It differs if another machine has
-    /// taken over the host's name.
+    /// Whether `state`, the state directory id in an assignment, is this host's. It differs if
+    /// another machine has taken over the host's name.
     pub(crate) fn is_own_state(&self, state: Option<&str>) -> bool {
         let node = self.inner.node.status().borrow().node.clone();
         state.is_none_or(|state| node_id(&self.inner.host, state).is_ok_and(|other| other == node))
@@ -160,7 +163,14 @@ impl Link {
 
     /// The members' hosts, according to the local Raft node.
     pub(crate) fn member_hosts(&self) -> Vec<HostId> {
-        self.inner.node.status().borrow().members().keys().filter_map(|node| host_of(node.as_str())).collect()
+        self.inner
+            .node
+            .status()
+            .borrow()
+            .members()
+            .keys()
+            .filter_map(|node| host_of(node.as_str()))
+            .collect()
     }
 
     /// Records the member hosts that the followed member reported. Older agents report none.
@@ -169,20 +179,22 @@ impl Link {
             (!hosts.is_empty()).then(|| (Instant::now(), hosts));
     }
 
-    /// The members' hosts, or `None` if this agent has lost contact with the cluster and the membership may have
-    /// changed.
+    /// The members' hosts, or `None` if this agent has lost contact with the cluster and the
+    /// membership may have changed.
     pub(crate) fn confirmed_members(&self) -> Option<Vec<String>> {
         let reported_members =
             self.inner.reported_members.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let mut hosts =
-            reported_members.filter(|(at, _)| at.elapsed() < MEMBER_LIST_TTL).map(|(_, hosts)| hosts);
+        let mut hosts = reported_members
+            .filter(|(at, _)| at.elapsed() < MEMBER_LIST_TTL)
+            .map(|(_, hosts)| hosts);
         if self.is_member() {
             hosts.get_or_insert_default().extend(self.member_hosts().into_iter().map(String::from));
         }
         hosts
     }
 
-    /// The agents trusted to answer for the fleet: the members, or any agent while this one has no contact with them.
+    /// The agents trusted to answer for the fleet: the members, or any agent while this one has no
+    /// contact with them.
     pub(crate) fn trusted_peers(&self) -> Vec<SocketAddr> {
         let members = self.peers().members();
         if members.is_empty() || self.confirmed_members().is_none() {
@@ -217,7 +229,8 @@ impl Link {
         self.inner.node.is_active_member()
     }
 
-    /// Whether this node has a replica, possibly stale: it is a member according to the last membership it saw.
+    /// Whether this node has a replica, possibly stale: it is a member according to the last
+    /// membership it saw.
     pub(crate) fn has_replica(&self) -> bool {
         let status = self.inner.node.status();
         let status = status.borrow();
@@ -230,7 +243,8 @@ impl Link {
         if status.source().is_some() {
             self.drop_relay(address);
         }
-        let hint = status.metadata().get(LEADER_KEY).and_then(|value| value.to_str().ok()?.parse().ok());
+        let hint =
+            status.metadata().get(LEADER_KEY).and_then(|value| value.to_str().ok()?.parse().ok());
         let leader = hint.filter(|_| status.code() == Code::FailedPrecondition);
         Redirect {
             leader,
@@ -241,7 +255,8 @@ impl Link {
 
     /// Adds the members that a non-member names in its refusal to the known peers.
     ///
-    /// If the refusal names a cluster that replaced this one, calls `on_successor` so that the agent switches to it.
+    /// If the refusal names a cluster that replaced this one, calls `on_successor` so that the
+    /// agent switches to it.
     pub(crate) fn apply_peer_hints(&self, refusal: &Status) {
         if let Some(successor) = Successor::from_status(refusal) {
             (self.inner.deps.on_successor)(successor);
@@ -264,7 +279,9 @@ impl Link {
             return status.leader.as_ref().and_then(|leader| status.address(leader));
         }
         let last = *self.inner.leader.lock().unwrap_or_else(PoisonError::into_inner);
-        last.filter(|last| self.confirmed_members().is_none() || self.peers().members().contains(last))
+        last.filter(|last| {
+            self.confirmed_members().is_none() || self.peers().members().contains(last)
+        })
     }
 }
 
@@ -273,7 +290,9 @@ pub(crate) async fn with_timeout<T>(
     limit: Duration,
     call: impl Future<Output = Result<T, Status>>,
 ) -> Result<T, Status> {
-    timeout(limit, call).await.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")))
+    timeout(limit, call)
+        .await
+        .unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")))
 }
 
 /// A failed attempt that should be retried at another agent.

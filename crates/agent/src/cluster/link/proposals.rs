@@ -25,15 +25,15 @@ use host::{clock, driver::Reporter};
 
 /// Pause between rounds of attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// Timeout of a call to an agent that may not be the leader. It is short, so that a grant does not become stale while
-/// this host searches for the leader.
+/// Timeout of a call to an agent that may not be the leader. It is short, so that a grant does not
+/// become stale while this host searches for the leader.
 const SEARCH_TIMEOUT: Duration = Duration::from_millis(800);
 
 impl Link {
     /// Gives `mutation` a sequence number. The command can then be submitted any number of times.
     pub(crate) fn command(&self, mutation: Mutation) -> Command {
-        // For a client's request, the receiving agent has already set the caller. Any other mutation comes from this
-        // agent.
+        // For a client's request, the receiving agent has already set the caller. Any other
+        // mutation comes from this agent.
         let mutation = mutation.with_default_caller(|| Caller::agent(&self.inner.host));
         let sequence = self.inner.sequence.fetch_add(1, Ordering::Relaxed);
         Command { proposer: self.inner.proposer.clone(), sequence, at: clock::wall(), mutation }
@@ -86,16 +86,18 @@ impl Link {
                 });
             }
             let previous_leader = self.leader();
-            let redirect =
-                match self.submit_once(command, warrant, hint.take(), remaining.min(CALL_TIMEOUT)).await {
-                    // This refusal is not conclusive after a lost answer: an earlier leader, configured with different
-                    // roles, may already have accepted the command.
-                    Ok((_, Reply::Refused(Refusal::NotAllowed(last)))) if maybe_accepted => {
-                        return Err(LinkError::AnswerLost { last });
-                    }
-                    Ok(result) => return Ok(result),
-                    Err(redirect) => redirect,
-                };
+            let redirect = match self
+                .submit_once(command, warrant, hint.take(), remaining.min(CALL_TIMEOUT))
+                .await
+            {
+                // This refusal is not conclusive after a lost answer: an earlier leader, configured
+                // with different roles, may already have accepted the command.
+                Ok((_, Reply::Refused(Refusal::NotAllowed(last)))) if maybe_accepted => {
+                    return Err(LinkError::AnswerLost { last });
+                }
+                Ok(result) => return Ok(result),
+                Err(redirect) => redirect,
+            };
             maybe_accepted |= redirect.maybe_accepted;
             last = redirect.why;
             match redirect.leader.filter(|leader| *leader != self.inner.deps.own_address) {
@@ -133,15 +135,16 @@ impl Link {
         }
     }
 
-    /// Backs off only for reports, which all hosts send at once. Commands that a person waits for are not delayed.
+    /// Backs off only for reports, which all hosts send at once. Commands that a person waits for
+    /// are not delayed.
     async fn back_off_if_report(&self, command: &Command) {
         if matches!(command.mutation, Mutation::Report { .. }) {
             self.back_off().await;
         }
     }
 
-    /// Makes one attempt. In order of preference: the leader `hint`, the relay (reports only), the local node if it is
-    /// a member, any other agent.
+    /// Makes one attempt. In order of preference: the leader `hint`, the relay (reports only), the
+    /// local node if it is a member, any other agent.
     async fn submit_once(
         &self,
         command: &Command,
@@ -164,8 +167,9 @@ impl Link {
         let deadline = Instant::now() + within;
         let known_leader = self.leader().filter(|leader| *leader != self.inner.deps.own_address);
         let others = self.trusted_peers().into_iter();
-        let others = others
-            .filter(|address| *address != self.inner.deps.own_address && Some(*address) != known_leader);
+        let others = others.filter(|address| {
+            *address != self.inner.deps.own_address && Some(*address) != known_leader
+        });
         for address in known_leader.into_iter().chain(others) {
             let remaining = deadline.saturating_duration_since(Instant::now());
             match self.submit_to(address, command, warrant, remaining.min(SEARCH_TIMEOUT)).await {
@@ -199,8 +203,9 @@ impl Link {
             .collect()
     }
 
-    /// Sets the hosts that are next in line for a rollout slot. They are attached to the commands that this node
-    /// proposes, so that a command that frees a slot also grants it to the next host.
+    /// Sets the hosts that are next in line for a rollout slot. They are attached to the commands
+    /// that this node proposes, so that a command that frees a slot also grants it to the next
+    /// host.
     pub(crate) fn set_successors(&self, successors: Successors) {
         *self.inner.successors.lock().unwrap_or_else(PoisonError::into_inner) = successors;
     }
@@ -219,7 +224,10 @@ impl Link {
         within: Duration,
     ) -> Result<(Revision, Reply), Redirect> {
         if self.inner.proposal_lock.try_read().is_err() {
-            return Err(Redirect::new(None, "this agent is checking whether its cluster was replaced"));
+            return Err(Redirect::new(
+                None,
+                "this agent is checking whether its cluster was replaced",
+            ));
         }
         let mut _ban_guard = None;
         if let Mutation::Ban { ban, .. } = &command.mutation {
@@ -231,12 +239,18 @@ impl Link {
                     "this agent is not the leader",
                 ));
             }
-            if let Err(refusal) = self.inner.deps.leadership.check_ban(ban, &fleet, &self.voter_hosts()) {
+            if let Err(refusal) =
+                self.inner.deps.leadership.check_ban(ban, &fleet, &self.voter_hosts())
+            {
                 return Ok((fleet.revision, Reply::Refused(refusal)));
             }
         }
         let mut command = command.clone();
-        self.inner.successors.lock().unwrap_or_else(PoisonError::into_inner).add_to(&mut command.mutation);
+        self.inner
+            .successors
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .add_to(&mut command.mutation);
         self.inner.node.propose(command, within).await.map_err(|error| {
             let leader = match &error {
                 ProposeError::NotLeader { leader } => leader.as_ref().map(|(_, address)| *address),
@@ -264,7 +278,8 @@ impl Link {
         };
         let response = super::with_timeout(within, self.client(address).propose(request)).await;
         let response = response.map_err(|status| self.redirect(address, &status))?.into_inner();
-        // The command is committed even if the reply cannot be parsed: a newer agent may send unknown variants.
+        // The command is committed even if the reply cannot be parsed: a newer agent may send
+        // unknown variants.
         let reply = serde_json::from_slice(&response.reply)
             .map_err(|why| Redirect { maybe_accepted: true, ..unreadable(why) })?;
         Ok((Revision(response.revision), reply))
@@ -274,7 +289,8 @@ impl Link {
 #[ports::async_trait]
 impl Reporter for Link {
     async fn report(&self, service: ServiceName, report: Report) -> Answer {
-        // Create the command once, so that retries keep its sequence number and get the original reply.
+        // Create the command once, so that retries keep its sequence number and get the original
+        // reply.
         let command = self.command(Mutation::Report { host: self.host().clone(), service, report });
         loop {
             match self.submit(&command, Duration::from_secs(5)).await {

@@ -8,24 +8,31 @@ use tonic::Code;
 use super::{CALL_TIMEOUT, Link, Redirect, VERSION, with_timeout};
 use crate::cluster::leadership::HostProfile;
 
-/// Timeout of a call to the relay. A relay answers without waiting for the leader, and there must be time to reach
-/// another one before the host counts as silent.
+/// Timeout of a call to the relay. A relay answers without waiting for the leader, and there must
+/// be time to reach another one before the host counts as silent.
 const RELAY_TIMEOUT: Duration = Duration::from_secs(2);
-/// Timeout of a call to each standby relay. Shorter than `RELAY_TIMEOUT`, to leave time for a third relay if two voters
-/// have failed together.
+/// Timeout of a call to each standby relay. Shorter than `RELAY_TIMEOUT`, to leave time for a third
+/// relay if two voters have failed together.
 const STANDBY_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Link {
-    /// Sends a status report to the leader. A lost report is harmless, as the next one follows soon.
+    /// Sends a status report to the leader. A lost report is harmless, as the next one follows
+    /// soon.
     ///
     /// Fails if no leader was reached.
-    pub(crate) async fn send_status(&self, reports: &[u8], profile: &HostProfile) -> Result<(), Redirect> {
+    pub(crate) async fn send_status(
+        &self,
+        reports: &[u8],
+        profile: &HostProfile,
+    ) -> Result<(), Redirect> {
         let mut tried = None;
         let relays = self.relays().len();
         for _ in 0..relays {
-            // A relay that does not answer is dropped. One that refuses is kept, and the leader is tried instead.
+            // A relay that does not answer is dropped. One that refuses is kept, and the leader is
+            // tried instead.
             let Some(relay) = self.relay().filter(|relay| Some(*relay) != tried) else { break };
-            let limit = if tried.replace(relay).is_none() { RELAY_TIMEOUT } else { STANDBY_TIMEOUT };
+            let limit =
+                if tried.replace(relay).is_none() { RELAY_TIMEOUT } else { STANDBY_TIMEOUT };
             if self.send_status_to(relay, reports, profile, limit).await.is_ok() {
                 return Ok(());
             }
@@ -37,8 +44,11 @@ impl Link {
             .filter(|address| Some(*address) != known_leader);
         let others: Vec<SocketAddr> = if self.is_member() { Vec::new() } else { others.collect() };
         let mut last_error = Redirect::new(None, "no leader is known");
-        for address in known_leader.into_iter().chain(others).filter(|address| Some(*address) != tried) {
-            let response = match self.send_status_to(address, reports, profile, CALL_TIMEOUT).await {
+        for address in
+            known_leader.into_iter().chain(others).filter(|address| Some(*address) != tried)
+        {
+            let response = match self.send_status_to(address, reports, profile, CALL_TIMEOUT).await
+            {
                 // An agent that is not the leader redirects to it.
                 Err(Redirect { leader: Some(leader), .. }) if leader != address => {
                     self.send_status_to(leader, reports, profile, CALL_TIMEOUT).await

@@ -17,7 +17,8 @@ async fn halt_after_append_returns_answer_lost() {
     let command = link.command(Mutation::RaiseLevel { level: 1 });
     let proposer = link.clone();
     let proposal = command.clone();
-    let proposal = tokio::spawn(async move { proposer.submit(&proposal, Duration::from_secs(4)).await });
+    let proposal =
+        tokio::spawn(async move { proposer.submit(&proposal, Duration::from_secs(4)).await });
     let mut status = link.node().status();
     let appended = timeout(TEST_TIMEOUT, status.wait_for(|status| status.last_log > before)).await;
     drop(appended.expect("the proposal was not appended").unwrap());
@@ -34,18 +35,28 @@ async fn a_follower_in_a_large_fleet_backs_off_without_a_leader() {
     let (link, _offline) = two_nodes(dir.path()).await;
     link.node().halt().await;
     let mut status = link.node().status();
-    drop(timeout(TEST_TIMEOUT, status.wait_for(|status| status.role == raft::Role::Stopped)).await.unwrap());
+    drop(
+        timeout(TEST_TIMEOUT, status.wait_for(|status| status.role == raft::Role::Stopped))
+            .await
+            .unwrap(),
+    );
     // A stopped node accepts no calls from agents.
     link.peers().set_members([link.own_address()].into());
     let report = Report::CurrentRelease { release: None };
-    let report =
-        link.command(Mutation::Report { host: link.host().clone(), service: "web".parse().unwrap(), report });
+    let report = link.command(Mutation::Report {
+        host: link.host().clone(),
+        service: "web".parse().unwrap(),
+        report,
+    });
     link.set_large(true);
     let min_pause = large_fleet::MEAN_BACKOFF.mul_f64(0.4);
     assert!(
         timeout(
             min_pause,
-            link.send_status(b"{}", &crate::cluster::leadership::HostProfile::new(String::new(), &[], None))
+            link.send_status(
+                b"{}",
+                &crate::cluster::leadership::HostProfile::new(String::new(), &[], None)
+            )
         )
         .await
         .is_err(),
@@ -57,7 +68,11 @@ async fn a_follower_in_a_large_fleet_backs_off_without_a_leader() {
     let others = (1..=100).map(|number| SocketAddr::from(([127, 0, 1, number], 7100)));
     let all: Vec<SocketAddr> = [link.own_address()].into_iter().chain(others).collect();
     let round = link.round_addresses(all.clone());
-    assert_eq!((round[0], round.len()), (link.own_address(), 3), "a round includes only two non-members");
+    assert_eq!(
+        (round[0], round.len()),
+        (link.own_address(), 3),
+        "a round includes only two non-members"
+    );
     link.set_large(false);
     assert_eq!(link.round_addresses(all.clone()), all);
 }

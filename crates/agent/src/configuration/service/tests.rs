@@ -1,19 +1,24 @@
 use super::*;
 
-const CHECK: &str = "balancer = { kind = 'check', port = 8999, interval = '1s', fall = 2, rise = 2 }";
+const CHECK: &str =
+    "balancer = { kind = 'check', port = 8999, interval = '1s', fall = 2, rise = 2 }";
 const PROGRAM: &str = "balancer = { kind = 'program', command = ['/bin/true'] }";
 const LOCAL: &str = "balancer = { kind = 'local', url = 'http://127.0.0.1:1' }";
 
 fn table(lines: &str) -> Table {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("1.toml"), config::EXAMPLE).unwrap();
-    std::fs::write(dir.path().join("2.toml"), format!("[service.api]\ninstances = 3\n{lines}")).unwrap();
-    let Ok(config::Loaded::Complete(settings)) = config::load(dir.path()) else { panic!("invalid: {lines}") };
+    std::fs::write(dir.path().join("2.toml"), format!("[service.api]\ninstances = 3\n{lines}"))
+        .unwrap();
+    let Ok(config::Loaded::Complete(settings)) = config::load(dir.path()) else {
+        panic!("invalid: {lines}")
+    };
     let (version, _) = crate::configuration::Configuration::new(dir.path(), *settings).on_disk();
     Table::of(&version, &"api".parse().unwrap()).unwrap()
 }
 
-/// The settings in effect for a service that started with the TOML lines `old`, after its files changed to `new`.
+/// The settings in effect for a service that started with the TOML lines `old`, after its files
+/// changed to `new`.
 fn applied(old: &str, new: &str, is_balancer_reloaded: bool) -> config::Service {
     let old = table(old);
     old.updated_from(
@@ -40,7 +45,11 @@ fn reload_adds_updates_and_removes_balancers() {
         let [old, new] = [old, new].map(|lines| format!("port = 9000\n{lines}"));
         let expected = table(if is_applied { &new } else { &old }).settings.balancer;
         assert_eq!(applied(&old, &new, true).balancer, expected, "{old} to {new}");
-        assert_eq!(applied(&old, &new, false).balancer, table(&old).settings.balancer, "without a reload");
+        assert_eq!(
+            applied(&old, &new, false).balancer,
+            table(&old).settings.balancer,
+            "without a reload"
+        );
     }
 }
 
@@ -58,8 +67,11 @@ fn port_change_ignores_instances_at_once() {
     let old = table(&old);
     let new = table(&new);
     for (started, at_once) in [(&old.keys, None), (&new.keys, Some(1))] {
-        let restarted =
-            UpdateContext { scope: Scope::Launch, started_with: started, is_balancer_reloaded: true };
+        let restarted = UpdateContext {
+            scope: Scope::Launch,
+            started_with: started,
+            is_balancer_reloaded: true,
+        };
         assert_eq!(new.updated_from(&new, restarted).settings.instances_at_once, at_once);
     }
 }
@@ -68,7 +80,8 @@ fn port_change_ignores_instances_at_once() {
 fn turning_jobs_off_needs_no_restart() {
     let old = table("");
     let new = table("jobs = false");
-    let context = UpdateContext { scope: Scope::Launch, started_with: &old.keys, is_balancer_reloaded: true };
+    let context =
+        UpdateContext { scope: Scope::Launch, started_with: &old.keys, is_balancer_reloaded: true };
     let reloaded = old.updated_from(&new, context);
     assert!(!reloaded.settings.allows_jobs());
     assert!(reloaded.pending(&old.keys, &new).is_empty());

@@ -1,5 +1,5 @@
-//! Nonces for reachability checks. A witness (another agent or a CLI client) connects to this host and presents the
-//! nonce, which ties its call to one check by this agent process.
+//! Nonces for reachability checks. A witness (another agent or a CLI client) connects to this host
+//! and presents the nonce, which ties its call to one check by this agent process.
 
 use std::collections::BTreeSet;
 

@@ -7,8 +7,8 @@ use std::sync::atomic::AtomicUsize;
 
 use self::{challenges::Challenges, pacing::Pacing};
 
-/// State for reachability checks, in which a *witness* confirms that it can still connect to a host after a system
-/// update. This agent can be either the checked host or the witness.
+/// State for reachability checks, in which a *witness* confirms that it can still connect to a host
+/// after a system update. This agent can be either the checked host or the witness.
 #[derive(Default)]
 pub(crate) struct Witnesses {
     /// Challenges that agents answer.

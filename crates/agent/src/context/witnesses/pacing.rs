@@ -1,7 +1,7 @@
 //! Keeps SSH checks below the default `PerSourcePenalties` of OpenSSH 9.8 and later.
 //!
-//! sshd charges a source address a 5 s penalty for each connection that does not log in, and blocks the address once
-//! its accrued penalty exceeds 15 s.
+//! sshd charges a source address a 5 s penalty for each connection that does not log in, and blocks
+//! the address once its accrued penalty exceeds 15 s.
 
 use std::{
     collections::HashMap,
@@ -13,7 +13,8 @@ use std::{
 use tokio::time::Instant;
 
 const PENALTY: Duration = Duration::from_secs(5);
-/// The highest accrued penalty at which to connect. Leaves room for one more penalty, and for sshd's rounding to seconds.
+/// The highest accrued penalty at which to connect. Leaves room for one more penalty, and for
+/// sshd's rounding to seconds.
 const MAX_ACCRUED: Duration = Duration::from_secs(9);
 
 /// The history of SSH checks, by host.
@@ -30,18 +31,23 @@ impl Pacing {
     /// How long to wait so that the next connection does not exceed sshd's penalty limit.
     pub(crate) fn pause(&self, host: IpAddr) -> Duration {
         let ends = self.with(host, |it| it.penalty_ends);
-        ends.map_or(Duration::ZERO, |ends| ends.saturating_duration_since(Instant::now() + MAX_ACCRUED))
+        ends.map_or(Duration::ZERO, |ends| {
+            ends.saturating_duration_since(Instant::now() + MAX_ACCRUED)
+        })
     }
 
     /// Records a connection to a server with this version string.
     pub(crate) fn record_connection(&self, host: IpAddr, software: &str) {
         if openssh_version(software).is_some_and(|version| (9, 8) <= version) {
             let now = Instant::now();
-            self.with(host, |it| it.penalty_ends = Some(it.penalty_ends.unwrap_or(now).max(now) + PENALTY));
+            self.with(host, |it| {
+                it.penalty_ends = Some(it.penalty_ends.unwrap_or(now).max(now) + PENALTY)
+            });
         }
     }
 
-    /// The number of rejected logins. It selects the next login to try, so an attempt continues where the last one stopped.
+    /// The number of rejected logins. It selects the next login to try, so an attempt continues
+    /// where the last one stopped.
     pub(crate) fn rejections(&self, host: IpAddr) -> usize {
         self.with(host, |it| it.rejections)
     }

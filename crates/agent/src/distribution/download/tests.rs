@@ -46,7 +46,8 @@ impl PieceSource for TestPeer {
             Fault::WrongPiece => repeat(vec![1; 16 << 10]).boxed(),
             Fault::Stalls => stream::pending().boxed(),
             Fault::WaitsForever => {
-                tokio_stream::StreamExt::throttle(repeat(Vec::new()), Duration::from_secs(1)).boxed()
+                tokio_stream::StreamExt::throttle(repeat(Vec::new()), Duration::from_secs(1))
+                    .boxed()
             }
             Fault::Disconnects => stream::empty().boxed(),
         };
@@ -65,7 +66,11 @@ async fn seeded(dir: &Path) -> (Arc<Parcel>, TestPeer) {
 
 fn both_trees(peers: &[&TestPeer]) -> [Vec<(HostId, TestPeer)>; TREES] {
     [(); TREES].map(|()| {
-        peers.iter().zip(1..).map(|(peer, n)| (format!("h{n}").parse().unwrap(), (*peer).clone())).collect()
+        peers
+            .iter()
+            .zip(1..)
+            .map(|(peer, n)| (format!("h{n}").parse().unwrap(), (*peer).clone()))
+            .collect()
     })
 }
 
@@ -77,16 +82,21 @@ fn content(parcel: &Parcel) -> Vec<u8> {
 
 #[tokio::test(start_paused = true)]
 async fn download_resumes_from_next_ancestor() {
-    for fault in
-        [Fault::WrongManifest, Fault::WrongPiece, Fault::Stalls, Fault::WaitsForever, Fault::Disconnects]
-    {
+    for fault in [
+        Fault::WrongManifest,
+        Fault::WrongPiece,
+        Fault::Stalls,
+        Fault::WaitsForever,
+        Fault::Disconnects,
+    ] {
         let dir = tempfile::tempdir().unwrap();
         let (original, seed) = seeded(dir.path()).await;
         let parent = TestPeer { fault, requested: Arc::default(), ..seed.clone() };
         let sources = both_trees(&[&parent, &seed]);
         let registry = Registry::default();
-        let copy =
-            download(original.digest, &sources, dir.path(), &registry, &Progress::ignored()).await.unwrap();
+        let copy = download(original.digest, &sources, dir.path(), &registry, &Progress::ignored())
+            .await
+            .unwrap();
         assert!(content(&copy) == content(&original), "{fault:?}");
         let mut from_seed = lock(&seed.requested).clone();
         from_seed.sort_unstable();

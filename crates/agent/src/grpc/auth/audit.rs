@@ -1,4 +1,5 @@
-//! The audit trail: one line of JSON for each call that needs more than the viewer role, regardless of the log filter.
+//! The audit trail: one line of JSON for each call that needs more than the viewer role, regardless
+//! of the log filter.
 
 use std::{
     io::Write as _,
@@ -36,7 +37,13 @@ impl Subject {
         write(&self.line(call, mutation, source, result));
     }
 
-    fn line(&self, call: &str, mutation: Option<&Mutation>, source: Option<&str>, result: &str) -> Value {
+    fn line(
+        &self,
+        call: &str,
+        mutation: Option<&Mutation>,
+        source: Option<&str>,
+        result: &str,
+    ) -> Value {
         json!({
             "audit": call,
             "at_ms": clock::wall().0,
@@ -55,8 +62,8 @@ fn write(line: &Value) {
     let _ = write!(Record::new(LogFormat::Json), "{line}");
 }
 
-/// The audit line of one call, shared by clones. It is written once, at the latest when the last clone is dropped, so
-/// no code path can skip it.
+/// The audit line of one call, shared by clones. It is written once, at the latest when the last
+/// clone is dropped, so no code path can skip it.
 #[derive(Debug, Clone)]
 pub(crate) struct Audit(Arc<Mutex<Pending>>);
 
@@ -110,7 +117,9 @@ impl Audit {
         let result = match outcome {
             Ok(_) if pending.state == State::Announced => return,
             Ok(_) => "done".to_owned(),
-            Err(status) if refusal::is_result_unknown(status) => format!("unknown: {}", status.message()),
+            Err(status) if refusal::is_result_unknown(status) => {
+                format!("unknown: {}", status.message())
+            }
             Err(status) => format!("refused: {}", status.message()),
         };
         pending.write(mutation, &result, State::Closed);

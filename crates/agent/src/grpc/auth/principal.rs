@@ -17,7 +17,8 @@ const PLAINTEXT_REFUSED: &str = "the connection is plaintext, and this agent acc
 pub(crate) enum Principal {
     /// Any caller: this agent has no TLS, so it requires no authentication.
     Anyone,
-    /// A plaintext caller at a fleet host's address, while the fleet switches to TLS. It may make agent-to-agent calls.
+    /// A plaintext caller at a fleet host's address, while the fleet switches to TLS. It may make
+    /// agent-to-agent calls.
     Plaintext,
     /// Root on this host, through a Unix socket that other users cannot open.
     Root {
@@ -47,7 +48,8 @@ pub(crate) enum PeerAuth {
     NotRequired,
     /// A fleet host's address, which is sufficient until the fleet requires TLS.
     Address(Credentials),
-    /// Access to the agent's Unix socket. `is_admin` means that the account is root or the agent's user.
+    /// Access to the agent's Unix socket. `is_admin` means that the account is root or the agent's
+    /// user.
     Root { is_admin: bool },
     /// No credentials, although they are required.
     Insufficient,
@@ -60,13 +62,16 @@ pub(crate) enum PeerAuth {
 }
 
 impl PeerAuth {
-    /// The caller's current identity. It is not cached, because a certificate can expire while its connection is open.
+    /// The caller's current identity. It is not cached, because a certificate can expire while its
+    /// connection is open.
     pub(crate) fn principal(&self) -> Principal {
         match self {
             Self::NotRequired => Principal::Anyone,
             Self::Root { is_admin } => Principal::Root { is_admin: *is_admin },
             Self::Address(credentials) if !credentials.is_tls_only() => Principal::Plaintext,
-            Self::Address(_) | Self::Insufficient => Principal::Unauthenticated(PLAINTEXT_REFUSED.into()),
+            Self::Address(_) | Self::Insufficient => {
+                Principal::Unauthenticated(PLAINTEXT_REFUSED.into())
+            }
             Self::AnyAccount(configuration)
                 if configuration.settings().access.all_local_accounts != Some(false) =>
             {
@@ -120,12 +125,14 @@ impl Principal {
         match self {
             Self::Anyone => Role::Admin,
             Self::Person(person) => person.role,
-            Self::Plaintext | Self::Root { .. } | Self::Host(_) | Self::Unauthenticated(_) => Role::Viewer,
+            Self::Plaintext | Self::Root { .. } | Self::Host(_) | Self::Unauthenticated(_) => {
+                Role::Viewer
+            }
         }
     }
 
-    /// Refuses a call that the caller's role does not allow for `service`, or for the cluster itself if there is no
-    /// service.
+    /// Refuses a call that the caller's role does not allow for `service`, or for the cluster
+    /// itself if there is no service.
     pub(crate) fn check_role(&self, required: Role, service: Option<&str>) -> Result<(), Status> {
         let denied = |text, hint: &str| {
             api::refusal::status(Code::PermissionDenied, api::Exit::Rejected, text, Some(hint))
@@ -203,7 +210,8 @@ pub(crate) fn require_agent(request: Request<()>) -> Result<Request<()>, Status>
     }
 }
 
-/// An interceptor that accepts any authenticated caller, and attaches its [`Principal`] to the request.
+/// An interceptor that accepts any authenticated caller, and attaches its [`Principal`] to the
+/// request.
 pub(crate) fn require_authenticated(mut request: Request<()>) -> Result<Request<()>, Status> {
     let Some(RemoteEnd { tcp, auth, .. }) = request.extensions().get::<RemoteEnd>().cloned() else {
         return Err(Status::internal("the call has no connection information"));

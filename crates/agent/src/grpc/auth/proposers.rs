@@ -9,8 +9,8 @@ use tonic::Status;
 use super::principal::Principal;
 use crate::membership::handle::Membership;
 
-/// A host may propose only on its own behalf. The leader's commands are accepted from any voter, because the proposer
-/// may have just lost leadership.
+/// A host may propose only on its own behalf. The leader's commands are accepted from any voter,
+/// because the proposer may have just lost leadership.
 pub(crate) fn check_proposer(
     principal: &Principal,
     command: &Command,
@@ -62,8 +62,14 @@ pub(crate) fn check_proposer(
     }
 }
 
-/// Whether a Raft member proposes to replace the cluster with one restored from a backup. This needs no caller
-/// signature: a signature could not cover the backup file, and members are already trusted to run recoveries.
-pub(crate) fn is_restore_by_member(mutation: &Mutation, host: &HostId, membership: &Membership) -> bool {
-    matches!(mutation, Mutation::MarkReplaced { .. }) && membership.link.member_hosts().contains(host)
+/// Whether a Raft member proposes to replace the cluster with one restored from a backup. This
+/// needs no caller signature: a signature could not cover the backup file, and members are already
+/// trusted to run recoveries.
+pub(crate) fn is_restore_by_member(
+    mutation: &Mutation,
+    host: &HostId,
+    membership: &Membership,
+) -> bool {
+    matches!(mutation, Mutation::MarkReplaced { .. })
+        && membership.link.member_hosts().contains(host)
 }

@@ -6,8 +6,8 @@ use tonic::{Request, Status};
 
 use super::principal::{PeerAuth, RemoteEnd};
 
-/// Rechecks the caller's role during a long-running call. Losing a role does not close the connection; only losing
-/// authentication does.
+/// Rechecks the caller's role during a long-running call. Losing a role does not close the
+/// connection; only losing authentication does.
 pub(crate) struct RoleWatch {
     call: Call,
     auth: Option<PeerAuth>,
@@ -15,10 +15,14 @@ pub(crate) struct RoleWatch {
 
 impl RoleWatch {
     pub(crate) fn new<M>(call: Call, request: &Request<M>) -> Self {
-        Self { call, auth: request.extensions().get::<RemoteEnd>().map(|remote| remote.auth.clone()) }
+        Self {
+            call,
+            auth: request.extensions().get::<RemoteEnd>().map(|remote| remote.auth.clone()),
+        }
     }
 
-    /// Waits until a configuration reload removes the caller's role for `service`, then returns the error to send.
+    /// Waits until a configuration reload removes the caller's role for `service`, then returns the
+    /// error to send.
     pub(crate) async fn revoked(&self, service: &ServiceName) -> Status {
         if let Some(auth @ PeerAuth::Certificate(_, configuration)) = &self.auth {
             let mut reloads = configuration.reloads();

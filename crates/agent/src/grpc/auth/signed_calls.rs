@@ -1,5 +1,5 @@
-//! Authorises calls that arrive through another agent. The agent that handles such a call checks it again, against the
-//! caller's signature and its own configuration.
+//! Authorises calls that arrive through another agent. The agent that handles such a call checks it
+//! again, against the caller's signature and its own configuration.
 
 use api::{
     Call, Exit, Push,
@@ -29,8 +29,8 @@ struct AuthorisedMutation {
     key: Option<KeyId>,
 }
 
-/// Checks a mutation that the agent of `proposer` submits on a caller's behalf, and replaces it with the mutation that
-/// the caller signed.
+/// Checks a mutation that the agent of `proposer` submits on a caller's behalf, and replaces it
+/// with the mutation that the caller signed.
 pub(crate) fn authorise(
     context: &Context,
     fleet: &Fleet,
@@ -39,7 +39,8 @@ pub(crate) fn authorise(
     mutation: &mut Mutation,
     warrant: Option<&Warrant>,
 ) -> Result<(), Refusal> {
-    // Skip the check in a fleet that is too old for a keyring: some host there still uses plaintext.
+    // Skip the check in a fleet that is too old for a keyring: some host there still uses
+    // plaintext.
     if !fleet.supports_keyring() {
         return Ok(());
     }
@@ -62,7 +63,10 @@ pub(crate) fn authorise(
                 None,
                 &format!("refused: {why}"),
             );
-            Err(Refusal::NotAllowed(format!("the leader, {}, refuses: {why}", context.settings.agent.host)))
+            Err(Refusal::NotAllowed(format!(
+                "the leader, {}, refuses: {why}",
+                context.settings.agent.host
+            )))
         }
     }
 }
@@ -81,26 +85,36 @@ fn check(
         ));
     }
     let Some(warrant) = warrant.filter(|_| context.trust.is_some()) else {
-        let unsigned = || format!("the call came through {proposer} without its caller's signature");
+        let unsigned =
+            || format!("the call came through {proposer} without its caller's signature");
         let why = || {
-            format!("{}; a client that cannot sign must call the leader directly, at {address}", unsigned())
+            format!(
+                "{}; a client that cannot sign must call the leader directly, at {address}",
+                unsigned()
+            )
         };
         return check_unsigned(proposer, is_voter, mutation).ok_or_else(why);
     };
-    let (signed, person) = signer(context, fleet, warrant)
-        .map_err(|why| format!("{why}; you can call the leader directly with `--agent {address}`"))?;
+    let (signed, person) = signer(context, fleet, warrant).map_err(|why| {
+        format!("{why}; you can call the leader directly with `--agent {address}`")
+    })?;
     let signed_mutation = signed.to_mutation(|push| matching_release(fleet, mutation, push));
     let signed_mutation = signed_mutation
         .ok_or_else(|| format!("{proposer} proposed a request that its caller has not signed"))?;
-    let service =
-        if let Mutation::Request { service, .. } = &signed_mutation { Some(service.as_str()) } else { None };
+    let service = if let Mutation::Request { service, .. } = &signed_mutation {
+        Some(service.as_str())
+    } else {
+        None
+    };
     person.check(signed.call.rules().role, service)?;
     for other in scope::of_mutation(&signed_mutation) {
         person.check(signed.call.rules().role, Some(other))?;
     }
-    let signed_mutation =
-        scope::with_rights(signed_mutation, |service| person.check(Role::Operator, Some(service)).is_ok());
-    let caller = Caller { ticket: Some(signed.ticket), ..Caller::new(person.auth_method, person.name) };
+    let signed_mutation = scope::with_rights(signed_mutation, |service| {
+        person.check(Role::Operator, Some(service)).is_ok()
+    });
+    let caller =
+        Caller { ticket: Some(signed.ticket), ..Caller::new(person.auth_method, person.name) };
     Ok(AuthorisedMutation {
         mutation: signed_mutation.with_default_caller(|| caller),
         identity: person.identity,
@@ -121,16 +135,24 @@ pub(crate) fn verify_forwarded(
         .ok_or_else(|| "it is not signed".to_owned())
         .and_then(|warrant| signer(context, fleet, warrant));
     let verified = verified.and_then(|verified| {
-        if verified.0.call == call { Ok(verified) } else { Err("its signature is for another call".into()) }
+        if verified.0.call == call {
+            Ok(verified)
+        } else {
+            Err("its signature is for another call".into())
+        }
     });
     verified.map_err(|why| {
-        let text = format!("{forwarder} forwarded this call, and {host} cannot verify its caller: {why}");
+        let text =
+            format!("{forwarder} forwarded this call, and {host} cannot verify its caller: {why}");
         let text = format!("{text}; call {host} directly, at {advertise}");
         let hint = format!("run it again with `--agent {advertise}`");
-        // After `UNAUTHENTICATED` a client tries its next agent, which may be this one. A recovery must never be
-        // retried automatically.
-        let code =
-            if call.rules().retry == Retry::Never { Code::PermissionDenied } else { Code::Unauthenticated };
+        // After `UNAUTHENTICATED` a client tries its next agent, which may be this one. A recovery
+        // must never be retried automatically.
+        let code = if call.rules().retry == Retry::Never {
+            Code::PermissionDenied
+        } else {
+            Code::Unauthenticated
+        };
         refusal::with_redirect(*advertise, refusal::status(code, Exit::Rejected, text, Some(&hint)))
     })
 }
@@ -150,12 +172,16 @@ fn signer(context: &Context, fleet: &Fleet, warrant: &Warrant) -> Result<(Signed
                 .into(),
         );
     }
-    let is_banned = |ban: &Ban| fleet.keyring.bans.contains_key(ban) || trust.keys.book().has_ban(ban);
+    let is_banned =
+        |ban: &Ban| fleet.keyring.bans.contains_key(ban) || trust.keys.book().has_ban(ban);
     if is_banned(&Ban::Key(signed.key)) {
         return Err(format!("key {} is banned", signed.key));
     }
-    let identity =
-        trust.credentials.verify_client(&warrant.certificates).map(Identity::Certified).or_else(|error| {
+    let identity = trust
+        .credentials
+        .verify_client(&warrant.certificates)
+        .map(Identity::Certified)
+        .or_else(|error| {
             let known = fleet.keyring.keys.get(&signed.key).filter(|known| known.is_valid(now));
             let remedy = "if the key was proven while there was no leader, run the command again";
             known
@@ -166,8 +192,13 @@ fn signer(context: &Context, fleet: &Fleet, warrant: &Warrant) -> Result<(Signed
     Ok((signed, Person::admit(&context.configuration.settings(), &identity, is_banned, now)?))
 }
 
-/// Authorises the mutations that a host may propose without a signature, as its agent or as its root user.
-fn check_unsigned(proposer: &HostId, is_voter: bool, mutation: &Mutation) -> Option<AuthorisedMutation> {
+/// Authorises the mutations that a host may propose without a signature, as its agent or as its
+/// root user.
+fn check_unsigned(
+    proposer: &HostId,
+    is_voter: bool,
+    mutation: &Mutation,
+) -> Option<AuthorisedMutation> {
     use Request::{Admit, Drain, Exclude, Include};
     let is_allowed = match mutation {
         Mutation::Request {
@@ -184,7 +215,9 @@ fn check_unsigned(proposer: &HostId, is_voter: bool, mutation: &Mutation) -> Opt
         Mutation::Request { request: Request::SetFirstPolicy { .. }, by, .. } => {
             is_voter && by.caller.as_deref() == Some(&Caller::agent(proposer))
         }
-        Mutation::LiftBan { by, .. } => is_voter && by.caller.as_deref() == Some(&Caller::loopback(proposer)),
+        Mutation::LiftBan { by, .. } => {
+            is_voter && by.caller.as_deref() == Some(&Caller::loopback(proposer))
+        }
         _ => false,
     };
     is_allowed.then(|| AuthorisedMutation {
@@ -194,19 +227,26 @@ fn check_unsigned(proposer: &HostId, is_voter: bool, mutation: &Mutation) -> Opt
     })
 }
 
-/// Whether a signature with this expiry is valid now. Tolerates a clock skew of one `LIFETIME` in either direction.
+/// Whether a signature with this expiry is valid now. Tolerates a clock skew of one `LIFETIME` in
+/// either direction.
 fn is_timely(expires_at: WallTime, now: WallTime) -> bool {
-    expires_at.0.checked_sub(now.0).is_some_and(|remaining| u128::from(remaining) <= 2 * LIFETIME.as_millis())
+    expires_at
+        .0
+        .checked_sub(now.0)
+        .is_some_and(|remaining| u128::from(remaining) <= 2 * LIFETIME.as_millis())
 }
 
-/// Returns the release in the proposed `mutation`, if it matches the source in the signed `push`. The content is not
-/// checked here, because only the agent that the client called has read it. Hosts verify it against the release id when
-/// they fetch it.
+/// Returns the release in the proposed `mutation`, if it matches the source in the signed `push`.
+/// The content is not checked here, because only the agent that the client called has read it.
+/// Hosts verify it against the release id when they fetch it.
 fn matching_release(fleet: &Fleet, mutation: &Mutation, push: &Push) -> Option<Release> {
-    let Mutation::Request { request: Request::Push { release, .. }, .. } = mutation else { return None };
+    let Mutation::Request { request: Request::Push { release, .. }, .. } = mutation else {
+        return None;
+    };
     let source = push.source.as_str();
     let targets = |service: &ServiceName| {
-        let rollouts = fleet.services.get(service).into_iter().flat_map(|known| known.rollouts.values());
+        let rollouts =
+            fleet.services.get(service).into_iter().flat_map(|known| known.rollouts.values());
         rollouts.filter_map(|rollout| rollout.target.as_ref())
     };
     let is_match = if source.contains('/') {
@@ -214,7 +254,11 @@ fn matching_release(fleet: &Fleet, mutation: &Mutation, push: &Push) -> Option<R
     } else {
         release.id.as_str() == source
             && targets(&push.service).any(|target| target.has_same_code(release))
-            && push.options.also.iter().all(|other| targets(other).any(|target| target.id == release.id))
+            && push
+                .options
+                .also
+                .iter()
+                .all(|other| targets(other).any(|target| target.id == release.id))
     };
     is_match.then(|| release.clone())
 }

@@ -1,7 +1,7 @@
 //! Streams assignments to the hosts that have no replica.
 //!
-//! One task determines which hosts a change affects. If each stream did that itself, a rollout's work would grow with
-//! the square of the fleet size.
+//! One task determines which hosts a change affects. If each stream did that itself, a rollout's
+//! work would grow with the square of the fleet size.
 
 use std::{
     collections::BTreeMap,
@@ -33,8 +33,8 @@ impl Followers {
                 let current = state.borrow_and_update().clone();
                 let is_followed = shared.notify(previous.as_deref(), &current);
                 let throttle = Throttle::after_scan(&current);
-                // Keep the state only if a stream is open: holding the `Arc` forces a copy when the next entry is
-                // applied.
+                // Keep the state only if a stream is open: holding the `Arc` forces a copy when the
+                // next entry is applied.
                 previous = Some(current).filter(|_| is_followed);
                 throttle.wait().await;
             }
@@ -46,13 +46,19 @@ impl Followers {
     /// Wakes the streams that a change affects. Returns whether any stream is open.
     fn notify(&self, previous: Option<&Fleet>, current: &Fleet) -> bool {
         let senders = self.lock();
-        let hosts =
-            previous.map_or_else(|| senders.keys().collect(), |previous| current.reassigned_since(previous));
-        hosts.into_iter().filter_map(|host| senders.get(host)).for_each(|follower| follower.send_replace(()));
+        let hosts = previous.map_or_else(
+            || senders.keys().collect(),
+            |previous| current.reassigned_since(previous),
+        );
+        hosts
+            .into_iter()
+            .filter_map(|host| senders.get(host))
+            .for_each(|follower| follower.send_replace(()));
         senders.values().any(|follower| !follower.is_closed())
     }
 
-    /// Streams a host's assignment: at once, after each change, and often enough that silence means a broken stream.
+    /// Streams a host's assignment: at once, after each change, and often enough that silence means
+    /// a broken stream.
     pub(crate) fn stream(
         &self,
         link: Link,
@@ -63,14 +69,17 @@ impl Followers {
         senders.retain(|_, follower| !follower.is_closed());
         let mut changes = senders.entry(host.clone()).or_default().subscribe();
         changes.mark_changed();
-        stream::unfold((link, relay, host, changes), |(link, relay, host, mut changes)| async move {
-            tokio::select! {
-                changed = changes.changed() => changed.ok()?,
-                () = clock::tick(STREAM_TIMEOUT / 3) => (),
-            }
-            let response = link.is_member().then(|| response(&link, &relay, &host))?;
-            Some((response, (link, relay, host, changes)))
-        })
+        stream::unfold(
+            (link, relay, host, changes),
+            |(link, relay, host, mut changes)| async move {
+                tokio::select! {
+                    changed = changes.changed() => changed.ok()?,
+                    () = clock::tick(STREAM_TIMEOUT / 3) => (),
+                }
+                let response = link.is_member().then(|| response(&link, &relay, &host))?;
+                Some((response, (link, relay, host, changes)))
+            },
+        )
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<HostId, watch::Sender<()>>> {
@@ -81,7 +90,8 @@ impl Followers {
 fn response(link: &Link, relay: &Relay, host: &HostId) -> Result<FollowResponse, Status> {
     let assignment = link.node().state().borrow().assignment(host);
     Ok(FollowResponse {
-        assignment: serde_json::to_vec(&assignment).map_err(|error| Status::internal(error.to_string()))?,
+        assignment: serde_json::to_vec(&assignment)
+            .map_err(|error| Status::internal(error.to_string()))?,
         members: link.member_addresses().iter().map(ToString::to_string).collect(),
         member_hosts: link.member_hosts().into_iter().map(String::from).collect(),
         relays: relay.is_active(),

@@ -1,4 +1,5 @@
-//! Infrastructure queries that the leader answers, so that hosts do not all repeat the same request.
+//! Infrastructure queries that the leader answers, so that hosts do not all repeat the same
+//! request.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -21,8 +22,8 @@ pub(crate) async fn target_health(
     let host: HostId = request.host.parse().map_err(malformed)?;
     let address: SocketAddr = request.address.parse().map_err(malformed)?;
     let group = &request.group;
-    // A new leader may not have the host's profile yet. The empty default falls back to the host's declared balancer.
-    // Refusing instead would make all hosts query AWS at once.
+    // A new leader may not have the host's profile yet. The empty default falls back to the host's
+    // declared balancer. Refusing instead would make all hosts query AWS at once.
     let profile = context.leadership.profile(&host).unwrap_or_default();
     if !uses_group(&membership.link.node().state().borrow(), &host, &profile, group) {
         return Err(Status::invalid_argument(format!("{host} declares no service behind {group}")));
@@ -34,10 +35,16 @@ pub(crate) async fn target_health(
     let result = groups.health(group, &target, Duration::from_millis(request.age_ms)).await;
     let (health, age) = result.map_err(|fault| match fault.kind {
         FaultKind::Throttled => Status::resource_exhausted(Chain(&fault).to_string()),
-        FaultKind::Transient | FaultKind::Permanent => Status::unavailable(Chain(&fault).to_string()),
+        FaultKind::Transient | FaultKind::Permanent => {
+            Status::unavailable(Chain(&fault).to_string())
+        }
     })?;
-    let health = serde_json::to_vec(&health).map_err(|error| Status::internal(error.to_string()))?;
-    Ok(StandingResponse { standing: health, age_ms: u64::try_from(age.as_millis()).unwrap_or(u64::MAX) })
+    let health =
+        serde_json::to_vec(&health).map_err(|error| Status::internal(error.to_string()))?;
+    Ok(StandingResponse {
+        standing: health,
+        age_ms: u64::try_from(age.as_millis()).unwrap_or(u64::MAX),
+    })
 }
 
 /// The addresses of the hosts in the inventory.
@@ -49,9 +56,13 @@ pub(crate) async fn inventory_addresses(context: &Context) -> Result<ListedRespo
 }
 
 /// Answers a query about the locations of releases.
-pub(crate) fn track(membership: &Membership, request: &TrackRequest) -> Result<TrackResponse, Status> {
+pub(crate) fn track(
+    membership: &Membership,
+    request: &TrackRequest,
+) -> Result<TrackResponse, Status> {
     let query = serde_json::from_slice(&request.query).map_err(malformed)?;
-    let answer = membership.distribution.answer(&request.host.parse().map_err(malformed)?, &query)?;
+    let answer =
+        membership.distribution.answer(&request.host.parse().map_err(malformed)?, &query)?;
     Ok(TrackResponse { answer })
 }
 
@@ -59,11 +70,12 @@ pub(super) fn malformed(error: impl std::error::Error) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
-/// Whether the host runs a service behind this target group. AWS is never queried for other target groups.
+/// Whether the host runs a service behind this target group. AWS is never queried for other target
+/// groups.
 fn uses_group(fleet: &Fleet, host: &HostId, profile: &HostProfile, group: &str) -> bool {
     let services = fleet.hosts.get(host).into_iter().flat_map(|host| &host.services);
-    let balancers =
-        services.filter_map(|(service, host_service)| profile.applied_balancer(service, host_service));
+    let balancers = services
+        .filter_map(|(service, host_service)| profile.applied_balancer(service, host_service));
     balancers.flat_map(target_groups_in).any(|(arn, _)| arn == group)
 }
 
@@ -90,7 +102,8 @@ mod tests {
                 "{host} {group}"
             );
         }
-        let applied_balancers = BTreeMap::from([("web".parse().unwrap(), "arn:aws:old at 80".to_owned())]);
+        let applied_balancers =
+            BTreeMap::from([("web".parse().unwrap(), "arn:aws:old at 80".to_owned())]);
         let h1 = "h1".parse().unwrap();
         let edited = HostProfile { applied_balancers, ..HostProfile::default() };
         assert!(uses_group(&fleet, &h1, &edited, "arn:aws:old"));

@@ -1,5 +1,5 @@
-//! The gate in front of Raft: a message may start a node here only if the forming state machine accepts the message's
-//! cluster.
+//! The gate in front of Raft: a message may start a node here only if the forming state machine
+//! accepts the message's cluster.
 
 use api::v1::{PeerRequest, PeerResponse, peer_server::Peer};
 use model::{ClusterId, HostId};
@@ -22,7 +22,8 @@ impl Gate {
     }
 
     async fn notify_forming(&self, request: &PeerRequest) -> Result<(), Status> {
-        let malformed = |field: &str| Status::invalid_argument(format!("the sender's {field} is malformed"));
+        let malformed =
+            |field: &str| Status::invalid_argument(format!("the sender's {field} is malformed"));
         let cluster: ClusterId = request.cluster.parse().map_err(|_| malformed("cluster"))?;
         let host = request.from.rsplit_once('.').map(|(host, _)| host.parse::<HostId>());
         let host = host.and_then(Result::ok).ok_or_else(|| malformed("node"))?;
@@ -39,14 +40,21 @@ impl Gate {
 
 #[tonic::async_trait]
 impl Peer for Gate {
-    async fn exchange(&self, request: Request<PeerRequest>) -> Result<Response<PeerResponse>, Status> {
-        let from = request.get_ref().from.rsplit_once('.').map_or("an unknown host", |(host, _)| host);
+    async fn exchange(
+        &self,
+        request: Request<PeerRequest>,
+    ) -> Result<Response<PeerResponse>, Status> {
+        let from =
+            request.get_ref().from.rsplit_once('.').map_or("an unknown host", |(host, _)| host);
         let principal = Principal::of(&request);
         principal.check_is_host(from)?;
         // Raft would accept any sender with a higher term as the leader.
         if let (Principal::Host(host), Some(membership)) = (&principal, self.backend.handle.get())
             && membership.link.cluster().as_str() == request.get_ref().cluster
-            && membership.link.confirmed_members().is_some_and(|members| !members.contains(&host.to_string()))
+            && membership
+                .link
+                .confirmed_members()
+                .is_some_and(|members| !members.contains(&host.to_string()))
         {
             return Err(Status::unavailable(format!("{host} is not a member of the cluster")));
         }

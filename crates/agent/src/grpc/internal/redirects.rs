@@ -29,8 +29,8 @@ pub(crate) fn not_leader(membership: &Membership) -> Status {
     redirect_status(Redirect::new(membership.link.leader(), "this agent is not the leader"))
 }
 
-/// The error from an agent that is not a Raft member, or has lost its cluster. It lists the members that this agent
-/// knows, because the caller may be a new host that knows no other agent.
+/// The error from an agent that is not a Raft member, or has lost its cluster. It lists the members
+/// that this agent knows, because the caller may be a new host that knows no other agent.
 pub(crate) fn not_member(membership: &Membership) -> Status {
     let why = "this agent is not a member of the cluster".to_owned();
     let leader = membership.link.leader().filter(|leader| *leader != membership.link.own_address());

@@ -1,12 +1,13 @@
 //! Relaying in large fleets: a member forwards its followers' calls to the leader.
 //!
-//! A connection costs the leader more memory than all its other state for a host, and each call costs a wake-up. So a
-//! host stays connected only to the member that it follows, and status reports are forwarded in batches. This puts no
-//! extra trust in members: any of them could become leader and write any entry.
+//! A connection costs the leader more memory than all its other state for a host, and each call
+//! costs a wake-up. So a host stays connected only to the member that it follows, and status
+//! reports are forwarded in batches. This puts no extra trust in members: any of them could become
+//! leader and write any entry.
 //!
-//! A member that hears from the leader but cannot call it stops relaying, and its hosts call the leader directly. That
-//! also covers a leader of an older release. Relaying continues during an election; otherwise every host would connect
-//! to every member.
+//! A member that hears from the leader but cannot call it stops relaying, and its hosts call the
+//! leader directly. That also covers a leader of an older release. Relaying continues during an
+//! election; otherwise every host would connect to every member.
 
 use std::{
     collections::BTreeMap,
@@ -31,19 +32,21 @@ use crate::tasks::Tasks;
 
 /// How long status reports are collected for one batch.
 const BATCH_INTERVAL: Duration = Duration::from_millis(250);
-/// The timeout for delivering a batch. It is long, because after a failure hosts connect to the leader directly, which
-/// would add load to a leader that is merely busy.
+/// The timeout for delivering a batch. It is long, because after a failure hosts connect to the
+/// leader directly, which would add load to a leader that is merely busy.
 const BATCH_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long batches may fail before relaying stops. If the leader refuses the batches, hosts switch to calling it
-/// directly before they count as silent. If the calls hang instead, hosts may briefly count as silent first.
+/// How long batches may fail before relaying stops. If the leader refuses the batches, hosts switch
+/// to calling it directly before they count as silent. If the calls hang instead, hosts may briefly
+/// count as silent first.
 const FAILURE_GRACE: Duration = Duration::from_secs(1);
 /// The timeout for a host's forwarded call. The host retries.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(2);
-/// The limit of reports in flight to the leader. All hosts report at once that they have staged, and each call takes
-/// memory on the leader. Also, h2 closes a connection on which more than 20 calls are cancelled before they are read.
+/// The limit of reports in flight to the leader. All hosts report at once that they have staged,
+/// and each call takes memory on the leader. Also, h2 closes a connection on which more than 20
+/// calls are cancelled before they are read.
 const MAX_REPORTS_IN_FLIGHT: usize = 16;
-/// The largest status report in a batch. Without a limit, one host could make the batch too large for the leader, and
-/// all other hosts would count as silent.
+/// The largest status report in a batch. Without a limit, one host could make the batch too large
+/// for the leader, and all other hosts would count as silent.
 pub(crate) const MAX_STATUS_BYTES: usize = 32 << 10;
 
 /// Forwards other hosts' calls to the leader. Clones share it.
@@ -91,7 +94,8 @@ impl Relay {
     pub(crate) fn is_active(&self) -> bool {
         let streak = self.lock().streak;
         // An agent that has just started may be partitioned without knowing it yet.
-        let has_seen_leader = self.0.link.node().last_leader_contact().is_some() || self.0.link.is_leader();
+        let has_seen_leader =
+            self.0.link.node().last_leader_contact().is_some() || self.0.link.is_leader();
         self.is_wanted() && has_seen_leader && !streak.is_some_and(|streak| self.is_cut_off(streak))
     }
 
@@ -114,7 +118,8 @@ impl Relay {
         }
     }
 
-    /// Forwards a report. If the leader refuses it or is unreachable, the host is redirected to the leader.
+    /// Forwards a report. If the leader refuses it or is unreachable, the host is redirected to the
+    /// leader.
     pub(crate) async fn report(
         &self,
         request: ProposeRequest,
@@ -140,12 +145,16 @@ impl Relay {
     where
         F: Future<Output = Result<T, Status>>,
     {
-        let leader = self.0.link.leader().ok_or_else(|| Status::failed_precondition("no leader is known"))?;
+        let leader = self
+            .0
+            .link
+            .leader()
+            .ok_or_else(|| Status::failed_precondition("no leader is known"))?;
         with_timeout(FORWARD_TIMEOUT, forward(self.client(leader))).await
     }
 
-    /// Sends batches until the queue is empty. After a failure it keeps sending empty batches, to detect when delivery
-    /// works again.
+    /// Sends batches until the queue is empty. After a failure it keeps sending empty batches, to
+    /// detect when delivery works again.
     async fn send_batches(self) {
         loop {
             sleep(BATCH_INTERVAL).await;
@@ -163,7 +172,8 @@ impl Relay {
             let cluster = self.0.link.cluster().to_string();
             let request = RelaySightingsRequest { version: VERSION, cluster, sightings };
             let started = Instant::now();
-            let answer = with_timeout(BATCH_TIMEOUT, self.client(leader).relay_sightings(request)).await;
+            let answer =
+                with_timeout(BATCH_TIMEOUT, self.client(leader).relay_sightings(request)).await;
             self.record_delivery(leader, started, answer.err());
         }
     }
@@ -186,8 +196,8 @@ impl Relay {
         self.lock().streak = Some(streak);
     }
 
-    /// Whether this member hears from the leader but cannot call it: the leader's Raft messages were still arriving
-    /// `FAILURE_GRACE` after batches began to fail.
+    /// Whether this member hears from the leader but cannot call it: the leader's Raft messages
+    /// were still arriving `FAILURE_GRACE` after batches began to fail.
     fn is_cut_off(&self, streak: FailureStreak) -> bool {
         let link = &self.0.link;
         link.leader() == Some(streak.leader)

@@ -8,10 +8,11 @@ use std::{
 
 use api::v1::{
     CheckDefinitionRequest, CheckDefinitionResponse, DroppedFoldersRequest, DroppedFoldersResponse,
-    FollowRequest, FollowResponse, FormRequest, FormResponse, HoldsRequest, HoldsResponse, HostLogsRequest,
-    KeysRequest, KeysResponse, ListedRequest, ListedResponse, LogsResponse, ProposeRequest, ProposeResponse,
-    RelaySightingsRequest, RelaySightingsResponse, SightRequest, SightResponse, StandingRequest,
-    StandingResponse, SucceedRequest, SucceedResponse, TrackRequest, TrackResponse, agent_server::Agent,
+    FollowRequest, FollowResponse, FormRequest, FormResponse, HoldsRequest, HoldsResponse,
+    HostLogsRequest, KeysRequest, KeysResponse, ListedRequest, ListedResponse, LogsResponse,
+    ProposeRequest, ProposeResponse, RelaySightingsRequest, RelaySightingsResponse, SightRequest,
+    SightResponse, StandingRequest, StandingResponse, SucceedRequest, SucceedResponse,
+    TrackRequest, TrackResponse, agent_server::Agent,
 };
 use model::{
     HostId,
@@ -99,7 +100,8 @@ impl InternalService {
             .filter(|relay| may_relay && !membership.link.is_leader() && relay.is_active())
     }
 
-    /// Records a status report. Returns whether this agent is the leader; otherwise the report has no effect.
+    /// Records a status report. Returns whether this agent is the leader; otherwise the report has
+    /// no effect.
     fn record_status(&self, sighting: &SightRequest, key: Option<KeyId>) -> Result<bool, Status> {
         let host: HostId = sighting
             .host
@@ -117,7 +119,12 @@ impl InternalService {
                 ca: expiry(sighting.ca_expires_ms),
             }
             .near(),
-            signed_services: sighting.signed_services.iter().take(MAX_SIGNED_SERVICES).cloned().collect(),
+            signed_services: sighting
+                .signed_services
+                .iter()
+                .take(MAX_SIGNED_SERVICES)
+                .cloned()
+                .collect(),
             notify_targets: HostProfile::bounded_targets(&sighting.notify_targets),
             applied_balancers: HostProfile::bounded_balancers(&sighting.applied_balancers),
             variables: HostProfile::bounded_variables(&sighting.variables),
@@ -137,7 +144,8 @@ impl InternalService {
         )))
     }
 
-    /// The hosts in this host's inventory. Empty for a shared inventory, whose rate limit applies to all hosts together.
+    /// The hosts in this host's inventory. Empty for a shared inventory, whose rate limit applies
+    /// to all hosts together.
     async fn local_inventory(&self) -> Vec<String> {
         let inventory = &self.backend.handle.context().inventory;
         let listed = if inventory.is_shared() { None } else { inventory.list().await.ok() };
@@ -160,22 +168,27 @@ fn malformed(field: &str, error: &serde_json::Error) -> Status {
 
 #[tonic::async_trait]
 impl Agent for InternalService {
-    async fn propose(&self, request: Request<ProposeRequest>) -> Result<Response<ProposeResponse>, Status> {
+    async fn propose(
+        &self,
+        request: Request<ProposeRequest>,
+    ) -> Result<Response<ProposeResponse>, Status> {
         let principal = Principal::of(&request);
         let request = request.into_inner();
         let membership = self.membership(request.version, &request.cluster)?;
-        let mut command: Command =
-            serde_json::from_slice(&request.command).map_err(|error| malformed("command", &error))?;
-        let reporter = if let Mutation::Report { host, .. } = &command.mutation { Some(host) } else { None };
+        let mut command: Command = serde_json::from_slice(&request.command)
+            .map_err(|error| malformed("command", &error))?;
+        let reporter =
+            if let Mutation::Report { host, .. } = &command.mutation { Some(host) } else { None };
         // A member that relays a report has already checked its sender.
-        let relayed =
-            reporter.filter(|_| !request.may_relay && self.relay(&membership).may_relay(&principal));
+        let relayed = reporter
+            .filter(|_| !request.may_relay && self.relay(&membership).may_relay(&principal));
         check_proposer(
             &relayed.cloned().map_or_else(|| principal.clone(), Principal::Host),
             &command,
             &membership,
         )?;
-        if let Some(relay) = self.active_relay(&membership, request.may_relay && reporter.is_some()) {
+        if let Some(relay) = self.active_relay(&membership, request.may_relay && reporter.is_some())
+        {
             let request = ProposeRequest { may_relay: false, ..request };
             return relay.report(request).await.map_err(redirect_status);
         }
@@ -190,7 +203,8 @@ impl Agent for InternalService {
             && command.mutation.by().is_some()
             && !is_restore_by_member(&command.mutation, proposer, &membership)
         {
-            // Only the leader checks roles. A new leader has the whole keyring once a quorum has confirmed it.
+            // Only the leader checks roles. A new leader has the whole keyring once a quorum has
+            // confirmed it.
             self.check_is_leader(&membership)?;
             let is_voter = membership.link.voter_hosts().contains(proposer);
             allowed = signed_calls::authorise(
@@ -204,19 +218,28 @@ impl Agent for InternalService {
         }
         let (revision, reply) = match allowed {
             Ok(()) => {
-                // Drop the snapshot before waiting, or each pending call would keep a copy of the fleet state alive.
+                // Drop the snapshot before waiting, or each pending call would keep a copy of the
+                // fleet state alive.
                 drop(fleet);
-                membership.link.propose_locally(&command, COMMIT_TIMEOUT).await.map_err(redirect_status)?
+                membership
+                    .link
+                    .propose_locally(&command, COMMIT_TIMEOUT)
+                    .await
+                    .map_err(redirect_status)?
             }
             Err(refused) => (fleet.revision, Reply::Refused(refused)),
         };
-        let reply = serde_json::to_vec(&reply).map_err(|error| Status::internal(error.to_string()))?;
+        let reply =
+            serde_json::to_vec(&reply).map_err(|error| Status::internal(error.to_string()))?;
         Ok(Response::new(ProposeResponse { revision: revision.0, reply }))
     }
 
     type FollowStream = Pin<Box<dyn Stream<Item = Result<FollowResponse, Status>> + Send>>;
 
-    async fn follow(&self, request: Request<FollowRequest>) -> Result<Response<Self::FollowStream>, Status> {
+    async fn follow(
+        &self,
+        request: Request<FollowRequest>,
+    ) -> Result<Response<Self::FollowStream>, Status> {
         Principal::of(&request).check_is_host(&request.get_ref().host)?;
         let FollowRequest { version, cluster, host } = request.into_inner();
         let membership = self.membership(version, &cluster)?;
@@ -237,7 +260,10 @@ impl Agent for InternalService {
     }
 
     /// Receives a host's status report.
-    async fn sight(&self, request: Request<SightRequest>) -> Result<Response<SightResponse>, Status> {
+    async fn sight(
+        &self,
+        request: Request<SightRequest>,
+    ) -> Result<Response<SightResponse>, Status> {
         Principal::of(&request).check_is_host(&request.get_ref().host)?;
         let key = request.extensions().get::<RemoteEnd>().and_then(|remote| remote.auth.key());
         let sighting = request.into_inner();
@@ -254,7 +280,8 @@ impl Agent for InternalService {
         let fits = sighting.sightings.len() + texts.sum::<usize>() <= MAX_STATUS_BYTES;
         if let Some(relay) = self.active_relay(&membership, sighting.may_relay && fits) {
             relay.enqueue(sighting);
-            let leader = membership.link.leader().map(|leader| leader.to_string()).unwrap_or_default();
+            let leader =
+                membership.link.leader().map(|leader| leader.to_string()).unwrap_or_default();
             return Ok(Response::new(SightResponse { leader: Some(leader) }));
         }
         if self.record_status(&sighting, key)? {
@@ -307,7 +334,10 @@ impl Agent for InternalService {
     }
 
     /// Returns the addresses in the leader's inventory.
-    async fn listed(&self, request: Request<ListedRequest>) -> Result<Response<ListedResponse>, Status> {
+    async fn listed(
+        &self,
+        request: Request<ListedRequest>,
+    ) -> Result<Response<ListedResponse>, Status> {
         let request = request.into_inner();
         let membership = self.membership(request.version, &request.cluster)?;
         if let Some(relay) = self.active_relay(&membership, request.may_relay) {
@@ -315,7 +345,9 @@ impl Agent for InternalService {
             return relay.forward(|mut leader| async move { leader.listed(request).await }).await;
         }
         self.check_is_leader(&membership)?;
-        super::leader_queries::inventory_addresses(self.backend.handle.context()).await.map(Response::new)
+        super::leader_queries::inventory_addresses(self.backend.handle.context())
+            .await
+            .map(Response::new)
     }
 
     async fn dropped_folders(
@@ -326,7 +358,9 @@ impl Agent for InternalService {
         self.membership(request.version, &request.cluster)?;
         let service = service_name(&request.service)?;
         let state = &self.backend.handle.context().settings.agent.state_dir;
-        Ok(Response::new(atomicfile::blocking(|| dropped_folders::list_local(state, &service, &request))))
+        Ok(Response::new(atomicfile::blocking(|| {
+            dropped_folders::list_local(state, &service, &request)
+        })))
     }
 
     async fn check_definition(
@@ -338,7 +372,10 @@ impl Agent for InternalService {
         host_checks::check_local(self.backend.handle.context(), request).await.map(Response::new)
     }
 
-    async fn track(&self, request: Request<TrackRequest>) -> Result<Response<TrackResponse>, Status> {
+    async fn track(
+        &self,
+        request: Request<TrackRequest>,
+    ) -> Result<Response<TrackResponse>, Status> {
         let principal = Principal::of(&request);
         let request = request.into_inner();
         let membership = self.membership(request.version, &request.cluster)?;
@@ -361,13 +398,15 @@ impl Agent for InternalService {
         };
         let KeysRequest { version, cluster, question } = request.into_inner();
         let membership = self.membership(version, &cluster)?;
-        let question = serde_json::from_slice(&question).map_err(|error| malformed("query", &error))?;
+        let question =
+            serde_json::from_slice(&question).map_err(|error| malformed("query", &error))?;
         let answer = trust
             .keys
             .answer(&membership.link, &caller, &question)
             .await
             .ok_or_else(|| not_leader(&membership))?;
-        let answer = serde_json::to_vec(&answer).map_err(|error| Status::internal(error.to_string()))?;
+        let answer =
+            serde_json::to_vec(&answer).map_err(|error| Status::internal(error.to_string()))?;
         Ok(Response::new(KeysResponse { answer }))
     }
 
@@ -381,7 +420,9 @@ impl Agent for InternalService {
         let membership = self.membership(version, &cluster)?;
         if membership.link.host().as_str() != host {
             let ours = membership.link.host();
-            return Err(Status::failed_precondition(format!("this agent runs on {ours}, not on {host}")));
+            return Err(Status::failed_precondition(format!(
+                "this agent runs on {ours}, not on {host}"
+            )));
         }
         Ok(Response::new(crate::grpc::public::logs::this_host(&self.backend, request)?))
     }
@@ -396,16 +437,25 @@ impl Agent for InternalService {
         principal.check_is_host(query.from.host.as_str())?;
         let (reply, answer) = oneshot::channel();
         let closed = || Status::unavailable("this agent is stopping");
-        self.backend.requests.send(FormingRequest::Question(query, reply)).await.map_err(|_| closed())?;
+        self.backend
+            .requests
+            .send(FormingRequest::Question(query, reply))
+            .await
+            .map_err(|_| closed())?;
+        let answer = answer
+            .await
+            .map_err(|_| Status::unavailable("this agent dropped the forming request"))?;
         let answer =
-            answer.await.map_err(|_| Status::unavailable("this agent dropped the forming request"))?;
-        let answer = serde_json::to_vec(&answer).map_err(|error| Status::internal(error.to_string()))?;
+            serde_json::to_vec(&answer).map_err(|error| Status::internal(error.to_string()))?;
         let listed = if wants_list { self.local_inventory().await } else { Vec::new() };
         Ok(Response::new(FormResponse { answer, listed }))
     }
 
     /// Describes this agent's copy of the replicated state, for a recovery.
-    async fn holds(&self, request: Request<HoldsRequest>) -> Result<Response<HoldsResponse>, Status> {
+    async fn holds(
+        &self,
+        request: Request<HoldsRequest>,
+    ) -> Result<Response<HoldsResponse>, Status> {
         let HoldsRequest { version, cluster, name } = request.into_inner();
         check_version(version)?;
         self.check_name(&name)?;
@@ -413,7 +463,10 @@ impl Agent for InternalService {
     }
 
     /// Receives the notice that a recovered cluster has replaced this agent's.
-    async fn succeed(&self, request: Request<SucceedRequest>) -> Result<Response<SucceedResponse>, Status> {
+    async fn succeed(
+        &self,
+        request: Request<SucceedRequest>,
+    ) -> Result<Response<SucceedResponse>, Status> {
         let SucceedRequest { version, name, succession, members } = request.into_inner();
         check_version(version)?;
         self.check_name(&name)?;

@@ -51,7 +51,8 @@ impl Transfer for TransferService {
 
     async fn secrets(&self, request: Request<v1::SecretValues>) -> RpcResult<v1::SecretValues> {
         require_private(&request)?;
-        let caller = if let Principal::Host(host) = Principal::of(&request) { Some(host) } else { None };
+        let caller =
+            if let Principal::Host(host) = Principal::of(&request) { Some(host) } else { None };
         let link = &self.membership()?.link;
         transfer::answer(self.0.context(), link, caller.as_ref(), request.into_inner())
             .await

@@ -1,7 +1,9 @@
-//! Accepts connections, and limits their number so that the agent always has file descriptors for its own work.
+//! Accepts connections, and limits their number so that the agent always has file descriptors for
+//! its own work.
 
 use std::{
-    fs, io, net::SocketAddr, os::unix::fs::PermissionsExt as _, path::Path, sync::Arc, time::Duration,
+    fs, io, net::SocketAddr, os::unix::fs::PermissionsExt as _, path::Path, sync::Arc,
+    time::Duration,
 };
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -28,7 +30,8 @@ const MAX_OPEN_FILES: u64 = 65_536;
 const MAX_LOCAL_CONNECTIONS: usize = 64;
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Raises this process's open file limit as far as allowed. Returns the previous limit, which child processes must get.
+/// Raises this process's open file limit as far as allowed. Returns the previous limit, which child
+/// processes must get.
 pub(crate) fn raise_open_files() -> Option<u64> {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let before = current?;
@@ -41,8 +44,8 @@ pub(crate) fn raise_open_files() -> Option<u64> {
     Some(before)
 }
 
-/// Undoes [`raise_open_files`] before the agent re-executes itself, so that the new agent's child processes get the
-/// original limit.
+/// Undoes [`raise_open_files`] before the agent re-executes itself, so that the new agent's child
+/// processes get the original limit.
 pub(crate) fn lower_open_files(before: Option<u64>) {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     if let Some(before) = before
@@ -59,7 +62,8 @@ pub(crate) fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     TcpListener::from_std(listener)
 }
 
-/// Binds the Unix socket, which only the agent's user and root can open. Removes a socket left by an earlier run.
+/// Binds the Unix socket, which only the agent's user and root can open. Removes a socket left by
+/// an earlier run.
 pub(crate) fn bind_local(path: &Path) -> io::Result<UnixListener> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -77,9 +81,11 @@ pub(crate) fn accept(
     acceptor: Acceptor,
 ) -> impl Stream<Item = io::Result<Connection>> {
     let files = getrlimit(Resource::Nofile).current.unwrap_or(MAX_OPEN_FILES);
-    let limit =
-        files.saturating_sub(RESERVED_FILES).clamp(CONNECTION_LIMIT_RANGE.0, CONNECTION_LIMIT_RANGE.1);
-    let permits = Arc::new(Semaphore::new(usize::try_from(limit).unwrap_or(Semaphore::MAX_PERMITS)));
+    let limit = files
+        .saturating_sub(RESERVED_FILES)
+        .clamp(CONNECTION_LIMIT_RANGE.0, CONNECTION_LIMIT_RANGE.1);
+    let permits =
+        Arc::new(Semaphore::new(usize::try_from(limit).unwrap_or(Semaphore::MAX_PERMITS)));
     let (sender, stream) = mpsc::channel(1);
     tokio::spawn(async move {
         tokio::select! {
@@ -127,8 +133,13 @@ async fn accept_tcp(
     }
 }
 
-/// The Unix socket has its own limit, so that the host's administrator can connect while TCP connections are exhausted.
-async fn accept_local(listener: Option<UnixListener>, acceptor: &Acceptor, sender: &ConnectionSender) {
+/// The Unix socket has its own limit, so that the host's administrator can connect while TCP
+/// connections are exhausted.
+async fn accept_local(
+    listener: Option<UnixListener>,
+    acceptor: &Acceptor,
+    sender: &ConnectionSender,
+) {
     let Some(listener) = listener else { return std::future::pending().await };
     let permits = Arc::new(Semaphore::new(MAX_LOCAL_CONNECTIONS));
     loop {

@@ -53,7 +53,8 @@ pub(crate) struct Acceptor {
 }
 
 impl Acceptor {
-    /// Prepares a TCP connection for serving. Returns `None` if the handshake fails or the handshake limit is reached.
+    /// Prepares a TCP connection for serving. Returns `None` if the handshake fails or the
+    /// handshake limit is reached.
     pub(crate) async fn receive(
         &self,
         stream: TcpStream,
@@ -73,11 +74,15 @@ impl Acceptor {
             Some(credentials) => self.handshake(stream, credentials, is_fleet_address).await?,
             None => authenticate_account(stream).await?,
         };
-        let why = if let Principal::Unauthenticated(why) = auth.principal() { Some(why) } else { None };
+        let why =
+            if let Principal::Unauthenticated(why) = auth.principal() { Some(why) } else { None };
         if let Some(why) = why.as_ref().filter(|_| self.handshake_limits.should_log()) {
             info!(%address, %why, "refused an unauthenticated caller");
-            let subject =
-                Subject { caller: Caller::from_address(address), identity: String::new(), key: auth.key() };
+            let subject = Subject {
+                caller: Caller::from_address(address),
+                identity: String::new(),
+                key: auth.key(),
+            };
             subject.write_line("Connect", None, None, &format!("refused: {why}"));
         }
         let deadline = why.is_some().then(|| Box::pin(sleep(UNAUTHENTICATED_TIMEOUT)));
@@ -96,11 +101,15 @@ impl Acceptor {
         let accepted = tls::accept(stream, credentials).await;
         let (wire, certificate) =
             accepted.inspect_err(|error| debug!(%address, %error, "TLS handshake failed")).ok()?;
-        if let Some((host, expiry)) = certificate.as_ref().and_then(tls::ClientCertificate::expired_host) {
+        if let Some((host, expiry)) =
+            certificate.as_ref().and_then(tls::ClientCertificate::expired_host)
+        {
             self.leadership.record_expired(host, expiry);
         }
         let auth = match certificate {
-            Some(certificate) => PeerAuth::Certificate(Arc::new(certificate), self.configuration.clone()),
+            Some(certificate) => {
+                PeerAuth::Certificate(Arc::new(certificate), self.configuration.clone())
+            }
             None if self.configuration.settings().transport.insecure && is_fleet_address => {
                 PeerAuth::Address(credentials.clone())
             }
@@ -110,10 +119,17 @@ impl Acceptor {
     }
 
     /// Prepares a connection on the agent's Unix socket for serving.
-    pub(crate) fn receive_local(&self, stream: UnixStream, permit: OwnedSemaphorePermit) -> Connection {
+    pub(crate) fn receive_local(
+        &self,
+        stream: UnixStream,
+        permit: OwnedSemaphorePermit,
+    ) -> Connection {
         let is_admin = stream.peer_cred().is_ok_and(|peer| is_admin(peer.uid()));
-        let auth =
-            if self.credentials.is_some() { PeerAuth::Root { is_admin } } else { PeerAuth::NotRequired };
+        let auth = if self.credentials.is_some() {
+            PeerAuth::Root { is_admin }
+        } else {
+            PeerAuth::NotRequired
+        };
         let tcp = TcpConnectInfo { local_addr: None, remote_addr: None };
         Connection::new(Either::Right(stream), tcp, auth, permit)
     }
@@ -125,7 +141,10 @@ async fn authenticate_account(stream: TcpStream) -> Option<(Wire, PeerAuth)> {
     let local = stream.local_addr().ok()?;
     let uid = tokio::task::spawn_blocking(move || checks::owner_of(peer, local)).await.ok()?;
     let is_admin = uid.is_some_and(is_admin);
-    Some((Wire::Plain(stream), if is_admin { PeerAuth::NotRequired } else { PeerAuth::OtherAccount }))
+    Some((
+        Wire::Plain(stream),
+        if is_admin { PeerAuth::NotRequired } else { PeerAuth::OtherAccount },
+    ))
 }
 
 /// Whether the account is root or the agent's own user.
@@ -159,8 +178,10 @@ impl Connection {
 
     /// Also checked on writes, so that a client cannot keep the connection open by not reading.
     fn check_deadline(&mut self, context: &mut Context<'_>) -> io::Result<()> {
-        let is_expired =
-            self.deadline.as_mut().is_some_and(|deadline| deadline.as_mut().poll(context).is_ready());
+        let is_expired = self
+            .deadline
+            .as_mut()
+            .is_some_and(|deadline| deadline.as_mut().poll(context).is_ready());
         if is_expired { Err(io::ErrorKind::TimedOut.into()) } else { self.liveness.check(context) }
     }
 }
@@ -180,9 +201,11 @@ impl AsyncRead for Connection {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         self.check_deadline(context)?;
-        // An expired key or certificate closes its streams. The client reconnects, and either proves another key or
-        // learns why it is refused.
-        if self.deadline.is_none() && matches!(self.remote.auth.principal(), Principal::Unauthenticated(_)) {
+        // An expired key or certificate closes its streams. The client reconnects, and either
+        // proves another key or learns why it is refused.
+        if self.deadline.is_none()
+            && matches!(self.remote.auth.principal(), Principal::Unauthenticated(_))
+        {
             return Poll::Ready(Err(io::ErrorKind::PermissionDenied.into()));
         }
         let filled = buffer.filled().len();

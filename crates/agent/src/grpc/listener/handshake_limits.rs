@@ -32,15 +32,19 @@ pub(crate) struct Permit {
 }
 
 impl HandshakeLimits {
-    /// Returns a permit for this address, unless a limit is reached. Fleet hosts have reserved capacity.
+    /// Returns a permit for this address, unless a limit is reached. Fleet hosts have reserved
+    /// capacity.
     pub(crate) fn acquire(&self, address: IpAddr, is_host: bool) -> Option<Permit> {
         // A local program can connect from millions of loopback addresses, so they share one count.
         let is_local = address.is_loopback() && !is_host;
         let key @ (is_host, _) =
             if is_local { (true, Ipv4Addr::LOCALHOST.into()) } else { (is_host, network(address)) };
         let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
-        let outside_fleet =
-            counts.iter().filter(|((is_host, _), _)| !is_host).map(|(_, count)| count).sum::<usize>();
+        let outside_fleet = counts
+            .iter()
+            .filter(|((is_host, _), _)| !is_host)
+            .map(|(_, count)| count)
+            .sum::<usize>();
         if !is_host && outside_fleet >= MAX_TOTAL {
             return None;
         }
@@ -93,7 +97,8 @@ mod tests {
         let limits = HandshakeLimits::default();
         let [one, neighbour, other] =
             ["2001:db8::1", "2001:db8::2", "10.0.0.9"].map(|text| text.parse().unwrap());
-        let mut permits: Vec<_> = (0..MAX_PER_ADDRESS).map(|_| limits.acquire(one, false).unwrap()).collect();
+        let mut permits: Vec<_> =
+            (0..MAX_PER_ADDRESS).map(|_| limits.acquire(one, false).unwrap()).collect();
         assert!(limits.acquire(neighbour, false).is_none(), "addresses in one /64 share a limit");
         assert!(limits.acquire(other, false).is_some());
         permits.pop();
@@ -106,7 +111,8 @@ mod tests {
     fn loopback_addresses_share_one_separate_limit() {
         let limits = HandshakeLimits::default();
         let local = (0x7f00_0002..).take(MAX_PER_FLEET_ADDRESS + 1).map(Ipv4Addr::from_bits);
-        let permits: Vec<_> = local.filter_map(|address| limits.acquire(address.into(), false)).collect();
+        let permits: Vec<_> =
+            local.filter_map(|address| limits.acquire(address.into(), false)).collect();
         assert_eq!(permits.len(), MAX_PER_FLEET_ADDRESS);
         assert!(limits.acquire("10.9.9.9".parse().unwrap(), false).is_some());
     }
@@ -114,8 +120,9 @@ mod tests {
     #[test]
     fn the_total_is_limited_except_for_fleet_hosts() {
         let limits = HandshakeLimits::default();
-        let address =
-            |number: usize| IpAddr::from([10, 0, 0, u8::try_from(number / MAX_PER_ADDRESS).unwrap()]);
+        let address = |number: usize| {
+            IpAddr::from([10, 0, 0, u8::try_from(number / MAX_PER_ADDRESS).unwrap()])
+        };
         let permits: Vec<_> =
             (0..MAX_TOTAL).map(|number| limits.acquire(address(number), false).unwrap()).collect();
         let other = "10.9.9.9".parse().unwrap();

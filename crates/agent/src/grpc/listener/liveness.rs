@@ -1,9 +1,9 @@
 //! Detects that the remote end of a connection is gone.
 //!
-//! The server pings every connection, and closes those that stay silent. The exception is a connection that carries an
-//! operator's `run` command: its client may merely be suspended (Ctrl-Z), so the connection stays open for as long as
-//! the client's kernel responds. HTTP/2's own ping timeout cannot make that exception, because it applies to the whole
-//! server.
+//! The server pings every connection, and closes those that stay silent. The exception is a
+//! connection that carries an operator's `run` command: its client may merely be suspended
+//! (Ctrl-Z), so the connection stays open for as long as the client's kernel responds. HTTP/2's own
+//! ping timeout cannot make that exception, because it applies to the whole server.
 
 use std::{
     io,
@@ -27,12 +27,15 @@ use tracing::debug;
 
 /// The silence after which the server sends a ping, and also the time to answer it.
 pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(5);
-/// The remote machine counts as gone after this many unanswered TCP packets in a row, or about 25 s of retransmissions.
+/// The remote machine counts as gone after this many unanswered TCP packets in a row, or about 25 s
+/// of retransmissions.
 const UNANSWERED_LIMIT: u32 = 7;
 
-/// Makes the kernel probe an idle connection. HTTP/2 pings are not enough, because they stop while one is unanswered.
+/// Makes the kernel probe an idle connection. HTTP/2 pings are not enough, because they stop while
+/// one is unanswered.
 ///
-/// `TCP_USER_TIMEOUT` is not set, because it also closes a connection whose suspended client has a full buffer.
+/// `TCP_USER_TIMEOUT` is not set, because it also closes a connection whose suspended client has a
+/// full buffer.
 pub(super) fn enable_tcp_keepalive(stream: &TcpStream) -> io::Result<()> {
     let keepalive = TcpKeepalive::new()
         .with_time(2 * PING_INTERVAL)
@@ -46,8 +49,8 @@ pub(super) fn enable_tcp_keepalive(stream: &TcpStream) -> io::Result<()> {
 pub(crate) struct Suspendable(Arc<AtomicBool>);
 
 impl Suspendable {
-    /// Allows the client to be suspended for the rest of the connection. This is not undone when the command ends,
-    /// because the client may still have to read its last output and result.
+    /// Allows the client to be suspended for the rest of the connection. This is not undone when
+    /// the command ends, because the client may still have to read its last output and result.
     pub(crate) fn allow(&self) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -63,8 +66,8 @@ pub(super) struct Liveness {
     tcp: TcpConnectInfo,
     /// `None` until the first bytes arrive, because pings only start after the HTTP/2 handshake.
     timer: Option<Pin<Box<Sleep>>>,
-    /// The number of ping intervals without incoming data. Counting ticks instead of measuring time ensures that a
-    /// pause of this process is not blamed on the remote end.
+    /// The number of ping intervals without incoming data. Counting ticks instead of measuring
+    /// time ensures that a pause of this process is not blamed on the remote end.
     silent_intervals: u32,
     /// Asks the kernel whether the remote machine is gone.
     lookup: Option<JoinHandle<bool>>,
@@ -92,12 +95,14 @@ impl Liveness {
                 && self.suspendable.is_allowed()
                 && let Some((local, peer)) = self.tcp.local_addr.zip(self.tcp.remote_addr)
             {
-                let is_gone = move || Some(UNANSWERED_LIMIT) <= host::checks::unanswered_packets(local, peer);
+                let is_gone =
+                    move || Some(UNANSWERED_LIMIT) <= host::checks::unanswered_packets(local, peer);
                 self.lookup.get_or_insert_with(|| tokio::task::spawn_blocking(is_gone));
             }
         }
         let mut is_gone = self.silent_intervals > 1 && !self.suspendable.is_allowed();
-        if let Some(Poll::Ready(result)) = self.lookup.as_mut().map(|it| Pin::new(it).poll(context)) {
+        if let Some(Poll::Ready(result)) = self.lookup.as_mut().map(|it| Pin::new(it).poll(context))
+        {
             self.lookup = None;
             is_gone |= result.unwrap_or(false);
         }
@@ -125,7 +130,8 @@ mod tests {
     }
 
     async fn closes_within(liveness: &mut Liveness, seconds: u64) -> bool {
-        let closed = poll_fn(|context| liveness.check(context).map_or(Poll::Ready(()), |()| Poll::Pending));
+        let closed =
+            poll_fn(|context| liveness.check(context).map_or(Poll::Ready(()), |()| Poll::Pending));
         timeout(Duration::from_secs(seconds), closed).await.is_ok()
     }
 

@@ -1,5 +1,5 @@
-//! The calls for managing bans. Bans are enforced where callers are identified: in `auth::principal`,
-//! `auth::signed_calls` and the `tls` crate.
+//! The calls for managing bans. Bans are enforced where callers are identified: in
+//! `auth::principal`, `auth::signed_calls` and the `tls` crate.
 
 use api::{Call, Stale, refusal, v1};
 use model::fleet::{Ban, BanRecord, Fleet, Operator, Rollout};
@@ -48,12 +48,17 @@ impl Dispatcher {
         &self,
         incoming: Incoming<v1::ListBansRequest>,
     ) -> Result<v1::ListBansResponse, Status> {
-        let forward = async |mut agent: Client, request| Ok(agent.list_bans(request).await?.into_inner());
+        let forward =
+            async |mut agent: Client, request| Ok(agent.list_bans(request).await?.into_inner());
         self.route(&incoming, forward, async |membership, source| {
             let fleet = membership.link.node().state().borrow().clone();
             let (stale, stale_reason, missing) = Stale::fields(source.into_parts().1);
-            let bans =
-                fleet.keyring.bans.iter().map(|(ban, record)| self.describe(&fleet, ban, record)).collect();
+            let bans = fleet
+                .keyring
+                .bans
+                .iter()
+                .map(|(ban, record)| self.describe(&fleet, ban, record))
+                .collect();
             let answered_by = membership.link.host().to_string();
             Ok(v1::ListBansResponse {
                 bans,
@@ -70,8 +75,13 @@ impl Dispatcher {
     fn describe(&self, fleet: &Fleet, ban: &Ban, record: &BanRecord) -> v1::Ban {
         let (kind, name, note) = match ban {
             Ban::Person(name) => {
-                let role =
-                    self.context().configuration.settings().people.get(name).map(|it| it.role.to_string());
+                let role = self
+                    .context()
+                    .configuration
+                    .settings()
+                    .people
+                    .get(name)
+                    .map(|it| it.role.to_string());
                 ("person", name.clone(), role.unwrap_or_else(|| "not in `people`".into()))
             }
             Ban::Host(host) => {
@@ -117,7 +127,9 @@ fn pending(fleet: &Fleet, person: &str) -> Vec<String> {
             };
             let id = rollout.id;
             let actions = actions_in(rollout, is_theirs).join(", ");
-            lines.extend((!actions.is_empty()).then(|| format!("{id} of {name}: {actions}; {remedy}")));
+            lines.extend(
+                (!actions.is_empty()).then(|| format!("{id} of {name}: {actions}; {remedy}")),
+            );
             if rollout.paused.as_ref().is_some_and(is_theirs) {
                 lines.push(format!(
                     "paused {id} of {name}; to end that: `deployinator resume --service {name}`"
@@ -150,11 +162,13 @@ fn pending(fleet: &Fleet, person: &str) -> Vec<String> {
 }
 
 fn actions_in(rollout: &Rollout, is_theirs: impl Fn(&Operator) -> bool) -> Vec<String> {
-    let approvals =
-        rollout.gating.approvals.iter().filter(|approval| is_theirs(&approval.by)).map(|approval| {
-            let effect = if approval.is_revoked { "revoked" } else { "still counts below fleet level 4" };
+    let approvals = rollout.gating.approvals.iter().filter(|approval| is_theirs(&approval.by)).map(
+        |approval| {
+            let effect =
+                if approval.is_revoked { "revoked" } else { "still counts below fleet level 4" };
             format!("approved gate {} ({effect})", approval.gate)
-        });
+        },
+    );
     let overrides = rollout
         .gating
         .opened

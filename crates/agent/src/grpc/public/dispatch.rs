@@ -1,8 +1,8 @@
 //! The entry point of every public API call. [`api::Call`] defines the rules for each call.
 //!
-//! The [`Dispatcher`] records the caller, checks that a reason is given where one is required, proposes changes, and
-//! reports an unknown outcome in one uniform way. Queries are answered locally or forwarded: see [`super::routing`].
-//! Handlers only compute their own response.
+//! The [`Dispatcher`] records the caller, checks that a reason is given where one is required,
+//! proposes changes, and reports an unknown outcome in one uniform way. Queries are answered
+//! locally or forwarded: see [`super::routing`]. Handlers only compute their own response.
 //!
 //! Connections are authenticated earlier, in [`crate::grpc::auth::principal`].
 
@@ -54,7 +54,8 @@ pub(crate) struct Incoming<M> {
     pub(crate) key: Option<KeyId>,
     /// The caller's signature, if any, to present to other agents.
     pub(crate) warrant: Option<Warrant>,
-    /// The signed call, if the caller was identified by its signature rather than by its connection.
+    /// The signed call, if the caller was identified by its signature rather than by its
+    /// connection.
     pub(crate) signed: Option<Signed>,
     pub(crate) forwarded: Forwarded,
     pub(crate) audit: Audit,
@@ -63,8 +64,12 @@ pub(crate) struct Incoming<M> {
 
 impl<M> Incoming<M> {
     /// Converts the message, and keeps the caller's details.
-    pub(crate) fn try_map<T, E>(self, convert: impl FnOnce(M) -> Result<T, E>) -> Result<Incoming<T>, E> {
-        let Self { call, caller, principal, key, warrant, signed, forwarded, audit, message } = self;
+    pub(crate) fn try_map<T, E>(
+        self,
+        convert: impl FnOnce(M) -> Result<T, E>,
+    ) -> Result<Incoming<T>, E> {
+        let Self { call, caller, principal, key, warrant, signed, forwarded, audit, message } =
+            self;
         Ok(Incoming {
             call,
             caller,
@@ -85,7 +90,10 @@ impl<M> Incoming<M> {
     }
 
     /// Refuses a request that the forwarding agent has altered.
-    pub(crate) fn check_unaltered(&self, is_signed: impl FnOnce(&Signed) -> bool) -> Result<(), Status> {
+    pub(crate) fn check_unaltered(
+        &self,
+        is_signed: impl FnOnce(&Signed) -> bool,
+    ) -> Result<(), Status> {
         if self.signed.as_ref().is_none_or(is_signed) {
             return Ok(());
         }
@@ -95,7 +103,10 @@ impl<M> Incoming<M> {
     /// Redacts tokens in a response, unless it goes to another agent, which may need the full URL.
     pub(crate) fn redactor<R: Texts>(&self) -> impl Fn(R) -> R + use<M, R> {
         let is_for_agent = self.forwarded != Forwarded::Direct
-            && matches!(self.principal, Principal::Host(_) | Principal::Plaintext | Principal::Anyone);
+            && matches!(
+                self.principal,
+                Principal::Host(_) | Principal::Plaintext | Principal::Anyone
+            );
         move |mut response| {
             if !is_for_agent {
                 response.redact();
@@ -143,7 +154,10 @@ impl Dispatcher {
 
     /// Fails until this agent is in a cluster.
     pub(crate) fn membership(&self) -> Result<Arc<Membership>, Status> {
-        self.backend.handle.get().ok_or_else(|| refusals::not_formed(&self.backend.forming.borrow()))
+        self.backend
+            .handle
+            .get()
+            .ok_or_else(|| refusals::not_formed(&self.backend.forming.borrow()))
     }
 
     /// Like [`Self::handle_for`], for a call that is not specific to a service.
@@ -156,7 +170,8 @@ impl Dispatcher {
         self.handle_for(call, request, |_| None, handler).await
     }
 
-    /// Authorises a call for the service that it names, runs its handler, and writes its audit line.
+    /// Authorises a call for the service that it names, runs its handler, and writes its audit
+    /// line.
     pub(crate) async fn handle_for<M, R, F: Future<Output = Result<R, Status>>>(
         &self,
         call: Call,
@@ -166,7 +181,8 @@ impl Dispatcher {
     ) -> Result<Response<R>, Status> {
         let (incoming, verified) = self.identify(call, request);
         let audit = incoming.audit.clone();
-        let result = match verified.and_then(|()| check_role(&incoming, service(&incoming.message))) {
+        let result = match verified.and_then(|()| check_role(&incoming, service(&incoming.message)))
+        {
             Ok(()) => handler(incoming).await,
             Err(refusal) => Err(refusal),
         };
@@ -174,13 +190,16 @@ impl Dispatcher {
         result.map(Response::new)
     }
 
-    /// Identifies the caller. A forwarded call that needs more than the viewer role fails unless its caller signed it.
+    /// Identifies the caller. A forwarded call that needs more than the viewer role fails unless
+    /// its caller signed it.
     fn identify<M>(&self, call: Call, request: Request<M>) -> (Incoming<M>, Result<(), Status>) {
         let mut principal = Principal::of(&request);
         let forwarded = Forwarded::of(&request);
         let rules = call.rules();
-        let mut subject =
-            recorded_caller::from_extensions(request.extensions(), Some(&self.context().settings.agent.host));
+        let mut subject = recorded_caller::from_extensions(
+            request.extensions(),
+            Some(&self.context().settings.agent.host),
+        );
         let mut warrant = warrant::from_metadata(request.metadata());
         let mut signed = None;
         let mut verified = Ok(());
@@ -188,8 +207,11 @@ impl Dispatcher {
             && call.is_forwarded()
             && matches!(principal, Principal::Host(_) | Principal::Plaintext);
         if is_forwarded && call.is_signed() {
-            let fleet =
-                self.backend.handle.get().map(|membership| membership.link.node().state().borrow().clone());
+            let fleet = self
+                .backend
+                .handle
+                .get()
+                .map(|membership| membership.link.node().state().borrow().clone());
             verified = signed_calls::verify_forwarded(
                 self.context(),
                 &fleet.unwrap_or_default(),
@@ -233,7 +255,10 @@ impl Dispatcher {
     }
 
     /// Proposes the caller's mutation, and audits the result.
-    pub(crate) async fn execute(&self, incoming: Incoming<Mutation>) -> Result<(Revision, Reply), Status> {
+    pub(crate) async fn execute(
+        &self,
+        incoming: Incoming<Mutation>,
+    ) -> Result<(Revision, Reply), Status> {
         incoming.check_reason(incoming.message.by().map_or("", |by| &by.reason))?;
         let Incoming { caller, principal, warrant, audit, message, .. } = incoming;
         let mutation = scope::with_rights(message.with_default_caller(|| caller), |service| {
@@ -252,7 +277,8 @@ impl Dispatcher {
         task.await.map_err(|error| Status::internal(error.to_string()))?
     }
 
-    /// Restricts root on the Unix socket: it may drain and admit its own host and, if that host is a voter, lift bans.
+    /// Restricts root on the Unix socket: it may drain and admit its own host and, if that host is
+    /// a voter, lift bans.
     fn check_root(&self, principal: &Principal, mutation: &Mutation) -> Result<(), Status> {
         let this_host = &self.context().settings.agent.host;
         match mutation {
@@ -261,9 +287,14 @@ impl Dispatcher {
                 request: FleetRequest::Drain { host } | FleetRequest::Admit { host },
                 ..
             } if host == this_host => Ok(()),
-            Mutation::LiftBan { .. } if self.membership()?.link.voter_hosts().contains(this_host) => Ok(()),
+            Mutation::LiftBan { .. }
+                if self.membership()?.link.voter_hosts().contains(this_host) =>
+            {
+                Ok(())
+            }
             Mutation::LiftBan { .. } => {
-                let text = format!("root may lift a ban only on a voter, and {this_host} is not a voter");
+                let text =
+                    format!("root may lift a ban only on a voter, and {this_host} is not a voter");
                 Err(refusal::rejected(text, Some("`deployinator cluster show` lists the voters")))
             }
             _ => principal.check_role(Role::Operator, None),
@@ -300,8 +331,11 @@ impl Dispatcher {
         warrant: Option<&Warrant>,
     ) -> Result<(Revision, Reply), Status> {
         let membership = self.membership()?;
-        let service =
-            if let Mutation::Request { service, .. } = &mutation { Some(service.clone()) } else { None };
+        let service = if let Mutation::Request { service, .. } = &mutation {
+            Some(service.clone())
+        } else {
+            None
+        };
         match membership
             .link
             .submit_with_warrant(&membership.link.command(mutation), warrant, PROPOSAL_TIMEOUT)
@@ -331,14 +365,19 @@ impl Dispatcher {
 fn check_role<M>(incoming: &Incoming<M>, service: Option<&str>) -> Result<(), Status> {
     let Incoming { call, principal, forwarded, .. } = incoming;
     match principal {
-        // While a fleet switches to TLS, its older agents forward the queries that any host may make.
+        // While a fleet switches to TLS, its older agents forward the queries that any host may
+        // make.
         Principal::Plaintext
             if *forwarded != Forwarded::Direct && call.is_forwarded() && !call.is_signed() =>
         {
             Ok(())
         }
         // `check_root` checks the request itself.
-        Principal::Root { .. } if matches!(call, Call::DrainHost | Call::AdmitHost | Call::LiftBan) => Ok(()),
+        Principal::Root { .. }
+            if matches!(call, Call::DrainHost | Call::AdmitHost | Call::LiftBan) =>
+        {
+            Ok(())
+        }
         // These calls are never forwarded, so they affect only this host.
         Principal::Root { is_admin: true }
             if matches!(call, Call::Run | Call::ListRuns | Call::ReadRun | Call::StopRun) =>

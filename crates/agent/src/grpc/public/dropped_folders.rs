@@ -1,5 +1,5 @@
-//! Warns if a push or a rollback stops listing a persistent folder that contains data. Hosts are asked about their data
-//! only if the new release drops such a folder.
+//! Warns if a push or a rollback stops listing a persistent folder that contains data. Hosts are
+//! asked about their data only if the new release drops such a folder.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,16 +17,24 @@ use tokio::time::{Instant, timeout_at};
 use super::dispatch::Dispatcher;
 use crate::cluster::link::{Link, VERSION};
 
-/// Timeout for querying the hosts. A host that does not answer in time gets a warning, because it may have data.
+/// Timeout for querying the hosts. A host that does not answer in time gets a warning, because it
+/// may have data.
 const TIMEOUT: Duration = Duration::from_secs(3);
 const CONCURRENT_CALLS: usize = 32;
 
 impl Dispatcher {
-    pub(super) async fn data_warnings_of(&self, service: &ServiceName, release: &Release) -> Vec<String> {
-        // An empty status means that there is no leader. No warning is needed then, because the request itself fails.
+    pub(super) async fn data_warnings_of(
+        &self,
+        service: &ServiceName,
+        release: &Release,
+    ) -> Vec<String> {
+        // An empty status means that there is no leader. No warning is needed then, because the
+        // request itself fails.
         let status = self.status_before_proposal(Some(service)).await;
         match (self.membership(), status.services.into_iter().next()) {
-            (Ok(membership), Some(status)) => warnings_for(&membership.link, service, status, release).await,
+            (Ok(membership), Some(status)) => {
+                warnings_for(&membership.link, service, status, release).await
+            }
             _ => Vec::new(),
         }
     }
@@ -43,13 +51,17 @@ pub(super) async fn warnings_for(
         definition.persistent.iter().map(|name| text(name)).collect()
     };
     let running = status.hosts.iter().filter_map(|host| host.current.clone());
-    let current = running.chain(status.completed).chain(status.active.and_then(|active| active.target));
+    let current =
+        running.chain(status.completed).chain(status.active.and_then(|active| active.target));
     let current: BTreeMap<String, v1::Release> = current.map(|it| (it.id.clone(), it)).collect();
-    let current: Vec<Release> = current.into_values().filter_map(|it| Release::try_from(it).ok()).collect();
+    let current: Vec<Release> =
+        current.into_values().filter_map(|it| Release::try_from(it).ok()).collect();
     let before: BTreeSet<String> = current.iter().flat_map(names).collect();
     let definition = Definition::of(release, service, &BTreeSet::new()).unwrap_or_default();
-    let unshared =
-        current.iter().filter(|_| !definition.container).find_map(|old| unshared_warning(service, old));
+    let unshared = current
+        .iter()
+        .filter(|_| !definition.container)
+        .find_map(|old| unshared_warning(service, old));
     let after = names(release);
     let dropped: Vec<&String> = before.iter().filter(|name| !after.contains(name)).collect();
     if dropped.is_empty() {
@@ -64,13 +76,17 @@ pub(super) async fn warnings_for(
     };
     let deadline = Instant::now() + TIMEOUT;
     let query_host = |host: v1::HostStatus| async move {
-        let call =
-            async { link.client(host.address.parse().ok()?).dropped_folders(request.clone()).await.ok() };
+        let call = async {
+            link.client(host.address.parse().ok()?).dropped_folders(request.clone()).await.ok()
+        };
         let answer = timeout_at(deadline, call).await.ok().flatten();
         (host.host, answer.map(|answer| answer.into_inner().folders))
     };
-    let answers: BTreeMap<_, _> =
-        stream::iter(status.hosts).map(query_host).buffer_unordered(CONCURRENT_CALLS).collect().await;
+    let answers: BTreeMap<_, _> = stream::iter(status.hosts)
+        .map(query_host)
+        .buffer_unordered(CONCURRENT_CALLS)
+        .collect()
+        .await;
     let mut hosts: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (host, folders) in answers {
         let texts = match folders {
@@ -85,7 +101,10 @@ pub(super) async fn warnings_for(
     }
     let is_writable = |name: &&&String| {
         definition.container
-            || definition.writable.iter().any(|folder| host::data::overlaps(folder, Path::new(name)))
+            || definition
+                .writable
+                .iter()
+                .any(|folder| host::data::overlaps(folder, Path::new(name)))
     };
     let writable_warnings = dropped.iter().filter(is_writable).filter(|_| !hosts.is_empty()).map(|name| {
         if definition.container {

@@ -1,5 +1,5 @@
-//! Previews a push. The leader simulates it, because only the leader knows which hosts are silent. Other agents forward
-//! the call.
+//! Previews a push. The leader simulates it, because only the leader knows which hosts are silent.
+//! Other agents forward the call.
 
 mod system;
 
@@ -49,11 +49,17 @@ pub(crate) async fn push(
     };
     // An older leader would drop the fields that it does not know, and simulate another push.
     dispatcher.check_readable(&push.clone().into_mutation(release.clone())).await?;
-    let warnings =
-        if is_direct { dispatcher.check_on_hosts(&push, &release).await? } else { Warnings::default() };
+    let warnings = if is_direct {
+        dispatcher.check_on_hosts(&push, &release).await?
+    } else {
+        Warnings::default()
+    };
     let is_system = push.service.is_system();
-    let finding =
-        if is_direct && is_system { system::check(dispatcher.context(), &release.id).await } else { None };
+    let finding = if is_direct && is_system {
+        system::check(dispatcher.context(), &release.id).await
+    } else {
+        None
+    };
     let mut obstacles = Vec::new();
     for service in push.services() {
         obstacles.push(if is_direct && !is_system {
@@ -62,9 +68,11 @@ pub(crate) async fn push(
             None
         });
     }
-    let message = v1::PreviewPushRequest { release: Some(release.clone().into()), ..incoming.message };
+    let message =
+        v1::PreviewPushRequest { release: Some(release.clone().into()), ..incoming.message };
     let incoming = Incoming { message, ..incoming };
-    let forward = async |mut agent: Client, request| Ok(agent.preview_push(request).await?.into_inner());
+    let forward =
+        async |mut agent: Client, request| Ok(agent.preview_push(request).await?.into_inner());
     let local = async |membership: Arc<Membership>, source: Source| {
         let Some(view) = source.into_parts().0 else { return Err(lost_leadership()) };
         check_rights(&membership, &incoming.principal, &push, &release)?;
@@ -81,31 +89,35 @@ pub(crate) async fn push(
     Ok(combine(previews.map(|(preview, obstacle)| with_obstacles(preview, obstacle)).collect()))
 }
 
-/// Checks that the caller may make this push, by applying it to a copy of the fleet. The simulation would not detect
-/// missing rights, because it always pushes as an operator.
+/// Checks that the caller may make this push, by applying it to a copy of the fleet. The simulation
+/// would not detect missing rights, because it always pushes as an operator.
 fn check_rights(
     membership: &Membership,
     caller: &Principal,
     push: &Push,
     release: &Release,
 ) -> Result<(), Status> {
-    let mutation =
-        scope::with_rights(push.clone().into_mutation(release.clone()), |it| caller.is_operator_of(it));
+    let mutation = scope::with_rights(push.clone().into_mutation(release.clone()), |it| {
+        caller.is_operator_of(it)
+    });
     let fleet = membership.link.node().state().borrow().clone();
-    try_mutation(&fleet, mutation).map_err(|refused| refusal::refused_for_service(&push.service, &refused))
+    try_mutation(&fleet, mutation)
+        .map_err(|refused| refusal::refused_for_service(&push.service, &refused))
 }
 
 /// Applies the mutation to a copy of the fleet.
 pub(super) fn try_mutation(fleet: &Fleet, mutation: Mutation) -> Result<(), Refusal> {
     let mut fleet = fleet.clone();
-    let command = Command { proposer: "preview".into(), sequence: 1, at: WallTime::default(), mutation };
+    let command =
+        Command { proposer: "preview".into(), sequence: 1, at: WallTime::default(), mutation };
     match fleet.apply(Revision(fleet.revision.0 + 1), &command) {
         Reply::Refused(refused) => Err(refused),
         _ => Ok(()),
     }
 }
 
-/// Merges the previews of a push's services. They complete together, so if one is blocked, all are marked as blocked.
+/// Merges the previews of a push's services. They complete together, so if one is blocked, all are
+/// marked as blocked.
 fn combine(mut previews: Vec<v1::PreviewPushResponse>) -> v1::PreviewPushResponse {
     if previews.iter().any(|preview| preview.end() == v1::PreviewEnd::Held) {
         previews.iter_mut().for_each(|preview| preview.fill_outcome(&End::Held));
@@ -116,7 +128,10 @@ fn combine(mut previews: Vec<v1::PreviewPushResponse>) -> v1::PreviewPushRespons
 }
 
 fn lost_leadership() -> Status {
-    refusal::no_quorum(&Stale { reason: "this agent has lost leadership".into(), missing: Vec::new() })
+    refusal::no_quorum(&Stale {
+        reason: "this agent has lost leadership".into(),
+        missing: Vec::new(),
+    })
 }
 
 /// Simulates the push on a blocking thread, because a large fleet takes a while.
@@ -127,15 +142,18 @@ async fn simulate(
     release: Release,
     view: &LeaderView,
 ) -> Result<v1::PreviewPushResponse, Status> {
-    let (mut sightings, now) = dispatcher.context().leadership.sightings().ok_or_else(lost_leadership)?;
+    let (mut sightings, now) =
+        dispatcher.context().leadership.sightings().ok_or_else(lost_leadership)?;
     let fleet = membership.link.node().state().borrow().clone();
     let service = push.service.clone();
     let beside = push.policy.as_ref().is_none_or(|policy| policy.beside);
     let snapshot = fleet.clone();
     let simulated = tokio::task::spawn_blocking(move || {
         let Push { service, policy, options, .. } = &push;
-        // The leader has readings only for the windows of stored policies, so add those of the pushed policy.
-        for window in policy.iter().flat_map(|it| &it.gates).filter_map(|gate| gate.window.as_ref()) {
+        // The leader has readings only for the windows of stored policies, so add those of the
+        // pushed policy.
+        for window in policy.iter().flat_map(|it| &it.gates).filter_map(|gate| gate.window.as_ref())
+        {
             sightings.record_window(window, read_window(window), now);
         }
         let push = preview::Push { service, release: &release, policy: policy.as_ref(), options };
@@ -146,7 +164,8 @@ async fn simulate(
         Ok(Err(refused)) => return Err(refusal::refused_for_service(&service, &refused)),
         Err(error) => return Err(Status::internal(format!("cannot simulate the push: {error}"))),
     };
-    let previews = simulated.into_iter().map(|it| describe(it, membership.link.host(), &fleet, view, beside));
+    let previews =
+        simulated.into_iter().map(|it| describe(it, membership.link.host(), &fleet, view, beside));
     Ok(combine(previews.collect()))
 }
 
@@ -162,7 +181,8 @@ fn describe(
     let completed = fleet.services.get(&service).and_then(|known| known.last_completed());
     let release = &simulated.forecast.release;
     let before = completed.cloned().map(v1::Release::from);
-    let job_changes = v1::Release::from(release.clone()).job_changes(before.as_ref(), service.as_str());
+    let job_changes =
+        v1::Release::from(release.clone()).job_changes(before.as_ref(), service.as_str());
     let preview = v1::PreviewPushResponse {
         definition_changes: [release.definition_changes(&service, completed), job_changes].concat(),
         jobs: jobs::preview(fleet, &service, release),
@@ -177,8 +197,9 @@ fn describe(
     };
     let takes_part = |host: &HostId| {
         let host_service = fleet.hosts.get(host).and_then(|known| known.services.get(&service));
-        host_service
-            .is_some_and(|host_service| host_service.excluded.is_none() && host_service.parked.is_none())
+        host_service.is_some_and(|host_service| {
+            host_service.excluded.is_none() && host_service.parked.is_none()
+        })
     };
     let obstacles = view.hosts.iter().filter(|(host, _)| takes_part(host));
     let obstacles = obstacles.filter_map(|(host, (_, reports))| {
@@ -192,8 +213,8 @@ fn describe(
     with_obstacles(preview, obstacles)
 }
 
-/// Checks whether anything on this host blocks the release now. Its last status report may be seconds old, and did not
-/// consider this release.
+/// Checks whether anything on this host blocks the release now. Its last status report may be
+/// seconds old, and did not consider this release.
 async fn local_obstacle(
     dispatcher: &Dispatcher,
     service: &ServiceName,

@@ -1,5 +1,5 @@
-//! Diagnoses a cluster that has not formed yet: which hosts are listed, and which respond. Every listed host is queried
-//! afresh, because a forming agent contacts only some of them on its own.
+//! Diagnoses a cluster that has not formed yet: which hosts are listed, and which respond. Every
+//! listed host is queried afresh, because a forming agent contacts only some of them on its own.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,7 +13,8 @@ use futures_util::{StreamExt as _, stream};
 use model::{
     HostId,
     forming::{
-        self, FormingHold, Identity, RequestBody, RequestMessage, ResponseBody, ResponseMessage, StateUuid,
+        self, FormingHold, Identity, RequestBody, RequestMessage, ResponseBody, ResponseMessage,
+        StateUuid,
     },
 };
 use ports::{ListedState, fault::Chain, inventory::ListedHost};
@@ -38,7 +39,8 @@ const TOTAL_TIMEOUT: Duration = Duration::from_secs(4);
 const MAX_CONCURRENT_QUERIES: usize = 128;
 /// Limits how many hosts' problems are listed, because an error message has a size limit.
 const MAX_PROBLEMS_SHOWN: usize = 20;
-/// Allows one diagnosis at a time. Concurrent callers get only the reasons for waiting that this agent already knows.
+/// Allows one diagnosis at a time. Concurrent callers get only the reasons for waiting that this
+/// agent already knows.
 static DIAGNOSIS_LOCK: Semaphore = Semaphore::const_new(1);
 
 /// The result of querying one host.
@@ -96,13 +98,16 @@ pub(crate) async fn not_formed(backend: &Backend) -> Status {
 
 fn summary(me: &HostId, rows: &[(HostId, SocketAddr, Finding)], holds: &[FormingHold]) -> String {
     let answering = rows.iter().filter(|(_, _, finding)| !matches!(finding, Finding::Failed(_)));
-    let mut names: Vec<&str> = answering.map(|(host, _, _)| host.as_str()).chain([me.as_str()]).collect();
+    let mut names: Vec<&str> =
+        answering.map(|(host, _, _)| host.as_str()).chain([me.as_str()]).collect();
     names.sort_unstable();
     let mut parts = Vec::new();
     let mut omitted = 0;
     for (host, address, finding) in rows {
         match finding {
-            Finding::Mismatch(_) | Finding::Failed(_) if parts.len() == MAX_PROBLEMS_SHOWN => omitted += 1,
+            Finding::Mismatch(_) | Finding::Failed(_) if parts.len() == MAX_PROBLEMS_SHOWN => {
+                omitted += 1
+            }
             Finding::Mismatch(problem) | Finding::Failed(problem) => {
                 parts.push(format!("{host} at {address} {problem}"));
             }
@@ -124,7 +129,12 @@ fn summary(me: &HostId, rows: &[(HostId, SocketAddr, Finding)], holds: &[Forming
     parts.join("; ")
 }
 
-async fn query(context: &Context, host: &HostId, address: SocketAddr, names: &BTreeSet<String>) -> Finding {
+async fn query(
+    context: &Context,
+    host: &HostId,
+    address: SocketAddr,
+    names: &BTreeSet<String>,
+) -> Finding {
     let from = source(context.settings.agent.listen.ip(), address.ip());
     match timeout(HOST_TIMEOUT, connect(from, address)).await {
         Ok(Ok(_)) => {}
@@ -158,7 +168,9 @@ async fn query(context: &Context, host: &HostId, address: SocketAddr, names: &BT
                 Err(error) => Finding::Failed(format!("sent an invalid response: {error}")),
             }
         }
-        Ok(Err(status)) if matches!(status.code(), Code::PermissionDenied | Code::FailedPrecondition) => {
+        Ok(Err(status))
+            if matches!(status.code(), Code::PermissionDenied | Code::FailedPrecondition) =>
+        {
             Finding::Failed(format!("refuses: {}", status.message()))
         }
         Ok(Err(status)) => {
@@ -177,7 +189,8 @@ async fn connect(from: Option<IpAddr>, to: SocketAddr) -> io::Result<TcpStream> 
     socket.connect(to).await
 }
 
-/// Classifies a host's response. `theirs` is the host's inventory; it is empty if the inventory is shared and rate-limited.
+/// Classifies a host's response. `theirs` is the host's inventory; it is empty if the inventory is
+/// shared and rate-limited.
 fn classify(
     host: &HostId,
     answer: &ResponseMessage,
@@ -199,9 +212,9 @@ fn classify(
         (true, true) => Finding::Ready,
         (false, true) => Finding::Mismatch(format!("has a different inventory, without {missing}")),
         (true, false) => Finding::Mismatch(format!("has a different inventory, with {extra}")),
-        (false, false) => {
-            Finding::Mismatch(format!("has a different inventory, with {extra} and without {missing}"))
-        }
+        (false, false) => Finding::Mismatch(format!(
+            "has a different inventory, with {extra} and without {missing}"
+        )),
     }
 }
 
@@ -222,7 +235,8 @@ mod tests {
     fn responses_are_classified() {
         let no_cluster = || ResponseBody::NoGroup { round: 0, agreed: None };
         let group = ResponseBody::Group { cluster: "c9".parse().unwrap() };
-        let other = |problem: &str| Finding::Mismatch(format!("has a different inventory, {problem}"));
+        let other =
+            |problem: &str| Finding::Mismatch(format!("has a different inventory, {problem}"));
         for (host, body, theirs, expected) in [
             ("h2", no_cluster(), "h1 h2", Finding::Ready),
             ("h2", no_cluster(), "", Finding::Ready),
@@ -232,7 +246,8 @@ mod tests {
             ("h2", group, "h2", Finding::Mismatch("is in cluster c9".into())),
             ("h7", no_cluster(), "h1 h2", Finding::Failed("is h7: correct the inventory".into())),
         ] {
-            let finding = classify(&"h2".parse().unwrap(), &answer(host, body), &set(theirs), &set("h1 h2"));
+            let finding =
+                classify(&"h2".parse().unwrap(), &answer(host, body), &set(theirs), &set("h1 h2"));
             assert_eq!(finding, expected, "{host} with the list {theirs:?}");
         }
     }
@@ -241,8 +256,10 @@ mod tests {
     fn summary_lists_unreachable_hosts_first() {
         let host = |name: &str| name.parse::<HostId>().unwrap();
         let at = |last: u8| SocketAddr::from(([10, 0, 0, last], 7100));
-        let rows =
-            [(host("h2"), at(2), Finding::Ready), (host("h3"), at(3), Finding::Failed("is off".into()))];
+        let rows = [
+            (host("h2"), at(2), Finding::Ready),
+            (host("h3"), at(3), Finding::Failed("is off".into())),
+        ];
         let silent = FormingHold::NoAnswer { host: host("h3"), since: model::Timestamp(0) };
         let few = FormingHold::WaitingForHosts { listed: 3, needed: 4 };
         assert_eq!(

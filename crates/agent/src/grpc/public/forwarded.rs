@@ -1,4 +1,5 @@
-//! Marks a call that an agent forwards to another one. The mark affects only routing: it grants no role.
+//! Marks a call that an agent forwards to another one. The mark affects only routing: it grants no
+//! role.
 
 use api::{v1::Warrant, warrant};
 use tonic::{Request, metadata::MetadataValue};
@@ -6,7 +7,8 @@ use tonic::{Request, metadata::MetadataValue};
 /// The metadata key of a forwarded call. Its value says which agents may answer.
 const FORWARDED_KEY: &str = "deployinator-forwarded";
 
-/// Whether another agent forwarded a call. A forwarded call is not forwarded again, which prevents loops.
+/// Whether another agent forwarded a call. A forwarded call is not forwarded again, which prevents
+/// loops.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Forwarded {
     /// The call comes directly from a client.

@@ -1,8 +1,8 @@
-//! Asks the hosts of a service to check a release before it is pushed, so that the result does not depend on which agent
-//! receives the push.
+//! Asks the hosts of a service to check a release before it is pushed, so that the result does not
+//! depend on which agent receives the push.
 //!
-//! This is best-effort. A host that is not asked, is too old for the call or does not answer still reports any problem
-//! later, during staging.
+//! This is best-effort. A host that is not asked, is too old for the call or does not answer still
+//! reports any problem later, during staging.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -38,7 +38,8 @@ pub(super) struct Warnings {
     pub(super) data: Vec<String>,
     /// Warnings about host settings that override or otherwise affect the settings in the release.
     settings: Vec<String>,
-    /// The jobs that the release adds, changes or removes. They are reported apart from the warnings.
+    /// The jobs that the release adds, changes or removes. They are reported apart from the
+    /// warnings.
     pub(super) job_changes: Vec<String>,
 }
 
@@ -50,21 +51,27 @@ impl Warnings {
 
 impl Dispatcher {
     /// Refuses a release whose definition a host cannot run.
-    pub(super) async fn check_on_hosts(&self, push: &Push, release: &Release) -> Result<Warnings, Status> {
+    pub(super) async fn check_on_hosts(
+        &self,
+        push: &Push,
+        release: &Release,
+    ) -> Result<Warnings, Status> {
         let store = self.context().store.clone();
         let id = release.id.clone();
-        let known_ports = spawn_blocking(move || store.exposed_ports(&id)).await.unwrap_or_default();
+        let known_ports =
+            spawn_blocking(move || store.exposed_ports(&id)).await.unwrap_or_default();
         let known_ports: Vec<u32> = known_ports.into_iter().map(u32::from).collect();
         let (warnings, exposed) = self.check_services_on_hosts(push, release, &known_ports).await?;
         if exposed.len() <= known_ports.len() {
             return Ok(warnings);
         }
-        // The image was uploaded to another host, which has now reported its exposed ports. Check again, so that the
-        // remaining hosts validate those ports too.
+        // The image was uploaded to another host, which has now reported its exposed ports. Check
+        // again, so that the remaining hosts validate those ports too.
         Ok(self.check_services_on_hosts(push, release, &exposed).await?.0)
     }
 
-    /// Checks each service of the push. Returns the warnings, and all exposed ports of the image that any host reported.
+    /// Checks each service of the push. Returns the warnings, and all exposed ports of the image
+    /// that any host reported.
     async fn check_services_on_hosts(
         &self,
         push: &Push,
@@ -72,8 +79,9 @@ impl Dispatcher {
         exposed: &[u32],
     ) -> Result<(Warnings, Vec<u32>), Status> {
         let services = push.services().filter(|service| !service.is_system());
-        let checks: Vec<_> =
-            services.map(|service| self.check_service_on_hosts(push, service, release, exposed)).collect();
+        let checks: Vec<_> = services
+            .map(|service| self.check_service_on_hosts(push, service, release, exposed))
+            .collect();
         let mut all = Warnings::default();
         let mut reported = BTreeSet::new();
         for checked in join_all(checks).await {
@@ -97,7 +105,8 @@ impl Dispatcher {
     ) -> Result<(Warnings, Answers), Status> {
         let membership = self.membership()?;
         let link = &membership.link;
-        // An empty status means that there is no leader. Skip the checks then, because the push itself fails.
+        // An empty status means that there is no leader. Skip the checks then, because the push
+        // itself fails.
         let fleet = self.status_before_proposal(Some(service)).await;
         let Some(status) = fleet.services.into_iter().next() else { return Ok(Default::default()) };
         let request = v1::CheckDefinitionRequest {
@@ -113,16 +122,19 @@ impl Dispatcher {
             .hosts
             .iter()
             .filter(|host| host.excluded.is_none() && host.parked.is_none())
-            // Skip unreachable hosts: waiting for them would delay the push, or its error if there is no quorum.
-            .filter(|host| host.host == link.host().as_str() || (!fleet.stale && host.silent_ms.is_none()))
+            // Skip unreachable hosts: waiting for them would delay the push, or its error if there
+            // is no quorum.
+            .filter(|host| {
+                host.host == link.host().as_str() || (!fleet.stale && host.silent_ms.is_none())
+            })
             .enumerate()
             .filter(|(index, host)| *index < MAX_HOSTS || host.host == link.host().as_str())
             .map(|(_, host)| check_host(self.context(), link, host, request.clone()))
             .collect();
         let answers: Answers = join_all(calls).await.into_iter().flatten().collect();
         refuse_obstacles(service, &answers)?;
-        let job_changes =
-            v1::Release::from(release.clone()).job_changes(status.completed.as_ref(), service.as_str());
+        let job_changes = v1::Release::from(release.clone())
+            .job_changes(status.completed.as_ref(), service.as_str());
         let data = dropped_folders::warnings_for(link, service, status, release).await;
         Ok((Warnings { data, job_changes, settings: Vec::new() }, answers))
     }
@@ -180,7 +192,8 @@ pub(crate) async fn check_local(
     let release = Release::try_from(request.release.unwrap_or_default())?;
     let settings = context.configuration.on_disk().0.settings.clone();
     let folder = context.configuration.path().to_owned();
-    let services = request.services.iter().map(|name| service_name(name)).collect::<Result<_, _>>()?;
+    let services =
+        request.services.iter().map(|name| service_name(name)).collect::<Result<_, _>>()?;
     let store = context.store.clone();
     let check = move || {
         let image_user = store.image_config(&release.id).map(|config| config.user);
@@ -195,7 +208,11 @@ pub(crate) async fn check_local(
         if let Some(service_settings) = settings.services.get(&name) {
             warnings.extend(definition::override_warning(service_settings, &name, &release));
             warnings.extend(definition::limits_warning(service_settings, &name, &release));
-            warnings.extend(host::sharing::key_change_warning(&settings.agent.state_dir, &name, &release));
+            warnings.extend(host::sharing::key_change_warning(
+                &settings.agent.state_dir,
+                &name,
+                &release,
+            ));
         }
         v1::CheckDefinitionResponse {
             obstacle,

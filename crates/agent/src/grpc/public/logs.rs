@@ -1,6 +1,7 @@
 //! Streams the output of services: this host's to another agent, or all hosts' to a client.
 //!
-//! Any agent can merge the streams. It gets the list of hosts from its replica, or from the leader's status.
+//! Any agent can merge the streams. It gets the list of hosts from its replica, or from the
+//! leader's status.
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -30,7 +31,10 @@ const HOST_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 type LogStream = Streamed<v1::LogsResponse>;
 
 /// Streams this host's output.
-pub(crate) fn this_host(backend: &Backend, request: Option<v1::LogsRequest>) -> Result<LogStream, Status> {
+pub(crate) fn this_host(
+    backend: &Backend,
+    request: Option<v1::LogsRequest>,
+) -> Result<LogStream, Status> {
     let request = request.unwrap_or_default();
     let service = request.check()?;
     let context = backend.handle.context();
@@ -104,7 +108,8 @@ async fn hosts_of(
         let Some(service) = status.services.into_iter().next() else {
             return Err(refusals::no_quorum("no member answers", &stale(membership).await));
         };
-        let parse = |host: v1::HostStatus| Some((host.host.parse().ok()?, host.address.parse().ok()?));
+        let parse =
+            |host: v1::HostStatus| Some((host.host.parse().ok()?, host.address.parse().ok()?));
         hosts.extend(service.hosts.into_iter().filter_map(parse));
     }
     hosts.retain(|host, _| {
@@ -145,7 +150,8 @@ impl Relays {
             tokio::time::sleep(HOST_REFRESH_INTERVAL).await;
             // On an error, keep the current set of hosts.
             if let Ok(hosts) =
-                hosts_of(&self.dispatcher, &self.membership, &self.service, &self.request.hosts).await
+                hosts_of(&self.dispatcher, &self.membership, &self.service, &self.request.hosts)
+                    .await
             {
                 self.read_from(hosts).await?;
             }
@@ -161,7 +167,8 @@ impl Relays {
                 reader.running.abort();
             }
             let reason = format!("it no longer declares {}", self.service);
-            let notice = Item::Host(LogHost { host: host.to_string(), reason, ..LogHost::default() });
+            let notice =
+                Item::Host(LogHost { host: host.to_string(), reason, ..LogHost::default() });
             self.inlets.for_host(&host).send(notice).await?;
         }
         for (host, address) in hosts {

@@ -1,4 +1,5 @@
-//! Refuses mistakes in a new policy before it is proposed. The fleet itself decides who may change a policy with gates.
+//! Refuses mistakes in a new policy before it is proposed. The fleet itself decides who may change
+//! a policy with gates.
 
 use api::{Exit, refusal};
 use model::{Policy, ServiceName, fleet::Rights, policy::DEFAULTS};
@@ -8,16 +9,16 @@ use super::dispatch::Dispatcher;
 use crate::leader::gates;
 
 impl Dispatcher {
-    /// Refuses a policy whose gates cannot work with this host's configuration. Also refuses a policy from an older
-    /// client if it would reset stored keys that the client does not know.
+    /// Refuses a policy whose gates cannot work with this host's configuration. Also refuses a
+    /// policy from an older client if it would reset stored keys that the client does not know.
     pub(super) async fn check_policy(
         &self,
         service: &ServiceName,
         policy: &Policy,
         rights: Rights,
     ) -> Result<(), Status> {
-        // CI resends the stored policy with each push, so accept it even if a gate no longer works. That gate holds
-        // the rollout and says why.
+        // CI resends the stored policy with each push, so accept it even if a gate no longer works.
+        // That gate holds the rollout and says why.
         if let Err(problem) = gates::check_policy(policy, &self.context().configuration.settings())
             && self.stored_policy(service).await?.as_ref() != Some(policy)
         {
@@ -26,12 +27,15 @@ impl Dispatcher {
         if rights.knows_gates || !newer_keys(policy).is_empty() {
             return Ok(());
         }
-        let dropped = self.stored_policy(service).await?.as_ref().map(newer_keys).unwrap_or_default();
+        let dropped =
+            self.stored_policy(service).await?.as_ref().map(newer_keys).unwrap_or_default();
         if dropped.is_empty() {
             return Ok(());
         }
-        let text =
-            format!("the policy of {service} has {}, which this client would drop", dropped.join(", "));
+        let text = format!(
+            "the policy of {service} has {}, which this client would drop",
+            dropped.join(", ")
+        );
         let hint = "upgrade the command line, or push without a policy; other clients set policy.knows_gates";
         Err(refusal::rejected(text, Some(hint)))
     }
@@ -56,8 +60,8 @@ impl Dispatcher {
     }
 }
 
-/// The policy's keys that clients before 0.3.0 cannot send. `schema_of` is not listed, because omitting it does not
-/// detach a service from its database.
+/// The policy's keys that clients before 0.3.0 cannot send. `schema_of` is not listed, because
+/// omitting it does not detach a service from its database.
 fn newer_keys(policy: &Policy) -> Vec<&'static str> {
     let keys = [
         (!policy.gates.is_empty(), "gates"),

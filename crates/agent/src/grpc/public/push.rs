@@ -45,7 +45,8 @@ impl Dispatcher {
         }
         let services: Vec<String> = push.services().map(ToString::to_string).collect();
         let mutation = push.into_mutation(release.clone());
-        let mut response = self.start_rollout(incoming.with_message(mutation), Some(release.clone())).await?;
+        let mut response =
+            self.start_rollout(incoming.with_message(mutation), Some(release.clone())).await?;
         for service in unshared.iter().filter(|_| response.joined) {
             check_joined(&membership, service, RolloutId(response.rollout), &release)?;
         }

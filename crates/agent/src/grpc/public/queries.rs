@@ -1,4 +1,5 @@
-//! Read-only calls that any agent accepts. Each defines how to forward the call and how to answer it locally.
+//! Read-only calls that any agent accepts. Each defines how to forward the call and how to answer
+//! it locally.
 
 use api::{Call, v1};
 use model::ServiceName;
@@ -30,7 +31,8 @@ impl Dispatcher {
         incoming: Incoming<v1::StatusRequest>,
     ) -> Result<v1::StatusResponse, Status> {
         let only = api::service(incoming.message.service.as_deref())?;
-        let forward = async |mut agent: Client, request| Ok(agent.status(request).await?.into_inner());
+        let forward =
+            async |mut agent: Client, request| Ok(agent.status(request).await?.into_inner());
         self.route(&incoming, forward, async |membership, source| {
             if membership.link.node().state().borrow().hosts.is_empty()
                 && !membership.link.has_replica()
@@ -44,15 +46,21 @@ impl Dispatcher {
     }
 
     /// Queries the status of one service, or of all, on this agent's own behalf.
-    pub(crate) async fn own_status(&self, service: Option<String>) -> Result<v1::StatusResponse, Status> {
+    pub(crate) async fn own_status(
+        &self,
+        service: Option<String>,
+    ) -> Result<v1::StatusResponse, Status> {
         self.query_status(self.internal_call(Call::Status, v1::StatusRequest { service })).await
     }
 
     /// The status to use for checks before a proposal. Empty if the status cannot be obtained.
     ///
-    /// Unlike a normal status query, a leader answers without confirming its majority. The proposal does that anyway,
-    /// and waiting twice would delay the error if there is no quorum.
-    pub(super) async fn status_before_proposal(&self, service: Option<&ServiceName>) -> v1::StatusResponse {
+    /// Unlike a normal status query, a leader answers without confirming its majority. The proposal
+    /// does that anyway, and waiting twice would delay the error if there is no quorum.
+    pub(super) async fn status_before_proposal(
+        &self,
+        service: Option<&ServiceName>,
+    ) -> v1::StatusResponse {
         let response = match (self.context().leadership.view(), self.membership()) {
             (Some(view), Ok(membership)) => {
                 status(self.context(), &membership.link, service, Source::Leader(view))
@@ -70,14 +78,16 @@ impl Dispatcher {
     ) -> Result<v1::HistoryResponse, Status> {
         let service = service_name(&incoming.message.service)?;
         let limit = incoming.message.limit;
-        let forward = async |mut agent: Client, request| Ok(agent.history(request).await?.into_inner());
+        let forward =
+            async |mut agent: Client, request| Ok(agent.history(request).await?.into_inner());
         self.route(&incoming, forward, async |membership, source| {
             history(&membership, &service, limit, source)
         })
         .await
     }
 
-    /// The cluster's members. Until the cluster has formed, returns an error that says which listed hosts respond.
+    /// The cluster's members. Until the cluster has formed, returns an error that says which listed
+    /// hosts respond.
     pub(crate) async fn query_cluster(
         &self,
         incoming: Incoming<v1::ClusterShowRequest>,
@@ -85,8 +95,10 @@ impl Dispatcher {
         if self.backend().handle.get().is_none() {
             return Err(forming_status::not_formed(self.backend()).await);
         }
-        let forward = async |mut agent: Client, request| Ok(agent.cluster_show(request).await?.into_inner());
-        self.route(&incoming, forward, async |membership, source| Ok(cluster(&membership, source))).await
+        let forward =
+            async |mut agent: Client, request| Ok(agent.cluster_show(request).await?.into_inner());
+        self.route(&incoming, forward, async |membership, source| Ok(cluster(&membership, source)))
+            .await
     }
 
     /// Streams a backup of the cluster's state.

@@ -6,12 +6,13 @@ use tonic::Status;
 
 use super::dispatch::Dispatcher;
 
-/// How long to wait for the fleet level to rise. A new cluster raises it once its voters have enrolled.
+/// How long to wait for the fleet level to rise. A new cluster raises it once its voters have
+/// enrolled.
 const LEVEL_WAIT: std::time::Duration = std::time::Duration::from_secs(2);
 
 impl Dispatcher {
-    /// Refuses a mutation that older agents could not read. This is needed here because the leader checks only the
-    /// proposals of other agents, and this agent may be the leader.
+    /// Refuses a mutation that older agents could not read. This is needed here because the leader
+    /// checks only the proposals of other agents, and this agent may be the leader.
     pub(super) async fn check_readable(&self, mutation: &Mutation) -> Result<(), Status> {
         let Some((feature, level)) = mutation.required_level() else { return Ok(()) };
         let membership = self.membership()?;
@@ -30,11 +31,13 @@ impl Dispatcher {
             .fleet_level
             < level
         {
-            // Refuse here, because an older leader could not parse the mutation, and so could not give a useful error.
+            // Refuse here, because an older leader could not parse the mutation, and so could not
+            // give a useful error.
             let (text, hint) = match mutation.new_key() {
-                Some(key) => {
-                    (key.refusal("upgrade all agents"), "list their levels: `deployinator hosts list`")
-                }
+                Some(key) => (
+                    key.refusal("upgrade all agents"),
+                    "list their levels: `deployinator hosts list`",
+                ),
                 None => (
                     format!("{feature} need fleet level {level}"),
                     "upgrade all agents; `deployinator cluster show` lists their levels",
@@ -45,11 +48,13 @@ impl Dispatcher {
         Ok(())
     }
 
-    /// Refuses to require TLS if that would cut off a host without TLS, or if an agent is too old to read the log entry.
+    /// Refuses to require TLS if that would cut off a host without TLS, or if an agent is too old
+    /// to read the log entry.
     pub(super) async fn check_all_have_tls(&self, required: bool) -> Result<(), Status> {
         if required {
-            let cluster =
-                self.query_cluster(self.internal_call(Call::ClusterShow, v1::ClusterShowRequest {})).await?;
+            let cluster = self
+                .query_cluster(self.internal_call(Call::ClusterShow, v1::ClusterShowRequest {}))
+                .await?;
             let mut without_tls = self
                 .query_status(self.internal_call(Call::Status, v1::StatusRequest::default()))
                 .await?
@@ -57,20 +62,27 @@ impl Dispatcher {
             let unreachable = cluster.hosts.into_iter().filter(|host| host.quiet_ms.is_none());
             without_tls.extend(unreachable.map(|host| host.host).chain(cluster.silent));
             without_tls.extend(
-                self.context().trust.is_none().then(|| self.context().settings.agent.host.to_string()),
+                self.context()
+                    .trust
+                    .is_none()
+                    .then(|| self.context().settings.agent.host.to_string()),
             );
             without_tls.sort();
             without_tls.dedup();
             if !without_tls.is_empty() {
-                let text = format!("{} could be cut off: no contact over TLS", without_tls.join(", "));
+                let text =
+                    format!("{} could be cut off: no contact over TLS", without_tls.join(", "));
                 let hint = "set transport.tls there and restart the agent, or run `deployinator hosts remove HOST --reason WHY` for a host that is gone";
                 return Err(refusal::rejected(text, Some(hint)));
             }
         }
         // The leader checks the fleet level for other agents' proposals, but not for its own.
         let link = &self.membership()?.link;
-        let checked =
-            if link.is_member() { link.node().state().borrow().check_supports_keyring() } else { Ok(()) };
+        let checked = if link.is_member() {
+            link.node().state().borrow().check_supports_keyring()
+        } else {
+            Ok(())
+        };
         checked.map_err(|refused| refusal::refused(&refused))
     }
 }

@@ -13,7 +13,8 @@ pub(crate) fn no_such_rollout(service: &ServiceName, rollout: RolloutId) -> Stat
     refusal::status(Code::NotFound, Exit::Rejected, text, Some(&hint))
 }
 
-/// This agent's replica has not reached the required revision. `stale` is set if the cause is an unreachable leader.
+/// This agent's replica has not reached the required revision. `stale` is set if the cause is an
+/// unreachable leader.
 pub(crate) fn behind(current: Revision, required: Revision, stale: Option<&Stale>) -> Status {
     let why = stale.map(|stale| format!(": {}", stale.reason)).unwrap_or_default();
     refusal::lagging(format!(
@@ -24,8 +25,10 @@ pub(crate) fn behind(current: Revision, required: Revision, stale: Option<&Stale
 
 /// A proposal did not reach a leader in time.
 pub(crate) fn no_quorum(last_error: &str, stale: &Stale) -> Status {
-    let text =
-        format!("no majority of the voters is reachable{} (last error: {last_error})", missing_suffix(stale));
+    let text = format!(
+        "no majority of the voters is reachable{} (last error: {last_error})",
+        missing_suffix(stale)
+    );
     let hint = refusal::no_quorum_hint(&stale.missing);
     refusal::status(Code::Unavailable, Exit::Unavailable, text, Some(&hint))
 }
@@ -39,7 +42,11 @@ pub(crate) fn answer_lost(last_error: &str, stale: &Stale) -> Status {
 }
 
 fn missing_suffix(Stale { missing, .. }: &Stale) -> String {
-    if missing.is_empty() { String::new() } else { format!("; no answer from {}", missing.join(", ")) }
+    if missing.is_empty() {
+        String::new()
+    } else {
+        format!("; no answer from {}", missing.join(", "))
+    }
 }
 
 /// The cluster has not formed yet.

@@ -64,7 +64,10 @@ impl Dispatcher {
             }
             return self.resolve_upload(&push.service, id).await;
         }
-        self.store_for(&push.service)?.resolve(&push.source).await.map_err(|error| not_a_release(&error))
+        self.store_for(&push.service)?
+            .resolve(&push.source)
+            .await
+            .map_err(|error| not_a_release(&error))
     }
 
     /// Fetches an archive, and reports the progress.
@@ -86,13 +89,13 @@ impl Dispatcher {
             Some(_) => incoming.audit.mark_repeat(),
             None => (),
         }
-        let fetched =
-            progress.map(|progress| v1::Fetched { bytes_done: progress.bytes_done, bytes: progress.bytes });
+        let fetched = progress
+            .map(|progress| v1::Fetched { bytes_done: progress.bytes_done, bytes: progress.bytes });
         Ok(v1::FetchResponse { fetched })
     }
 
-    /// The store that resolves a service's sources. Fails for a system release if this agent has no `[system]` table,
-    /// and then suggests hosts that have one.
+    /// The store that resolves a service's sources. Fails for a system release if this agent has no
+    /// `[system]` table, and then suggests hosts that have one.
     fn store_for(&self, service: &ServiceName) -> Result<&HostStore, Status> {
         if let Ok(store) = self.context().store.of(service) {
             return Ok(store);
@@ -114,16 +117,26 @@ impl Dispatcher {
         Err(refusal::rejected(text, Some(&hint)))
     }
 
-    pub(super) fn check_source<M>(&self, incoming: &Incoming<M>, push: &Push) -> Result<(), Status> {
+    pub(super) fn check_source<M>(
+        &self,
+        incoming: &Incoming<M>,
+        push: &Push,
+    ) -> Result<(), Status> {
         let settings = self.context().configuration.settings();
         push.services()
-            .try_for_each(|service| sources::check(&settings, service, &push.source, incoming.is_limited()))
+            .try_for_each(|service| {
+                sources::check(&settings, service, &push.source, incoming.is_limited())
+            })
             .map_err(|error| not_a_release(&error))
     }
 
-    /// Looks up a release id among the service's past rollouts. This lets a release be pushed again after its source
-    /// has changed or gone.
-    async fn find_in_history(&self, service: &ServiceName, source: &str) -> Result<Option<Release>, Status> {
+    /// Looks up a release id among the service's past rollouts. This lets a release be pushed again
+    /// after its source has changed or gone.
+    async fn find_in_history(
+        &self,
+        service: &ServiceName,
+        source: &str,
+    ) -> Result<Option<Release>, Status> {
         if source.contains('/') {
             return Ok(None);
         }
@@ -134,9 +147,9 @@ impl Dispatcher {
     }
 }
 
-/// Fails if the push of an archive joins an existing rollout of the same release, and a host cannot fetch that rollout's
-/// source. Call this only if the new archive is not distributed from host to host: the rollout then keeps using its
-/// original source, so the push would not help.
+/// Fails if the push of an archive joins an existing rollout of the same release, and a host cannot
+/// fetch that rollout's source. Call this only if the new archive is not distributed from host to
+/// host: the rollout then keeps using its original source, so the push would not help.
 pub(crate) fn check_joined(
     membership: &Membership,
     service: &ServiceName,
@@ -146,10 +159,13 @@ pub(crate) fn check_joined(
     let fleet = membership.link.node().state().borrow().clone();
     let joined = fleet.services.get(service).and_then(|known| known.rollouts.get(&rollout));
     let source = joined.and_then(|joined| Some(&joined.target.as_ref()?.source));
-    let source = source.filter(|source| **source != release.source && Archive::is_url(&release.source));
+    let source =
+        source.filter(|source| **source != release.source && Archive::is_url(&release.source));
     let failure = fleet
         .hosts_declaring(service)
-        .filter_map(|(host, host_service)| Some((host, host_service.staging_errors.get(&release.id)?)))
+        .filter_map(|(host, host_service)| {
+            Some((host, host_service.staging_errors.get(&release.id)?))
+        })
         .find(|(_, why)| model::signature::shortfall(why).is_none());
     let (Some(source), Some((host, why))) = (source, failure) else { return Ok(()) };
     let text = format!(
@@ -172,7 +188,11 @@ pub(super) fn check_declared(membership: &Membership, push: &Push) -> Result<(),
     else {
         return Ok(());
     };
-    let declared =
-        fleet.listed_services().map(|(name, _)| name).filter(|name| !name.is_system()).cloned().collect();
+    let declared = fleet
+        .listed_services()
+        .map(|(name, _)| name)
+        .filter(|name| !name.is_system())
+        .cloned()
+        .collect();
     Err(refusal::refused(&Refusal::UnknownService { service: service.clone(), declared }))
 }

@@ -23,7 +23,8 @@ impl Dispatcher {
         &self,
         incoming: Incoming<v1::RevertRequest>,
     ) -> Result<v1::RevertResponse, Status> {
-        let mut services = [vec![incoming.message.service.clone()], incoming.message.also.clone()].concat();
+        let mut services =
+            [vec![incoming.message.service.clone()], incoming.message.also.clone()].concat();
         let incoming = incoming.try_map(Mutation::try_from)?;
         incoming.check_scope(&scope::of_mutation(&incoming.message))?;
         self.check_readable(&incoming.message).await?;
@@ -36,7 +37,8 @@ impl Dispatcher {
         if let Some(first) = rollouts.first() {
             // After an abort, only the services whose hosts had changed have a rollout to follow.
             services = rollouts.iter().map(|rollout| rollout.service.clone()).collect();
-            started.release = first.target.clone().filter(|_| first.exit_code().is_none_or(|code| code == 0));
+            started.release =
+                first.target.clone().filter(|_| first.exit_code().is_none_or(|code| code == 0));
         }
         Ok(v1::RevertResponse { started: Some(started), services })
     }
@@ -47,8 +49,9 @@ impl Dispatcher {
     ) -> Result<v1::PreviewRevertResponse, Status> {
         let service = service_name(&incoming.message.service)?;
         let request = Revert::try_from(&incoming.message)?;
-        let forward =
-            async |mut agent: Client, request| Ok(agent.preview_revert(request).await?.into_inner());
+        let forward = async |mut agent: Client, request| {
+            Ok(agent.preview_revert(request).await?.into_inner())
+        };
         let mut response = self
             .route(&incoming, forward, async |membership, _| {
                 let fleet = membership.link.node().state().borrow().clone();
@@ -65,8 +68,8 @@ impl Dispatcher {
         Ok(response)
     }
 
-    /// Asks the hosts about the plan's target release. Fails if none has it or can fetch it, and adds warnings about
-    /// persistent data that it would no longer use.
+    /// Asks the hosts about the plan's target release. Fails if none has it or can fetch it, and
+    /// adds warnings about persistent data that it would no longer use.
     async fn ask_hosts(&self, plan: &mut v1::RevertPlan) -> Result<(), Status> {
         let Some(target) = plan.to.clone() else { return Ok(()) };
         let target = Release::try_from(target)?;
@@ -90,7 +93,9 @@ impl Dispatcher {
             let status = Box::pin(self.own_status(Some(service.to_string()))).await.ok()?;
             let hosts = status.service(service.as_str())?.hosts.iter();
             hosts
-                .map(|it| Some(Peer { host: it.host.parse().ok()?, address: it.address.parse().ok()? }))
+                .map(|it| {
+                    Some(Peer { host: it.host.parse().ok()?, address: it.address.parse().ok()? })
+                })
                 .collect::<Option<Vec<_>>>()
         };
         let Some(hosts) = hosts.await.filter(|_| !service.is_system()) else { return false };
@@ -106,9 +111,17 @@ fn preview(
     let by = Operator { rights: Rights::ALL, ..Operator::new("", "preview") };
     try_mutation(
         fleet,
-        Mutation::Request { service: service.clone(), by, request: Request::Revert(request.clone()) },
+        Mutation::Request {
+            service: service.clone(),
+            by,
+            request: Request::Revert(request.clone()),
+        },
     )?;
     let inputs = fleet.revert_inputs(service, request)?;
-    let plans = request.plan(&inputs)?.iter().map(|plan| v1::RevertPlan::from_plan(request, plan)).collect();
+    let plans = request
+        .plan(&inputs)?
+        .iter()
+        .map(|plan| v1::RevertPlan::from_plan(request, plan))
+        .collect();
     Ok(v1::PreviewRevertResponse { plans })
 }

@@ -1,5 +1,5 @@
-//! Routes a query: this agent answers it, or forwards it to another. [`api::calls::ServedBy`] says which agents may
-//! answer.
+//! Routes a query: this agent answers it, or forwards it to another. [`api::calls::ServedBy`] says
+//! which agents may answer.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -27,20 +27,23 @@ use super::{
 };
 use crate::{cluster::leadership::LeaderView, membership::handle::Membership, status::Source};
 
-/// The timeout for a query that only the leader can answer. It applies even if the call allows more, because the leader
-/// may be stalled.
+/// The timeout for a query that only the leader can answer. It applies even if the call allows
+/// more, because the leader may be stalled.
 const LEADER_ONLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout for the leader if a stale response is acceptable.
 const LEADER_PREFERRED_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long to wait for the leader before querying others too. A stalled leader must not use up the caller's time.
+/// How long to wait for the leader before querying others too. A stalled leader must not use up the
+/// caller's time.
 const LEADER_HEAD_START: Duration = Duration::from_millis(500);
 /// How long to wait for one agent before querying the next too.
 const STAGGER_DELAY: Duration = Duration::from_millis(200);
-/// The timeout for a response from any member. It is short, because this agent may be able to answer itself.
+/// The timeout for a response from any member. It is short, because this agent may be able to
+/// answer itself.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout for a response from any agent with a replica.
 const ANY_REPLICA_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a query may wait for a new leader while all members respond. A handover takes a fraction of that.
+/// How long a query may wait for a new leader while all members respond. A handover takes a
+/// fraction of that.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
 const HANDOVER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How many agents are queried at once when the cluster has no leader.
@@ -54,7 +57,8 @@ pub(crate) type Streamed<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Sen
 
 /// A response that another agent may have built from a stale replica.
 pub(crate) trait Freshness {
-    /// Whether the response is useful even without a replica, because it shows which hosts are reachable.
+    /// Whether the response is useful even without a replica, because it shows which hosts are
+    /// reachable.
     const WORKS_WITHOUT_REPLICA: bool = false;
 
     fn is_stale(&self) -> bool {
@@ -115,13 +119,18 @@ impl Dispatcher {
         let rules = incoming.call.rules();
         let needs_leader = rules.served_by == ServedBy::Leader;
         let max_wait = match incoming.forwarded {
-            // The forwarding agent has already waited for the leader, and will not wait long for this response.
+            // The forwarding agent has already waited for the leader, and will not wait long for
+            // this response.
             Forwarded::ToAnyone => LEADER_HEAD_START,
             _ if needs_leader => LEADER_ONLY_TIMEOUT,
             _ => LEADER_PREFERRED_TIMEOUT,
         };
-        let forwarder =
-            Forwarder { membership: &membership, incoming, forward, limit: max_wait.min(rules.timeout / 2) };
+        let forwarder = Forwarder {
+            membership: &membership,
+            incoming,
+            forward,
+            limit: max_wait.min(rules.timeout / 2),
+        };
         match rules.served_by {
             ServedBy::Receiver => return local(membership, Source::Local).await,
             ServedBy::Member => {
@@ -147,9 +156,12 @@ impl Dispatcher {
         }
         let has_fresh_answer = matches!(&other, Some(Ok(other)) if !other.is_stale());
         if incoming.forwarded == Forwarded::Direct && !has_fresh_answer {
-            let new_leader = timeout_at(handover_deadline, Box::pin(self.wait_for_leader(&forwarder))).await;
+            let new_leader =
+                timeout_at(handover_deadline, Box::pin(self.wait_for_leader(&forwarder))).await;
             match new_leader {
-                Ok(Some(NewLeader::ThisAgent(view))) => return local(membership, Source::Leader(view)).await,
+                Ok(Some(NewLeader::ThisAgent(view))) => {
+                    return local(membership, Source::Leader(view)).await;
+                }
                 Ok(Some(NewLeader::Answered(answer))) => return answer,
                 Ok(None) | Err(_) => (),
             }
@@ -158,7 +170,8 @@ impl Dispatcher {
         match other {
             // A stale response is better than none, and the newest is best.
             Some(Ok(other))
-                if (!has_replica && other.revision() > 0) || is_better_than_local(&membership, &other) =>
+                if (!has_replica && other.revision() > 0)
+                    || is_better_than_local(&membership, &other) =>
             {
                 return Ok(other);
             }
@@ -176,9 +189,12 @@ impl Dispatcher {
         local(membership, Source::Stale(stale)).await
     }
 
-    /// Waits for a handover, which follows when the leader's host is removed or drained. Gives up if a member does not
-    /// respond, so that an outage is reported promptly.
-    async fn wait_for_leader<M, R, P, F>(&self, forwarder: &Forwarder<'_, M, F>) -> Option<NewLeader<R>>
+    /// Waits for a handover, which follows when the leader's host is removed or drained. Gives up
+    /// if a member does not respond, so that an outage is reported promptly.
+    async fn wait_for_leader<M, R, P, F>(
+        &self,
+        forwarder: &Forwarder<'_, M, F>,
+    ) -> Option<NewLeader<R>>
     where
         M: Clone,
         R: Freshness,
@@ -188,14 +204,16 @@ impl Dispatcher {
         let membership = forwarder.membership;
         loop {
             let members = other_members(membership);
-            let checks: Vec<_> = members.iter().map(|address| responds(membership, *address)).collect();
+            let checks: Vec<_> =
+                members.iter().map(|address| responds(membership, *address)).collect();
             if join_all(checks).await.contains(&false) {
                 return None;
             }
             if let Some(view) = self.confirmed_view(membership, forwarder.limit).await {
                 return Some(NewLeader::ThisAgent(view));
             }
-            // Ask every member, because an agent that has just lost its vote is not told who leads now.
+            // Ask every member, because an agent that has just lost its vote is not told who leads
+            // now.
             for address in members {
                 if let Some(answer) = forwarder.fresh_from(address).await {
                     return Some(NewLeader::Answered(answer));
@@ -245,13 +263,18 @@ where
     fn send(&self, address: SocketAddr, forwarded: Forwarded) -> P {
         let client = DeployinatorClient::new(self.membership.link.connections().get(address))
             .max_decoding_message_size(api::MESSAGE_LIMIT_BYTES);
-        (self.forward)(client, forwarded.mark(self.incoming.message.clone(), self.incoming.warrant.as_ref()))
+        (self.forward)(
+            client,
+            forwarded.mark(self.incoming.message.clone(), self.incoming.warrant.as_ref()),
+        )
     }
 
     async fn try_send(&self, address: SocketAddr, forwarded: Forwarded) -> Reply<R> {
         match timeout(self.limit, self.send(address, forwarded)).await.ok()? {
             Ok(answer) => Some(Ok(answer)),
-            Err(refused) if refusal::exit_of(&refused) == Some(Exit::Rejected) => Some(Err(refused)),
+            Err(refused) if refusal::exit_of(&refused) == Some(Exit::Rejected) => {
+                Some(Err(refused))
+            }
             Err(_) => None,
         }
     }
@@ -263,8 +286,11 @@ where
 
     /// The leader's response, unless it is stale.
     async fn leader(&self) -> Reply<R> {
-        let leader =
-            self.membership.link.leader().filter(|leader| *leader != self.membership.link.own_address())?;
+        let leader = self
+            .membership
+            .link
+            .leader()
+            .filter(|leader| *leader != self.membership.link.own_address())?;
         self.fresh_from(leader).await
     }
 
@@ -315,8 +341,10 @@ where
                 None => return newest,
                 Some(Some(Ok(answer))) if !answer.is_stale() => return Some(Ok(answer)),
                 Some(Some(Ok(answer))) => {
-                    let known =
-                        newest.as_ref().and_then(|known| known.as_ref().ok()).map(Freshness::revision);
+                    let known = newest
+                        .as_ref()
+                        .and_then(|known| known.as_ref().ok())
+                        .map(Freshness::revision);
                     if known.is_none_or(|known| known < answer.revision()) {
                         newest = Some(Ok(answer));
                     }
@@ -327,8 +355,8 @@ where
         }
     }
 
-    /// A member's response, or `None` if this agent should answer itself. If no member responds, a stale replica is
-    /// better than nothing: this agent's first, then any other.
+    /// A member's response, or `None` if this agent should answer itself. If no member responds, a
+    /// stale replica is better than nothing: this agent's first, then any other.
     async fn member(&self) -> Result<Option<R>, Status> {
         let link = &self.membership.link;
         if link.is_member() {
@@ -354,9 +382,13 @@ where
         Err(last_error)
     }
 
-    /// The first successful response, or else the last error, if any. Requests are staggered, so that a stalled agent
-    /// does not block the next.
-    async fn first_success(&self, forwarded: Forwarded, limit: Duration) -> Result<R, Option<Status>> {
+    /// The first successful response, or else the last error, if any. Requests are staggered, so
+    /// that a stalled agent does not block the next.
+    async fn first_success(
+        &self,
+        forwarded: Forwarded,
+        limit: Duration,
+    ) -> Result<R, Option<Status>> {
         let deadline = Instant::now() + limit;
         let mut others: VecDeque<SocketAddr> = self.addresses().collect();
         let mut pending = FuturesUnordered::new();

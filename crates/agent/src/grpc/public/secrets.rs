@@ -22,7 +22,8 @@ impl Dispatcher {
         incoming: Incoming<v1::ListSecretsRequest>,
     ) -> Result<v1::ListSecretsResponse, Status> {
         let only = api::service(incoming.message.service.as_deref())?;
-        let forward = async |mut agent: Client, request| Ok(agent.list_secrets(request).await?.into_inner());
+        let forward =
+            async |mut agent: Client, request| Ok(agent.list_secrets(request).await?.into_inner());
         self.route(&incoming, forward, async |membership, source| {
             let fleet = membership.link.node().state().borrow().clone();
             let (stale, stale_reason, missing) = Stale::fields(source.into_parts().1);
@@ -33,8 +34,11 @@ impl Dispatcher {
                 !name.is_system()
                     && only.as_ref().map_or(!fleet.services[*name].is_removed, |only| only == *name)
             };
-            let services =
-                fleet.services.keys().filter(is_listed).filter_map(|name| api::service_secrets(&fleet, name));
+            let services = fleet
+                .services
+                .keys()
+                .filter(is_listed)
+                .filter_map(|name| api::service_secrets(&fleet, name));
             Ok(v1::ListSecretsResponse {
                 services: services.collect(),
                 answered_by: membership.link.host().to_string(),
@@ -78,17 +82,21 @@ impl Dispatcher {
         &self,
         incoming: Incoming<v1::ChangeSecretsRequest>,
     ) -> Result<v1::ChangeSecretsResponse, Status> {
-        let services = [std::slice::from_ref(&incoming.message.service), &incoming.message.also].concat();
+        let services =
+            [std::slice::from_ref(&incoming.message.service), &incoming.message.also].concat();
         let incoming = incoming.try_map(Mutation::try_from)?;
         incoming.check_scope(&scope::of_mutation(&incoming.message))?;
         self.check_readable(&incoming.message).await?;
         let (revision, reply) = self.execute(incoming).await?;
         let mut response = v1::ChangeSecretsResponse { revision: revision.0, ..Default::default() };
         if reply != Reply::Done {
-            let rollouts =
-                self.add_warnings(response.started.insert(push_response(&reply, None)?), &services).await;
-            let restarted: Vec<String> = rollouts.into_iter().map(|rollout| rollout.service).collect();
-            // The list is empty if looking up the rollouts timed out. Report the requested services in that case.
+            let rollouts = self
+                .add_warnings(response.started.insert(push_response(&reply, None)?), &services)
+                .await;
+            let restarted: Vec<String> =
+                rollouts.into_iter().map(|rollout| rollout.service).collect();
+            // The list is empty if looking up the rollouts timed out. Report the requested services
+            // in that case.
             response.restarted = if restarted.is_empty() { services } else { restarted };
         }
         Ok(response)

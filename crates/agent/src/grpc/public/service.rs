@@ -1,5 +1,5 @@
-//! The handlers of the public API. Any agent accepts any call; [`super::dispatch`] authorises it, and
-//! [`super::routing`] decides which agent answers.
+//! The handlers of the public API. Any agent accepts any call; [`super::dispatch`] authorises it,
+//! and [`super::routing`] decides which agent answers.
 
 use api::{Call, Operation, Texts, refusal, serve_operations, v1};
 use model::{
@@ -62,8 +62,8 @@ impl Dispatcher {
         incoming.audit.announce();
         let v1::ClusterBootstrapRequest { without, by } = incoming.message.clone();
         let by = api::parse_operator(by)?;
-        // With an empty `without`, the call only makes the agent query the other hosts again, so the operator need not
-        // give a reason.
+        // With an empty `without`, the call only makes the agent query the other hosts again, so
+        // the operator need not give a reason.
         let by = if without.is_empty() { by } else { incoming.by(by)? };
         let parse_host = |host: &String| {
             host.parse::<HostId>().map_err(|error| refusal::rejected(error.to_string(), None))
@@ -80,7 +80,8 @@ impl Dispatcher {
 
     fn identity_of<M>(&self, incoming: Incoming<M>) -> v1::WhoAmIResponse {
         let Incoming { principal, caller, key, .. } = incoming;
-        let services = if let Principal::Person(person) = &principal { Some(&person.services) } else { None };
+        let services =
+            if let Principal::Person(person) = &principal { Some(&person.services) } else { None };
         let agent_key = self.context().trust.as_ref().and_then(|trust| trust.credentials.own_key());
         v1::WhoAmIResponse {
             name: caller.name,
@@ -105,7 +106,11 @@ async fn redacted<M, R: Texts, F: Future<Output = Result<R, Status>>>(
 }
 
 /// Like [`redacted`], for each message of a stream.
-async fn each_redacted<M: 'static, R: Texts + 'static, F: Future<Output = Result<Streamed<R>, Status>>>(
+async fn each_redacted<
+    M: 'static,
+    R: Texts + 'static,
+    F: Future<Output = Result<Streamed<R>, Status>>,
+>(
     incoming: Incoming<M>,
     handler: impl FnOnce(Incoming<M>) -> F,
 ) -> Result<Streamed<R>, Status> {
@@ -121,8 +126,13 @@ impl Deployinator for Dispatcher {
     }
 
     async fn fetch(&self, request: Request<v1::FetchRequest>) -> RpcResult<v1::FetchResponse> {
-        self.handle_for(Call::Fetch, request, |it| Some(&it.service), |incoming| self.prefetch(incoming))
-            .await
+        self.handle_for(
+            Call::Fetch,
+            request,
+            |it| Some(&it.service),
+            |incoming| self.prefetch(incoming),
+        )
+        .await
     }
 
     async fn plan_upload(
@@ -139,8 +149,13 @@ impl Deployinator for Dispatcher {
     }
 
     async fn upload(&self, request: Request<v1::UploadRequest>) -> RpcResult<v1::UploadResponse> {
-        self.handle_for(Call::Upload, request, |it| Some(&it.service), |incoming| self.upload_chunk(incoming))
-            .await
+        self.handle_for(
+            Call::Upload,
+            request,
+            |it| Some(&it.service),
+            |incoming| self.upload_chunk(incoming),
+        )
+        .await
     }
 
     async fn count_copies(
@@ -153,8 +168,12 @@ impl Deployinator for Dispatcher {
 
     type DownloadStream = Streamed<v1::DownloadResponse>;
 
-    async fn download(&self, request: Request<v1::DownloadRequest>) -> RpcResult<Self::DownloadStream> {
-        self.handle_for(Call::Download, request, |it| Some(&it.service), |it| self.send_release(it)).await
+    async fn download(
+        &self,
+        request: Request<v1::DownloadRequest>,
+    ) -> RpcResult<Self::DownloadStream> {
+        self.handle_for(Call::Download, request, |it| Some(&it.service), |it| self.send_release(it))
+            .await
     }
 
     async fn preview_push(
@@ -165,8 +184,12 @@ impl Deployinator for Dispatcher {
         self.handle_for(Call::PreviewPush, request, |it| Some(&it.service), handler).await
     }
 
-    async fn statement(&self, request: Request<v1::StatementRequest>) -> RpcResult<v1::StatementResponse> {
-        self.handle(Call::Statement, request, |incoming| self.statement_to_sign(incoming.message)).await
+    async fn statement(
+        &self,
+        request: Request<v1::StatementRequest>,
+    ) -> RpcResult<v1::StatementResponse> {
+        self.handle(Call::Statement, request, |incoming| self.statement_to_sign(incoming.message))
+            .await
     }
 
     async fn revert(&self, request: Request<v1::RevertRequest>) -> RpcResult<v1::RevertResponse> {
@@ -213,7 +236,10 @@ impl Deployinator for Dispatcher {
         self.handle_for(Call::Reboot, request, |_| Some(api::SYSTEM), handler).await
     }
 
-    async fn witness(&self, request: Request<v1::WitnessRequest>) -> RpcResult<v1::WitnessResponse> {
+    async fn witness(
+        &self,
+        request: Request<v1::WitnessRequest>,
+    ) -> RpcResult<v1::WitnessResponse> {
         let addresses = request.remote_addr().zip(request.local_addr());
         self.handle_for(
             Call::Witness,
@@ -240,7 +266,10 @@ impl Deployinator for Dispatcher {
         .await
     }
 
-    async fn history(&self, request: Request<v1::HistoryRequest>) -> RpcResult<v1::HistoryResponse> {
+    async fn history(
+        &self,
+        request: Request<v1::HistoryRequest>,
+    ) -> RpcResult<v1::HistoryResponse> {
         self.handle(Call::History, request, |incoming| {
             redacted(incoming, |incoming| self.query_history(incoming))
         })
@@ -268,18 +297,26 @@ impl Deployinator for Dispatcher {
         runs::handle_run(self, request).await
     }
 
-    async fn list_runs(&self, request: Request<v1::ListRunsRequest>) -> RpcResult<v1::ListRunsResponse> {
-        self.handle_for(Call::ListRuns, request, |it| Some(&it.service), |it| runs::list(self, it)).await
+    async fn list_runs(
+        &self,
+        request: Request<v1::ListRunsRequest>,
+    ) -> RpcResult<v1::ListRunsResponse> {
+        self.handle_for(Call::ListRuns, request, |it| Some(&it.service), |it| runs::list(self, it))
+            .await
     }
 
     type ReadRunStream = Streamed<v1::RunResponse>;
 
-    async fn read_run(&self, request: Request<v1::ReadRunRequest>) -> RpcResult<Self::ReadRunStream> {
+    async fn read_run(
+        &self,
+        request: Request<v1::ReadRunRequest>,
+    ) -> RpcResult<Self::ReadRunStream> {
         runs::handle_read(self, request).await
     }
 
     async fn stop_run(&self, request: Request<v1::StopRunRequest>) -> RpcResult<v1::RunStatus> {
-        self.handle_for(Call::StopRun, request, |it| Some(&it.service), |it| runs::stop(self, it)).await
+        self.handle_for(Call::StopRun, request, |it| Some(&it.service), |it| runs::stop(self, it))
+            .await
     }
 
     api::operations!(serve_operations);
@@ -296,7 +333,8 @@ impl Deployinator for Dispatcher {
         request: Request<v1::StoreSecretsRequest>,
     ) -> RpcResult<v1::StoreSecretsResponse> {
         let privacy_check = require_private(&request);
-        let handler = async |it: Incoming<_>| privacy_check.and_then(|()| self.receive_secrets(it.message));
+        let handler =
+            async |it: Incoming<_>| privacy_check.and_then(|()| self.receive_secrets(it.message));
         self.handle_for(Call::StoreSecrets, request, |it| Some(&it.service), handler).await
     }
 
@@ -312,7 +350,10 @@ impl Deployinator for Dispatcher {
         self.handle_for(Call::ChangeSecrets, request, |it| Some(&it.service), handler).await
     }
 
-    async fn list_bans(&self, request: Request<v1::ListBansRequest>) -> RpcResult<v1::ListBansResponse> {
+    async fn list_bans(
+        &self,
+        request: Request<v1::ListBansRequest>,
+    ) -> RpcResult<v1::ListBansResponse> {
         self.handle(Call::ListBans, request, |incoming| self.query_bans(incoming)).await
     }
 
@@ -336,11 +377,13 @@ impl Deployinator for Dispatcher {
         &self,
         request: Request<Streaming<v1::ClusterRecoverRequest>>,
     ) -> RpcResult<v1::ClusterRecoverResponse> {
-        self.handle(Call::ClusterRecover, request, |incoming| recover::recover(self, incoming)).await
+        self.handle(Call::ClusterRecover, request, |incoming| recover::recover(self, incoming))
+            .await
     }
 
     async fn who_am_i(&self, request: Request<v1::WhoAmIRequest>) -> RpcResult<v1::WhoAmIResponse> {
-        self.handle(Call::WhoAmI, request, |incoming| async { Ok(self.identity_of(incoming)) }).await
+        self.handle(Call::WhoAmI, request, |incoming| async { Ok(self.identity_of(incoming)) })
+            .await
     }
 
     async fn cluster_show(

@@ -16,7 +16,8 @@ impl Dispatcher {
         }
         let fleet = self.status_before_proposal(None).await;
         let hosts_of = |service: &ServiceName| -> BTreeSet<&str> {
-            let hosts = fleet.service(service.as_str()).into_iter().flat_map(|status| &status.hosts);
+            let hosts =
+                fleet.service(service.as_str()).into_iter().flat_map(|status| &status.hosts);
             hosts.map(|status| status.host.as_str()).collect()
         };
         let mut warnings = Vec::new();

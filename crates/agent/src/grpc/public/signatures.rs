@@ -1,5 +1,5 @@
-//! The calls for signing a release. Hosts do not rely on these checks: they give the signer immediate feedback, and
-//! keep invalid signatures out of the Raft log.
+//! The calls for signing a release. Hosts do not rely on these checks: they give the signer
+//! immediate feedback, and keep invalid signatures out of the Raft log.
 
 use api::{refusal, v1};
 use model::{
@@ -34,7 +34,8 @@ impl Dispatcher {
 
     /// Refuses a signature that is not from one of this host's allowed signers.
     pub(crate) async fn check_signature(&self, mutation: &Mutation) -> Result<(), Status> {
-        let Mutation::Request { service, request: Request::Sign { release, signature }, .. } = mutation
+        let Mutation::Request { service, request: Request::Sign { release, signature }, .. } =
+            mutation
         else {
             return Ok(());
         };
@@ -50,12 +51,17 @@ impl Dispatcher {
         };
         let host = &settings.agent.host;
         let state = &self.context().state;
-        let dir = if service.is_system() { state.path().to_owned() } else { state.service_path(service) };
+        let dir =
+            if service.is_system() { state.path().to_owned() } else { state.service_path(service) };
         match keygen::verify(&rule.signers, &dir, &statement, &signature.armored).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(why)) => {
-                let hint = format!("sign with a key that {} on {host} allows", rule.signers.display());
-                Err(refusal::rejected(format!("{host} does not accept the signature: {why}"), Some(&hint)))
+                let hint =
+                    format!("sign with a key that {} on {host} allows", rule.signers.display());
+                Err(refusal::rejected(
+                    format!("{host} does not accept the signature: {why}"),
+                    Some(&hint),
+                ))
             }
             Err(fault) => {
                 let hint = format!("run `deployinatord check` on {host}");

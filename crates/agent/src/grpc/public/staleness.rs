@@ -32,18 +32,26 @@ pub(crate) async fn stale(membership: &Membership) -> Stale {
     Stale { reason, missing }
 }
 
-/// The other voters. A host without a replica knows only their addresses, and takes the names from the inventory.
+/// The other voters. A host without a replica knows only their addresses, and takes the names from
+/// the inventory.
 async fn voters(membership: &Membership) -> Vec<(HostId, SocketAddr)> {
     let link = &membership.link;
     let raft = link.node().status().borrow().clone();
-    let mut voters: Vec<_> =
-        raft.voters.iter().filter_map(|(node, address)| Some((host_of(node.as_str())?, *address))).collect();
+    let mut voters: Vec<_> = raft
+        .voters
+        .iter()
+        .filter_map(|(node, address)| Some((host_of(node.as_str())?, *address)))
+        .collect();
     if voters.is_empty()
-        && let Ok(Ok(listed)) = timeout(HEALTH_CHECK_TIMEOUT, membership.context.inventory.list()).await
+        && let Ok(Ok(listed)) =
+            timeout(HEALTH_CHECK_TIMEOUT, membership.context.inventory.list()).await
     {
         let members = link.peers().members();
         voters.extend(
-            listed.into_iter().filter(|it| members.contains(&it.address)).map(|it| (it.host, it.address)),
+            listed
+                .into_iter()
+                .filter(|it| members.contains(&it.address))
+                .map(|it| (it.host, it.address)),
         );
     }
     voters.retain(|(_, address)| *address != link.own_address());
@@ -55,21 +63,32 @@ async fn is_missing(membership: &Membership, address: SocketAddr) -> bool {
         return true;
     }
     let link = &membership.link;
-    let query =
-        survey::query_one(&membership.context, link.cluster(), address, link.connections().get(address));
-    let Ok(Some(SurveyResponse::Log { log, .. })) = timeout(HEALTH_CHECK_TIMEOUT, query).await else {
+    let query = survey::query_one(
+        &membership.context,
+        link.cluster(),
+        address,
+        link.connections().get(address),
+    );
+    let Ok(Some(SurveyResponse::Log { log, .. })) = timeout(HEALTH_CHECK_TIMEOUT, query).await
+    else {
         return false;
     };
-    // After `reset-cluster`, the host answers with a new node id, so the voter that it used to be is missing.
+    // After `reset-cluster`, the host answers with a new node id, so the voter that it used to be
+    // is missing.
     let raft = link.node().status().borrow().clone();
     !raft.voters.is_empty() && raft.voters.keys().all(|node| node.as_str() != log.node)
 }
 
-/// Whether an agent responds. Connecting is not enough: the kernel accepts connections even for a stalled agent.
-pub(super) fn responds(membership: &Membership, address: SocketAddr) -> impl Future<Output = bool> + use<> {
+/// Whether an agent responds. Connecting is not enough: the kernel accepts connections even for a
+/// stalled agent.
+pub(super) fn responds(
+    membership: &Membership,
+    address: SocketAddr,
+) -> impl Future<Output = bool> + use<> {
     let mut client = HealthClient::new(membership.link.connections().get(address));
     async move {
-        let response = timeout(HEALTH_CHECK_TIMEOUT, client.check(HealthCheckRequest::default())).await;
+        let response =
+            timeout(HEALTH_CHECK_TIMEOUT, client.check(HealthCheckRequest::default())).await;
         matches!(response, Ok(Ok(_)))
     }
 }

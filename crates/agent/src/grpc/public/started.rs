@@ -11,24 +11,34 @@ use super::dispatch::Dispatcher;
 
 /// The request is already committed, so its response must not wait long for details.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
-/// How many of the newest rollouts to search. An unfinished rollout is among them, unless many pushes have replaced
-/// each other in the queue.
+/// How many of the newest rollouts to search. An unfinished rollout is among them, unless many
+/// pushes have replaced each other in the queue.
 const LOOKUP_DEPTH: u32 = 5;
 
-pub(super) fn push_response(reply: &Reply, release: Option<Release>) -> Result<v1::PushResponse, Status> {
+pub(super) fn push_response(
+    reply: &Reply,
+    release: Option<Release>,
+) -> Result<v1::PushResponse, Status> {
     let (rollout, joined) = match reply {
         Reply::Accepted(rollout) => (rollout.0, false),
         Reply::Joined(rollout) => (rollout.0, true),
         other => return Err(Status::internal(format!("unexpected reply {other:?}"))),
     };
-    // A rollout's id is the revision that created it, so all its events follow the previous revision.
+    // A rollout's id is the revision that created it, so all its events follow the previous
+    // revision.
     let after = Some(v1::Cursor::end_of(Revision(rollout.saturating_sub(1))));
-    Ok(v1::PushResponse { rollout, joined, release: release.map(Into::into), after, ..Default::default() })
+    Ok(v1::PushResponse {
+        rollout,
+        joined,
+        release: release.map(Into::into),
+        after,
+        ..Default::default()
+    })
 }
 
 impl Dispatcher {
-    /// Adds the rollout's recorded warnings to `response`. Returns the rollout's record from each of `services` in
-    /// which it was found.
+    /// Adds the rollout's recorded warnings to `response`. Returns the rollout's record from each
+    /// of `services` in which it was found.
     pub(super) async fn add_warnings(
         &self,
         response: &mut v1::PushResponse,
@@ -36,7 +46,8 @@ impl Dispatcher {
     ) -> Vec<v1::Rollout> {
         let lookups = services.iter().map(|service| self.find_rollout(service, response.rollout));
         let rollouts: Vec<v1::Rollout> = join_all(lookups).await.into_iter().flatten().collect();
-        let current = rollouts.iter().filter(|rollout| !response.joined || rollout.exit_code().is_none());
+        let current =
+            rollouts.iter().filter(|rollout| !response.joined || rollout.exit_code().is_none());
         response.warnings = current.flat_map(|rollout| rollout.warnings.clone()).collect();
         rollouts
     }

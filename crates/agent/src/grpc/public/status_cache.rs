@@ -1,4 +1,5 @@
-//! Caches each service's status for all watchers on this agent, because every refresh is a query to the leader.
+//! Caches each service's status for all watchers on this agent, because every refresh is a query to
+//! the leader.
 
 use std::{
     collections::BTreeMap,
@@ -48,7 +49,8 @@ pub(crate) struct Subscription {
 }
 
 impl StatusCache {
-    /// Keeps the status of `service`, or of all services, fresh until the subscription is dropped. `fetch` queries the current status.
+    /// Keeps the status of `service`, or of all services, fresh until the subscription is dropped.
+    /// `fetch` queries the current status.
     pub(crate) fn subscribe<F, A>(
         &self,
         membership: &Membership,
@@ -61,7 +63,8 @@ impl StatusCache {
         A: Future<Output = Result<v1::StatusResponse, Status>> + Send + 'static,
     {
         let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
-        let existing = entries.get(&service).filter(|existing| existing.status.receiver_count() > 0);
+        let existing =
+            entries.get(&service).filter(|existing| existing.status.receiver_count() > 0);
         if let Some(Entry { status, refresh_now }) = existing {
             let mut status = status.subscribe();
             // A new subscriber gets the cached status at once.
@@ -77,15 +80,19 @@ impl StatusCache {
 }
 
 /// Refreshes the status until the last subscriber is gone.
-async fn refresh<F, A>(mut state: watch::Receiver<Arc<Fleet>>, fetch: F, Entry { status, refresh_now }: Entry)
-where
+async fn refresh<F, A>(
+    mut state: watch::Receiver<Arc<Fleet>>,
+    fetch: F,
+    Entry { status, refresh_now }: Entry,
+) where
     F: Fn() -> A,
     A: Future<Output = Result<v1::StatusResponse, Status>>,
 {
     while status.receiver_count() > 0 {
         let hosts = state.borrow().present().count();
-        let factor = u32::try_from(1 + status.receiver_count() / WATCHERS_PER_STEP + hosts / HOSTS_PER_STEP)
-            .unwrap_or(u32::MAX);
+        let factor =
+            u32::try_from(1 + status.receiver_count() / WATCHERS_PER_STEP + hosts / HOSTS_PER_STEP)
+                .unwrap_or(u32::MAX);
         let started = Instant::now();
         state.mark_unchanged();
         if let Ok(current) = fetch().await {
@@ -112,7 +119,8 @@ where
 }
 
 impl Subscription {
-    /// The next status at `revision` or later. An older one would contradict the events that are shown with it.
+    /// The next status at `revision` or later. An older one would contradict the events that are
+    /// shown with it.
     pub(crate) async fn next(&mut self, revision: Revision) -> Arc<v1::StatusResponse> {
         loop {
             if self.status.changed().await.is_err() {
@@ -129,7 +137,8 @@ impl Subscription {
     /// A status at `revision` or later, refreshed on demand. `None` if none arrives in time.
     pub(crate) async fn latest(&mut self, revision: Revision) -> Option<Arc<v1::StatusResponse>> {
         self.refresh_now.notify_one();
-        let is_recent = |status: &Cached| status.as_ref().is_some_and(|cached| revision.0 <= cached.revision);
+        let is_recent =
+            |status: &Cached| status.as_ref().is_some_and(|cached| revision.0 <= cached.revision);
         let cached = timeout(LATEST_TIMEOUT, self.status.wait_for(is_recent)).await;
         cached.ok()?.ok()?.clone()
     }

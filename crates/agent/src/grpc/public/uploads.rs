@@ -1,4 +1,5 @@
-//! The public calls of uploads and downloads. An agent that does not run the service forwards an upload to a host that does.
+//! The public calls of uploads and downloads. An agent that does not run the service forwards an
+//! upload to a host that does.
 
 use std::{
     path::Path,
@@ -24,10 +25,11 @@ use crate::distribution::{
     uploads::{parse_key, unsupported},
 };
 
-/// How long to wait for a leader if this host already has the source, so that an upload may be unnecessary. The push
-/// that follows waits longer.
+/// How long to wait for a leader if this host already has the source, so that an upload may be
+/// unnecessary. The push that follows waits longer.
 const QUICK_LEADER_TIMEOUT: Duration = Duration::from_millis(700);
-/// The timeout for asking hosts whether they have the source. It is long, because each must hash the directory.
+/// The timeout for asking hosts whether they have the source. It is long, because each must hash
+/// the directory.
 const SOURCE_SURVEY_TIMEOUT: Duration = Duration::from_secs(50);
 const COPY_SURVEY_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_SEED_ATTEMPTS: usize = 3;
@@ -38,7 +40,8 @@ impl Dispatcher {
         &self,
         incoming: Incoming<v1::PlanUploadRequest>,
     ) -> Result<v1::PlanUploadResponse, Status> {
-        let v1::PlanUploadRequest { service, release, source, force, .. } = incoming.message.clone();
+        let v1::PlanUploadRequest { service, release, source, force, .. } =
+            incoming.message.clone();
         let check = v1::CheckRequest {
             service: service.clone(),
             release,
@@ -62,11 +65,14 @@ impl Dispatcher {
         let mut hosts = match distribution.describe(&push.service, limit).await {
             Ok(info) => info.hosts,
             Err(_) if has_local_source => return in_place(true),
-            Err(status) if status.code() == Code::Unimplemented => return Ok(unsupported(status.message())),
+            Err(status) if status.code() == Code::Unimplemented => {
+                return Ok(unsupported(status.message()));
+            }
             Err(status) => return Err(self.leader_failure(&status).await),
         };
         hosts.retain(|peer| peer.host != *me);
-        if has_local_source && have_source(&distribution.survey(&hosts, &check, SOURCE_SURVEY_TIMEOUT).await)
+        if has_local_source
+            && have_source(&distribution.survey(&hosts, &check, SOURCE_SURVEY_TIMEOUT).await)
         {
             return Ok(distribution.plan_in_place(&push.service, &check.release).await);
         }
@@ -91,7 +97,8 @@ impl Dispatcher {
         &self,
         incoming: Incoming<v1::UploadRequest>,
     ) -> Result<v1::UploadResponse, Status> {
-        incoming.check_scope(&incoming.message.also.iter().map(String::as_str).collect::<Vec<_>>())?;
+        incoming
+            .check_scope(&incoming.message.also.iter().map(String::as_str).collect::<Vec<_>>())?;
         let Incoming { audit, message: request, .. } = incoming;
         let (service, release) = parse_key(&request.service, &request.release)?;
         audit.set_source(&release.upload_source());
@@ -105,13 +112,16 @@ impl Dispatcher {
         let hosts = self.service_info(&service).await?.hosts;
         let seed = hosts.iter().find(|peer| peer.host.as_str() == request.host);
         let seed = seed.ok_or_else(|| {
-            Status::unavailable(format!("{} is unreachable, or does not run {service}", request.host))
+            Status::unavailable(format!(
+                "{} is unreachable, or does not run {service}",
+                request.host
+            ))
         })?;
         Ok(membership.distribution.connect(seed).upload(request).await?.into_inner())
     }
 
-    /// Streams a release from this host's store. The call is never forwarded, because a host must not receive releases
-    /// of services that it does not run.
+    /// Streams a release from this host's store. The call is never forwarded, because a host must
+    /// not receive releases of services that it does not run.
     pub(super) async fn send_release(
         &self,
         incoming: Incoming<v1::DownloadRequest>,
@@ -121,15 +131,29 @@ impl Dispatcher {
         incoming.audit.announce();
         let info = self.service_info(&service).await?;
         if !info.pushed.contains_key(&release) {
-            return Err(refusal::rejected(format!("{release} is not a release of {service}"), None));
+            return Err(refusal::rejected(
+                format!("{release} is not a release of {service}"),
+                None,
+            ));
         }
-        let chunks =
-            self.membership()?.distribution.pack_whole(&service, release).await.map_err(|status| {
-                let hosts: Vec<&str> =
-                    info.hosts.iter().take(MAX_SEED_ATTEMPTS).map(|peer| peer.host.as_str()).collect();
-                Status::unavailable(format!("{}; {service} runs on {}", status.message(), hosts.join(", ")))
-            })?;
-        Ok(Box::pin(chunks.map(|chunk| chunk.map(|v1::Chunk { data }| v1::DownloadResponse { data }))))
+        let chunks = self.membership()?.distribution.pack_whole(&service, release).await.map_err(
+            |status| {
+                let hosts: Vec<&str> = info
+                    .hosts
+                    .iter()
+                    .take(MAX_SEED_ATTEMPTS)
+                    .map(|peer| peer.host.as_str())
+                    .collect();
+                Status::unavailable(format!(
+                    "{}; {service} runs on {}",
+                    status.message(),
+                    hosts.join(", ")
+                ))
+            },
+        )?;
+        Ok(Box::pin(
+            chunks.map(|chunk| chunk.map(|v1::Chunk { data }| v1::DownloadResponse { data })),
+        ))
     }
 
     pub(super) async fn copies(
@@ -138,14 +162,18 @@ impl Dispatcher {
     ) -> Result<v1::CountCopiesResponse, Status> {
         let (service, release) = parse_key(&request.service, &request.release)?;
         let info = self.service_info(&service).await?;
-        let check =
-            v1::CheckRequest { service: request.service, release: request.release, ..Default::default() };
-        let hosts = self.membership()?.distribution.survey(&info.hosts, &check, COPY_SURVEY_TIMEOUT).await;
+        let check = v1::CheckRequest {
+            service: request.service,
+            release: request.release,
+            ..Default::default()
+        };
+        let hosts =
+            self.membership()?.distribution.survey(&info.hosts, &check, COPY_SURVEY_TIMEOUT).await;
         Ok(v1::CountCopiesResponse { hosts, offered: info.offered.contains_key(&release) })
     }
 
-    /// Looks up an uploaded release. Release ids are public, so knowing an id is not enough: the release must have been
-    /// uploaded or pushed for this service.
+    /// Looks up an uploaded release. Release ids are public, so knowing an id is not enough: the
+    /// release must have been uploaded or pushed for this service.
     pub(super) async fn resolve_upload(
         &self,
         service: &ServiceName,
@@ -157,7 +185,8 @@ impl Dispatcher {
             if let Some(release) = info.pushed.get(&id).or(info.offered.get(&id)) {
                 return Ok(release.clone());
             }
-            // Retry for a while: a new leader knows of no uploads until the hosts that received them offer them again.
+            // Retry for a while: a new leader knows of no uploads until the hosts that received
+            // them offer them again.
             if began.elapsed() > LEADER_TIMEOUT {
                 let text = format!(
                     "{id} was not uploaded for {service}, or the upload has expired: a host keeps its last \
@@ -190,7 +219,8 @@ impl Dispatcher {
     }
 }
 
-/// Whether the other hosts have the source too. Unreachable hosts are assumed to match those that respond.
+/// Whether the other hosts have the source too. Unreachable hosts are assumed to match those that
+/// respond.
 fn have_source(others: &[v1::HostCopy]) -> bool {
     let mut answers = others.iter().filter(|host| host.error.is_empty()).peekable();
     others.is_empty() || (answers.peek().is_some() && answers.all(|host| host.present))

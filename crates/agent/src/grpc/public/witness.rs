@@ -1,5 +1,5 @@
-//! Lets a CLI client act as the witness of a fleet's only host: it confirms that the host is still reachable after a
-//! system change.
+//! Lets a CLI client act as the witness of a fleet's only host: it confirms that the host is still
+//! reachable after a system change.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -18,8 +18,9 @@ impl Dispatcher {
         request: v1::WitnessRequest,
         addresses: Option<(SocketAddr, SocketAddr)>,
     ) -> Result<v1::WitnessResponse, Status> {
-        // Check the settings only on the empty request that precedes the trial of a new system. The trial follows the
-        // old system's settings, but by then this agent has loaded the new system's.
+        // Check the settings only on the empty request that precedes the trial of a new system. The
+        // trial follows the old system's settings, but by then this agent has loaded the
+        // new system's.
         if request == v1::WitnessRequest::default() {
             self.check_needs_witness()?;
         }
@@ -50,6 +51,9 @@ impl Dispatcher {
             Some(system) if !system.needs_witness => "the host has system.witnesses = 0",
             Some(_) => return Ok(()),
         };
-        Err(refusal::rejected(format!("--witness would have no effect: {why}"), Some("use --wait instead")))
+        Err(refusal::rejected(
+            format!("--witness would have no effect: {why}"),
+            Some("use --wait instead"),
+        ))
     }
 }

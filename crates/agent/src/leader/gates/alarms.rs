@@ -1,4 +1,5 @@
-//! Polls the alarms that the planner wants. Each has its own task, so a source that hangs delays no other.
+//! Polls the alarms that the planner wants. Each has its own task, so a source that hangs delays no
+//! other.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -47,7 +48,8 @@ pub(crate) async fn run(context: &Arc<Context>, link: &Link) {
             let poller = previous.remove(&key).unwrap_or_else(|| {
                 let name = format!("alarm {} of {}", query.alarm.name, query.service);
                 let (query, queries) = watch::channel(query.clone());
-                let task = context.tasks.run(name, |_| poll(context.clone(), link.clone(), queries));
+                let task =
+                    context.tasks.run(name, |_| poll(context.clone(), link.clone(), queries));
                 Poller { query, task: tasks.spawn(task) }
             });
             poller.query.send_replace(query);
@@ -62,8 +64,8 @@ pub(crate) async fn run(context: &Arc<Context>, link: &Link) {
     }
 }
 
-/// Polls one alarm. A changed query does not cancel a read in progress, or a slow source would never be read during a
-/// fast wave.
+/// Polls one alarm. A changed query does not cancel a read in progress, or a slow source would
+/// never be read during a fast wave.
 async fn poll(context: Arc<Context>, link: Link, queries: watch::Receiver<AlarmQuery>) {
     let mut logged: Option<AlarmReading> = None;
     loop {

@@ -17,7 +17,8 @@ use crate::{
     tasks::Periodic,
 };
 
-/// Refuses a policy with a window that cannot open, or with an alarm that this host's configuration does not allow.
+/// Refuses a policy with a window that cannot open, or with an alarm that this host's configuration
+/// does not allow.
 pub(crate) fn check_policy(policy: &Policy, settings: &Settings) -> Result<(), String> {
     let gates = policy.gates.iter().filter_map(|gate| match read_window(gate.window.as_ref()?) {
         WindowReading::Unreadable { reason } => Some(format!("gate {}: {reason}", gate.name)),
@@ -36,8 +37,9 @@ pub(crate) fn read_window(window: &Window) -> WindowReading {
     schedule::read(window, clock::wall())
 }
 
-/// Periodically wakes the planner, which reads the time windows before each plan. This keeps `status` current while a
-/// rollout waits for something else, and picks up changes to the system clock.
+/// Periodically wakes the planner, which reads the time windows before each plan. This keeps
+/// `status` current while a rollout waits for something else, and picks up changes to the system
+/// clock.
 pub(super) struct WindowRefresh {
     pub(super) link: Link,
     pub(super) leadership: Leadership,

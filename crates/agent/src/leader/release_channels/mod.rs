@@ -1,7 +1,8 @@
 //! Polls the release channels, where CI publishes its latest release, and pushes new releases.
 //!
-//! A channel holds a pointer: a small document that names a release. Each pointer is pushed once, even across leader
-//! changes, because the fleet machine decides whether it is new. An unreadable channel affects nothing else.
+//! A channel holds a pointer: a small document that names a release. Each pointer is pushed once,
+//! even across leader changes, because the fleet machine decides whether it is new. An unreadable
+//! channel affects nothing else.
 
 mod poller;
 
@@ -29,7 +30,8 @@ use crate::{
     status::channels::{channels, followed_channel},
 };
 
-/// How long to wait for a new cluster's hosts to enrol before pushing the first release to those that have.
+/// How long to wait for a new cluster's hosts to enrol before pushing the first release to those
+/// that have.
 const ENROLMENT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Minimum time between two scans of the declared channels.
 const MIN_SCAN_INTERVAL: Duration = Duration::from_millis(500);
@@ -108,8 +110,8 @@ pub(super) async fn run(
                 let link = link.clone();
                 let service = service.clone();
                 let follow = async move |task| {
-                    // Apply the service's initial policy first: it no longer applies once the channel has pushed a
-                    // release.
+                    // Apply the service's initial policy first: it no longer applies once the
+                    // channel has pushed a release.
                     let _ = timeout(
                         ENROLMENT_TIMEOUT,
                         first_policy::ensure_applied(&own_context, &link, &service),
@@ -129,29 +131,33 @@ pub(super) async fn run(
     }
 }
 
-/// Waits for a new cluster's hosts to enrol, so that the first release goes to all of them. Returns immediately if
-/// there has been a rollout before.
+/// Waits for a new cluster's hosts to enrol, so that the first release goes to all of them. Returns
+/// immediately if there has been a rollout before.
 async fn wait_for_hosts(state: &mut watch::Receiver<Arc<Fleet>>, expected: usize) {
     let is_ready = |fleet: &Arc<Fleet>| {
         let rolled_out = fleet.services.values().any(|service| !service.rollouts.is_empty());
-        // Skip hosts that declare no services: they may be waiting for the cluster to adopt their existing ones.
-        rolled_out || fleet.present().filter(|(_, host)| !host.services.is_empty()).count() >= expected
+        // Skip hosts that declare no services: they may be waiting for the cluster to adopt their
+        // existing ones.
+        rolled_out
+            || fleet.present().filter(|(_, host)| !host.services.is_empty()).count() >= expected
     };
     let _ = timeout(ENROLMENT_TIMEOUT, state.wait_for(is_ready)).await;
 }
 
-/// Whether `url` must be ignored because only one non-voter declares it. Such a host must not choose the release of
-/// other hosts, or make the leader read its local files and ports.
+/// Whether `url` must be ignored because only one non-voter declares it. Such a host must not
+/// choose the release of other hosts, or make the leader read its local files and ports.
 fn is_untrusted(fleet: &Fleet, service: &ServiceName, url: &str, members: &[HostId]) -> bool {
     let mut hosts = fleet
         .hosts_declaring(service)
         .filter(|(_, host_service)| host_service.declaration.channel.as_deref() == Some(url));
-    let is_lone = matches!((hosts.next(), hosts.next()), (Some((host, _)), None) if !members.contains(host));
+    let is_lone =
+        matches!((hosts.next(), hosts.next()), (Some((host, _)), None) if !members.contains(host));
     let is_remote = url.starts_with("s3://") || url.starts_with("https://");
     is_lone && (!is_remote || fleet.hosts_declaring(service).count() > 1)
 }
 
-/// The poll interval from this host's configuration if it declares the same channel, or else the default.
+/// The poll interval from this host's configuration if it declares the same channel, or else the
+/// default.
 fn poll_interval(settings: &Settings, service: &ServiceName, url: &str) -> Duration {
     let configured = settings.release_rules(service).and_then(|rules| rules.channel);
     configured
@@ -198,7 +204,8 @@ mod tests {
                 holdings: BTreeMap::new(),
                 system: None,
             });
-            let command = Command { proposer: "p".into(), sequence: number, at: WallTime(0), mutation };
+            let command =
+                Command { proposer: "p".into(), sequence: number, at: WallTime(0), mutation };
             fleet.apply(Revision(number), &command);
             followed_channel(&fleet, &web)
         };
@@ -206,7 +213,11 @@ mod tests {
         assert_eq!(enrol(2, Some("file:/b")), None, "one of two is not a majority");
         assert_eq!(enrol(3, Some("file:/b")).as_deref(), Some("file:/b"));
         assert_eq!(enrol(4, Some("file:/a")).as_deref(), Some("file:/b"));
-        assert_eq!(enrol(5, Some("file:/a")).as_deref(), Some("file:/a"), "a tie goes to the first by name");
+        assert_eq!(
+            enrol(5, Some("file:/a")).as_deref(),
+            Some("file:/a"),
+            "a tie goes to the first by name"
+        );
         assert_eq!(enrol(6, None), None, "hosts without a channel should win a tie");
         enrol(7, Some("s3://c/web"));
         assert!(is_untrusted(&fleet, &web, "s3://c/web", &[]));

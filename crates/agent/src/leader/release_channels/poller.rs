@@ -7,8 +7,8 @@ use channel::Pointer;
 use model::{
     Backoff, ServiceName,
     fleet::{
-        ChannelReading, ChannelState, LEVEL_3, LEVEL_4, Mutation, Operator, Refusal, Reply, Request,
-        ResolvedContent,
+        ChannelReading, ChannelState, LEVEL_3, LEVEL_4, Mutation, Operator, Refusal, Reply,
+        Request, ResolvedContent,
     },
     output::redact,
 };
@@ -33,7 +33,8 @@ use crate::{
 };
 use host::store::sources;
 
-/// Longer than an HTTP channel's own timeout, so that its error is reported, which names the step that took too long.
+/// Longer than an HTTP channel's own timeout, so that its error is reported, which names the step
+/// that took too long.
 const POLL_TIMEOUT: Duration = channel::POINTER_TIMEOUT.saturating_add(Duration::from_secs(5));
 /// How long to wait for an archive before telling the fleet that it is still being fetched.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -102,7 +103,8 @@ impl ChannelPoller {
         }
     }
 
-    /// Records the poll's result. Logs above debug level only when the channel starts failing or recovers.
+    /// Records the poll's result. Logs above debug level only when the channel starts failing or
+    /// recovers.
     fn record_result(&mut self, error: Option<String>) {
         let service = &self.service;
         let channel = &self.url;
@@ -146,11 +148,12 @@ impl ChannelPoller {
             .is_some_and(|it| it.stopped.is_some());
         let Some(bytes) = self.pending.clone().filter(|_| !is_stopped) else { return Ok(()) };
         let fingerprint = channel::fingerprint(&bytes);
-        // A backup stores the channel's URL without its token, so also look for a record under the redacted URL.
-        // Otherwise the same pointer would be pushed again after a restore, which could undo a rollback.
-        let known = self
-            .recorded()
-            .or_else(|| self.recorded_for(&redact(&self.url)).filter(|recorded| !recorded.retryable));
+        // A backup stores the channel's URL without its token, so also look for a record under the
+        // redacted URL. Otherwise the same pointer would be pushed again after a restore,
+        // which could undo a rollback.
+        let known = self.recorded().or_else(|| {
+            self.recorded_for(&redact(&self.url)).filter(|recorded| !recorded.retryable)
+        });
         let known = known.filter(|recorded| recorded.fingerprint == fingerprint);
         if known.as_ref().is_some_and(|recorded| !recorded.retryable) {
             self.publish(&bytes, None);
@@ -164,8 +167,11 @@ impl ChannelPoller {
             Ok(pointer) => self.resolve_pointer(pointer).await,
             Err(problem) => ResolvedContent::Unusable { reason: sanitize(&problem.to_string()) },
         };
-        let problem =
-            if let ResolvedContent::Unusable { reason } = &resolution { Some(reason.clone()) } else { None };
+        let problem = if let ResolvedContent::Unusable { reason } = &resolution {
+            Some(reason.clone())
+        } else {
+            None
+        };
         self.publish(&bytes, problem);
         if known.is_none() || matches!(resolution, ResolvedContent::Release { .. }) {
             self.propose(ChannelReading {
@@ -186,7 +192,8 @@ impl ChannelPoller {
             pointer: Pointer::read(bytes).ok(),
             lookup_error: problem,
         };
-        self.leadership.update(|state| state.channel_contents.insert(self.service.clone(), content));
+        self.leadership
+            .update(|state| state.channel_contents.insert(self.service.clone(), content));
     }
 
     async fn channel(&mut self) -> Result<Arc<dyn Channel>, String> {
@@ -210,12 +217,13 @@ impl ChannelPoller {
         fleet.services.get(&self.service)?.channels.get(url).cloned()
     }
 
-    /// Resolves the release that the pointer names. An invalid or unavailable release is returned as `Unusable`, and may
-    /// resolve later. The fleet must record the pointer now either way, so that an operator's requests in the meantime
-    /// count as newer than the pointer.
+    /// Resolves the release that the pointer names. An invalid or unavailable release is returned
+    /// as `Unusable`, and may resolve later. The fleet must record the pointer now either way,
+    /// so that an operator's requests in the meantime count as newer than the pointer.
     async fn resolve_pointer(&mut self, pointer: Pointer) -> ResolvedContent {
         let Pointer { source, provenance } = pointer;
-        let allowed = sources::check(&self.context.configuration.settings(), &self.service, &source, true);
+        let allowed =
+            sources::check(&self.context.configuration.settings(), &self.service, &source, true);
         let lookup = async {
             allowed?;
             self.context.store.look_up(&self.service, &source, FETCH_TIMEOUT).await
@@ -230,7 +238,8 @@ impl ChannelPoller {
             Err(error) => Err(error),
         };
         let level = self.link.node().state().borrow().level;
-        let new_key = resolved.as_ref().ok().and_then(|release| release.definition.as_ref()?.newest_key());
+        let new_key =
+            resolved.as_ref().ok().and_then(|release| release.definition.as_ref()?.newest_key());
         let reason = match resolved {
             Ok(_) if let Some(key) = new_key.filter(|key| level < key.level) => {
                 format!("{source}: {}", key.refusal("upgrade all agents"))
@@ -269,8 +278,10 @@ impl ChannelPoller {
             ResolvedContent::Release { .. } => None,
         };
         let by = Operator::new(format!("channel {channel}"), "");
-        let mutation = Mutation::Request { service: service.clone(), by, request: Request::Follow(reading) };
-        let answer = self.link.propose_locally(&self.link.command(mutation), PROPOSAL_TIMEOUT).await;
+        let mutation =
+            Mutation::Request { service: service.clone(), by, request: Request::Follow(reading) };
+        let answer =
+            self.link.propose_locally(&self.link.command(mutation), PROPOSAL_TIMEOUT).await;
         match answer {
             Ok((_, Reply::Accepted(rollout))) => {
                 info!(%service, channel, %rollout, "pushed the channel's release");
@@ -285,7 +296,9 @@ impl ChannelPoller {
                 }
             }
             // Another leader has read the channel since, so read it again.
-            Ok((_, Reply::Refused(Refusal::Outdated { .. }))) => (self.tag, self.pending) = (None, None),
+            Ok((_, Reply::Refused(Refusal::Outdated { .. }))) => {
+                (self.tag, self.pending) = (None, None)
+            }
             // The content stays pending, so the next poll retries it.
             Ok((_, Reply::Refused(refusal))) => debug!(%service, channel, %refusal, "not pushed"),
             Ok((_, reply)) => debug!(%service, channel, ?reply, "unexpected reply"),
@@ -298,9 +311,11 @@ fn error_text(fault: &Fault) -> String {
     Chain(fault).to_string()
 }
 
-/// Reduces untrusted text to one line of bounded length, because it is stored in the log and shown in terminals.
+/// Reduces untrusted text to one line of bounded length, because it is stored in the log and shown
+/// in terminals.
 fn sanitize(reason: &str) -> String {
-    let clean = reason.chars().map(|character| if character.is_control() { ' ' } else { character });
+    let clean =
+        reason.chars().map(|character| if character.is_control() { ' ' } else { character });
     clean.take(MAX_REASON_CHARS).collect()
 }
 
@@ -331,9 +346,14 @@ mod tests {
                 "{paused} for {failures} of {interval}"
             );
         };
-        for (interval, failures, expected) in
-            [(10, 0, 10), (10, 1, 20), (10, 2, 40), (10, 3, 60), (10, u32::MAX, 60), (3600, 9, 3600)]
-        {
+        for (interval, failures, expected) in [
+            (10, 0, 10),
+            (10, 1, 20),
+            (10, 2, 40),
+            (10, 3, 60),
+            (10, u32::MAX, 60),
+            (3600, 9, 3600),
+        ] {
             assert_pause(interval, failures, expected);
         }
     }

@@ -22,12 +22,12 @@ use tracing::warn;
 use super::Driver;
 use crate::cluster::link::VERSION;
 
-/// Timeout of one question. It is long, because a host responds slowly if many ask at once. Connecting to a dead host
-/// fails sooner.
+/// Timeout of one question. It is long, because a host responds slowly if many ask at once.
+/// Connecting to a dead host fails sooner.
 const QUESTION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A serialized question. It is cached because, with a roster of hundreds of hosts, serializing takes longer than
-/// sending.
+/// A serialized question. It is cached because, with a roster of hundreds of hosts, serializing
+/// takes longer than sending.
 pub(super) struct EncodedQuestion {
     question: RequestMessage,
     hash: u64,
@@ -43,9 +43,14 @@ impl EncodedQuestion {
 }
 
 impl Driver {
-    /// Asks a host, unless the same question to it is still in flight: repeating it would only add load.
+    /// Asks a host, unless the same question to it is still in flight: repeating it would only add
+    /// load.
     pub(super) fn ask(&mut self, to: HostId, address: SocketAddr, question: RequestMessage) {
-        if self.last_question.as_ref().is_none_or(|last_question| last_question.question != question) {
+        if self
+            .last_question
+            .as_ref()
+            .is_none_or(|last_question| last_question.question != question)
+        {
             self.last_question = EncodedQuestion::new(question);
         }
         let Some(EncodedQuestion { hash, json, .. }) = &self.last_question else { return };
@@ -55,7 +60,8 @@ impl Driver {
         }
         let context = self.handle.context();
         let name = context.settings.cluster.name.to_string();
-        let request = FormRequest { version: VERSION, name, question: json.clone(), wants_list: false };
+        let request =
+            FormRequest { version: VERSION, name, question: json.clone(), wants_list: false };
         let channel = context.connections.get(address);
         let inbox = self.inbox.0.clone();
         let refusals = self.refusals.clone();
@@ -73,20 +79,30 @@ impl Driver {
                         let _ = inbox.send(Event::Response { to, response: answer });
                     }
                 }
-                // The host is up but refuses, as it has another cluster or version. Retrying will not help.
+                // The host is up but refuses, as it has another cluster or version. Retrying will
+                // not help.
                 Ok(Err(status))
-                    if matches!(status.code(), Code::PermissionDenied | Code::FailedPrecondition) =>
+                    if matches!(
+                        status.code(),
+                        Code::PermissionDenied | Code::FailedPrecondition
+                    ) =>
                 {
                     let why = status.message().to_owned();
-                    if lock(&refusals).insert(to.clone(), why.clone()).is_none_or(|before| before != why) {
+                    if lock(&refusals)
+                        .insert(to.clone(), why.clone())
+                        .is_none_or(|before| before != why)
+                    {
                         warn!(host = %to, %address, %why, "a host refuses to form a cluster with this one");
                     }
                 }
                 Ok(Err(status)) => {
                     tracing::debug!(%to, %address, status = status.message(), "forming request failed");
-                    // This may be temporary: STS did not answer, or EC2 does not list one of the hosts yet.
+                    // This may be temporary: STS did not answer, or EC2 does not list one of the
+                    // hosts yet.
                     if let Some(why) = authentication_error(&status)
-                        && lock(&refusals).insert(to.clone(), why.clone()).is_none_or(|before| before != why)
+                        && lock(&refusals)
+                            .insert(to.clone(), why.clone())
+                            .is_none_or(|before| before != why)
                     {
                         warn!(host = %to, %address, %why, "this host and its peer cannot authenticate each other yet");
                     }
@@ -101,7 +117,8 @@ impl Driver {
 fn authentication_error(status: &Status) -> Option<String> {
     let mut cause = status.source();
     while let Some(error) = cause {
-        if let Some(error @ (ConnectError::Unproven(_) | ConnectError::TrustError(_))) = error.downcast_ref()
+        if let Some(error @ (ConnectError::Unproven(_) | ConnectError::TrustError(_))) =
+            error.downcast_ref()
         {
             return Some(error.to_string());
         }

@@ -41,13 +41,17 @@ use host::{
     state_file::{self, FileError},
 };
 
-/// How often to list the inventory, and to repeat a question to a host that has not given the required answer.
+/// How often to list the inventory, and to repeat a question to a host that has not given the
+/// required answer.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// How often to list the inventory once the cluster exists. The list then matters only if all known members are gone.
+/// How often to list the inventory once the cluster exists. The list then matters only if all known
+/// members are gone.
 const PEER_REFRESH_INTERVAL: Duration = Duration::from_secs(180);
-/// How long hosts that were launched later wait, so that the oldest host can begin forming the cluster.
+/// How long hosts that were launched later wait, so that the oldest host can begin forming the
+/// cluster.
 const HEAD_START: Duration = Duration::from_millis(1500);
-/// How long to wait for an unresponsive host if enough others answer. Hosts launched together come up within this time.
+/// How long to wait for an unresponsive host if enough others answer. Hosts launched together come
+/// up within this time.
 const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Hosts launched within this many seconds of each other count as launched together.
 const LAUNCH_WINDOW_SECS: u64 = 300;
@@ -70,14 +74,16 @@ pub(crate) enum FormingError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Next {
     Continue,
-    /// This host switched to another cluster, or tried to. The agent restarts from its state on disk.
+    /// This host switched to another cluster, or tried to. The agent restarts from its state on
+    /// disk.
     Restart,
 }
 
 /// The current reasons why the cluster has not formed.
 pub(crate) type FormingHolds = watch::Receiver<Vec<FormingHold>>;
 
-/// Drives the forming machine for the agent's lifetime, since members must still answer hosts that have no cluster.
+/// Drives the forming machine for the agent's lifetime, since members must still answer hosts that
+/// have no cluster.
 pub(crate) struct Driver {
     machine: FormingMachine,
     handle: AgentHandle,
@@ -101,14 +107,15 @@ pub(crate) struct Driver {
     rival: Option<ClusterId>,
 }
 
-/// Logs each hold once, after it has lasted for `LOG_HOLD_AFTER`. Maps a hold's text to its start time and whether it
-/// was logged.
+/// Logs each hold once, after it has lasted for `LOG_HOLD_AFTER`. Maps a hold's text to its start
+/// time and whether it was logged.
 #[derive(Default)]
 struct HoldLog(BTreeMap<String, (Timestamp, bool)>);
 
 impl HoldLog {
     fn update(&mut self, holds: &[FormingHold], now: Timestamp) {
-        let texts: BTreeMap<String, &FormingHold> = forming::format_holds(holds).into_iter().collect();
+        let texts: BTreeMap<String, &FormingHold> =
+            forming::format_holds(holds).into_iter().collect();
         self.0.retain(|text, _| texts.contains_key(text));
         for (text, hold) in texts {
             let (since, logged) = self.0.entry(text).or_insert((now, false));
@@ -138,9 +145,10 @@ impl Driver {
             host: context.settings.agent.host.clone(),
             state: StateUuid(context.state.uuid().as_u128()),
         };
-        let expected =
-            NonZeroUsize::new(context.settings.cluster.bootstrap_expect).unwrap_or(NonZeroUsize::MIN);
-        // A host that has begun to join a cluster knows that one exists, so it never gives up on unresponsive hosts.
+        let expected = NonZeroUsize::new(context.settings.cluster.bootstrap_expect)
+            .unwrap_or(NonZeroUsize::MIN);
+        // A host that has begun to join a cluster knows that one exists, so it never gives up on
+        // unresponsive hosts.
         let unresponsive_timeout = (!context.state.had_any_raft()).then_some(UNRESPONSIVE_TIMEOUT);
         let launch_window = context.inventory.has_launch_times().then_some(LAUNCH_WINDOW_SECS);
         let options = Options {
@@ -175,12 +183,13 @@ impl Driver {
         ))
     }
 
-    /// Starts the membership if this host already has a cluster. Until this has run, the agent tells callers that it has
-    /// no cluster.
+    /// Starts the membership if this host already has a cluster. Until this has run, the agent
+    /// tells callers that it has no cluster.
     pub(crate) async fn resume(&self) -> Result<(), FormingError> {
         if let Some(cluster) = self.machine.cluster() {
             join::start(&self.handle, cluster).await?;
-            // After a crash between saving "initialising" and the first Raft entry, the machine retries by itself.
+            // After a crash between saving "initialising" and the first Raft entry, the machine
+            // retries by itself.
         }
         Ok(())
     }
@@ -242,7 +251,8 @@ impl Driver {
                 let _ = done.send(());
             }
             FormingRequest::Bootstrap(without, reason, done) => {
-                let effects = self.machine.handle(Event::Bootstrap { without, reason }, clock::now());
+                let effects =
+                    self.machine.handle(Event::Bootstrap { without, reason }, clock::now());
                 let refused = effects.iter().find_map(|effect| match effect {
                     Effect::Refuse(why) => Some(why.to_string()),
                     _ => None,

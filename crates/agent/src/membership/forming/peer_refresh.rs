@@ -8,8 +8,9 @@ use tracing::warn;
 use super::Driver;
 
 impl Driver {
-    /// Refreshes the peers from the inventory once the cluster exists. If hosts share the inventory's rate limit, gets
-    /// the list from the leader, and queries the inventory only if no leader answers.
+    /// Refreshes the peers from the inventory once the cluster exists. If hosts share the
+    /// inventory's rate limit, gets the list from the leader, and queries the inventory only if
+    /// no leader answers.
     pub(super) fn refresh_peers(&self) {
         let context = Arc::clone(self.handle.shared());
         let membership = self.handle.get();

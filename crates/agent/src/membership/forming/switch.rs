@@ -17,7 +17,8 @@ use crate::{
 use host::state_file;
 
 impl Driver {
-    /// Asks peers whether this host's cluster was recovered while the agent was down. The result arrives as a request.
+    /// Asks peers whether this host's cluster was recovered while the agent was down. The result
+    /// arrives as a request.
     pub(super) fn check_for_recovery(&self) {
         let Some(cluster) = self.machine.cluster().cloned() else { return };
         let context = Arc::clone(self.handle.shared());
@@ -30,7 +31,8 @@ impl Driver {
         });
     }
 
-    /// Handles the announcement of a recovered cluster. Returns whether this host is in it or is switching to it.
+    /// Handles the announcement of a recovered cluster. Returns whether this host is in it or is
+    /// switching to it.
     pub(super) async fn handle_successor(
         &mut self,
         successor: Successor,
@@ -54,18 +56,24 @@ impl Driver {
                     );
                     return Ok((false, Next::Continue));
                 }
-                context.state.create_raft_dir(&succession.cluster).map_err(FormingError::RaftDir)?;
+                context
+                    .state
+                    .create_raft_dir(&succession.cluster)
+                    .map_err(FormingError::RaftDir)?;
                 context.peers.set_members(members.into_iter().collect());
                 info!(from = %current.cluster, to = %succession.cluster, "the cluster was rebuilt; switching to the new one");
                 state_file::write(&self.file, &self.machine.record().switched_to(succession))?;
                 if let Some(membership) = self.handle.get() {
-                    // Halt instead of shutting down, so that leadership of the old cluster is not transferred.
+                    // Halt instead of shutting down, so that leadership of the old cluster is not
+                    // transferred.
                     membership.link.node().halt().await;
                 }
                 Ok((true, Next::Restart))
             }
             Lineage::Rival => {
-                if self.rival.replace(succession.cluster.clone()).as_ref() != Some(&succession.cluster) {
+                if self.rival.replace(succession.cluster.clone()).as_ref()
+                    != Some(&succession.cluster)
+                {
                     error!(
                         ours = %current.cluster, theirs = %succession.cluster,
                         "the old cluster was rebuilt twice: choose one; on each host of the other, one at a time, stop the agent, delete \
@@ -87,7 +95,8 @@ impl Driver {
         if let Err(error) = request.check(self.machine.record()) {
             return (Err(error), Next::Continue);
         }
-        // Stop without waiting for work in progress. The restarted agent resumes it, as after a crash.
+        // Stop without waiting for work in progress. The restarted agent resumes it, as after a
+        // crash.
         if let Some(membership) = self.handle.get() {
             membership.link.node().halt().await;
         }
@@ -95,14 +104,18 @@ impl Driver {
         let context = Arc::clone(self.handle.shared());
         let record = self.machine.record().clone();
         let from = request.from.clone();
+        let recovered = tokio::task::spawn_blocking(move || {
+            rebuild::create_cluster(&context, &record, request)
+        });
         let recovered =
-            tokio::task::spawn_blocking(move || rebuild::create_cluster(&context, &record, request));
-        let recovered = recovered.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
+            recovered.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
         match &recovered {
             Ok(Recovered { cluster, last_revision: last }) => {
                 info!(%from, %cluster, %last, "rebuilt the cluster from this host's data");
             }
-            Err(error) => error!(%from, error = %ports::fault::Chain(error), "cannot rebuild the cluster"),
+            Err(error) => {
+                error!(%from, error = %ports::fault::Chain(error), "cannot rebuild the cluster")
+            }
         }
         // The membership is shut down, so the agent restarts even if the recovery failed.
         (recovered, Next::Restart)

@@ -1,6 +1,8 @@
-//! The backup file format: three lines of JSON with a header, the replicated state, and a checksum of both.
+//! The backup file format: three lines of JSON with a header, the replicated state, and a checksum
+//! of both.
 //!
-//! Backups must stay readable by later versions: never rename a field, and make new fields optional.
+//! Backups must stay readable by later versions: never rename a field, and make new fields
+//! optional.
 
 use std::net::SocketAddr;
 
@@ -57,7 +59,8 @@ pub(crate) struct Backup {
 }
 
 impl Backup {
-    /// A backup without any state. Its fleet level is high enough for the new cluster to adopt the hosts' services.
+    /// A backup without any state. Its fleet level is high enough for the new cluster to adopt the
+    /// hosts' services.
     pub(crate) fn empty(name: &str, cluster: ClusterId, taken_by: HostId) -> Self {
         let header = BackupHeader {
             format: FORMAT,
@@ -152,7 +155,8 @@ pub(crate) fn write(header: &BackupHeader, fleet: &Fleet) -> Result<Vec<u8>, Wri
 fn write_within(limit: usize, header: &BackupHeader, fleet: &Fleet) -> Result<Vec<u8>, WriteError> {
     let state = model::output::redact(&serde_json::to_string(fleet)?).into_owned().into_bytes();
     let state_checksum = Checksum::of(&state).to_string();
-    let header = BackupHeader { format: FORMAT, state_bytes: state.len(), state_checksum, ..header.clone() };
+    let header =
+        BackupHeader { format: FORMAT, state_bytes: state.len(), state_checksum, ..header.clone() };
     let mut file = serde_json::to_vec(&header)?;
     file.push(b'\n');
     file.extend(state);
@@ -227,7 +231,11 @@ fn split_line(file: &[u8]) -> (&[u8], &[u8]) {
 
 fn verify_checksum(part: &'static str, bytes: &[u8], written: &str) -> Result<(), ReadError> {
     let sum = Checksum::of(bytes).to_string();
-    if sum == written { Ok(()) } else { Err(ReadError::Corrupt { part, sum, written: written.to_owned() }) }
+    if sum == written {
+        Ok(())
+    } else {
+        Err(ReadError::Corrupt { part, sum, written: written.to_owned() })
+    }
 }
 
 #[cfg(test)]
@@ -261,10 +269,16 @@ mod tests {
     fn truncation_is_detected_at_every_length() {
         assert_rejected(b"", "the file is empty");
         for length in 1..GOLDEN_V2.len() - 1 {
-            assert_rejected(&GOLDEN_V2.as_bytes()[..length], &format!("truncated after {length} bytes"));
+            assert_rejected(
+                &GOLDEN_V2.as_bytes()[..length],
+                &format!("truncated after {length} bytes"),
+            );
         }
         for length in 1..GOLDEN_V1.len() - 1 {
-            assert_rejected(&GOLDEN_V1.as_bytes()[..length], &format!("truncated after {length} bytes"));
+            assert_rejected(
+                &GOLDEN_V1.as_bytes()[..length],
+                &format!("truncated after {length} bytes"),
+            );
         }
     }
 
@@ -297,10 +311,14 @@ mod tests {
         assert_rejected(b"{\"format\":3,\"name\":\"demo\"}\n", "it has format 3");
         let Backup { header, fleet: mut later } = read(GOLDEN_V2.as_bytes()).unwrap();
         later.revision = Revision(9);
-        assert_rejected(&write(&header, &later).unwrap(), "has revision 7, but its state has revision 9");
+        assert_rejected(
+            &write(&header, &later).unwrap(),
+            "has revision 7, but its state has revision 9",
+        );
         let later = write(&BackupHeader { revision: Revision(9), ..header }, &later).unwrap();
         let later = String::from_utf8(later).unwrap();
-        let [old_lines, new_lines] = [GOLDEN_V2, &later].map(|file| file.lines().collect::<Vec<_>>());
+        let [old_lines, new_lines] =
+            [GOLDEN_V2, &later].map(|file| file.lines().collect::<Vec<_>>());
         for mixed in [
             [old_lines[0], new_lines[1], new_lines[2]],
             [old_lines[0], new_lines[1], old_lines[2]],
@@ -317,7 +335,10 @@ mod tests {
         assert!(write_within(bytes, &header, &fleet).is_ok());
         let error = write_within(bytes - 1, &header, &fleet).unwrap_err().to_string();
         assert!(
-            error.contains(&format!("would take {bytes} bytes, and a backup of more than {}", bytes - 1)),
+            error.contains(&format!(
+                "would take {bytes} bytes, and a backup of more than {}",
+                bytes - 1
+            )),
             "{error}"
         );
         let long = vec![b' '; api::BACKUP_LIMIT_BYTES + 1];

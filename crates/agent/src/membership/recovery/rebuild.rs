@@ -1,5 +1,5 @@
-//! Builds the replacement for a lost cluster: this agent as the only voter, with all known state and every fence
-//! raised.
+//! Builds the replacement for a lost cluster: this agent as the only voter, with all known state
+//! and every fence raised.
 
 use std::path::Path;
 
@@ -28,8 +28,15 @@ pub(crate) fn create_cluster(
     request: RecoveryRequest,
 ) -> Result<Recovered, RecoveryError> {
     request.check(record)?;
-    let RecoveryRequest { from, backup, superseded, closes_superseded: _, replaced, mut lost_hosts, by } =
-        request;
+    let RecoveryRequest {
+        from,
+        backup,
+        superseded,
+        closes_superseded: _,
+        replaced,
+        mut lost_hosts,
+        by,
+    } = request;
     let settings = &context.settings;
     let state = &context.state;
     let host = settings.agent.host.clone();
@@ -51,9 +58,12 @@ pub(crate) fn create_cluster(
         }
         None => salvage(&state.raft(&from, !record.predecessors.is_empty()), &node, &from)?,
     };
-    // A host whose state directory has a new UUID has lost its disk, so the old cluster's host of that name is lost.
+    // A host whose state directory has a new UUID has lost its disk, so the old cluster's host of
+    // that name is lost.
     let replaced = replaced.unwrap_or_default();
-    for (host, state) in replaced.present().map(|(host, it)| (host, &it.state)).chain([(&host, &own_state)]) {
+    for (host, state) in
+        replaced.present().map(|(host, it)| (host, &it.state)).chain([(&host, &own_state)])
+    {
         if fleet.hosts.get(host).is_some_and(|known| known.state != *state) {
             lost_hosts.insert(host.clone());
         }
@@ -61,18 +71,26 @@ pub(crate) fn create_cluster(
     let restored_fence = Fence { incarnation: fleet.incarnation, revision: last };
     let known = fleet.predecessors.iter().map(|known| known.cluster.clone());
     let predecessors = deduplicate(
-        known.chain(record.predecessors.iter().cloned()).chain([from.clone()]).chain(superseded.clone()),
+        known
+            .chain(record.predecessors.iter().cloned())
+            .chain([from.clone()])
+            .chain(superseded.clone()),
     );
-    // Each predecessor implies a recovery, so their number is a lower bound for the incarnation. A host that has seen
-    // a higher incarnation reports it when it enrols.
+    // Each predecessor implies a recovery, so their number is a lower bound for the incarnation. A
+    // host that has seen a higher incarnation reports it when it enrols.
     let min_incarnation = Incarnation(u64::try_from(predecessors.len()).unwrap_or(u64::MAX));
     let load = |name| ledger::load(&state.service_path(name));
     let ledgers: Vec<Ledger> = settings.services.keys().map(load).collect::<Result<_, _>>()?;
     let system = host::system::load_ledger(state.path())?.fence().map(|fence| fence.incarnation);
-    let highest_accepted =
-        ledgers.iter().filter_map(Ledger::newest_incarnation).chain(system).max().unwrap_or_default();
+    let highest_accepted = ledgers
+        .iter()
+        .filter_map(Ledger::newest_incarnation)
+        .chain(system)
+        .max()
+        .unwrap_or_default();
     let newest = highest_accepted.max(fleet.incarnation).max(replaced.incarnation);
-    let newest = if newest.counter() < min_incarnation.counter() { min_incarnation } else { newest };
+    let newest =
+        if newest.counter() < min_incarnation.counter() { min_incarnation } else { newest };
     let nonce = Uuid::new_v4();
     let predecessor = |cluster| Predecessor { cluster, last, host: host.clone(), by: by.clone() };
     fleet.rebuild(RebuildParams {
@@ -83,8 +101,8 @@ pub(crate) fn create_cluster(
         at: clock::wall(),
     });
     fleet.keep_adopted(&replaced, restored_fence);
-    // Hosts with empty disks may have formed another cluster meanwhile. Record it as a predecessor too, so that its
-    // hosts also switch to the new cluster.
+    // Hosts with empty disks may have formed another cluster meanwhile. Record it as a predecessor
+    // too, so that its hosts also switch to the new cluster.
     fleet.predecessors.extend(superseded.map(predecessor));
 
     let cluster: ClusterId = format!("r{}-{}", fleet.incarnation.counter(), nonce.simple())
@@ -94,7 +112,8 @@ pub(crate) fn create_cluster(
     raft::create_group(&dir, &node, settings.agent.advertise, &cluster, fleet.revision, &fleet)
         .map_err(log_error)?;
     // The log's directory is new, so its entry in the parent directory must be synced too.
-    let sync_error = |source| RecoveryError::CreateDir(StateError::NotWritable { path: dir.clone(), source });
+    let sync_error =
+        |source| RecoveryError::CreateDir(StateError::NotWritable { path: dir.clone(), source });
     atomicfile::sync_parent(&dir).map_err(sync_error)?;
     // From here on this host is in the new cluster.
     let switched = record.switched_to(Succession { cluster: cluster.clone(), predecessors });
@@ -102,7 +121,11 @@ pub(crate) fn create_cluster(
     Ok(Recovered { cluster, last_revision: last })
 }
 
-fn salvage(dir: &Path, node: &NodeId, from: &ClusterId) -> Result<(Fleet, Revision), RecoveryError> {
+fn salvage(
+    dir: &Path,
+    node: &NodeId,
+    from: &ClusterId,
+) -> Result<(Fleet, Revision), RecoveryError> {
     let salvaged = raft::salvage::<Fleet>(dir, node, from)
         .map_err(|source| RecoveryError::Log { cluster: from.clone(), source })?
         .ok_or_else(|| RecoveryError::NoLog { cluster: from.clone() })?;

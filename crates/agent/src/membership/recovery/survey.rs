@@ -1,5 +1,5 @@
-//! Asks agents how much of a cluster's log they have. The call is named `Holds` ("does the agent hold the log?"), and is
-//! unrelated to the holds of a rollout.
+//! Asks agents how much of a cluster's log they have. The call is named `Holds` ("does the agent
+//! hold the log?"), and is unrelated to the holds of a rollout.
 
 use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -33,8 +33,8 @@ pub(crate) enum SurveyResponse {
     Replaced(Successor),
 }
 
-/// Surveys the agents at `addresses`, omitting those that do not answer or belong to another cluster. Passes any
-/// reported recovery on to the forming driver.
+/// Surveys the agents at `addresses`, omitting those that do not answer or belong to another
+/// cluster. Passes any reported recovery on to the forming driver.
 pub(crate) async fn query_all(
     context: &Context,
     cluster: &ClusterId,
@@ -73,11 +73,13 @@ pub(crate) async fn query_one(
 /// Asks a few peers whether this agent's cluster was recovered while it was down.
 pub(crate) async fn at_start(context: &Context, cluster: &ClusterId) {
     let me = context.settings.agent.advertise;
-    let others = context.peers.all().into_iter().filter(|address| *address != me).take(MAX_PEERS_AT_START);
+    let others =
+        context.peers.all().into_iter().filter(|address| *address != me).take(MAX_PEERS_AT_START);
     query_all(context, cluster, others.collect()).await;
 }
 
-/// Asks the other members whether the cluster was replaced. If so, waits for the switch, which restarts the agent.
+/// Asks the other members whether the cluster was replaced. If so, waits for the switch, which
+/// restarts the agent.
 pub(crate) async fn wait_if_replaced(context: Arc<Context>, cluster: ClusterId) {
     let mut others = context.peers.members();
     others.remove(&context.settings.agent.advertise);
@@ -91,15 +93,18 @@ pub(crate) async fn wait_if_replaced(context: Arc<Context>, cluster: ClusterId) 
         }
         sleep(PEER_RETRY_PAUSE).await;
     }
-    tracing::info!("the other host does not answer; assuming that it has not replaced this cluster");
+    tracing::info!(
+        "the other host does not answer; assuming that it has not replaced this cluster"
+    );
 }
 
 /// This agent's own answer to the survey.
 pub(crate) fn local_response(membership: &Membership) -> HoldsResponse {
     let node = membership.link.node();
     let status = node.status().borrow().clone();
-    let log_end =
-        node.log_position().filter(|_| status.role != Role::Stopped && membership.link.has_replica());
+    let log_end = node
+        .log_position()
+        .filter(|_| status.role != Role::Stopped && membership.link.has_replica());
     HoldsResponse {
         host: membership.link.host().to_string(),
         cluster: membership.link.cluster().to_string(),
@@ -110,7 +115,10 @@ pub(crate) fn local_response(membership: &Membership) -> HoldsResponse {
         voters: status
             .voters
             .iter()
-            .map(|(node, address)| HeldVoter { node: node.to_string(), address: address.to_string() })
+            .map(|(node, address)| HeldVoter {
+                node: node.to_string(),
+                address: address.to_string(),
+            })
             .collect(),
         node: status.node.to_string(),
         quorums: status
@@ -121,14 +129,16 @@ pub(crate) fn local_response(membership: &Membership) -> HoldsResponse {
     }
 }
 
-/// The first node that the responding nodes could elect under Raft's rules: in each of the candidate's voter sets, a
-/// majority must have a log no newer than the candidate's. Compares node ids, not host names, because a host that lost
-/// its disk is a new node.
+/// The first node that the responding nodes could elect under Raft's rules: in each of the
+/// candidate's voter sets, a majority must have a log no newer than the candidate's. Compares node
+/// ids, not host names, because a host that lost its disk is a new node.
 pub(crate) fn electable(responses: &[HoldsResponse]) -> Option<&HoldsResponse> {
     let log_end = |it: &HoldsResponse| (it.term, it.revision);
     let wins_majority = |candidate: &HoldsResponse, set: &VoterSet| {
         let would_vote = |node: &&String| {
-            responses.iter().any(|it| it.holds && it.node == **node && log_end(it) <= log_end(candidate))
+            responses
+                .iter()
+                .any(|it| it.holds && it.node == **node && log_end(it) <= log_end(candidate))
         };
         set.nodes.len() < 2 * set.nodes.iter().filter(would_vote).count()
     };
@@ -144,7 +154,9 @@ mod tests {
 
     /// The answer of a node with a log up to `revision` and these voter sets.
     fn response(node: &str, revision: u64, sets: &[&str]) -> HoldsResponse {
-        let set = |nodes: &&str| VoterSet { nodes: nodes.split_whitespace().map(str::to_owned).collect() };
+        let set = |nodes: &&str| VoterSet {
+            nodes: nodes.split_whitespace().map(str::to_owned).collect(),
+        };
         let quorums = sets.iter().map(set).collect();
         HoldsResponse { node: node.into(), holds: true, revision, quorums, ..Default::default() }
     }
@@ -153,24 +165,37 @@ mod tests {
     fn a_quorum_exists_if_the_responders_could_elect_a_leader() {
         let elected = |responses: &[HoldsResponse]| electable(responses).map(|it| it.node.clone());
         let three = ["a b c"];
-        assert_eq!(elected(&[response("a", 5, &three), response("b", 4, &three)]).as_deref(), Some("a"));
+        assert_eq!(
+            elected(&[response("a", 5, &three), response("b", 4, &three)]).as_deref(),
+            Some("a")
+        );
         assert_eq!(elected(&[response("a", 5, &three)]), None);
         assert_eq!(elected(&[]), None);
-        // During a membership change both sets count. Here, half of all nodes form a majority of each set.
+        // During a membership change both sets count. Here, half of all nodes form a majority of
+        // each set.
         let joint = ["a b c", "a b d"];
-        assert_eq!(elected(&[response("a", 5, &joint), response("b", 5, &joint)]).as_deref(), Some("a"));
+        assert_eq!(
+            elected(&[response("a", 5, &joint), response("b", 5, &joint)]).as_deref(),
+            Some("a")
+        );
         // Here, most of the nodes answer, but they are not a majority of the second set.
         let diverged = ["a b c", "c d e"];
         assert_eq!(
-            elected(&[response("a", 5, &diverged), response("b", 5, &diverged), response("d", 5, &diverged)]),
+            elected(&[
+                response("a", 5, &diverged),
+                response("b", 5, &diverged),
+                response("d", 5, &diverged)
+            ]),
             None
         );
         // A membership change that only one node has logged does not apply to the other nodes.
         let begun = ["a b c", "a d e"];
         let rest = [response("a", 6, &begun), response("b", 5, &three), response("c", 5, &three)];
         assert_eq!(elected(&rest).as_deref(), Some("b"));
-        // A node that is far behind lists former voters. Their logs are newer, so they do not elect it.
-        let behind = [response("a", 1, &three), response("b", 9, &["b d e"]), response("c", 9, &["b d e"])];
+        // A node that is far behind lists former voters. Their logs are newer, so they do not elect
+        // it.
+        let behind =
+            [response("a", 1, &three), response("b", 9, &["b d e"]), response("c", 9, &["b d e"])];
         assert_eq!(elected(&behind), None);
         // A host with a new disk is a new node, and a node without a log cannot vote.
         let empty = HoldsResponse { holds: false, ..response("b", 0, &three) };

@@ -35,8 +35,8 @@ pub(crate) struct RecoveryRequest {
 impl RecoveryRequest {
     /// Checks that this host's forming record still matches what the request was validated against.
     ///
-    /// Fails if the host has since joined another cluster, or has agreed to form one, which the others may complete
-    /// without it.
+    /// Fails if the host has since joined another cluster, or has agreed to form one, which the
+    /// others may complete without it.
     pub(crate) fn check(&self, record: &Record) -> Result<(), RecoveryError> {
         if let Some(roster) = record.bound_roster() {
             return Err(RecoveryError::FormingOther {
@@ -67,7 +67,8 @@ pub(crate) enum RecoveryError {
     Log { cluster: ClusterId, source: OpenError },
     #[error("rebuild cluster {cluster}: this agent has no copy of its log")]
     NoLog { cluster: ClusterId },
-    /// This host has agreed to form a cluster, which the others may complete without asking it again.
+    /// This host has agreed to form a cluster, which the others may complete without asking it
+    /// again.
     #[error("rebuild cluster {from}: this host has agreed to form another cluster, {cluster}")]
     FormingOther {
         from: ClusterId,
@@ -128,7 +129,8 @@ mod tests {
             lost_hosts: BTreeSet::new(),
             by: Operator::default(),
         };
-        let member = |cluster: &str| record(FormingState::Member { cluster: cluster.parse().unwrap() });
+        let member =
+            |cluster: &str| record(FormingState::Member { cluster: cluster.parse().unwrap() });
         for state in [FormingState::Agreed(roster()), FormingState::Withdrawn(roster())] {
             let error = request(None).check(&record(state)).unwrap_err();
             assert!(error.to_string().contains("agreed to form another cluster, c9"), "{error}");

@@ -1,8 +1,9 @@
-//! Verifies the announcement of a recovery. Any host could forge one, and would then lead the whole fleet.
+//! Verifies the announcement of a recovery. Any host could forge one, and would then lead the whole
+//! fleet.
 //!
-//! While a majority of the old voters answers, the recovery must be confirmed by a member of the old cluster, or by two
-//! hosts that are in the new one. Without such a majority, one host's announcement is enough, because a cluster that
-//! was recovered from a backup starts with one host.
+//! While a majority of the old voters answers, the recovery must be confirmed by a member of the
+//! old cluster, or by two hosts that are in the new one. Without such a majority, one host's
+//! announcement is enough, because a cluster that was recovered from a backup starts with one host.
 
 use std::{collections::BTreeSet, net::SocketAddr};
 
@@ -38,24 +39,33 @@ pub(crate) async fn is_unconfirmed(
     };
     let members = members.into_iter().filter(|address| *address != membership.link.own_address());
     let calls = members.map(|address| {
-        survey::query_one(context, membership.link.cluster(), address, context.connections.get(address))
+        survey::query_one(
+            context,
+            membership.link.cluster(),
+            address,
+            context.connections.get(address),
+        )
     });
     let mut logs = vec![survey::local_response(membership)];
     let mut answers = calls.collect::<FuturesUnordered<_>>().filter_map(ready);
     while let Some(answer) = answers.next().await {
         match answer {
-            SurveyResponse::Replaced(reported) if reported.succession.cluster == *new => return false,
+            SurveyResponse::Replaced(reported) if reported.succession.cluster == *new => {
+                return false;
+            }
             SurveyResponse::Replaced(_) => (),
             SurveyResponse::Log { log, .. } => logs.push(log),
         }
     }
-    // The old majority counts as lost only if existing connections do not reach it either: an attacker can keep voters
-    // from accepting new connections, but not from using their open ones.
+    // The old majority counts as lost only if existing connections do not reach it either: an
+    // attacker can keep voters from accepting new connections, but not from using their open
+    // ones.
     if survey::electable(&logs).is_none() && membership.link.confirmed_members().is_none() {
         return false;
     }
-    // A cluster of two hosts may list only one as a member, so also ask a random sample of the other peers. The
-    // announcement is repeated, so the sample eventually includes the second host.
+    // A cluster of two hosts may list only one as a member, so also ask a random sample of the
+    // other peers. The announcement is repeated, so the sample eventually includes the second
+    // host.
     let mut others = context.peers.all();
     others.retain(|address| !successor.members.contains(address));
     others.shuffle(&mut rand::rng());
@@ -64,8 +74,8 @@ pub(crate) async fn is_unconfirmed(
     witnesses.into_iter().flatten().collect::<BTreeSet<_>>().len() < 2
 }
 
-/// The name of the host at `address`, if it is in `cluster`. Asks twice, so that TLS verifies the name from the first
-/// answer.
+/// The name of the host at `address`, if it is in `cluster`. Asks twice, so that TLS verifies the
+/// name from the first answer.
 async fn witness(context: &Context, cluster: &ClusterId, address: SocketAddr) -> Option<String> {
     let ask = |host| {
         survey::query_one(

@@ -1,4 +1,5 @@
-//! Uses the Auto Scaling termination hook to delay the instance's termination until the host has drained.
+//! Uses the Auto Scaling termination hook to delay the instance's termination until the host has
+//! drained.
 
 use std::time::Duration;
 
@@ -12,7 +13,8 @@ use tracing::{info, warn};
 
 /// Delay before retrying a call that failed or had no effect.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
-/// Heartbeats stop after this time. A drain takes at most an hour, and a host that cannot drain must not be kept forever.
+/// Heartbeats stop after this time. A drain takes at most an hour, and a host that cannot drain
+/// must not be kept forever.
 const MAX_DELAY: Duration = Duration::from_secs(90 * 60);
 
 /// The host's state with respect to its Auto Scaling group.
@@ -20,7 +22,8 @@ const MAX_DELAY: Duration = Duration::from_secs(90 * 60);
 pub(super) enum HookState {
     /// The group is not terminating the host.
     Idle,
-    /// The group is terminating the host, which is still draining, or has data that no other host has.
+    /// The group is terminating the host, which is still draining, or has data that no other host
+    /// has.
     Draining,
     /// The group is terminating the host, which has drained.
     Drained,
@@ -89,11 +92,15 @@ async fn delay_termination(
         };
         let pause = match result {
             Ok(true) if is_drained => {
-                info!(hook = hook.name(), "this host has drained: its Auto Scaling group may terminate it");
+                info!(
+                    hook = hook.name(),
+                    "this host has drained: its Auto Scaling group may terminate it"
+                );
                 return;
             }
             Ok(true) => hook.heartbeat_interval(),
-            // The hook is not active yet, so retry. Auto Scaling first drains the balancer targets that it registered.
+            // The hook is not active yet, so retry. Auto Scaling first drains the balancer targets
+            // that it registered.
             Ok(false) => RETRY_DELAY.min(hook.heartbeat_interval()),
             Err(fault) => {
                 last_warning.warn_if_new(&fault);

@@ -28,8 +28,8 @@ use crate::{
 
 /// Long enough for a replacement to boot, and for an operator to grant it the secrets.
 const MAX_DELAY: Duration = Duration::from_secs(15 * 60);
-/// The limit if the Auto Scaling group is scaled to zero. No replacement host will come, and `terraform destroy` waits
-/// only ten minutes for the group.
+/// The limit if the Auto Scaling group is scaled to zero. No replacement host will come, and
+/// `terraform destroy` waits only ten minutes for the group.
 const MAX_DELAY_AT_ZERO: Duration = Duration::from_secs(2 * 60);
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -79,7 +79,8 @@ pub(super) struct LastCopies {
 }
 
 impl LastCopies {
-    /// Looks for last copies while `terminating` is set, and sets `may_terminate` unless the termination must wait.
+    /// Looks for last copies while `terminating` is set, and sets `may_terminate` unless the
+    /// termination must wait.
     pub(super) async fn run(
         &self,
         mut terminating: watch::Receiver<Option<Initiator>>,
@@ -96,7 +97,8 @@ impl LastCopies {
         }
     }
 
-    /// Keeps `may_terminate` up to date. Never returns: even if another host has a copy now, it may be terminated too.
+    /// Keeps `may_terminate` up to date. Never returns: even if another host has a copy now, it may
+    /// be terminated too.
     async fn delay_termination(&self, can_delay: bool, may_terminate: &watch::Sender<bool>) {
         let started = Instant::now();
         let mut limit = None;
@@ -104,20 +106,26 @@ impl LastCopies {
             let copies = self.find().await;
             self.context.termination_notice.send_replace(notice(&copies));
             if !copies.is_empty() && limit.is_none() {
-                // Block the termination first, because the drain may finish during the slow calls below.
+                // Block the termination first, because the drain may finish during the slow calls
+                // below.
                 may_terminate.send_replace(false);
                 let hold = if can_delay { self.max_delay().await } else { Duration::ZERO };
                 limit = Some(hold);
                 self.report(&copies, hold).await;
             }
-            may_terminate
-                .send_replace(copies.is_empty() || limit.is_some_and(|limit| started.elapsed() >= limit));
+            may_terminate.send_replace(
+                copies.is_empty() || limit.is_some_and(|limit| started.elapsed() >= limit),
+            );
             sleep(POLL_INTERVAL).await;
         }
     }
 
     async fn max_delay(&self) -> Duration {
-        if self.cloud.is_scaled_to_zero().await.unwrap_or(false) { MAX_DELAY_AT_ZERO } else { MAX_DELAY }
+        if self.cloud.is_scaled_to_zero().await.unwrap_or(false) {
+            MAX_DELAY_AT_ZERO
+        } else {
+            MAX_DELAY
+        }
     }
 
     async fn report(&self, copies: &[LastCopy], hold: Duration) {
@@ -148,8 +156,10 @@ impl LastCopies {
                 let holds_any = !it.stored.versions.is_empty() || !it.stored.staged.is_empty();
                 holds_any && !it.values().is_empty()
             });
-            let spares = assignment.spares.iter().filter(|(name, _)| name == service).map(|(_, it)| it);
-            let releases = service_assignment.current.iter().chain(&service_assignment.stage).chain(spares);
+            let spares =
+                assignment.spares.iter().filter(|(name, _)| name == service).map(|(_, it)| it);
+            let releases =
+                service_assignment.current.iter().chain(&service_assignment.stage).chain(spares);
             let mut uploads: Vec<&ReleaseId> =
                 releases.filter(|it| it.is_uploaded()).map(|it| &it.id).collect();
             uploads.sort();
@@ -158,8 +168,10 @@ impl LastCopies {
                 continue;
             }
             // If the other hosts cannot be listed, assume that none has a copy.
-            let mut others = secrets::transfer::hosts(&self.link, service).await.unwrap_or_default();
-            // Skipping excluded hosts also skips those that are being terminated, because they exclude themselves.
+            let mut others =
+                secrets::transfer::hosts(&self.link, service).await.unwrap_or_default();
+            // Skipping excluded hosts also skips those that are being terminated, because they
+            // exclude themselves.
             others.retain(|it| it.host != self.link.host().as_str() && !it.silent && !it.excluded);
             if has_secrets && !others.iter().any(|it| it.granted && it.complete) {
                 copies.push(LastCopy::Secrets(service.clone()));
@@ -173,16 +185,30 @@ impl LastCopies {
         copies
     }
 
-    async fn is_last_copy(&self, service: &ServiceName, release: &ReleaseId, others: &[SecretHost]) -> bool {
-        let request =
-            CheckRequest { service: service.to_string(), release: release.to_string(), ..Default::default() };
+    async fn is_last_copy(
+        &self,
+        service: &ServiceName,
+        release: &ReleaseId,
+        others: &[SecretHost],
+    ) -> bool {
+        let request = CheckRequest {
+            service: service.to_string(),
+            release: release.to_string(),
+            ..Default::default()
+        };
         if !self.distribution.check(&request).await.is_ok_and(|own| own.present) {
             return false;
         }
-        let peer =
-            |it: &SecretHost| Some(Peer { host: it.host.parse().ok()?, address: it.address.parse().ok()? });
+        let peer = |it: &SecretHost| {
+            Some(Peer { host: it.host.parse().ok()?, address: it.address.parse().ok()? })
+        };
         let peers: Vec<Peer> = others.iter().filter_map(peer).collect();
-        !self.distribution.survey(&peers, &request, SURVEY_TIMEOUT).await.iter().any(|it| it.present)
+        !self
+            .distribution
+            .survey(&peers, &request, SURVEY_TIMEOUT)
+            .await
+            .iter()
+            .any(|it| it.present)
     }
 }
 

@@ -1,10 +1,12 @@
-//! Drains this host when the cloud is about to terminate it, and readmits it if the termination is cancelled.
+//! Drains this host when the cloud is about to terminate it, and readmits it if the termination is
+//! cancelled.
 //!
-//! `model::termination` decides which requests go to the fleet and when the host may be terminated. The fleet drains
-//! the host as it would for an operator. If it does not do so in time, for example without a quorum, the host
-//! deregisters its own targets and leaves its processes running.
+//! `model::termination` decides which requests go to the fleet and when the host may be terminated.
+//! The fleet drains the host as it would for an operator. If it does not do so in time, for example
+//! without a quorum, the host deregisters its own targets and leaves its processes running.
 //!
-//! By design, this module never stops a service before it has drained, and keeps no record of its requests.
+//! By design, this module never stops a service before it has drained, and keeps no record of its
+//! requests.
 
 mod hook;
 mod last_copies;
@@ -33,14 +35,16 @@ use self::{
     last_copies::{LastCopies, Notify},
 };
 use crate::{
-    cluster::link::Link, context::Context, distribution::Distribution, services::RunningServices, tasks::Task,
+    cluster::link::Link, context::Context, distribution::Distribution, services::RunningServices,
+    tasks::Task,
 };
 
 /// Time between polls for a termination notice.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The poll interval while the host is draining.
 const DRAINING_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Consecutive polls without a notice that count as a cancellation. A single poll may miss the notice.
+/// Consecutive polls without a notice that count as a cancellation. A single poll may miss the
+/// notice.
 const POLLS_TO_CANCEL: u32 = 3;
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for the fleet to drain the host, before the host deregisters itself.
@@ -55,7 +59,8 @@ pub(crate) struct Drainable {
     pub(crate) targets: Vec<(Arc<dyn Balancer>, Target)>,
 }
 
-/// Polls for termination notices for as long as the agent runs. Returns immediately if the host is not a cloud instance.
+/// Polls for termination notices for as long as the agent runs. Returns immediately if the host is
+/// not a cloud instance.
 pub(crate) async fn run(
     task: Task,
     context: Arc<Context>,
@@ -96,7 +101,8 @@ struct NoticeWatcher {
     assignments: watch::Receiver<Arc<Assignment>>,
     running: watch::Receiver<RunningServices>,
     terminating: watch::Sender<Option<Initiator>>,
-    /// False while the termination must wait, because this host may have the last copy of a secret or an upload.
+    /// False while the termination must wait, because this host may have the last copy of a secret
+    /// or an upload.
     may_terminate: watch::Sender<bool>,
 }
 
@@ -108,8 +114,9 @@ impl NoticeWatcher {
     async fn watch(&self, task: &Task, state_sender: watch::Sender<HookState>) {
         // The notice that the host is draining for, and when it arrived.
         let mut draining: Option<(Notice, Instant)> = None;
-        // Whether this host has removed itself from the balancer. If so, the drain continues even after a cancellation:
-        // only the fleet can register the host again, and only after draining it.
+        // Whether this host has removed itself from the balancer. If so, the drain continues even
+        // after a cancellation: only the fleet can register the host again, and only after
+        // draining it.
         let mut self_deregistered = false;
         let mut is_failing = false;
         let mut empty_polls = 0;
@@ -132,8 +139,13 @@ impl NoticeWatcher {
                 self_deregistered &= !self.drainables().iter().all(Drainable::is_drained);
                 let before = draining.filter(|_| active.is_some() || self_deregistered);
                 let since = before.as_ref().map(|(_, since)| *since);
-                if let Some(Notice { initiator, reason }) = active.as_ref().filter(|_| since.is_none()) {
-                    info!(by = initiator.name(), reason, "received a termination notice; draining this host");
+                if let Some(Notice { initiator, reason }) =
+                    active.as_ref().filter(|_| since.is_none())
+                {
+                    info!(
+                        by = initiator.name(),
+                        reason, "received a termination notice; draining this host"
+                    );
                 }
                 let notice = active.clone().or(before.map(|(notice, _)| notice));
                 draining = notice.map(|notice| (notice, since.unwrap_or_else(Instant::now)));
@@ -145,12 +157,16 @@ impl NoticeWatcher {
                 if let Some((_, since)) = &draining {
                     let remaining = self.drain_all(since.elapsed() < FLEET_DRAIN_TIMEOUT).await;
                     self_deregistered |= remaining.contains(&Remaining::Deregister);
-                    let is_drained = remaining.iter().all(|remaining| *remaining == Remaining::Nothing)
-                        && *self.may_terminate.borrow();
-                    hook_state =
-                        active.map_or(HookState::Idle, |notice| HookState::of(notice.initiator, is_drained));
+                    let is_drained =
+                        remaining.iter().all(|remaining| *remaining == Remaining::Nothing)
+                            && *self.may_terminate.borrow();
+                    hook_state = active.map_or(HookState::Idle, |notice| {
+                        HookState::of(notice.initiator, is_drained)
+                    });
                 }
-                state_sender.send_if_modified(|current| std::mem::replace(current, hook_state) != hook_state);
+                state_sender.send_if_modified(|current| {
+                    std::mem::replace(current, hook_state) != hook_state
+                });
             }
             sleep(if draining.is_some() { DRAINING_POLL_INTERVAL } else { POLL_INTERVAL }).await;
         }
@@ -171,17 +187,18 @@ impl NoticeWatcher {
         }
     }
 
-    /// Drains every service, and returns the remaining step of each. While `awaits_fleet` is set, the host waits for
-    /// the fleet to drain it instead of deregistering itself.
+    /// Drains every service, and returns the remaining step of each. While `awaits_fleet` is set,
+    /// the host waits for the fleet to drain it instead of deregistering itself.
     async fn drain_all(&self, awaits_fleet: bool) -> Vec<Remaining> {
         let assignment = self.assignments.borrow().clone();
         let drainables = self.drainables();
         let remaining = drainables.iter().map(|drainable| {
             let service_assignment = assignment.services.get(&drainable.service);
             // Termination would interrupt a migration or job, and leave its result unknown.
-            let migrates =
-                service_assignment.is_some_and(|service_assignment| service_assignment.migrate.is_some());
-            let runs_job = assignment.jobs.values().flat_map(|jobs| &jobs.runs).any(|run| run.started);
+            let migrates = service_assignment
+                .is_some_and(|service_assignment| service_assignment.migrate.is_some());
+            let runs_job =
+                assignment.jobs.values().flat_map(|jobs| &jobs.runs).any(|run| run.started);
             let remaining = drainable.drain(awaits_fleet && service_assignment.is_some());
             async move {
                 match remaining.await {
@@ -201,9 +218,11 @@ impl Drainable {
 
     async fn drain(&self, awaits_fleet: bool) -> Remaining {
         let Some(sighting) = self.sighting.borrow().clone() else { return Remaining::Wait };
-        // In a blue-green update, the old release serves until the new one has joined the balancer, which may never
-        // happen on a terminating host. So drain the old release as if no update were in progress.
-        let old_is_serving = sighting.health.other.is_some_and(|other| other.step == Retirement::Serving);
+        // In a blue-green update, the old release serves until the new one has joined the balancer,
+        // which may never happen on a terminating host. So drain the old release as if no
+        // update were in progress.
+        let old_is_serving =
+            sighting.health.other.is_some_and(|other| other.step == Retirement::Serving);
         let phase = if old_is_serving { PhaseKind::Steady } else { sighting.phase };
         let leaving = termination::TerminatingService {
             phase,
@@ -215,7 +234,9 @@ impl Drainable {
             return leaving.remaining();
         }
         let remaining = join_all(
-            self.targets.iter().map(|(balancer, target)| self.drain_target(leaving, &**balancer, target)),
+            self.targets
+                .iter()
+                .map(|(balancer, target)| self.drain_target(leaving, &**balancer, target)),
         )
         .await;
         [Remaining::Deregister, Remaining::Wait]
@@ -236,7 +257,8 @@ impl Drainable {
         let target_health = with_timeout(balancer.health(target)).await.inspect_err(log_fault);
         let Ok(target_health) = target_health else { return Remaining::Wait };
         let remaining =
-            termination::TerminatingService { target_health: Some(&target_health), ..leaving }.remaining();
+            termination::TerminatingService { target_health: Some(&target_health), ..leaving }
+                .remaining();
         if remaining == Remaining::Deregister {
             info!(service = %self.service, "deregistering from the balancer, because the fleet has not drained this host");
             // A failure is retried at the next poll.
@@ -247,6 +269,7 @@ impl Drainable {
 }
 
 async fn with_timeout<T>(call: impl Future<Output = Result<T, Fault>>) -> Result<T, Fault> {
-    let timed_out = |_| Err(Fault::new(FaultKind::Transient, "ask the balancer", "no answer in time"));
+    let timed_out =
+        |_| Err(Fault::new(FaultKind::Transient, "ask the balancer", "no answer in time"));
     timeout(BALANCER_TIMEOUT, call).await.unwrap_or_else(timed_out)
 }

@@ -63,7 +63,11 @@ mod tests {
     use super::*;
 
     fn position(host: &str, offset: u64) -> LogPlace {
-        LogPlace::at(&LogKey { host: host.into(), instance: 0, stream: LogStream::Serve.into() }, 1, offset)
+        LogPlace::at(
+            &LogKey { host: host.into(), instance: 0, stream: LogStream::Serve.into() },
+            1,
+            offset,
+        )
     }
 
     #[test]
@@ -73,7 +77,11 @@ mod tests {
         let mut all = Cursors::new(&[position("h1", 10)]);
         assert_eq!(all.of(&h1).all(), [position("h1", 10)]);
         let positions = vec![position("h1", 70)];
-        all.of(&h1).advance(&Item::Host(LogHost { reached: true, places: positions, ..LogHost::default() }));
+        all.of(&h1).advance(&Item::Host(LogHost {
+            reached: true,
+            places: positions,
+            ..LogHost::default()
+        }));
         // The handle that recorded the position has been dropped.
         assert_eq!(all.of(&h1).all(), [position("h1", 70)]);
         assert!(all.of(&h2).all().is_empty(), "a new host starts with its last lines");

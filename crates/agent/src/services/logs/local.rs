@@ -9,7 +9,9 @@ use std::{
 
 use api::{
     LogKey,
-    v1::{LogGap, LogHost, LogLine, LogLines, LogPlace, LogStream, LogsRequest, logs_response::Item},
+    v1::{
+        LogGap, LogHost, LogLine, LogLines, LogPlace, LogStream, LogsRequest, logs_response::Item,
+    },
 };
 use model::{Fence, HostId, ServiceName};
 use ports::supervisor::EnvironmentFile;
@@ -68,7 +70,8 @@ impl LocalLogs {
         let settings = context.configuration.settings();
         let files = settings.services.get(service).map(|configured| {
             let stored = secrets::store::Store::of(&settings.agent.state_dir, service).files();
-            [secrets::environment_files(&settings.agent.state_dir, service, configured), stored].concat()
+            [secrets::environment_files(&settings.agent.state_dir, service, configured), stored]
+                .concat()
         });
         Self {
             host: settings.agent.host.clone(),
@@ -94,18 +97,24 @@ impl LocalLogs {
 }
 
 /// Runs file I/O on a blocking thread: it may be slow, and the runtime has few workers.
-async fn blocking<T: Send + 'static>(read: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+async fn blocking<T: Send + 'static>(
+    read: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
     tokio::task::spawn_blocking(read).await.map_err(io::Error::other)?
 }
 
 impl Readers {
     fn open(logs: LocalLogs, request: &LogsRequest) -> io::Result<Self> {
         let stream = request.stream();
-        let is_wanted = |writer: &Writer| stream == LogStream::Unspecified || stream == stream_of(*writer);
-        let local_positions = request.after.iter().filter(|position| position.host == logs.host.as_str());
-        let position = |position: &LogPlace| Position { attempt: position.attempt, offset: position.offset };
-        let after: Positions =
-            local_positions.map(|entry| ((entry.instance, entry.stream()), position(entry))).collect();
+        let is_wanted =
+            |writer: &Writer| stream == LogStream::Unspecified || stream == stream_of(*writer);
+        let local_positions =
+            request.after.iter().filter(|position| position.host == logs.host.as_str());
+        let position =
+            |position: &LogPlace| Position { attempt: position.attempt, offset: position.offset };
+        let after: Positions = local_positions
+            .map(|entry| ((entry.instance, entry.stream()), position(entry)))
+            .collect();
         let mut readers = Self {
             writers: Writer::ALL.into_iter().filter(is_wanted).collect(),
             wanted: Filter {
@@ -125,8 +134,9 @@ impl Readers {
         Ok(readers)
     }
 
-    /// Opens a reader for each log of the instances that have none yet. Readers start at the tail that `lines` selects,
-    /// or else at the caller's position in `after`. Returns whether there was a new instance.
+    /// Opens a reader for each log of the instances that have none yet. Readers start at the tail
+    /// that `lines` selects, or else at the caller's position in `after`. Returns whether there
+    /// was a new instance.
     fn open_new(&mut self, lines: Option<Tail>, after: &Positions) -> io::Result<bool> {
         let mut keepers = instances::dirs_in(&self.logs.service);
         let beside = instances::beside_dir(&self.logs.service);
@@ -143,12 +153,14 @@ impl Readers {
                 Some(lines) => last_lines(keeper, &self.writers, &self.wanted, lines)?,
                 None => {
                     let known = |writer| after.get(&(instance, stream_of(writer))).copied();
-                    let position = |writer: &Writer| (*writer, known(*writer).unwrap_or(Position::START));
+                    let position =
+                        |writer: &Writer| (*writer, known(*writer).unwrap_or(Position::START));
                     self.writers.iter().map(position).collect()
                 }
             };
             for (writer, position) in positions {
-                let reader = Reader::new(keeper, writer, self.wanted.clone(), position, self.follow)?;
+                let reader =
+                    Reader::new(keeper, writer, self.wanted.clone(), position, self.follow)?;
                 self.all.push((instance, reader));
             }
             self.instances.insert(instance);
@@ -161,8 +173,9 @@ impl Readers {
         send(sender, self.host_status(is_caught_up)).await?;
         loop {
             let round = blocking(move || {
-                // An instance that starts during a follow is read from its beginning. Its start position is sent before
-                // reading, because a caller that gets a later position discards the earlier lines as already seen.
+                // An instance that starts during a follow is read from its beginning. Its start
+                // position is sent before reading, because a caller that gets a
+                // later position discards the earlier lines as already seen.
                 let announcement =
                     self.open_new(None, &Positions::new())?.then(|| self.host_status(is_caught_up));
                 let items = self.read_batches(is_caught_up)?;
@@ -224,7 +237,8 @@ impl Readers {
         while let Some(lines) = self.take_oldest() {
             let is_used_up = !self.buffered.contains_key(&lines.log_key());
             items.push(Item::Lines(lines));
-            // While catching up, read this reader's next batch first: it may be older than the other buffered lines.
+            // While catching up, read this reader's next batch first: it may be older than the
+            // other buffered lines.
             if is_used_up && !is_caught_up {
                 break;
             }
@@ -233,9 +247,11 @@ impl Readers {
     }
 
     fn buffer(&mut self, log_key: &LogKey, attempt: Attempt, lines: Vec<Line>) {
-        // The two sides of a blue-green service number their attempts independently, so order by fence instead.
+        // The two sides of a blue-green service number their attempts independently, so order by
+        // fence instead.
         let has_sides = self.instances.contains(&LogKey::SECOND_PORT_INSTANCE);
-        let attempt_order = if has_sides { (Some(attempt.fence), 0) } else { (None, attempt.number) };
+        let attempt_order =
+            if has_sides { (Some(attempt.fence), 0) } else { (None, attempt.number) };
         let batch = LogLines {
             host: log_key.host.clone(),
             instance: log_key.instance,
@@ -250,13 +266,16 @@ impl Readers {
         self.buffered.insert(log_key.clone(), (attempt_order, batch));
     }
 
-    /// Removes the oldest buffered line, with the following lines of its batch up to the first line of any other batch.
+    /// Removes the oldest buffered line, with the following lines of its batch up to the first line
+    /// of any other batch.
     fn take_oldest(&mut self) -> Option<LogLines> {
-        let order = |(attempt_order, batch): &(AttemptOrder, LogLines)| (first_time(batch), *attempt_order);
+        let order =
+            |(attempt_order, batch): &(AttemptOrder, LogLines)| (first_time(batch), *attempt_order);
         let log_key = self.buffered.iter().min_by_key(|(_, buffered)| order(buffered))?.0.clone();
         let (attempt_order, mut batch) = self.buffered.remove(&log_key)?;
         let next = self.buffered.values().map(order).min();
-        let oldest = split_front(&mut batch, |time| next.is_none_or(|next| (time, attempt_order) <= next));
+        let oldest =
+            split_front(&mut batch, |time| next.is_none_or(|next| (time, attempt_order) <= next));
         if !batch.lines.is_empty() {
             self.buffered.insert(log_key, (attempt_order, batch));
         }
@@ -331,7 +350,13 @@ mod tests {
 
     fn request() -> LogsRequest {
         let stream = LogStream::Serve.into();
-        LogsRequest { service: "web".into(), stream, tail_lines: 10, follow: true, ..Default::default() }
+        LogsRequest {
+            service: "web".into(),
+            stream,
+            tail_lines: 10,
+            follow: true,
+            ..Default::default()
+        }
     }
 
     #[test]
@@ -345,8 +370,9 @@ mod tests {
         let request = LogsRequest { tail_lines: 10, ..Default::default() };
         let mut readers = Readers::open(logs_in(&service), &request).unwrap();
         let items = (0..10).flat_map(|_| readers.read_batches(false).unwrap());
-        let attempts =
-            items.filter_map(|item| if let Item::Lines(batch) = item { Some(batch.attempt) } else { None });
+        let attempts = items.filter_map(|item| {
+            if let Item::Lines(batch) = item { Some(batch.attempt) } else { None }
+        });
         assert_eq!(attempts.collect::<Vec<_>>(), [1, 2, 3, 4, 5]);
     }
 
@@ -376,7 +402,8 @@ mod tests {
                     Item::Lines(batch) => {
                         let known = positions[&batch.log_key()];
                         let attempt = batch.attempt;
-                        let new = batch.lines.into_iter().filter(|line| known < (attempt, line.next));
+                        let new =
+                            batch.lines.into_iter().filter(|line| known < (attempt, line.next));
                         lines.extend(new.map(|line| line.text));
                     }
                     Item::Gap(gap) => panic!("{gap:?}"),

@@ -1,4 +1,5 @@
-//! Merges the streams of several hosts into one. `order` selects the next item; this file handles waits and buffer limits.
+//! Merges the streams of several hosts into one. `order` selects the next item; this file handles
+//! waits and buffer limits.
 
 mod order;
 
@@ -11,11 +12,13 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use self::order::Order;
 use super::{Disconnected, Sender, send};
 
-/// The buffer for one caller, which is divided among the hosts. Each host can buffer two items, whatever its share.
+/// The buffer for one caller, which is divided among the hosts. Each host can buffer two items,
+/// whatever its share.
 const BUFFER_BYTES: usize = 4 << 20;
 const HOST_BUFFER_LIMIT_BYTES: usize = 512 << 10;
 
-/// Creates the [`Inlet`]s of a [`Merge`]. The merge ends once this value and every inlet are dropped.
+/// Creates the [`Inlet`]s of a [`Merge`]. The merge ends once this value and every inlet are
+/// dropped.
 pub(crate) struct Inlets {
     /// Bounded by each inlet's `space`.
     sender: mpsc::UnboundedSender<Arrival>,
@@ -47,15 +50,16 @@ pub(crate) struct Merge {
 }
 
 impl Inlets {
-    /// Creates a merge that waits for the existing lines of these hosts. Further hosts can be added, but are not waited for.
+    /// Creates a merge that waits for the existing lines of these hosts. Further hosts can be
+    /// added, but are not waited for.
     pub(crate) fn new<'h>(
         hosts: impl ExactSizeIterator<Item = &'h HostId>,
         merges_by_time: bool,
     ) -> (Self, Merge) {
         let (sender, arrivals) = mpsc::unbounded_channel();
         let share_bytes = (BUFFER_BYTES / hosts.len().max(1)).min(HOST_BUFFER_LIMIT_BYTES);
-        // Lines are held back only while they fill at most half of the host's share. No item counts for more than the
-        // other half, so holding lines back never blocks a host.
+        // Lines are held back only while they fill at most half of the host's share. No item counts
+        // for more than the other half, so holding lines back never blocks a host.
         let order = Order::new(hosts.len(), share_bytes / 2, merges_by_time);
         let mut inlets = Self { sender, share_bytes, hosts: BTreeMap::new() };
         for host in hosts {
@@ -81,11 +85,14 @@ impl Inlet {
     /// Waits for space in this host's share of the buffer, and adds an item.
     pub(crate) async fn send(&self, item: Item) -> Result<(), Disconnected> {
         let lines_bytes: usize = match &item {
-            Item::Lines(batch) => batch.lines.iter().map(|line| size_of::<LogLine>() + line.text.len()).sum(),
+            Item::Lines(batch) => {
+                batch.lines.iter().map(|line| size_of::<LogLine>() + line.text.len()).sum()
+            }
             Item::Host(_) | Item::Gap(_) => 0,
         };
         let bytes = (size_of::<Arrival>() + lines_bytes).min(self.share_bytes / 2);
-        let space = self.space.clone().acquire_many_owned(bytes as u32).await.map_err(|_| Disconnected)?;
+        let space =
+            self.space.clone().acquire_many_owned(bytes as u32).await.map_err(|_| Disconnected)?;
         self.sender.send(Arrival { source: self.source, item, space }).map_err(|_| Disconnected)
     }
 }

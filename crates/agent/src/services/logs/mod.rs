@@ -1,7 +1,8 @@
 //! Service logs: read from this host's files, fetched from other agents, and merged for a caller.
 //!
-//! A slow caller slows only its own stream. The agent buffers a few batches per host, in addition to the connections' buffers.
-//! Unread output stays in the files, and output that is trimmed from them meanwhile is reported as a gap.
+//! A slow caller slows only its own stream. The agent buffers a few batches per host, in addition
+//! to the connections' buffers. Unread output stays in the files, and output that is trimmed from
+//! them meanwhile is reported as a gap.
 //!
 //! Keepers are not involved: the agent reads the files itself.
 

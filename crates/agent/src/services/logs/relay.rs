@@ -1,4 +1,5 @@
-//! Relays one host's logs to one caller, from local files or from the host's agent. Reconnects if the stream is lost.
+//! Relays one host's logs to one caller, from local files or from the host's agent. Reconnects if
+//! the stream is lost.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -32,8 +33,8 @@ pub(crate) struct HostRelay {
 }
 
 impl HostRelay {
-    /// Forwards the host's logs, and reports when the host becomes unreachable or reachable again. Without `follow`, it
-    /// returns when all is sent or the host is unreachable.
+    /// Forwards the host's logs, and reports when the host becomes unreachable or reachable again.
+    /// Without `follow`, it returns when all is sent or the host is unreachable.
     pub(crate) async fn run(self, inlet: &Inlet) -> Result<(), Disconnected> {
         let mut unreachable = false;
         loop {
@@ -64,12 +65,15 @@ impl HostRelay {
         loop {
             let item = match stream.next().await {
                 Ok(Some(item)) => item,
-                Ok(None) if self.request.follow => return Ok(Some("its agent ended the stream".into())),
+                Ok(None) if self.request.follow => {
+                    return Ok(Some("its agent ended the stream".into()));
+                }
                 Ok(None) => return Ok(None),
                 Err(status) => return Ok(Some(describe(&status))),
             };
             *unreachable = false;
-            // Advance the position only after sending, so that undelivered items are requested again.
+            // Advance the position only after sending, so that undelivered items are requested
+            // again.
             let sent = item.clone();
             inlet.send(item).await?;
             self.cursor.advance(&sent);
@@ -96,7 +100,9 @@ impl HostRelay {
                 match timeout(OPEN_TIMEOUT, client.host_logs(request)).await {
                     Ok(Ok(stream)) => Ok(Stream::Remote(Box::new(stream.into_inner()))),
                     Ok(Err(status)) => Err(describe(&status)),
-                    Err(_) => Err(format!("its agent did not answer within {} s", OPEN_TIMEOUT.as_secs())),
+                    Err(_) => {
+                        Err(format!("its agent did not answer within {} s", OPEN_TIMEOUT.as_secs()))
+                    }
                 }
             }
         }

@@ -1,4 +1,5 @@
-//! `deployinatord check --connect`: tests the systems that this host depends on, in the order in which it needs them.
+//! `deployinatord check --connect`: tests the systems that this host depends on, in the order in
+//! which it needs them.
 
 use std::{net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
@@ -12,7 +13,8 @@ use crate::{adapters::Adapters, configuration::Configuration, services::first_po
 
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// A placeholder for a service whose port no release has set yet. The target group checks do not depend on its value.
+/// A placeholder for a service whose port no release has set yet. The target group checks do not
+/// depend on its value.
 const ANY_PORT: u16 = 8080;
 
 /// A step's result: a summary, or the cause of its failure and the fix.
@@ -39,10 +41,13 @@ pub(crate) async fn check(path: &Path, settings: Settings) -> bool {
     }
     for (name, service) in &settings.services {
         if let Some(channel) = &service.channel {
-            passed &= step("channel", check_channel(&adapters, &configuration, name, &channel.url)).await;
+            passed &=
+                step("channel", check_channel(&adapters, &configuration, name, &channel.url)).await;
         }
         if let Some(config::Balancer::Aws { .. }) = &service.balancer {
-            passed &= step("target groups", check_target_groups(&adapters, &settings, name, service)).await;
+            passed &=
+                step("target groups", check_target_groups(&adapters, &settings, name, service))
+                    .await;
         }
     }
     passed
@@ -91,7 +96,9 @@ async fn check_peers(settings: &Settings, inventory: &Arc<dyn Inventory>) -> Fin
     let silent: Vec<String> = peers
         .iter()
         .zip(answers)
-        .filter_map(|(peer, answer)| Some(format!("{} at {}: {}", peer.host, peer.address, answer.err()?)))
+        .filter_map(|(peer, answer)| {
+            Some(format!("{} at {}: {}", peer.host, peer.address, answer.err()?))
+        })
         .collect();
     let summary = format!("{} of {} answer", peers.len() - silent.len(), peers.len());
     match silent.first() {
@@ -118,7 +125,8 @@ async fn check_cluster(settings: &Settings) -> Finding {
         ));
     }
     let address = socket.display().to_string().parse().map_err(|error| format!("{error}"))?;
-    let status = api::Client::new(vec![address]).status(None).await.map_err(|error| error.to_string())?;
+    let status =
+        api::Client::new(vec![address]).status(None).await.map_err(|error| error.to_string())?;
     if status.stale {
         return Err(format!(
             "no majority: {}. If the peers answer, compare this host's cluster.name, {}, and its role or CA with theirs",
@@ -127,7 +135,9 @@ async fn check_cluster(settings: &Settings) -> Finding {
     }
     let host = settings.agent.host.as_str();
     let has_services = !settings.services.is_empty() || settings.system.is_some();
-    if has_services && !status.with_system().flat_map(|service| &service.hosts).any(|it| it.host == host) {
+    if has_services
+        && !status.with_system().flat_map(|service| &service.hosts).any(|it| it.host == host)
+    {
         return Err(format!(
             "{} has not admitted {host} yet; see journalctl -t deployinatord",
             status.cluster
@@ -158,7 +168,8 @@ async fn check_target_groups(
 ) -> Finding {
     let mut service = host::checks::definition::serving_settings(settings, name, service);
     if service.port().is_none() {
-        service = service.with_placement(&config::Definition { port: Some(ANY_PORT), ..Default::default() });
+        service = service
+            .with_placement(&config::Definition { port: Some(ANY_PORT), ..Default::default() });
     }
     let Some(config::Balancer::Aws { groups }) = &service.balancer else {
         return Ok(format!("{name} has none"));

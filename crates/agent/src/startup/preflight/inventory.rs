@@ -24,8 +24,8 @@ pub(crate) async fn program_warnings(settings: &Settings) -> Vec<String> {
         .collect()
 }
 
-/// Warns if `cluster.bootstrap_expect` is less than a majority of the hosts. This is not an error, because the fleet may
-/// have grown since the cluster formed.
+/// Warns if `cluster.bootstrap_expect` is less than a majority of the hosts. This is not an error,
+/// because the fleet may have grown since the cluster formed.
 fn bootstrap_expect_warning(settings: &Settings, total: usize, source: &str) -> Option<String> {
     let majority = total / 2 + 1;
     (settings.cluster.bootstrap_expect < majority).then(|| {

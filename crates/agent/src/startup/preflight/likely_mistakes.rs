@@ -33,21 +33,25 @@ pub(super) fn warnings(settings: &Settings) -> Vec<String> {
     let levels = config::unknown_levels(&settings.agent.log, &LOG_TARGETS).into_iter();
     let mut warnings: Vec<String> = levels
         .map(|word| {
-            format!("agent.log: {word:?} is not a log level: use error, warn, info, debug, trace or off")
+            format!(
+                "agent.log: {word:?} is not a log level: use error, warn, info, debug, trace or off"
+            )
         })
         .collect();
     for (name, service) in &settings.services {
         for file in &service.programs.environment_files {
             let text = fs::read(&file.path).ok().and_then(|bytes| model::text::decode(&bytes).ok());
             let problems = environment_file(&text.unwrap_or_default()).into_iter();
-            warnings.extend(problems.map(|text| format!("service {name}: {}{text}", file.path.display())));
+            warnings.extend(
+                problems.map(|text| format!("service {name}: {}{text}", file.path.display())),
+            );
         }
     }
     warnings
 }
 
-/// Warns of lines that mean something else in a systemd environment file than in a `.env` file. The warnings contain no
-/// values, which may be secrets.
+/// Warns of lines that mean something else in a systemd environment file than in a `.env` file. The
+/// warnings contain no values, which may be secrets.
 fn environment_file(text: &str) -> Vec<String> {
     let comment = |(line, name)| {
         format!(

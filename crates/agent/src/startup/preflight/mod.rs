@@ -1,6 +1,7 @@
 //! The checks that `deployinatord check` and `deployinatord run` share.
 //!
-//! A warning does not stop the agent. At worst, the affected service cannot start, or the affected setting is ignored.
+//! A warning does not stop the agent. At worst, the affected service cannot start, or the affected
+//! setting is ignored.
 
 pub(crate) mod connectivity;
 pub(crate) mod inventory;
@@ -18,14 +19,19 @@ use supervisor::cgroup::{CgroupError, Delegation};
 use crate::adapters;
 
 /// All warnings, for `deployinatord check` and the startup log. Changes nothing.
-pub(crate) fn warnings(settings: &Settings, cgroups: &Result<Delegation, CgroupError>) -> Vec<String> {
-    let mut stores = [&settings.store].into_iter().chain(settings.system.as_ref().map(|it| &it.store));
+pub(crate) fn warnings(
+    settings: &Settings,
+    cgroups: &Result<Delegation, CgroupError>,
+) -> Vec<String> {
+    let mut stores =
+        [&settings.store].into_iter().chain(settings.system.as_ref().map(|it| &it.store));
     let nix = stores.find_map(|store| match store {
         Store::Directory { .. } => None,
         Store::Nix(nix) => nixstore::installation_problem(nix.nix_bin.as_deref()),
     });
     let nix = nix.map(|why| format!("store: no release can be staged or started: {why}"));
-    let notices = host::orphans::notices(settings).into_iter().chain(config::token_notices(&settings.people));
+    let notices =
+        host::orphans::notices(settings).into_iter().chain(config::token_notices(&settings.people));
     let security = crate::trust::certificates::warnings(settings);
     security
         .into_iter()
@@ -92,7 +98,10 @@ mod tests {
         let entry = "[people.bob]\nrole = 'deployer'\noidc.claims.actor_id = '4'\n\
                      oidc.issuer = 'https://token.actions.githubusercontent.com'";
         let reported = warnings(&settings(dir.path(), entry));
-        assert!(reported.iter().any(|text| text.ends_with("to people.bob.oidc.claims")), "{reported:?}");
+        assert!(
+            reported.iter().any(|text| text.ends_with("to people.bob.oidc.claims")),
+            "{reported:?}"
+        );
     }
 
     #[test]
@@ -135,6 +144,9 @@ mod tests {
             folder.path().display()
         );
         assert!(reported.iter().any(|text| text.starts_with(&about_nix)), "{reported:?}");
-        assert!(!reported.iter().any(|text| text.contains("releases are below it")), "{reported:?}");
+        assert!(
+            !reported.iter().any(|text| text.contains("releases are below it")),
+            "{reported:?}"
+        );
     }
 }

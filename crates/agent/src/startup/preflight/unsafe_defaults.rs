@@ -1,5 +1,6 @@
-//! Warns about defaults that grant more access than most fleets want. Each warning names the configuration key to set.
-//! Setting that key explicitly silences the warning, even with the default value.
+//! Warns about defaults that grant more access than most fleets want. Each warning names the
+//! configuration key to set. Setting that key explicitly silences the warning, even with the
+//! default value.
 
 use config::{Balancer, Inventory, Service, Settings, Store};
 use model::{Role, ServiceName, output::has_token};
@@ -10,7 +11,11 @@ use crate::adapters::headers_for;
 pub(super) fn warnings(settings: &Settings, is_root: bool) -> Vec<String> {
     let Settings { transport, access, .. } = settings;
     let mut messages = Vec::new();
-    if is_root && transport.tls.is_none() && !transport.insecure && access.all_local_accounts.is_none() {
+    if is_root
+        && transport.tls.is_none()
+        && !transport.insecure
+        && access.all_local_accounts.is_none()
+    {
         messages.push("every account on this machine is an admin of this agent, and can run programs as root: set access.local_accounts = \"root\"".to_owned());
     }
     if transport.tls.as_ref().is_some_and(|tls| tls.aws) && access.unlisted_may_view.is_none() {
@@ -19,10 +24,9 @@ pub(super) fn warnings(settings: &Settings, is_root: bool) -> Vec<String> {
     if settings.system.is_some() && !is_root {
         messages.push("system releases need an agent that runs as root".to_owned());
     }
-    let headers = settings
-        .headers
-        .iter()
-        .filter_map(|entry| headers_for("store.headers", std::slice::from_ref(entry), &entry.url).err());
+    let headers = settings.headers.iter().filter_map(|entry| {
+        headers_for("store.headers", std::slice::from_ref(entry), &entry.url).err()
+    });
     messages.extend(headers.map(|fault| fault.source.to_string()));
     for (name, service) in &settings.services {
         messages.extend(
@@ -47,20 +51,24 @@ fn service_warnings(
             "it runs as root, so anyone who can deploy it controls this host: set service.{name}.user"
         ));
     }
-    let has_agents_rights = programs.user.as_deref().is_none_or(|user| ["root", "0"].contains(&user));
+    let has_agents_rights =
+        programs.user.as_deref().is_none_or(|user| ["root", "0"].contains(&user));
     let mut others = settings.services.keys().cloned().chain([ServiceName::system()]);
-    let signed = others.find(|other| settings.release_rules(other).is_some_and(|it| it.signatures.is_some()));
+    let signed = others
+        .find(|other| settings.release_rules(other).is_some_and(|it| it.signatures.is_some()));
     if let Some(other) = signed.filter(|_| has_agents_rights && service.signatures.is_none()) {
         messages.push(format!("it runs unsigned code with the agent's rights, which can change the signers of {other}: give it a `user` or `signatures`"));
     }
-    let uses_aws =
-        |any: &Service| !any.secrets.is_empty() || matches!(any.balancer, Some(Balancer::Aws { .. }));
+    let uses_aws = |any: &Service| {
+        !any.secrets.is_empty() || matches!(any.balancer, Some(Balancer::Aws { .. }))
+    };
     let is_instance =
         matches!(settings.inventory, Inventory::Ec2(_)) || settings.services.values().any(uses_aws);
     if is_instance && programs.metadata.is_none() {
         messages.push(format!("it can read the instance's credentials, and use them to deregister targets or impersonate this host: give it a `user` and set service.{name}.metadata = false"));
     }
-    let shares_store = settings.services.len() > 1 && matches!(settings.store, Store::Directory { .. });
+    let shares_store =
+        settings.services.len() > 1 && matches!(settings.store, Store::Directory { .. });
     let limited = settings
         .people
         .iter()
@@ -91,9 +99,11 @@ mod tests {
 
     #[test]
     fn each_warning_is_silenced_by_its_key() {
-        let signed = format!("{LOOPBACK}\nservice.api.signatures = {{ people = 1, signers = '/s' }}");
-        let limited =
-            format!("{EC2}\nservice.api.port = 81\npeople.ci = {{ role = 'deployer', services = ['web'] }}");
+        let signed =
+            format!("{LOOPBACK}\nservice.api.signatures = {{ people = 1, signers = '/s' }}");
+        let limited = format!(
+            "{EC2}\nservice.api.port = 81\npeople.ci = {{ role = 'deployer', services = ['web'] }}"
+        );
         let token = format!("{LOOPBACK}\nservice.web.channel.url = 'https://h/a?token=1'");
         for (base, key, expected) in [
             (LOOPBACK, "access.local_accounts = 'root'", "every account"),

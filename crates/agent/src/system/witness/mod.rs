@@ -1,7 +1,9 @@
-//! Confirms that this host still accepts new connections to its agent and to sshd during a system change.
+//! Confirms that this host still accepts new connections to its agent and to sshd during a system
+//! change.
 //!
-//! A witness tests this by connecting to the host. It is normally another agent. In a single-host fleet it is a CLI
-//! client that runs with `--witness`, and if `system.witnesses` is 0 it is this agent itself.
+//! A witness tests this by connecting to the host. It is normally another agent. In a single-host
+//! fleet it is a CLI client that runs with `--witness`, and if `system.witnesses` is 0 it is this
+//! agent itself.
 
 mod ssh;
 mod sshd;
@@ -48,8 +50,11 @@ pub(crate) async fn confirm(
         host: link.host().to_string(),
         address: link.own_address().to_string(),
         nonce: challenge.nonce().to_owned(),
-        logins: sshd::permitted(&checks.ssh, SocketAddr::new(link.own_address().ip(), checks.ssh_port))
-            .await?,
+        logins: sshd::permitted(
+            &checks.ssh,
+            SocketAddr::new(link.own_address().ip(), checks.ssh_port),
+        )
+        .await?,
         ssh_port: checks.ssh_port.into(),
         host_keys: checks.host_keys.clone(),
     };
@@ -63,8 +68,8 @@ pub(crate) async fn confirm(
         })?;
         return ssh::check(&witnesses.pacing, link.own_address().ip(), &request).await;
     }
-    let first =
-        witnesses.failed_attempts.fetch_add(1, Ordering::Relaxed) * WITNESSES_PER_ATTEMPT % peers.len();
+    let first = witnesses.failed_attempts.fetch_add(1, Ordering::Relaxed) * WITNESSES_PER_ATTEMPT
+        % peers.len();
     peers.rotate_left(first);
     peers.truncate(WITNESSES_PER_ATTEMPT);
     let host_keys = ask_witnesses(context, &peers, &request).await?;
@@ -77,7 +82,8 @@ pub(crate) fn peers(link: &Link) -> Vec<SocketAddr> {
     let fleet = link.node().state().borrow().clone();
     let Some(own) = fleet.hosts.get(link.host()).filter(|_| link.has_replica()) else {
         let members = link.peers().members();
-        let known = if members.is_empty() { link.peers().all() } else { members.into_iter().collect() };
+        let known =
+            if members.is_empty() { link.peers().all() } else { members.into_iter().collect() };
         return known.into_iter().filter(|address| *address != link.own_address()).collect();
     };
     let mut others: Vec<_> =
@@ -86,15 +92,22 @@ pub(crate) fn peers(link: &Link) -> Vec<SocketAddr> {
     others.iter().map(|other| other.address).collect()
 }
 
-/// Asks the witnesses, and returns the first successful result. If all fail, reports a failed check in preference to an
-/// unreachable witness.
+/// Asks the witnesses, and returns the first successful result. If all fail, reports a failed check
+/// in preference to an unreachable witness.
 async fn ask_witnesses(
     context: &Context,
     peers: &[SocketAddr],
     request: &CallBackRequest,
 ) -> Result<Vec<String>, String> {
     let call = |peer: SocketAddr| async move {
-        (peer, with_timeout(CALL_BACK_TIMEOUT, connect(context, peer, None).call_back(request.clone())).await)
+        (
+            peer,
+            with_timeout(
+                CALL_BACK_TIMEOUT,
+                connect(context, peer, None).call_back(request.clone()),
+            )
+            .await,
+        )
     };
     let mut waiting = peers.iter().copied();
     let mut pending = FuturesUnordered::new();
@@ -113,16 +126,16 @@ async fn ask_witnesses(
             },
             Some((peer, Err(status))) => unreachable.push(format!("{peer}: {}", cause(&status))),
             None => {
-                return Err(
-                    failed.unwrap_or_else(|| format!("no witness is available ({})", unreachable.join("; ")))
-                );
+                return Err(failed.unwrap_or_else(|| {
+                    format!("no witness is available ({})", unreachable.join("; "))
+                }));
             }
         }
     }
 }
 
-/// Runs on the witness: connects to the host's agent, then to its sshd. The agent confirms the nonce first, so SSH is
-/// tried only on a machine that has asked for the check.
+/// Runs on the witness: connects to the host's agent, then to its sshd. The agent confirms the
+/// nonce first, so SSH is tried only on a machine that has asked for the check.
 pub(crate) async fn check_reachable(
     context: &Context,
     host: &HostId,
@@ -136,15 +149,21 @@ pub(crate) async fn check_reachable(
     ssh::check(&context.witnesses.pacing, address.ip(), request).await
 }
 
-/// Always opens a new connection, because a firewall may block new connections while allowing established ones.
-fn connect(context: &Context, address: SocketAddr, host: Option<HostId>) -> ReachabilityClient<Channel> {
+/// Always opens a new connection, because a firewall may block new connections while allowing
+/// established ones.
+fn connect(
+    context: &Context,
+    address: SocketAddr,
+    host: Option<HostId>,
+) -> ReachabilityClient<Channel> {
     ReachabilityClient::new(
         context.connections.connect(address, host, |it| it.connect_timeout(CONNECT_TIMEOUT)),
     )
 }
 
 fn cause(status: &Status) -> String {
-    let root = std::iter::successors(std::error::Error::source(status), |error| error.source()).last();
+    let root =
+        std::iter::successors(std::error::Error::source(status), |error| error.source()).last();
     one_line(&root.map_or_else(|| status.message().to_owned(), ToString::to_string))
 }
 

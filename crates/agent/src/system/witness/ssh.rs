@@ -1,4 +1,5 @@
-//! Asks an sshd whether it would accept a public key. The protocol allows that without the private key (RFC 4252, section 7).
+//! Asks an sshd whether it would accept a public key. The protocol allows that without the private
+//! key (RFC 4252, section 7).
 
 use std::{
     fs, io,
@@ -57,8 +58,9 @@ pub(super) async fn check(
         return Ok(Vec::new());
     }
     let mut keys = request.logins.iter().map(|login| &login.key).chain(&request.host_keys);
-    let port =
-        u16::try_from(request.ssh_port).ok().filter(|_| keys.all(|key| !key.contains(char::is_control)));
+    let port = u16::try_from(request.ssh_port)
+        .ok()
+        .filter(|_| keys.all(|key| !key.contains(char::is_control)));
     let address = SocketAddr::new(host, port.ok_or("the SSH port or a key is invalid")?);
     let by_user = request.logins.chunk_by(|one, other| one.user == other.user);
     let batches: Vec<_> = by_user.flat_map(|logins| logins.chunks(KEYS_PER_CONNECTION)).collect();
@@ -71,12 +73,15 @@ pub(super) async fn check(
         }
         sleep(pause).await;
         let logins = batches[(first + turn) % batches.len()];
-        match timeout(CONNECTION_TIMEOUT, offer(pacing, address, logins, &request.host_keys)).await {
+        match timeout(CONNECTION_TIMEOUT, offer(pacing, address, logins, &request.host_keys)).await
+        {
             Ok(Ok(Answer::Accepted(host_keys))) => return Ok(host_keys),
             Ok(Ok(Answer::Rejected)) => pacing.record_rejection(host),
             Ok(Ok(Answer::Failed(why))) => return Err(format!("SSH to {address} failed: {why}")),
             Ok(Err(error)) => {
-                return Err(format!("cannot run ssh: {error}; every host needs the OpenSSH client"));
+                return Err(format!(
+                    "cannot run ssh: {error}; every host needs the OpenSSH client"
+                ));
             }
             Err(_) => return Err(format!("SSH to {address} failed: no answer in time")),
         }
@@ -135,14 +140,22 @@ fn command(
         .current_dir(dir)
         .args(["-v", "-N", "-F", "/dev/null"])
         .args(OPTIONS.map(|option| format!("-o{option}")));
-    command
-        .arg(format!("-oStrictHostKeyChecking={}", if host_keys.is_empty() { "accept-new" } else { "yes" }));
+    command.arg(format!(
+        "-oStrictHostKeyChecking={}",
+        if host_keys.is_empty() { "accept-new" } else { "yes" }
+    ));
     for (index, login) in logins.iter().enumerate() {
         let file = format!("{index}.pub");
         fs::write(dir.join(&file), format!("{}\n", login.key))?;
         command.args(["-i", &file]);
     }
-    command.args(["-l", &logins[0].user, "-p", &address.port().to_string(), &address.ip().to_string()]);
+    command.args([
+        "-l",
+        &logins[0].user,
+        "-p",
+        &address.port().to_string(),
+        &address.ip().to_string(),
+    ]);
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
     Ok(command)
 }

@@ -1,4 +1,5 @@
-//! Reads the settings of this host's sshd that apply only after a key is accepted. A witness cannot detect these.
+//! Reads the settings of this host's sshd that apply only after a key is accepted. A witness cannot
+//! detect these.
 
 use std::{collections::BTreeMap, net::SocketAddr, process::Stdio, time::Duration};
 
@@ -10,17 +11,25 @@ const PROGRAMS: [&str; 3] = ["/run/current-system/sw/bin/sshd", "/usr/sbin/sshd"
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The logins that the configuration does not forbid, grouped by user. Fails if it forbids all.
-pub(super) async fn permitted(logins: &[SshLogin], address: SocketAddr) -> Result<Vec<v1::SshLogin>, String> {
+pub(super) async fn permitted(
+    logins: &[SshLogin],
+    address: SocketAddr,
+) -> Result<Vec<v1::SshLogin>, String> {
     let mut by_user = BTreeMap::<&str, Vec<_>>::new();
     for SshLogin { user, key } in logins {
-        by_user.entry(user).or_default().push(v1::SshLogin { user: user.clone(), key: key.clone() });
+        by_user
+            .entry(user)
+            .or_default()
+            .push(v1::SshLogin { user: user.clone(), key: key.clone() });
     }
     let mut permitted = Vec::new();
     let mut problem = None;
     for (user, logins) in by_user {
         let settings = settings(user, address).await.unwrap_or_default();
         match lockout_setting(&settings, user, address.port()) {
-            Some(setting) => problem = Some(format!("sshd does not let {user} log in: it has {setting}")),
+            Some(setting) => {
+                problem = Some(format!("sshd does not let {user} log in: it has {setting}"))
+            }
             None => permitted.extend(logins),
         }
     }
@@ -42,8 +51,8 @@ async fn settings(user: &str, address: SocketAddr) -> Option<String> {
     None
 }
 
-/// The setting in the `sshd -T` output that locks `user` out, if any. Output that does not list `port` describes a
-/// different sshd, and is ignored.
+/// The setting in the `sshd -T` output that locks `user` out, if any. Output that does not list
+/// `port` describes a different sshd, and is ignored.
 pub(super) fn lockout_setting(settings: &str, user: &str, port: u16) -> Option<&'static str> {
     let has = |setting: &str| settings.lines().any(|line| line.eq_ignore_ascii_case(setting));
     let suffix = format!(":{port}");

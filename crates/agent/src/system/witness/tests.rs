@@ -19,8 +19,8 @@ use crate::context::witnesses::{challenges::Challenges, pacing::Pacing};
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 const NOBODY: u32 = 65534;
 
-/// A command that runs as `nobody` if the test runs as root. As root, sshd would need the machine's privilege
-/// separation directory.
+/// A command that runs as `nobody` if the test runs as root. As root, sshd would need the machine's
+/// privilege separation directory.
 fn unprivileged(program: &str, dir: &Path) -> Command {
     let mut command = Command::new(program);
     if rustix::process::geteuid().is_root() {
@@ -63,19 +63,26 @@ async fn ssh_passes_only_with_a_listed_key_and_the_same_host_key() {
     let host = new_key(dir, "host").await;
     let listed = new_key(dir, "listed").await;
     let other = new_key(dir, "other").await;
-    let user = String::from_utf8(unprivileged("id", dir).arg("-un").output().await.unwrap().stdout).unwrap();
+    let user = String::from_utf8(unprivileged("id", dir).arg("-un").output().await.unwrap().stdout)
+        .unwrap();
     let listener = TcpListener::bind((LOOPBACK, 0)).await.unwrap();
     let ssh_port = listener.local_addr().unwrap().port().into();
     let server = tokio::spawn(serve(listener, dir.to_owned()));
     let check = async |keys: &[&str], host_keys: &[String]| {
-        let logins =
-            keys.iter().map(|key| SshLogin { user: user.trim().into(), key: (*key).into() }).collect();
-        let request = CallBackRequest { logins, ssh_port, host_keys: host_keys.into(), ..Default::default() };
+        let logins = keys
+            .iter()
+            .map(|key| SshLogin { user: user.trim().into(), key: (*key).into() })
+            .collect();
+        let request =
+            CallBackRequest { logins, ssh_port, host_keys: host_keys.into(), ..Default::default() };
         ssh::check(&Pacing::default(), LOOPBACK, &request).await
     };
     let known_keys = check(&[&listed], &[]).await.unwrap();
     assert_eq!(known_keys, [host]);
-    assert_eq!(check(&[&other, &other, &other, &other, &listed], &known_keys).await.unwrap(), known_keys);
+    assert_eq!(
+        check(&[&other, &other, &other, &other, &listed], &known_keys).await.unwrap(),
+        known_keys
+    );
     let assert_fails = |result: Result<_, String>, expected| {
         assert!(result.as_ref().is_err_and(|it| it.contains(expected)), "{result:?}");
     };

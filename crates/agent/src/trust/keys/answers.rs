@@ -18,7 +18,12 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Keys {
     /// Answers a query from the agent of `caller`. Returns `None` if another agent must answer it.
-    pub(crate) async fn answer(&self, link: &Link, caller: &HostId, question: &Question) -> Option<Verdict> {
+    pub(crate) async fn answer(
+        &self,
+        link: &Link,
+        caller: &HostId,
+        question: &Question,
+    ) -> Option<Verdict> {
         if !link.is_member() || !link.node().state().borrow().supports_keyring() {
             return None;
         }
@@ -27,7 +32,9 @@ impl Keys {
             _ if !link.is_leader() => return None,
             Question::Register { proof, binding, at: peer_ip } => {
                 let result = match self.verify_proof(proof, *binding, *peer_ip).await {
-                    Ok((owner, token)) => commit_key(link, binding.key, verified_now(owner), token).await?,
+                    Ok((owner, token)) => {
+                        commit_key(link, binding.key, verified_now(owner), token).await?
+                    }
                     Err(why) => Err(why),
                 };
                 ([binding.key].into(), result)
@@ -37,7 +44,9 @@ impl Keys {
                     link.node().state().borrow().keyring.host_keys(caller).any(|key| key == *old)
                 };
                 let Some([old, new]) = renewal.keys().filter(|[old, _]| is_own(old)) else {
-                    return Some(Err(format!("the new key is not signed by a known key of {caller}")));
+                    return Some(Err(format!(
+                        "the new key is not signed by a known key of {caller}"
+                    )));
                 };
                 ([new].into(), commit(link, KeyChange::Renew { old, new }).await?)
             }
@@ -88,8 +97,8 @@ pub(super) async fn commit_key(
             Err(refusal.to_string())
         }
     };
-    // A CLI presents the same token to several agents at once, so this attempt may have been refused as a replay.
-    // That is still a success if another attempt has committed the key.
+    // A CLI presents the same token to several agents at once, so this attempt may have been
+    // refused as a replay. That is still a success if another attempt has committed the key.
     let is_same = |known: &Verified| known.owner == verified.owner && known.is_valid(verified.at);
     let is_committed = link.node().state().borrow().keyring.keys.get(&key).is_some_and(is_same);
     Some(if is_committed { Ok(()) } else { result })

@@ -1,8 +1,9 @@
 //! Finds the owner of a key that no CA has signed.
 //!
-//! The agent checks its local [`Book`], then asks the fleet, and only then asks the peer for a proof. The leader verifies
-//! the proof and commits the key to the log. Without a leader, for example before the cluster has formed, this agent
-//! verifies the proof itself and uses that result until the fleet has decided.
+//! The agent checks its local [`Book`], then asks the fleet, and only then asks the peer for a
+//! proof. The leader verifies the proof and commits the key to the log. Without a leader, for
+//! example before the cluster has formed, this agent verifies the proof itself and uses that result
+//! until the fleet has decided.
 
 mod answers;
 mod queries;
@@ -78,39 +79,42 @@ impl Keys {
         }
     }
 
-    /// The OIDC token verifier. It is cached, and rebuilt when a reload changes the configured issuers.
+    /// The OIDC token verifier. It is cached, and rebuilt when a reload changes the configured
+    /// issuers.
     fn token_verifier(&self) -> Arc<oidc::Verifier> {
         let issuers: BTreeSet<_> =
             oidc_rules(&self.configuration.settings()).map(|rule| rule.issuer.clone()).collect();
-        let mut cached = self.token_verifier.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut cached =
+            self.token_verifier.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         cached.take_if(|(known, _)| *known != issuers);
-        let new = || (issuers.clone(), Arc::new(oidc::Verifier::new(issuers.iter().cloned().collect())));
+        let new =
+            || (issuers.clone(), Arc::new(oidc::Verifier::new(issuers.iter().cloned().collect())));
         cached.get_or_insert_with(new).1.clone()
     }
 
     fn cloud(&self) -> Result<&dyn CloudIdentity, String> {
         let host = &self.configuration.settings().agent.host.clone();
-        self.cloud
-            .as_deref()
-            .ok_or_else(|| format!("transport.tls of {host} is a certificate directory, not \"aws\""))
+        self.cloud.as_deref().ok_or_else(|| {
+            format!("transport.tls of {host} is a certificate directory, not \"aws\"")
+        })
     }
 
     async fn admit_key(&self, proof: &Proof, binding: Binding, at: IpAddr) -> Result<(), String> {
-        let refused = match self.query(&Question::Register { proof: proof.clone(), binding, at }).await {
-            // The leader's clock or its connection to STS may be at fault. Verify locally, so that people keep read-only
-            // access and can diagnose that.
-            Some(Err(why))
-                if matches!(proof, Proof::Aws(_))
-                    && !self
-                        .link
-                        .get()
-                        .is_some_and(|link| link.peers().contains_ip(at) || link.is_leader()) =>
-            {
-                Some(why)
-            }
-            Some(verdict) => return verdict,
-            None => None,
-        };
+        let refused =
+            match self.query(&Question::Register { proof: proof.clone(), binding, at }).await {
+                // The leader's clock or its connection to STS may be at fault. Verify locally, so
+                // that people keep read-only access and can diagnose that.
+                Some(Err(why))
+                    if matches!(proof, Proof::Aws(_))
+                        && !self.link.get().is_some_and(|link| {
+                            link.peers().contains_ip(at) || link.is_leader()
+                        }) =>
+                {
+                    Some(why)
+                }
+                Some(verdict) => return verdict,
+                None => None,
+            };
         let (owner, token) = self.verify_proof(proof, binding, at).await?;
         if let Some(why) = refused.filter(|_| owner.host().is_some()) {
             return Err(why);
@@ -150,19 +154,27 @@ impl Keys {
         Ok((owner, ticket))
     }
 
-    async fn verify_token(&self, token: &str, key: KeyId) -> Result<(Owner, Option<Ticket>), String> {
-        let audiences =
-            self.fleets.iter().flat_map(|fleet| [None, Some(key)].map(|key| tls::audience(fleet, key)));
+    async fn verify_token(
+        &self,
+        token: &str,
+        key: KeyId,
+    ) -> Result<(Owner, Option<Ticket>), String> {
+        let audiences = self
+            .fleets
+            .iter()
+            .flat_map(|fleet| [None, Some(key)].map(|key| tls::audience(fleet, key)));
         let audiences: Vec<String> = audiences.collect();
         let verified = self.token_verifier().verify(token, &audiences, SystemTime::now()).await;
         let oidc::VerifiedToken { issuer, id, expires_at, mut claims } =
             verified.map_err(|error| Chain(&error).to_string())?;
         claims.retain(|name, value| {
             let is_needed = AUDITED_CLAIMS.contains(&name.as_str())
-                || oidc_rules(&self.configuration.settings()).any(|rule| rule.claims.contains_key(name));
+                || oidc_rules(&self.configuration.settings())
+                    .any(|rule| rule.claims.contains_key(name));
             is_needed && value.len() <= CLAIM_LIMIT_BYTES
         });
-        let ticket = Ticket { expires_at: tls::wall_time(expires_at), nonce: format!("{issuer} {id}") };
+        let ticket =
+            Ticket { expires_at: tls::wall_time(expires_at), nonce: format!("{issuer} {id}") };
         Ok((Owner::Token { issuer, claims }, Some(ticket)))
     }
 }
@@ -190,17 +202,23 @@ impl Notary for Keys {
 
     fn knows(&self, key: KeyId, at: IpAddr) -> NotaryFuture<'_, bool> {
         Box::pin(async move {
-            // A person's key is trusted only once the fleet has confirmed it, because the leader checks that person's
-            // requests too. A host's key needs no confirmation: hosts authenticate to the leader themselves.
+            // A person's key is trusted only once the fleet has confirmed it, because the leader
+            // checks that person's requests too. A host's key needs no confirmation:
+            // hosts authenticate to the leader themselves.
             let valid = || {
                 let has_lapsed = |entry: &Entry| {
-                    roles::has_lapsed(&self.configuration.settings(), &entry.verified, clock::wall())
+                    roles::has_lapsed(
+                        &self.configuration.settings(),
+                        &entry.verified,
+                        clock::wall(),
+                    )
                 };
                 self.book.get(key, at).filter(|entry| !has_lapsed(entry))
             };
             let is_trusted = || {
-                valid()
-                    .is_some_and(|entry| entry.confirmed.is_some() || entry.verified.owner.host().is_some())
+                valid().is_some_and(|entry| {
+                    entry.confirmed.is_some() || entry.verified.owner.host().is_some()
+                })
             };
             if is_trusted() {
                 return true;
@@ -212,10 +230,16 @@ impl Notary for Keys {
         })
     }
 
-    fn verify(&self, proof: Proof, binding: Binding, at: IpAddr) -> NotaryFuture<'_, Result<(), String>> {
+    fn verify(
+        &self,
+        proof: Proof,
+        binding: Binding,
+        at: IpAddr,
+    ) -> NotaryFuture<'_, Result<(), String>> {
         Box::pin(async move {
             let verdict = self.admit_key(&proof, binding, at).await;
-            // Log the failure here, because the connection that would report it may have been dropped by now.
+            // Log the failure here, because the connection that would report it may have been
+            // dropped by now.
             let mut warned = self.warned.lock().unwrap_or_else(PoisonError::into_inner);
             if let Err(why) = &verdict
                 && warned.is_none_or(|last| last.elapsed() >= WARNING_INTERVAL)

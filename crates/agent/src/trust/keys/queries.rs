@@ -27,7 +27,8 @@ const VERIFY_TIMEOUT: Duration = Duration::from_secs(8);
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Question {
-    /// Look up the owners of these keys. The answer always includes the keys of the members and of the asking host.
+    /// Look up the owners of these keys. The answer always includes the keys of the members and of
+    /// the asking host.
     #[serde(rename = "whose")]
     Lookup(BTreeSet<KeyId>),
     /// Verify this proof, and commit its key.
@@ -41,7 +42,8 @@ pub(crate) enum Question {
 pub(crate) type Verdict = Result<KeyringExcerpt, String>;
 
 impl Keys {
-    /// Sends a query and merges the answer into the book. Returns `None` if no agent can answer for the fleet.
+    /// Sends a query and merges the answer into the book. Returns `None` if no agent can answer for
+    /// the fleet.
     pub(super) async fn query(&self, question: &Question) -> Option<Result<(), String>> {
         let link = self.link.get()?;
         let requested = if let Question::Lookup(keys) = question { Some(keys) } else { None };
@@ -59,11 +61,12 @@ impl Keys {
         }))
     }
 
-    /// Reads the current bans from another member. This agent may still enforce a ban that was lifted while it was down,
-    /// and that ban may keep it from reaching the leader.
+    /// Reads the current bans from another member. This agent may still enforce a ban that was
+    /// lifted while it was down, and that ban may keep it from reaching the leader.
     pub(super) async fn refresh_bans(&self, link: &Link) {
         if let Ok(Some(Ok(excerpt))) =
-            timeout(LOOKUP_TIMEOUT, self.query_members(link, &Question::Lookup(BTreeSet::new()))).await
+            timeout(LOOKUP_TIMEOUT, self.query_members(link, &Question::Lookup(BTreeSet::new())))
+                .await
         {
             self.book.merge(&excerpt, |_| false);
         }
@@ -79,7 +82,8 @@ impl Keys {
             Question::Register { .. } | Question::Renew(_) => (link.leader(), VERIFY_TIMEOUT),
         };
         let question = serde_json::to_vec(question).ok()?;
-        let request = KeysRequest { version: VERSION, cluster: link.cluster().to_string(), question };
+        let request =
+            KeysRequest { version: VERSION, cluster: link.cluster().to_string(), question };
         while let Some(address) = first.take().or_else(|| queue.pop_front()) {
             // Only members may answer for the fleet, even if a redirect names another host.
             if !untried.remove(&address) {
@@ -100,12 +104,18 @@ impl Keys {
         None
     }
 
-    /// Whether this agent can authenticate the peer at `agent` without a key query. Sending a query to any other peer
-    /// would deadlock: the handshake would wait for the answer to a query, which needs that connection.
+    /// Whether this agent can authenticate the peer at `agent` without a key query. Sending a query
+    /// to any other peer would deadlock: the handshake would wait for the answer to a query,
+    /// which needs that connection.
     fn can_authenticate(&self, agent: SocketAddr) -> bool {
         let is_at_address = |entry: &Entry| matches!(entry.verified.owner, Owner::Host { address, .. } if address == agent.ip().to_canonical());
-        let has_certificate =
-            self.configuration.settings().transport.tls.as_ref().is_some_and(|tls| tls.folder.is_some());
+        let has_certificate = self
+            .configuration
+            .settings()
+            .transport
+            .tls
+            .as_ref()
+            .is_some_and(|tls| tls.folder.is_some());
         has_certificate || !self.book.find(is_at_address).is_empty()
     }
 }

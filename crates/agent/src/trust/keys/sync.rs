@@ -15,11 +15,13 @@ use crate::cluster::link::Link;
 
 /// Time between checks of the local replica.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Time between queries from a host without a replica. Such a host accepts a revoked or banned key for up to this long.
+/// Time between queries from a host without a replica. Such a host accepts a revoked or banned key
+/// for up to this long.
 const QUERY_INTERVAL: Duration = Duration::from_secs(10);
 /// The age at which a key is renewed.
 const RENEWAL_AGE: Duration = Duration::from_secs(30 * 24 * 60 * 60);
-/// How long the old key stays valid after a renewal: long enough for every host to have queried once.
+/// How long the old key stays valid after a renewal: long enough for every host to have queried
+/// once.
 const RENEWAL_OVERLAP: Duration = Duration::from_secs(15);
 
 /// Runs for as long as this agent is in a cluster.
@@ -66,16 +68,23 @@ async fn follow_keyring(trust: &Trust, link: &Link) {
     }
 }
 
-/// Commits the leader's own key, and the keys that it verified before it became leader. Returns true after committing its
-/// own key, because `fleet` is then out of date.
-async fn commit_local_keys(Trust { credentials, keys }: &Trust, link: &Link, fleet: &Fleet) -> bool {
+/// Commits the leader's own key, and the keys that it verified before it became leader. Returns
+/// true after committing its own key, because `fleet` is then out of date.
+async fn commit_local_keys(
+    Trust { credentials, keys }: &Trust,
+    link: &Link,
+    fleet: &Fleet,
+) -> bool {
     let is_new = |key: &KeyId| !fleet.keyring.keys.contains_key(key);
     if let Some(key) = credentials.own_key().filter(is_new) {
-        let owner =
-            Owner::Host { host: link.host().clone(), address: link.own_address().ip().to_canonical() };
+        let owner = Owner::Host {
+            host: link.host().clone(),
+            address: link.own_address().ip().to_canonical(),
+        };
         let old = fleet.keyring.host_keys(link.host()).next();
         let result = match old {
-            // The leader replaces its own old key. A single-host fleet has no other way to recover from a lost key.
+            // The leader replaces its own old key. A single-host fleet has no other way to recover
+            // from a lost key.
             Some(old) => answers::commit(link, KeyChange::Renew { old, new: key }).await,
             None => answers::commit_key(link, key, verified_now(owner), None).await,
         };
@@ -84,7 +93,8 @@ async fn commit_local_keys(Trust { credentials, keys }: &Trust, link: &Link, fle
         }
     }
     for (key, entry) in keys.book.find(|entry| entry.confirmed.is_none()) {
-        let is_known = fleet.keyring.keys.get(&key).is_some_and(|known| known.is_valid(entry.verified.at));
+        let is_known =
+            fleet.keyring.keys.get(&key).is_some_and(|known| known.is_valid(entry.verified.at));
         if is_known {
             continue;
         }
@@ -98,7 +108,8 @@ async fn commit_local_keys(Trust { credentials, keys }: &Trust, link: &Link, fle
 }
 
 async fn renew(Trust { credentials, keys }: &Trust, link: &Link) {
-    let announce = |renewal| async move { keys.query(&Question::Renew(renewal)).await == Some(Ok(())) };
+    let announce =
+        |renewal| async move { keys.query(&Question::Renew(renewal)).await == Some(Ok(())) };
     while credentials.own_key().is_some() {
         sleep(RENEWAL_OVERLAP).await;
         if credentials.age().is_some_and(|age| age >= RENEWAL_AGE) {

@@ -47,7 +47,8 @@ async fn unknown_outcome_is_resolved_by_later_success() {
 #[tokio::test]
 async fn agent_with_store_fault_is_skipped() {
     let next = Some("push again");
-    let fault = refusal::status(tonic::Code::Unavailable, Exit::Unavailable, "read /srv/web: i/o", next);
+    let fault =
+        refusal::status(tonic::Code::Unavailable, Exit::Unavailable, "read /srv/web: i/o", next);
     let faulty = agent_returning(Err(fault)).await;
     let pushed = PushResponse { rollout: 7, joined: false, ..Default::default() };
     let healthy = agent_returning(Ok(pushed.clone())).await;

@@ -52,7 +52,8 @@ async fn read_until(logs: &mut Logs, until: (&str, u64, u64)) -> Vec<String> {
     while summaries.last() != Some(&last) {
         match logs.next().await.unwrap().expect("the stream should stay open") {
             Step::Item(Item::Lines(batch)) => {
-                let line = |line: &LogLine| format!("{} {} {}", batch.host, batch.attempt, line.next);
+                let line =
+                    |line: &LogLine| format!("{} {} {}", batch.host, batch.attempt, line.next);
                 summaries.extend(batch.lines.iter().map(line));
             }
             Step::Item(Item::Gap(_)) => summaries.push("gap".into()),

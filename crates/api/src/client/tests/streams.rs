@@ -58,10 +58,11 @@ async fn watch_fails_over_without_gaps_or_duplicates() {
     assert_eq!((request.rollout, request.after), (Some(7), Some(Cursor { revision: 9, index: 0 })));
 }
 
-/// Watches a rollout until it ends. `late_agent`, if given, sends the result only after the watch has reported that it
-/// is waiting.
+/// Watches a rollout until it ends. `late_agent`, if given, sends the result only after the watch
+/// has reported that it is waiting.
 async fn follow_to_the_end(client: &Client, late_agent: Option<&FakeAgent>) {
-    let mut watch = client.watch(&"web".parse().unwrap(), Some(RolloutId(7)), None).without_timeout();
+    let mut watch =
+        client.watch(&"web".parse().unwrap(), Some(RolloutId(7)), None).without_timeout();
     loop {
         match (watch.next().await.unwrap().unwrap(), late_agent) {
             (Step::Item(WatchItem::Ended(_)), _) => return,
@@ -77,7 +78,8 @@ async fn follow_to_the_end(client: &Client, late_agent: Option<&FakeAgent>) {
 #[tokio::test]
 async fn slow_agent_does_not_block_watch_failover() {
     let slow = FakeAgent::start(Script { silent: true, ..Script::default() }).await;
-    let next = FakeAgent::start(Script { watches: [vec![ended()]].into(), ..Script::default() }).await;
+    let next =
+        FakeAgent::start(Script { watches: [vec![ended()]].into(), ..Script::default() }).await;
     follow_to_the_end(&client(&[slow.address(), next.address()]), None).await;
 }
 
@@ -91,18 +93,23 @@ async fn watch_waits_for_fleet_that_accepted_push() {
 
 #[tokio::test]
 async fn watch_waits_for_lagging_agent() {
-    let agent =
-        FakeAgent::start(Script { watch_error: Some(refusal::lagging("not yet")), ..Script::default() })
-            .await;
+    let agent = FakeAgent::start(Script {
+        watch_error: Some(refusal::lagging("not yet")),
+        ..Script::default()
+    })
+    .await;
     follow_to_the_end(&client(&[agent.address()]), Some(&agent)).await;
 }
 
 #[tokio::test]
 async fn lagging_agent_is_not_reported_as_no_quorum() {
-    let agent =
-        FakeAgent::start(Script { watch_error: Some(refusal::lagging("not yet")), ..Script::default() })
-            .await;
-    let mut watch = client(&[agent.address()]).watch(&"web".parse().unwrap(), Some(RolloutId(7)), None);
+    let agent = FakeAgent::start(Script {
+        watch_error: Some(refusal::lagging("not yet")),
+        ..Script::default()
+    })
+    .await;
+    let mut watch =
+        client(&[agent.address()]).watch(&"web".parse().unwrap(), Some(RolloutId(7)), None);
     let error = loop {
         match watch.next().await {
             Ok(step) => assert!(matches!(step, Some(Step::Waiting(_))), "{step:?}"),
@@ -129,7 +136,8 @@ async fn failed_watch_lists_every_attempt() {
         ..Script::default()
     })
     .await;
-    let mut watch = client(&[agent.address()]).watch(&"web".parse().unwrap(), Some(RolloutId(7)), None);
+    let mut watch =
+        client(&[agent.address()]).watch(&"web".parse().unwrap(), Some(RolloutId(7)), None);
     assert!(matches!(watch.next().await.unwrap(), Some(Step::Item(WatchItem::Event(_)))));
     assert!(matches!(watch.next().await.unwrap(), Some(Step::Lost(_))));
     let error = watch.next().await.unwrap_err();
@@ -143,7 +151,8 @@ async fn event_stream_ends_without_follow_or_on_refusal() {
     let steps = vec![StreamStep::Send(EventItem::Event(event(3)))];
     let rejection = StreamStep::Fail(Some(refusal::refused(&Refusal::NoRollout)));
     let agent =
-        FakeAgent::start(Script { events: [steps, vec![rejection]].into(), ..Script::default() }).await;
+        FakeAgent::start(Script { events: [steps, vec![rejection]].into(), ..Script::default() })
+            .await;
     let client = client(&[agent.address()]);
     let mut events = client.events(None, None, false);
     assert!(matches!(events.next().await.unwrap(), Some(Step::Item(EventItem::Event(_)))));
@@ -160,11 +169,15 @@ fn send_status(stale: bool) -> StreamStep<WatchItem> {
 #[tokio::test]
 async fn watch_fails_over_to_agent_with_quorum() {
     let without_quorum = vec![send_event(8), send_status(true), StreamStep::KeepOpen];
-    let one = FakeAgent::start(Script { watches: [without_quorum].into(), ..Script::default() }).await;
+    let one =
+        FakeAgent::start(Script { watches: [without_quorum].into(), ..Script::default() }).await;
     let with_quorum = vec![send_status(false), send_event(9), ended()];
     let two = FakeAgent::start(Script { watches: [with_quorum].into(), ..Script::default() }).await;
-    let mut watch =
-        client(&[one.address(), two.address()]).watch(&"web".parse().unwrap(), Some(RolloutId(7)), None);
+    let mut watch = client(&[one.address(), two.address()]).watch(
+        &"web".parse().unwrap(),
+        Some(RolloutId(7)),
+        None,
+    );
     let mut revisions = Vec::new();
     let mut waits = Vec::new();
     while let Some(step) = watch.next().await.unwrap() {
@@ -186,7 +199,8 @@ async fn a_watch_ends_when_no_agent_finds_a_quorum() {
         ..Script::default()
     };
     let agent = FakeAgent::start(script).await;
-    let mut watch = client(&[agent.address()]).watch(&"web".parse().unwrap(), Some(RolloutId(7)), None);
+    let mut watch =
+        client(&[agent.address()]).watch(&"web".parse().unwrap(), Some(RolloutId(7)), None);
     let began = Instant::now();
     let mut waits = Vec::new();
     let error = loop {
@@ -209,8 +223,9 @@ async fn watch_without_timeout_survives_lost_quorum() {
     let agent = FakeAgent::start(Script { watches: [first].into(), ..Script::default() }).await;
     let recovering = FakeAgent::start(Script::default()).await;
     let addresses = [agent.address(), recovering.address()];
-    let mut watch =
-        client(&addresses).watch(&"web".parse().unwrap(), Some(RolloutId(7)), None).without_timeout();
+    let mut watch = client(&addresses)
+        .watch(&"web".parse().unwrap(), Some(RolloutId(7)), None)
+        .without_timeout();
     let mut revisions = Vec::new();
     let mut last = Some(last);
     while let Some(step) = watch.next().await.unwrap() {

@@ -20,7 +20,9 @@ fn leaves<'a>(command: &'a Command, path: &str) -> Vec<(String, &'a Command)> {
         return vec![(path.to_owned(), command)];
     }
     let children = command.get_subcommands().filter(|child| child.get_name() != "help");
-    children.flat_map(|child| leaves(child, format!("{path} {}", child.get_name()).trim_start())).collect()
+    children
+        .flat_map(|child| leaves(child, format!("{path} {}", child.get_name()).trim_start()))
+        .collect()
 }
 
 fn own_arguments(command: &Command) -> impl Iterator<Item = &Arg> {
@@ -31,16 +33,23 @@ fn own_arguments(command: &Command) -> impl Iterator<Item = &Arg> {
 /// Returns an argument's name and description, as the cells of a table.
 fn cells(argument: &Arg) -> (String, String) {
     let short = argument.get_short().filter(|_| argument.get_long().is_some());
-    let name = format!("`{}{argument}`", short.map(|short| format!("-{short}, ")).unwrap_or_default());
-    let help = argument.get_long_help().or(argument.get_help()).map(ToString::to_string).unwrap_or_default();
+    let name =
+        format!("`{}{argument}`", short.map(|short| format!("-{short}, ")).unwrap_or_default());
+    let help = argument
+        .get_long_help()
+        .or(argument.get_help())
+        .map(ToString::to_string)
+        .unwrap_or_default();
     let mut help = help.trim_end_matches('.').replace('\n', " ");
     if argument.get_action().takes_values() {
         let values = argument.get_possible_values();
-        let values: Vec<String> = values.iter().map(|value| format!("`{}`", value.get_name())).collect();
+        let values: Vec<String> =
+            values.iter().map(|value| format!("`{}`", value.get_name())).collect();
         if !values.is_empty() && !argument.is_hide_possible_values_set() {
             let _ = write!(help, ". One of {}", values.join(", "));
         }
-        if let Some(default) = argument.get_default_values().iter().find(|value| !value.is_empty()) {
+        if let Some(default) = argument.get_default_values().iter().find(|value| !value.is_empty())
+        {
             let _ = write!(help, ". Default: `{}`", default.display());
         }
     }
@@ -48,7 +57,8 @@ fn cells(argument: &Arg) -> (String, String) {
 }
 
 fn table(rows: impl IntoIterator<Item = (String, String)>) -> String {
-    let rows: Vec<String> = rows.into_iter().map(|(name, help)| format!("| {name} | {help} |\n")).collect();
+    let rows: Vec<String> =
+        rows.into_iter().map(|(name, help)| format!("| {name} | {help} |\n")).collect();
     if rows.is_empty() {
         String::new()
     } else {
@@ -89,22 +99,25 @@ fn page() -> String {
             *uses.entry(cells(option)).or_default() += 1;
         }
     }
-    // If commands describe the same option differently, only its most frequent description counts as common.
+    // If commands describe the same option differently, only its most frequent description counts
+    // as common.
     let is_common = |(option, count): &(&(String, String), &usize)| {
         **count >= COMMON_OPTION_THRESHOLD
-            && uses
-                .iter()
-                .all(|(other, other_count)| other == *option || other.0 != option.0 || other_count < *count)
+            && uses.iter().all(|(other, other_count)| {
+                other == *option || other.0 != option.0 || other_count < *count
+            })
     };
     let common: Vec<_> = uses.iter().filter(is_common).map(|(option, _)| option.clone()).collect();
 
     let mut text = "# Commands\n\n<!-- Generated from the parser: UPDATE_DOCS=1 cargo test -p cli command_reference -->\n\n\
                     The commands of `deployinator`. `--help` shows the same for one command.\n\n| task | commands |\n|---|---|\n"
         .to_owned();
-    let anchor =
-        |name: &str| leaves(root.find_subcommand(name).expect("a command"), name)[0].0.replace(' ', "-");
+    let anchor = |name: &str| {
+        leaves(root.find_subcommand(name).expect("a command"), name)[0].0.replace(' ', "-")
+    };
     for (heading, names) in GROUPS {
-        let links: Vec<String> = names.iter().map(|name| format!("[{name}](#{})", anchor(name))).collect();
+        let links: Vec<String> =
+            names.iter().map(|name| format!("[{name}](#{})", anchor(name))).collect();
         let _ = writeln!(text, "| {heading} | {} |", links.join(", "));
     }
     let globals = root.get_arguments().filter(|it| it.is_global_set()).map(cells);

@@ -96,8 +96,16 @@ fn gate_holds() -> [HoldReason; 9] {
     let alarm = || "errors".to_owned();
     [
         GateWait::Frozen { by: "ann".into(), reason: "REASON".into() },
-        GateWait::Approval { gate: "review".into(), has: 0, needs: 1, other_than: Some("ci".into()) },
-        GateWait::Closed { gate: "hours".into(), opens_at: "Mon 2027-01-04 09:00 Europe/Berlin".into() },
+        GateWait::Approval {
+            gate: "review".into(),
+            has: 0,
+            needs: 1,
+            other_than: Some("ci".into()),
+        },
+        GateWait::Closed {
+            gate: "hours".into(),
+            opens_at: "Mon 2027-01-04 09:00 Europe/Berlin".into(),
+        },
         GateWait::Unreadable { gate: "hours".into(), reason: Some("REASON".into()) },
         GateWait::ContractWindow {
             gate: "hours".into(),
@@ -146,7 +154,12 @@ fn database_holds() -> Vec<HoldReason> {
         blocked(Obstacle::ContractDue { service: service(), release: release(), generation: 7 }),
         blocked(Obstacle::NoBackupHost { service: service() }),
         blocked(Obstacle::OtherService { service: service() }),
-        blocked(Obstacle::JobRunning { service: service(), job: job(), host: host(), run: "RUN".into() }),
+        blocked(Obstacle::JobRunning {
+            service: service(),
+            job: job(),
+            host: host(),
+            run: "RUN".into(),
+        }),
         blocked(Obstacle::JobHostSilent { service: service(), job: job(), host: host() }),
         blocked(Obstacle::JobsUnreported { service: service(), host: host() }),
         HoldReason::RunningTask { host: host(), task: Task::BackupForMigrate },
@@ -154,18 +167,25 @@ fn database_holds() -> Vec<HoldReason> {
         HoldReason::ContractFailed { release: release(), reason: "failed: REASON".into() },
         HoldReason::NoRevertPath {
             reason: "REASON".into(),
-            recovery: Recovery { retry: Some(release()), may_resume: true, may_abort: true, ..restore() }
-                .into(),
+            recovery: Recovery {
+                retry: Some(release()),
+                may_resume: true,
+                may_abort: true,
+                ..restore()
+            }
+            .into(),
         },
         HoldReason::SchemaMismatch {
             obstacle: Obstacle::Restored { release: release() },
-            recovery: Recovery { revert_path: Some(RevertPath::RollBack(release())), ..restore() }.into(),
+            recovery: Recovery { revert_path: Some(RevertPath::RollBack(release())), ..restore() }
+                .into(),
         },
         HoldReason::Stopped { by: "ann".into() },
     ]
 }
 
-/// Fails to compile when a hold is added. Add an example above and a section in the guide, then list it here.
+/// Fails to compile when a hold is added. Add an example above and a section in the guide, then
+/// list it here.
 fn has_an_example(why: &HoldReason) -> bool {
     match why {
         HoldReason::LeaderLearning
@@ -243,7 +263,8 @@ fn guide_sections_include_suggested_commands() {
             .iter()
             .filter(|snippet| snippet.starts_with(PROGRAM))
         {
-            let verb: Vec<&str> = command.split(' ').take_while(|word| is_command_word(word)).collect();
+            let verb: Vec<&str> =
+                command.split(' ').take_while(|word| is_command_word(word)).collect();
             // The CLI rewrites this alias when it prints advice.
             let verb = verb.join(" ").replace("quarantine release", "quarantine lift");
             assert!(
@@ -256,7 +277,8 @@ fn guide_sections_include_suggested_commands() {
 
 /// Whether a word is part of a command's name, rather than an argument.
 fn is_command_word(word: &str) -> bool {
-    let arguments = ["h2", "errors", "freeze", "hours", "review", "retry", "succeeded|failed|retry"];
+    let arguments =
+        ["h2", "errors", "freeze", "hours", "review", "retry", "succeeded|failed|retry"];
     word.chars().all(|c| c.is_ascii_lowercase()) && !arguments.contains(&word)
 }
 

@@ -1,4 +1,5 @@
-//! Checks that user-facing strings do not mention internals: guarantee numbers, RPC names or paths in the repository.
+//! Checks that user-facing strings do not mention internals: guarantee numbers, RPC names or paths
+//! in the repository.
 
 use std::{fs, path::Path};
 
@@ -38,7 +39,8 @@ fn literals(source: &str) -> Vec<String> {
             &token[3..]
         } else if let Some(text) = token.strip_prefix('"') {
             let raw = rest[..at].ends_with('#');
-            let end = if raw { text.find("\"#") } else { closing_quote(text) }.unwrap_or(text.len());
+            let end =
+                if raw { text.find("\"#") } else { closing_quote(text) }.unwrap_or(text.len());
             found.push(text[..end].to_owned());
             text.get(end + 1..).unwrap_or_default()
         } else {
@@ -60,8 +62,10 @@ fn closing_quote(text: &str) -> Option<usize> {
 
 /// Returns the multi-word RPC names of the public API, such as `RemoveHost`.
 fn calls() -> Vec<String> {
-    let proto = fs::read_to_string(root().join("proto/deployinator/v1/deployinator.proto")).expect("the API");
-    let names = proto.lines().filter_map(|line| Some(line.trim().strip_prefix("rpc ")?.split_once('(')?.0));
+    let proto = fs::read_to_string(root().join("proto/deployinator/v1/deployinator.proto"))
+        .expect("the API");
+    let names =
+        proto.lines().filter_map(|line| Some(line.trim().strip_prefix("rpc ")?.split_once('(')?.0));
     let is_multi_word = |name: &&str| name.chars().filter(char::is_ascii_uppercase).count() > 1;
     names.filter(is_multi_word).map(str::to_owned).collect()
 }
@@ -80,7 +84,8 @@ fn is_product_code(path: &Path) -> bool {
     let parts: Vec<_> =
         path.components().map(|part| part.as_os_str().to_string_lossy().into_owned()).collect();
     !parts.iter().any(|part| {
-        ["tests", "tests.rs", "fake", "fake.rs", "simulated", "internal_terms.rs"].contains(&part.as_str())
+        ["tests", "tests.rs", "fake", "fake.rs", "simulated", "internal_terms.rs"]
+            .contains(&part.as_str())
     })
 }
 
@@ -116,7 +121,8 @@ fn messages_do_not_refer_to_docs_paths() {
         files(&root().join("crates").join(name).join("src"), "rs", &mut sources);
     }
     sources.retain(|path| {
-        is_product_code(path) && !path.parent().is_some_and(|folder| folder.ends_with("args/checks"))
+        is_product_code(path)
+            && !path.parent().is_some_and(|folder| folder.ends_with("args/checks"))
     });
     for path in sources {
         let source = fs::read_to_string(&path).expect("a source");

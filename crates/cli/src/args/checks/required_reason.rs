@@ -49,15 +49,17 @@ fn reason_is_required_when_the_rpc_requires_it() {
     for (name, call) in COMMANDS {
         let mut command = &Arguments::command();
         for word in name.split(' ') {
-            command = command.find_subcommand(word).unwrap_or_else(|| panic!("{name} is not a command"));
+            command =
+                command.find_subcommand(word).unwrap_or_else(|| panic!("{name} is not a command"));
         }
         let reason = command.get_arguments().find(|option| option.get_long() == Some("reason"));
         let is_required = reason.is_some_and(clap::Arg::is_required_set);
         assert_eq!(is_required, call.rules().requires_reason, "{name}");
     }
     // `rollback` checks the reason itself, because only `--quarantine` needs one.
-    let needing_reason =
-        Call::ALL.iter().filter(|call| call.rules().requires_reason && **call != Call::RollbackAndQuarantine);
+    let needing_reason = Call::ALL
+        .iter()
+        .filter(|call| call.rules().requires_reason && **call != Call::RollbackAndQuarantine);
     for call in needing_reason {
         assert!(COMMANDS.iter().any(|(_, listed)| listed == call), "{call:?} has no command here");
     }

@@ -49,8 +49,8 @@ pub(super) fn quoted(text: &str) -> Vec<String> {
         .collect()
 }
 
-/// Approximates how a source file's strings are printed: joins continued lines, and replaces each format placeholder
-/// with `r1`, which is valid as any kind of name.
+/// Approximates how a source file's strings are printed: joins continued lines, and replaces each
+/// format placeholder with `r1`, which is valid as any kind of name.
 fn expand_strings(source: &str) -> String {
     let mut out = String::new();
     let mut rest = source;
@@ -120,7 +120,11 @@ fn split_args(command: &str) -> Vec<String> {
         "SHELL" => "bash".to_owned(),
         word => word.split('|').next().unwrap_or_default().to_owned(),
     };
-    words.into_iter().map(fill_placeholder).map(|word| word.trim_matches(['[', ']']).to_owned()).collect()
+    words
+        .into_iter()
+        .map(fill_placeholder)
+        .map(|word| word.trim_matches(['[', ']']).to_owned())
+        .collect()
 }
 
 /// Returns the parser's error, if it rejects the command.
@@ -131,8 +135,11 @@ pub(super) fn parse_error(command: &str) -> Option<String> {
     for (option, example) in
         [("--role", "viewer"), ("--domain", "example.com"), ("--port", "8080"), ("--key", &key)]
     {
-        let value = words.iter().position(|word| word == option).and_then(|at| words.get_mut(at + 1));
-        if let Some(value) = value.filter(|it| ["r1", "ROLE", "DOMAIN", "KEY"].contains(&it.as_str())) {
+        let value =
+            words.iter().position(|word| word == option).and_then(|at| words.get_mut(at + 1));
+        if let Some(value) =
+            value.filter(|it| ["r1", "ROLE", "DOMAIN", "KEY"].contains(&it.as_str()))
+        {
             example.clone_into(value);
         }
     }
@@ -153,7 +160,12 @@ fn parse_errors(commands: impl IntoIterator<Item = String>) -> Vec<String> {
 fn hold_remedies_are_valid_commands() {
     for hold in holds() {
         let advice = api::render_advice(&hold.ends_when());
-        assert_eq!(parse_errors(quoted(&advice)), Vec::<String>::new(), "{}: {advice}", hold.why.name());
+        assert_eq!(
+            parse_errors(quoted(&advice)),
+            Vec::<String>::new(),
+            "{}: {advice}",
+            hold.why.name()
+        );
     }
 }
 
@@ -187,7 +199,8 @@ fn commands_in_docs_exist() {
     let mut command_count = 0;
     for path in pages() {
         let page = fs::read_to_string(&path).expect("a page");
-        let commands: Vec<String> = quoted(&page).into_iter().chain(fenced_commands(&page)).collect();
+        let commands: Vec<String> =
+            quoted(&page).into_iter().chain(fenced_commands(&page)).collect();
         command_count += commands.iter().filter(|command| command.starts_with(PROGRAM)).count();
         assert_eq!(parse_errors(commands), Vec::<String>::new(), "{}", path.display());
     }

@@ -114,7 +114,8 @@ ban lift --person bob
 completions bash > ~/.local/share/bash-completion/completions/deployinator
 man --dir ~/.local/share/man/man1"#;
 
-/// The maximum number of examples per command. It matters for a command with subcommands, which matches all of theirs.
+/// The maximum number of examples per command. It matters for a command with subcommands, which
+/// matches all of theirs.
 const MAX_EXAMPLES: usize = 3;
 
 /// Returns the examples of a command such as `hosts drain`, without the program's name.

@@ -16,7 +16,18 @@ pub(super) const GROUPS: [(&str, &[&str]); 8] = [
     ("Inspect and debug", &["logs", "run", "runs", "events", "ui", "explain"]),
     (
         "Control rollouts",
-        &["policy", "pause", "resume", "abort", "approve", "gate", "freeze", "thaw", "quarantine", "locks"],
+        &[
+            "policy",
+            "pause",
+            "resume",
+            "abort",
+            "approve",
+            "gate",
+            "freeze",
+            "thaw",
+            "quarantine",
+            "locks",
+        ],
     ),
     ("Change the database", &["migration", "contract", "schema"]),
     ("Maintain services and hosts", &["stop", "start", "remove", "hosts", "system", "cluster"]),
@@ -91,7 +102,11 @@ fn overview_template(root: &Command, version: &'static str) -> StyledStr {
     for (heading, names) in GROUPS {
         let _ = writeln!(text, "\n{header}{heading}:{header:#}");
         for name in names {
-            let about = root.find_subcommand(name).and_then(Command::get_about).cloned().unwrap_or_default();
+            let about = root
+                .find_subcommand(name)
+                .and_then(Command::get_about)
+                .cloned()
+                .unwrap_or_default();
             let _ = writeln!(text, "  {literal}{name:<13}{literal:#}{about}");
         }
     }
@@ -99,7 +114,8 @@ fn overview_template(root: &Command, version: &'static str) -> StyledStr {
         .help_template("{options}")
         .render_help();
     let options = options.ansi().to_string();
-    let _ = write!(text, "\n{header}Global options:{header:#}\n{}{{after-help}}", options.trim_end());
+    let _ =
+        write!(text, "\n{header}Global options:{header:#}\n{}{{after-help}}", options.trim_end());
     text
 }
 
@@ -109,12 +125,16 @@ mod tests {
 
     fn help(input: &str) -> String {
         let argv = ["deployinator"].into_iter().chain(input.split(' '));
-        parser("1.0.0").try_get_matches_from(argv).expect_err("the parser should return help").to_string()
+        parser("1.0.0")
+            .try_get_matches_from(argv)
+            .expect_err("the parser should return help")
+            .to_string()
     }
 
     #[test]
     fn every_command_is_in_one_group() {
-        let mut grouped: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
+        let mut grouped: Vec<&str> =
+            GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
         let root = Arguments::command();
         let mut all: Vec<&str> = root.get_subcommands().map(Command::get_name).collect();
         grouped.sort_unstable();
@@ -130,7 +150,9 @@ mod tests {
     #[test]
     fn only_the_overview_describes_the_global_options() {
         assert!(help("--help").contains("--agent-key <SHA256>"));
-        for input in ["push --help", "push -h", "hosts --help", "hosts drain --help", "help hosts drain"] {
+        for input in
+            ["push --help", "push -h", "hosts --help", "hosts drain --help", "help hosts drain"]
+        {
             let text = help(input);
             assert!(!text.contains("--agent-key") && text.contains("For global options"), "{text}");
             assert!(text.contains("Examples:\n  deployinator "), "{text}");

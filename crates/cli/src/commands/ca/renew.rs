@@ -26,33 +26,43 @@ const LOAD_TIMEOUT: Duration = Duration::from_secs(60);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) async fn run(context: &mut Context, args: &Renew) -> Result<u8, Failure> {
-    let fallback_hint =
-        "otherwise renew each certificate with `deployinator ca host HOST` or `deployinator ca person NAME`";
+    let fallback_hint = "otherwise renew each certificate with `deployinator ca host HOST` or `deployinator ca person NAME`";
     let session = session::existing(context, &args.ssh, fallback_hint).await?;
-    // During an unfinished `ca replace`, the new CA would sign the old keys that the replacement is meant to lock out.
+    // During an unfinished `ca replace`, the new CA would sign the old keys that the replacement is
+    // meant to lock out.
     if session.local.record.pending_ca.is_some() {
         let next = "finish it first: `deployinator ca replace`";
-        return Err(Failure::new(Exit::Rejected, "the replacement of the CA is unfinished", Some(next)));
+        return Err(Failure::new(
+            Exit::Rejected,
+            "the replacement of the CA is unfinished",
+            Some(next),
+        ));
     }
     let authority = session.local.authority().map_err(unchanged)?;
     let hosts = session.select(&args.filter.hosts).map_err(unchanged)?;
-    // With `--host`, skip other people but still renew the caller's own certificate. Once that has expired, the caller
-    // could not even remove a dead host.
+    // With `--host`, skip other people but still renew the caller's own certificate. Once that has
+    // expired, the caller could not even remove a dead host.
     let own_name = session.local.own_name();
     let mut people = certificates::people(&session.local);
-    people.retain(|(name, _)| args.filter.hosts.is_empty() || own_name.as_deref() == Some(name.as_str()));
+    people.retain(|(name, _)| {
+        args.filter.hosts.is_empty() || own_name.as_deref() == Some(name.as_str())
+    });
     let names = join(hosts.iter().map(Host::name));
     if args.ssh.dry_run {
         let mut done = Done::plain("ca renew --dry-run")
             .line(format!("plan for fleet {}", session.local.fleet))
-            .line(format!("{names}: create a new key on the host, and install a certificate for it"));
+            .line(format!(
+                "{names}: create a new key on the host, and install a certificate for it"
+            ));
         done.details.extend(
-            people.iter().map(|(name, _)| format!("{name}: issue a new certificate for the same key")),
+            people
+                .iter()
+                .map(|(name, _)| format!("{name}: issue a new certificate for the same key")),
         );
         return context.finish(&session::dry_run(done));
     }
-    let mut done =
-        Done::plain("ca renew").line(format!("renewed the certificates of {names}, for {} days", args.days));
+    let mut done = Done::plain("ca renew")
+        .line(format!("renewed the certificates of {names}, for {} days", args.days));
     for (name, key) in &people {
         done = done.line(match certificates::invite(&session.local, name, key, args.days)? {
             Some(file) => {
@@ -106,7 +116,8 @@ fn renew(session: &Session, host: &Host, days: u32) -> Result<KeyId, Failure> {
     Ok(key.public.id())
 }
 
-/// Waits until the agent presents the new key. Returns a note if that cannot be seen from this machine.
+/// Waits until the agent presents the new key. Returns a note if that cannot be seen from this
+/// machine.
 async fn confirm(session: &Session, host: &Host, key: KeyId) -> Result<Option<String>, Failure> {
     let name = host.name();
     if !host.facts.is_running {
@@ -118,14 +129,17 @@ async fn confirm(session: &Session, host: &Host, key: KeyId) -> Result<Option<St
     let address = recorded.map(|it| it.agent.clone()).unwrap_or_default();
     let timeout_message =
         ("the new certificate is not in use", "read `journalctl -t deployinatord` on that host");
-    let confirmed = cluster::poll(session, timeout_message, LOAD_TIMEOUT, async |_| {
-        match timeout(CONNECT_TIMEOUT, tls::certified_key_at(&address)).await {
-            Ok(Ok(presented)) if presented == Some(key) => Ok(None),
-            Ok(Ok(_)) => Err(format!("{name} still presents its old key")),
-            _ => Ok(Some(format!(
-                "{name}: this machine cannot reach its agent, which loads the certificate within 10 s"
-            ))),
-        }
+    let confirmed = cluster::poll(session, timeout_message, LOAD_TIMEOUT, async |_| match timeout(
+        CONNECT_TIMEOUT,
+        tls::certified_key_at(&address),
+    )
+    .await
+    {
+        Ok(Ok(presented)) if presented == Some(key) => Ok(None),
+        Ok(Ok(_)) => Err(format!("{name} still presents its old key")),
+        _ => Ok(Some(format!(
+            "{name}: this machine cannot reach its agent, which loads the certificate within 10 s"
+        ))),
     });
     confirmed
         .await

@@ -18,12 +18,15 @@ use crate::{
 
 pub(super) async fn run(context: &mut Context, args: &ReplaceCa) -> Result<u8, Failure> {
     let mut session = session::without_credentials(context, &args.ssh)?;
-    let plan = replace_ca::prepare(&session, args, context.options.fleet.is_some()).map_err(unchanged)?;
+    let plan =
+        replace_ca::prepare(&session, args, context.options.fleet.is_some()).map_err(unchanged)?;
     let fleet = session.local.fleet.clone();
     let hosts = join(plan.hosts());
     let action = match session.local.record.pending_ca {
         Some(_) => {
-            format!("finish replacing the CA of fleet {fleet} on {hosts}, with the CA of the last run")
+            format!(
+                "finish replacing the CA of fleet {fleet} on {hosts}, with the CA of the last run"
+            )
         }
         None => format!("replace the CA of fleet {fleet} on {hosts}"),
     };
@@ -43,7 +46,9 @@ pub(super) async fn run(context: &mut Context, args: &ReplaceCa) -> Result<u8, F
     replace_ca::apply(&mut session, &plan).await?;
 
     let mut done = Done::plain("ca replace")
-        .line(format!("fleet {fleet} has a new CA, and none of its hosts trusts the old one: {hosts}"))
+        .line(format!(
+            "fleet {fleet} has a new CA, and none of its hosts trusts the old one: {hosts}"
+        ))
         .line(format!("you are its admin {}", plan.admin));
     if is_resumed {
         done = done
@@ -80,6 +85,8 @@ fn locked_out(plan: &Plan) -> Vec<String> {
             "  for a CI job, run `deployinator ca person NAME`, and give it the new folder".to_owned(),
         ]);
     }
-    lines.push("CI jobs that sign in with a token need the new ca/ca.crt of the fleet's folder".to_owned());
+    lines.push(
+        "CI jobs that sign in with a token need the new ca/ca.crt of the fleet's folder".to_owned(),
+    );
     lines
 }

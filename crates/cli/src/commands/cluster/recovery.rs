@@ -28,7 +28,11 @@ pub(super) async fn backup(context: &mut Context, args: Backup) -> Result<u8, Fa
     let Backup { to } = args;
     if to.is_none() && (context.json || io::stdout().is_terminal()) {
         let text = "back up the cluster: refusing to write the backup to a terminal";
-        return Err(Failure::new(Exit::Usage, text, Some("add --to FILE, or redirect standard output")));
+        return Err(Failure::new(
+            Exit::Usage,
+            text,
+            Some("add --to FILE, or redirect standard output"),
+        ));
     }
     let (metadata, file) = context.client.backup().await?;
     if String::from_utf8_lossy(&file).contains("?redacted") {
@@ -41,14 +45,22 @@ pub(super) async fn backup(context: &mut Context, args: Backup) -> Result<u8, Fa
     match to {
         Some(path) => {
             write(&path, &file).map_err(|error| {
-                Failure::new(Exit::Usage, format!("write the backup {}: {error}", path.display()), None)
+                Failure::new(
+                    Exit::Usage,
+                    format!("write the backup {}: {error}", path.display()),
+                    None,
+                )
             })?;
             context.printer.backup(&BackupResult { metadata, path });
         }
         None => {
             // A broken pipe is an error here, because the reader has a truncated backup.
             io::stdout().lock().write_all(&file).map_err(|error| {
-                Failure::new(Exit::Usage, format!("write the backup to standard output: {error}"), None)
+                Failure::new(
+                    Exit::Usage,
+                    format!("write the backup to standard output: {error}"),
+                    None,
+                )
             })?;
             eprintln!("{}", render::format_for_stderr(&render::describe_backup(&metadata)));
         }
@@ -107,8 +119,9 @@ fn risk(preview: &ClusterRecoverResponse, names: &str) -> String {
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, Failure> {
-    let read_error =
-        |why: String| Failure::new(Exit::Usage, format!("read the backup {}: {why}", path.display()), None);
+    let read_error = |why: String| {
+        Failure::new(Exit::Usage, format!("read the backup {}: {why}", path.display()), None)
+    };
     let limit = u64::try_from(api::BACKUP_LIMIT_BYTES).unwrap_or(u64::MAX);
     let mut file = Vec::new();
     let opened = File::open(path).and_then(|opened| opened.take(limit + 1).read_to_end(&mut file));
@@ -122,7 +135,8 @@ fn read(path: &Path) -> Result<Vec<u8>, Failure> {
 /// Waits until an agent reports the new cluster with a quorum. Returns `false` on timeout.
 async fn wait_until_ready(context: &Context, recovery: &ClusterRecoverResponse) -> bool {
     let deadline = Instant::now() + READY_TIMEOUT;
-    let is_new = |cluster: &ClusterShowResponse| cluster.cluster == recovery.cluster && !cluster.stale;
+    let is_new =
+        |cluster: &ClusterShowResponse| cluster.cluster == recovery.cluster && !cluster.stale;
     while Instant::now() < deadline {
         if context.client.cluster().await.is_ok_and(|cluster| is_new(&cluster)) {
             return true;

@@ -1,4 +1,5 @@
-//! `fleets add --from`: takes over a fleet from a copy of the folder that `setup` keeps on another machine.
+//! `fleets add --from`: takes over a fleet from a copy of the folder that `setup` keeps on another
+//! machine.
 
 use std::{
     fs::{self, DirBuilder},
@@ -31,15 +32,21 @@ pub(super) fn run(
 ) -> Result<Done, Failure> {
     let read = |file: &str| {
         fs::read_to_string(copy.join(file)).map_err(|error| {
-            let next = "name a copy of ~/.config/deployinator/setup/FLEET from the machine that ran setup";
-            Failure::new(Exit::Usage, format!("read {}: {error}", copy.join(file).display()), Some(next))
+            let next =
+                "name a copy of ~/.config/deployinator/setup/FLEET from the machine that ran setup";
+            Failure::new(
+                Exit::Usage,
+                format!("read {}: {error}", copy.join(file).display()),
+                Some(next),
+            )
         })
     };
-    let mut record: Record =
-        serde_json::from_str(&read(RECORD_FILE)?).map_err(failed("read", &copy.join(RECORD_FILE)))?;
+    let mut record: Record = serde_json::from_str(&read(RECORD_FILE)?)
+        .map_err(failed("read", &copy.join(RECORD_FILE)))?;
     let ca = read("ca/ca.crt")?;
     let folder = fleets.setup_folder(name);
-    let extra_agents = args::agents_from_option::<api::Address>(&common.agents).map_err(invalid_agents)?;
+    let extra_agents =
+        args::agents_from_option::<api::Address>(&common.agents).map_err(invalid_agents)?;
     let has_joined = fleets.replaceable(name, &ca, "give that name in place of FLEET")?.is_some();
     if fs::read_to_string(folder.join("ca/ca.crt")).is_ok_and(|own| !ca.contains(own.trim())) {
         let text = format!("{} has the CA of another fleet", folder.display());
@@ -55,8 +62,11 @@ pub(super) fn run(
     }
     if dry_run {
         let hosts = join(record.hosts.iter().map(|host| &host.name));
-        let plan =
-            format!("copy {} to {}, and save fleet {name} with {hosts}", copy.display(), folder.display());
+        let plan = format!(
+            "copy {} to {}, and save fleet {name} with {hosts}",
+            copy.display(),
+            folder.display()
+        );
         return Ok(session::dry_run(Done::plain("fleets add --dry-run").line(plan)));
     }
     if fs::canonicalize(copy).ok() != fs::canonicalize(&folder).ok() {
@@ -67,11 +77,15 @@ pub(super) fn run(
     if !local.is_default()? {
         set_fleet_options(format!("--fleet {name}"));
     }
-    // Replace the host list with the copy's: a fleet that was saved from an invitation may lack hosts added since.
+    // Replace the host list with the copy's: a fleet that was saved from an invitation may lack
+    // hosts added since.
     local.record.hosts.clear();
     local.record.ssh_config = record.ssh_config;
     let logins = join(record.hosts.iter().map(|host| &host.ssh));
-    local.save_hosts(record.hosts, &extra_agents.iter().map(ToString::to_string).collect::<Vec<_>>())?;
+    local.save_hosts(
+        record.hosts,
+        &extra_agents.iter().map(ToString::to_string).collect::<Vec<_>>(),
+    )?;
     let identity = match has_joined {
         true => "you keep your own certificate".to_owned(),
         false => format!(
@@ -88,11 +102,12 @@ pub(super) fn run(
         .next("check your access to all hosts: `deployinator setup --dry-run`"))
 }
 
-/// Replaces the contents of `folder` with those of `copy`. Keeps this machine's SSH settings, and the folders of people
-/// whose private keys are stored here.
+/// Replaces the contents of `folder` with those of `copy`. Keeps this machine's SSH settings, and
+/// the folders of people whose private keys are stored here.
 fn update_folder(copy: &Path, folder: &Path, record: &mut Record) -> io::Result<()> {
-    let own =
-        fs::read(folder.join(RECORD_FILE)).ok().and_then(|text| serde_json::from_slice::<Record>(&text).ok());
+    let own = fs::read(folder.join(RECORD_FILE))
+        .ok()
+        .and_then(|text| serde_json::from_slice::<Record>(&text).ok());
     record.ssh_config = own.as_ref().and_then(|own| own.ssh_config.clone());
     for own in own.into_iter().flat_map(|own| own.hosts) {
         if let Some(host) =

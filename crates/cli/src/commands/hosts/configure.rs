@@ -52,7 +52,8 @@ pub(super) async fn run(context: &mut Context, args: &Configure) -> Result<u8, F
     let changed = changed_service_keys(&edits);
     confirm_reload(&session, &edits, &changed, args).map_err(unchanged)?;
     if args.ssh.dry_run {
-        done.details = [vec![format!("every host accepts this change of {name}")], differences].concat();
+        done.details =
+            [vec![format!("every host accepts this change of {name}")], differences].concat();
         return context.finish(&session::dry_run(done));
     }
     differences.iter().for_each(|line| session.progress(line));
@@ -99,7 +100,11 @@ fn file_name(args: &Configure) -> Result<String, Failure> {
 
 fn read(args: &Configure) -> Result<String, Failure> {
     let failed = |cause| {
-        Failure::new(Exit::Usage, format!("read {}: {cause}", args.file.display()), Some("name a TOML file"))
+        Failure::new(
+            Exit::Usage,
+            format!("read {}: {cause}", args.file.display()),
+            Some("name a TOML file"),
+        )
     };
     let text = input::text(&args.file).map_err(failed)?;
     if text.len() as u64 > config::FILE_LIMIT_BYTES {
@@ -142,7 +147,8 @@ async fn plan(
         let mut after = host.facts.files.clone();
         after.0.remove(name);
         after.0.extend(text.map(|text| (name.to_owned(), text.to_owned())));
-        // Drop a service's HTTPS file if no other file declares the service. Otherwise only its balancer would remain.
+        // Drop a service's HTTPS file if no other file declares the service. Otherwise only its
+        // balancer would remain.
         for service in after.services() {
             let mut without = after.clone();
             without.0.remove(&config::https_file(&service));
@@ -169,8 +175,13 @@ async fn plan(
     Ok(edits)
 }
 
-/// Refuses a change that would add a service to this host, or remove the configuration of a service that still runs.
-fn check_services(host: &Host, after: &ConfigFiles, status: Option<&StatusResponse>) -> Result<(), Failure> {
+/// Refuses a change that would add a service to this host, or remove the configuration of a service
+/// that still runs.
+fn check_services(
+    host: &Host,
+    after: &ConfigFiles,
+    status: Option<&StatusResponse>,
+) -> Result<(), Failure> {
     let name = host.name();
     let before = host.facts.files.services();
     let after = after.services();
@@ -178,13 +189,17 @@ fn check_services(host: &Host, after: &ConfigFiles, status: Option<&StatusRespon
         let next = format!(
             "limit the file to that service's hosts with `--service {added}`; or first add the service: `deployinator setup HOST --service {added}`"
         );
-        return Err(
-            host.refusal(&format!("it does not run {added}, and this file would add that service"), &next)
-        );
+        return Err(host.refusal(
+            &format!("it does not run {added}, and this file would add that service"),
+            &next,
+        ));
     }
     let may_run = |service: &&String| {
         status.is_none_or(|status| {
-            status.service(service).and_then(|it| it.host(name.as_str())).is_some_and(|it| it.pid.is_some())
+            status
+                .service(service)
+                .and_then(|it| it.host(name.as_str()))
+                .is_some_and(|it| it.pid.is_some())
         })
     };
     match before.difference(&after).find(may_run) {
@@ -192,13 +207,17 @@ fn check_services(host: &Host, after: &ConfigFiles, status: Option<&StatusRespon
             let next = format!(
                 "stop it there first: `deployinator hosts drain {name} --service {removed} --wait`; or, to delete its releases and secrets too: `deployinator remove {removed} --host {name}`"
             );
-            Err(host.refusal(&format!("{removed} would keep running there without its configuration"), &next))
+            Err(host.refusal(
+                &format!("{removed} would keep running there without its configuration"),
+                &next,
+            ))
         }
         None => Ok(()),
     }
 }
 
-/// Warns of a Caddy reload before any host changes, because the reload cannot be avoided afterwards.
+/// Warns of a Caddy reload before any host changes, because the reload cannot be avoided
+/// afterwards.
 fn confirm_reload(
     session: &Session,
     edits: &[Edit],
@@ -208,23 +227,34 @@ fn confirm_reload(
     let has_site = |service: &str| {
         edits.iter().any(|it| it.host.facts.files.0.contains_key(&config::https_file(service)))
     };
-    let site_changes =
-        changed.iter().filter(|(service, key)| SITE_KEYS.contains(&key.as_str()) && has_site(service));
+    let site_changes = changed
+        .iter()
+        .filter(|(service, key)| SITE_KEYS.contains(&key.as_str()) && has_site(service));
     let services: Vec<&str> = site_changes.map(|(service, _)| service.as_str()).collect();
     if services.is_empty() {
         return Ok(());
     }
-    // Inspect all hosts, because those that run Caddy need not be among the selected ones. An unreachable host is
-    // skipped here, and reported later when the sites are updated.
-    let mut fronts: Vec<_> =
-        session.current_hosts().iter().filter_map(|it| session.inspect(&it.ssh, None).ok()).collect();
-    fronts.retain(|host| host.facts.caddy.sites().any(|site| services.contains(&site.service.as_str())));
+    // Inspect all hosts, because those that run Caddy need not be among the selected ones. An
+    // unreachable host is skipped here, and reported later when the sites are updated.
+    let mut fronts: Vec<_> = session
+        .current_hosts()
+        .iter()
+        .filter_map(|it| session.inspect(&it.ssh, None).ok())
+        .collect();
+    fronts.retain(|host| {
+        host.facts.caddy.sites().any(|site| services.contains(&site.service.as_str()))
+    });
     provision::caddy::reload::confirm(session, &fronts, !args.ssh.dry_run)
 }
 
-/// Whether Caddy's configuration may need an update. A site key in the file counts even if the hosts already have it,
-/// because an earlier run may have been interrupted before it updated Caddy.
-fn affects_site(edits: &[Edit], name: &str, changed: &BTreeSet<(String, String)>, args: &Configure) -> bool {
+/// Whether Caddy's configuration may need an update. A site key in the file counts even if the
+/// hosts already have it, because an earlier run may have been interrupted before it updated Caddy.
+fn affects_site(
+    edits: &[Edit],
+    name: &str,
+    changed: &BTreeSet<(String, String)>,
+    args: &Configure,
+) -> bool {
     edits.iter().any(|Edit { host, after, .. }| {
         let files = &host.facts.files;
         let mut with_site =
@@ -232,7 +262,8 @@ fn affects_site(edits: &[Edit], name: &str, changed: &BTreeSet<(String, String)>
         with_site.any(|service| {
             let is_set = |key: &&str| after.only(name).value(&["service", &service, key]).is_some();
             let is_changed = |key: &&str| changed.contains(&(service.clone(), (*key).to_owned()));
-            // An interrupted run may have removed the file already, so assume that it had site keys.
+            // An interrupted run may have removed the file already, so assume that it had site
+            // keys.
             (args.remove && args.filter.hosts.is_empty())
                 || SITE_KEYS.iter().any(|key| is_set(key) || is_changed(key))
         })

@@ -33,8 +33,14 @@ pub(super) async fn exclude(context: &mut Context, args: HostExclude) -> Result<
         ),
     }
     .confirm(confirmation.yes)?;
-    let revision =
-        for_each_service(context, &services, &confirmation.operator(), &host, Operation::ExcludeHost).await?;
+    let revision = for_each_service(
+        context,
+        &services,
+        &confirmation.operator(),
+        &host,
+        Operation::ExcludeHost,
+    )
+    .await?;
     let text = format!("{host} is excluded from {}: rollouts skip it", join_names(&services));
     let next = format!("to undo this: `deployinator hosts include {host}{scope}`");
     let done = Done::for_services("hosts exclude", services, revision).line(text).next(next);
@@ -51,7 +57,8 @@ pub(super) async fn remove(context: &mut Context, args: RemoveHost) -> Result<u8
         .unwrap_or_default();
     let trial_effect = effect_on_system(&status, &host);
     current_state.extend(
-        trial_effect.map(|effect| format!("{host} is changing its system: if you remove it, {effect}")),
+        trial_effect
+            .map(|effect| format!("{host} is changing its system: if you remove it, {effect}")),
     );
     if is_reachable(context, &host).await {
         current_state.push(format!(
@@ -71,9 +78,11 @@ pub(super) async fn remove(context: &mut Context, args: RemoveHost) -> Result<u8
     }
     .confirm(confirmation.yes)?;
     let secrets = secrets::known_to(&context.client, &host).await;
-    let request = RemoveHostRequest { host: host.to_string(), by: Some(confirmation.operator().into()) };
+    let request =
+        RemoveHostRequest { host: host.to_string(), by: Some(confirmation.operator().into()) };
     let revision = context.client.operate(Operation::RemoveHost(request)).await?;
-    let system_effect = trial_effect.or(has_system_halted(context, &status).await.then_some(SYSTEM_HALTS));
+    let system_effect =
+        trial_effect.or(has_system_halted(context, &status).await.then_some(SYSTEM_HALTS));
     let effect = system_effect.unwrap_or("rollouts continue without it");
     let text = format!("{host} is removed: its locks are released, and {effect}");
     let next = format!(
@@ -83,10 +92,13 @@ pub(super) async fn remove(context: &mut Context, args: RemoveHost) -> Result<u8
     let mut done = Done::for_services("hosts remove", Vec::new(), revision).line(text).next(next);
     done = backups.into_iter().chain(secrets).fold(done, Done::line);
     if session::folder_of(&context.options).is_some() {
-        done = done.line("take it out of the other hosts' lists, and of Caddy's: `deployinator setup`");
+        done = done
+            .line("take it out of the other hosts' lists, and of Caddy's: `deployinator setup`");
     }
     if system_effect.is_some() {
-        done = done.line("rollouts of services continue; for the system, see `deployinator system status`");
+        done = done.line(
+            "rollouts of services continue; for the system, see `deployinator system status`",
+        );
     }
     context.printer.done(&Done { host: Some(host), ..done });
     Ok(0)
@@ -94,17 +106,24 @@ pub(super) async fn remove(context: &mut Context, args: RemoveHost) -> Result<u8
 
 fn effect_on_backups(status: &StatusResponse, host: &HostId) -> Option<String> {
     let services = status.services.iter().filter(|service| {
-        service.database.as_ref().is_some_and(|it| it.only_backup_host.as_deref() == Some(host.as_str()))
+        service
+            .database
+            .as_ref()
+            .is_some_and(|it| it.only_backup_host.as_deref() == Some(host.as_str()))
     });
     let names: Vec<&str> = services.map(|service| &*service.service).collect();
     (!names.is_empty()).then(|| format!("No other host has before_migrate, so migrations of {} run without a backup, including one that is waiting, until you configure it on another host", names.join(", ")))
 }
 
-/// The effect on the system rollout of removing a host that is trying a new system (P18 in docs/ARCHITECTURE.md).
-/// `None` for any other host.
+/// The effect on the system rollout of removing a host that is trying a new system (P18 in
+/// docs/ARCHITECTURE.md). `None` for any other host.
 fn effect_on_system(status: &StatusResponse, host: &HostId) -> Option<&'static str> {
     let system = status.system.as_ref()?;
-    let change = system.host(host.as_str())?.change.as_ref().filter(|it| it.phase() != HostPhase::Granted)?;
+    let change = system
+        .host(host.as_str())?
+        .change
+        .as_ref()
+        .filter(|it| it.phase() != HostPhase::Granted)?;
     let granted_by = change.rollout?;
     let active = system.active.as_ref()?;
     if active.is_undo() {
@@ -114,18 +133,20 @@ fn effect_on_system(status: &StatusResponse, host: &HostId) -> Option<&'static s
     }
 }
 
-/// Whether the system rollout has halted since `before`. That happens if the removed host was the only one on which the
-/// new system had been confirmed.
+/// Whether the system rollout has halted since `before`. That happens if the removed host was the
+/// only one on which the new system had been confirmed.
 async fn has_system_halted(context: &Context, before: &StatusResponse) -> bool {
     let phase = |system: Option<&ServiceStatus>| Some(system?.active.as_ref()?.phase_kind());
     phase(before.system.as_ref()) == Some(RolloutWord::Rolling)
-        && phase(context.try_status(&ServiceName::system()).await.as_ref()) == Some(RolloutWord::Halted)
+        && phase(context.try_status(&ServiceName::system()).await.as_ref())
+            == Some(RolloutWord::Halted)
 }
 
 /// Whether the host's agent is known to be reporting to the leader.
 async fn is_reachable(context: &Context, host: &HostId) -> bool {
     let Ok(cluster) = context.client.cluster().await else { return false };
     let host = host.as_str();
-    let has_reported = cluster.hosts.iter().any(|entry| entry.host == host && entry.quiet_ms.is_some());
+    let has_reported =
+        cluster.hosts.iter().any(|entry| entry.host == host && entry.quiet_ms.is_some());
     has_reported && !cluster.stale && cluster.silent.iter().all(|silent| silent != host)
 }

@@ -15,9 +15,11 @@ use crate::{
 };
 
 pub(super) async fn run(context: &mut Context, args: &Requests) -> Result<u8, Failure> {
-    // Open the session as a dry run, which takes no lock, so that this works while another command runs.
+    // Open the session as a dry run, which takes no lock, so that this works while another command
+    // runs.
     let ssh = SshArgs { ssh_config: args.ssh_config.clone(), dry_run: true };
-    let session = session::existing(context, &ssh, "otherwise read the log of your load balancer").await?;
+    let session =
+        session::existing(context, &ssh, "otherwise read the log of your load balancer").await?;
     let mut logs = Vec::new();
     let mut failures = Vec::from_iter(session.check_all_recorded().err());
     for host in session.current_hosts() {
@@ -48,11 +50,18 @@ pub(super) async fn run(context: &mut Context, args: &Requests) -> Result<u8, Fa
 }
 
 /// The entries of each selected site on a host.
-fn read_logs(session: &Session, ssh: &Destination, args: &Requests) -> Result<Vec<Vec<Entry>>, Failure> {
+fn read_logs(
+    session: &Session,
+    ssh: &Destination,
+    args: &Requests,
+) -> Result<Vec<Vec<Entry>>, Failure> {
     let host = session.inspect(ssh, None)?;
     let mut logs = Vec::new();
-    for site in
-        host.facts.caddy.sites().filter(|site| args.service.as_ref().is_none_or(|it| *it == site.service))
+    for site in host
+        .facts
+        .caddy
+        .sites()
+        .filter(|site| args.service.as_ref().is_none_or(|it| *it == site.service))
     {
         let service = &site.service;
         if site.features.has_access_log {

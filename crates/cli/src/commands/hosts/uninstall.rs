@@ -1,4 +1,5 @@
-//! `hosts uninstall`: drains hosts, removes them from the cluster, and deletes what `setup` has installed.
+//! `hosts uninstall`: drains hosts, removes them from the cluster, and deletes what `setup` has
+//! installed.
 
 mod plan;
 
@@ -44,8 +45,9 @@ pub(super) async fn run(context: &mut Context, args: &Uninstall) -> Result<u8, F
         format!("uninstall {names} from fleet {fleet}")
     };
     if args.ssh.dry_run {
-        let done =
-            effects.into_iter().fold(Done::plain("hosts uninstall --dry-run").line(action), Done::line);
+        let done = effects
+            .into_iter()
+            .fold(Done::plain("hosts uninstall --dry-run").line(action), Done::line);
         return context.finish(&session::dry_run(done));
     }
     if !args.yes {
@@ -72,7 +74,8 @@ pub(super) async fn run(context: &mut Context, args: &Uninstall) -> Result<u8, F
         done.details.extend(delete(&session, target, args).map_err(incomplete)?);
     }
     if !unreached.is_empty() {
-        let text = format!("{}\n  not uninstalled: {}", done.details.join("\n  "), join(&unreached));
+        let text =
+            format!("{}\n  not uninstalled: {}", done.details.join("\n  "), join(&unreached));
         let next = format!(
             "run the same command when SSH reaches them. If they are gone, run `deployinator fleets remove {fleet}`, and delete {}",
             session.local.folder.display()
@@ -92,8 +95,13 @@ fn operator() -> Operator {
     Operator::new(operator_name(None), "uninstall")
 }
 
-/// Stops all services gracefully. A service that fails to stop gets SIGTERM later, together with the agent.
-async fn stop_services(context: &mut Context, session: &Session, args: &Uninstall) -> Result<(), Failure> {
+/// Stops all services gracefully. A service that fails to stop gets SIGTERM later, together with
+/// the agent.
+async fn stop_services(
+    context: &mut Context,
+    session: &Session,
+    args: &Uninstall,
+) -> Result<(), Failure> {
     let status = session.client.status(None).await?;
     for service in status.services.iter().filter_map(|it| it.service.parse::<ServiceName>().ok()) {
         session.progress(&format!("stopping {service}"));
@@ -118,9 +126,11 @@ async fn leave_cluster(
     args: &Uninstall,
 ) -> Result<(), Failure> {
     let status = session.client.status(None).await?;
-    let services =
-        declared_services(&status, name, None, false).map(|(services, _)| services).unwrap_or_default();
-    let is_drained = pending(&status, name, &services, Goal::Out).is_ok_and(|waiting| waiting.is_empty());
+    let services = declared_services(&status, name, None, false)
+        .map(|(services, _)| services)
+        .unwrap_or_default();
+    let is_drained =
+        pending(&status, name, &services, Goal::Out).is_ok_and(|waiting| waiting.is_empty());
     if !is_drained {
         if !host.facts.is_running {
             let next = format!(
@@ -141,7 +151,8 @@ async fn leave_cluster(
     })
     .await?;
     // An agent that still runs would join again as a new host.
-    session.progress(&format!("{name}: stopping the agent, and removing the host from the cluster"));
+    session
+        .progress(&format!("{name}: stopping the agent, and removing the host from the cluster"));
     session.run(&host.ssh, "stop the agent", &[Request::StopAgent]).map_err(incomplete)?;
     let timeout_message = ("the host is not removed", "run the same command again to resume");
     let members = cluster::poll(session, timeout_message, VOTERS_TIMEOUT, async |client| {
@@ -162,12 +173,15 @@ async fn leave_cluster(
     Ok(())
 }
 
-/// Checks that the reachable voters other than `leaving` are a majority. Callers poll this, because the leader needs a
-/// moment to replace a drained voter.
+/// Checks that the reachable voters other than `leaving` are a majority. Callers poll this, because
+/// the leader needs a moment to replace a drained voter.
 fn check_majority_without(cluster: &ClusterShowResponse, leaving: &HostId) -> Result<(), String> {
-    let remaining =
-        cluster.voters.iter().filter(|it| it.host != leaving.as_str() && !cluster.silent.contains(&it.host));
-    // A cluster with one voter keeps one learner permanently. Otherwise, a learner means that the voters are changing.
+    let remaining = cluster
+        .voters
+        .iter()
+        .filter(|it| it.host != leaving.as_str() && !cluster.silent.contains(&it.host));
+    // A cluster with one voter keeps one learner permanently. Otherwise, a learner means that the
+    // voters are changing.
     let is_settled =
         cluster.learners.is_empty() || (cluster.voters.len() == 1 && cluster.learners.len() == 1);
     if cluster.voters.len() < 2 * remaining.count() && is_settled {
@@ -177,7 +191,8 @@ fn check_majority_without(cluster: &ClusterShowResponse, leaving: &HostId) -> Re
     }
 }
 
-/// Removes Deployinator's processes and files from the host. Returns notes about what is left there.
+/// Removes Deployinator's processes and files from the host. Returns notes about what is left
+/// there.
 fn delete(session: &Session, target: &Target, args: &Uninstall) -> Result<Vec<String>, Failure> {
     let Target { name, host, is_current } = target;
     session.progress(&format!("{name}: uninstalling"));
@@ -190,15 +205,20 @@ fn delete(session: &Session, target: &Target, args: &Uninstall) -> Result<Vec<St
     let files = &host.facts.files;
     // A custom state directory is kept, because the user may have other files in it.
     let custom = Some(files.state_dir()).filter(|folder| folder != DEFAULT_STATE_DIR);
-    let services = files.settings().into_iter().flat_map(|settings| settings.services.into_values());
-    let mut accounts: BTreeSet<String> = services.filter_map(|service| service.programs.user).collect();
-    accounts.retain(|account| account != "root" && report.all("deleted").all(|deleted| deleted != account));
+    let services =
+        files.settings().into_iter().flat_map(|settings| settings.services.into_values());
+    let mut accounts: BTreeSet<String> =
+        services.filter_map(|service| service.programs.user).collect();
+    accounts.retain(|account| {
+        account != "root" && report.all("deleted").all(|deleted| deleted != account)
+    });
     let accounts = accounts.iter().map(|account| format!("the account {account}"));
     let rules = host.facts.has_firewall().then(|| "the rules of its firewall".to_owned());
     let kept: Vec<String> =
         report.all("kept").map(str::to_owned).chain(custom).chain(accounts).chain(rules).collect();
     let kept = (!kept.is_empty()).then(|| format!("{name} keeps {}", join(kept)));
-    let package =
-        report.get("package").map(|_| format!("{name} has the package; remove it with its package manager"));
+    let package = report
+        .get("package")
+        .map(|_| format!("{name} has the package; remove it with its package manager"));
     Ok(kept.into_iter().chain(package).collect())
 }

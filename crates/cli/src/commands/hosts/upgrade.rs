@@ -1,4 +1,5 @@
-//! `hosts upgrade`: replaces the programs on each host, and restarts its agent. Services keep running.
+//! `hosts upgrade`: replaces the programs on each host, and restarts its agent. Services keep
+//! running.
 
 use std::time::Duration;
 
@@ -32,27 +33,32 @@ pub(super) async fn run(context: &mut Context, args: &Upgrade) -> Result<u8, Fai
         .map_err(unchanged)?;
     let (mut outdated, notes) = plan(&session, hosts, &programs).map_err(unchanged)?;
     if args.ssh.dry_run {
-        let mut done =
-            Done::plain("hosts upgrade --dry-run").line(format!("plan for fleet {}", session.local.fleet));
+        let mut done = Done::plain("hosts upgrade --dry-run")
+            .line(format!("plan for fleet {}", session.local.fleet));
         let leader = cluster::show(&session.client).await.ok().and_then(|it| it.leader);
         outdated.sort_by_key(|host| Some(host.name().to_string()) == leader);
         let steps = outdated.iter().map(|host| {
             let restart = if host.facts.is_running { ", and restart the agent" } else { "" };
-            format!("{}: install the programs in place of {}{restart}", host.name(), installed_version(host))
+            format!(
+                "{}: install the programs in place of {}{restart}",
+                host.name(),
+                installed_version(host)
+            )
         });
         done.details.extend(steps.chain(notes));
         if !outdated.is_empty() {
-            done = done
-                .line("not checked: whether these programs are a downgrade, or support the fleet's level");
+            done = done.line(
+                "not checked: whether these programs are a downgrade, or support the fleet's level",
+            );
         }
         return context.finish(&session::dry_run(done));
     }
     let staged: Vec<&Host> = outdated.iter().collect();
     let level = cluster::show(&session.client).await.map_or(0, |cluster| cluster.fleet_level);
     let reports = programs::stage(&session, &staged, &programs, level).map_err(unchanged)?;
-    if let Err(failure) =
-        collect_all(staged.iter().zip(&reports).map(|(host, report)| check_not_downgrade(host, report, args)))
-    {
+    if let Err(failure) = collect_all(
+        staged.iter().zip(&reports).map(|(host, report)| check_not_downgrade(host, report, args)),
+    ) {
         programs::discard(&session, &staged);
         return Err(unchanged(failure));
     }
@@ -64,10 +70,15 @@ pub(super) async fn run(context: &mut Context, args: &Upgrade) -> Result<u8, Fai
                 programs::discard(&session, &outdated.iter().collect::<Vec<_>>());
                 let rest = (!outdated.is_empty())
                     .then(|| format!("not upgraded: {}", join(outdated.iter().map(Host::name))));
-                let text =
-                    [failure.text].into_iter().chain(lines).chain(rest).collect::<Vec<_>>().join("\n  ");
-                let next =
-                    failure.next.or_else(|| Some("read `journalctl -t deployinatord` there".to_owned()));
+                let text = [failure.text]
+                    .into_iter()
+                    .chain(lines)
+                    .chain(rest)
+                    .collect::<Vec<_>>()
+                    .join("\n  ");
+                let next = failure
+                    .next
+                    .or_else(|| Some("read `journalctl -t deployinatord` there".to_owned()));
                 return Err(incomplete(Failure { text, next, ..failure }));
             }
         }
@@ -136,15 +147,18 @@ fn check_not_downgrade(host: &Host, staged: &Report, args: &Upgrade) -> Result<(
     Err(host.refusal(&format!("it has {old}, and these programs are older: {new}"), next))
 }
 
-/// Upgrades one of the hosts, and takes it off the list. The leader goes last, so that there is only one election.
+/// Upgrades one of the hosts, and takes it off the list. The leader goes last, so that there is
+/// only one election.
 async fn upgrade_next(session: &Session, outdated: &mut Vec<Host>) -> Result<String, Failure> {
     let mut leader = None;
     if session.members.is_ok() {
-        let timeout_message = ("the cluster does not answer", "find the cause: `deployinator cluster show`");
-        leader = cluster::poll(session, timeout_message, RECOVERY_TIMEOUT, cluster::show).await?.leader;
+        let timeout_message =
+            ("the cluster does not answer", "find the cause: `deployinator cluster show`");
+        leader =
+            cluster::poll(session, timeout_message, RECOVERY_TIMEOUT, cluster::show).await?.leader;
     }
-    let host =
-        outdated.remove(outdated.iter().position(|it| Some(it.name().to_string()) != leader).unwrap_or(0));
+    let host = outdated
+        .remove(outdated.iter().position(|it| Some(it.name().to_string()) != leader).unwrap_or(0));
     let name = host.name();
     let role = if Some(name.to_string()) == leader { " (the leader)" } else { "" };
     session.progress(&format!("{name}{role}: upgrading; services keep running"));

@@ -10,7 +10,11 @@ pub(super) fn argv(command: &str) -> Argv {
 pub(super) fn from_shell(command: &str) -> Argv {
     let is_plain = |letter: char| letter.is_alphanumeric() || " -_./:=,@+".contains(letter);
     let assigns = command.split_whitespace().next().is_some_and(|first| first.contains('='));
-    if command.chars().all(is_plain) && !assigns && !command.contains("..") && !command.starts_with("exec ") {
+    if command.chars().all(is_plain)
+        && !assigns
+        && !command.contains("..")
+        && !command.starts_with("exec ")
+    {
         return argv(command);
     }
     let has_exec = command.replace("bundle exec", "").split(' ').any(|word| word == "exec");

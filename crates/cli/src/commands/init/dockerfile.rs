@@ -17,7 +17,8 @@ pub(super) struct Dockerfile {
     pub(super) entry_point: Vec<String>,
     /// Whether the stage has `CMD` or `ENTRYPOINT`.
     pub(super) has_command: bool,
-    /// Whether the command starts Thruster, Rails's HTTP proxy, on its default port 80, regardless of `EXPOSE`.
+    /// Whether the command starts Thruster, Rails's HTTP proxy, on its default port 80, regardless
+    /// of `EXPOSE`.
     pub(super) starts_thruster: bool,
     /// Whether the stage copies `deployinator.toml` or the whole project.
     pub(super) copies_manifest: bool,
@@ -30,11 +31,13 @@ impl Dockerfile {
             .find_map(|name| Some(Self::parse(name, &read(root, name)?)))
     }
 
-    /// The unprivileged exposed port that the health check uses, or else the first unprivileged one.
+    /// The unprivileged exposed port that the health check uses, or else the first unprivileged
+    /// one.
     pub(super) fn port(&self) -> Option<u16> {
         let mut usable = self.ports.iter().copied().filter(|port| *port >= FIRST_UNPRIVILEGED_PORT);
-        let is_checked =
-            |port: &u16| self.health_check.as_ref().is_some_and(|it| it.path(Some(*port)).is_some());
+        let is_checked = |port: &u16| {
+            self.health_check.as_ref().is_some_and(|it| it.path(Some(*port)).is_some())
+        };
         usable.clone().find(is_checked).or_else(|| usable.next())
     }
 
@@ -69,15 +72,15 @@ impl Dockerfile {
                         variables.insert(name, expand(&variables, value));
                     }
                 }
-                ("EXPOSE", _) => current.ports.extend(
-                    words
-                        .iter()
-                        .filter_map(|it| expand(&variables, it.trim_end_matches("/tcp")).parse::<u16>().ok()),
-                ),
+                ("EXPOSE", _) => current.ports.extend(words.iter().filter_map(|it| {
+                    expand(&variables, it.trim_end_matches("/tcp")).parse::<u16>().ok()
+                })),
                 ("VOLUME", _) => {
                     let paths = words.iter().flat_map(|word| word.split(['[', ']', '"', ',']));
                     let paths = paths.map(|path| expand(&variables, path).trim_end_matches('/'));
-                    current.volumes.extend(paths.filter(|path| path.starts_with('/')).map(str::to_owned));
+                    current
+                        .volumes
+                        .extend(paths.filter(|path| path.starts_with('/')).map(str::to_owned));
                 }
                 ("HEALTHCHECK", _) => current.health_check = HealthCheck::parse(line),
                 ("CMD" | "ENTRYPOINT", _) => {
@@ -86,14 +89,18 @@ impl Dockerfile {
                         current.entry_point = list.unwrap_or_default();
                     }
                     current.has_command = true;
-                    current.starts_thruster = line.split([' ', '"', '/']).any(|word| word == "thrust")
-                        && !text.contains("HTTP_PORT");
+                    current.starts_thruster =
+                        line.split([' ', '"', '/']).any(|word| word == "thrust")
+                            && !text.contains("HTTP_PORT");
                 }
                 ("COPY" | "ADD", [from @ .., to]) => {
                     current.copies_manifest |= match source {
-                        // A copy to the same path, as in `COPY --from=build /app /app`, usually includes the whole
-                        // application, and so the earlier stage's manifest.
-                        Some(earlier) => earlier.is_some_and(|it| it.copies_manifest) && from == [*to],
+                        // A copy to the same path, as in `COPY --from=build /app /app`, usually
+                        // includes the whole application, and so the
+                        // earlier stage's manifest.
+                        Some(earlier) => {
+                            earlier.is_some_and(|it| it.copies_manifest) && from == [*to]
+                        }
                         None => from.iter().any(|from| [".", "./", manifest::FILE].contains(from)),
                     };
                 }

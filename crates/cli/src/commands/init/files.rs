@@ -9,7 +9,12 @@ pub(super) fn read(root: &Path, file: &str) -> Option<String> {
 /// A file without its comment lines.
 pub(super) fn read_code(root: &Path, file: &str) -> Option<String> {
     let text = read(root, file)?;
-    Some(text.lines().filter(|line| !line.trim_start().starts_with('#')).collect::<Vec<_>>().join("\n"))
+    Some(
+        text.lines()
+            .filter(|line| !line.trim_start().starts_with('#'))
+            .collect::<Vec<_>>()
+            .join("\n"),
+    )
 }
 
 pub(super) fn mentions(root: &Path, file: &str, word: &str) -> bool {

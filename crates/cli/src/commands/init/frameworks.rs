@@ -11,7 +11,8 @@ use super::{
 
 const WORKER: &str = "worker";
 
-/// Appended to a generated `PATH`, because a release's `PATH` replaces the host's. The last folder is for NixOS.
+/// Appended to a generated `PATH`, because a release's `PATH` replaces the host's. The last folder
+/// is for NixOS.
 const SYSTEM_PATH: &str = "/usr/local/bin:/usr/bin:/bin:/run/current-system/sw/bin";
 
 const SQLITE_NOTE: &str = "a release is read-only: if production uses SQLite, keep its file in a persistent folder, on a single host";
@@ -43,7 +44,8 @@ pub(super) fn detect(root: &Path, is_image: bool) -> Option<Project> {
 }
 
 fn rails(root: &Path) -> Option<Project> {
-    let application = read(root, "config/application.rb").filter(|_| root.join("bin/rails").exists())?;
+    let application =
+        read(root, "config/application.rb").filter(|_| root.join("bin/rails").exists())?;
     let workers = [
         (root.join("bin/jobs").exists(), "bin/jobs"),
         (mentions(root, "Gemfile", "sidekiq"), "bundle exec sidekiq"),
@@ -56,15 +58,21 @@ fn rails(root: &Path) -> Option<Project> {
     // Many projects keep database.yml out of their repository.
     let has_database = has_any(root, &["config/database.yml", "db/migrate"]);
     let has_assets = root.join("app/assets").exists()
-        && ["propshaft", "sprockets", "sass-rails"].into_iter().any(|gem| mentions(root, "Gemfile", gem));
-    let has_storage =
-        root.join("config/storage.yml").exists() || mentions(root, "config/database.yml", "storage/");
+        && ["propshaft", "sprockets", "sass-rails"]
+            .into_iter()
+            .any(|gem| mentions(root, "Gemfile", gem));
+    let has_storage = root.join("config/storage.yml").exists()
+        || mentions(root, "config/database.yml", "storage/");
     Some(Project {
         kind: "Rails".into(),
         framework: Some(Framework::Rails),
-        declared_name: application.lines().find_map(|line| line.strip_prefix("module ")).map(str::to_owned),
+        declared_name: application
+            .lines()
+            .find_map(|line| line.strip_prefix("module "))
+            .map(str::to_owned),
         build_note: Some(
-            "the release must contain its gems and compiled assets, unless the hosts have them".into(),
+            "the release must contain its gems and compiled assets, unless the hosts have them"
+                .into(),
         ),
         migrate: has_database.then(|| argv("bin/rails db:migrate")),
         environment: vec![("RAILS_ENV", "production".into()), ("RAILS_LOG_TO_STDOUT", "1".into())],
@@ -92,13 +100,18 @@ fn django(root: &Path) -> Option<Project> {
         framework: Some(Framework::Django),
         declared_name: package.map(str::to_owned),
         migrate: Some(argv("python3 manage.py migrate --noinput")),
-        services: vec![Service::new(WEB, [argv("python3 -m gunicorn"), vec![application]].concat())],
+        services: vec![Service::new(
+            WEB,
+            [argv("python3 -m gunicorn"), vec![application]].concat(),
+        )],
         ..python(root, "gunicorn ")
     };
     if let Some(module) = module {
         let module = production_settings(root, module).unwrap_or_else(|| module.to_owned());
         if mentions(root, &module_file(&module), "STATIC_ROOT") {
-            project.notes.push("the release must contain the output of `manage.py collectstatic`".into());
+            project
+                .notes
+                .push("the release must contain the output of `manage.py collectstatic`".into());
             project.notes.push(ASSETS_NOTE.into());
         }
         if mentions(root, &module_file(&module), "backends.sqlite3") {
@@ -109,8 +122,8 @@ fn django(root: &Path) -> Option<Project> {
     Some(project)
 }
 
-/// Finds the production counterpart of the settings `module`. If a project has several settings modules, `manage.py`
-/// names the one for development.
+/// Finds the production counterpart of the settings `module`. If a project has several settings
+/// modules, `manage.py` names the one for development.
 fn production_settings(root: &Path, module: &str) -> Option<String> {
     let prefix = ["dev", "development", "local"]
         .into_iter()
@@ -128,7 +141,8 @@ fn module_file(module: &str) -> String {
 
 /// `extra_packages` is empty, or ends with a space.
 fn python(root: &Path, extra_packages: &str) -> Project {
-    let is_package = !root.join("requirements.txt").exists() && root.join("pyproject.toml").exists();
+    let is_package =
+        !root.join("requirements.txt").exists() && root.join("pyproject.toml").exists();
     let packages = if is_package { "." } else { "-r requirements.txt" };
     let mut environment = vec![("PYTHONPATH", "vendor".into()), ("PYTHONUNBUFFERED", "1".into())];
     if root.join("Procfile").exists() {
@@ -145,8 +159,8 @@ fn python(root: &Path, extra_packages: &str) -> Project {
     }
 }
 
-/// Rewrites a command to use the host's `python3`. Debian has no `python`, and the scripts in `vendor/bin` name the
-/// interpreter of the machine that installed them.
+/// Rewrites a command to use the host's `python3`. Debian has no `python`, and the scripts in
+/// `vendor/bin` name the interpreter of the machine that installed them.
 pub(super) fn with_host_python(command: &str) -> String {
     match command.split_once(' ').unwrap_or((command, "")) {
         ("python", arguments) => format!("python3 {arguments}"),
@@ -163,16 +177,25 @@ fn laravel(root: &Path) -> Option<Project> {
     } else {
         ("FrankenPHP", "frankenphp php-server --root public --listen :$PORT")
     };
-    let worker = root.join("app/Jobs").exists().then(|| Service::new(WORKER, argv("php artisan queue:work")));
-    let needs =
-        if mentions(root, "Procfile", "web:") { "PHP".to_owned() } else { format!("PHP and {server}") };
+    let worker = root
+        .join("app/Jobs")
+        .exists()
+        .then(|| Service::new(WORKER, argv("php artisan queue:work")));
+    let needs = if mentions(root, "Procfile", "web:") {
+        "PHP".to_owned()
+    } else {
+        format!("PHP and {server}")
+    };
     Some(Project {
         kind: "Laravel".into(),
         framework: Some(Framework::Laravel),
         build_note: Some(format!(
             "the release must contain vendor and compiled assets, and the hosts need {needs}"
         )),
-        notes: vec!["set the secret APP_KEY, and the database's DB_ variables".into(), SQLITE_NOTE.into()],
+        notes: vec![
+            "set the secret APP_KEY, and the database's DB_ variables".into(),
+            SQLITE_NOTE.into(),
+        ],
         migrate: Some(argv("php artisan migrate --force")),
         environment: vec![
             ("APP_ENV", "production".into()),
@@ -188,13 +211,17 @@ fn laravel(root: &Path) -> Option<Project> {
     })
 }
 
-/// Whether Vite builds assets into `public/build`. Its configuration file alone is no proof: every new Laravel project
-/// has one, but an API-only project never installs Vite.
+/// Whether Vite builds assets into `public/build`. Its configuration file alone is no proof: every
+/// new Laravel project has one, but an API-only project never installs Vite.
 fn uses_vite(root: &Path) -> bool {
-    let config =
-        ["vite.config.js", "vite.config.ts", "vite.config.mjs"].into_iter().find_map(|file| read(root, file));
+    let config = ["vite.config.js", "vite.config.ts", "vite.config.mjs"]
+        .into_iter()
+        .find_map(|file| read(root, file));
     config.is_some_and(|config| !config.contains("buildDirectory") && !config.contains("outDir"))
-        && has_any(root, &["public/build", "package-lock.json", "yarn.lock", "pnpm-lock.yaml", "bun.lock"])
+        && has_any(
+            root,
+            &["public/build", "package-lock.json", "yarn.lock", "pnpm-lock.yaml", "bun.lock"],
+        )
 }
 
 fn elixir(root: &Path) -> Option<Project> {
@@ -217,13 +244,15 @@ fn elixir(root: &Path) -> Option<Project> {
                 .into(),
         );
     } else {
-        // The start script needs a cookie even without distribution, and Nix's `mixRelease` deletes the generated one.
+        // The start script needs a cookie even without distribution, and Nix's `mixRelease` deletes
+        // the generated one.
         environment.push(("RELEASE_COOKIE", "unused".into()));
     }
     if mix.uses_phoenix {
         environment.push(("PHX_SERVER", "true".into()));
         notes.push(
-            "set what config/runtime.exs reads, such as PHX_HOST and the secret SECRET_KEY_BASE".into(),
+            "set what config/runtime.exs reads, such as PHX_HOST and the secret SECRET_KEY_BASE"
+                .into(),
         );
         notes.push("the release must contain its compiled assets".into());
         notes.push(ASSETS_NOTE.into());
@@ -236,7 +265,9 @@ fn elixir(root: &Path) -> Option<Project> {
         framework: Some(Framework::Elixir),
         declared_name: mix.release,
         notes,
-        migrate: mix.migration_module.map(|module| argv(&format!("bin/{name} eval {module}.migrate()"))),
+        migrate: mix
+            .migration_module
+            .map(|module| argv(&format!("bin/{name} eval {module}.migrate()"))),
         environment,
         environment_comment: ELIXIR_COMMENT,
         services: vec![Service::new(WEB, argv(&format!("bin/{name} start")))],
@@ -246,16 +277,18 @@ fn elixir(root: &Path) -> Option<Project> {
     })
 }
 
-/// Detects a Node.js project. The service runs the start script's command directly, because `npm start` does not
-/// forward SIGTERM reliably.
+/// Detects a Node.js project. The service runs the start script's command directly, because `npm
+/// start` does not forward SIGTERM reliably.
 fn node(root: &Path, is_image: bool) -> Option<Project> {
     let package: serde_json::Value = serde_json::from_str(&read(root, "package.json")?).ok()?;
-    let script =
-        |name: &str| package["scripts"][name].as_str().filter(|it| !it.trim().is_empty()).map(from_shell);
+    let script = |name: &str| {
+        package["scripts"][name].as_str().filter(|it| !it.trim().is_empty()).map(from_shell)
+    };
     // Prefer `start:prod`: in NestJS, `start` compiles the project first.
     let start = script("start:prod").or_else(|| script("start"));
     // Projects in other languages have a package.json for their assets.
-    let others = ["composer.json", "Gemfile", "requirements.txt", "pyproject.toml", "go.mod", "Cargo.toml"];
+    let others =
+        ["composer.json", "Gemfile", "requirements.txt", "pyproject.toml", "go.mod", "Cargo.toml"];
     if start.is_none() && has_any(root, &others) {
         return None;
     }
@@ -268,8 +301,10 @@ fn node(root: &Path, is_image: bool) -> Option<Project> {
         framework: Some(Framework::Node),
         declared_name: package["name"].as_str().map(str::to_owned),
         build_note: Some("the release must contain node_modules and your build's output".into()),
-        // In an image, run the script through npm, because the image's PATH lacks node_modules/.bin.
-        migrate: script("migrate").map(|command| if is_image { argv("npm run migrate") } else { command }),
+        // In an image, run the script through npm, because the image's PATH lacks
+        // node_modules/.bin.
+        migrate: script("migrate")
+            .map(|command| if is_image { argv("npm run migrate") } else { command }),
         environment: vec![
             ("NODE_ENV", "production".into()),
             ("PATH", format!("node_modules/.bin:{SYSTEM_PATH}")),
@@ -283,7 +318,8 @@ fn node(root: &Path, is_image: bool) -> Option<Project> {
     if package["dependencies"]["next"].is_string() {
         project.writable.push(".next/cache");
         project.notes.push(ASSETS_NOTE.into());
-        // .next/server cannot be made writable too: a writable folder starts empty, which would hide the built pages.
+        // .next/server cannot be made writable too: a writable folder starts empty, which would
+        // hide the built pages.
         if !is_image {
             project.notes.push("Next.js cannot save revalidated pages in the read-only .next/server: set experimental.isrFlushToDisk to false in its configuration, or push an image".into());
         }

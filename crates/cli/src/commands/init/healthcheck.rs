@@ -12,8 +12,10 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_TIMEOUT_SECS: u64 = 60;
 const PROCESS_TOOLS: [&str; 6] = ["pgrep", "pidof", "ps", "kill", "supervisorctl", "s6-svstat"];
 const LOCAL_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "0.0.0.0"];
-/// Options of curl and wget that customise the request. A check that uses one cannot become a plain HTTP probe.
-const REQUEST_OPTIONS: [&str; 8] = ["-H", "--header", "-u", "--user", "-X", "--request", "-d", "--data"];
+/// Options of curl and wget that customise the request. A check that uses one cannot become a plain
+/// HTTP probe.
+const REQUEST_OPTIONS: [&str; 8] =
+    ["-H", "--header", "-u", "--user", "-X", "--request", "-d", "--data"];
 
 #[derive(Debug, Clone)]
 pub(super) struct HealthCheck {
@@ -25,7 +27,8 @@ pub(super) struct HealthCheck {
 impl HealthCheck {
     /// Parses the whole instruction. Returns `None` for `HEALTHCHECK NONE`.
     pub(super) fn parse(line: &str) -> Option<Self> {
-        let (options, command) = line.split_at(line.to_ascii_uppercase().find("CMD")? + "CMD".len());
+        let (options, command) =
+            line.split_at(line.to_ascii_uppercase().find("CMD")? + "CMD".len());
         let duration = |name: &str| {
             let value = options.split_whitespace().find_map(|option| option.strip_prefix(name))?;
             humantime::parse_duration(value).ok().filter(|it| !it.is_zero())
@@ -33,19 +36,28 @@ impl HealthCheck {
         let timeout = duration("--timeout=").unwrap_or(DEFAULT_TIMEOUT);
         let command = command.trim().trim_end_matches("|| exit 1").trim_end();
         let command: Argv = serde_json::from_str(command).unwrap_or_else(|_| from_shell(command));
-        (!command.is_empty()).then_some(Self { command, timeout, start_period: duration("--start-period=") })
+        (!command.is_empty()).then_some(Self {
+            command,
+            timeout,
+            start_period: duration("--start-period="),
+        })
     }
 
-    /// The manifest's `probe` value, for an image that exposes `port`. `None` if the check inspects processes: a probe
-    /// runs in a separate container, and cannot see them.
+    /// The manifest's `probe` value, for an image that exposes `port`. `None` if the check inspects
+    /// processes: a probe runs in a separate container, and cannot see them.
     pub(super) fn probe(&self, port: Option<u16>) -> Option<String> {
         let mut words = self.command.iter().flat_map(|word| word.split([' ', '/']));
         let check = match self.path(port) {
             Some(path) => format!("kind = \"http\", path = {}", Value::from(path)),
             None if words.any(|word| PROCESS_TOOLS.contains(&word)) => return None,
-            None => format!("kind = \"command\", command = {}", Value::from(self.command_on_port(port))),
+            None => {
+                format!("kind = \"command\", command = {}", Value::from(self.command_on_port(port)))
+            }
         };
-        Some(format!("{{ {check}, timeout = \"{}s\" }}", self.timeout.as_secs().clamp(1, MAX_TIMEOUT_SECS)))
+        Some(format!(
+            "{{ {check}, timeout = \"{}s\" }}",
+            self.timeout.as_secs().clamp(1, MAX_TIMEOUT_SECS)
+        ))
     }
 
     /// Replaces the exposed port with `$PORT` in the local URLs of a shell command.
@@ -74,7 +86,8 @@ impl HealthCheck {
         } else {
             "the HEALTHCHECK is left out, because a probe sees no processes of the service"
         };
-        let slow_start = self.start_period.filter(|period| *period > Policy::default().deadlines.healthy);
+        let slow_start =
+            self.start_period.filter(|period| *period > Policy::default().deadlines.healthy);
         let slow_start = slow_start.map(|period| {
             format!(
                 "for its start period, set deadlines.healthy = \"{}s\" in a policy file",
@@ -84,13 +97,16 @@ impl HealthCheck {
         [kind.to_owned()].into_iter().chain(slow_start).collect()
     }
 
-    /// The URL path, if the check is a plain curl or wget request to the service itself. Such a check becomes an HTTP
-    /// probe, which is cheaper than a command and always uses the assigned `PORT`.
+    /// The URL path, if the check is a plain curl or wget request to the service itself. Such a
+    /// check becomes an HTTP probe, which is cheaper than a command and always uses the
+    /// assigned `PORT`.
     pub(super) fn path(&self, exposed: Option<u16>) -> Option<String> {
         let line = self.command.join(" ").replace(['"', '\''], "");
         let mut words = line.trim_start_matches("sh -c exec ").split_whitespace();
         let is_client = matches!(words.next()?.rsplit('/').next(), Some("curl" | "wget"));
-        if !is_client || words.clone().any(|word| REQUEST_OPTIONS.iter().any(|it| word.starts_with(it))) {
+        if !is_client
+            || words.clone().any(|word| REQUEST_OPTIONS.iter().any(|it| word.starts_with(it)))
+        {
             return None;
         }
         words.find_map(|word| {
@@ -100,7 +116,8 @@ impl HealthCheck {
             let is_service_port =
                 port.starts_with('$') || exposed.is_none_or(|exposed| port.parse() == Ok(exposed));
             let is_literal = path.chars().all(|letter| letter.is_ascii_graphic() && letter != '$');
-            (LOCAL_HOSTS.contains(&host) && is_service_port && is_literal).then(|| format!("/{path}"))
+            (LOCAL_HOSTS.contains(&host) && is_service_port && is_literal)
+                .then(|| format!("/{path}"))
         })
     }
 }

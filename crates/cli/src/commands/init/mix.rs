@@ -1,4 +1,5 @@
-//! Reads the files of an Elixir project. It searches their text, because Elixir may not be installed.
+//! Reads the files of an Elixir project. It searches their text, because Elixir may not be
+//! installed.
 
 use std::path::Path;
 
@@ -12,7 +13,8 @@ pub(super) struct Mix {
     pub(super) migration_module: Option<String>,
     pub(super) uses_phoenix: bool,
     pub(super) uses_ecto: bool,
-    /// Whether a file in `rel` configures distributed Erlang, which overrides the manifest's `RELEASE_DISTRIBUTION`.
+    /// Whether a file in `rel` configures distributed Erlang, which overrides the manifest's
+    /// `RELEASE_DISTRIBUTION`.
     pub(super) is_distributed: bool,
 }
 
@@ -20,7 +22,8 @@ impl Mix {
     pub(super) fn find(root: &Path) -> Option<Self> {
         let project = read_code(root, "mix.exs")?;
         let app = atom(&project, "app:").or_else(|| atom(&project, "@app"));
-        let release = atom(&project, "default_release:").or_else(|| first_release(&project)).or(app);
+        let release =
+            atom(&project, "default_release:").or_else(|| first_release(&project)).or(app);
         let migration_module = app.and_then(|app| {
             let module = read_code(root, &format!("lib/{app}/release.ex"))?;
             let name = name_at(after(&module, "defmodule").next()?)?;
@@ -30,8 +33,10 @@ impl Mix {
             release: release.map(str::to_owned),
             migration_module,
             // An umbrella project has its dependencies only in the lock file.
-            uses_phoenix: project.contains("{:phoenix,") || mentions(root, "mix.lock", "\"phoenix\":"),
-            uses_ecto: project.contains("{:ecto_sql,") || mentions(root, "mix.lock", "\"ecto_sql\":"),
+            uses_phoenix: project.contains("{:phoenix,")
+                || mentions(root, "mix.lock", "\"phoenix\":"),
+            uses_ecto: project.contains("{:ecto_sql,")
+                || mentions(root, "mix.lock", "\"ecto_sql\":"),
             is_distributed: mentions(root, "rel/env.sh.eex", "RELEASE_DISTRIBUTION=")
                 || mentions(root, "rel/vm.args.eex", "-name")
                 || mentions(root, "rel/vm.args.eex", "-sname"),

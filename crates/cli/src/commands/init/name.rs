@@ -1,4 +1,5 @@
-//! Chooses an application's name. A fleet identifies applications by name, so generic names such as `app` are avoided.
+//! Chooses an application's name. A fleet identifies applications by name, so generic names such as
+//! `app` are avoided.
 
 use std::{
     hash::{BuildHasher as _, RandomState},
@@ -16,8 +17,9 @@ const GENERIC_WORDS: &str = "admin api app application apps backend bot build ch
     test tmp typescript ui v vite web webapp website work worker workspace world www \
     gettingstarted helloworld";
 
-/// Derives a name from the project's folder, its repository or its `declared` name, or else adds a random suffix. The
-/// folder is preferred, because the declared name is often still that of a project template.
+/// Derives a name from the project's folder, its repository or its `declared` name, or else adds a
+/// random suffix. The folder is preferred, because the declared name is often still that of a
+/// project template.
 pub(super) fn derive(root: &Path, declared: Option<&str>) -> String {
     let folder = folder_name(root);
     if is_distinctive(&folder) {
@@ -28,7 +30,8 @@ pub(super) fn derive(root: &Path, declared: Option<&str>) -> String {
     if let Some(repository) = repository.filter(|name| is_distinctive(name)) {
         return format!("{repository:.PART_LIMIT_BYTES$}-{folder:.PART_LIMIT_BYTES$}");
     }
-    // The suffix is random instead of a stable hash of the path, because every project in a container is at /app.
+    // The suffix is random instead of a stable hash of the path, because every project in a
+    // container is at /app.
     let random = RandomState::new().hash_one(root) & 0xff_ffff;
     declared
         .map(slug)
@@ -38,7 +41,8 @@ pub(super) fn derive(root: &Path, declared: Option<&str>) -> String {
 
 /// Lower-case words with single hyphens between them, which is also a valid name for an image.
 pub(super) fn slug(text: &str) -> String {
-    let words = text.split(|letter: char| !letter.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
+    let words =
+        text.split(|letter: char| !letter.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
     let mut slug = words.collect::<Vec<_>>().join("-").to_ascii_lowercase();
     slug.truncate(model::ids::NAME_LIMIT_BYTES);
     slug.trim_end_matches('-').to_owned()

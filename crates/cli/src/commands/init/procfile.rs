@@ -4,11 +4,18 @@ use std::{fs, path::Path};
 
 use model::{ServiceName, output::sanitize};
 
-/// No-break spaces, which appear in text copied from a web page. A shell would treat them as part of a word.
+/// No-break spaces, which appear in text copied from a web page. A shell would treat them as part
+/// of a word.
 const NO_BREAK_SPACES: [char; 3] = ['\u{a0}', '\u{2007}', '\u{202f}'];
 
-const MIGRATIONS: [&str; 6] =
-    ["db:migrate", "db:prepare", "db upgrade", "manage.py migrate", "artisan migrate", "migrate deploy"];
+const MIGRATIONS: [&str; 6] = [
+    "db:migrate",
+    "db:prepare",
+    "db upgrade",
+    "manage.py migrate",
+    "artisan migrate",
+    "migrate deploy",
+];
 
 #[derive(Debug, Default)]
 pub(super) struct Procfile {
@@ -23,9 +30,10 @@ impl Procfile {
     pub(super) fn find(root: &Path) -> Option<Self> {
         Some(match model::text::decode(&fs::read(root.join("Procfile")).ok()?) {
             Ok(text) => Self::parse(&text),
-            Err(error) => {
-                Self { notes: vec![format!("skipped the Procfile, which {error}")], ..Self::default() }
-            }
+            Err(error) => Self {
+                notes: vec![format!("skipped the Procfile, which {error}")],
+                ..Self::default()
+            },
         })
     }
 
@@ -43,11 +51,14 @@ impl Procfile {
         for line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {
             let entry = line.split_once(':').map(|(name, command)| (name.trim(), command.trim()));
             match entry.filter(|(name, command)| {
-                !command.is_empty() && name.parse::<ServiceName>().is_ok_and(|name| !name.is_system())
+                !command.is_empty()
+                    && name.parse::<ServiceName>().is_ok_and(|name| !name.is_system())
             }) {
                 Some(("release", command)) => procfile.release = Some(command.to_owned()),
                 Some((name, command)) => procfile.add_process(name, command),
-                None => procfile.notes.push(format!("skipped this line of the Procfile: {}", sanitize(line))),
+                None => procfile
+                    .notes
+                    .push(format!("skipped this line of the Procfile: {}", sanitize(line))),
             }
         }
         procfile
@@ -75,15 +86,16 @@ impl Procfile {
     }
 }
 
-/// Removes the `thrust` wrapper (Thruster, Rails's HTTP proxy) from a command. `None` if there is no such wrapper, or
-/// if the command sets Thruster's port.
+/// Removes the `thrust` wrapper (Thruster, Rails's HTTP proxy) from a command. `None` if there is
+/// no such wrapper, or if the command sets Thruster's port.
 fn without_thruster(command: &str) -> Option<String> {
     if command.contains("HTTP_PORT=") {
         return None;
     }
     let mut words: Vec<&str> = command.split(' ').collect();
     let (_, wrappers) = words.split_last()?;
-    let position = wrappers.iter().position(|word| *word == "thrust" || word.ends_with("bin/thrust"))?;
+    let position =
+        wrappers.iter().position(|word| *word == "thrust" || word.ends_with("bin/thrust"))?;
     words.remove(position);
     Some(words.join(" "))
 }

@@ -60,8 +60,8 @@ pub(super) struct Project {
     pub(super) probe: Option<String>,
     pub(super) writable: Vec<&'static str>,
     pub(super) persistent: Vec<String>,
-    /// The folder of static assets. Set only if the framework reads it on each request, because it must also serve
-    /// files that are added from other releases.
+    /// The folder of static assets. Set only if the framework reads it on each request, because it
+    /// must also serve files that are added from other releases.
     pub(super) assets: Option<&'static str>,
     pub(super) artifact: Artifact,
     /// The web service runs the image's own command.
@@ -88,7 +88,9 @@ impl Project {
         if project.services.is_empty() {
             project.services.push(Service::new(WEB, argv("bin/serve")));
             if !root.join("bin/serve").exists() {
-                project.notes.push("replace bin/serve with the command that starts your application".into());
+                project
+                    .notes
+                    .push("replace bin/serve with the command that starts your application".into());
             }
         }
         if project.kind.is_empty() {
@@ -102,8 +104,8 @@ impl Project {
         self.services.iter().map(|service| service.name.parse()).collect()
     }
 
-    /// Renames the first service to `name`, and prefixes the others with `name-`. Does nothing if the first service
-    /// already has that name.
+    /// Renames the first service to `name`, and prefixes the others with `name-`. Does nothing if
+    /// the first service already has that name.
     pub(super) fn rename_services(&mut self, name: &ServiceName) {
         if let Some((first, others)) = self.services.split_first_mut()
             && first.name != name.as_str()
@@ -135,10 +137,12 @@ impl Project {
                 format!(" run `MIX_ENV=prod mix release && cp {file} _build/prod/rel/{name}`,"),
                 format!("_build/prod/rel/{name}"),
             ),
-            Artifact::StorePath => {
-                (format!(" run `git add {file} && nix build`,"), "./result --nix-key KEY_FILE".to_owned())
-            }
-            // Without the platform, Docker builds for this machine, which on a Mac is seldom that of the hosts.
+            Artifact::StorePath => (
+                format!(" run `git add {file} && nix build`,"),
+                "./result --nix-key KEY_FILE".to_owned(),
+            ),
+            // Without the platform, Docker builds for this machine, which on a Mac is seldom that
+            // of the hosts.
             Artifact::Image => (
                 format!(
                     " run `docker build --platform linux/amd64 -t {image} .` (linux/arm64 for Arm hosts),"
@@ -146,11 +150,13 @@ impl Project {
                 format!("docker-daemon:{image}"),
             ),
         };
-        format!("check the file,{build} then preview a push: `deployinator push {source} --dry-run`")
+        format!(
+            "check the file,{build} then preview a push: `deployinator push {source} --dry-run`"
+        )
     }
 
-    /// Deploys the project as a Nix store path. A Dockerfile takes precedence, because many flakes provide only a
-    /// development shell.
+    /// Deploys the project as a Nix store path. A Dockerfile takes precedence, because many flakes
+    /// provide only a development shell.
     fn add_flake(&mut self) {
         let copy = format!("add `cp {} $out/` to the package's postInstall", manifest::FILE);
         if matches!(self.artifact, Artifact::Image) {
@@ -168,13 +174,14 @@ impl Project {
         self.notes.push(format!("the file must be in the root of the store path: {copy}"));
     }
 
-    /// Decides whether the web service runs the command of the image, the Procfile or the framework.
+    /// Decides whether the web service runs the command of the image, the Procfile or the
+    /// framework.
     fn choose_image_command(&mut self, root: &Path, dockerfile: &Dockerfile, procfile: &Procfile) {
         let has_low_port = dockerfile.low_port().is_some();
         let is_usable = dockerfile.has_command && !has_low_port && !dockerfile.starts_thruster;
         if procfile.has(WEB) {
-            // Prefer the Procfile, as Dokku does. But Heroku ignores the Procfile if there is a heroku.yml, so in that
-            // case its command may not work in the image.
+            // Prefer the Procfile, as Dokku does. But Heroku ignores the Procfile if there is a
+            // heroku.yml, so in that case its command may not work in the image.
             self.keeps_cmd = is_usable && root.join("heroku.yml").exists();
             let note = if self.keeps_cmd {
                 "the image's CMD runs instead of the Procfile's web, because the project has a heroku.yml"
@@ -184,7 +191,8 @@ impl Project {
             self.notes.push(note.into());
         } else if self.services.iter().any(|service| service.is_web) {
             self.keeps_cmd = match self.framework {
-                // If the image's command is unusable, fall back to the framework's usual server, which listens on PORT.
+                // If the image's command is unusable, fall back to the framework's usual server,
+                // which listens on PORT.
                 Some(Framework::Rails | Framework::Django) => is_usable,
                 // PHP's base images start a server.
                 Some(Framework::Laravel) => true,
@@ -196,27 +204,35 @@ impl Project {
         }
     }
 
-    /// Deploys the project as an image. The image has its own environment variables, so the framework's are dropped. The
-    /// framework still supplies the migration, workers and persistent folders.
+    /// Deploys the project as an image. The image has its own environment variables, so the
+    /// framework's are dropped. The framework still supplies the migration, workers and
+    /// persistent folders.
     fn add_dockerfile(&mut self, dockerfile: &Dockerfile) {
         let name = dockerfile.name;
-        self.kind =
-            if self.kind.is_empty() { format!("a {name}") } else { format!("a {name} with {}", self.kind) };
+        self.kind = if self.kind.is_empty() {
+            format!("a {name}")
+        } else {
+            format!("a {name} with {}", self.kind)
+        };
         self.artifact = Artifact::Image;
         self.port = dockerfile.port();
-        // Elixir keeps its variables: its containers share the host's network, so they would conflict just as plain
-        // processes do.
+        // Elixir keeps its variables: its containers share the host's network, so they would
+        // conflict just as plain processes do.
         if self.framework != Some(Framework::Elixir) {
             self.environment.clear();
         }
         if let Some(low) = dockerfile.low_port() {
-            self.notes
-                .push(format!("an image cannot listen on port {low}: the application must listen on PORT"));
+            self.notes.push(format!(
+                "an image cannot listen on port {low}: the application must listen on PORT"
+            ));
         } else if self.port.is_none() && self.services.iter().any(|service| service.is_web) {
             self.notes.push(format!("the {name} exposes no port: check the one in the file"));
         }
         if !dockerfile.copies_manifest {
-            self.notes.push(format!("add `COPY {} .` to the {name}, after its last WORKDIR", manifest::FILE));
+            self.notes.push(format!(
+                "add `COPY {} .` to the {name}, after its last WORKDIR",
+                manifest::FILE
+            ));
         }
         if let Some(check) = &dockerfile.health_check
             && self.services.iter().any(|service| service.is_web)
@@ -224,7 +240,8 @@ impl Project {
             self.probe = check.probe(self.port);
             self.notes.extend(check.notes(self.port));
         }
-        // A command is appended to the image's ENTRYPOINT, so remove that prefix if the command repeats it.
+        // A command is appended to the image's ENTRYPOINT, so remove that prefix if the command
+        // repeats it.
         let entry_point = &dockerfile.entry_point;
         for command in self.services.iter_mut().map(|it| &mut it.command).chain(&mut self.migrate) {
             if command.len() > entry_point.len() && command.starts_with(entry_point) {
@@ -235,19 +252,22 @@ impl Project {
         dockerfile.volumes.iter().for_each(|volume| self.add_volume(volume));
     }
 
-    /// Adds a Dockerfile's `VOLUME` to the persistent folders, unless it is temporary, already covered, or has an
-    /// unusual path. `push` warns about a volume that is left out.
+    /// Adds a Dockerfile's `VOLUME` to the persistent folders, unless it is temporary, already
+    /// covered, or has an unusual path. `push` warns about a volume that is left out.
     fn add_volume(&mut self, volume: &str) {
         let path = Path::new(volume);
         let is_plain = volume.chars().all(|it| it.is_ascii_alphanumeric() || "/-_.".contains(it))
             && !volume.contains("..");
-        let is_listed =
-            self.persistent.iter().any(|known| path.ancestors().any(|outer| outer.ends_with(known)));
+        let is_listed = self
+            .persistent
+            .iter()
+            .any(|known| path.ancestors().any(|outer| outer.ends_with(known)));
         if !is_plain || is_listed || manifest::is_temporary_volume(path) {
             return;
         }
-        let is_inside =
-            |known: &Path| known.ancestors().any(|it| it.file_name().is_some() && path.ends_with(it));
+        let is_inside = |known: &Path| {
+            known.ancestors().any(|it| it.file_name().is_some() && path.ends_with(it))
+        };
         self.persistent.retain(|known| !is_inside(Path::new(known)));
         self.persistent.push(volume.to_owned());
     }
@@ -273,11 +293,15 @@ impl Project {
         // Heroku starts Rails's server even if the Procfile has only workers.
         let keeps_web = self.framework == Some(Framework::Rails) && !procfile.has(WEB);
         self.services.retain(|service| service.is_web && keeps_web);
-        self.services
-            .extend(procfile.processes.iter().map(|(name, command)| Service::new(name, convert(command))));
+        self.services.extend(
+            procfile.processes.iter().map(|(name, command)| Service::new(name, convert(command))),
+        );
         self.services.sort_by_key(|service| !service.is_web);
-        self.kind =
-            if self.kind.is_empty() { "a Procfile".into() } else { format!("{} and a Procfile", self.kind) };
+        self.kind = if self.kind.is_empty() {
+            "a Procfile".into()
+        } else {
+            format!("{} and a Procfile", self.kind)
+        };
     }
 
     fn add_storage_notes(&mut self, dockerfile: Option<&Dockerfile>) {
@@ -293,6 +317,7 @@ impl Project {
 
 /// Whether a flake offers a development shell, and no package to deploy.
 fn has_only_shells(flake: &str) -> bool {
-    let packages = ["packages.", "packages = {", "packages = for", "packages = each", "defaultPackage"];
+    let packages =
+        ["packages.", "packages = {", "packages = for", "packages = each", "defaultPackage"];
     flake.contains("devShell") && !packages.iter().any(|word| flake.contains(word))
 }

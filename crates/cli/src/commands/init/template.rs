@@ -5,13 +5,17 @@ use toml::Value;
 use super::project::{Artifact, Project, Service};
 
 const DEFAULT_PORT: u16 = 8080;
-const TCP_PROBE: &str = r#"probe = { kind = "tcp" }    # better: { kind = "http", path = "/healthz" }"#;
+const TCP_PROBE: &str =
+    r#"probe = { kind = "tcp" }    # better: { kind = "http", path = "/healthz" }"#;
 
 pub(super) fn render(project: &Project, name: &str) -> String {
     let mut lines = vec![
         "# How Deployinator runs this application. It rolls out and back with the code.".to_owned(),
         "version = 1".to_owned(),
-        format!("name = {}    # keeps other applications from replacing these services", Value::from(name)),
+        format!(
+            "name = {}    # keeps other applications from replacing these services",
+            Value::from(name)
+        ),
         "\n# Runs once for each release, before any host starts it.".to_owned(),
         match &project.migrate {
             Some(command) => format!("migrate = {}", list(command)),
@@ -21,7 +25,10 @@ pub(super) fn render(project: &Project, name: &str) -> String {
     ];
     lines.extend(project.environment_comment.lines().map(str::to_owned));
     lines.extend(
-        project.environment.iter().map(|(name, value)| format!("{name} = {}", Value::from(value.as_str()))),
+        project
+            .environment
+            .iter()
+            .map(|(name, value)| format!("{name} = {}", Value::from(value.as_str()))),
     );
     lines.extend(project.services.iter().flat_map(|service| table(project, service)));
     lines.join("\n") + "\n"
@@ -39,7 +46,8 @@ fn table(project: &Project, service: &Service) -> Vec<String> {
     }
     if matches!(project.artifact, Artifact::Image) {
         lines.push(
-            "container = {}    # as in Docker: each start gets a fresh copy of the image's files".to_owned(),
+            "container = {}    # as in Docker: each start gets a fresh copy of the image's files"
+                .to_owned(),
         );
     }
     if service.is_web {

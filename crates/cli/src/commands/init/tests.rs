@@ -4,7 +4,8 @@ use super::*;
 
 const MIX: (&str, &str) = ("mix.exs", "def project, do: [app: :shop]");
 const RAILS: [(&str, &str); 2] = [("config/application.rb", ""), ("bin/rails", "")];
-const MANAGE: (&str, &str) = ("manage.py", "setdefault('DJANGO_SETTINGS_MODULE', 'shop.settings.dev')");
+const MANAGE: (&str, &str) =
+    ("manage.py", "setdefault('DJANGO_SETTINGS_MODULE', 'shop.settings.dev')");
 const IMAGE: (&str, &str) = ("Dockerfile", "FROM a\nEXPOSE 5000\nCMD [\"serve\"]");
 
 fn detect(files: &[(&str, &str)]) -> Project {
@@ -49,17 +50,25 @@ fn each_kind_of_project_gets_its_commands() {
         ("Gemfile", "gem 'sidekiq'"),
     ];
     let manage = "os.environ.setdefault('DJANGO_SETTINGS_MODULE', \"shop.settings\")";
-    let procfile = "\u{feff}# jobs\r\nclock: ruby clock.rb\r\nweb: puma -p $PORT\r\nrelease: a && b\r\n";
+    let procfile =
+        "\u{feff}# jobs\r\nclock: ruby clock.rb\r\nweb: puma -p $PORT\r\nrelease: a && b\r\n";
     let projects: [(&[_], &[&str]); 5] = [
         (
             &rails,
-            &[r#"migrate = ["bin/rails", "db:migrate"]"#, r#"["bundle", "exec", "sidekiq"]"#, "writable"],
+            &[
+                r#"migrate = ["bin/rails", "db:migrate"]"#,
+                r#"["bundle", "exec", "sidekiq"]"#,
+                "writable",
+            ],
         ),
         (
             &[("manage.py", manage), ("shop/wsgi.py", "")],
             &[r#""gunicorn", "shop.wsgi"]"#, r#"= "shop.settings""#],
         ),
-        (&[("package.json", r#"{"scripts": {"start": "node app.js"}}"#)], &[r#"["node", "app.js"]"#]),
+        (
+            &[("package.json", r#"{"scripts": {"start": "node app.js"}}"#)],
+            &[r#"["node", "app.js"]"#],
+        ),
         (
             &[("Procfile", procfile)],
             &[r#""exec puma -p $PORT"]"#, r#"migrate = ["sh", "-c", "a && b"]"#, "[service.clock]"],
@@ -75,8 +84,10 @@ fn each_kind_of_project_gets_its_commands() {
 #[test]
 fn a_dockerfile_supplies_the_command_and_the_port() {
     let stages = "FROM node AS build\r\nEXPOSE 9229\r\nFROM node\r\nARG P=3000\r\nENV PORT=$P\r\nexpose 80 \\\r\n  ${PORT}/tcp\r\nCMD [\"node\", \"a.js\"]";
-    let text =
-        manifest(&[("Dockerfile", stages), ("package.json", r#"{"scripts": {"start": "node a.js"}}"#)]);
+    let text = manifest(&[
+        ("Dockerfile", stages),
+        ("package.json", r#"{"scripts": {"start": "node a.js"}}"#),
+    ]);
     assert!(
         text.contains("\n# command = ") && text.contains("port = 3000") && !text.contains("PATH"),
         "{text}"
@@ -85,7 +96,10 @@ fn a_dockerfile_supplies_the_command_and_the_port() {
     // Rails's own command listens on port 80.
     let dockerfile = ("Dockerfile", "FROM ruby\nEXPOSE 80\nCMD [\"./bin/thrust\"]");
     let text = manifest(&[dockerfile, ("config/application.rb", ""), ("bin/rails", "")]);
-    assert!(text.contains("\ncommand = [\"bundle\", \"exec\", \"puma\"]\ncontainer = {}"), "{text}");
+    assert!(
+        text.contains("\ncommand = [\"bundle\", \"exec\", \"puma\"]\ncontainer = {}"),
+        "{text}"
+    );
     assert!(text.contains("\nport = 8080"), "{text}");
 }
 
@@ -111,12 +125,18 @@ fn the_release_name_comes_from_mix_exs() {
         ("@app :shop\n[app: @app, releases: [{@app, []}]]", "shop"),
         ("[app: :shop, releases: [\n  # first\n  store: [], other: []]]", "store"),
         ("[app: :shop, releases: [{:store, []}]]", "store"),
-        ("[apps_path: \"apps\", releases: releases()]\ndefp releases do\n  [store: []]\nend", "store"),
+        (
+            "[apps_path: \"apps\", releases: releases()]\ndefp releases do\n  [store: []]\nend",
+            "store",
+        ),
         ("[app: :shop, default_release: :other, releases: [store: [], other: []]]", "other"),
         ("[apps_path: \"apps\"]", "NAME"),
     ] {
         let manifest = manifest(&[("mix.exs", text), ("package.json", "{}")]);
-        assert!(manifest.contains(&format!(r#"command = ["bin/{name}", "start"]"#)), "{text}\n{manifest}");
+        assert!(
+            manifest.contains(&format!(r#"command = ["bin/{name}", "start"]"#)),
+            "{text}\n{manifest}"
+        );
     }
 }
 
@@ -136,7 +156,8 @@ fn elixir_gets_the_settings_of_the_example() {
 
 #[test]
 fn phoenix_starts_its_server() {
-    let files = [("mix.exs", r#"[app: :shop, deps: [{:phoenix, "~> 1.7"}, {:ecto_sql, "~> 3.10"}]]"#)];
+    let files =
+        [("mix.exs", r#"[app: :shop, deps: [{:phoenix, "~> 1.7"}, {:ecto_sql, "~> 3.10"}]]"#)];
     assert!(manifest(&files).contains(r#"PHX_SERVER = "true""#));
     assert!(detect(&files).notes.concat().contains("`bin/shop eval` that runs Ecto's migrations"));
     assert!(!manifest(&[MIX]).contains("PHX_SERVER"));
@@ -148,9 +169,16 @@ fn distributed_node_gets_no_default_cookie() {
         (("rel/env.sh.eex", "export RELEASE_DISTRIBUTION=name"), true),
         (("rel/env.sh.eex", "# export RELEASE_DISTRIBUTION=name"), false),
         (("rel/vm.args.eex", "-sname shop"), true),
-        (("rel/vm.args.eex", "## -mode/-name/-sname/-setcookie are configured via env vars"), false),
+        (
+            ("rel/vm.args.eex", "## -mode/-name/-sname/-setcookie are configured via env vars"),
+            false,
+        ),
     ] {
-        assert_eq!(manifest(&[MIX, file]).contains("RELEASE_COOKIE ="), !is_distributed, "{file:?}");
+        assert_eq!(
+            manifest(&[MIX, file]).contains("RELEASE_COOKIE ="),
+            !is_distributed,
+            "{file:?}"
+        );
         assert_eq!(
             detect(&[MIX, file]).notes.concat().contains("RELEASE_COOKIE"),
             is_distributed,
@@ -162,14 +190,21 @@ fn distributed_node_gets_no_default_cookie() {
 #[test]
 fn an_elixir_image_runs_without_distribution() {
     let text = manifest(&[MIX, ("Dockerfile", "FROM debian\nCMD [\"/app/bin/server\"]")]);
-    assert!(text.contains(r#"RELEASE_DISTRIBUTION = "none""#) && text.contains("\n# command = "), "{text}");
+    assert!(
+        text.contains(r#"RELEASE_DISTRIBUTION = "none""#) && text.contains("\n# command = "),
+        "{text}"
+    );
 }
 
 #[test]
 fn the_next_step_pushes_what_the_project_builds() {
     let flake = ("flake.nix", "");
     let projects: [(&[_], &str, &str); 6] = [
-        (&[], "this folder", "check the file, then preview a push: `deployinator push . --dry-run`"),
+        (
+            &[],
+            "this folder",
+            "check the file, then preview a push: `deployinator push . --dry-run`",
+        ),
         (&[MIX], "Elixir", "push _build/prod/rel/shop "),
         (&[flake], "a Nix flake", "nix build`, then preview a push: `deployinator push ./result "),
         (&[MIX, ("flake.nix", "devShells.default = mkShell { };")], "Elixir", "push "),
@@ -184,7 +219,10 @@ fn the_next_step_pushes_what_the_project_builds() {
             project.next_step("shop").contains("docker build --platform linux/amd64"),
             kind == "a Dockerfile"
         );
-        assert_eq!(project.notes.concat().contains("cp deployinator.toml $out/"), files.contains(&flake));
+        assert_eq!(
+            project.notes.concat().contains("cp deployinator.toml $out/"),
+            files.contains(&flake)
+        );
     }
 }
 
@@ -201,7 +239,8 @@ fn the_schema_has_exactly_the_keys_that_are_valid() {
     ] {
         let text = format!("version = 1\n{table}\nzzzzzzzz = 1\n[service.b]");
         let problem = manifest::parse(text.as_bytes()).unwrap().application().unwrap_err().problem;
-        let valid: BTreeSet<&str> = problem.split_once("valid keys: ").unwrap().1.split(", ").collect();
+        let valid: BTreeSet<&str> =
+            problem.split_once("valid keys: ").unwrap().1.split(", ").collect();
         assert_eq!(
             valid,
             described["properties"].as_object().unwrap().keys().map(String::as_str).collect(),
@@ -212,7 +251,8 @@ fn the_schema_has_exactly_the_keys_that_are_valid() {
 
 #[test]
 fn python_procfile_finds_vendored_programs() {
-    let procfile = ("Procfile", "web: gunicorn shop.wsgi\nworker: rq worker\nrelease: python up.py");
+    let procfile =
+        ("Procfile", "web: gunicorn shop.wsgi\nworker: rq worker\nrelease: python up.py");
     for marker in [MANAGE, ("requirements.txt", "")] {
         assert_output(
             &[marker, procfile, ("package.json", "{}")],
@@ -230,7 +270,10 @@ fn python_procfile_finds_vendored_programs() {
 fn django_gets_production_settings() {
     let settings =
         ("shop/settings/production.py", "STATIC_ROOT = 'a'\nENGINE = 'django.db.backends.sqlite3'");
-    assert_output(&[MANAGE, settings], &[r#"= "shop.settings.production""#, "collectstatic", "SQLite"]);
+    assert_output(
+        &[MANAGE, settings],
+        &[r#"= "shop.settings.production""#, "collectstatic", "SQLite"],
+    );
 }
 
 #[test]
@@ -253,15 +296,19 @@ fn procfile_of_workers_keeps_web() {
 
 #[test]
 fn procfile_release_applies_to_node_image() {
-    assert_output(&[IMAGE, ("package.json", "{}"), ("Procfile", "release: up")], &[r#"migrate = ["up"]"#]);
+    assert_output(
+        &[IMAGE, ("package.json", "{}"), ("Procfile", "release: up")],
+        &[r#"migrate = ["up"]"#],
+    );
 }
 
 #[test]
 fn procfile_accepts_cr_and_no_break_spaces() {
     let plain = manifest(&[("Procfile", "web: serve -p $PORT\nworker: jobs -v")]);
-    for text in
-        ["# shop\rweb: serve -p $PORT\rworker: jobs -v\r", "web: serve\u{a0}-p $PORT\nworker: jobs\u{202f}-v"]
-    {
+    for text in [
+        "# shop\rweb: serve -p $PORT\rworker: jobs -v\r",
+        "web: serve\u{a0}-p $PORT\nworker: jobs\u{202f}-v",
+    ] {
         assert_eq!(manifest(&[("Procfile", text)]), plain);
     }
 }
@@ -286,7 +333,10 @@ fn procfile_problems_get_notes() {
 
 #[test]
 fn thruster_is_left_out_unless_it_has_a_port() {
-    assert_output(&[("Procfile", "web: ./bin/thrust bin/start")], &[r#"["bin/start"]"#, "left thrust out"]);
+    assert_output(
+        &[("Procfile", "web: ./bin/thrust bin/start")],
+        &[r#"["bin/start"]"#, "left thrust out"],
+    );
     assert_output(&[("Procfile", "web: HTTP_PORT=$PORT thrust bin/start")], &["thrust bin/start"]);
     let dockerfile = ("Dockerfile", "FROM a\nEXPOSE 3000\nCMD [\"./bin/thrust\", \"bin/start\"]");
     assert_output(&rails_with(dockerfile), &["\ncommand = [\"bundle\""]);
@@ -301,16 +351,21 @@ fn next_pages_are_writable_only_in_an_image() {
 
 #[test]
 fn node_avoids_development_commands() {
-    let package = ("package.json", r#"{"scripts": {"start": "nest start", "start:prod": "node dist/a"}}"#);
+    let package =
+        ("package.json", r#"{"scripts": {"start": "nest start", "start:prod": "node dist/a"}}"#);
     assert_output(&[package], &[r#"["node", "dist/a"]"#]);
     assert_output(&[package, ("Dockerfile", "FROM nginx\nEXPOSE 80")], &["# Runs the image's CMD"]);
 }
 
 #[test]
 fn laravel_is_detected_despite_package_json() {
-    let files = [("artisan", ""), ("composer.json", "{}"), ("package.json", "{}"), ("app/Jobs/A.php", "")];
+    let files =
+        [("artisan", ""), ("composer.json", "{}"), ("package.json", "{}"), ("app/Jobs/A.php", "")];
     assert_eq!(detect(&files).kind, "Laravel");
-    assert_output(&files, &[r#""migrate", "--force"]"#, "--listen :$PORT", "queue:work", "the same user"]);
+    assert_output(
+        &files,
+        &[r#""migrate", "--force"]"#, "--listen :$PORT", "queue:work", "the same user"],
+    );
 }
 
 #[test]
@@ -322,7 +377,10 @@ fn rails_migrates_without_database_yml() {
 fn persistent_folders_get_a_warning() {
     let warning = "a persistent folder is not shared between hosts";
     assert_output(&rails_with(("config/storage.yml", "")), &[warning]);
-    assert_output(&rails_with(("config/database.yml", "database: storage/shop.sqlite3")), &[warning]);
+    assert_output(
+        &rails_with(("config/database.yml", "database: storage/shop.sqlite3")),
+        &[warning],
+    );
     assert_output(&[("Dockerfile", "FROM a\nVOLUME /uploads")], &[warning]);
     assert!(!output(&RAILS).contains(warning));
 }
@@ -387,8 +445,12 @@ fn volumes_with_data_become_persistent() {
 fn assets_key_is_set_only_for_supported_projects() {
     let rails = [RAILS[0], RAILS[1], ("Gemfile", "gem 'propshaft'"), ("app/assets/a.css", "")];
     assert_output(&rails, &[r#"assets = "public/assets""#]);
-    let laravel =
-        [("artisan", ""), ("composer.json", "{}"), ("vite.config.js", ""), ("package-lock.json", "")];
+    let laravel = [
+        ("artisan", ""),
+        ("composer.json", "{}"),
+        ("vite.config.js", ""),
+        ("package-lock.json", ""),
+    ];
     assert_output(&laravel, &[r#"assets = "public/build""#]);
     let next = [("package.json", r#"{"dependencies": {"next": "16"}}"#)];
     assert_output(&next, &["Serve static assets"]);
@@ -399,6 +461,7 @@ fn assets_key_is_set_only_for_supported_projects() {
 
 #[test]
 fn commands_do_not_repeat_the_entry_point() {
-    let files = [("Dockerfile", "FROM a\nENTRYPOINT [\"/server\"]"), ("Procfile", "worker: /server jobs")];
+    let files =
+        [("Dockerfile", "FROM a\nENTRYPOINT [\"/server\"]"), ("Procfile", "worker: /server jobs")];
     assert_output(&files, &[r#"command = ["jobs"]"#]);
 }

@@ -39,8 +39,8 @@ struct Source {
 
 struct Output<'a> {
     printer: &'a mut Printer,
-    /// The `--grep` pattern. The CLI applies it, so that it works with agents of any version, and sees secrets only in
-    /// their masked form.
+    /// The `--grep` pattern. The CLI applies it, so that it works with agents of any version, and
+    /// sees secrets only in their masked form.
     pattern: Option<Regex>,
     filters_by_time: bool,
     follows: bool,
@@ -74,7 +74,8 @@ impl<'a> Session<'a> {
     pub(super) async fn follow(&mut self, by_time: bool) -> Result<(), Failure> {
         self.output.follows = true;
         if self.sources.len() > 1 {
-            // Only finite streams can be merged in exact order, so print the existing lines before following.
+            // Only finite streams can be merged in exact order, so print the existing lines before
+            // following.
             self.print_existing(by_time).await?;
         }
         self.reopen(true);
@@ -126,8 +127,10 @@ impl<'a> Session<'a> {
             let Some(&(_, index)) = keys.first() else { break };
             let Some(mut batch) = heads[index].take() else { break };
             let next = keys.iter().nth(1);
-            let older =
-                batch.lines.iter().take_while(|line| next.is_none_or(|next| key(index, line.at_ms) < *next));
+            let older = batch
+                .lines
+                .iter()
+                .take_while(|line| next.is_none_or(|next| key(index, line.at_ms) < *next));
             let rest = batch.lines.split_off(older.count());
             output.printer.log_lines(&sources[index].service, &batch);
             heads[index] = if rest.is_empty() {

@@ -1,4 +1,5 @@
-//! `people join`: creates a person's key on their own machine, and saves the fleet of an invitation.
+//! `people join`: creates a person's key on their own machine, and saves the fleet of an
+//! invitation.
 
 use std::{
     fs::{self, DirBuilder},
@@ -26,8 +27,8 @@ use crate::{
     render::{Done, set_fleet_options, warn},
 };
 
-/// The file that stores a new private key until its invitation arrives. The key then moves to the fleet's credentials,
-/// so that the next `people join` generates a new key.
+/// The file that stores a new private key until its invitation arrives. The key then moves to the
+/// fleet's credentials, so that the next `people join` generates a new key.
 const PENDING_KEY: &str = "pending.key";
 
 pub(super) fn run(context: &mut Context, args: &Join) -> Result<u8, Failure> {
@@ -53,7 +54,11 @@ pub(super) fn run(context: &mut Context, args: &Join) -> Result<u8, Failure> {
 
 fn request(fleets: &Fleets) -> Result<Done, Failure> {
     let folder = fleets.credentials();
-    DirBuilder::new().recursive(true).mode(0o700).create(&folder).map_err(failed("create", &folder))?;
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(&folder)
+        .map_err(failed("create", &folder))?;
     let file = folder.join(PENDING_KEY);
     let key = PublicKey::of_key_file(&file).map_err(failed("create", &file))?;
     Ok(Done::plain("people join")
@@ -62,7 +67,8 @@ fn request(fleets: &Fleets) -> Result<Done, Failure> {
         .next("they send you a file, for `deployinator people join FILE`"))
 }
 
-/// Prompts for the path of the invitation, which saves the user from running `people join` a second time.
+/// Prompts for the path of the invitation, which saves the user from running `people join` a second
+/// time.
 fn ask_for_file() -> Option<PathBuf> {
     // If the prompt cannot be shown, the user has still seen the command above.
     let _ = write!(io::stderr(), "path of that file, or Enter to continue later: ");
@@ -107,9 +113,9 @@ fn accept(fleets: &Fleets, file: &Path, name: Option<&str>) -> Result<Done, Fail
     ];
     let write = |folder: &Path| {
         fs::create_dir_all(folder)?;
-        files
-            .iter()
-            .try_for_each(|(file, content, mode)| atomicfile::replace(&folder.join(file), content, *mode))
+        files.iter().try_for_each(|(file, content, mode)| {
+            atomicfile::replace(&folder.join(file), content, *mode)
+        })
     };
     write(draft.path()).map_err(failed("write", &root))?;
     let own_name = Credentials::open(draft.path())
@@ -122,7 +128,12 @@ fn accept(fleets: &Fleets, file: &Path, name: Option<&str>) -> Result<Done, Fail
     // Keep the addresses that the user has added, such as that of a tunnel.
     let mut agents = earlier.map(|it| it.agents).unwrap_or_default();
     agents.extend(
-        invitation.agents.iter().filter(|agent| !agents.contains(agent)).cloned().collect::<Vec<_>>(),
+        invitation
+            .agents
+            .iter()
+            .filter(|agent| !agents.contains(agent))
+            .cloned()
+            .collect::<Vec<_>>(),
     );
     fleets.add(name, &SavedFleet::new(agents, Some(folder.display().to_string())))?;
     if key_file.ends_with(PENDING_KEY) {
@@ -136,11 +147,15 @@ fn accept(fleets: &Fleets, file: &Path, name: Option<&str>) -> Result<Done, Fail
         .next("check your access and your role: `deployinator whoami`"))
 }
 
-/// The file with the private half of `public`: the pending key, or the key of a fleet whose certificate is being renewed.
+/// The file with the private half of `public`: the pending key, or the key of a fleet whose
+/// certificate is being renewed.
 fn find_key(fleets: &Fleets, public: PublicKey) -> Option<PathBuf> {
     let root = fleets.credentials();
-    let joined =
-        fs::read_dir(&root).into_iter().flatten().flatten().map(|entry| entry.path().join("tls.key"));
+    let joined = fs::read_dir(&root)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path().join("tls.key"));
     let mut files = [root.join(PENDING_KEY)].into_iter().chain(joined).filter(|file| file.exists());
     files.find(|file| PublicKey::of_key_file(file).is_ok_and(|key| key == public))
 }

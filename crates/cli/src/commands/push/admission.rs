@@ -1,7 +1,8 @@
-//! Checks that the fleet can read a release's `deployinator.toml`, and that the target services do not belong to
-//! another application.
+//! Checks that the fleet can read a release's `deployinator.toml`, and that the target services do
+//! not belong to another application.
 //!
-//! The fleet enforces both. Checking here saves the upload, and covers agents that are too old to explain a refusal.
+//! The fleet enforces both. Checking here saves the upload, and covers agents that are too old to
+//! explain a refusal.
 
 use std::path::Path;
 
@@ -31,7 +32,8 @@ pub(super) async fn check_local(
 ) -> Result<(), Failure> {
     let definition = application::definition_in(root).ok().flatten().unwrap_or_default();
     if definition.name.is_none() {
-        // An image may lack its project's `deployinator.toml`, so use the project in the current directory.
+        // An image may lack its project's `deployinator.toml`, so use the project in the current
+        // directory.
         application::check_named(client, services).await?;
     }
     let Some(key) = definition.newest_key() else { return Ok(()) };
@@ -44,10 +46,16 @@ pub(super) async fn check_local(
     for service in services {
         let owner: Option<ApplicationName> =
             application::owners(&status, service).last().and_then(|owner| owner.parse().ok());
-        if let Some(owner) = owner.filter(|owner| owner != name && Some(owner) != args.rename_from.as_ref()) {
-            let next = api::refusal::second_application_hint(service, owner.as_str(), name.as_str());
-            let refusal =
-                Rejection::OtherApplication { service: service.clone(), owner, application: name.clone() };
+        if let Some(owner) =
+            owner.filter(|owner| owner != name && Some(owner) != args.rename_from.as_ref())
+        {
+            let next =
+                api::refusal::second_application_hint(service, owner.as_str(), name.as_str());
+            let refusal = Rejection::OtherApplication {
+                service: service.clone(),
+                owner,
+                application: name.clone(),
+            };
             return Err(Failure::new(Exit::Rejected, format!("push: {refusal}"), Some(&next)));
         }
     }
@@ -59,8 +67,8 @@ fn too_new(key: NewKey) -> Failure {
     Failure::new(Exit::Rejected, key.refusal("upgrade all agents"), Some(next))
 }
 
-/// Rewrites an older agent's "unknown key" error as advice to upgrade, for releases that the CLI could not check
-/// locally. That error has no code, so this matches its text.
+/// Rewrites an older agent's "unknown key" error as advice to upgrade, for releases that the CLI
+/// could not check locally. That error has no code, so this matches its text.
 pub(super) fn explain_unknown_key(failure: Failure) -> Failure {
     let is_unknown = |key: &&NewKey| {
         let separator = if key.name() == key.path { ' ' } else { '.' };
@@ -72,8 +80,8 @@ pub(super) fn explain_unknown_key(failure: Failure) -> Failure {
     }
 }
 
-/// On a terminal, asks for confirmation before a release with an application name replaces a release without one.
-/// Returns the warnings that were shown.
+/// On a terminal, asks for confirmation before a release with an application name replaces a
+/// release without one. Returns the warnings that were shown.
 pub(super) async fn confirm_naming(
     client: &Client,
     services: &[ServiceName],
@@ -84,7 +92,9 @@ pub(super) async fn confirm_naming(
     }
     let status = client.status(None).await?;
     let is_unnamed = |name: &&ServiceName| {
-        status.service(name.as_str()).is_some_and(|it| it.completed.is_some() || it.active.is_some())
+        status
+            .service(name.as_str())
+            .is_some_and(|it| it.completed.is_some() || it.active.is_some())
             && application::owners(&status, name).is_empty()
     };
     let unnamed: Vec<&ServiceName> = services.iter().filter(is_unnamed).collect();
@@ -99,7 +109,8 @@ pub(super) async fn confirm_naming(
     let Some(name) = release.as_ref().and_then(Release::application) else { return Ok(Vec::new()) };
     let mut warnings = Vec::new();
     for service in unnamed {
-        let warning = Warning::FirstName { service: service.clone(), application: name.clone() }.to_string();
+        let warning =
+            Warning::FirstName { service: service.clone(), application: name.clone() }.to_string();
         render::warn(&warning);
         warnings.push(warning);
     }

@@ -1,4 +1,5 @@
-//! Finds the commit of a directory or file in a Git checkout. Returns none when in doubt, and never fails a push.
+//! Finds the commit of a directory or file in a Git checkout. Returns none when in doubt, and never
+//! fails a push.
 
 #[cfg(test)]
 pub(super) mod tests;
@@ -33,22 +34,28 @@ pub(super) async fn revision(source: &Source, exclude: &[String]) -> Option<Stri
     let head = git(&root, &["rev-parse", "--verify", "HEAD"]).await?;
     let shipped = shipped_files(source, exclude).await?;
     let tracked = list_files(&root, &["ls-files", "-z"]).await?;
-    let untracked = list_files(&root, &["ls-files", "-z", "--others", "--exclude-standard"]).await?;
+    let untracked =
+        list_files(&root, &["ls-files", "-z", "--others", "--exclude-standard"]).await?;
     // An untracked repository is listed as one directory.
-    let is_shipped =
-        |path: &PathBuf| shipped.range(path.clone()..).next().is_some_and(|(file, _)| file.starts_with(path));
+    let is_shipped = |path: &PathBuf| {
+        shipped.range(path.clone()..).next().is_some_and(|(file, _)| file.starts_with(path))
+    };
     let ships_untracked = untracked.iter().any(is_shipped);
     // A build folder may have a tracked placeholder, such as `.gitkeep`.
-    let is_visible =
-        |path: &&PathBuf| !path.file_name().unwrap_or_default().as_encoded_bytes().starts_with(b".");
+    let is_visible = |path: &&PathBuf| {
+        !path.file_name().unwrap_or_default().as_encoded_bytes().starts_with(b".")
+    };
     let has_new_files = if tracked.iter().filter(is_visible).any(is_shipped) {
         ships_untracked
     } else {
-        // No tracked file is shipped, so the source may be build output. It counts as such only if Git ignores it.
-        // A dotfiles repository in the home directory proves nothing, because it ignores whole unrelated projects.
-        let is_home = env::home_dir().and_then(|home| home.canonicalize().ok()).as_ref() == Some(&root);
+        // No tracked file is shipped, so the source may be build output. It counts as such only if
+        // Git ignores it. A dotfiles repository in the home directory proves nothing,
+        // because it ignores whole unrelated projects.
+        let is_home =
+            env::home_dir().and_then(|home| home.canonicalize().ok()).as_ref() == Some(&root);
         let built = *shipped.values().max()?;
-        let is_outdated = tracked.iter().filter_map(|path| modified(path)).any(|edited| edited > built);
+        let is_outdated =
+            tracked.iter().filter_map(|path| modified(path)).any(|edited| edited > built);
         if ships_untracked || is_home || is_outdated {
             return None;
         }
@@ -67,7 +74,10 @@ pub(super) async fn lacks_commit(folder: &Path, revision: &str) -> bool {
 }
 
 /// The absolute paths of the release's files, with their modification times.
-async fn shipped_files(source: &Source, exclude: &[String]) -> Option<BTreeMap<PathBuf, SystemTime>> {
+async fn shipped_files(
+    source: &Source,
+    exclude: &[String],
+) -> Option<BTreeMap<PathBuf, SystemTime>> {
     let root = source.path().to_owned();
     if source.kind == SourceKind::File {
         return Some([(root, modified(source.path())?)].into());
@@ -93,12 +103,20 @@ async fn git(folder: &Path, arguments: &[&str]) -> Option<String> {
     // On macOS, calling a Git that is not installed opens a dialog.
     folder.canonicalize().ok()?.ancestors().find(|parent| parent.join(".git").exists())?;
     let mut command = Command::new("git");
-    command.args(["--no-optional-locks", "-c", "core.fsmonitor="]).args(arguments).current_dir(folder);
+    command
+        .args(["--no-optional-locks", "-c", "core.fsmonitor="])
+        .args(arguments)
+        .current_dir(folder);
     // In a Git hook, these name the hook's repository.
     for name in ["GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "GIT_COMMON_DIR"] {
         command.env_remove(name);
     }
-    let output =
-        timeout(GIT_TIMEOUT, command.stdin(Stdio::null()).kill_on_drop(true).output()).await.ok()?.ok()?;
-    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim_end_matches('\n').to_owned())
+    let output = timeout(GIT_TIMEOUT, command.stdin(Stdio::null()).kill_on_drop(true).output())
+        .await
+        .ok()?
+        .ok()?;
+    output
+        .status
+        .success()
+        .then(|| String::from_utf8_lossy(&output.stdout).trim_end_matches('\n').to_owned())
 }

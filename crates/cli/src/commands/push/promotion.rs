@@ -29,7 +29,11 @@ pub(super) struct Promotion {
 }
 
 impl Promotion {
-    pub(super) async fn find(context: &Context, fleet: &str, named: &[ServiceName]) -> Result<Self, Failure> {
+    pub(super) async fn find(
+        context: &Context,
+        fleet: &str,
+        named: &[ServiceName],
+    ) -> Result<Self, Failure> {
         if named.iter().any(ServiceName::is_system) {
             return Err(Failure::new(
                 Exit::Usage,
@@ -67,20 +71,32 @@ impl Promotion {
             return Err(refusal(text, "promote one of them at a time, with --service"));
         }
         let history = client.history(&services[0], 0).await?.rollouts.into_iter();
-        let mut pushes =
-            history.filter(|rollout| rollout.target.as_ref().is_some_and(|it| it.id == releases[0].id));
+        let mut pushes = history
+            .filter(|rollout| rollout.target.as_ref().is_some_and(|it| it.id == releases[0].id));
         let mut provenance = pushes.find_map(|rollout| rollout.provenance).unwrap_or_default();
-        if let Some(git_rev) = status.service(services[0].as_str()).and_then(|it| it.git_rev.clone()) {
+        if let Some(git_rev) =
+            status.service(services[0].as_str()).and_then(|it| it.git_rev.clone())
+        {
             provenance.git_rev = git_rev;
         }
-        Ok(Self { fleet: fleet.to_owned(), release: releases[0].clone(), client, services, provenance })
+        Ok(Self {
+            fleet: fleet.to_owned(),
+            release: releases[0].clone(),
+            client,
+            services,
+            provenance,
+        })
     }
 
-    /// Downloads the release without verifying it. The destination fleet checks the files against the id when it
-    /// unpacks them.
+    /// Downloads the release without verifying it. The destination fleet checks the files against
+    /// the id when it unpacks them.
     pub(super) async fn download(&self, context: &mut Context) -> Result<Local, Failure> {
         let id: ReleaseId = self.release.id.parse().map_err(|error| lookup::invalid_id(&error))?;
-        context.printer.progress(&format!("downloading {} from fleet {}", short(id.as_str()), self.fleet));
+        context.printer.progress(&format!(
+            "downloading {} from fleet {}",
+            short(id.as_str()),
+            self.fleet
+        ));
         let download = self.client.download(&self.services[0], &id).await;
         let mut download = download.map_err(|error| in_fleet(&self.fleet, error.into()))?;
         let interrupted = |why| {
@@ -98,8 +114,8 @@ impl Promotion {
         Ok(Local::packed(id, parcel))
     }
 
-    /// Defaults the revision and the author to those recorded in the source fleet, because they describe the release.
-    /// The CI run is not inherited, because it describes this push.
+    /// Defaults the revision and the author to those recorded in the source fleet, because they
+    /// describe the release. The CI run is not inherited, because it describes this push.
     pub(super) fn inherit_provenance(&self, args: ProvenanceArgs) -> ProvenanceArgs {
         let inherited = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
         ProvenanceArgs {
@@ -111,17 +127,21 @@ impl Promotion {
     }
 }
 
-/// The release of the service's last completed rollout. Fails if a change to another release is unfinished.
+/// The release of the service's last completed rollout. Fails if a change to another release is
+/// unfinished.
 fn serving_release(service: &ServiceStatus) -> Result<&Release, Failure> {
     let name = &service.service;
     let release = service.completed.as_ref();
-    let release = release
-        .ok_or_else(|| refusal(format!("{name} has no completed release"), "deploy one there first"))?;
-    let mut included = service.hosts.iter().filter(|host| host.excluded.is_none() && host.parked.is_none());
+    let release = release.ok_or_else(|| {
+        refusal(format!("{name} has no completed release"), "deploy one there first")
+    })?;
+    let mut included =
+        service.hosts.iter().filter(|host| host.excluded.is_none() && host.parked.is_none());
     let is_other = |other: Option<&Release>| other.is_some_and(|other| other.id != release.id);
     let is_mixed = included.any(|host| is_other(host.current.as_ref()));
     if is_mixed || service.active.as_ref().is_some_and(|active| is_other(active.target.as_ref())) {
-        let text = format!("{name} has no single serving release, because a rollout has not finished");
+        let text =
+            format!("{name} has no single serving release, because a rollout has not finished");
         return Err(refusal(text, "let it complete there, or roll it back, and push again"));
     }
     Ok(release)

@@ -1,4 +1,5 @@
-//! Collects the provenance of a release from the options, the CI environment, an image's label and the checkout.
+//! Collects the provenance of a release from the options, the CI environment, an image's label and
+//! the checkout.
 
 use std::path::Path;
 
@@ -11,7 +12,10 @@ use crate::{args::ProvenanceArgs, render};
 const LIMIT_BYTES: usize = 512;
 
 /// Options take precedence over the environment.
-pub(super) fn resolve(args: ProvenanceArgs, environment: impl Fn(&str) -> Option<String>) -> Provenance {
+pub(super) fn resolve(
+    args: ProvenanceArgs,
+    environment: impl Fn(&str) -> Option<String>,
+) -> Provenance {
     let variable = |name: &str| one_line(&environment(name)?);
     let first = |names: [&str; 3]| names.into_iter().find_map(variable);
     let github = || {
@@ -19,7 +23,8 @@ pub(super) fn resolve(args: ProvenanceArgs, environment: impl Fn(&str) -> Option
         let repository = variable("GITHUB_REPOSITORY")?;
         Some(format!("{server}/{repository}/actions/runs/{}", variable("GITHUB_RUN_ID")?))
     };
-    let run = || github().or_else(|| variable("CI_JOB_URL")).or_else(|| variable("BUILDKITE_BUILD_URL"));
+    let run =
+        || github().or_else(|| variable("CI_JOB_URL")).or_else(|| variable("BUILDKITE_BUILD_URL"));
     let rev = || first(["GITHUB_SHA", "CI_COMMIT_SHA", "BUILDKITE_COMMIT"]);
     let author = || first(["GITHUB_ACTOR", "GITLAB_USER_LOGIN", "BUILDKITE_BUILD_AUTHOR"]);
     Provenance {
@@ -29,8 +34,12 @@ pub(super) fn resolve(args: ProvenanceArgs, environment: impl Fn(&str) -> Option
     }
 }
 
-/// Detects the Git revision if neither the options nor CI provide it. `checked_out` is the local checkout's revision.
-pub(super) async fn detect_revision(delivery: &Delivery, checked_out: Option<String>) -> Option<String> {
+/// Detects the Git revision if neither the options nor CI provide it. `checked_out` is the local
+/// checkout's revision.
+pub(super) async fn detect_revision(
+    delivery: &Delivery,
+    checked_out: Option<String>,
+) -> Option<String> {
     match (delivery, delivery.image()) {
         // The hosts' copy may be another build.
         (Delivery::NotUploaded { .. }, _) => None,
@@ -39,12 +48,12 @@ pub(super) async fn detect_revision(delivery: &Delivery, checked_out: Option<Str
     }
 }
 
-/// Warns if the image's label names another commit than CI does. A CI job may deploy an image that was built from an
-/// earlier commit, or from another repository.
+/// Warns if the image's label names another commit than CI does. A CI job may deploy an image that
+/// was built from an earlier commit, or from another repository.
 pub(super) fn warn_if_label_differs(delivery: &Delivery, ci_revision: &str) {
     let label = delivery.image().and_then(|image| one_line(image.revision()?.trim()));
-    if let Some(label) =
-        label.filter(|label| !ci_revision.starts_with(label.as_str()) && !label.starts_with(ci_revision))
+    if let Some(label) = label
+        .filter(|label| !ci_revision.starts_with(label.as_str()) && !label.starts_with(ci_revision))
     {
         render::warn(&format!(
             "this push records CI's commit {ci_revision}, but the image's label names {label}. To choose, pass --git-rev"
@@ -52,12 +61,15 @@ pub(super) fn warn_if_label_differs(delivery: &Delivery, ci_revision: &str) {
     }
 }
 
-/// Reads the commit from an image's label. If the project builds images, the commit must be in its checkout,
-/// because the label may be inherited from a base image.
+/// Reads the commit from an image's label. If the project builds images, the commit must be in its
+/// checkout, because the label may be inherited from a base image.
 async fn from_label(label: &str, project: &Path) -> Option<String> {
     let label = one_line(label.trim())?;
-    let builds_images = ["Dockerfile", "Containerfile"].iter().any(|name| project.join(name).exists());
-    if builds_images && checkout::lacks_commit(project, label.trim_end_matches(Provenance::DIRTY)).await {
+    let builds_images =
+        ["Dockerfile", "Containerfile"].iter().any(|name| project.join(name).exists());
+    if builds_images
+        && checkout::lacks_commit(project, label.trim_end_matches(Provenance::DIRTY)).await
+    {
         render::warn(&format!(
             "the image's label names commit {label}, which is not in this checkout and may be that of a base image. \
              To record a commit, pass --git-rev"
@@ -98,10 +110,17 @@ mod tests {
         let run = "https://github.com/acme/web/actions/runs/77";
         assert_eq!(provenance([None; 3], &github), ["1a2b", run, "ann"]);
         assert_eq!(provenance([Some("x"), Some(""), Some("bob")], &github), ["x", "", "bob"]);
-        let gitlab =
-            [("CI_COMMIT_SHA", "3c4d"), ("CI_JOB_URL", "https://gitlab/1"), ("GITLAB_USER_LOGIN", "")];
+        let gitlab = [
+            ("CI_COMMIT_SHA", "3c4d"),
+            ("CI_JOB_URL", "https://gitlab/1"),
+            ("GITLAB_USER_LOGIN", ""),
+        ];
         assert_eq!(provenance([None; 3], &gitlab), ["3c4d", "https://gitlab/1", ""]);
-        assert_eq!(provenance([None; 3], &github[..3]), ["1a2b", "", ""], "an incomplete URL is ignored");
+        assert_eq!(
+            provenance([None; 3], &github[..3]),
+            ["1a2b", "", ""],
+            "an incomplete URL is ignored"
+        );
         assert_eq!(provenance([None; 3], &[]), ["", "", ""]);
     }
 
@@ -118,7 +137,8 @@ mod tests {
     #[test]
     fn detected_values_are_truncated() {
         let long = "ä".repeat(400);
-        let [rev, _, author] = provenance([None; 3], &[("GITHUB_SHA", &long), ("GITHUB_ACTOR", "a\nb")]);
+        let [rev, _, author] =
+            provenance([None; 3], &[("GITHUB_SHA", &long), ("GITHUB_ACTOR", "a\nb")]);
         assert_eq!((rev.len(), author.as_str()), (512, "ab"));
     }
 }

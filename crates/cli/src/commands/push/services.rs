@@ -1,4 +1,5 @@
-//! Chooses the services of a push: the named ones, those that the release defines, or the fleet's only one.
+//! Chooses the services of a push: the named ones, those that the release defines, or the fleet's
+//! only one.
 
 use std::path::Path;
 
@@ -42,7 +43,9 @@ pub(super) async fn choose(
     let status = context.client.status(None).await?;
     if defined.is_empty() && status.services.len() > 1 {
         defined = match origin {
-            Origin::Fleet(promotion) => return application::with_hosts(&promotion.services, &status),
+            Origin::Fleet(promotion) => {
+                return application::with_hosts(&promotion.services, &status);
+            }
             Origin::Argument { source, opened } => {
                 in_archive_or_cache(context, args, &status, source, opened).await?
             }
@@ -64,10 +67,15 @@ pub(super) async fn choose(
         return Ok(services);
     }
     fleet_level::check_at_least(LEVEL_4, &status, "a release that defines its services")?;
-    if named.is_empty() { application::with_hosts(&defined, &status) } else { lookup::distinct(named) }
+    if named.is_empty() {
+        application::with_hosts(&defined, &status)
+    } else {
+        lookup::distinct(named)
+    }
 }
 
-/// The services that the release at `path` defines. Reports an invalid definition before anything is uploaded.
+/// The services that the release at `path` defines. Reports an invalid definition before anything
+/// is uploaded.
 fn in_directory(path: &str) -> Result<Vec<ServiceName>, Failure> {
     let root = Path::new(path);
     let is_readable = root.join(manifest::FILE).metadata().is_ok() && root.read_dir().is_ok();
@@ -89,13 +97,15 @@ async fn in_archive_or_cache(
 ) -> Result<Vec<ServiceName>, Failure> {
     if matches!(source.kind, SourceKind::File | SourceKind::Image(_)) {
         let local = opened.insert(image::open(&context.client, source, args).await?);
-        return local.unpacked().map_or(Ok(Vec::new()), |root| in_directory(&root.to_string_lossy()));
+        return local
+            .unpacked()
+            .map_or(Ok(Vec::new()), |root| in_directory(&root.to_string_lossy()));
     }
     if source.path().exists() || status.fleet_level < LEVEL_4 {
         return Ok(Vec::new());
     }
-    // Only an agent can read the release, so ask for a push preview. A preview needs a service: try each, until one
-    // accepts this caller and source.
+    // Only an agent can read the release, so ask for a push preview. A preview needs a service: try
+    // each, until one accepts this caller and source.
     let mut refusal = None;
     for service in status.services.iter().filter_map(|it| it.service.parse::<ServiceName>().ok()) {
         let preview = async {
@@ -112,7 +122,11 @@ async fn in_archive_or_cache(
         };
         match preview.await {
             Ok(preview) => {
-                return Ok(preview.release.as_ref().map(application::defined_by).unwrap_or_default());
+                return Ok(preview
+                    .release
+                    .as_ref()
+                    .map(application::defined_by)
+                    .unwrap_or_default());
             }
             Err(failure) => refusal = refusal.or(Some(failure)),
         }

@@ -1,4 +1,5 @@
-//! The SSH steps of `remove`, in a fleet that `setup` created: updates configuration files, Caddy sites and accounts.
+//! The SSH steps of `remove`, in a fleet that `setup` created: updates configuration files, Caddy
+//! sites and accounts.
 
 use std::collections::BTreeSet;
 
@@ -41,26 +42,33 @@ pub(super) struct ManagedHosts {
 
 impl ManagedHosts {
     /// Plans and checks the hosts' new files. `None` unless this machine has the fleet's folder.
-    pub(super) async fn inspect(context: &Context, plan: &Plan<'_>) -> Result<Option<Self>, Failure> {
+    pub(super) async fn inspect(
+        context: &Context,
+        plan: &Plan<'_>,
+    ) -> Result<Option<Self>, Failure> {
         if session::folder_of(&context.options).is_none() {
             return Ok(None);
         }
-        let session = session::existing(context, &plan.args.ssh, "otherwise edit the hosts' files").await?;
+        let session =
+            session::existing(context, &plan.args.ssh, "otherwise edit the hosts' files").await?;
         session.require_cluster()?;
-        // Inspect all hosts, not only the selected ones, because any host may run Caddy for the service.
+        // Inspect all hosts, not only the selected ones, because any host may run Caddy for the
+        // service.
         let mut hosts = session.select(&[])?;
         let sites = hosts.iter().flat_map(|host| host.facts.caddy.sites());
         let sites = sites.filter(|site| plan.has_service(site.service.as_str()));
         let sites: BTreeSet<_> = sites.map(|site| (site.service, join(&site.domains))).collect();
         // An interrupted run may have deleted the site's file without reloading Caddy.
-        let reloads_caddy = !sites.is_empty() || hosts.iter().any(|host| host.facts.caddy.is_reload_due);
+        let reloads_caddy =
+            !sites.is_empty() || hosts.iter().any(|host| host.facts.caddy.is_reload_due);
         for host in &hosts {
             if host.facts.caddy.sites().any(|site| plan.has_service(site.service.as_str())) {
                 reload::warn(&session, host);
             }
         }
-        let is_lost =
-            |service: &ServiceName| plan.has_service(service.as_str()) && plan.leaves_fleet(service);
+        let is_lost = |service: &ServiceName| {
+            plan.has_service(service.as_str()) && plan.leaves_fleet(service)
+        };
         let hosts_losing_caddy = hosts
             .iter()
             .filter(|host| host.facts.caddy.is_uninstalled_with(is_lost))
@@ -75,7 +83,9 @@ impl ManagedHosts {
     pub(super) fn effects(&self, plan: &Plan<'_>) -> Vec<String> {
         let lost = self.sites.iter().filter(|(service, _)| plan.leaves_fleet(service));
         let mut effects: Vec<String> = lost
-            .map(|(_, domains)| format!("Caddy stops serving {domains}, and its access log is deleted"))
+            .map(|(_, domains)| {
+                format!("Caddy stops serving {domains}, and its access log is deleted")
+            })
             .collect();
         if self.reloads_caddy {
             effects.push("Caddy reloads, which closes the WebSockets of all its sites".to_owned());
@@ -91,15 +101,18 @@ impl ManagedHosts {
                 match edit.after.0.get(file) {
                     None => effects.push(format!("{name}: {file} is deleted")),
                     Some(after) if after != before => {
-                        effects
-                            .push(format!("{name}: {file} loses the service's settings, and its comments"));
+                        effects.push(format!(
+                            "{name}: {file} loses the service's settings, and its comments"
+                        ));
                     }
                     Some(_) => (),
                 }
             }
             let accounts = unused_accounts(edit, plan).filter(|_| plan.args.delete_data);
             effects.extend(
-                accounts.map(|account| format!("{name}: the account {account} is deleted, with its home")),
+                accounts.map(|account| {
+                    format!("{name}: the account {account} is deleted, with its home")
+                }),
             );
         }
         effects
@@ -117,12 +130,19 @@ impl ManagedHosts {
             plan.args.services.iter().filter(|it| plan.leaves_fleet(it)).cloned().collect();
         for service in leaving.iter().filter(|it| plan.status.service(it.as_str()).is_some()) {
             self.session.progress(&format!("stopping {service}"));
-            let request = ServiceRequest { service: service.to_string(), by: Some(by.clone().into()) };
+            let request =
+                ServiceRequest { service: service.to_string(), by: Some(by.clone().into()) };
             context.client.operate(Operation::Stop(request)).await?;
-            wait::wait_for_service(context, service.clone(), &WaitFor { wait: true, timeout }, Goal::Out)
-                .await?;
+            wait::wait_for_service(
+                context,
+                service.clone(),
+                &WaitFor { wait: true, timeout },
+                Goal::Out,
+            )
+            .await?;
         }
-        // Go host by host, because a drained host holds a slot until the service is out of its configuration.
+        // Go host by host, because a drained host holds a slot until the service is out of its
+        // configuration.
         for edit in &mut self.edits {
             let host = edit.host.name();
             let mut declared = declared_on(&host, plan, &plan.status);
@@ -141,25 +161,33 @@ impl ManagedHosts {
                 service: service.to_string(),
                 why: "waiting for its agent to load the new files".to_owned(),
             };
-            let loading =
-                |status: &_| Ok(declared_on(&host, plan, status).into_iter().map(pending).collect());
+            let loading = |status: &_| {
+                Ok(declared_on(&host, plan, status).into_iter().map(pending).collect())
+            };
             wait::until(context, host.as_str(), timeout, loading).await?;
         }
         if self.reloads_caddy {
-            let updated = provision::setup::update_without(&mut self.session, Some(leaving), &by.name).await;
+            let updated =
+                provision::setup::update_without(&mut self.session, Some(leaving), &by.name).await;
             updated.map_err(|failure| Failure { next: None, ..failure })?;
         }
         Ok(())
     }
 
-    /// Deletes unused accounts, and returns a line for each account or path that is kept. An account that still owns
-    /// files is kept, because a new account could otherwise inherit them with its user id.
-    pub(super) fn remove_accounts(&self, plan: &Plan<'_>, kept: &[Removal]) -> Result<Vec<String>, Failure> {
+    /// Deletes unused accounts, and returns a line for each account or path that is kept. An
+    /// account that still owns files is kept, because a new account could otherwise inherit
+    /// them with its user id.
+    pub(super) fn remove_accounts(
+        &self,
+        plan: &Plan<'_>,
+        kept: &[Removal],
+    ) -> Result<Vec<String>, Failure> {
         let mut lines = Vec::new();
         for edit in &self.edits {
             let name = edit.host.name();
             for account in unused_accounts(edit, plan) {
-                let has_files = kept.iter().any(|it| it.host == name.as_str() && it.service == account);
+                let has_files =
+                    kept.iter().any(|it| it.host == name.as_str() && it.service == account);
                 if has_files || !plan.args.delete_data {
                     lines.push(format!("{name} keeps the account {account} and its home"));
                     continue;
@@ -180,7 +208,8 @@ fn without_services(host: Host, plan: &Plan<'_>) -> Result<Edit, Failure> {
     let files = host.facts.files.clone();
     let others = files.services().into_iter().filter(|name| !plan.has_service(name));
     let others: Vec<ServiceName> = others.filter_map(|name| name.parse().ok()).collect();
-    let next = "first change the settings that refer to the service: `deployinator hosts configure FILE`";
+    let next =
+        "first change the settings that refer to the service: `deployinator hosts configure FILE`";
     Edit::new(host, files.with_only(&others), None)
         .map_err(|failure| Failure { next: Some(next.to_owned()), ..failure })
 }

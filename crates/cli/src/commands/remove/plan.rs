@@ -32,7 +32,11 @@ pub(super) struct Plan<'a> {
 impl<'a> Plan<'a> {
     pub(super) async fn make(context: &Context, args: &'a Remove) -> Result<Self, Failure> {
         if args.services.iter().any(ServiceName::is_system) {
-            return Err(Failure::new(Exit::Usage, "@system cannot be removed", Some("name only services")));
+            return Err(Failure::new(
+                Exit::Usage,
+                "@system cannot be removed",
+                Some("name only services"),
+            ));
         }
         let status = context.client.status(None).await?;
         check_quorum(&status, "remove")?;
@@ -48,8 +52,8 @@ impl<'a> Plan<'a> {
                 plan.check_idle(name, service)?;
                 effects.extend(plan.effects_of(name, service));
             } else if let Err(unknown) = context.client.status(Some(name)).await {
-                // The fleet normally remembers a removed service. If the Raft log was lost, the only trace of the
-                // service is a host's notice about its leftovers.
+                // The fleet normally remembers a removed service. If the Raft log was lost, the
+                // only trace of the service is a host's notice about its leftovers.
                 if !plan.has_notice(&plan.status, name) {
                     let next = Some("list the services: `deployinator status`".to_owned());
                     return Err(Failure { next, ..unknown.into() });
@@ -113,12 +117,14 @@ impl<'a> Plan<'a> {
         status: &'s StatusResponse,
     ) -> impl Iterator<Item = (&'s ServiceName, &'s HostStatus)> {
         self.args.services.iter().flat_map(move |name| {
-            let hosts = status.service(name.as_str()).into_iter().flat_map(|service| &service.hosts);
+            let hosts =
+                status.service(name.as_str()).into_iter().flat_map(|service| &service.hosts);
             hosts.filter(move |it| self.has_host(&it.host)).map(move |host| (name, host))
         })
     }
 
-    /// Fails if a selected host still declares a service. Used if this machine does not manage the hosts' files.
+    /// Fails if a selected host still declares a service. Used if this machine does not manage the
+    /// hosts' files.
     pub(super) fn check_undeclared(&self) -> Result<(), Failure> {
         let Some((service, first)) = self.declarations(&self.status).next() else { return Ok(()) };
         let hosts = self.declarations(&self.status).filter(|(name, _)| *name == service);
@@ -128,7 +134,9 @@ impl<'a> Plan<'a> {
         );
         let stop = match self.leaves_fleet(service) {
             true => format!("`deployinator stop {service} --reason WHY --wait`"),
-            false => format!("`deployinator hosts drain {} --service {service} --wait`", first.host),
+            false => {
+                format!("`deployinator hosts drain {} --service {service} --wait`", first.host)
+            }
         };
         let next = format!(
             "run {stop}, delete the service from the hosts' files or your NixOS or Terraform \
@@ -137,15 +145,21 @@ impl<'a> Plan<'a> {
         Err(Failure::new(Exit::Rejected, text, Some(&next)))
     }
 
-    /// Checks early that the caller is an admin. The fleet would check that only after the services have stopped.
+    /// Checks early that the caller is an admin. The fleet would check that only after the services
+    /// have stopped.
     async fn check_role(&self, context: &Context) -> Result<(), Failure> {
         let me = context.client.who_am_i().await?;
-        let covers = |name: &ServiceName| me.services.is_empty() || me.services.contains(&name.to_string());
+        let covers =
+            |name: &ServiceName| me.services.is_empty() || me.services.contains(&name.to_string());
         if me.role == Role::Admin.as_str() && self.args.services.iter().all(covers) {
             return Ok(());
         }
         let text = format!("the role admin is required to remove {}", join(&self.args.services));
-        Err(Failure::new(Exit::Rejected, text, Some("ask an admin; `deployinator whoami` shows your role")))
+        Err(Failure::new(
+            Exit::Rejected,
+            text,
+            Some("ask an admin; `deployinator whoami` shows your role"),
+        ))
     }
 
     async fn check_hosts(&self, context: &Context) -> Result<(), Failure> {
@@ -188,12 +202,18 @@ impl<'a> Plan<'a> {
                 ),
             ),
             (None, Some(lock)) => (
-                format!("{name} cannot be removed while {} runs on {}", lock.program_name(), lock.host),
+                format!(
+                    "{name} cannot be removed while {} runs on {}",
+                    lock.program_name(),
+                    lock.host
+                ),
                 format!("wait until it has ended: `deployinator status {name}`"),
             ),
             (None, None) if has_pending_contract && self.leaves_fleet(name) => (
                 Rejection::RemovalBeforeContract { service: name.clone() }.to_string(),
-                format!("keep {name} on a host until that has run; see `deployinator schema show {name}`"),
+                format!(
+                    "keep {name} on a host until that has run; see `deployinator schema show {name}`"
+                ),
             ),
             (None, None) => match service.job_locks().find(|(_, lock)| self.has_host(&lock.host)) {
                 Some((job, lock)) => (
@@ -216,7 +236,9 @@ impl<'a> Plan<'a> {
             ));
         } else {
             effects.push(format!("{name} stays on {}", join(remaining.iter().map(|it| &it.host))));
-            if service.completed.is_some() && remaining.iter().all(|it| it.current != service.completed) {
+            if service.completed.is_some()
+                && remaining.iter().all(|it| it.current != service.completed)
+            {
                 effects.push(
                     "none of those hosts runs its current release yet, so you may have to push it again"
                         .into(),
@@ -228,20 +250,28 @@ impl<'a> Plan<'a> {
             && !(remaining.is_empty() && database.partners.is_empty())
         {
             effects.push(
-                "migrations get no backup afterwards, unless a remaining host has before_migrate".into(),
+                "migrations get no backup afterwards, unless a remaining host has before_migrate"
+                    .into(),
             );
         }
         if self.args.delete_data && !service.migrations.is_empty() {
-            effects.push(format!("if you add {name} again, only a changed release runs its migration again"));
+            effects.push(format!(
+                "if you add {name} again, only a changed release runs its migration again"
+            ));
         }
         effects
     }
 
     fn lost_secrets(&self, secrets: &ServiceSecrets) -> Option<String> {
-        let has_copy = secrets.hosts.iter().any(|it| it.complete && !it.silent && !self.has_host(&it.host));
+        let has_copy =
+            secrets.hosts.iter().any(|it| it.complete && !it.silent && !self.has_host(&it.host));
         let names: BTreeSet<&String> = secrets.secrets.iter().map(|secret| &secret.name).collect();
         (!has_copy && !names.is_empty()).then(|| {
-            format!("this deletes the last copy of the secrets of {}: {}", secrets.service, join(names))
+            format!(
+                "this deletes the last copy of the secrets of {}: {}",
+                secrets.service,
+                join(names)
+            )
         })
     }
 }

@@ -1,23 +1,23 @@
 //! `rollback` for fleets below level 4, which lack the `Revert` API call.
 //!
-//! The CLI rebuilds each service's state from its status and history, and runs the fleet's planning code on it. It then
-//! sends the plan as a `Rollback` call, or as a push whose reason marks it as a rollback. A quarantine may need a
-//! second request.
+//! The CLI rebuilds each service's state from its status and history, and runs the fleet's planning
+//! code on it. It then sends the plan as a `Rollback` call, or as a push whose reason marks it as a
+//! rollback. A quarantine may need a second request.
 
 use std::sync::Arc;
 
 use api::{
     ClientError, Exit, refusal,
     v1::{
-        self, GatePoint, GateState, MigrationWord, PushRequest, PushResponse, RevertAction, RevertPlan,
-        RevertRequest, RevertResponse, RolloutWord,
+        self, GatePoint, GateState, MigrationWord, PushRequest, PushResponse, RevertAction,
+        RevertPlan, RevertRequest, RevertResponse, RolloutWord,
     },
 };
 use model::{
     Release, Role, RolloutId, ServiceName,
     fleet::{
-        Downtime, Gating, Halt, HaltedPhase, MigrationState, Migrations, Operator, Outcome, Provenance,
-        Quarantine, Revert, RevertInput, Rollout, RolloutKind, RolloutPhase, Service,
+        Downtime, Gating, Halt, HaltedPhase, MigrationState, Migrations, Operator, Outcome,
+        Provenance, Quarantine, Revert, RevertInput, Rollout, RolloutKind, RolloutPhase, Service,
     },
     policy::MigratePer,
     system::Reboot,
@@ -34,7 +34,10 @@ use crate::{
     render,
 };
 
-pub(super) fn plan(snapshot: &Snapshot, request: &RevertRequest) -> Result<Vec<RevertPlan>, Failure> {
+pub(super) fn plan(
+    snapshot: &Snapshot,
+    request: &RevertRequest,
+) -> Result<Vec<RevertPlan>, Failure> {
     if request.quarantine {
         fleet_level::check(&snapshot.status, "--quarantine")?;
     }
@@ -44,11 +47,15 @@ pub(super) fn plan(snapshot: &Snapshot, request: &RevertRequest) -> Result<Vec<R
     let first = &snapshot.services[0].0;
     let absent = v1::ServiceStatus::default();
     let status = |name: &ServiceName| snapshot.status.service(name.as_str()).unwrap_or(&absent);
-    let services: Vec<_> =
-        snapshot.services.iter().map(|(name, history)| (name, service(status(name), history))).collect();
-    let inputs: Vec<_> = services.iter().map(|(name, service)| input(name, service, status(name))).collect();
-    let request =
-        Revert::try_from(request).map_err(|error| Failure::new(Exit::Rejected, error.to_string(), None))?;
+    let services: Vec<_> = snapshot
+        .services
+        .iter()
+        .map(|(name, history)| (name, service(status(name), history)))
+        .collect();
+    let inputs: Vec<_> =
+        services.iter().map(|(name, service)| input(name, service, status(name))).collect();
+    let request = Revert::try_from(request)
+        .map_err(|error| Failure::new(Exit::Rejected, error.to_string(), None))?;
     let plans = request.plan(&inputs).map_err(|why| Failure {
         exit: Exit::Rejected,
         text: format!("roll back {first}: {why}"),
@@ -66,11 +73,13 @@ pub(super) async fn send(
     if request.quarantine {
         check_may_quarantine(context).await?;
     }
-    let mut moving: Vec<_> = plans.iter().filter(|plan| plan.action() != RevertAction::Nothing).collect();
-    // The first service is the one that is followed. Aborting a rollout that has changed no host starts no rollback
-    // to follow, so sort such services last.
+    let mut moving: Vec<_> =
+        plans.iter().filter(|plan| plan.action() != RevertAction::Nothing).collect();
+    // The first service is the one that is followed. Aborting a rollout that has changed no host
+    // starts no rollback to follow, so sort such services last.
     moving.sort_by_key(|plan| {
-        plan.action() == RevertAction::Abort && active(snapshot, plan).is_some_and(|active| active.waves == 0)
+        plan.action() == RevertAction::Abort
+            && active(snapshot, plan).is_some_and(|active| active.waves == 0)
     });
     let services: Vec<String> = moving.iter().map(|plan| plan.service.clone()).collect();
     let Some(first) = moving.first() else {
@@ -92,7 +101,10 @@ pub(super) async fn send(
             if moving.len() > 1 || !is_default(snapshot, first) =>
         {
             let why = if by.reason.is_empty() { String::new() } else { format!(": {}", by.reason) };
-            let by = Operator { reason: format!("{}{}{why}", Operator::LEGACY_ROLLBACK_PREFIX, to.id), ..by };
+            let by = Operator {
+                reason: format!("{}{}{why}", Operator::LEGACY_ROLLBACK_PREFIX, to.id),
+                ..by
+            };
             let request = PushRequest {
                 service: first.service.clone(),
                 also: services[1..].to_vec(),
@@ -118,18 +130,24 @@ fn active<'a>(snapshot: &'a Snapshot, plan: &RevertPlan) -> Option<&'a v1::Rollo
 /// Whether the call `Rollback` would choose the plan's target.
 fn is_default(snapshot: &Snapshot, plan: &RevertPlan) -> bool {
     let history = snapshot.services.iter().find(|(name, _)| name.as_str() == plan.service);
-    snapshot.status.service(&plan.service).zip(history).is_some_and(|(service_status, (_, history))| {
-        service_status.active.is_none()
-            && service(service_status, history).legacy_rollback_target().map(|to| to.id.as_str())
-                == plan.to.as_ref().map(|to| &*to.id)
-    })
+    snapshot.status.service(&plan.service).zip(history).is_some_and(
+        |(service_status, (_, history))| {
+            service_status.active.is_none()
+                && service(service_status, history)
+                    .legacy_rollback_target()
+                    .map(|to| to.id.as_str())
+                    == plan.to.as_ref().map(|to| &*to.id)
+        },
+    )
 }
 
 /// Whether the call `RollbackAndQuarantine` does all that is planned.
 fn is_atomic(snapshot: &Snapshot, plans: &[RevertPlan]) -> bool {
     let [plan @ RevertPlan { quarantine: Some(bad), .. }] = plans else { return false };
-    let completed =
-        snapshot.status.service(&plan.service).and_then(|service_status| service_status.completed.as_ref());
+    let completed = snapshot
+        .status
+        .service(&plan.service)
+        .and_then(|service_status| service_status.completed.as_ref());
     match plan.action() {
         RevertAction::Abort => active(snapshot, plan).is_some_and(|active| active.waves > 0),
         _ => is_default(snapshot, plan) && completed.is_some_and(|current| current.id == *bad),
@@ -142,8 +160,8 @@ pub(super) fn quarantines_afterwards(snapshot: &Snapshot, plans: &[RevertPlan]) 
         && !is_atomic(snapshot, plans)
 }
 
-/// Checks the caller's role in advance. A deployer may roll back but not quarantine, so the fleet would otherwise
-/// perform the rollback and then refuse the quarantine.
+/// Checks the caller's role in advance. A deployer may roll back but not quarantine, so the fleet
+/// would otherwise perform the rollback and then refuse the quarantine.
 async fn check_may_quarantine(context: &Context) -> Result<(), Failure> {
     let caller = context.client.who_am_i().await?;
     if [Role::Operator, Role::Admin].iter().any(|role| role.as_str() == caller.role) {
@@ -198,20 +216,22 @@ pub(super) async fn finish_quarantine(
     Ok(code)
 }
 
-/// Pushes a release by id. Agents of 0.1.0 do not accept ids, so this falls back to the release's original source,
-/// provided that its content is unchanged.
+/// Pushes a release by id. Agents of 0.1.0 do not accept ids, so this falls back to the release's
+/// original source, provided that its content is unchanged.
 async fn push(
     context: &Context,
     push: PushRequest,
     v1::Release { id, source, .. }: &v1::Release,
 ) -> Result<PushResponse, Failure> {
     match context.client.push(push.clone()).await {
-        // An old agent treats the id as a path, and prefixes its error with it. Any other rejection is final.
+        // An old agent treats the id as a path, and prefixes its error with it. Any other rejection
+        // is final.
         Err(ClientError::Refused { reason, .. }) if reason.starts_with(&format!("{id}: ")) => (),
         result => return Ok(result?),
     }
     let push = PushRequest { source: source.clone(), ..push };
-    let action = format!("roll back {} to {id}: the agent can only find it by its source", push.service);
+    let action =
+        format!("roll back {} to {id}: the agent can only find it by its source", push.service);
     let found = context.client.preview_push(push.clone()).await.map_err(|error| {
         let Failure { exit, text, next } = error.into();
         Failure { exit, text: format!("{action}: {text}"), next }
@@ -230,7 +250,8 @@ async fn push(
 
 /// Whether the rollout is a push that is not marked as a rollback.
 pub(super) fn is_push(wire: &v1::Rollout) -> bool {
-    wire.kind() == v1::RolloutKind::Push && rollout(wire).is_none_or(|rollout| !rollout.is_rollback())
+    wire.kind() == v1::RolloutKind::Push
+        && rollout(wire).is_none_or(|rollout| !rollout.is_rollback())
 }
 
 fn input<'a>(
@@ -238,21 +259,27 @@ fn input<'a>(
     service: &'a Service,
     service_status: &v1::ServiceStatus,
 ) -> RevertInput<'a> {
-    let hosts = service_status.hosts.iter().filter(|host| host.parked.is_none() && host.excluded.is_none());
-    let running =
-        hosts.flat_map(|host| host.current.iter().chain(host.change.iter().flat_map(|change| &change.to)));
+    let hosts =
+        service_status.hosts.iter().filter(|host| host.parked.is_none() && host.excluded.is_none());
+    let running = hosts.flat_map(|host| {
+        host.current.iter().chain(host.change.iter().flat_map(|change| &change.to))
+    });
     let (is_gated, is_held) = service_status.active.as_ref().map_or((false, false), |active| {
         let holds = || service_status.holds.iter().filter(|hold| hold.rollout == Some(active.id));
         let is_at_gate = holds().any(|hold| hold.gate.is_some() && hold.name != "alarm_watch");
-        // A closed gate has no hold yet while hosts fetch the release, or just after a leader change.
+        // A closed gate has no hold yet while hosts fetch the release, or just after a leader
+        // change.
         let will_hold = |gate: &v1::GateStatus| {
             matches!(gate.at(), GatePoint::Start | GatePoint::Unspecified)
                 && matches!(gate.state(), GateState::Closed | GateState::Firing)
         };
-        // A staging rollout has the hold `other_service` only if that other service waits at a gate.
+        // A staging rollout has the hold `other_service` only if that other service waits at a
+        // gate.
         let is_before_gate = active.phase_kind() == RolloutWord::Staging
-            && (active.gates.iter().any(will_hold) || holds().any(|hold| hold.name == "other_service"));
-        let is_untouched = active.waves == 0 && !active.downtime.is_some_and(|downtime| downtime.stopped);
+            && (active.gates.iter().any(will_hold)
+                || holds().any(|hold| hold.name == "other_service"));
+        let is_untouched =
+            active.waves == 0 && !active.downtime.is_some_and(|downtime| downtime.stopped);
         (is_at_gate || !active.gates.is_empty(), is_untouched && (is_at_gate || is_before_gate))
     });
     RevertInput {
@@ -267,9 +294,14 @@ fn input<'a>(
 /// Rebuilds the parts of a service's state that a plan depends on.
 fn service(service_status: &v1::ServiceStatus, history: &v1::HistoryResponse) -> Service {
     let id = |open: &Option<v1::Rollout>| open.as_ref().map(|rollout| RolloutId(rollout.id));
-    let rollouts =
-        history.rollouts.iter().chain(&service_status.active).chain(&service_status.next).filter_map(rollout);
-    let quarantined = service_status.quarantine.iter().filter_map(|entry| entry.release.parse().ok());
+    let rollouts = history
+        .rollouts
+        .iter()
+        .chain(&service_status.active)
+        .chain(&service_status.next)
+        .filter_map(rollout);
+    let quarantined =
+        service_status.quarantine.iter().filter_map(|entry| entry.release.parse().ok());
     let mut service = Service {
         rollouts: rollouts.map(|rollout| (rollout.id, Arc::new(rollout))).collect(),
         active: id(&service_status.active),
@@ -284,13 +316,17 @@ fn service(service_status: &v1::ServiceStatus, history: &v1::HistoryResponse) ->
     if let Some(database) = &service_status.database {
         (service.database.floor.generation, service.database.floor.backup) =
             (database.floor, database.floor_backup.clone());
-        service.database.partners = database.partners.iter().filter_map(|name| name.parse().ok()).collect();
+        service.database.partners =
+            database.partners.iter().filter_map(|name| name.parse().ok()).collect();
     }
-    service.completed.extend(service.rollouts.values().next().and_then(|oldest| oldest.before.clone()));
+    service
+        .completed
+        .extend(service.rollouts.values().next().and_then(|oldest| oldest.before.clone()));
     for rollout in service.rollouts.values() {
         for release in rollout.target.iter().chain(&rollout.before) {
             service.migrations.extend(
-                migration(service_status, release).map(|record| (release.id.clone(), Arc::new(record))),
+                migration(service_status, release)
+                    .map(|record| (release.id.clone(), Arc::new(record))),
             );
         }
     }

@@ -28,7 +28,8 @@ use crate::{
     render,
 };
 
-/// How long to wait for the fleet to record a result that the CLI has already received from the host.
+/// How long to wait for the fleet to record a result that the CLI has already received from the
+/// host.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) async fn run(context: &mut Context, job: &JobName, args: &Run) -> Result<u8, Failure> {
@@ -53,7 +54,8 @@ pub(super) async fn run(context: &mut Context, job: &JobName, args: &Run) -> Res
     }
 }
 
-/// Adds advice to a refusal. The refusal has no error code, so this matches its text, which is fixed per fleet level.
+/// Adds advice to a refusal. The refusal has no error code, so this matches its text, which is
+/// fixed per fleet level.
 async fn explain_refusal(
     client: &Client,
     service: &ServiceName,
@@ -68,11 +70,14 @@ async fn explain_refusal(
             "{host} cannot run the job {job}: it is not a host of {service}, is out of service, \
              lacks the release, or has jobs = false"
         );
-        let next = format!("omit --host, or choose another host from `deployinator status {service}`");
+        let next =
+            format!("omit --host, or choose another host from `deployinator status {service}`");
         return Failure::new(Exit::Rejected, text, Some(&next));
     }
     let status = client.status(Some(service)).await.ok();
-    let lock = status.as_ref().and_then(|it| it.service(service.as_str())?.job(job.as_str())?.lock.as_ref());
+    let lock = status
+        .as_ref()
+        .and_then(|it| it.service(service.as_str())?.job(job.as_str())?.lock.as_ref());
     let next = match lock.filter(|lock| lock.started) {
         Some(lock) => {
             format!("follow it: `deployinator runs logs {} --service {service} --follow`", lock.run)
@@ -82,7 +87,11 @@ async fn explain_refusal(
     Failure::new(Exit::Rejected, text, Some(&next))
 }
 
-async fn find_service(context: &Context, job: &JobName, args: &Run) -> Result<ServiceName, Failure> {
+async fn find_service(
+    context: &Context,
+    job: &JobName,
+    args: &Run,
+) -> Result<ServiceName, Failure> {
     let named = args.service_arg.name();
     let mut status = context.client.status(named.as_ref()).await?;
     check_quorum(&status, "run a job")?;
@@ -101,7 +110,8 @@ async fn find_service(context: &Context, job: &JobName, args: &Run) -> Result<Se
     owners.pop().ok_or_else(|| {
         let known = join(status.services.iter().flat_map(|it| &it.jobs).map(|it| &it.job));
         let known = if known.is_empty() { known } else { format!("; the jobs are: {known}") };
-        let next = format!("check the name and the service, or push a release that has [job.{job}]");
+        let next =
+            format!("check the name and the service, or push a release that has [job.{job}]");
         Failure::new(Exit::Rejected, format!("no job {job} is deployed{known}"), Some(&next))
     })
 }
@@ -137,10 +147,15 @@ impl GrantedRun<'_> {
                 let _ = timeout(REPORT_TIMEOUT, self.wait_for(|_| false)).await;
                 run_console::exit_code(&status)
             }
-            Err(failure) if detach || failure.exit == Exit::Failed => Err(self
-                .unfinished_error(Exit::Unavailable, &format!("{}; the job may be running", failure.text))),
+            Err(failure) if detach || failure.exit == Exit::Failed => Err(self.unfinished_error(
+                Exit::Unavailable,
+                &format!("{}; the job may be running", failure.text),
+            )),
             Err(failure) => {
-                render::warn(&format!("{}; waiting for the job's result without its output", failure.text));
+                render::warn(&format!(
+                    "{}; waiting for the job's result without its output",
+                    failure.text
+                ));
                 self.fleet_result().await
             }
         }
@@ -150,21 +165,27 @@ impl GrantedRun<'_> {
     async fn find_on_host(&self) -> Result<Option<(Client, v1::RunStatus)>, Failure> {
         let mut hosts = Hosts::new(&self.client, &self.service).await?;
         let host = hosts.client(run_hosts::host_of(&self.id)?).await?;
-        let runs = host.list_runs(v1::ListRunsRequest { service: self.service.to_string() }).await?;
+        let runs =
+            host.list_runs(v1::ListRunsRequest { service: self.service.to_string() }).await?;
         Ok(runs.into_iter().find(|it| it.run == self.id).map(|status| (host, status)))
     }
 
     async fn print_output(&self, host: &Client) -> Result<v1::RunStatus, Failure> {
-        let request =
-            v1::ReadRunRequest { service: self.service.to_string(), run: self.id.clone(), follow: true };
+        let request = v1::ReadRunRequest {
+            service: self.service.to_string(),
+            run: self.id.clone(),
+            follow: true,
+        };
         run_console::print_until_closed(&mut host.read_run(request).await?, &self.service).await
     }
 
-    /// Waits for the result in the fleet's status, which records whether the command failed, but not its exit code.
+    /// Waits for the result in the fleet's status, which records whether the command failed, but
+    /// not its exit code.
     async fn fleet_result(&self) -> Result<u8, Failure> {
         let service = self.wait_for(|_| false).await?;
         let Some(result) = self.result(&service) else {
-            return Err(self.unfinished_error(Exit::Unavailable, "the fleet no longer has the run's result"));
+            return Err(self
+                .unfinished_error(Exit::Unavailable, "the fleet no longer has the run's result"));
         };
         let exit = match result.outcome() {
             JobOutcome::Succeeded => return Ok(0),
@@ -179,8 +200,12 @@ impl GrantedRun<'_> {
         ))
     }
 
-    /// Polls until the run's lock meets the condition, or is gone. Fails if the command will never start.
-    async fn wait_for(&self, condition: fn(&v1::JobLock) -> bool) -> Result<v1::ServiceStatus, Failure> {
+    /// Polls until the run's lock meets the condition, or is gone. Fails if the command will never
+    /// start.
+    async fn wait_for(
+        &self,
+        condition: fn(&v1::JobLock) -> bool,
+    ) -> Result<v1::ServiceStatus, Failure> {
         let mut last_contact = Instant::now();
         while last_contact.elapsed() < OUTAGE_TIMEOUT {
             let status = match self.client.status(Some(&self.service)).await {

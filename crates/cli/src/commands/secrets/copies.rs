@@ -10,13 +10,14 @@ use super::describe;
 use crate::{commands::Context, failure::Failure};
 
 const REQUIRED_COPIES: usize = 3;
-/// The maximum number of hosts to try, because this machine may be unable to reach most of them. The other hosts
-/// fetch the values from the hosts that were reached.
+/// The maximum number of hosts to try, because this machine may be unable to reach most of them.
+/// The other hosts fetch the values from the hosts that were reached.
 const MAX_TRIED: usize = 12;
 const WAIT_LIMIT: Duration = Duration::from_secs(45);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// [`REQUIRED_COPIES`], or fewer if the service has fewer granted hosts that are neither silent nor excluded.
+/// [`REQUIRED_COPIES`], or fewer if the service has fewer granted hosts that are neither silent nor
+/// excluded.
 fn required_copies(secrets: &v1::ServiceSecrets) -> usize {
     secrets
         .hosts
@@ -26,8 +27,8 @@ fn required_copies(secrets: &v1::ServiceSecrets) -> usize {
         .clamp(1, REQUIRED_COPIES)
 }
 
-/// Sends the values directly to granted hosts, and returns whether enough hosts have stored them. Fails if no host has
-/// stored them, or if a host refuses them.
+/// Sends the values directly to granted hosts, and returns whether enough hosts have stored them.
+/// Fails if no host has stored them, or if a host refuses them.
 pub(super) async fn send(
     context: &Context,
     service: &ServiceName,
@@ -37,8 +38,10 @@ pub(super) async fn send(
     let connected = context.client.who_am_i().await?.answered_by;
     let mut hosts: Vec<&v1::SecretHost> = secrets.hosts.iter().filter(|it| it.granted).collect();
     hosts.sort_by_key(|it| (it.silent, it.excluded, it.host != connected));
-    let mut hosts =
-        hosts.into_iter().filter_map(|it| it.host.parse().ok().zip(it.address.parse().ok())).take(MAX_TRIED);
+    let mut hosts = hosts
+        .into_iter()
+        .filter_map(|it| it.host.parse().ok().zip(it.address.parse().ok()))
+        .take(MAX_TRIED);
     let mut copies = 0;
     let mut failure = None;
     loop {
@@ -52,7 +55,9 @@ pub(super) async fn send(
         for result in join_all(calls).await {
             match result.ok_or_else(needs_tls)? {
                 Ok(()) => copies += 1,
-                Err(error @ api::ClientError::Refused { .. }) => return Err(unchanged(error.into())),
+                Err(error @ api::ClientError::Refused { .. }) => {
+                    return Err(unchanged(error.into()));
+                }
                 Err(error) => failure = failure.or(Some(error)),
             }
         }
@@ -96,13 +101,17 @@ pub(super) async fn wait(context: &mut Context, service: &ServiceName) -> Result
     let began = Instant::now();
     loop {
         let secrets = describe(context, service).await.unwrap_or_default();
-        if required_copies(&secrets) <= secrets.hosts.iter().filter(|it| it.complete && !it.silent).count() {
+        if required_copies(&secrets)
+            <= secrets.hosts.iter().filter(|it| it.complete && !it.silent).count()
+        {
             return Ok(());
         }
         if began.elapsed() > WAIT_LIMIT {
-            let text = format!("the change was accepted, but too few hosts of {service} have the values");
-            let next =
-                format!("keep your copy, and see why: `deployinator secrets list --service {service}`");
+            let text =
+                format!("the change was accepted, but too few hosts of {service} have the values");
+            let next = format!(
+                "keep your copy, and see why: `deployinator secrets list --service {service}`"
+            );
             return Err(Failure::new(Exit::Unavailable, text, Some(&next)));
         }
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -1,6 +1,7 @@
 //! Parses `.env` files, and JSON exports. No message quotes the input, apart from valid names.
 //!
-//! The usual library is not used, because it expands `$` in passwords, and its errors contain the whole line.
+//! The usual library is not used, because it expands `$` in passwords, and its errors contain the
+//! whole line.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -61,7 +62,9 @@ pub(super) fn parse(text: &str) -> Result<Parsed, String> {
         return parse_json(text);
     }
     if text.trim_start().starts_with("===") {
-        return Err("line 1: this is a listing; use `heroku config --json` or `dokku config:export`".into());
+        return Err(
+            "line 1: this is a listing; use `heroku config --json` or `dokku config:export`".into(),
+        );
     }
     let text = text.replace("\r\n", "\n");
     let mut parsed = Parsed::default();
@@ -87,7 +90,9 @@ pub(super) fn parse(text: &str) -> Result<Parsed, String> {
                 variable(rest, &mut notes).map_err(|problem| format!("line {line}: {problem}"))?;
             notes.extend(parsed.values.insert(name.to_owned(), value).map(|_| Note::Repeated));
             parsed.is_ambiguous |= notes.iter().any(|note| note.is_ambiguous());
-            parsed.warnings.extend(notes.iter().map(|note| format!("line {line}: {name} {}", note.text())));
+            parsed
+                .warnings
+                .extend(notes.iter().map(|note| format!("line {line}: {name} {}", note.text())));
             rest = after;
         }
         rest = rest.trim_start();
@@ -111,20 +116,29 @@ fn split_line(text: &str) -> (&str, &str) {
 }
 
 /// Returns the name, the value, and the text after the variable's last line.
-fn variable<'t>(text: &'t str, notes: &mut BTreeSet<Note>) -> Result<(&'t str, String, &'t str), String> {
+fn variable<'t>(
+    text: &'t str,
+    notes: &mut BTreeSet<Note>,
+) -> Result<(&'t str, String, &'t str), String> {
     let (name, _) = split_line(text)
         .0
         .split_once('=')
         .ok_or("it has no `=`. Write NAME=VALUE, and put a value of several lines in quotes")?;
     let raw = &text[name.len() + 1..];
-    let name = name.strip_prefix("export").filter(|it| it.starts_with([' ', '\t'])).unwrap_or(name).trim();
-    // The last line of unquoted base64 looks like `NAME=`. Accepting it would leak a part of the secret, because
-    // variable names are not kept secret.
-    let is_random =
-        name.len() >= 12 && !name.contains('_') && name != name.to_uppercase() && name != name.to_lowercase();
+    let name =
+        name.strip_prefix("export").filter(|it| it.starts_with([' ', '\t'])).unwrap_or(name).trim();
+    // The last line of unquoted base64 looks like `NAME=`. Accepting it would leak a part of the
+    // secret, because variable names are not kept secret.
+    let is_random = name.len() >= 12
+        && !name.contains('_')
+        && name != name.to_uppercase()
+        && name != name.to_lowercase();
     let value = split_line(raw).0.trim();
     if value == "=" || (value.is_empty() && is_random) {
-        return Err("it looks like the end of a base64 value. Put a value of several lines in quotes".into());
+        return Err(
+            "it looks like the end of a base64 value. Put a value of several lines in quotes"
+                .into(),
+        );
     }
     secrets::check_name(name)?;
     let start = raw.trim_start_matches([' ', '\t']);
@@ -136,7 +150,9 @@ fn variable<'t>(text: &'t str, notes: &mut BTreeSet<Note>) -> Result<(&'t str, S
             let (line, rest) = split_line(raw);
             let comment = [" #", "\t#"].into_iter().filter_map(|mark| line.find(mark)).min();
             let value = line[..comment.unwrap_or(line.len())].trim();
-            if comment.is_some_and(|at| value.contains(['"', '\'']) || !line[at + 2..].starts_with(' ')) {
+            if comment
+                .is_some_and(|at| value.contains(['"', '\'']) || !line[at + 2..].starts_with(' '))
+            {
                 notes.insert(Note::Comment);
             }
             if value.match_indices('$').any(|(at, _)| is_expansion(&value[at + 1..])) {
@@ -146,7 +162,9 @@ fn variable<'t>(text: &'t str, notes: &mut BTreeSet<Note>) -> Result<(&'t str, S
         }
     };
     secrets::check_value(name, &value)?;
-    if notes.contains(&Note::Reference) && [format!("${name}"), format!("${{{name}}}")].contains(&value) {
+    if notes.contains(&Note::Reference)
+        && [format!("${name}"), format!("${{{name}}}")].contains(&value)
+    {
         return Err(format!(
             "{name} only refers to the variable of that name, and nothing is expanded. Write the value itself, as `kamal \
              secrets print` does; or, if the text is the value, put it in single quotes"
@@ -163,7 +181,8 @@ fn is_expansion(after: &str) -> bool {
     after.starts_with(|next: char| next.is_ascii_alphabetic() || "_{($".contains(next))
 }
 
-/// Returns the text after the current line, provided that the rest of the line is blank or a comment.
+/// Returns the text after the current line, provided that the rest of the line is blank or a
+/// comment.
 fn next_lines(text: &str) -> Option<&str> {
     let (after, rest) = split_line(text);
     (after.trim().is_empty() || after.trim_start().starts_with('#')).then_some(rest)
@@ -187,7 +206,8 @@ fn quoted<'t>(
                 value.push('\'');
                 characters = rest.chars();
             }
-            // In Compose's 'it\'s', the backslash escapes the quote. In 'C:\' it does not, because the line ends there.
+            // In Compose's 'it\'s', the backslash escapes the quote. In 'C:\' it does not, because
+            // the line ends there.
             ('\'', '\'') if value.ends_with('\\') && next_lines(rest).is_none() => {
                 value.pop();
                 value.push('\'');
@@ -232,7 +252,8 @@ mod tests {
     fn parses_common_dotenv_syntax() {
         let text = "# keys\r\n\r\nexport A = one two # note\r\nB='x\r\n$y\\n' # note\r\nC=\"p\\nq\\\"\\\\d\"\r\nD=\r\nE=a#b$1==\r\nexported=`'\"`\nF= # none";
         let parsed = parse(text).unwrap();
-        let values: Vec<_> = parsed.values.iter().map(|(name, value)| format!("{name}:{value}")).collect();
+        let values: Vec<_> =
+            parsed.values.iter().map(|(name, value)| format!("{name}:{value}")).collect();
         assert_eq!(
             values,
             ["A:one two", "B:x\n$y\\n", "C:p\nq\"\\d", "D:", "E:a#b$1==", "F:", "exported:'\""]

@@ -15,15 +15,20 @@ use crate::{
     render::{self, Done},
 };
 
-/// If the service does not use secrets yet, grants them to its current hosts. Returns its secret names and grants.
+/// If the service does not use secrets yet, grants them to its current hosts. Returns its secret
+/// names and grants.
 pub(super) async fn grant_first_hosts(
     context: &mut Context,
     service: &ServiceName,
     by: Option<v1::Operator>,
 ) -> Result<v1::ServiceSecrets, Failure> {
     let secrets = describe(context, service).await?;
-    let hosts: Vec<String> =
-        secrets.hosts.iter().filter(|it| !it.granted && !it.excluded).map(|it| it.host.clone()).collect();
+    let hosts: Vec<String> = secrets
+        .hosts
+        .iter()
+        .filter(|it| !it.granted && !it.excluded)
+        .map(|it| it.host.clone())
+        .collect();
     if hosts.is_empty() {
         return Ok(secrets);
     }
@@ -42,14 +47,15 @@ pub(super) async fn grant_first_hosts(
         ..Default::default()
     };
     context.client.operate(Operation::GrantSecrets(request)).await?;
-    context
-        .printer
-        .notice(&format!("these hosts may now have the secrets of {service}: {}", hosts.join(", ")));
+    context.printer.notice(&format!(
+        "these hosts may now have the secrets of {service}: {}",
+        hosts.join(", ")
+    ));
     describe(context, service).await
 }
 
-/// Before a service's first secret in a fleet whose hosts get replaced, asks whether future hosts may have its secrets. In a
-/// script it warns instead.
+/// Before a service's first secret in a fleet whose hosts get replaced, asks whether future hosts
+/// may have its secrets. In a script it warns instead.
 pub(super) async fn offer_future_hosts(
     context: &mut Context,
     services: &[ServiceName],
@@ -94,7 +100,11 @@ pub(super) async fn offer_future_hosts(
     Ok(())
 }
 
-pub(super) async fn change(context: &mut Context, args: SecretsGrant, revoke: bool) -> Result<u8, Failure> {
+pub(super) async fn change(
+    context: &mut Context,
+    args: SecretsGrant,
+    revoke: bool,
+) -> Result<u8, Failure> {
     let SecretsGrant { hosts, future_hosts, target } = args;
     let names = services(context, target.of, true).await?;
     let by = operator(target.by);
@@ -102,11 +112,17 @@ pub(super) async fn change(context: &mut Context, args: SecretsGrant, revoke: bo
     for name in &names {
         secrets.push(describe(context, name).await?);
     }
-    let runs =
-        |service: &v1::ServiceSecrets, host: &HostId| service.hosts.iter().any(|it| it.host == host.as_str());
-    if let Some(host) = hosts.iter().find(|host| !secrets.iter().any(|service| runs(service, host))) {
+    let runs = |service: &v1::ServiceSecrets, host: &HostId| {
+        service.hosts.iter().any(|it| it.host == host.as_str())
+    };
+    if let Some(host) = hosts.iter().find(|host| !secrets.iter().any(|service| runs(service, host)))
+    {
         let text = format!("{host} is not a host of {}", list(&names));
-        return Err(Failure::new(Exit::Rejected, text, Some("list the hosts: `deployinator hosts list`")));
+        return Err(Failure::new(
+            Exit::Rejected,
+            text,
+            Some("list the hosts: `deployinator hosts list`"),
+        ));
     }
     let mut lines = Vec::new();
     let mut revision = Revision::default();
@@ -116,8 +132,12 @@ pub(super) async fn change(context: &mut Context, args: SecretsGrant, revoke: bo
         if service_hosts.is_empty() && !future_hosts {
             continue;
         }
-        let grantees =
-            list(service_hosts.iter().map(String::as_str).chain(future_hosts.then_some("all future hosts")));
+        let grantees = list(
+            service_hosts
+                .iter()
+                .map(String::as_str)
+                .chain(future_hosts.then_some("all future hosts")),
+        );
         let request = v1::GrantSecretsRequest {
             service: service.service.clone(),
             by: Some(by.clone().into()),
@@ -135,8 +155,11 @@ pub(super) async fn change(context: &mut Context, args: SecretsGrant, revoke: bo
     if revoke {
         // An interrupted `setup` must not make these grants later.
         if session::folder_of(&context.options).is_some()
-            && let Ok(mut setup) =
-                LocalState::open(connection::saved_fleets()?, context.options.fleet.as_deref(), false)
+            && let Ok(mut setup) = LocalState::open(
+                connection::saved_fleets()?,
+                context.options.fleet.as_deref(),
+                false,
+            )
         {
             setup
                 .record
@@ -145,15 +168,17 @@ pub(super) async fn change(context: &mut Context, args: SecretsGrant, revoke: bo
             setup.save()?;
         }
         lines.extend(hosts.iter().flat_map(|host| to_rotate(&secrets, host)));
-        lines.extend(
-            hosts
-                .first()
-                .map(|_| "rollouts wait for a host without a grant, until you exclude or remove it".into()),
-        );
+        lines.extend(hosts.first().map(|_| {
+            "rollouts wait for a host without a grant, until you exclude or remove it".into()
+        }));
     } else if future_hosts {
         lines.push("any host of the fleet can now get them by declaring the service".into());
     }
-    let done = Done::for_services(if revoke { "secrets revoke" } else { "secrets grant" }, names, revision);
+    let done = Done::for_services(
+        if revoke { "secrets revoke" } else { "secrets grant" },
+        names,
+        revision,
+    );
     context.printer.done(&lines.into_iter().fold(done, Done::line));
     Ok(Exit::Done.code())
 }

@@ -22,9 +22,9 @@ const CTRL_D: u8 = 4;
 const CTRL_U: u8 = 21;
 
 fn value_in_arguments() -> Failure {
-    let text = "a value cannot be an argument, because shell histories and process lists show those";
-    let next =
-        "give only the name, and type the value at the prompt or pipe it in. Name a service with --service";
+    let text =
+        "a value cannot be an argument, because shell histories and process lists show those";
+    let next = "give only the name, and type the value at the prompt or pipe it in. Name a service with --service";
     Failure::new(Exit::Usage, text, Some(next))
 }
 
@@ -63,9 +63,14 @@ pub(super) fn file(path: &Path) -> Result<BTreeMap<String, String>, Failure> {
     if !path.exists() && path.to_string_lossy().contains('=') {
         return Err(value_in_arguments());
     }
-    let source = if input::is_stdin(path) { "standard input".to_owned() } else { path.display().to_string() };
+    let source = if input::is_stdin(path) {
+        "standard input".to_owned()
+    } else {
+        path.display().to_string()
+    };
     if input::is_stdin(path) && io::stdin().is_terminal() {
-        let next = "name a file, or pipe one in. To type one value: `deployinator secrets set NAME`";
+        let next =
+            "name a file, or pipe one in. To type one value: `deployinator secrets set NAME`";
         return Err(Failure::new(Exit::Usage, "secrets import: there is no input", Some(next)));
     }
     let failed = |why: String| {
@@ -80,8 +85,8 @@ pub(super) fn file(path: &Path) -> Result<BTreeMap<String, String>, Failure> {
         return Err(failed("it has no NAME=VALUE line".into()));
     }
     parsed.warnings.iter().for_each(|warning| render::warn(&format!("{source}: {warning}")));
-    let has_user =
-        confirm::may_ask() || (input::is_stdin(path) && confirm::has_terminal() && !confirm::is_ci());
+    let has_user = confirm::may_ask()
+        || (input::is_stdin(path) && confirm::has_terminal() && !confirm::is_ci());
     if parsed.is_ambiguous && has_user {
         confirm::prompt("secrets import")?;
     }
@@ -112,7 +117,8 @@ fn prompt(name: &str) -> Result<String, Failure> {
     let guard = TerminalGuard(termios::tcgetattr(io::stdin()).map_err(terminal_error)?);
     let mut raw = guard.0.clone();
     raw.local_modes.remove(LocalModes::ECHO | LocalModes::ICANON | LocalModes::ISIG);
-    (raw.special_codes[SpecialCodeIndex::VMIN], raw.special_codes[SpecialCodeIndex::VTIME]) = (1, 0);
+    (raw.special_codes[SpecialCodeIndex::VMIN], raw.special_codes[SpecialCodeIndex::VTIME]) =
+        (1, 0);
     termios::tcsetattr(io::stdin(), OptionalActions::Flush, &raw).map_err(terminal_error)?;
     let _ = write!(io::stderr(), "value of {name} (hidden): ");
     let read = || {
@@ -132,9 +138,14 @@ fn prompt(name: &str) -> Result<String, Failure> {
         }
     }
     // Further lines of a paste arrive within 0.1 s.
-    (raw.special_codes[SpecialCodeIndex::VMIN], raw.special_codes[SpecialCodeIndex::VTIME]) = (0, 1);
+    (raw.special_codes[SpecialCodeIndex::VMIN], raw.special_codes[SpecialCodeIndex::VTIME]) =
+        (0, 1);
     termios::tcsetattr(io::stdin(), OptionalActions::Now, &raw).map_err(terminal_error)?;
-    if std::iter::from_fn(|| read().ok().flatten()).filter(|byte| !byte.is_ascii_whitespace()).count() > 0 {
+    if std::iter::from_fn(|| read().ok().flatten())
+        .filter(|byte| !byte.is_ascii_whitespace())
+        .count()
+        > 0
+    {
         return Err(failed(Exit::Rejected, "the prompt takes only one line"));
     }
     String::from_utf8(line).map_err(|_| failed(Exit::Rejected, "it is not UTF-8"))

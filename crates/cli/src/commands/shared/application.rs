@@ -1,5 +1,6 @@
-//! Chooses the services of a command: the named ones, else those of `./deployinator.toml`, else the fleet's only one.
-//! In the folder of a named application, the services of other applications are refused.
+//! Chooses the services of a command: the named ones, else those of `./deployinator.toml`, else the
+//! fleet's only one. In the folder of a named application, the services of other applications are
+//! refused.
 
 use std::{fs, path::Path};
 
@@ -21,8 +22,8 @@ impl Context {
         self.services_where(named, |_| true).await
     }
 
-    /// Like [`Self::services`], but leaves out the project's services to which the command does not apply. If it applies
-    /// to none, this returns the first, so that the command can say why.
+    /// Like [`Self::services`], but leaves out the project's services to which the command does not
+    /// apply. If it applies to none, this returns the first, so that the command can say why.
     pub(crate) async fn services_where(
         &self,
         named: impl IntoIterator<Item = ServiceName>,
@@ -66,14 +67,16 @@ impl Context {
         self.service_where(named, |service| {
             let is_chosen = applies(service) && !covered.contains(&service.service);
             if is_chosen {
-                covered.extend(service.database.iter().flat_map(|database| database.partners.clone()));
+                covered
+                    .extend(service.database.iter().flat_map(|database| database.partners.clone()));
             }
             is_chosen
         })
         .await
     }
 
-    /// Like [`Self::services`], but prefers the services that were deployed together to those in `deployinator.toml`.
+    /// Like [`Self::services`], but prefers the services that were deployed together to those in
+    /// `deployinator.toml`.
     pub(crate) async fn services_to_roll_back(
         &self,
         named: Vec<ServiceName>,
@@ -100,8 +103,8 @@ impl Context {
 
 pub(crate) fn default_services(status: &StatusResponse) -> Result<Vec<ServiceName>, Failure> {
     let only = lookup::only_service(status);
-    // Before 0.5.0, most commands ignored `deployinator.toml`. In a fleet with one service they still do, unless the
-    // file sets `name`.
+    // Before 0.5.0, most commands ignored `deployinator.toml`. In a fleet with one service they
+    // still do, unless the file sets `name`.
     if only.is_ok() && project_name().is_none() {
         return Ok(vec![only?]);
     }
@@ -113,12 +116,16 @@ pub(crate) fn default_services(status: &StatusResponse) -> Result<Vec<ServiceNam
 pub(crate) fn project_services() -> Result<Vec<ServiceName>, Failure> {
     defined_in(Path::new(".")).map_err(|error| {
         let text = format!("{}: {}", manifest::FILE, error.problem);
-        Failure::new(Exit::Rejected, text, Some("correct the file, or name the services with --service"))
+        Failure::new(
+            Exit::Rejected,
+            text,
+            Some("correct the file, or name the services with --service"),
+        )
     })
 }
 
-/// The application name in `./deployinator.toml`. Parses leniently, so that a mistake elsewhere in the file does not
-/// switch off [`check_owner`].
+/// The application name in `./deployinator.toml`. Parses leniently, so that a mistake elsewhere in
+/// the file does not switch off [`check_owner`].
 fn project_name() -> Option<String> {
     let text = fs::read_to_string(manifest::FILE).ok()?;
     let (document, errors) = toml::de::DeTable::parse_recoverable(&text);
@@ -138,19 +145,32 @@ pub(crate) fn owners<'a>(status: &'a StatusResponse, name: &ServiceName) -> Vec<
     let releases = service.into_iter().flat_map(|service| &service.completed).chain(targets);
     let removals = status.removals.iter().filter(|removal| removal.service == name.as_str());
     let data_owners = removals.filter_map(|removal| removal.application.as_deref());
-    data_owners.chain(releases.filter_map(|release| release.definition.as_ref()?.name.as_deref())).collect()
+    data_owners
+        .chain(releases.filter_map(|release| release.definition.as_ref()?.name.as_deref()))
+        .collect()
 }
 
 /// Refuses services that belong to another application than the one in the current directory.
-pub(crate) fn check_owner(status: &StatusResponse, services: &[ServiceName]) -> Result<(), Failure> {
+pub(crate) fn check_owner(
+    status: &StatusResponse,
+    services: &[ServiceName],
+) -> Result<(), Failure> {
     let Some(application) = project_name() else { return Ok(()) };
     for service in services {
         let owners = owners(status, service);
-        let Some(owner) = owners.last().filter(|_| !owners.contains(&application.as_str())) else { continue };
-        let text = format!("{service} belongs to the application {owner}, but this folder has {application}");
-        let mut next = format!("if you mean {owner}, run this in its folder, or outside any project");
+        let Some(owner) = owners.last().filter(|_| !owners.contains(&application.as_str())) else {
+            continue;
+        };
+        let text = format!(
+            "{service} belongs to the application {owner}, but this folder has {application}"
+        );
+        let mut next =
+            format!("if you mean {owner}, run this in its folder, or outside any project");
         if project_services().unwrap_or_default().contains(service) {
-            next = format!("{next}; {}", api::refusal::second_application_hint(service, owner, &application));
+            next = format!(
+                "{next}; {}",
+                api::refusal::second_application_hint(service, owner, &application)
+            );
         }
         return Err(Failure::new(Exit::Rejected, text, Some(&next)));
     }
@@ -165,8 +185,8 @@ pub(crate) async fn check_named(client: &Client, services: &[ServiceName]) -> Re
     check_owner(&client.status(None).await?, services)
 }
 
-/// Runs a command for each service, and returns the first exit code that is not 0. A refusal for one service does not
-/// skip the others, but it fails the command.
+/// Runs a command for each service, and returns the first exit code that is not 0. A refusal for
+/// one service does not skip the others, but it fails the command.
 pub(crate) async fn for_each(
     services: &[ServiceName],
     mut command: impl AsyncFnMut(ServiceName) -> Result<u8, Failure>,
@@ -205,7 +225,12 @@ pub(crate) fn definition_in(root: &Path) -> Result<Option<Definition>, manifest:
 
 /// The services that the manifest in `root` defines, in order.
 pub(crate) fn defined_in(root: &Path) -> Result<Vec<ServiceName>, manifest::Error> {
-    Ok(definition_in(root)?.unwrap_or_default().services.into_iter().map(|service| service.name).collect())
+    Ok(definition_in(root)?
+        .unwrap_or_default()
+        .services
+        .into_iter()
+        .map(|service| service.name)
+        .collect())
 }
 
 pub(crate) fn defined_by(release: &Release) -> Vec<ServiceName> {
@@ -223,13 +248,21 @@ pub(crate) fn with_hosts(
     let found: Vec<ServiceName> = defined.iter().filter(has_hosts).cloned().collect();
     let (Some(first), true) = (defined.first(), found.is_empty()) else { return Ok(found) };
     let defined: Vec<&str> = defined.iter().map(ServiceName::as_str).collect();
-    let known: Vec<&str> =
-        status.services.iter().filter(|it| !it.hosts.is_empty()).map(|it| it.service.as_str()).collect();
+    let known: Vec<&str> = status
+        .services
+        .iter()
+        .filter(|it| !it.hosts.is_empty())
+        .map(|it| it.service.as_str())
+        .collect();
     let text = format!(
         "{} defines {}, but the fleet has {}",
         manifest::FILE,
         defined.join(", "),
-        if known.is_empty() { "no services yet".to_owned() } else { format!("only {}", known.join(", ")) }
+        if known.is_empty() {
+            "no services yet".to_owned()
+        } else {
+            format!("only {}", known.join(", "))
+        }
     );
     let next = format!(
         "add the service to a host: `deployinator setup HOST --service {first}`. If the fleet already runs this application, use the fleet's names in the file"
@@ -237,14 +270,16 @@ pub(crate) fn with_hosts(
     Err(Failure::new(Exit::Rejected, text, Some(&next)))
 }
 
-/// The services that were deployed from one definition: those of the project in the current directory, or else the
-/// whole fleet. `None` if there is no such group.
+/// The services that were deployed from one definition: those of the project in the current
+/// directory, or else the whole fleet. `None` if there is no such group.
 pub(crate) fn deployed(status: &StatusResponse) -> Option<Vec<ServiceName>> {
-    let is_deployed =
-        |it: &&ServiceStatus| !it.hosts.is_empty() && (it.completed.is_some() || it.active.is_some());
+    let is_deployed = |it: &&ServiceStatus| {
+        !it.hosts.is_empty() && (it.completed.is_some() || it.active.is_some())
+    };
     let deployed: Vec<&ServiceStatus> = status.services.iter().filter(is_deployed).collect();
     let group_of = |service: &ServiceStatus| {
-        let releases = service.active.iter().flat_map(|active| &active.target).chain(&service.completed);
+        let releases =
+            service.active.iter().flat_map(|active| &active.target).chain(&service.completed);
         let mut group = releases
             .map(defined_by)
             .find(|group| group.iter().any(|name| name.as_str() == service.service))?;
@@ -252,35 +287,49 @@ pub(crate) fn deployed(status: &StatusResponse) -> Option<Vec<ServiceName>> {
         Some(group)
     };
     let project = defined_in(Path::new(".")).unwrap_or_default();
-    let groups: Vec<(&str, Vec<ServiceName>)> =
-        deployed.iter().filter_map(|service| Some((service.service.as_str(), group_of(service)?))).collect();
-    let has = |group: &[ServiceName], service: &str| group.iter().any(|name| name.as_str() == service);
-    // A service that newer releases no longer define still runs an old release, so its group is outdated.
+    let groups: Vec<(&str, Vec<ServiceName>)> = deployed
+        .iter()
+        .filter_map(|service| Some((service.service.as_str(), group_of(service)?)))
+        .collect();
+    let has =
+        |group: &[ServiceName], service: &str| group.iter().any(|name| name.as_str() == service);
+    // A service that newer releases no longer define still runs an old release, so its group is
+    // outdated.
     let (dropped, current): (Vec<_>, Vec<_>) = groups.iter().partition(|(service, group)| {
         groups.iter().any(|(other, theirs)| has(group, other) && !has(theirs, service))
     });
     let mut current = current.into_iter().map(|(_, group)| group.clone());
     current.find(|group| {
-        group.len() + dropped.len() == deployed.len() || group.iter().any(|name| project.contains(name))
+        group.len() + dropped.len() == deployed.len()
+            || group.iter().any(|name| project.contains(name))
     })
 }
 
 /// Leaves out the services that have no earlier release to roll back to, unless none has one.
-pub(crate) fn with_earlier_release(services: Vec<ServiceName>, status: &StatusResponse) -> Vec<ServiceName> {
-    let targets =
-        || services.iter().filter_map(|name| status.service(name.as_str())?.rollback_target.as_ref());
-    // A service also lacks a rollback target if it has quarantined the release that the other services roll back to.
-    // Such a service is not new, and must not be left out.
-    let mut quarantines =
-        services.iter().filter_map(|name| status.service(name.as_str())).flat_map(|it| &it.quarantine);
+pub(crate) fn with_earlier_release(
+    services: Vec<ServiceName>,
+    status: &StatusResponse,
+) -> Vec<ServiceName> {
+    let targets = || {
+        services.iter().filter_map(|name| status.service(name.as_str())?.rollback_target.as_ref())
+    };
+    // A service also lacks a rollback target if it has quarantined the release that the other
+    // services roll back to. Such a service is not new, and must not be left out.
+    let mut quarantines = services
+        .iter()
+        .filter_map(|name| status.service(name.as_str()))
+        .flat_map(|it| &it.quarantine);
     if quarantines.any(|it| targets().any(|target| target.id == it.release)) {
         return services;
     }
     let is_new = |name: &ServiceName| {
-        status.service(name.as_str()).is_some_and(|it| it.rollback_target.is_none() && it.active.is_none())
+        status
+            .service(name.as_str())
+            .is_some_and(|it| it.rollback_target.is_none() && it.active.is_none())
     };
-    let has_target =
-        |name: &ServiceName| status.service(name.as_str()).is_some_and(|it| it.rollback_target.is_some());
+    let has_target = |name: &ServiceName| {
+        status.service(name.as_str()).is_some_and(|it| it.rollback_target.is_some())
+    };
     if !services.iter().any(has_target) {
         return services;
     }

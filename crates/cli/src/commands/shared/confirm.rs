@@ -30,7 +30,8 @@ impl Override {
         let Self { action, current_state, assumption, risk } = self;
         let should_prompt = !confirmed && can_prompt();
         if !confirmed && !should_prompt {
-            let text = format!("{action}: confirmation is required, and there is no terminal to ask on");
+            let text =
+                format!("{action}: confirmation is required, and there is no terminal to ask on");
             let next = format!("make sure that {assumption}, then add --yes. Effect: {risk}");
             return Err(Failure::new(Exit::Usage, text, Some(&next)));
         }
@@ -55,8 +56,8 @@ pub(crate) fn has_terminal() -> bool {
     std::io::stderr().is_terminal() && File::open(TERMINAL).is_ok()
 }
 
-/// Whether to show an optional prompt, which older versions did not have and existing scripts do not expect. Never in
-/// CI, where some runners have a terminal.
+/// Whether to show an optional prompt, which older versions did not have and existing scripts do
+/// not expect. Never in CI, where some runners have a terminal.
 pub(crate) fn may_ask() -> bool {
     can_prompt() && !is_ci()
 }
@@ -85,7 +86,8 @@ pub(crate) fn ask(question: &str) -> bool {
     let mut answer = String::new();
     let read = match std::io::stdin().is_terminal() {
         true => std::io::stdin().lock().read_line(&mut answer),
-        false => File::open(TERMINAL).and_then(|terminal| BufReader::new(terminal).read_line(&mut answer)),
+        false => File::open(TERMINAL)
+            .and_then(|terminal| BufReader::new(terminal).read_line(&mut answer)),
     };
     read.is_ok() && answer.trim().eq_ignore_ascii_case("yes")
 }

@@ -26,8 +26,8 @@ pub(crate) async fn client_of(fleet: &str, common: &GlobalOptions) -> Result<Cli
     connect(saved, &GlobalOptions { fleet: Some(fleet.to_owned()), tls, ..common.clone() }).await
 }
 
-/// If the command used a saved fleet, updates that entry with the hosts that the client has discovered. A failure is
-/// harmless: it only loses this update.
+/// If the command used a saved fleet, updates that entry with the hosts that the client has
+/// discovered. A failure is harmless: it only loses this update.
 pub(crate) fn remember_hosts(client: &Client, common: &GlobalOptions) -> Option<()> {
     let current = Some(client.current_hosts()).filter(|hosts| !hosts.is_empty())?;
     let name = saved_fleet_in_use(common).ok()?.filter(|_| common.agents.is_empty())?;
@@ -37,9 +37,12 @@ pub(crate) fn remember_hosts(client: &Client, common: &GlobalOptions) -> Option<
 
 /// The name of the saved fleet that these options select, if any.
 pub(crate) fn saved_fleet_in_use(common: &GlobalOptions) -> Result<Option<String>, Failure> {
-    let has_env_agents = !args::agents_from_env(args::agents_env_var()).unwrap_or_default().is_empty();
+    let has_env_agents =
+        !args::agents_from_env(args::agents_env_var()).unwrap_or_default().is_empty();
     match (&common.fleet, Fleets::for_current_user()) {
-        (None, Some(fleets)) if common.agents.is_empty() && !has_env_agents => fleets.default_name(),
+        (None, Some(fleets)) if common.agents.is_empty() && !has_env_agents => {
+            fleets.default_name()
+        }
         (named, _) => Ok(named.clone()),
     }
 }
@@ -98,18 +101,29 @@ pub(crate) fn tls_source(common: &GlobalOptions) -> Option<TlsSource> {
     common.tls.clone().or_else(from_env).as_deref().map(TlsSource::read)
 }
 
-/// Selects the agents. Precedence: `--agent`, `--fleet`, the environment, the default fleet, the local agent.
+/// Selects the agents. Precedence: `--agent`, `--fleet`, the environment, the default fleet, the
+/// local agent.
 pub(crate) fn select_agents(common: &GlobalOptions) -> Result<SavedFleet, Failure> {
-    let only = |agents: Vec<Agents>| SavedFleet::new(agents.iter().map(ToString::to_string).collect(), None);
+    let only = |agents: Vec<Agents>| {
+        SavedFleet::new(agents.iter().map(ToString::to_string).collect(), None)
+    };
     let explicit = args::agents_from_option(&common.agents).map_err(invalid_agents)?;
     if let Some(fleet) = &common.fleet {
         let agents: String = common.agents.iter().flat_map(|agent| [" --agent ", agent]).collect();
         set_fleet_options(format!("--fleet {fleet}{agents}{}", credential_options(common)));
         let saved = saved_fleets()?.get(fleet)?;
-        return Ok(if explicit.is_empty() { saved } else { SavedFleet { tls: saved.tls, ..only(explicit) } });
+        return Ok(if explicit.is_empty() {
+            saved
+        } else {
+            SavedFleet { tls: saved.tls, ..only(explicit) }
+        });
     }
     if !explicit.is_empty() {
-        set_fleet_options(format!("--agent {}{}", common.agents.join(","), credential_options(common)));
+        set_fleet_options(format!(
+            "--agent {}{}",
+            common.agents.join(","),
+            credential_options(common)
+        ));
         return Ok(only(explicit));
     }
     if let Some(source) = &common.tls {
@@ -143,5 +157,9 @@ pub(crate) fn saved_fleets() -> Result<Fleets, Failure> {
 }
 
 pub(crate) fn invalid_agents(why: String) -> Failure {
-    Failure::new(Exit::Usage, why, Some("name agents as `--agent h1,h2` or `--agent 10.0.0.1:7100`"))
+    Failure::new(
+        Exit::Usage,
+        why,
+        Some("name agents as `--agent h1,h2` or `--agent 10.0.0.1:7100`"),
+    )
 }

@@ -15,7 +15,8 @@ const TAG: &str = "deployinator:cluster";
 /// The maximum number of addresses to use. Any agent works, so a few are enough.
 const MAX_AGENTS: usize = 8;
 
-/// Replaces each tag with the addresses of its instances. While EC2 is down, the other addresses still work.
+/// Replaces each tag with the addresses of its instances. While EC2 is down, the other addresses
+/// still work.
 pub(super) async fn resolve(agents: Vec<Agents>) -> Result<Vec<Address>, Failure> {
     let mut addresses = Vec::new();
     let mut failure = None;
@@ -52,10 +53,15 @@ async fn find(target: &Ec2Cluster) -> Result<Vec<Address>, Failure> {
         };
         return Err(Failure::new(Exit::Unavailable, text, Some(next)));
     }
-    Ok(found.iter().take(MAX_AGENTS).filter_map(|address| address.to_string().parse().ok()).collect())
+    Ok(found
+        .iter()
+        .take(MAX_AGENTS)
+        .filter_map(|address| address.to_string().parse().ok())
+        .collect())
 }
 
-/// The region, and the agents of the tagged instances. The oldest come first, because the newest may be booting.
+/// The region, and the agents of the tagged instances. The oldest come first, because the newest
+/// may be booting.
 #[cfg(feature = "aws")]
 async fn instances(target: &Ec2Cluster) -> Result<(String, Vec<SocketAddr>), Failure> {
     use aws::AddressKind::{PrivateIpv4, PublicIpv4};
@@ -68,7 +74,8 @@ async fn instances(target: &Ec2Cluster) -> Result<(String, Vec<SocketAddr>), Fai
     };
     // This error says how to sign in.
     let credentials = session.own_credentials().await;
-    credentials.map_err(|fault| Failure::new(Exit::Unavailable, Chain(&fault).to_string(), None))?;
+    credentials
+        .map_err(|fault| Failure::new(Exit::Unavailable, Chain(&fault).to_string(), None))?;
     let inventory = session.inventory(aws::Fleet {
         tags: [(TAG.to_owned(), vec![target.cluster.to_string()])].into(),
         address: if target.is_public { PublicIpv4 } else { PrivateIpv4 },

@@ -34,7 +34,10 @@ pub(crate) fn policy_feature(policy: &Policy) -> Option<&'static str> {
         (policy.contract_after != DEFAULTS.contract_after, "the policy key contract_after"),
         (policy.schema_of.is_some(), "the policy key schema_of"),
         (policy.is_gated(), "a policy with gates or alarms"),
-        (policy.max_unavailable_percent.or(policy.wave_percent).is_some(), "a percentage in a policy"),
+        (
+            policy.max_unavailable_percent.or(policy.wave_percent).is_some(),
+            "a percentage in a policy",
+        ),
         (policy.order != DEFAULTS.order, "the policy key order"),
     ])
 }
@@ -43,7 +46,8 @@ fn first_used<const N: usize>(features: [(bool, &'static str); N]) -> Option<&'s
     features.into_iter().find_map(|(is_used, name)| is_used.then_some(name))
 }
 
-/// Whether the release has a non-default manifest. An invalid one counts too, because only a new agent would refuse it.
+/// Whether the release has a non-default manifest. An invalid one counts too, because only a new
+/// agent would refuse it.
 fn has_manifest(source: &Source) -> bool {
     let root = source.path();
     let nix_store = root.parent().filter(|_| source.kind == SourceKind::StorePath);
@@ -61,7 +65,11 @@ pub(crate) fn check(status: &StatusResponse, feature: &str) -> Result<(), Failur
     check_at_least(LEVEL_3, status, feature)
 }
 
-pub(crate) fn check_at_least(level: u32, status: &StatusResponse, feature: &str) -> Result<(), Failure> {
+pub(crate) fn check_at_least(
+    level: u32,
+    status: &StatusResponse,
+    feature: &str,
+) -> Result<(), Failure> {
     if level <= status.fleet_level {
         return Ok(());
     }

@@ -10,8 +10,8 @@ use std::{collections::BTreeSet, time::Duration};
 use api::{
     Exit, Step,
     v1::{
-        Cursor, Ended, PartState, PushResponse, Rollout, RolloutWord, ServiceStatus, StatusResponse,
-        watch_response::Item,
+        Cursor, Ended, PartState, PushResponse, Rollout, RolloutWord, ServiceStatus,
+        StatusResponse, watch_response::Item,
     },
 };
 use model::{RolloutId, ServiceName};
@@ -48,7 +48,9 @@ impl FollowOptions {
     fn resume_command(&self) -> String {
         let release = self.release.as_ref().filter(|_| self.rollout.is_none());
         let release = release.map(|query| format!(" --release {query}")).unwrap_or_default();
-        watch_command(&self.service, self.rollout) + &release + if self.witness { " --witness" } else { "" }
+        watch_command(&self.service, self.rollout)
+            + &release
+            + if self.witness { " --witness" } else { "" }
     }
 }
 
@@ -59,8 +61,8 @@ pub(crate) fn watch_command(service: &ServiceName, rollout: Option<RolloutId>) -
     }
 }
 
-/// Follows a rollout until the `until` point, the timeout, Ctrl-C or the exit of the output's reader. The rollout
-/// itself is not affected.
+/// Follows a rollout until the `until` point, the timeout, Ctrl-C or the exit of the output's
+/// reader. The rollout itself is not affected.
 pub(crate) async fn follow(
     context: &mut Context,
     mut options: FollowOptions,
@@ -87,7 +89,8 @@ pub(crate) async fn follow(
         }
         () = deadline => Exit::GaveUp,
         () = super::scratch::interrupted() => Exit::Interrupted,
-        // With `--witness`, keep running even if the output is closed, or the host would roll back its system.
+        // With `--witness`, keep running even if the output is closed, or the host would roll back
+        // its system.
         () = reader::closed_before_result(), if !options.witness && !options.outlives_reader => {
             cause = "the output was closed";
             Exit::Interrupted
@@ -95,8 +98,10 @@ pub(crate) async fn follow(
     };
     context.printer.end_live_view();
     let hint = format!("keep watching: `{}`", options.resume_command());
-    let is_active = state.status.with_system().any(|it| it.active.is_some()) && options.release.is_none();
-    let situation = state.not_pushed.as_deref().filter(|_| !is_active).unwrap_or("the rollout continues");
+    let is_active =
+        state.status.with_system().any(|it| it.active.is_some()) && options.release.is_none();
+    let situation =
+        state.not_pushed.as_deref().filter(|_| !is_active).unwrap_or("the rollout continues");
     let (code, why) = match (code, state.no_quorum.or(state.no_agent)) {
         (Exit::GaveUp, Some(reason)) => {
             let why = format!("timed out, and the status is unknown: {reason}");
@@ -108,7 +113,8 @@ pub(crate) async fn follow(
     Err(Failure::new(code, format!("watch {}: {why}", options.service), Some(&hint)))
 }
 
-/// The observations so far. They are used to explain a timeout, and to check that a reported success still holds.
+/// The observations so far. They are used to explain a timeout, and to check that a reported
+/// success still holds.
 #[derive(Default)]
 struct FollowState {
     /// An explicit timeout replaces the default limit on waiting for a quorum.
@@ -125,8 +131,8 @@ struct FollowState {
     was_active: bool,
     /// The services in which a wave has started.
     changed: BTreeSet<String>,
-    /// The rollout that was named, or seen in progress. Its result is reported even if the service's release channel
-    /// has since named another release.
+    /// The rollout that was named, or seen in progress. Its result is reported even if the
+    /// service's release channel has since named another release.
     followed: Option<RolloutId>,
 }
 
@@ -154,12 +160,14 @@ async fn follow_to_end(
 ) -> Result<u8, Failure> {
     let service = options.service.clone();
     if let Some(query) = &options.release {
-        let Some(rollout) = release::wait_for_rollout(context, &service, query, state).await? else {
+        let Some(rollout) = release::wait_for_rollout(context, &service, query, state).await?
+        else {
             options.if_down.check(state.status.with_system())?;
             context.printer.reached(None, &[service], "deployed");
             return Ok(Exit::Done.code());
         };
-        (options.rollout, options.has_ended) = (Some(RolloutId(rollout.id)), rollout.ended_ms.is_some());
+        (options.rollout, options.has_ended) =
+            (Some(RolloutId(rollout.id)), rollout.ended_ms.is_some());
     }
     loop {
         let ended = match stream_until_done(context, options, state).await? {
@@ -167,7 +175,8 @@ async fn follow_to_end(
             StreamEnd::Reached(exit) => return Ok(exit.code()),
         };
         if ended.exit() == Exit::Done.code() {
-            let service_status = state.status.service(service.as_str()).filter(|_| options.rollout.is_none());
+            let service_status =
+                state.status.service(service.as_str()).filter(|_| options.rollout.is_none());
             match service_status
                 .and_then(|service_status| UnpushedRelease::after(service_status, ended.rollout))
             {
@@ -183,19 +192,23 @@ async fn follow_to_end(
                 }
                 None => (),
             }
-            // The awaited push may have arrived after the agent chose the rollout to report, but before it sent the
-            // status. In that case watch again, to follow the newer rollout.
+            // The awaited push may have arrived after the agent chose the rollout to report, but
+            // before it sent the status. In that case watch again, to follow the newer
+            // rollout.
             let has_newer = |service_status: &ServiceStatus| {
                 ended.rollout
-                    < service_status.active.as_ref().map_or(service_status.last_good_push, |it| it.id)
+                    < service_status
+                        .active
+                        .as_ref()
+                        .map_or(service_status.last_good_push, |it| it.id)
             };
             if state.not_pushed.take().is_some()
                 && state.status.service(service.as_str()).is_some_and(has_newer)
             {
                 continue;
             }
-            // Check only the services that this rollout has not just changed. The hosts of the others have passed
-            // their soak, and their status reports may lag behind.
+            // Check only the services that this rollout has not just changed. The hosts of the
+            // others have passed their soak, and their status reports may lag behind.
             let is_unchanged =
                 |it: &&ServiceStatus| options.has_ended || !state.changed.contains(&it.service);
             context.printer.end_live_view();
@@ -205,7 +218,10 @@ async fn follow_to_end(
                 changed.for_each(|service| context.printer.completed(service));
             }
             if options.release.is_some() && options.has_ended {
-                state.status.service(service.as_str()).map_or(Ok(()), release::check_no_failed_release)?;
+                state
+                    .status
+                    .service(service.as_str())
+                    .map_or(Ok(()), release::check_no_failed_release)?;
             }
         }
         context.printer.ended(&service, &ended);
@@ -238,7 +254,8 @@ async fn stream_until_done(
                 context.printer.live_status(&snapshot);
                 state.status = snapshot.clone();
                 rollout = rollout.or_else(|| active_rollout(&snapshot, service));
-                state.was_active |= rollout.is_some() && rollout == active_rollout(&snapshot, service);
+                state.was_active |=
+                    rollout.is_some() && rollout == active_rollout(&snapshot, service);
                 if !snapshot.stale {
                     state.no_quorum = None;
                     soaked = is_past_canary(&snapshot, rollout);
@@ -246,9 +263,13 @@ async fn stream_until_done(
                         held::add_blockers(&context.client, &mut snapshot, rollout).await;
                     }
                     let holds = held::holds_of(&snapshot, rollout);
-                    held_snapshots = if held::needs_person(&holds) { held_snapshots + 1 } else { 0 };
-                    // Wait for a second snapshot: the first may still have holds from before an approval or a thaw.
-                    if let Some(id) = rollout.filter(|_| options.until == Until::Held && held_snapshots > 1) {
+                    held_snapshots =
+                        if held::needs_person(&holds) { held_snapshots + 1 } else { 0 };
+                    // Wait for a second snapshot: the first may still have holds from before an
+                    // approval or a thaw.
+                    if let Some(id) =
+                        rollout.filter(|_| options.until == Until::Held && held_snapshots > 1)
+                    {
                         context.printer.held(service, id, &holds, &watch_command(service, rollout));
                         return Ok(StreamEnd::Reached(Exit::Halted));
                     }
@@ -293,17 +314,20 @@ fn active_rollout(status: &StatusResponse, service: &ServiceName) -> Option<Roll
     status.service(service.as_str())?.active.as_ref().map(Rollout::watched_id)
 }
 
-/// Whether the first wave has soaked and the rollout is continuing. The soak event is not enough: a rollout that has
-/// since ended, halted or rolled back has that event too, and must return its own exit code.
+/// Whether the first wave has soaked and the rollout is continuing. The soak event is not enough: a
+/// rollout that has since ended, halted or rolled back has that event too, and must return its own
+/// exit code.
 ///
 /// For a joint push, the status contains all its services, and each must have passed.
 fn is_past_canary(status: &StatusResponse, rollout: Option<RolloutId>) -> bool {
     let has_passed = |service: &ServiceStatus| {
-        let Some(active) = service.active.as_ref().filter(|it| Some(RolloutId(it.id)) == rollout) else {
+        let Some(active) = service.active.as_ref().filter(|it| Some(RolloutId(it.id)) == rollout)
+        else {
             return false;
         };
         // Treat an unknown phase from a newer agent as still in progress.
-        let is_rolling = matches!(active.phase_kind(), RolloutWord::Rolling | RolloutWord::Unspecified);
+        let is_rolling =
+            matches!(active.phase_kind(), RolloutWord::Rolling | RolloutWord::Unspecified);
         // A service with a single wave has no wave soak, and waits for the later services.
         let has_updated_all = active.joint.last().is_some_and(|last| *last != service.service)
             && active
@@ -311,13 +335,20 @@ fn is_past_canary(status: &StatusResponse, rollout: Option<RolloutId>) -> bool {
                 .iter()
                 .all(|part| matches!(part.state(), PartState::Changed | PartState::Dropped));
         let has_hold = |prefix| {
-            service.holds.iter().any(|it| it.rollout == Some(active.id) && it.name.starts_with(prefix))
+            service
+                .holds
+                .iter()
+                .any(|it| it.rollout == Some(active.id) && it.name.starts_with(prefix))
         };
-        // Alarms are evaluated after a wave's soak, together with the next wave's gates. So a gate hold shows that the
-        // alarms have been evaluated.
+        // Alarms are evaluated after a wave's soak, together with the next wave's gates. So a gate
+        // hold shows that the alarms have been evaluated.
         let alarms_passed = service.effective_policy().alarms.is_empty() || has_hold("gate_");
-        let has_soaked = active.waves > 1 || (active.waves == 1 && active.wave_soaked && alarms_passed);
-        is_rolling && !may_skip_first_wave(active) && !has_hold("alarm_") && (has_soaked || has_updated_all)
+        let has_soaked =
+            active.waves > 1 || (active.waves == 1 && active.wave_soaked && alarms_passed);
+        is_rolling
+            && !may_skip_first_wave(active)
+            && !has_hold("alarm_")
+            && (has_soaked || has_updated_all)
     };
     status.with_system().next().is_some() && status.with_system().all(has_passed)
 }
@@ -325,7 +356,8 @@ fn is_past_canary(status: &StatusResponse, rollout: Option<RolloutId>) -> bool {
 /// Whether the first wave can pass without changing any host, and so proves nothing.
 fn may_skip_first_wave(rollout: &Rollout) -> bool {
     let target = rollout.target.as_ref().and_then(|target| target.id.parse().ok());
-    rollout.reboot.is_some_and(|it| it.if_needed) || target.is_some_and(|id| nixstore::Index::is_index(&id))
+    rollout.reboot.is_some_and(|it| it.if_needed)
+        || target.is_some_and(|id| nixstore::Index::is_index(&id))
 }
 
 /// Prints the accepted rollout, and follows it as far as `wait` specifies.
@@ -338,12 +370,15 @@ pub(crate) async fn report_and_follow(
 ) -> Result<u8, Failure> {
     let service = services[0].clone();
     let until = wait.until();
-    let ended = if pushed.joined { status_if_ended(context, services, &pushed).await } else { None };
-    // A push joins the existing rollout of the same release. JSON output treats such a rollout like any other, and
-    // includes all its events.
+    let ended =
+        if pushed.joined { status_if_ended(context, services, &pushed).await } else { None };
+    // A push joins the existing rollout of the same release. JSON output treats such a rollout like
+    // any other, and includes all its events.
     let end_cursor = ended.as_ref().filter(|_| !context.json).and_then(|status| status.cursor);
     match end_cursor {
-        Some(_) => services.iter().for_each(|service| context.printer.already_deployed(service, &pushed)),
+        Some(_) => {
+            services.iter().for_each(|service| context.printer.already_deployed(service, &pushed))
+        }
         None => context.printer.rollout_started(services, &pushed, until.is_some()),
     }
     for service in services.iter().filter(|_| ended.is_some()) {
@@ -366,7 +401,8 @@ pub(crate) async fn report_and_follow(
         after: end_cursor.or(pushed.after),
         until,
         witness: wait.witness,
-        // Scripts rely on a deployment having ended when its command does, whatever they do with the output.
+        // Scripts rely on a deployment having ended when its command does, whatever they do with
+        // the output.
         outlives_reader: true,
         release: None,
         has_ended: ended.is_some(),

@@ -26,15 +26,17 @@ pub(crate) fn is_closed(gate: &GateStatus) -> bool {
     matches!(gate.state(), GateState::Closed | GateState::Firing | GateState::Unknown)
 }
 
-/// Returns the other services of the rollout's joint push: those that are not in `chosen`, and for which `applies` is
-/// true or the status is unavailable. Callers suggest repeating the command for them.
+/// Returns the other services of the rollout's joint push: those that are not in `chosen`, and for
+/// which `applies` is true or the status is unavailable. Callers suggest repeating the command for
+/// them.
 pub(crate) async fn rest_of_push(
     context: &Context,
     rollout: Option<&Rollout>,
     chosen: &[ServiceName],
     applies: impl Fn(&ServiceStatus) -> bool,
 ) -> Vec<ServiceName> {
-    let joint = rollout.into_iter().flat_map(|rollout| &rollout.joint).filter_map(|name| name.parse().ok());
+    let joint =
+        rollout.into_iter().flat_map(|rollout| &rollout.joint).filter_map(|name| name.parse().ok());
     let mut rest = Vec::new();
     for name in joint.filter(|name| !chosen.contains(name)) {
         if context.try_status(&name).await.is_none_or(|status| applies(&status)) {
@@ -45,13 +47,21 @@ pub(crate) async fn rest_of_push(
 }
 
 /// Adds the gates that the rollout has yet to pass, and the next step.
-pub(crate) fn with_remaining_gates(mut done: Done, id: RolloutId, rollout: Option<&Rollout>) -> Done {
+pub(crate) fn with_remaining_gates(
+    mut done: Done,
+    id: RolloutId,
+    rollout: Option<&Rollout>,
+) -> Done {
     let gates = rollout.into_iter().flat_map(|it| &it.gates);
     let closed = gates.filter(|gate| is_closed(gate));
     done.details.extend(closed.map(|gate| format!("remaining: {}", render::gate_line(gate))));
     let service = &done.services[0];
-    let next = if rollout.is_some_and(|it| it.paused.is_some() || it.phase_kind() == RolloutWord::Halted) {
-        format!("it is still paused or halted; to continue: `deployinator resume --service {service}`")
+    let next = if rollout
+        .is_some_and(|it| it.paused.is_some() || it.phase_kind() == RolloutWord::Halted)
+    {
+        format!(
+            "it is still paused or halted; to continue: `deployinator resume --service {service}`"
+        )
     } else {
         format!("follow it: `{}`", watch_command(service, Some(id)))
     };

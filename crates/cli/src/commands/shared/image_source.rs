@@ -1,4 +1,5 @@
-//! Parses container image references, and saves an image to a file with `docker`, `podman` or `skopeo`.
+//! Parses container image references, and saves an image to a file with `docker`, `podman` or
+//! `skopeo`.
 
 use std::{
     fs::File,
@@ -33,7 +34,9 @@ impl ImageSource {
         let (prefix, rest) = source.split_once(':')?;
         Some(match prefix {
             "docker-daemon" => Self::Engine { program: "docker", name: rest.into() },
-            "podman" | "containers-storage" => Self::Engine { program: "podman", name: rest.into() },
+            "podman" | "containers-storage" => {
+                Self::Engine { program: "podman", name: rest.into() }
+            }
             "docker" if rest.starts_with("//") => Self::Registry(source.into()),
             "oci" | "oci-archive" | "docker-archive" => match rest.split_once(':') {
                 Some((path, tag)) => Self::Path(path.into(), Some(tag.into())),
@@ -44,24 +47,32 @@ impl ImageSource {
     }
 
     /// Returns the archive or layout, which a tool may first have to write into `scratch`.
-    pub(crate) async fn save(&self, platform: &Platform, scratch: &Path) -> Result<PathBuf, Failure> {
+    pub(crate) async fn save(
+        &self,
+        platform: &Platform,
+        scratch: &Path,
+    ) -> Result<PathBuf, Failure> {
         let saved = scratch.join(SAVED);
         match self {
             Self::Path(path, _) => return Ok(path.clone()),
             Self::Engine { program, name } => {
                 let mut command = Command::new(program);
-                // Redirect standard output, because Docker installed as a snap cannot open the scratch directory.
+                // Redirect standard output, because Docker installed as a snap cannot open the
+                // scratch directory.
                 let output = File::create(&saved).map_err(|error| {
                     tool_failure(program, &error.to_string(), "set TMPDIR to a writable directory")
                 })?;
                 command.args(["save", "--"]).arg(with_tag(name)).stdout(output);
-                let next = format!("check that `{program} images` lists it, or push an archive of it");
+                let next =
+                    format!("check that `{program} images` lists it, or push an archive of it");
                 run(command, program, &next).await?;
             }
             Self::Registry(reference) => {
                 let mut command = Command::new("skopeo");
                 command.args(["--override-os", "linux", "--override-arch", &platform.architecture]);
-                command.args(platform.variant.iter().flat_map(|variant| ["--override-variant", variant]));
+                command.args(
+                    platform.variant.iter().flat_map(|variant| ["--override-variant", variant]),
+                );
                 command
                     .args(["copy", "--remove-signatures", reference])
                     .arg(format!("oci:{}:image", saved.display()));
@@ -96,8 +107,10 @@ async fn run(mut command: Command, program: &str, next: &str) -> Result<(), Fail
         }
         _ => tool_failure(program, &error.to_string(), next),
     })?;
-    let output =
-        child.wait_with_output().await.map_err(|error| tool_failure(program, &error.to_string(), next))?;
+    let output = child
+        .wait_with_output()
+        .await
+        .map_err(|error| tool_failure(program, &error.to_string(), next))?;
     if output.status.success() {
         return Ok(());
     }
@@ -105,8 +118,10 @@ async fn run(mut command: Command, program: &str, next: &str) -> Result<(), Fail
     let last_line = stderr.lines().map(str::trim).rfind(|line| !line.is_empty());
     Err(tool_failure(
         program,
-        &last_line
-            .map_or_else(|| output.status.to_string(), |line| model::output::sanitize(line).to_string()),
+        &last_line.map_or_else(
+            || output.status.to_string(),
+            |line| model::output::sanitize(line).to_string(),
+        ),
         next,
     ))
 }
@@ -145,11 +160,17 @@ mod tests {
 
     #[test]
     fn a_name_without_a_tag_means_latest() {
-        let names =
-            ["shop", "shop:v2", "example.com:5000/shop", "0123456789ab", "shop@sha256:01"].map(with_tag);
+        let names = ["shop", "shop:v2", "example.com:5000/shop", "0123456789ab", "shop@sha256:01"]
+            .map(with_tag);
         assert_eq!(
             names,
-            ["shop:latest", "shop:v2", "example.com:5000/shop:latest", "0123456789ab", "shop@sha256:01"]
+            [
+                "shop:latest",
+                "shop:v2",
+                "example.com:5000/shop:latest",
+                "0123456789ab",
+                "shop@sha256:01"
+            ]
         );
     }
 }

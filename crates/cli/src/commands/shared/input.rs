@@ -18,14 +18,18 @@ pub(crate) fn text(path: &Path) -> Result<String, String> {
         true => read_at_most(io::stdin(), LIMIT_BYTES),
         false => File::open(path).and_then(|file| read_at_most(file, LIMIT_BYTES)),
     };
-    model::text::decode(&read.map_err(|error| error.to_string())?).map_err(|error| format!("it {error}"))
+    model::text::decode(&read.map_err(|error| error.to_string())?)
+        .map_err(|error| format!("it {error}"))
 }
 
 /// Reads all of the input, or fails.
 pub(crate) fn read_at_most(from: impl Read, limit_bytes: usize) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     if from.take(limit_bytes as u64 + 1).read_to_end(&mut bytes)? > limit_bytes {
-        return Err(io::Error::other(format!("it is larger than the limit of {} KiB", limit_bytes >> 10)));
+        return Err(io::Error::other(format!(
+            "it is larger than the limit of {} KiB",
+            limit_bytes >> 10
+        )));
     }
     Ok(bytes)
 }

@@ -14,9 +14,11 @@ const GIT_ABBREVIATION: usize = 4;
 /// Fails if a service is named twice.
 pub(crate) fn distinct(named: Vec<ServiceName>) -> Result<Vec<ServiceName>, Failure> {
     match named.iter().enumerate().find(|(at, name)| named[..*at].contains(name)) {
-        Some((_, twice)) => {
-            Err(Failure::new(Exit::Usage, format!("{twice} is named twice"), Some("name each service once")))
-        }
+        Some((_, twice)) => Err(Failure::new(
+            Exit::Usage,
+            format!("{twice} is named twice"),
+            Some("name each service once"),
+        )),
         None => Ok(named),
     }
 }
@@ -45,7 +47,8 @@ pub(crate) fn invalid_id(error: &InvalidId) -> Failure {
     )
 }
 
-/// Whether the user's input is a prefix of the release's id, or of the short form that `status` prints.
+/// Whether the user's input is a prefix of the release's id, or of the short form that `status`
+/// prints.
 pub(crate) fn matches_prefix(release: &str, query: &str) -> bool {
     release.starts_with(query) || short(release).starts_with(query)
 }
@@ -73,16 +76,19 @@ pub(crate) fn release<'a>(
         [one] => Ok((*one).clone()),
         [] => refused(format!("{action}: no release matches {query:?}"), hint),
         several => {
-            let names = several.iter().map(|release| release.as_str()).collect::<Vec<_>>().join(", ");
-            let text =
-                format!("{action}: {query:?} is ambiguous; it matches {} releases: {names}", several.len());
+            let names =
+                several.iter().map(|release| release.as_str()).collect::<Vec<_>>().join(", ");
+            let text = format!(
+                "{action}: {query:?} is ambiguous; it matches {} releases: {names}",
+                several.len()
+            );
             refused(text, "type more characters of the id")
         }
     }
 }
 
-/// Finds a service's releases by id, git revision or source. Returns at least one, and several if a revision was built
-/// more than once.
+/// Finds a service's releases by id, git revision or source. Returns at least one, and several if a
+/// revision was built more than once.
 pub(crate) fn known_releases<'a>(
     status: Option<&'a ServiceStatus>,
     history: &'a HistoryResponse,
@@ -92,12 +98,20 @@ pub(crate) fn known_releases<'a>(
 ) -> Result<Vec<&'a Release>, Failure> {
     let known = || releases(status, history);
     let is_labelled = |rollout: &&Rollout| {
-        rollout.provenance.as_ref().is_some_and(|provenance| is_same_revision(&provenance.git_rev, query))
+        rollout
+            .provenance
+            .as_ref()
+            .is_some_and(|provenance| is_same_revision(&provenance.git_rev, query))
             || rollout.target.as_ref().is_some_and(|target| is_source(target, query))
     };
-    let mut found: Vec<&Release> =
-        history.rollouts.iter().filter(is_labelled).filter_map(|rollout| rollout.target.as_ref()).collect();
-    // Pushing the already deployed release updates the service's commit, but adds no rollout to the history.
+    let mut found: Vec<&Release> = history
+        .rollouts
+        .iter()
+        .filter(is_labelled)
+        .filter_map(|rollout| rollout.target.as_ref())
+        .collect();
+    // Pushing the already deployed release updates the service's commit, but adds no rollout to the
+    // history.
     found.extend(
         status
             .filter(|status| is_same_revision(status.git_rev(), query))
@@ -112,40 +126,51 @@ pub(crate) fn known_releases<'a>(
     Ok(found)
 }
 
-/// Whether `query` is the source that the release was pushed from. An uploaded store path is recorded by its id,
-/// which is the last part of the path.
+/// Whether `query` is the source that the release was pushed from. An uploaded store path is
+/// recorded by its id, which is the last part of the path.
 pub(super) fn is_source(release: &Release, query: &str) -> bool {
     release.source == model::output::redact(query)
         || query.rsplit_once('/').is_some_and(|(_, name)| name == release.id)
 }
 
 /// Fails unless `found` has exactly one release.
-pub(crate) fn only<'a>(found: &[&'a Release], query: &str, action: &str) -> Result<&'a Release, Failure> {
+pub(crate) fn only<'a>(
+    found: &[&'a Release],
+    query: &str,
+    action: &str,
+) -> Result<&'a Release, Failure> {
     if let [only] = found {
         return Ok(only);
     }
     let names: Vec<String> = found.iter().map(|release| short(&release.id)).collect();
-    let text = format!("{action}: {} releases came from {query:?}: {}", names.len(), names.join(", "));
+    let text =
+        format!("{action}: {} releases came from {query:?}: {}", names.len(), names.join(", "));
     Err(Failure::new(Exit::Rejected, text, Some("name one of them by its id")))
 }
 
 /// Only hashes can be abbreviated: the tag `v1.2.1` is not `v1.2.10`.
 pub(super) fn is_same_revision(recorded: &str, query: &str) -> bool {
-    let is_hash =
-        |text: &str| text.len() >= GIT_ABBREVIATION && text.bytes().all(|it| it.is_ascii_hexdigit());
+    let is_hash = |text: &str| {
+        text.len() >= GIT_ABBREVIATION && text.bytes().all(|it| it.is_ascii_hexdigit())
+    };
     let share_prefix =
         || recorded.bytes().zip(query.bytes()).all(|(one, other)| one.eq_ignore_ascii_case(&other));
-    (!query.is_empty() && recorded == query) || (is_hash(recorded) && is_hash(query) && share_prefix())
+    (!query.is_empty() && recorded == query)
+        || (is_hash(recorded) && is_hash(query) && share_prefix())
 }
 
-/// All releases in a service's history, newest first, followed by the deployed ones. May contain duplicates.
+/// All releases in a service's history, newest first, followed by the deployed ones. May contain
+/// duplicates.
 pub(crate) fn releases<'a>(
     status: Option<&'a ServiceStatus>,
     history: &'a HistoryResponse,
 ) -> impl Iterator<Item = &'a Release> {
-    let in_history =
-        history.rollouts.iter().flat_map(|rollout| [rollout.target.as_ref(), rollout.before.as_ref()]);
-    let running = status.into_iter().flat_map(|status| status.hosts.iter().map(|host| host.current.as_ref()));
+    let in_history = history
+        .rollouts
+        .iter()
+        .flat_map(|rollout| [rollout.target.as_ref(), rollout.before.as_ref()]);
+    let running =
+        status.into_iter().flat_map(|status| status.hosts.iter().map(|host| host.current.as_ref()));
     let completed = status.and_then(|status| status.completed.as_ref());
     in_history.chain(running).flatten().chain(completed)
 }
@@ -163,7 +188,8 @@ mod tests {
             "dir-0123456789abcdef",
         ];
         let known = known.map(str::to_owned);
-        release(known.iter(), input, "look", "`deployinator status`").map_err(|failure| failure.text)
+        release(known.iter(), input, "look", "`deployinator status`")
+            .map_err(|failure| failure.text)
     }
 
     #[test]
@@ -187,9 +213,13 @@ mod tests {
         }
         assert_eq!(resolve("dir-01").as_deref(), Ok("dir-01"), "an exact match wins over a prefix");
         let web = "mxgjd2a4zyan9szh09sv6kyxp21zyv6h-web-1.2";
-        for input in
-            ["mxg", "mxgjd2-web-1.2", web, &format!("/nix/store/{web}"), &format!("/nix/store/{web}/")]
-        {
+        for input in [
+            "mxg",
+            "mxgjd2-web-1.2",
+            web,
+            &format!("/nix/store/{web}"),
+            &format!("/nix/store/{web}/"),
+        ] {
             assert_eq!(resolve(input).as_deref(), Ok(web), "{input}");
         }
     }
@@ -197,7 +227,10 @@ mod tests {
     #[test]
     fn unknown_or_ambiguous_prefix_is_rejected() {
         let several = resolve("dir-").unwrap_err();
-        assert!(several.contains("3 releases") && several.contains("dir-0199999999999999"), "{several}");
+        assert!(
+            several.contains("3 releases") && several.contains("dir-0199999999999999"),
+            "{several}"
+        );
         assert!(resolve("dir-02").unwrap_err().contains("no release matches"));
     }
 }

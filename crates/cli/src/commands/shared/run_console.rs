@@ -16,8 +16,9 @@ use crate::{failure::Failure, render};
 
 const CHUNK_BYTES: usize = 32 << 10;
 
-/// Like [`print_until_status`], but also fails if standard output is closed while the remote command writes nothing.
-/// Do not use this for an attached command: failing would stop that command, even if it has no more output to write.
+/// Like [`print_until_status`], but also fails if standard output is closed while the remote
+/// command writes nothing. Do not use this for an attached command: failing would stop that
+/// command, even if it has no more output to write.
 pub(crate) async fn print_until_closed(
     output: &mut RunOutput,
     service: &ServiceName,
@@ -29,7 +30,8 @@ pub(crate) async fn print_until_closed(
 }
 
 fn write_failed(error: &io::Error) -> Failure {
-    let next = "only a command that was started with --detach keeps running when its output is closed";
+    let next =
+        "only a command that was started with --detach keeps running when its output is closed";
     Failure::new(Exit::Failed, format!("write the command's output: {error}"), Some(next))
 }
 
@@ -55,7 +57,11 @@ pub(crate) async fn print_until_status(
     let next = format!(
         "only a detached command keeps running; check its result: `deployinator runs list --service {service}`"
     );
-    Err(Failure::new(Exit::Unavailable, format!("lost the connection to the command: {reason}"), Some(&next)))
+    Err(Failure::new(
+        Exit::Unavailable,
+        format!("lost the connection to the command: {reason}"),
+        Some(&next),
+    ))
 }
 
 /// Sends standard input and window sizes until `printing` ends.
@@ -66,7 +72,8 @@ pub(crate) async fn attach(
 ) -> Result<RunStatus, Failure> {
     let (done, read) = oneshot::channel();
     let sender = input.clone();
-    // Use a plain thread: with a blocking task, the runtime would wait for the stdin read before exiting.
+    // Use a plain thread: with a blocking task, the runtime would wait for the stdin read before
+    // exiting.
     std::thread::spawn(move || done.send(send_input(&sender)));
     tokio::select! {
         // The terminal must be raw before the first output.
@@ -81,7 +88,8 @@ pub(crate) async fn attach(
 }
 
 fn send_input(input: &mpsc::Sender<Input>) -> io::Result<()> {
-    // With SIGTTIN blocked, reading the terminal in the background fails with EIO instead of suspending this process.
+    // With SIGTTIN blocked, reading the terminal in the background fails with EIO instead of
+    // suspending this process.
     SigSet::from(Signal::SIGTTIN).thread_block()?;
     let is_terminal = io::stdin().is_terminal();
     let mut chunk = vec![0; CHUNK_BYTES];
@@ -94,14 +102,19 @@ fn send_input(input: &mpsc::Sender<Input>) -> io::Result<()> {
             }
             read => read?,
         };
-        let item = if length == 0 { Input::EndOfInput(true) } else { Input::Input(chunk[..length].to_vec()) };
+        let item = if length == 0 {
+            Input::EndOfInput(true)
+        } else {
+            Input::Input(chunk[..length].to_vec())
+        };
         if input.blocking_send(item).is_err() || length == 0 {
             return Ok(());
         }
     }
 }
 
-/// Writes on another thread: while a pager blocks the write, the connection must still answer pings.
+/// Writes on another thread: while a pager blocks the write, the connection must still answer
+/// pings.
 async fn write(mut to: impl Write + Send + 'static, bytes: Vec<u8>) -> io::Result<()> {
     tokio::task::spawn_blocking(move || to.write_all(&bytes).and_then(|()| to.flush())).await?
 }
@@ -112,11 +125,14 @@ fn failed(attempted: &'static str) -> impl Fn(io::Error) -> Failure {
 
 /// Returns 0 only if the command is known to have exited with 0 without being stopped.
 pub(crate) fn exit_code(status: &RunStatus) -> Result<u8, Failure> {
-    let failure =
-        |exit, text, next| Err(Failure::new(exit, format!("run {} {text}", status.run), Some(next)));
+    let failure = |exit, text, next| {
+        Err(Failure::new(exit, format!("run {} {text}", status.run), Some(next)))
+    };
     let check = "check what it has done before you run it again";
     match status.exit_code {
-        _ if status.running => failure(Exit::GaveUp, "is still running", "add --follow to wait for it"),
+        _ if status.running => {
+            failure(Exit::GaveUp, "is still running", "add --follow to wait for it")
+        }
         _ if status.timed_out => failure(Exit::Failed, "exceeded the timeout of its job", check),
         _ if status.stopped => failure(Exit::Interrupted, "was stopped", check),
         Some(code) => Ok(u8::try_from(code).unwrap_or(u8::MAX)),

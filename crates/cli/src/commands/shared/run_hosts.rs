@@ -12,7 +12,8 @@ const CONNECT_DIRECTLY: &str =
 pub(crate) struct Hosts {
     client: Client,
     service: ServiceName,
-    /// The host that responded at a configured address. That address is reused, because it may be a tunnel.
+    /// The host that responded at a configured address. That address is reused, because it may be
+    /// a tunnel.
     connected: (String, Client),
     /// The caller is root on the connected host, and has no access to any other.
     is_local_only: bool,
@@ -22,10 +23,17 @@ pub(crate) struct Hosts {
 impl Hosts {
     pub(crate) async fn new(client: &Client, service: &ServiceName) -> Result<Self, Failure> {
         let caller = client.who_am_i().await?;
-        // In a fleet without TLS, the socket's caller is an admin, and can call the other hosts too.
+        // In a fleet without TLS, the socket's caller is an admin, and can call the other hosts
+        // too.
         let is_local_only = client.is_socket_only() && caller.role != Role::Admin.as_str();
         let connected = (caller.answered_by, client.pinned(None));
-        Ok(Self { client: client.clone(), service: service.clone(), connected, is_local_only, all: None })
+        Ok(Self {
+            client: client.clone(),
+            service: service.clone(),
+            connected,
+            is_local_only,
+            all: None,
+        })
     }
 
     /// The names of the hosts that the caller can ask for their runs.
@@ -36,7 +44,8 @@ impl Hosts {
         Ok(self.all().await?.iter().map(|it| it.host.clone()).collect())
     }
 
-    /// The service's hosts. They are fetched lazily, so that commands for the connected host work without a quorum.
+    /// The service's hosts. They are fetched lazily, so that commands for the connected host work
+    /// without a quorum.
     async fn all(&mut self) -> Result<&[HostStatus], Failure> {
         if self.all.is_none() {
             self.all = into_service(self.client.status(Some(&self.service)).await?, &self.service)
@@ -45,8 +54,8 @@ impl Hosts {
         Ok(self.all.as_deref().unwrap_or_default())
     }
 
-    /// Chooses a host, preferring the connected one. Excluded and drained hosts come last, because their release may be
-    /// outdated.
+    /// Chooses a host, preferring the connected one. Excluded and drained hosts come last, because
+    /// their release may be outdated.
     pub(crate) async fn choose(&mut self) -> Result<String, Failure> {
         let connected = self.connected.0.clone();
         if self.is_local_only {
@@ -69,8 +78,9 @@ impl Hosts {
         }
         if self.is_local_only {
             let text = format!("root on {} has no access to commands on {host}", self.connected.0);
-            let next =
-                format!("run this as root on {host}, or as an operator with --tls and --agent ADDRESS");
+            let next = format!(
+                "run this as root on {host}, or as an operator with --tls and --agent ADDRESS"
+            );
             return Err(Failure::new(Exit::Rejected, text, Some(&next)));
         }
         let Some(found) = self.all().await?.iter().find(|it| it.host == host) else {
@@ -92,7 +102,9 @@ impl Hosts {
 /// Replaces the default advice to try another agent, which does not apply to runs.
 pub(crate) fn failure(error: ClientError) -> Failure {
     match error {
-        ClientError::Unreachable { .. } => Failure { next: Some(CONNECT_DIRECTLY.into()), ..error.into() },
+        ClientError::Unreachable { .. } => {
+            Failure { next: Some(CONNECT_DIRECTLY.into()), ..error.into() }
+        }
         _ => error.into(),
     }
 }

@@ -30,9 +30,11 @@ pub(crate) fn window() -> Option<RunWindow> {
 
 /// The modes to give the remote terminal.
 pub(crate) fn modes() -> Modes {
-    let mut modes = termios::tcgetattr(io::stdin()).map(|it| ttymodes::read(&it)).unwrap_or_default();
+    let mut modes =
+        termios::tcgetattr(io::stdin()).map(|it| ttymodes::read(&it)).unwrap_or_default();
     if !is_foreground() {
-        // The other modes are those of the program in the foreground, such as the shell's line editor.
+        // The other modes are those of the program in the foreground, such as the shell's line
+        // editor.
         modes.retain(|name, _| name == "IUTF8" || name == "VERASE");
     }
     modes
@@ -40,7 +42,8 @@ pub(crate) fn modes() -> Modes {
 
 /// Whether the terminal uses UTF-8. The locale decides, or the terminal's modes if none is set.
 pub(crate) fn is_utf8(modes: &Modes) -> bool {
-    let locale = ["LC_ALL", "LC_CTYPE", "LANG"].into_iter().flat_map(env::var).find(|it| !it.is_empty());
+    let locale =
+        ["LC_ALL", "LC_CTYPE", "LANG"].into_iter().flat_map(env::var).find(|it| !it.is_empty());
     match locale {
         Some(locale) => locale.to_lowercase().replace('-', "").contains("utf8"),
         None => modes.get("IUTF8") == Some(&1),
@@ -52,8 +55,8 @@ fn is_foreground() -> bool {
     termios::tcgetpgrp(io::stdin()).ok().is_none_or(|group| group == process::getpgrp())
 }
 
-/// Keeps the terminal raw while this process is in the foreground, and sends each new window size. Returns on a signal
-/// that would otherwise leave the terminal in raw mode.
+/// Keeps the terminal raw while this process is in the foreground, and sends each new window size.
+/// Returns on a signal that would otherwise leave the terminal in raw mode.
 pub(super) async fn manage(input: &mpsc::Sender<Input>) -> io::Result<()> {
     let listen = |it: Signal| signal(SignalKind::from_raw(it.as_raw()));
     let mut terminated = listen(Signal::TERM)?;
@@ -86,8 +89,8 @@ pub(super) async fn manage(input: &mpsc::Sender<Input>) -> io::Result<()> {
     }
 }
 
-/// Restores the terminal's modes when dropped. Changes nothing while this process is in the background, because the
-/// terminal then belongs to another job.
+/// Restores the terminal's modes when dropped. Changes nothing while this process is in the
+/// background, because the terminal then belongs to another job.
 #[derive(Default)]
 struct RawMode {
     before: Option<Termios>,

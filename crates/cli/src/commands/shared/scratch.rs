@@ -10,10 +10,11 @@ use std::{
 
 use tokio::signal::unix::{SignalKind, signal};
 
-/// A directory of this name is never part of a release, in case `TMPDIR` is inside the pushed folder.
+/// A directory of this name is never part of a release, in case `TMPDIR` is inside the pushed
+/// folder.
 const PREFIX: &str = ".deployinator-scratch-";
-/// Removal is retried, because it fails while another thread is still adding files. That thread cannot add any once
-/// their directory is gone.
+/// Removal is retried, because it fails while another thread is still adding files. That thread
+/// cannot add any once their directory is gone.
 const MAX_REMOVE_ATTEMPTS: usize = 100;
 
 /// A private temporary directory that is removed on drop. Use it within [`with_cleanup`].
@@ -26,7 +27,9 @@ impl Scratch {
 
     pub(crate) fn inside(parent: &Path) -> io::Result<Self> {
         let private = Permissions::from_mode(0o700);
-        Ok(Self(tempfile::Builder::new().prefix(PREFIX).permissions(private).tempdir_in(parent)?.keep()))
+        Ok(Self(
+            tempfile::Builder::new().prefix(PREFIX).permissions(private).tempdir_in(parent)?.keep(),
+        ))
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -44,8 +47,8 @@ pub(crate) fn is_scratch(path: &Path) -> bool {
     path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(PREFIX.as_bytes()))
 }
 
-/// Runs `work`. On SIGINT, SIGTERM or SIGHUP, drops it, and then ends the process by that signal. `work` must not block
-/// its thread, and may handle a signal itself by returning at once.
+/// Runs `work`. On SIGINT, SIGTERM or SIGHUP, drops it, and then ends the process by that signal.
+/// `work` must not block its thread, and may handle a signal itself by returning at once.
 pub(crate) async fn with_cleanup<T>(work: impl Future<Output = T>) -> T {
     let [interrupt, terminate, hangup] =
         [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()].map(on_signal);
@@ -61,7 +64,8 @@ pub(crate) async fn with_cleanup<T>(work: impl Future<Output = T>) -> T {
     std::process::exit(128 + number)
 }
 
-/// Handles the signal from now on, unless it is ignored, as under `nohup`. The future returns its number.
+/// Handles the signal from now on, unless it is ignored, as under `nohup`. The future returns its
+/// number.
 pub(crate) fn on_signal(kind: SignalKind) -> impl Future<Output = i32> {
     let stream = if is_ignored(kind.as_raw_value()) { None } else { signal(kind).ok() };
     async move {
@@ -73,8 +77,8 @@ pub(crate) fn on_signal(kind: SignalKind) -> impl Future<Output = i32> {
     }
 }
 
-/// Installs the Ctrl-C handler immediately. `tokio::signal::ctrl_c` does so only when first polled, which may be after
-/// the first output.
+/// Installs the Ctrl-C handler immediately. `tokio::signal::ctrl_c` does so only when first polled,
+/// which may be after the first output.
 pub(crate) fn interrupted() -> impl Future<Output = ()> {
     let stream = signal(SignalKind::interrupt());
     async move {
@@ -85,8 +89,9 @@ pub(crate) fn interrupted() -> impl Future<Output = ()> {
     }
 }
 
-/// Whether this process ignores the signal. A child inherits ignored signals, so this starts a shell that signals
-/// itself, and checks whether it survives. `sigaction` would need unsafe code, and macOS has no procfs.
+/// Whether this process ignores the signal. A child inherits ignored signals, so this starts a
+/// shell that signals itself, and checks whether it survives. `sigaction` would need unsafe code,
+/// and macOS has no procfs.
 fn is_ignored(number: i32) -> bool {
     let mut child = Command::new("/bin/sh");
     child.args(["-c", &format!("kill -{number} $$")]).stdin(Stdio::null());

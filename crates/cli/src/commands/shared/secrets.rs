@@ -8,7 +8,10 @@ use model::{HostId, ServiceName};
 /// One line per service, which advises rotating the secrets that the host may know.
 pub(crate) fn to_rotate(services: &[v1::ServiceSecrets], host: &HostId) -> Vec<String> {
     let line = |service: &v1::ServiceSecrets| {
-        service.hosts.iter().find(|it| it.host == host.as_str() && (it.granted || it.runs_with_secrets))?;
+        service
+            .hosts
+            .iter()
+            .find(|it| it.host == host.as_str() && (it.granted || it.runs_with_secrets))?;
         let names: BTreeSet<&str> = service.secrets.iter().map(|it| it.name.as_str()).collect();
         let names = Vec::from_iter(names).join(", ");
         (!names.is_empty()).then(|| {
@@ -21,7 +24,8 @@ pub(crate) fn to_rotate(services: &[v1::ServiceSecrets], host: &HostId) -> Vec<S
     services.iter().filter_map(line).collect()
 }
 
-/// Like [`to_rotate`], for a host that is about to be removed or banned. Empty if the agents are too old to have secrets.
+/// Like [`to_rotate`], for a host that is about to be removed or banned. Empty if the agents are
+/// too old to have secrets.
 pub(crate) async fn known_to(client: &Client, host: &HostId) -> Vec<String> {
     to_rotate(&client.secrets(None).await.unwrap_or_default().services, host)
 }

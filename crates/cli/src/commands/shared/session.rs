@@ -36,7 +36,8 @@ pub(crate) async fn open(context: &Context, args: &SshArgs) -> Result<Session, F
 pub(crate) fn without_credentials(context: &Context, args: &SshArgs) -> Result<Session, Failure> {
     let options = &context.options;
     check_options(options)?;
-    let local = LocalState::open_any(connection::saved_fleets()?, options.fleet.as_deref(), args.dry_run)?;
+    let local =
+        LocalState::open_any(connection::saved_fleets()?, options.fleet.as_deref(), args.dry_run)?;
     start(options, args, local)
 }
 
@@ -60,8 +61,8 @@ pub(crate) async fn existing(
 }
 
 fn start(options: &GlobalOptions, args: &SshArgs, local: LocalState) -> Result<Session, Failure> {
-    let agents =
-        args::agents_from_option::<api::Address>(&options.agents).map_err(connection::invalid_agents)?;
+    let agents = args::agents_from_option::<api::Address>(&options.agents)
+        .map_err(connection::invalid_agents)?;
     if !local.is_default()? {
         set_fleet_options(format!("--fleet {}", local.fleet));
     }

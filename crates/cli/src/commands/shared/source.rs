@@ -1,5 +1,5 @@
-//! Resolves and classifies the source of a push. For a path that is not uploaded, the agent's store decides whether it
-//! is a directory or a Nix store path.
+//! Resolves and classifies the source of a push. For a path that is not uploaded, the agent's store
+//! decides whether it is a directory or a Nix store path.
 
 use std::{
     fmt, fs,
@@ -63,10 +63,12 @@ impl fmt::Display for Source {
     }
 }
 
-/// Resolves the source argument. `sha256` is the digest of an archive whose name does not contain it.
+/// Resolves the source argument. `sha256` is the digest of an archive whose name does not contain
+/// it.
 pub(crate) fn resolve(argument: &Path, sha256: Option<&str>) -> Result<Source, Failure> {
     if let Some(address) = argument.to_str().filter(|address| Archive::is_url(address)) {
-        let source = sha256.map_or(address.to_owned(), |digest| Archive::with_digest(address, digest));
+        let source =
+            sha256.map_or(address.to_owned(), |digest| Archive::with_digest(address, digest));
         return Archive::read(&source).map(|_| Source { name: source, kind: SourceKind::Url }).map_err(|why| {
             let next = "pass the digest with --sha256 HEX, or use an archive that is named by its digest: \
                  `deployinator pack DIR`";
@@ -74,8 +76,10 @@ pub(crate) fn resolve(argument: &Path, sha256: Option<&str>) -> Result<Source, F
         });
     }
     if sha256.is_some() {
-        let text =
-            format!("push {}: --sha256 is for an archive in a bucket or on a web server", argument.display());
+        let text = format!(
+            "push {}: --sha256 is for an archive in a bucket or on a web server",
+            argument.display()
+        );
         return Err(Failure::new(Exit::Usage, text, Some("omit it, or push an archive's address")));
     }
     if let Some(name) = argument.to_str()
@@ -102,8 +106,8 @@ pub(crate) fn resolve(argument: &Path, sha256: Option<&str>) -> Result<Source, F
         .map_err(|_| failed("the path is not valid UTF-8".into()))
 }
 
-/// Makes a path absolute and resolves symlinks, because agents do not share this process's working directory or
-/// symlinks. Stops at a store path, which need not exist locally.
+/// Makes a path absolute and resolves symlinks, because agents do not share this process's working
+/// directory or symlinks. Stops at a store path, which need not exist locally.
 pub(crate) fn absolute(argument: &Path) -> Result<PathBuf, String> {
     let mut path = argument.to_owned();
     for _ in 0..MAX_SYMLINKS {
@@ -125,12 +129,14 @@ pub(crate) fn absolute(argument: &Path) -> Result<PathBuf, String> {
 /// Whether the path is absolute and ends in `HASH-NAME`.
 pub(crate) fn is_store_path(path: &Path) -> bool {
     let is_letter = |byte: u8| b"0123456789abcdfghijklmnpqrsvwxyz".contains(&byte);
-    let name = path.file_name().and_then(|name| name.to_str()).and_then(|name| name.split_once('-'));
+    let name =
+        path.file_name().and_then(|name| name.to_str()).and_then(|name| name.split_once('-'));
     let plain = !path.to_string_lossy().ends_with('/');
     plain
         && path.is_absolute()
-        && name
-            .is_some_and(|(hash, name)| hash.len() == 32 && !name.is_empty() && hash.bytes().all(is_letter))
+        && name.is_some_and(|(hash, name)| {
+            hash.len() == 32 && !name.is_empty() && hash.bytes().all(is_letter)
+        })
 }
 
 /// Parses the output of `nix build --print-out-paths` or `nix build --json`.
@@ -140,7 +146,10 @@ fn parse_stdin(text: &str) -> Result<String, String> {
         return parse_nix_build(text);
     }
     if text.contains('\n') {
-        return Err(format!("it has {} lines, but only one release can be pushed", text.lines().count()));
+        return Err(format!(
+            "it has {} lines, but only one release can be pushed",
+            text.lines().count()
+        ));
     }
     let found = absolute(Path::new(text)).map_err(|why| format!("{text}: {why}"))?;
     found.into_os_string().into_string().map_err(|_| "the path is not valid UTF-8".into())
@@ -157,7 +166,10 @@ fn parse_nix_build(json: &str) -> Result<String, String> {
         return Err("it is not a list, as `nix build --json` prints".into());
     };
     let [one] = built.as_slice() else {
-        return Err(format!("it names {} packages, but only one release can be pushed", built.len()));
+        return Err(format!(
+            "it names {} packages, but only one release can be pushed",
+            built.len()
+        ));
     };
     let outputs = one.get("outputs").and_then(Value::as_object);
     let outputs = outputs.ok_or("it lacks the outputs that `nix build --json` prints")?;
@@ -168,11 +180,15 @@ fn parse_nix_build(json: &str) -> Result<String, String> {
     let out = out.and_then(Value::as_str);
     out.map(str::to_owned).ok_or_else(|| {
         let names: Vec<&str> = outputs.keys().map(String::as_str).collect();
-        format!("it has no output \"out\", only {}: push the store path of one of them", names.join(", "))
+        format!(
+            "it has no output \"out\", only {}: push the store path of one of them",
+            names.join(", ")
+        )
     })
 }
 
-/// Resolves a path such as `./result` to the source that `push` would send. Returns other text unchanged.
+/// Resolves a path such as `./result` to the source that `push` would send. Returns other text
+/// unchanged.
 pub(crate) fn resolve_if_path(argument: String) -> String {
     let resolved = argument.contains('/').then(|| resolve(argument.as_ref(), None).ok());
     resolved.flatten().map_or(argument, |source| source.name)
@@ -208,7 +224,10 @@ mod tests {
         let link = folder.path().join("current");
         symlink("release", &link).unwrap();
         assert_eq!(resolve(&link, None).unwrap().name, real.to_str().unwrap());
-        assert_eq!(absolute(&folder.path().join("none")), Err("no such file or directory".to_owned()));
+        assert_eq!(
+            absolute(&folder.path().join("none")),
+            Err("no such file or directory".to_owned())
+        );
         symlink("round", folder.path().join("round")).unwrap();
         assert!(absolute(&folder.path().join("round")).is_err(), "a symlink loop must terminate");
     }
@@ -223,8 +242,18 @@ mod tests {
         assert_eq!(with_digest.name, format!("https://example.com/web.tar.zst#sha256={digest}"));
         for (address, sha256, exit, expected) in [
             ("https://example.com/web.tar.zst", None, Exit::Rejected, "its SHA-256 is unknown"),
-            ("https://example.com/web.tar.zst", Some("12"), Exit::Rejected, "64 hexadecimal digits"),
-            ("s3://releases", Some(&*digest), Exit::Rejected, "its address must be s3://BUCKET/KEY"),
+            (
+                "https://example.com/web.tar.zst",
+                Some("12"),
+                Exit::Rejected,
+                "64 hexadecimal digits",
+            ),
+            (
+                "s3://releases",
+                Some(&*digest),
+                Exit::Rejected,
+                "its address must be s3://BUCKET/KEY",
+            ),
             ("/srv/releases/42", Some(&*digest), Exit::Usage, "--sha256 is for an archive"),
         ] {
             let failure = resolve(address, sha256).unwrap_err();
@@ -242,21 +271,28 @@ mod tests {
         assert_eq!(kind(&root), SourceKind::Image(ImageSource::Path(root.clone(), None)));
         assert_eq!(kind(&root.join("oci-layout")), SourceKind::File);
         assert_eq!(kind(Path::new(STORE_PATH)), SourceKind::StorePath);
-        assert_eq!(kind(format!("s3://releases/web-{}.tar.zst", "0".repeat(64)).as_ref()), SourceKind::Url);
+        assert_eq!(
+            kind(format!("s3://releases/web-{}.tar.zst", "0".repeat(64)).as_ref()),
+            SourceKind::Url
+        );
         assert!(matches!(kind(Path::new("podman:shop")), SourceKind::Image(_)));
     }
 
     #[test]
     fn a_path_may_be_piped_in() {
         assert_eq!(parse_stdin(&format!("{STORE_PATH}\r\n")).unwrap(), STORE_PATH);
-        assert!(parse_stdin(&format!("{STORE_PATH}\n/nix/store/y\n")).unwrap_err().contains("2 lines"));
+        assert!(
+            parse_stdin(&format!("{STORE_PATH}\n/nix/store/y\n")).unwrap_err().contains("2 lines")
+        );
         assert!(parse_stdin("/nowhere/at/all").unwrap_err().contains("no such file"));
     }
 
     #[test]
     fn nix_build_must_have_one_output() {
         let resolve = |outputs: &str| {
-            parse_nix_build(&format!(r#"[{{"drvPath":"/nix/store/x.drv","outputs":{{{outputs}}}}}]"#))
+            parse_nix_build(&format!(
+                r#"[{{"drvPath":"/nix/store/x.drv","outputs":{{{outputs}}}}}]"#
+            ))
         };
         let out = format!(r#""out":"{STORE_PATH}""#);
         assert_eq!(resolve(&out).unwrap(), STORE_PATH);

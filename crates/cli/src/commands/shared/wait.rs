@@ -39,14 +39,18 @@ impl Goal {
         let phase = host.phase();
         let has_no_release = host.current.is_none() && service.completed.is_none();
         let reached = match self {
-            Self::Out if service.stopped.is_some() && phase.is_none() => host.current.is_none() && !migrates,
+            Self::Out if service.stopped.is_some() && phase.is_none() => {
+                host.current.is_none() && !migrates
+            }
             // A readmitted host stays in the `Parked` phase until it receives its new assignment.
             Self::Out => {
                 phase == Some(HostPhase::Parked)
                     && host.change.as_ref().is_some_and(|it| it.park)
                     && !migrates
             }
-            Self::In => phase.is_none() && (host.availability() == Availability::In || has_no_release),
+            Self::In => {
+                phase.is_none() && (host.availability() == Availability::In || has_no_release)
+            }
         };
         let hold = service.holds.iter().find(|hold| {
             hold.host.as_ref() == Some(&host.host)
@@ -56,16 +60,23 @@ impl Goal {
         let why = match (&host.change, hold) {
             _ if reached => return None,
             _ if migrates && self == Self::Out => {
-                format!("{} is still running there", service.migration_lock.as_ref()?.program_name())
+                format!(
+                    "{} is still running there",
+                    service.migration_lock.as_ref()?.program_name()
+                )
             }
-            // The host's last report is from before the request, and still says that it waits for an operator.
+            // The host's last report is from before the request, and still says that it waits for
+            // an operator.
             (Some(_), _) if self == Self::In && phase == Some(HostPhase::Parked) => {
                 "waiting for its agent to receive the request".to_owned()
             }
-            (Some(change), _) => format!("{}{}", host_phase(change.phase), waiting_suffix(&host.waits_for)),
+            (Some(change), _) => {
+                format!("{}{}", host_phase(change.phase), waiting_suffix(&host.waits_for))
+            }
             (None, Some(hold)) => hold.text.clone(),
             (None, None)
-                if self == Self::In && host.trouble == model::fleet::HostService::MAINTENANCE_REASON =>
+                if self == Self::In
+                    && host.trouble == model::fleet::HostService::MAINTENANCE_REASON =>
             {
                 "waiting for its turn".to_owned()
             }
@@ -90,7 +101,9 @@ pub(crate) fn pending_jobs(service: &ServiceStatus) -> impl Iterator<Item = Pend
     let unreported = service.unreported_job_hosts.iter();
     running
         .chain(
-            unreported.map(|host| (host, "a job from before the recovery may still be running".to_owned())),
+            unreported.map(|host| {
+                (host, "a job from before the recovery may still be running".to_owned())
+            }),
         )
         .map(|(host, why)| Pending { host: host.clone(), service: service.service.clone(), why })
 }
@@ -110,7 +123,11 @@ fn detail_suffix(detail: &str) -> String {
 /// The error for a request that another operator reversed during the wait.
 pub(crate) fn reversed_error(subject: &str, service: &str) -> Failure {
     let text = format!("wait for {subject}: another operator has reversed the request");
-    Failure::new(Exit::Failed, text, Some(&format!("see who: `deployinator events --service {service}`")))
+    Failure::new(
+        Exit::Failed,
+        text,
+        Some(&format!("see who: `deployinator events --service {service}`")),
+    )
 }
 
 /// Polls the status until nothing is pending, and prints each change.
@@ -161,7 +178,9 @@ async fn poll(
             Ok(status) if status.stale => {
                 state.record_failure(subject, format!("no quorum: {}", status.stale_reason))?;
             }
-            Err(error) if is_transient(&error) => state.record_failure(subject, error.to_string())?,
+            Err(error) if is_transient(&error) => {
+                state.record_failure(subject, error.to_string())?
+            }
             Err(error) => return Err(error.into()),
             Ok(status) => {
                 (state.last_response, state.last_error) = (Instant::now(), None);
@@ -182,7 +201,9 @@ async fn poll(
 pub(crate) fn is_transient(error: &ClientError) -> bool {
     matches!(
         error,
-        ClientError::NoQuorum { .. } | ClientError::Unreachable { .. } | ClientError::AnswerLost { .. }
+        ClientError::NoQuorum { .. }
+            | ClientError::Unreachable { .. }
+            | ClientError::AnswerLost { .. }
     )
 }
 
@@ -200,16 +221,23 @@ struct PollState {
 impl PollState {
     /// Assumes that the fleet has just responded.
     fn new(has_outage_timeout: bool) -> Self {
-        Self { last_response: Instant::now(), request_started: None, last_error: None, has_outage_timeout }
+        Self {
+            last_response: Instant::now(),
+            request_started: None,
+            last_error: None,
+            has_outage_timeout,
+        }
     }
 
-    /// Returns the reason why the status is unknown: the last request failed, or the current one is overdue.
+    /// Returns the reason why the status is unknown: the last request failed, or the current one is
+    /// overdue.
     fn outage_reason(self) -> Option<String> {
         let waited = self
             .request_started
             .map(|request_started| request_started.elapsed())
             .filter(|waited| *waited >= POLL_INTERVAL);
-        let unanswered = || waited.map(|waited| format!("no answer for {:.1} s", waited.as_secs_f32()));
+        let unanswered =
+            || waited.map(|waited| format!("no answer for {:.1} s", waited.as_secs_f32()));
         self.last_error.or_else(unanswered)
     }
 
@@ -231,26 +259,40 @@ pub(crate) async fn wait_for_service(
     goal: Goal,
 ) -> Result<u8, Failure> {
     if wait.wait {
-        until(context, service.as_str(), wait.timeout, |status| pending(status, &service, goal)).await?;
-        context.printer.reached(None, &[service], if goal == Goal::Out { "stopped" } else { "in service" });
+        until(context, service.as_str(), wait.timeout, |status| pending(status, &service, goal))
+            .await?;
+        context.printer.reached(
+            None,
+            &[service],
+            if goal == Goal::Out { "stopped" } else { "in service" },
+        );
     }
     Ok(0)
 }
 
-fn pending(status: &StatusResponse, name: &ServiceName, goal: Goal) -> Result<Vec<Pending>, Failure> {
+fn pending(
+    status: &StatusResponse,
+    name: &ServiceName,
+    goal: Goal,
+) -> Result<Vec<Pending>, Failure> {
     let Some(service) = status.service(name.as_str()) else {
-        // A removed service counts as stopped. The instructions for a database restore still tell the user to stop
-        // it, because the fleet keeps its database records.
+        // A removed service counts as stopped. The instructions for a database restore still tell
+        // the user to stop it, because the fleet keeps its database records.
         if goal == Goal::Out {
             return Ok(Vec::new());
         }
-        return Err(Failure::new(Exit::Failed, format!("wait for {name}: no host declares it"), None));
+        return Err(Failure::new(
+            Exit::Failed,
+            format!("wait for {name}: no host declares it"),
+            None,
+        ));
     };
     if service.stopped.is_some() != (goal == Goal::Out) {
         return Err(reversed_error(name.as_str(), name.as_str()));
     }
-    let takes_part =
-        |host: &&HostStatus| goal == Goal::Out || (host.parked.is_none() && host.excluded.is_none());
+    let takes_part = |host: &&HostStatus| {
+        goal == Goal::Out || (host.parked.is_none() && host.excluded.is_none())
+    };
     let hosts: Vec<&HostStatus> = service.hosts.iter().filter(takes_part).collect();
     let why = match hosts.iter().find(|host| host.phase() == Some(HostPhase::Stuck)) {
         Some(stuck) if goal == Goal::In => format!("it fails to start on {}", stuck.host),

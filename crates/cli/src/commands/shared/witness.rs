@@ -10,7 +10,11 @@ use crate::{commands::Context, failure::Failure};
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// Refuses `--witness` where it would have no effect, and warns if it is missing.
-pub(crate) async fn check(context: &Context, service: &ServiceName, is_witness: bool) -> Result<(), Failure> {
+pub(crate) async fn check(
+    context: &Context,
+    service: &ServiceName,
+    is_witness: bool,
+) -> Result<(), Failure> {
     if !is_witness {
         if service.is_system() && is_needed(context, service).await {
             crate::render::warn(
@@ -23,13 +27,15 @@ pub(crate) async fn check(context: &Context, service: &ServiceName, is_witness: 
         let text = format!("--witness applies only to the system, and {service} is a service");
         return Err(Failure::new(Exit::Usage, text, Some("use --wait instead")));
     }
-    // This call makes a responding agent the client's preferred one. The witness calls only that agent.
+    // This call makes a responding agent the client's preferred one. The witness calls only that
+    // agent.
     context.client.status(Some(service)).await?;
     context.client.witness(WitnessRequest::default()).await?;
     Ok(())
 }
 
-/// Warns if a witness is needed. Used by commands that start or unblock a rollout but have no `--witness`.
+/// Warns if a witness is needed. Used by commands that start or unblock a rollout but have no
+/// `--witness`.
 pub(crate) async fn remind(context: &Context, service: &ServiceName) {
     if service.is_system() && is_needed(context, service).await {
         crate::render::warn(
@@ -43,11 +49,14 @@ async fn is_needed(context: &Context, system: &ServiceName) -> bool {
         && context.client.witness(WitnessRequest::default()).await.is_ok()
 }
 
-/// Echoes each nonce to the host over a new connection. Errors are expected during the switch; the watch reports them.
+/// Echoes each nonce to the host over a new connection. Errors are expected during the switch; the
+/// watch reports them.
 pub(crate) async fn serve(client: Client) -> Infallible {
     loop {
-        let nonce =
-            client.witness(WitnessRequest { wait: true, nonce: String::new() }).await.unwrap_or_default();
+        let nonce = client
+            .witness(WitnessRequest { wait: true, nonce: String::new() })
+            .await
+            .unwrap_or_default();
         if !nonce.is_empty() {
             let _ = client.witness(WitnessRequest { wait: false, nonce }).await;
         }

@@ -15,7 +15,8 @@ use crate::{
     failure::Failure,
 };
 
-const BUILD_ADVICE: &str = "build each NixOS system on this machine, and name its store path or result link";
+const BUILD_ADVICE: &str =
+    "build each NixOS system on this machine, and name its store path or result link";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -34,11 +35,16 @@ fn parse_member(text: &str) -> Result<(String, PathBuf), String> {
 /// Returns the store path of the index.
 pub(crate) async fn pack(args: &Args) -> Result<String, Failure> {
     let paths = store_paths(args)?;
-    let store_dir =
-        paths.values().find_map(|path| path.parent()).unwrap_or(Path::new(nixstore::DEFAULT_STORE_DIR));
+    let store_dir = paths
+        .values()
+        .find_map(|path| path.parent())
+        .unwrap_or(Path::new(nixstore::DEFAULT_STORE_DIR));
     let scratch = Scratch::new().map_err(|error| failed(&error))?;
-    let options =
-        Options { store_dir: store_dir.into(), target: Target::System, ..Options::in_folder(scratch.path()) };
+    let options = Options {
+        store_dir: store_dir.into(),
+        target: Target::System,
+        ..Options::in_folder(scratch.path())
+    };
     let store = Store::open(options).map_err(|fault| failed(&fault))?;
     let mut index = Index::default();
     for (name, path) in &paths {

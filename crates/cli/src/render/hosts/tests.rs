@@ -28,14 +28,19 @@ fn large_fleet_is_grouped_and_outliers_are_listed() {
     hosts[4].trouble = "the probe does not pass".into();
     let text = rendered(&service(hosts), OPTIONS);
     assert_eq!(text.lines().count(), 2, "{text}");
-    assert!(text.contains("29 hosts  in ") && text.contains("h1, h2, h3, h4 and 25 more"), "{text}");
+    assert!(
+        text.contains("29 hosts  in ") && text.contains("h1, h2, h3, h4 and 25 more"),
+        "{text}"
+    );
     assert!(text.contains("h5        out ") && text.contains("the probe does not pass"), "{text}");
 }
 
 #[test]
 fn all_hosts_are_listed_if_few_or_requested() {
     assert_eq!(
-        rendered(&service(numbered_hosts(30)), RenderOptions { all: true, ..OPTIONS }).lines().count(),
+        rendered(&service(numbered_hosts(30)), RenderOptions { all: true, ..OPTIONS })
+            .lines()
+            .count(),
         30
     );
     assert_eq!(rendered(&service(numbered_hosts(12)), OPTIONS).lines().count(), 12);
@@ -45,14 +50,18 @@ fn all_hosts_are_listed_if_few_or_requested() {
 fn long_names_align_within_terminal_width() {
     let mut hosts = vec![host("i-0123456789abcdef0"), host("h2")];
     hosts[0].trouble =
-        "the balancer does not answer, and says neither yes nor no for as long as it is asked".into();
+        "the balancer does not answer, and says neither yes nor no for as long as it is asked"
+            .into();
     let text = rendered(&service(hosts), RenderOptions { width: Some(60), ..OPTIONS });
     let state_column = |line: &str| line.find("in ").unwrap();
     let lines: Vec<&str> = text.lines().collect();
     assert_eq!(state_column(lines[0]), state_column(lines[lines.len() - 1]), "{text}");
     assert!(text.lines().all(|line| columns(line) <= 60), "{text}");
     assert!(
-        text.split_whitespace().collect::<Vec<_>>().join(" ").contains("says neither yes nor no for as long"),
+        text.split_whitespace()
+            .collect::<Vec<_>>()
+            .join(" ")
+            .contains("says neither yes nor no for as long"),
         "{text}"
     );
 }
@@ -64,7 +73,10 @@ fn drained_and_excluded_hosts_show_reason_and_undo() {
     hosts[0].excluded = Some(by());
     hosts[1].parked = Some(by());
     let text = rendered(&service(hosts), OPTIONS);
-    assert!(text.contains("excluded by ann: new disk; to undo: `deployinator hosts include h1`"), "{text}");
+    assert!(
+        text.contains("excluded by ann: new disk; to undo: `deployinator hosts include h1`"),
+        "{text}"
+    );
     assert!(text.contains("drain requested by ann: new disk"), "{text}");
 }
 
@@ -75,7 +87,10 @@ fn terminating_host_shows_reason_without_undo() {
     let mut terminating = host("i-1");
     (terminating.excluded, terminating.parked) = (by.clone(), by);
     let text = rendered(&service(vec![terminating]), OPTIONS);
-    assert!(text.contains("taken out of service by its Auto Scaling group: the instance ends"), "{text}");
+    assert!(
+        text.contains("taken out of service by its Auto Scaling group: the instance ends"),
+        "{text}"
+    );
     assert!(!text.contains("deployinator"), "{text}");
 }
 
@@ -108,8 +123,11 @@ fn unsigned_host_row_omits_signature_count() {
         trouble: format!("b is not staged: {why}"),
         ..host("h1")
     };
-    let holds =
-        vec![api::v1::Hold { name: "unsigned".into(), host: Some("h1".into()), ..Default::default() }];
+    let holds = vec![api::v1::Hold {
+        name: "unsigned".into(),
+        host: Some("h1".into()),
+        ..Default::default()
+    }];
     let text = rendered(&ServiceStatus { holds, ..service(vec![h1]) }, OPTIONS);
     assert!(text.trim_end().ends_with("not staged: unsigned"), "{text}");
 }
@@ -118,9 +136,11 @@ fn unsigned_host_row_omits_signature_count() {
 fn large_fleet_shows_restarts_and_highest_memory() {
     let mut hosts = numbered_hosts(30);
     for (host, number) in hosts.iter_mut().zip(1_u64..) {
-        let instance = api::v1::Instance { pid: Some(7), restarts: u32::from(number == 1), ended: None };
+        let instance =
+            api::v1::Instance { pid: Some(7), restarts: u32::from(number == 1), ended: None };
         let memory_bytes = Some(number * (50 << 20));
-        host.health = Some(api::v1::Health { instances: vec![instance], memory_bytes, ..Default::default() });
+        host.health =
+            Some(api::v1::Health { instances: vec![instance], memory_bytes, ..Default::default() });
     }
     hosts[1].silent_ms = Some(60_000);
     let text = rendered(&service(hosts), OPTIONS);

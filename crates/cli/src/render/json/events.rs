@@ -18,7 +18,9 @@ pub(super) fn detail(event: &Event) -> Value {
             json!({ "release": it.release, "why": why, "by": it.by })
         }
         Some(Detail::RolloutMoved(moved)) => json!({ "phase": phase(moved) }),
-        Some(Detail::RolloutEnded(it)) => json!({ "outcome": outcome(it.outcome, it.superseded_by) }),
+        Some(Detail::RolloutEnded(it)) => {
+            json!({ "outcome": outcome(it.outcome, it.superseded_by) })
+        }
         Some(Detail::Paused(by) | Detail::Resumed(by)) => json!({ "by": by }),
         Some(Detail::WaveSoaked(wave)) => json!({ "wave": wave }),
         Some(Detail::Staged(release)) => json!({ "release": release }),
@@ -27,7 +29,8 @@ pub(super) fn detail(event: &Event) -> Value {
             json!({ "release": it.release, "state": it.state.as_ref().map(migration_state) })
         }
         Some(Detail::Granted(v1::Granted { fence, to })) => {
-            let fence = fence.map(|it| json!({ "incarnation": it.incarnation, "revision": it.revision }));
+            let fence =
+                fence.map(|it| json!({ "incarnation": it.incarnation, "revision": it.revision }));
             json!({ "fence": fence, "to": to })
         }
         Some(Detail::HostFailed(failure)) => {
@@ -50,7 +53,8 @@ pub(super) fn detail(event: &Event) -> Value {
         // Other variants serialize as a message nested under the variant's name. Unwrap it.
         Some(other) => {
             let mut wrapper = to_object(other);
-            let fields = wrapper.values_mut().next().filter(|fields| fields.is_object()).map(Value::take);
+            let fields =
+                wrapper.values_mut().next().filter(|fields| fields.is_object()).map(Value::take);
             fields.unwrap_or(wrapper.into())
         }
     };
@@ -81,8 +85,8 @@ fn phase(phase: &v1::RolloutPhase) -> Value {
     }
 }
 
-/// Serializes the cause of a halt. `no_way_back` is a failure after a migration that may break the previous release.
-/// `set_back` means repeated infrastructure failures on a host.
+/// Serializes the cause of a halt. `no_way_back` is a failure after a migration that may break the
+/// previous release. `set_back` means repeated infrastructure failures on a host.
 fn halt(halt: &v1::Halt) -> Value {
     match &halt.why {
         _ if let Some(failure) = &halt.backup_failed => json!({ "backup_failed": failure }),

@@ -4,8 +4,8 @@ use api::v1::event::Detail;
 use model::{
     Fence, Incarnation, Revision,
     fleet::{
-        Availability, Cause, ChangeOutcome, Event as ModelEvent, EventKind, Evidence, Failure, Halt,
-        HaltedPhase, MigrationState, Operator, Outcome, PhaseKind, RolloutKind, RolloutPhase,
+        Availability, Cause, ChangeOutcome, Event as ModelEvent, EventKind, Evidence, Failure,
+        Halt, HaltedPhase, MigrationState, Operator, Outcome, PhaseKind, RolloutKind, RolloutPhase,
     },
     time::WallTime,
 };
@@ -50,11 +50,22 @@ fn kinds() -> Vec<EventKind> {
             to: PhaseKind::Draining,
             reason: Some(reason()),
         },
-        EventKind::HostPhaseChanged { from: PhaseKind::Granted, to: PhaseKind::Draining, reason: None },
+        EventKind::HostPhaseChanged {
+            from: PhaseKind::Granted,
+            to: PhaseKind::Draining,
+            reason: None,
+        },
         EventKind::HostFailed { release: Some(id()), failure },
-        EventKind::HostSettled { release: None, end: ChangeOutcome::Abandoned { reason: reason() } },
+        EventKind::HostSettled {
+            release: None,
+            end: ChangeOutcome::Abandoned { reason: reason() },
+        },
         EventKind::HostSettled { release: Some(id()), end: ChangeOutcome::Parked },
-        EventKind::Availability { availability: Availability::Unknown, reason: reason(), tail: "t".into() },
+        EventKind::Availability {
+            availability: Availability::Unknown,
+            reason: reason(),
+            tail: "t".into(),
+        },
         EventKind::Quarantined { release: id(), reason: reason() },
         EventKind::QuarantineReleased { release: id(), by: by() },
         EventKind::LockBroken { lock: "slot of h1".into(), by: by() },
@@ -123,11 +134,15 @@ fn event_json_has_recorded_fields() {
 
 #[test]
 fn unknown_event_kinds_and_values_are_preserved() {
-    let newer = Event { kind: "moon_phase".into(), text: "the moon is full".into(), ..Event::default() };
+    let newer =
+        Event { kind: "moon_phase".into(), text: "the moon is full".into(), ..Event::default() };
     let rendered = event(&newer);
     assert_eq!((&rendered["kind"], &rendered["detail"]), (&json!("moon_phase"), &Value::Null));
-    let moved =
-        EventKind::HostPhaseChanged { from: PhaseKind::Granted, to: PhaseKind::Draining, reason: None };
+    let moved = EventKind::HostPhaseChanged {
+        from: PhaseKind::Granted,
+        to: PhaseKind::Draining,
+        reason: None,
+    };
     let mut newer = to_proto(moved);
     if let Some(Detail::HostMoved(moved)) = &mut newer.detail {
         moved.to = 99;

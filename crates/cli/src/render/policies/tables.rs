@@ -19,7 +19,9 @@ pub(super) fn text(policy: &Policy) -> String {
     let mut text = String::new();
     for Table { kind, name, keys } in tables(policy) {
         let _ = writeln!(text, "\n[[{kind}]]\nname = {}", quoted(name));
-        text.extend(keys.into_iter().filter_map(|(key, value)| Some(format!("{key} = {}\n", value?))));
+        text.extend(
+            keys.into_iter().filter_map(|(key, value)| Some(format!("{key} = {}\n", value?))),
+        );
     }
     text
 }
@@ -34,8 +36,10 @@ pub(super) fn changes(before: &Policy, after: &Policy) -> Vec<String> {
         };
         let pairs = old.remove(position).keys.into_iter().zip(keys);
         for ((key, before), (_, after)) in pairs.filter(|(before, after)| before != after) {
-            let [before, after] = [before, after].map(|value| value.unwrap_or_else(|| "not set".to_owned()));
-            let change = if key == "query" { "changed".to_owned() } else { format!("{before} → {after}") };
+            let [before, after] =
+                [before, after].map(|value| value.unwrap_or_else(|| "not set".to_owned()));
+            let change =
+                if key == "query" { "changed".to_owned() } else { format!("{before} → {after}") };
             lines.push(format!("{kind} {name}: {key}: {change}"));
         }
     }
@@ -79,7 +83,8 @@ fn alarm(alarm: &Alarm) -> Table<'_> {
     Table { kind: "alarm", name: &alarm.name, keys }
 }
 
-/// Quotes `text` as a TOML string, escaped so that output sanitizing for terminals and CI logs leaves it unchanged.
+/// Quotes `text` as a TOML string, escaped so that output sanitizing for terminals and CI logs
+/// leaves it unchanged.
 fn quoted(text: &str) -> String {
     let value = toml::Value::from(text).to_string();
     if output::without_commands(&output::sanitize_lines(&value)) == value {

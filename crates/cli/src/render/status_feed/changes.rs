@@ -27,7 +27,9 @@ fn clear_timers(service: &mut ServiceStatus) {
     for hold in &mut service.holds {
         (hold.lasted_ms, hold.ends_in_ms) = (0, hold.ends_in_ms.and(Some(0)));
     }
-    if let Some(contract) = service.database.as_mut().and_then(|database| database.contract.as_mut()) {
+    if let Some(contract) =
+        service.database.as_mut().and_then(|database| database.contract.as_mut())
+    {
         // Ignore the countdown, but keep whether the contract is due.
         contract.due_in_ms = contract.due_in_ms.map(|left| left.min(1));
     }
@@ -49,13 +51,18 @@ fn clear_timers(service: &mut ServiceStatus) {
 
 /// Removes countdowns from host messages, such as "up to 1m 5s left" or "retrying in 400ms".
 fn without_durations(text: &str) -> String {
-    let is_duration =
-        |word: &&str| humantime::parse_duration(word.trim_end_matches([',', ';', ':', ')'])).is_ok();
+    let is_duration = |word: &&str| {
+        humantime::parse_duration(word.trim_end_matches([',', ';', ':', ')'])).is_ok()
+    };
     text.split(' ').filter(|word| !is_duration(word)).collect::<Vec<_>>().join(" ")
 }
 
 /// Renders the changes between two statuses. Empty if there are none.
-pub(super) fn between(before: &StatusResponse, current: &StatusResponse, options: RenderOptions) -> String {
+pub(super) fn between(
+    before: &StatusResponse,
+    current: &StatusResponse,
+    options: RenderOptions,
+) -> String {
     if before.stale && !current.stale {
         return status::status(current, options);
     }
@@ -63,7 +70,8 @@ pub(super) fn between(before: &StatusResponse, current: &StatusResponse, options
     let new = comparable(current);
     let header = |status| status::header(status, options) + &status::notices(status, options);
     let mut text = if header(&old) == header(&new) { String::new() } else { header(current) };
-    // A stale status lacks holds and health. Do not compare it, or problems would seem to have ended.
+    // A stale status lacks holds and health. Do not compare it, or problems would seem to have
+    // ended.
     if current.stale {
         return text;
     }
@@ -82,8 +90,8 @@ pub(super) fn between(before: &StatusResponse, current: &StatusResponse, options
     text
 }
 
-/// Two states of one service. `old` and `new` have their timers cleared, and are compared. `current` is the same state
-/// as `new` with its timers intact, and is used for printing.
+/// Two states of one service. `old` and `new` have their timers cleared, and are compared.
+/// `current` is the same state as `new` with its timers intact, and is used for printing.
 struct ServiceDiff<'a> {
     old: &'a ServiceStatus,
     new: &'a ServiceStatus,
@@ -114,7 +122,10 @@ impl ServiceDiff<'_> {
         };
         let [old, new, current] = [self.old, self.new, self.current].map(rendered);
         let pairs = new.lines().zip(current.split_inclusive('\n'));
-        pairs.filter(|(new, _)| !old.lines().any(|old| old == *new)).map(|(_, current)| current).collect()
+        pairs
+            .filter(|(new, _)| !old.lines().any(|old| old == *new))
+            .map(|(_, current)| current)
+            .collect()
     }
 
     fn hosts(&self, text: &mut String) {
@@ -129,7 +140,8 @@ impl ServiceDiff<'_> {
         let mut old: BTreeMap<_, _> =
             self.old.hosts.iter().map(|host| (&host.host, render_host(host, self.old))).collect();
         let pairs = self.new.hosts.iter().zip(&self.current.hosts);
-        let changed = pairs.filter(|(new, _)| old.remove(&new.host) != Some(render_host(new, self.new)));
+        let changed =
+            pairs.filter(|(new, _)| old.remove(&new.host) != Some(render_host(new, self.new)));
         let hosts = changed.map(|(_, current)| current.clone()).collect();
         hosts::lines(&ServiceStatus { hosts, ..self.current.clone() }, self.options, text);
         for host in old.keys() {
@@ -141,15 +153,21 @@ impl ServiceDiff<'_> {
         let mut ended = only_in(&self.old.holds, &self.new.holds, |hold| (&hold.name, &hold.host));
         ended.retain(Hold::waits_for_person);
         for group in hold_groups(&ended) {
-            let _ = writeln!(text, "  {} {}", self.options.paint.good("ended:"), holds::reason(&group));
+            let _ =
+                writeln!(text, "  {} {}", self.options.paint.good("ended:"), holds::reason(&group));
         }
-        let added =
-            only_in(&self.current.holds, &self.old.holds, |hold| (&hold.text, hold.waits_for_person()));
+        let added = only_in(&self.current.holds, &self.old.holds, |hold| {
+            (&hold.text, hold.waits_for_person())
+        });
         holds::lines(&added, RenderOptions { detailed: false, ..self.options }, text);
     }
 }
 
-fn only_in<'a, K: Ord>(holds: &'a [Hold], others: &'a [Hold], key: impl Fn(&'a Hold) -> K) -> Vec<Hold> {
+fn only_in<'a, K: Ord>(
+    holds: &'a [Hold],
+    others: &'a [Hold],
+    key: impl Fn(&'a Hold) -> K,
+) -> Vec<Hold> {
     let known: BTreeSet<K> = others.iter().map(&key).collect();
     holds.iter().filter(|hold| !known.contains(&key(hold))).cloned().collect()
 }

@@ -1,4 +1,5 @@
-//! The output of `status --follow`: a screen on a terminal, changes in a pipe, or a JSON document for each change.
+//! The output of `status --follow`: a screen on a terminal, changes in a pipe, or a JSON document
+//! for each change.
 
 mod changes;
 mod screen;
@@ -28,11 +29,13 @@ pub(crate) struct StatusFeed<'a> {
 impl<'a> StatusFeed<'a> {
     pub(crate) fn start(printer: &'a mut Printer, first: StatusResponse, all: bool) -> Self {
         let options = RenderOptions { paint: printer.paint, width: None, all, detailed: true };
-        let redraws = printer.live.is_some() && std::env::var_os("TERM").is_none_or(|term| term != "dumb");
+        let redraws =
+            printer.live.is_some() && std::env::var_os("TERM").is_none_or(|term| term != "dumb");
         if redraws {
             screen::make_room();
         }
-        let mut feed = Self { printer, options, redraws, last: first, updated: now(), is_unavailable: false };
+        let mut feed =
+            Self { printer, options, redraws, last: first, updated: now(), is_unavailable: false };
         feed.show(None);
         feed
     }
@@ -51,7 +54,8 @@ impl<'a> StatusFeed<'a> {
     /// Reports that no agent responds. If the output is piped, prints one line per outage.
     pub(crate) fn unavailable(&mut self, error: &str) {
         let error = output::redact(error);
-        let warning = self.options.paint.bad(&format!("UNAVAILABLE, retrying: {}", output::sanitize(&error)));
+        let warning =
+            self.options.paint.bad(&format!("UNAVAILABLE, retrying: {}", output::sanitize(&error)));
         if self.redraws {
             screen::draw(&self.last, Some(&warning), &self.updated, self.options);
         } else if !self.is_unavailable {
@@ -73,7 +77,9 @@ impl<'a> StatusFeed<'a> {
         if self.redraws {
             screen::draw(status, None, &self.updated, self.options);
         } else if self.printer.json {
-            if before.is_none_or(|before| changes::comparable(before) != changes::comparable(status)) {
+            if before
+                .is_none_or(|before| changes::comparable(before) != changes::comparable(status))
+            {
                 let mut document = json::status(status);
                 document["item"] = "status".into();
                 self.printer.write(&document.to_string());

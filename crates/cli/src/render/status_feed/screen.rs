@@ -1,7 +1,7 @@
 //! Fits a status to the terminal, and draws it from the top left corner.
 //!
-//! Absolute cursor positions stay correct after a resize or a stray key. No terminal mode is set, so none needs
-//! restoring after a signal.
+//! Absolute cursor positions stay correct after a resize or a stray key. No terminal mode is set,
+//! so none needs restoring after a signal.
 
 use api::{
     v1::{Availability, StatusResponse},
@@ -36,17 +36,29 @@ pub(super) fn make_room() {
     live::write(&"\n".repeat(live::size().1.saturating_sub(1)));
 }
 
-pub(super) fn draw(status: &StatusResponse, warning: Option<&str>, updated: &str, options: RenderOptions) {
+pub(super) fn draw(
+    status: &StatusResponse,
+    warning: Option<&str>,
+    updated: &str,
+    options: RenderOptions,
+) {
     let (width, height) = live::size();
     let options = RenderOptions { width: Some(width), ..options };
     // A list of many unreachable agents must not fill the screen.
-    let mut lines = warning.map(|warning| split(&truncate(warning, 2 * width), width)).unwrap_or_default();
+    let mut lines =
+        warning.map(|warning| split(&truncate(warning, 2 * width), width)).unwrap_or_default();
     let room = height.saturating_sub(RESERVED_ROWS + total_rows(&lines, width));
     let detailed = split(&status::status(status, options), width);
     let fits = total_rows(&detailed, width) <= room;
-    lines.extend(if fits { detailed } else { most_important(&summary(status, options), width, room) });
+    lines.extend(if fits {
+        detailed
+    } else {
+        most_important(&summary(status, options), width, room)
+    });
     let note = if fits { "" } else { "shortened to fit; " };
-    lines.push(options.paint.faint(&truncate(&format!("{note}updated {updated}; Ctrl-C to quit"), width)));
+    lines.push(
+        options.paint.faint(&truncate(&format!("{note}updated {updated}; Ctrl-C to quit"), width)),
+    );
 
     let mut text = HOME.to_owned();
     for line in &lines {
@@ -64,16 +76,20 @@ fn summary(status: &StatusResponse, options: RenderOptions) -> Vec<(Priority, St
         (Priority::Header, status::header(status, options)),
         (Priority::Notice, status::notices(status, options)),
     ];
-    let mut services: Vec<_> = status.with_system().map(|it| (status.state_of(it), it.clone())).collect();
+    let mut services: Vec<_> =
+        status.with_system().map(|it| (status.state_of(it), it.clone())).collect();
     services.sort_by_key(|(state, _)| *state);
     for (state, mut service) in services {
-        service.hosts.sort_by_key(|host| (host.change.is_none(), host.availability() == Availability::In));
+        service
+            .hosts
+            .sort_by_key(|host| (host.change.is_none(), host.availability() == Availability::In));
         let mut host_lines = String::new();
         let mut hold_lines = String::new();
         hosts::lines(&service, options, &mut host_lines);
         holds::lines(&service.holds, options, &mut hold_lines);
         status::advice(&service, options, &mut hold_lines);
-        let priority = if state < State::Stopped { Priority::BusyService } else { Priority::QuietService };
+        let priority =
+            if state < State::Stopped { Priority::BusyService } else { Priority::QuietService };
         parts.extend([
             (priority, status::headline(&service, options.paint)),
             (Priority::Host, host_lines),
@@ -104,8 +120,8 @@ fn split(text: &str, width: usize) -> Vec<String> {
     lay_out(text, Some(width), 4).lines().map(str::to_owned).collect()
 }
 
-/// The number of terminal rows that a line occupies. Long commands are left for the terminal to wrap, so that they can
-/// be copied.
+/// The number of terminal rows that a line occupies. Long commands are left for the terminal to
+/// wrap, so that they can be copied.
 fn rows(line: &str, width: usize) -> usize {
     columns(line).div_ceil(width).max(1)
 }

@@ -87,9 +87,12 @@ fn check(section: &mut Section<'_>) -> CheckFragment {
     CheckFragment {
         port: section.read("port", number(1..=u16::MAX)),
         address: section.read("address", |value| {
-            text(value)?.parse().map_err(|_| "must be an IP address, such as \"0.0.0.0\"".to_owned())
+            text(value)?
+                .parse()
+                .map_err(|_| "must be an IP address, such as \"0.0.0.0\"".to_owned())
         }),
-        interval: section.read("interval", duration(Duration::from_millis(100)..=Duration::from_secs(300))),
+        interval: section
+            .read("interval", duration(Duration::from_millis(100)..=Duration::from_secs(300))),
         fall: section.read("fall", number(1..=20)),
         rise: section.read("rise", number(1..=20)),
         drain: section.read("drain", duration(Duration::ZERO..=Duration::from_secs(3600))),
@@ -100,7 +103,9 @@ fn check(section: &mut Section<'_>) -> CheckFragment {
 fn networks(value: &Value) -> Result<Vec<IpNet>, String> {
     let network = |text: &String| {
         let parsed = text.parse::<IpNet>().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
-        parsed.map_err(|_| format!("{text:?} must be an IP address or a network, such as \"10.0.0.0/24\""))
+        parsed.map_err(|_| {
+            format!("{text:?} must be an IP address or a network, such as \"10.0.0.0/24\"")
+        })
     };
     let networks: Vec<IpNet> = texts(value)?.iter().map(network).collect::<Result<_, _>>()?;
     if networks.is_empty() {
@@ -136,16 +141,17 @@ fn reject_other_kinds_keys(fragment: &BalancerFragment, section: &Section<'_>) {
 }
 
 fn group(mut section: Section<'_>) -> GroupFragment {
-    let fragment =
-        GroupFragment { arn: section.read("arn", arn), port: section.read("port", number(1..=u16::MAX)) };
+    let fragment = GroupFragment {
+        arn: section.read("arn", arn),
+        port: section.read("port", number(1..=u16::MAX)),
+    };
     section.finish(|_| None);
     fragment
 }
 
 fn arn(value: &Value) -> Result<Arn, String> {
     let text = text(value)?;
-    let expected =
-        "must be the ARN of a target group: arn:aws:elasticloadbalancing:REGION:ACCOUNT:targetgroup/NAME/ID";
+    let expected = "must be the ARN of a target group: arn:aws:elasticloadbalancing:REGION:ACCOUNT:targetgroup/NAME/ID";
     let mut parts = text.split(':');
     let mut next = || parts.next().unwrap_or_default();
     let arn = next();
@@ -156,11 +162,16 @@ fn arn(value: &Value) -> Result<Arn, String> {
     let resource = next();
     let rest = parts.next();
     let segments: Vec<&str> = resource.split('/').collect();
-    let is_valid =
-        |part: &str| !part.is_empty() && part.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
+    let is_valid = |part: &str| {
+        !part.is_empty() && part.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
+    };
     let ["targetgroup", name, id] = segments[..] else { return Err(expected.into()) };
     let all = [partition, region, account, name, id];
-    if arn == "arn" && service == "elasticloadbalancing" && rest.is_none() && all.into_iter().all(is_valid) {
+    if arn == "arn"
+        && service == "elasticloadbalancing"
+        && rest.is_none()
+        && all.into_iter().all(is_valid)
+    {
         return Ok(Arn { region: region.to_owned(), name: name.to_owned(), text: text.clone() });
     }
     Err(expected.into())
@@ -170,7 +181,8 @@ fn arn(value: &Value) -> Result<Arn, String> {
 fn url(value: &Value) -> Result<String, String> {
     let url = text(value)?;
     let expected = "must be http://HOST:PORT, with nothing after it";
-    let Some(authority) = url.strip_prefix("http://").map(|rest| rest.strip_suffix('/').unwrap_or(rest))
+    let Some(authority) =
+        url.strip_prefix("http://").map(|rest| rest.strip_suffix('/').unwrap_or(rest))
     else {
         return Err(expected.into());
     };
@@ -179,10 +191,15 @@ fn url(value: &Value) -> Result<String, String> {
     let is_valid_host = match inner {
         Some(v6) => v6.parse::<std::net::Ipv6Addr>().is_ok(),
         None => {
-            !host.is_empty() && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte))
+            !host.is_empty()
+                && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte))
         }
     };
     let is_valid_port =
         port.bytes().all(|byte| byte.is_ascii_digit()) && port.parse::<u16>().is_ok_and(|p| p > 0);
-    if is_valid_host && is_valid_port { Ok(format!("http://{authority}")) } else { Err(expected.into()) }
+    if is_valid_host && is_valid_port {
+        Ok(format!("http://{authority}"))
+    } else {
+        Err(expected.into())
+    }
 }

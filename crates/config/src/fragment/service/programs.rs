@@ -36,7 +36,8 @@ pub(crate) struct LimitsFragment {
     pub(crate) cpu_weight: Field<u64>,
 }
 
-/// The values of the `socket` key, each with whether the keeper opens the listening socket (socket activation).
+/// The values of the `socket` key, each with whether the keeper opens the listening socket (socket
+/// activation).
 pub(crate) const SOCKETS: [(&str, bool); 2] = [("own", false), ("held", true)];
 
 /// The keeper must be able to start a program under this limit.
@@ -80,17 +81,22 @@ pub(crate) fn limits(mut section: Section<'_>) -> LimitsFragment {
 fn release_command(value: &Value) -> Result<Vec<String>, String> {
     let argv = command(value)?;
     let program = Path::new(&argv[0]);
-    let is_inside = program.components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir));
+    let is_inside =
+        program.components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir));
     if is_inside && program.file_name().is_some() {
         return Ok(argv);
     }
-    Err("the program must be a path relative to the release, without `..`, such as \"bin/worker\"".into())
+    Err("the program must be a path relative to the release, without `..`, such as \"bin/worker\""
+        .into())
 }
 
-/// Parses a hook command. Its path must be absolute, or it could resolve to a program in the release, which a push can replace.
+/// Parses a hook command. Its path must be absolute, or it could resolve to a program in the
+/// release, which a push can replace.
 fn hook(value: &Value) -> Result<Vec<String>, String> {
     if !command(value)?[0].starts_with('/') {
-        return Err("the program must be an absolute path, such as \"/usr/local/bin/backup-db\"".into());
+        return Err(
+            "the program must be an absolute path, such as \"/usr/local/bin/backup-db\"".into()
+        );
     }
     host_command(value)
 }
@@ -131,10 +137,16 @@ fn mount(text: &str) -> Result<Mount, String> {
     let paths = writable.or(text.strip_suffix(":ro")).unwrap_or(text);
     let (source, target) = paths.split_once(':').unwrap_or((paths, paths));
     let is_valid = |path: &str| {
-        path.starts_with('/') && !path.contains([':', '\0']) && path.split('/').all(|part| part != "..")
+        path.starts_with('/')
+            && !path.contains([':', '\0'])
+            && path.split('/').all(|part| part != "..")
     };
     if is_valid(source) && is_valid(target) && Path::new(target).file_name().is_some() {
-        return Ok(Mount { source: source.into(), target: target.into(), is_writable: writable.is_some() });
+        return Ok(Mount {
+            source: source.into(),
+            target: target.into(),
+            is_writable: writable.is_some(),
+        });
     }
     Err(format!(
         "{text:?} must be an absolute path, or \"/on/the/host:/in/the/image\", with `:rw` after it to allow writing"

@@ -28,7 +28,9 @@ pub(super) fn balancer(
 ) -> Option<Balancer> {
     match fragment.kind {
         Field::Present(BalancerKind::Aws, _) => aws(fragment, ports, sink),
-        Field::Present(BalancerKind::Check, _) => check(fragment.check, ip, sink).map(Balancer::Check),
+        Field::Present(BalancerKind::Check, _) => {
+            check(fragment.check, ip, sink).map(Balancer::Check)
+        }
         Field::Present(BalancerKind::Program, _) => {
             program(fragment.command, fragment.timeout, sink).map(Balancer::Program)
         }
@@ -39,9 +41,13 @@ pub(super) fn balancer(
     }
 }
 
-/// Resolves a `check` balancer. `interval`, `fall` and `rise` have no defaults: with values below the balancer's own,
-/// the agent would stop a process that still receives requests.
-fn check(fragment: CheckFragment, service_ip: Option<IpAddr>, sink: &Sink) -> Option<CheckBalancer> {
+/// Resolves a `check` balancer. `interval`, `fall` and `rise` have no defaults: with values below
+/// the balancer's own, the agent would stop a process that still receives requests.
+fn check(
+    fragment: CheckFragment,
+    service_ip: Option<IpAddr>,
+    sink: &Sink,
+) -> Option<CheckBalancer> {
     let port = fragment.port.required(sink);
     let interval = fragment.interval.required(sink);
     let fall = fragment.fall.required(sink);
@@ -68,18 +74,26 @@ fn aws(fragment: BalancerFragment, ports: Option<(u16, u16)>, sink: &Sink) -> Op
             sink.at(location, format!("must be in region {first}, like the other target groups"));
         }
     }
-    let resolved: Vec<_> = fragments.into_iter().map(|group| target_group(group, ports, sink)).collect();
+    let resolved: Vec<_> =
+        fragments.into_iter().map(|group| target_group(group, ports, sink)).collect();
     let groups: Vec<TargetGroup> = resolved.into_iter().collect::<Option<_>>()?;
     (!groups.is_empty()).then_some(Balancer::Aws { groups })
 }
 
-fn target_group(fragment: GroupFragment, ports: Option<(u16, u16)>, sink: &Sink) -> Option<TargetGroup> {
+fn target_group(
+    fragment: GroupFragment,
+    ports: Option<(u16, u16)>,
+    sink: &Sink,
+) -> Option<TargetGroup> {
     let arn = fragment.arn.required(sink);
     let (service_port, instances) = ports?;
     if let Some((port, location)) = fragment.port.present()
         && port.checked_add(instances - 1).is_none()
     {
-        sink.at(location, format!("leaves no room for {instances} instances: the highest port is 65535"));
+        sink.at(
+            location,
+            format!("leaves no room for {instances} instances: the highest port is 65535"),
+        );
     }
     let port = fragment.port.or(service_port);
     let arn = arn?;

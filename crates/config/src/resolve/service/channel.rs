@@ -11,7 +11,11 @@ use crate::{
     settings::{Channel, DEFAULTS},
 };
 
-pub(crate) fn channel(fragment: ChannelFragment, is_plaintext_refused: bool, sink: &Sink) -> Option<Channel> {
+pub(crate) fn channel(
+    fragment: ChannelFragment,
+    is_plaintext_refused: bool,
+    sink: &Sink,
+) -> Option<Channel> {
     if let Some((Address::Http(web), location)) = fragment.url.present()
         && is_plaintext_refused
         && !web.host().eq_ignore_ascii_case("localhost")

@@ -57,7 +57,8 @@ pub(crate) fn run(options: &Options) -> ExitCode {
 
 fn serve(options: &Options) -> Result<()> {
     // As many threads as an agent has.
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     let runtime = runtime.context("start")?;
     let node = runtime.block_on(open(options))?;
     for line in std::io::stdin().lines() {
@@ -78,14 +79,18 @@ fn serve(options: &Options) -> Result<()> {
 async fn open(options: &Options) -> Result<Node<NoopMachine>> {
     let members = options.members.iter().map(|member| {
         let parts = member.split_once('=');
-        let (name, address) = parts.with_context(|| format!("member {member} is not NAME=ADDRESS"))?;
+        let (name, address) =
+            parts.with_context(|| format!("member {member} is not NAME=ADDRESS"))?;
         Ok((name.parse::<NodeId>()?, address.parse::<SocketAddr>()?))
     });
     let members: BTreeMap<NodeId, SocketAddr> = members.collect::<Result<_>>()?;
     let name: NodeId = options.name.parse().context("parse --name")?;
     let address = *members.get(&name).context("--members does not list this node")?;
-    let node =
-        raft::Options::new(name, "floor".parse().context("parse the cluster name")?, options.dir.clone());
+    let node = raft::Options::new(
+        name,
+        "floor".parse().context("parse the cluster name")?,
+        options.dir.clone(),
+    );
     let node = Node::<NoopMachine>::open(node).await?;
     let incoming = TcpIncoming::bind(address).context("listen")?.with_nodelay(Some(true));
     tokio::spawn(Server::builder().add_service(node.peer_service()).serve_with_incoming(incoming));

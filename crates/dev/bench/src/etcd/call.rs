@@ -1,5 +1,5 @@
-//! A minimal etcd client. Its requests have at most two fields, and are encoded directly to avoid a dependency on
-//! etcd's proto files.
+//! A minimal etcd client. Its requests have at most two fields, and are encoded directly to avoid a
+//! dependency on etcd's proto files.
 
 use anyhow::{Context, Result};
 use bytes::{Buf as _, BufMut as _};
@@ -26,7 +26,8 @@ impl Client {
     pub(super) async fn connect(url: &str) -> Result<Self> {
         let endpoint = Endpoint::from_shared(url.to_owned())?.tcp_nodelay(true);
         let mut client = Self { grpc: Grpc::new(endpoint.connect().await?), lease: 0 };
-        let response = client.call("/etcdserverpb.Lease/LeaseGrant", encode_number(1, LEASE_S)).await?;
+        let response =
+            client.call("/etcdserverpb.Lease/LeaseGrant", encode_number(1, LEASE_S)).await?;
         client.lease = match field(&response, 2) {
             Some(Field::Number(lease)) => lease,
             _ => anyhow::bail!("missing lease id in the response"),
@@ -50,7 +51,8 @@ impl Client {
 
     async fn call(&mut self, path: &'static str, message: Vec<u8>) -> Result<Vec<u8>> {
         self.grpc.ready().await.with_context(|| format!("call {path}"))?;
-        let response = self.grpc.unary(Request::new(message), PathAndQuery::from_static(path), Raw).await;
+        let response =
+            self.grpc.unary(Request::new(message), PathAndQuery::from_static(path), Raw).await;
         Ok(response.with_context(|| format!("call {path}"))?.into_inner())
     }
 }

@@ -9,7 +9,8 @@ const REPORT_MESSAGE: &str = "reports";
 /// The message that an agent logs when its host is granted a slot.
 const GRANT_MESSAGE: &str = "is assigned a change";
 
-/// The times from when a host frees its slot until the next host is granted it, within the given rollouts.
+/// The times from when a host frees its slot until the next host is granted it, within the given
+/// rollouts.
 pub(super) fn handoffs(mut lines: Vec<Line>, rollouts: &[u64]) -> Samples {
     lines.sort_by_key(|line| line.at);
     let mut seen_fences = BTreeSet::new();
@@ -18,9 +19,12 @@ pub(super) fn handoffs(mut lines: Vec<Line>, rollouts: &[u64]) -> Samples {
     let mut released: Option<SystemTime> = None;
     for Line { at, fields } in lines {
         match (fields.message.as_str(), fields.report, fields.fence, fields.rollout) {
-            (REPORT_MESSAGE, Some(report), _, _) if report.starts_with("Changed") => released = Some(at),
+            (REPORT_MESSAGE, Some(report), _, _) if report.starts_with("Changed") => {
+                released = Some(at)
+            }
             (GRANT_MESSAGE, _, Some(fence), Some(rollout)) if seen_fences.insert(fence.clone()) => {
-                // The first grant of a rollout is not a handoff, because no host has freed a slot for it.
+                // The first grant of a rollout is not a handoff, because no host has freed a slot
+                // for it.
                 if let Some(released) = released.take()
                     && current == Some(rollout)
                     && rollouts.contains(&rollout)
@@ -43,13 +47,16 @@ mod tests {
     use crate::agentlog::parse;
 
     fn line(time: &str, fields: &str) -> Line {
-        parse(&format!("{{\"timestamp\":\"2026-01-31T10:00:{time}Z\",\"fields\":{{{fields}}}}}")).unwrap()
+        parse(&format!("{{\"timestamp\":\"2026-01-31T10:00:{time}Z\",\"fields\":{{{fields}}}}}"))
+            .unwrap()
     }
 
     #[test]
     fn handoff_ends_at_the_next_grant_in_the_rollout() {
         let grant = |fence, rollout| {
-            format!("\"message\":\"is assigned a change\",\"fence\":\"{fence}\",\"rollout\":{rollout}")
+            format!(
+                "\"message\":\"is assigned a change\",\"fence\":\"{fence}\",\"rollout\":{rollout}"
+            )
         };
         let done = "\"message\":\"reports\",\"report\":\"Changed { fence: 1.7 }\"";
         let lines = vec![

@@ -1,5 +1,5 @@
-//! Enables and exercises all monitoring of a fleet: scrapes metrics, polls the status, and receives notifications for
-//! two HTTPS targets.
+//! Enables and exercises all monitoring of a fleet: scrapes metrics, polls the status, and receives
+//! notifications for two HTTPS targets.
 
 use std::{convert::Infallible, fs, sync::Arc, time::Duration};
 
@@ -19,7 +19,8 @@ use crate::fixture::Fixture;
 
 const METRICS_PORT: u16 = 7102;
 pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// The system's root certificates. Agents load them along with the test certificate, as they would in production.
+/// The system's root certificates. Agents load them along with the test certificate, as they would
+/// in production.
 const SYSTEM_ROOTS: &str = "/etc/ssl/certs/ca-certificates.crt";
 
 /// The server behind both notification targets. It stops when this is dropped.
@@ -37,10 +38,14 @@ impl Receiver {
             .with_no_client_auth()
             .with_single_cert(vec![certified.cert.der().clone()], key)?;
         let listener = TcpListener::bind("127.0.0.1:0").await?;
-        let [url, secret, roots] = ["url", "secret", "roots.pem"].map(|name| fixture.dir().join(name));
+        let [url, secret, roots] =
+            ["url", "secret", "roots.pem"].map(|name| fixture.dir().join(name));
         fs::write(&url, format!("https://{}/", listener.local_addr()?))?;
         fs::write(&secret, format!("whsec_{}", "A".repeat(32)))?;
-        fs::write(&roots, certified.cert.pem() + &fs::read_to_string(SYSTEM_ROOTS).unwrap_or_default())?;
+        fs::write(
+            &roots,
+            certified.cert.pem() + &fs::read_to_string(SYSTEM_ROOTS).unwrap_or_default(),
+        )?;
         for agent in &mut fixture.fleet.agents {
             let tables = format!(
                 "\n[metrics]\nlisten = '{}:{METRICS_PORT}'\n[notify.chat]\nformat = 'slack'\nurl_file = {url:?}\n\
@@ -65,8 +70,10 @@ impl Receiver {
 
     /// Waits until both targets have had a message for each rollout.
     pub(super) async fn wait_for_notifications(&mut self, rollouts: usize) -> Result<()> {
-        let arrived =
-            timeout(Duration::from_secs(60), self.messages.wait_for(|count| *count >= 2 * rollouts));
+        let arrived = timeout(
+            Duration::from_secs(60),
+            self.messages.wait_for(|count| *count >= 2 * rollouts),
+        );
         arrived.await.context("wait for the notifications")??;
         Ok(())
     }
@@ -77,8 +84,8 @@ async fn respond(listener: &TcpListener, acceptor: &TlsAcceptor) -> Result<()> {
     stream.read_line(&mut String::new()).await?;
     stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await?;
     stream.flush().await?;
-    // Read the rest of the request, because closing with unread data would reset the connection. Errors are ignored:
-    // the read fails if the agent closes without a TLS alert.
+    // Read the rest of the request, because closing with unread data would reset the connection.
+    // Errors are ignored: the read fails if the agent closes without a TLS alert.
     let _ = stream.read_to_end(&mut Vec::new()).await;
     Ok(())
 }
@@ -93,9 +100,12 @@ pub(super) async fn poll(fixture: &Fixture) -> Result<Infallible> {
 
 async fn poll_once(fixture: &Fixture) -> Result<()> {
     for agent in &fixture.fleet.agents {
-        let mut stream =
-            TcpStream::connect((agent.address.ip(), METRICS_PORT)).await.context("scrape an agent")?;
-        stream.write_all(b"GET /metrics HTTP/1.1\r\nhost: agent\r\nconnection: close\r\n\r\n").await?;
+        let mut stream = TcpStream::connect((agent.address.ip(), METRICS_PORT))
+            .await
+            .context("scrape an agent")?;
+        stream
+            .write_all(b"GET /metrics HTTP/1.1\r\nhost: agent\r\nconnection: close\r\n\r\n")
+            .await?;
         let mut response = String::new();
         stream.read_to_string(&mut response).await?;
         ensure!(response.contains("deployinator_"), "{} has no metrics: {response}", agent.host);

@@ -14,15 +14,18 @@ use crate::fixture::{CompletedRollout, since};
 /// A kind of overhead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Gap {
-    /// From the push until the first host leaves the balancer. Covers staging, migrating and the first grant.
+    /// From the push until the first host leaves the balancer. Covers staging, migrating and the
+    /// first grant.
     First,
     /// From the end of a host's soak until the host that takes over its slot leaves the balancer.
     HandOver,
     /// From the end of the drain until the old process gets its stop signal.
     Stop,
-    /// From the exit of the old process until the new one starts. Covers verifying the release, and `exec`.
+    /// From the exit of the old process until the new one starts. Covers verifying the release, and
+    /// `exec`.
     Start,
-    /// From when the new process can answer health checks until the host is registered with the balancer.
+    /// From when the new process can answer health checks until the host is registered with the
+    /// balancer.
     Join,
     /// From the end of the last soak until the client sees the result.
     Last,
@@ -91,16 +94,21 @@ impl Breakdown {
         let during = rollout.pushed..=rollout.ended;
         let mut hosts: BTreeMap<&str, ()> = BTreeMap::new();
         hosts.extend(
-            marks.iter().filter(|mark| during.contains(&mark.at)).map(|mark| (mark.host.as_str(), ())),
+            marks
+                .iter()
+                .filter(|mark| during.contains(&mark.at))
+                .map(|mark| (mark.host.as_str(), ())),
         );
         let all_times = hosts.into_keys().map(|host| {
             let host_times = host_times(rollout, host, marks, target_changes);
-            host_times
-                .with_context(|| format!("the timeline of {host} in rollout {} is not complete", rollout.id))
+            host_times.with_context(|| {
+                format!("the timeline of {host} in rollout {} is not complete", rollout.id)
+            })
         });
         let mut all_times = all_times.collect::<Result<Vec<HostTimes>>>()?;
         all_times.sort_by_key(|host| host.left);
-        let service_time: Vec<Duration> = all_times.iter().map(|host| host.service_time(soak)).collect();
+        let service_time: Vec<Duration> =
+            all_times.iter().map(|host| host.service_time(soak)).collect();
         Ok(Self {
             wall: rollout.took(),
             ideal: ideal(&service_time, slots),
@@ -126,11 +134,13 @@ fn host_times(
     target_changes: &[Change],
 ) -> Option<HostTimes> {
     let time_of = |moment| {
-        let is_match = |mark: &&Mark| mark.host == host && mark.moment == moment && mark.at >= rollout.pushed;
+        let is_match =
+            |mark: &&Mark| mark.host == host && mark.moment == moment && mark.at >= rollout.pushed;
         marks.iter().find(is_match).map(|mark| mark.at)
     };
-    let mut host_changes =
-        target_changes.iter().filter(|change| change.host.as_str() == host && change.at >= rollout.pushed);
+    let mut host_changes = target_changes
+        .iter()
+        .filter(|change| change.host.as_str() == host && change.at >= rollout.pushed);
     let out = [TargetState::Draining, TargetState::Absent];
     let left = host_changes.by_ref().find(|change| out.contains(&change.state))?;
     let drained = if left.state == TargetState::Absent {
@@ -152,8 +162,8 @@ fn host_times(
     })
 }
 
-/// The total duration without gaps. The first wave has `slots` hosts and must finish completely. Each later host
-/// starts as soon as a slot is free.
+/// The total duration without gaps. The first wave has `slots` hosts and must finish completely.
+/// Each later host starts as soon as a slot is free.
 fn ideal(service_time: &[Duration], slots: usize) -> Duration {
     let (wave, rest) = service_time.split_at(slots.min(service_time.len()));
     let mut free = vec![wave.iter().max().copied().unwrap_or_default(); slots.max(1)];
@@ -181,7 +191,8 @@ fn gaps(
             gaps.push((Gap::First, since(rollout.pushed, host.left)));
             continue;
         }
-        // A slot is free once the whole first wave and at least `number - slots + 1` hosts have finished.
+        // A slot is free once the whole first wave and at least `number - slots + 1` hosts have
+        // finished.
         let mut finished: Vec<SystemTime> = all_times.iter().map(soaked).collect();
         finished.sort_unstable();
         let freed = finished[(number - slots).max(slots - 1)];
@@ -227,7 +238,8 @@ mod tests {
         marks.extend(second);
         changes.extend(later);
         let rollout = CompletedRollout { pushed: at(100), ended: at(230), id: 1 };
-        let breakdown = Breakdown::of(&rollout, &marks, &changes, 1, Duration::from_millis(10)).unwrap();
+        let breakdown =
+            Breakdown::of(&rollout, &marks, &changes, 1, Duration::from_millis(10)).unwrap();
         assert_eq!(breakdown.service_time, [Duration::from_millis(50); 2]);
         assert_eq!(
             (breakdown.wall, breakdown.ideal),

@@ -55,9 +55,13 @@ pub(super) fn ansible_version() -> Option<String> {
 impl Peer {
     /// A fleet with a first release in service.
     pub(super) async fn start(run: &Run, tool: Tool, hosts: usize) -> Result<Self> {
-        let fixture = Fixture::unstarted(&run.dir, FleetOptions { hosts, ..FleetOptions::default() }).await?;
-        let mut peer =
-            Self { tool, fixture, recovery_timeout: Duration::from_secs(if run.quick { 1 } else { 10 }) };
+        let fixture =
+            Fixture::unstarted(&run.dir, FleetOptions { hosts, ..FleetOptions::default() }).await?;
+        let mut peer = Self {
+            tool,
+            fixture,
+            recovery_timeout: Duration::from_secs(if run.quick { 1 } else { 10 }),
+        };
         let first = peer.fixture.release("first", super::SERVICE)?;
         if tool == Tool::Deployinator {
             peer.fixture.start_cluster().await?;
@@ -65,7 +69,10 @@ impl Peer {
         } else {
             peer.install(&first)?;
             let output = peer.command_of(Tool::Script, &first).output().await?;
-            ensure!(output.status.success(), "the script, which needs bash and curl, failed: {output:?}");
+            ensure!(
+                output.status.success(),
+                "the script, which needs bash and curl, failed: {output:?}"
+            );
         }
         Ok(peer)
     }
@@ -104,11 +111,14 @@ impl Peer {
     fn command_of(&self, tool: Tool, release: &str) -> Command {
         let dir = self.fixture.dir();
         let (mut command, arguments) = match tool {
-            Tool::Deployinator => {
-                (self.fixture.fleet.cli().into(), vec!["push", release, "--service", SERVICE, "--wait"])
-            }
+            Tool::Deployinator => (
+                self.fixture.fleet.cli().into(),
+                vec!["push", release, "--service", SERVICE, "--wait"],
+            ),
             Tool::Script => (Command::new("bash"), vec!["rollout.sh", release, "hosts"]),
-            Tool::Ansible => (Command::new("ansible-playbook"), vec!["-i", "inventory", "rollout.yml"]),
+            Tool::Ansible => {
+                (Command::new("ansible-playbook"), vec!["-i", "inventory", "rollout.yml"])
+            }
         };
         command
             .args(arguments)

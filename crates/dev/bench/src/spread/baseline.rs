@@ -62,8 +62,12 @@ impl<'a> Rsync<'a> {
         let config = dir.join("rsyncd.conf");
         let target = dir.join("rsync");
         fs::create_dir(&target)?;
-        let settings = "log file = /dev/null\nreverse lookup = no\nuse chroot = no\nuid = 0\ngid = 0";
-        fs::write(&config, format!("{settings}\n[hosts]\nread only = no\npath = {}\n", target.display()))?;
+        let settings =
+            "log file = /dev/null\nreverse lookup = no\nuse chroot = no\nuid = 0\ngid = 0";
+        fs::write(
+            &config,
+            format!("{settings}\n[hosts]\nread only = no\npath = {}\n", target.display()),
+        )?;
         let mut daemons = Vec::new();
         for host in &network.hosts[..hosts] {
             let mut daemon = host.command("rsync");
@@ -78,7 +82,8 @@ impl<'a> Rsync<'a> {
         self.copy_version(release, 1).await
     }
 
-    /// Copies into a folder for this version. Unchanged files become hard links to those of the version before.
+    /// Copies into a folder for this version. Unchanged files become hard links to those of the
+    /// version before.
     pub(super) async fn copy_version(&self, release: &Path, version: usize) -> Result<Duration> {
         time_all((1..=self.daemons.len()).map(|number| {
             let mut rsync = self.network.client.command("rsync");
@@ -94,7 +99,8 @@ impl<'a> Rsync<'a> {
 /// Runs the commands in parallel, and returns the time until all have finished.
 pub(super) async fn time_all(commands: impl Iterator<Item = Command>) -> Result<Duration> {
     let began = Instant::now();
-    let mut running: JoinSet<_> = commands.map(|mut it| async move { output(&mut it).await }).collect();
+    let mut running: JoinSet<_> =
+        commands.map(|mut it| async move { output(&mut it).await }).collect();
     while let Some(ended) = running.join_next().await {
         ended??;
     }

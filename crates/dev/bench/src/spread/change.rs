@@ -26,7 +26,8 @@ pub(super) async fn measure(run: &Run, section: &mut Section) -> Result<()> {
     payload::text(&release, 0..files, 1)?;
     fs::write(&policy, "soak = \"1s\"\n")?;
     let cluster = Cluster::start(run, &network).await?;
-    // Wait for the rollout: an upload can only skip the files of a release whose rollout has completed.
+    // Wait for the rollout: an upload can only skip the files of a release whose rollout has
+    // completed.
     output(cluster.cli("push").arg(&release).args(["--wait", "--policy"]).arg(&policy)).await?;
     let daemon = Rsync::start(&network, 1, dir.path()).await?;
     daemon.copy_to_all(&release).await?;
@@ -41,18 +42,23 @@ pub(super) async fn measure(run: &Run, section: &mut Section) -> Result<()> {
     let ours = network.client.traffic_since(before)?;
 
     let ratio = ours.sent as f64 / rsync.sent as f64;
-    let label =
-        format!("{CHANGED_FILES} of {files} files changed: bytes uploaded, divided by those of `rsync`");
+    let label = format!(
+        "{CHANGED_FILES} of {files} files changed: bytes uploaded, divided by those of `rsync`"
+    );
     let figure = Figure::new(label, format!("{ratio:.2}"), 1);
     section.figures.push(figure.number(ratio, "ratio").target("≤ 1", ratio <= 1.0));
-    let mut table =
-        Table::new("The client's traffic for that change", ["command", "sent", "received", "total"]);
+    let mut table = Table::new(
+        "The client's traffic for that change",
+        ["command", "sent", "received", "total"],
+    );
     for (command, traffic) in
         [("`deployinator push DIR`", ours), ("`rsync -rpz --checksum --whole-file`", rsync)]
     {
         let bytes = [traffic.sent, traffic.received, traffic.sent + traffic.received];
         table.row(
-            [command.to_owned()].into_iter().chain(bytes.map(|it| format!("{:.1} kB", it as f64 / 1e3))),
+            [command.to_owned()]
+                .into_iter()
+                .chain(bytes.map(|it| format!("{:.1} kB", it as f64 / 1e3))),
         );
     }
     section.tables.push(table);

@@ -1,5 +1,5 @@
-//! Runs agents with TLS, one in each host's network namespace. The benchmark process cannot reach that network, so it
-//! runs the CLI there and reads the agents' log files.
+//! Runs agents with TLS, one in each host's network namespace. The benchmark process cannot reach
+//! that network, so it runs the CLI there and reads the agents' log files.
 
 use std::{
     ffi::OsStr,
@@ -37,7 +37,8 @@ pub(super) const INTERRUPTED: &str = "a transfer from another host was interrupt
 /// The start of the report that an agent logs when it has staged a release.
 pub(super) const STAGED: &str = "Staged {";
 
-/// The delay before measuring, because a new cluster is still adding voters after all hosts have enrolled.
+/// The delay before measuring, because a new cluster is still adding voters after all hosts have
+/// enrolled.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
 
 /// A running fleet on a [`Network`]. Dropping it kills its processes and removes its files.
@@ -49,14 +50,22 @@ pub(super) struct Cluster<'a> {
 
 impl<'a> Cluster<'a> {
     pub(super) async fn start(run: &Run, network: &'a Network) -> Result<Self> {
-        // Allow only uploads and HTTP. The hosts share the client's file system, and would otherwise read the release
-        // in place.
-        Self::start_with(run, network, format!("sources = [\"upload\", \"http://{CLIENT_ADDRESS}/\"]\n"))
-            .await
+        // Allow only uploads and HTTP. The hosts share the client's file system, and would
+        // otherwise read the release in place.
+        Self::start_with(
+            run,
+            network,
+            format!("sources = [\"upload\", \"http://{CLIENT_ADDRESS}/\"]\n"),
+        )
+        .await
     }
 
     /// Starts the agents, with the TOML lines in `service` added to the service's configuration.
-    pub(super) async fn start_with(run: &Run, network: &'a Network, service: String) -> Result<Self> {
+    pub(super) async fn start_with(
+        run: &Run,
+        network: &'a Network,
+        service: String,
+    ) -> Result<Self> {
         let options = FleetOptions {
             hosts: network.hosts.len(),
             base_address: Some(CLIENT_ADDRESS),
@@ -68,11 +77,14 @@ impl<'a> Cluster<'a> {
         let dir = scratch_dir(run)?;
         // The service may run as another user, who needs access to this directory.
         fs::set_permissions(dir.path(), Permissions::from_mode(0o755))?;
-        let mut cluster = Self { fleet: Fleet::new(dir.path(), &options, Programs::find()?)?, network, dir };
+        let mut cluster =
+            Self { fleet: Fleet::new(dir.path(), &options, Programs::find()?)?, network, dir };
         for (agent, host) in cluster.fleet.agents.iter_mut().zip(&network.hosts) {
             agent.wrapper = host.prefix().into();
             // A proxy of this machine is not reachable from the namespace.
-            agent.environment.extend(["NO_PROXY", "no_proxy"].map(|name| (name.into(), "*".into())));
+            agent
+                .environment
+                .extend(["NO_PROXY", "no_proxy"].map(|name| (name.into(), "*".into())));
         }
         cluster.fleet.start_all()?;
         wait_until("every host has enrolled", async || cluster.has_formed().await).await?;
@@ -102,12 +114,14 @@ impl<'a> Cluster<'a> {
         command
     }
 
-    /// Pushes a release. Returns the time at which the upload finished, or `None` if nothing was uploaded.
+    /// Pushes a release. Returns the time at which the upload finished, or `None` if nothing was
+    /// uploaded.
     pub(super) async fn push(&self, source: impl AsRef<OsStr>) -> Result<Option<SystemTime>> {
         let mut command = self.cli("push");
         command.arg(source).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().context("start the push")?;
-        let mut lines = BufReader::new(child.stdout.take().context("read the push's output")?).lines();
+        let mut lines =
+            BufReader::new(child.stdout.take().context("read the push's output")?).lines();
         let uploaded = async {
             let mut at = None;
             while let Some(line) = lines.next_line().await? {
@@ -120,7 +134,8 @@ impl<'a> Cluster<'a> {
         Ok(uploaded)
     }
 
-    /// Waits until every agent has logged one of these texts. Unlike an API call, reading logs adds no traffic.
+    /// Waits until every agent has logged one of these texts. Unlike an API call, reading logs adds
+    /// no traffic.
     pub(super) async fn wait_for_logs(&self, texts: &[&str]) -> Result<()> {
         for agent in &self.fleet.agents {
             let logged = async || {
@@ -128,7 +143,9 @@ impl<'a> Cluster<'a> {
                 Ok(texts.iter().any(|text| log.contains(&format!("\"{text}"))))
             };
             let description = format!("{} has the release", agent.host);
-            wait_until(&description, logged).await.with_context(|| self.fleet.log_tail(&agent.host))?;
+            wait_until(&description, logged)
+                .await
+                .with_context(|| self.fleet.log_tail(&agent.host))?;
         }
         Ok(())
     }
@@ -143,7 +160,9 @@ impl<'a> Cluster<'a> {
 /// The times at which one agent logged this message or report.
 pub(super) fn logged_by(agent: &Agent, text: &str) -> Result<Vec<SystemTime>> {
     let mut lines = agentlog::read(&agent.log)?;
-    lines.retain(|line| line.fields.report.as_ref().unwrap_or(&line.fields.message).starts_with(text));
+    lines.retain(|line| {
+        line.fields.report.as_ref().unwrap_or(&line.fields.message).starts_with(text)
+    });
     Ok(lines.iter().map(|line| line.at).collect())
 }
 

@@ -1,4 +1,5 @@
-//! Compares transfers of a many-file release to three hosts with rsync: in full, and after one file has changed.
+//! Compares transfers of a many-file release to three hosts with rsync: in full, and after one file
+//! has changed.
 
 use std::{
     fs,
@@ -26,7 +27,8 @@ use crate::{
 };
 
 const HOSTS: usize = 3;
-/// The name of each transfer method, and the TOML lines that select it in the service's configuration.
+/// The name of each transfer method, and the TOML lines that select it in the service's
+/// configuration.
 const METHODS: [(&str, &str); 3] = [
     ("upload", "sources = ['upload']\n"),
     ("upload, with `user`", "sources = ['upload']\nuser = 'nobody'\n"),
@@ -73,7 +75,8 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
                 ("whole", ours.whole_s / baseline.whole_s),
                 ("one file changed", ours.change_s / baseline.change_s),
             ] {
-                let label = format!("{files} files, {method}, {case}: time, divided by that of `rsync`");
+                let label =
+                    format!("{files} files, {method}, {case}: time, divided by that of `rsync`");
                 section
                     .figures
                     .push(Figure::new(label, format!("{ratio:.2}"), rounds).number(ratio, "ratio"));
@@ -96,14 +99,16 @@ impl Cost {
     }
 
     fn row(self, release: &str, method: &str) -> [String; 5] {
-        let [whole, change] = [self.whole_s, self.change_s].map(|seconds| format!("{seconds:.1} s"));
+        let [whole, change] =
+            [self.whole_s, self.change_s].map(|seconds| format!("{seconds:.1} s"));
         [release.to_owned(), method.to_owned(), whole, change, format!("{:.1} MB", self.change_mb)]
     }
 }
 
 /// The disk usage of `dir`. A file with several hard links counts once.
 async fn megabytes(dir: &Path) -> Result<f64> {
-    let listed = output(Command::new("du").args(["--summarize", "--block-size=1"]).arg(dir)).await?;
+    let listed =
+        output(Command::new("du").args(["--summarize", "--block-size=1"]).arg(dir)).await?;
     Ok(listed.split_whitespace().next().context("read the output of du")?.parse::<f64>()? / 1e6)
 }
 
@@ -111,7 +116,8 @@ async fn sync() -> Result<()> {
     output(&mut Command::new("sync")).await.map(drop)
 }
 
-/// Writes a version of the first file, and flushes the disk, so that earlier writes are not measured.
+/// Writes a version of the first file, and flushes the disk, so that earlier writes are not
+/// measured.
 async fn prepare(root: &Path, version: usize) -> Result<()> {
     payload::dependencies(root, 0..1, version)?;
     sync().await
@@ -132,19 +138,28 @@ async fn with_rsync(run: &Run, network: &Network, root: &Path) -> Result<Cost> {
     Ok(Cost { whole_s, change_s, change_mb: after - before })
 }
 
-async fn with_agents(run: &Run, network: &Network, root: &Path, files: usize, service: &str) -> Result<Cost> {
+async fn with_agents(
+    run: &Run,
+    network: &Network,
+    root: &Path,
+    files: usize,
+    service: &str,
+) -> Result<Cost> {
     let cluster = Cluster::start_with(run, network, service.to_owned()).await?;
     let policy = root.with_file_name("policy.toml");
     fs::write(&policy, "soak = '100ms'\nwave_soak = '0s'\n")?;
-    let stores: Vec<_> = cluster.fleet.agents.iter().map(|agent| agent.state.join("releases")).collect();
+    let stores: Vec<_> =
+        cluster.fleet.agents.iter().map(|agent| agent.state.join("releases")).collect();
     let push = async |version| {
         prepare(root, version).await?;
         let began = SystemTime::now();
         output(cluster.cli("push").arg(root).args(["--wait", "--policy"]).arg(&policy)).await?;
-        let staged = cluster.logged(STAGED)?.into_iter().max().context("no host has staged the release")?;
+        let staged =
+            cluster.logged(STAGED)?.into_iter().max().context("no host has staged the release")?;
         for store in &stores {
-            let is_done =
-                async || Ok(fs::read_dir(store.join(".originals/files"))?.count() >= files + version);
+            let is_done = async || {
+                Ok(fs::read_dir(store.join(".originals/files"))?.count() >= files + version)
+            };
             wait_until("the repair copies are made", is_done).await?;
         }
         anyhow::Ok((since(began, staged).as_secs_f64(), megabytes(&stores[HOSTS - 1]).await?))

@@ -1,4 +1,5 @@
-//! Compares the transfer of a container image to three hosts with a registry, `skopeo copy` and `umoci unpack`.
+//! Compares the transfer of a container image to three hosts with a registry, `skopeo copy` and
+//! `umoci unpack`.
 
 use std::{
     env, fs,
@@ -24,8 +25,9 @@ use crate::{
     stats::{Samples, median, ms},
 };
 
-/// The environment variable with the path of a Debian root file system, the image's base layer. `cargo xtask bench`
-/// creates that folder with debootstrap and sets the variable, if it runs as root.
+/// The environment variable with the path of a Debian root file system, the image's base layer.
+/// `cargo xtask bench` creates that folder with debootstrap and sets the variable, if it runs as
+/// root.
 const BASE_VARIABLE: &str = "BENCH_DEBIAN_ROOT";
 const HOSTS: usize = 3;
 const REGISTRY_PORT: u16 = 5000;
@@ -81,7 +83,10 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
         &format!("An image of {size} MB, until {HOSTS} hosts have unpacked it"),
         ["case", "method", "time", "sent"],
     );
-    CASES.into_iter().zip(&costs).for_each(|(case, costs)| report(case, costs, &mut section, &mut table));
+    CASES
+        .into_iter()
+        .zip(&costs)
+        .for_each(|(case, costs)| report(case, costs, &mut section, &mut table));
     let added = starts[1].p50().saturating_sub(starts[0].p50());
     let figure = Figure::new("time that an image adds to a start, p50", ms(added), starts[1].len());
     section.figures.push(figure.number(added.as_secs_f64() * 1e3, "ms"));
@@ -93,9 +98,12 @@ fn report(case: &str, costs: &[Costs], section: &mut Section, table: &mut Table)
     let time = |cost: Cost| cost.time.as_secs_f64();
     let bytes = |cost: Cost| cost.bytes as f64;
     for (metric_name, metric) in [("time", time as fn(Cost) -> f64), ("bytes", bytes)] {
-        let ratio = median(costs.iter().map(|it| metric(it.ours) / (metric(it.upload) + metric(it.pull))));
+        let ratio =
+            median(costs.iter().map(|it| metric(it.ours) / (metric(it.upload) + metric(it.pull))));
         let label = format!("{case}: {metric_name}, divided by that with a registry");
-        section.figures.push(Figure::new(label, format!("{ratio:.2}"), costs.len()).number(ratio, "ratio"));
+        section
+            .figures
+            .push(Figure::new(label, format!("{ratio:.2}"), costs.len()).number(ratio, "ratio"));
     }
     let methods = [
         ("`deployinator push ARCHIVE`", (|it| it.ours) as fn(&Costs) -> Cost),
@@ -103,8 +111,8 @@ fn report(case: &str, costs: &[Costs], section: &mut Section, table: &mut Table)
         ("then `skopeo copy` and `umoci unpack` on each host", |it| it.pull),
     ];
     for (method, cost) in methods {
-        let [seconds, sent] =
-            [time as fn(Cost) -> f64, bytes].map(|metric| median(costs.iter().map(cost).map(metric)));
+        let [seconds, sent] = [time as fn(Cost) -> f64, bytes]
+            .map(|metric| median(costs.iter().map(cost).map(metric)));
         table.row([
             case.to_owned(),
             method.to_owned(),
@@ -123,7 +131,8 @@ async fn build(run: &Run, base: &Path, dir: &Path) -> Result<[PathBuf; 2]> {
     Ok([dir.join("1.tar"), dir.join("2.tar")])
 }
 
-/// Measures the time and traffic of `work`. Flushes the disk first, so that earlier writes are not measured.
+/// Measures the time and traffic of `work`. Flushes the disk first, so that earlier writes are not
+/// measured.
 async fn cost_of(network: &Network, work: impl Future<Output = Result<()>>) -> Result<Cost> {
     output(&mut Command::new("sync")).await?;
     let sent = || network.sent().map(|sent| sent.iter().sum::<u64>());
@@ -133,7 +142,11 @@ async fn cost_of(network: &Network, work: impl Future<Output = Result<()>>) -> R
     Ok(Cost { time: began.elapsed(), bytes: sent()? - before })
 }
 
-async fn with_registry(run: &Run, network: &Network, archives: &[PathBuf]) -> Result<Vec<(Cost, Cost)>> {
+async fn with_registry(
+    run: &Run,
+    network: &Network,
+    archives: &[PathBuf],
+) -> Result<Vec<(Cost, Cost)>> {
     let dir = scratch_dir(run)?;
     let config = format!(
         "{{ version: 0.1, storage: {{ filesystem: {{ rootdirectory: registry }} }}, http: {{ addr: '0.0.0.0:{REGISTRY_PORT}' }} }}"
@@ -148,18 +161,26 @@ async fn with_registry(run: &Run, network: &Network, archives: &[PathBuf]) -> Re
     let mut registry = registry.spawn().context("start docker-registry")?;
     let url = format!("http://{CLIENT_ADDRESS}:{REGISTRY_PORT}/v2/");
     let is_ready = async || {
-        Ok(output(network.client.command("curl").args(["-fs", "--noproxy", "*", &url])).await.is_ok())
+        Ok(output(network.client.command("curl").args(["-fs", "--noproxy", "*", &url]))
+            .await
+            .is_ok())
     };
     wait_until("the registry answers", is_ready).await?;
     let shell = |mut command: Command, script: String| {
-        command.args(["-ec", &script]).current_dir(dir.path()).env("NO_PROXY", "*").env("no_proxy", "*");
+        command
+            .args(["-ec", &script])
+            .current_dir(dir.path())
+            .env("NO_PROXY", "*")
+            .env("no_proxy", "*");
         command
     };
     let mut costs = Vec::new();
     for (tag, archive) in archives.iter().enumerate() {
         let image = format!("docker://{CLIENT_ADDRESS}:{REGISTRY_PORT}/app:{tag}");
-        let upload =
-            format!("skopeo copy --dest-tls-verify=false docker-archive:{} {image}", archive.display());
+        let upload = format!(
+            "skopeo copy --dest-tls-verify=false docker-archive:{} {image}",
+            archive.display()
+        );
         let pull = network.hosts.iter().enumerate().map(|(number, host)| {
             let copy = format!("skopeo copy --src-tls-verify=false {image} oci:host{number}:{tag}");
             shell(
@@ -167,7 +188,8 @@ async fn with_registry(run: &Run, network: &Network, archives: &[PathBuf]) -> Re
                 format!("{copy}; umoci unpack --image host{number}:{tag} bundle{number}-{tag}"),
             )
         });
-        let upload = async { output(&mut shell(network.client.command("sh"), upload)).await.map(drop) };
+        let upload =
+            async { output(&mut shell(network.client.command("sh"), upload)).await.map(drop) };
         costs.push((
             cost_of(network, upload).await?,
             cost_of(network, async { time_all(pull).await.map(drop) }).await?,
@@ -177,8 +199,9 @@ async fn with_registry(run: &Run, network: &Network, archives: &[PathBuf]) -> Re
     Ok(costs)
 }
 
-/// Pushes each archive with Deployinator, and returns the costs. Also records how long `deployinator run -- true`
-/// takes: in `starts[0]` with a directory release, and in `starts[1]` with the image.
+/// Pushes each archive with Deployinator, and returns the costs. Also records how long
+/// `deployinator run -- true` takes: in `starts[0]` with a directory release, and in `starts[1]`
+/// with the image.
 async fn with_agents(
     run: &Run,
     network: &Network,

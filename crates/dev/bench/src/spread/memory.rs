@@ -1,4 +1,5 @@
-//! Compares the agents' peak memory while they distribute a small release and a large one, without a bandwidth limit.
+//! Compares the agents' peak memory while they distribute a small release and a large one, without
+//! a bandwidth limit.
 
 use std::fs;
 
@@ -17,8 +18,8 @@ use crate::{
 
 /// The smallest fleet in which hosts that receive the release from a peer also forward it.
 const HOSTS: usize = 3;
-/// The highest acceptable ratio of peak memory with the large release to that with the small one. Memory should not
-/// depend on the size; the 10% allow for variation between runs.
+/// The highest acceptable ratio of peak memory with the large release to that with the small one.
+/// Memory should not depend on the size; the 10% allow for variation between runs.
 const TARGET: f64 = 1.1;
 
 /// Peak resident memory, in MB.
@@ -35,7 +36,8 @@ pub(super) async fn measure(run: &Run, section: &mut Section) -> Result<()> {
     let small = peaks(run, small_mb).await?;
     let large = peaks(run, large_mb).await?;
     let ratio = large.first_host.max(large.other_hosts) / small.first_host.max(small.other_hosts);
-    let label = format!("peak memory of an agent with {large_mb} MB, divided by that with {small_mb} MB");
+    let label =
+        format!("peak memory of an agent with {large_mb} MB, divided by that with {small_mb} MB");
     let figure = Figure::new(label, format!("{ratio:.2}"), 1).number(ratio, "ratio");
     section.figures.push(figure.target(format!("≤ {TARGET}"), ratio <= TARGET));
     let mut table = Table::new(
@@ -43,7 +45,8 @@ pub(super) async fn measure(run: &Run, section: &mut Section) -> Result<()> {
         ["release", "before the push", "first host", "other hosts"],
     );
     for (size_mb, peaks) in [(small_mb, small), (large_mb, large)] {
-        let cells = [peaks.before, peaks.first_host, peaks.other_hosts].map(|mb| format!("{mb:.1} MB"));
+        let cells =
+            [peaks.before, peaks.first_host, peaks.other_hosts].map(|mb| format!("{mb:.1} MB"));
         table.row([format!("{size_mb} MB")].into_iter().chain(cells));
     }
     section.tables.push(table);

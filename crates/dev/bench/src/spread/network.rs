@@ -1,4 +1,5 @@
-//! Network namespaces on a bridge. The bridge has its own namespace, so the machine's network is not changed.
+//! Network namespaces on a bridge. The bridge has its own namespace, so the machine's network is
+//! not changed.
 
 use std::{ffi::OsStr, fs, net::Ipv4Addr, process::Stdio};
 
@@ -48,7 +49,10 @@ impl Network {
             network.hosts.push(Namespace::new().await?);
         }
         for (number, node) in network.nodes() {
-            let link = format!("link add port{number} up master br0 type veth peer eth0 netns {}", node.pid);
+            let link = format!(
+                "link add port{number} up master br0 type veth peer eth0 netns {}",
+                node.pid
+            );
             network.bridge.run("ip", &link).await?;
             node.run("ip", &format!("address add {}/24 dev eth0", address(number))).await?;
             node.run("ip", "link set eth0 up").await?;
@@ -61,12 +65,16 @@ impl Network {
     pub(super) async fn limit(&self, mbit: u32) -> Result<()> {
         let tbf = format!("root tbf rate {mbit}mbit burst 16kb");
         for (number, node) in self.nodes() {
-            // With segmentation offload, the counters would include only one header for many packets.
+            // With segmentation offload, the counters would include only one header for many
+            // packets.
             node.run("ip", "link set eth0 gso_max_segs 1").await?;
-            // The queue holds about 1,000 packets, as on a network card. It must not be much shorter, because Linux
-            // aborts a connection whose packets the local queue keeps dropping.
+            // The queue holds about 1,000 packets, as on a network card. It must not be much
+            // shorter, because Linux aborts a connection whose packets the local queue
+            // keeps dropping.
             node.run("tc", &format!("qdisc add dev eth0 {tbf} limit 1500kb")).await?;
-            self.bridge.run("tc", &format!("qdisc add dev port{number} {tbf} latency 30ms")).await?;
+            self.bridge
+                .run("tc", &format!("qdisc add dev port{number} {tbf} latency 30ms"))
+                .await?;
         }
         Ok(())
     }
@@ -84,8 +92,8 @@ impl Network {
 impl Namespace {
     async fn new() -> Result<Self> {
         let mut command = Command::new("unshare");
-        // This process keeps the namespace alive. Wait for its `echo`: until then, it may still be in the machine's
-        // own network namespace.
+        // This process keeps the namespace alive. Wait for its `echo`: until then, it may still be
+        // in the machine's own network namespace.
         command.args(["--net", "sh", "-c", "echo; exec cat"]).kill_on_drop(true);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut holder = command.spawn().context("start unshare")?;
@@ -114,21 +122,31 @@ impl Namespace {
 
     pub(super) async fn wait_for_listener(&self, port: u16) -> Result<()> {
         let listener = format!(":{port:04X} 00000000:0000 0A");
-        wait_until(&format!("port {port} is open"), async || Ok(self.read("tcp")?.contains(&listener))).await
+        wait_until(&format!("port {port} is open"), async || {
+            Ok(self.read("tcp")?.contains(&listener))
+        })
+        .await
     }
 
     pub(super) fn traffic(&self) -> Result<Traffic> {
         let devices = self.read("dev")?;
         let (_, counters) = devices.split_once("eth0:").context("find eth0")?;
         let column = |number| {
-            counters.split_whitespace().nth(number).and_then(|it| it.parse().ok()).context("read a counter")
+            counters
+                .split_whitespace()
+                .nth(number)
+                .and_then(|it| it.parse().ok())
+                .context("read a counter")
         };
         Ok(Traffic { received: column(0)?, sent: column(8)? })
     }
 
     pub(super) fn traffic_since(&self, before: Traffic) -> Result<Traffic> {
         let current = self.traffic()?;
-        Ok(Traffic { sent: current.sent - before.sent, received: current.received - before.received })
+        Ok(Traffic {
+            sent: current.sent - before.sent,
+            received: current.received - before.received,
+        })
     }
 
     fn read(&self, table: &str) -> Result<String> {

@@ -13,7 +13,8 @@ const FILES_PER_FOLDER: usize = 20;
 const LINES_PER_FILE: usize = 200;
 const LINE_BYTES: usize = 30;
 /// The deciles of the file sizes in npm's own `node_modules`, and a value for the last tenth.
-const DEPENDENCY_BYTES: [usize; 10] = [300, 700, 1000, 1400, 1900, 3000, 4900, 7800, 14_000, 40_000];
+const DEPENDENCY_BYTES: [usize; 10] =
+    [300, 700, 1000, 1400, 1900, 3000, 4900, 7800, 14_000, 40_000];
 /// One file in a thousand stands for a native library.
 const LARGE_FILE_BYTES: usize = 4_000_000;
 
@@ -25,8 +26,13 @@ pub(super) fn random(root: &Path, bytes: usize) -> io::Result<PathBuf> {
     Ok(path)
 }
 
-/// Writes or replaces text files in a release. Their content depends only on their number and `version`.
-pub(super) fn text(root: &Path, files: impl Iterator<Item = usize>, version: usize) -> io::Result<()> {
+/// Writes or replaces text files in a release. Their content depends only on their number and
+/// `version`.
+pub(super) fn text(
+    root: &Path,
+    files: impl Iterator<Item = usize>,
+    version: usize,
+) -> io::Result<()> {
     write_text(root, files, version, |_| LINES_PER_FILE)
 }
 

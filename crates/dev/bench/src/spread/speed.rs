@@ -1,4 +1,5 @@
-//! Measures, on slow links, the time until all hosts have a release, and how many copies of it each host sends.
+//! Measures, on slow links, the time until all hosts have a release, and how many copies of it each
+//! host sends.
 
 use std::{
     ffi::OsStr,
@@ -20,7 +21,8 @@ use crate::{
     stats::median,
 };
 
-/// The rate of each link. It is so low that the network, not the CPU, is the bottleneck for 32 agents on two cores.
+/// The rate of each link. It is so low that the network, not the CPU, is the bottleneck for 32
+/// agents on two cores.
 pub(super) const LINK_MBIT: u32 = 4;
 const TIME_TARGET: f64 = 1.5;
 const COPIES_TARGET: f64 = 1.1;
@@ -57,7 +59,14 @@ pub(super) async fn measure(run: &Run, section: &mut Section) -> Result<()> {
     );
     let mut copies = Table::new(
         "Copies sent",
-        ["hosts", "command", "client or web server", "median host", "busiest host", "interrupted transfers"],
+        [
+            "hosts",
+            "command",
+            "client or web server",
+            "median host",
+            "busiest host",
+            "interrupted transfers",
+        ],
     );
     for &hosts in if run.quick { &[3][..] } else { &[16, 32] } {
         eprintln!("  {hosts} hosts");
@@ -72,7 +81,11 @@ pub(super) async fn measure(run: &Run, section: &mut Section) -> Result<()> {
         copies.row(upload.copies_row("`push DIR`"));
         copies.row(archive.copies_row("`push URL`"));
         for (label, value, target) in [
-            ("push → staged on all, divided by size / link rate", ratio(upload.staged, bytes), TIME_TARGET),
+            (
+                "push → staged on all, divided by size / link rate",
+                ratio(upload.staged, bytes),
+                TIME_TARGET,
+            ),
             (
                 "copies sent by the busiest host",
                 upload.most_copies().max(archive.most_copies()),
@@ -86,8 +99,11 @@ pub(super) async fn measure(run: &Run, section: &mut Section) -> Result<()> {
                 .push(figure.number(value, "ratio").target(format!("≤ {target}"), value <= target));
         }
         let elections = upload.elections + archive.elections;
-        let figure = Figure::new(format!("{hosts} hosts: leader changes"), elections.to_string(), 2);
-        section.figures.push(figure.number(elections as f64, "changes").target("0", elections == 0));
+        let figure =
+            Figure::new(format!("{hosts} hosts: leader changes"), elections.to_string(), 2);
+        section
+            .figures
+            .push(figure.number(elections as f64, "changes").target("0", elections == 0));
     }
     section.tables.extend([times, copies]);
     section.notes.push(format!(
@@ -120,8 +136,8 @@ async fn push_both(run: &Run, network: &Network, bytes: usize) -> Result<(Transf
     Ok((upload, archive))
 }
 
-/// The transfer times without Deployinator: all hosts download from one web server, or rsync copies to each. Both are
-/// divided by the time to send one copy over a link.
+/// The transfer times without Deployinator: all hosts download from one web server, or rsync copies
+/// to each. Both are divided by the time to send one copy over a link.
 async fn baselines(run: &Run, network: &Network, bytes: usize) -> Result<[f64; 2]> {
     let dir = scratch_dir(run)?;
     let release = dir.path().join("release");
@@ -137,12 +153,16 @@ impl Transfer {
         let cluster = Cluster::start(run, network).await?;
         let before = network.sent()?;
         let began = SystemTime::now();
-        // Read the byte counters as soon as every host has the release, before the rollout adds its own traffic. The
-        // first host does not receive it from a peer, so it logs only `STAGED`.
-        let sent = async { cluster.wait_for_logs(&[RECEIVED, STAGED]).await.and_then(|()| network.sent()) };
+        // Read the byte counters as soon as every host has the release, before the rollout adds its
+        // own traffic. The first host does not receive it from a peer, so it logs only
+        // `STAGED`.
+        let sent = async {
+            cluster.wait_for_logs(&[RECEIVED, STAGED]).await.and_then(|()| network.sent())
+        };
         let (uploaded, after) = tokio::try_join!(cluster.push(source), sent)?;
         cluster.wait_for_logs(&[STAGED]).await?;
-        let staged = cluster.logged(STAGED)?.into_iter().max().context("no host has staged the release")?;
+        let staged =
+            cluster.logged(STAGED)?.into_iter().max().context("no host has staged the release")?;
         let mut copies =
             after.iter().zip(before).map(|(after, before)| (after - before) as f64 / bytes as f64);
         Ok(Self {

@@ -54,9 +54,11 @@ pub(super) struct Meter {
 impl Meter {
     /// Proxies connections from `from` to `to`.
     pub(super) async fn start_proxy(&self, from: SocketAddr, to: SocketAddr) -> Result<()> {
-        let listener = TcpListener::bind(from).await.with_context(|| format!("listen on {from}"))?;
+        let listener =
+            TcpListener::bind(from).await.with_context(|| format!("listen on {from}"))?;
         let totals = self.totals.clone();
-        let mut listening = self.listening.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut listening =
+            self.listening.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         listening.spawn(async move {
             let mut connections = JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
@@ -152,9 +154,15 @@ mod tests {
 
     #[test]
     fn message_count_is_independent_of_chunk_size() {
-        let stream =
-            [vec![1; PREFACE_BYTES], frame(4, 18), frame(1, 30), frame(0, 200), frame(0, 0), frame(0, 5)]
-                .concat();
+        let stream = [
+            vec![1; PREFACE_BYTES],
+            frame(4, 18),
+            frame(1, 30),
+            frame(0, 200),
+            frame(0, 0),
+            frame(0, 5),
+        ]
+        .concat();
         for chunk_size in 1..stream.len() {
             let mut frames = Frames::after(PREFACE_BYTES);
             let count: u64 = stream.chunks(chunk_size).map(|part| frames.messages(part)).sum();

@@ -37,7 +37,9 @@ impl Fleet {
             let mut client = DeployinatorClient::new(trust::connect(address).await?);
             anyhow::Ok(client.status(StatusRequest { service: None }).await?.into_inner())
         };
-        timeout(REQUEST_TIMEOUT, request).await.with_context(|| format!("{address} did not answer"))?
+        timeout(REQUEST_TIMEOUT, request)
+            .await
+            .with_context(|| format!("{address} did not answer"))?
     }
 
     /// Tries the running agents in order, and returns the first status that is not stale.

@@ -34,7 +34,8 @@ pub(super) fn render(
         .as_ref()
         .map(|url| format!("balancer = {{ kind = \"local\", url = \"{url}\" }}\n"))
         .unwrap_or_default();
-    let probe = if options.unprobed { "" } else { "probe = { kind = \"http\", path = \"/healthz\" }\n" };
+    let probe =
+        if options.unprobed { "" } else { "probe = { kind = \"http\", path = \"/healthz\" }\n" };
     format!(
         "[agent]\nhost = \"{host}\"\nlisten = \"{ip}:{AGENT_PORT}\"\nadvertise = \"{advertised}\"\nstate_dir = \"{}\"\n{}\n\
          [cluster]\nname = \"demo\"\nbootstrap_expect = {bootstrap_expect}\n\n{}\
@@ -57,7 +58,8 @@ fn transport(tls: &Path, options: &FleetOptions) -> String {
     format!("[transport]\ntls = \"{}\"\n\n[people.{PERSON}]\nrole = \"admin\"\n\n", tls.display())
 }
 
-/// Renders the configuration of an EC2 instance. The host name is omitted, because it comes from the metadata service.
+/// Renders the configuration of an EC2 instance. The host name is omitted, because it comes from
+/// the metadata service.
 fn render_ec2(
     state: &Path,
     tls: &Path,

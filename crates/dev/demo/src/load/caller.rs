@@ -41,8 +41,8 @@ struct Connection {
 pub(super) enum RequestSpec {
     /// A path, with its query.
     Get(String),
-    /// A POST with a small body of known length. A proxy can hide a failed GET by retrying it, but must not retry a
-    /// POST.
+    /// A POST with a small body of known length. A proxy can hide a failed GET by retrying it, but
+    /// must not retry a POST.
     Post,
     /// An upload that is spread over this duration.
     Upload(Duration),
@@ -60,10 +60,13 @@ impl RequestSpec {
     fn request(&self) -> hyper::http::Result<Request<Body>> {
         let (builder, body) = match self {
             Self::Get(path) => (Request::get(path), Empty::new().boxed_unsync()),
-            Self::Post => (Request::post("/upload"), Full::new(Bytes::from_static(b"a=1")).boxed_unsync()),
-            Self::Upload(duration) => {
-                (Request::post("/upload"), SlowBody::new(*duration, Bytes::from_static(b"!")).boxed_unsync())
+            Self::Post => {
+                (Request::post("/upload"), Full::new(Bytes::from_static(b"a=1")).boxed_unsync())
             }
+            Self::Upload(duration) => (
+                Request::post("/upload"),
+                SlowBody::new(*duration, Bytes::from_static(b"!")).boxed_unsync(),
+            ),
         };
         builder.header("host", "demo").body(body)
     }
@@ -93,9 +96,11 @@ impl Caller {
     }
 
     async fn exchange(&mut self, spec: &RequestSpec) -> Result<String, String> {
-        // The connection is put back only after a complete response, so a broken one is never reused.
-        let is_young =
-            |idle: &Connection| self.max_age.is_none_or(|max_age| idle.opened_at.elapsed() < max_age);
+        // The connection is put back only after a complete response, so a broken one is never
+        // reused.
+        let is_young = |idle: &Connection| {
+            self.max_age.is_none_or(|max_age| idle.opened_at.elapsed() < max_age)
+        };
         let (connection, response) = match self.idle.take().filter(is_young) {
             Some(idle) => match send(idle, spec).await {
                 SendOutcome::Answered(connection, response) => (connection, response),
@@ -105,11 +110,16 @@ impl Caller {
             None => self.send_on_new_connection(spec).await?,
         };
         let (head, body) = response.into_parts();
-        let body =
-            body.collect().await.map_err(|error| format!("read the answer: {}", Chain(&error)))?.to_bytes();
+        let body = body
+            .collect()
+            .await
+            .map_err(|error| format!("read the answer: {}", Chain(&error)))?
+            .to_bytes();
         self.idle = Some(connection);
         if !head.status.is_success() {
-            let text = String::from_utf8_lossy(&body[..body.len().min(TEXT_LIMIT_BYTES)]).trim().to_owned();
+            let text = String::from_utf8_lossy(&body[..body.len().min(TEXT_LIMIT_BYTES)])
+                .trim()
+                .to_owned();
             return Err(format!("answered {}: {text}", head.status.as_u16()));
         }
         let release = head.headers.get(RELEASE_HEADER).and_then(|value| value.to_str().ok());

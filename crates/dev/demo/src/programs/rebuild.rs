@@ -1,4 +1,5 @@
-//! Keeps tests from starting stale programs: `cargo test -p tests` does not build the binaries of other packages.
+//! Keeps tests from starting stale programs: `cargo test -p tests` does not build the binaries of
+//! other packages.
 
 use std::{
     env,
@@ -10,10 +11,11 @@ use std::{
 
 use anyhow::{Context, Result, anyhow, ensure};
 
-/// The environment variable with the Cargo features to build the programs with. `cargo test-aws` sets it.
+/// The environment variable with the Cargo features to build the programs with. `cargo test-aws`
+/// sets it.
 const FEATURES_VARIABLE: &str = "DEPLOYINATOR_TEST_FEATURES";
-/// Prefixes of the variables that Cargo sets for a test. They are removed for the nested build, because some build
-/// scripts watch them and would run again.
+/// Prefixes of the variables that Cargo sets for a test. They are removed for the nested build,
+/// because some build scripts watch them and would run again.
 const TEST_VARIABLES: [&str; 3] = ["CARGO_PKG_", "CARGO_MANIFEST_", "CARGO_BIN_"];
 
 pub(super) fn once_under_cargo_test() -> Result<()> {
@@ -23,7 +25,9 @@ pub(super) fn once_under_cargo_test() -> Result<()> {
 
 fn rebuild() -> Result<()> {
     let executable = env::current_exe().context("find this program")?;
-    let Some(mut command) = env::var_os("CARGO").and_then(|cargo| build_command(&cargo, &executable)) else {
+    let Some(mut command) =
+        env::var_os("CARGO").and_then(|cargo| build_command(&cargo, &executable))
+    else {
         return Ok(());
     };
     for (name, _) in env::vars_os() {
@@ -39,8 +43,8 @@ fn rebuild() -> Result<()> {
     Ok(())
 }
 
-/// The `cargo build` command with the profile and target directory of `executable`. Returns `None` unless it is a
-/// test, which Cargo puts in `TARGET/PROFILE/deps`.
+/// The `cargo build` command with the profile and target directory of `executable`. Returns `None`
+/// unless it is a test, which Cargo puts in `TARGET/PROFILE/deps`.
 fn build_command(cargo: &OsStr, executable: &Path) -> Option<Command> {
     let output = executable.parent().filter(|folder| folder.ends_with("deps"))?.parent()?;
     let profile = if output.ends_with("debug") { "test".as_ref() } else { output.file_name()? };
@@ -63,7 +67,10 @@ mod tests {
     #[test]
     fn rebuild_runs_only_for_tests_in_their_profile() {
         assert_eq!(options("/t/debug/deps/cluster-1").unwrap(), "--profile test --target-dir /t");
-        assert_eq!(options("/t/release/deps/cluster-1").unwrap(), "--profile release --target-dir /t");
+        assert_eq!(
+            options("/t/release/deps/cluster-1").unwrap(),
+            "--profile release --target-dir /t"
+        );
         assert_eq!(options("/t/debug/deployinator-bench"), None);
     }
 }

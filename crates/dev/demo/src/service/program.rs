@@ -1,4 +1,5 @@
-//! The `demo-service` executable, which `bin/serve` and `bin/migrate` of the demo's releases invoke.
+//! The `demo-service` executable, which `bin/serve` and `bin/migrate` of the demo's releases
+//! invoke.
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
@@ -129,7 +130,11 @@ fn record_event(arguments: &Arguments, moment: Moment) -> anyhow::Result<()> {
 }
 
 /// Runs until `shutdown` resolves. Returns the service unless it has already closed its port.
-async fn run(quirks: &Quirks, service: Service, shutdown: impl Future<Output = ()>) -> Option<Service> {
+async fn run(
+    quirks: &Quirks,
+    service: Service,
+    shutdown: impl Future<Output = ()>,
+) -> Option<Service> {
     let mut service = Some(service);
     let mut shutdown = pin!(shutdown);
     let mut ready = pin!(quirks.report_ready());
@@ -153,7 +158,8 @@ async fn run(quirks: &Quirks, service: Service, shutdown: impl Future<Output = (
 async fn serve(arguments: &Arguments) -> anyhow::Result<()> {
     record_event(arguments, Moment::Started)?;
     // Install the handlers first, so that an early signal is handled too.
-    let term = (!arguments.quirks.die_on_term).then(|| signal(SignalKind::terminate())).transpose()?;
+    let term =
+        (!arguments.quirks.die_on_term).then(|| signal(SignalKind::terminate())).transpose()?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let handles_term = !arguments.quirks.ignore_term;
     let shutdown = async move {

@@ -25,8 +25,10 @@ struct Fleet {
 
 impl Fleet {
     async fn start(release: &str) -> Self {
-        let groups = GroupOptions { health_interval: Duration::from_millis(20), ..GroupOptions::default() };
-        let server = Server::start(BalancerOptions { groups, ..BalancerOptions::default() }).await.unwrap();
+        let groups =
+            GroupOptions { health_interval: Duration::from_millis(20), ..GroupOptions::default() };
+        let server =
+            Server::start(BalancerOptions { groups, ..BalancerOptions::default() }).await.unwrap();
         let client = Client::new(&server.admin_url(), "web").unwrap();
         let mut services = Vec::new();
         for host in HOSTS {
@@ -57,8 +59,8 @@ impl Fleet {
         self.wait_for_health(index, TargetHealth::InService).await;
     }
 
-    /// Drains a host and replaces its release, as an agent does. The new release listens on a new port, because another
-    /// test may have taken the old port by then.
+    /// Drains a host and replaces its release, as an agent does. The new release listens on a new
+    /// port, because another test may have taken the old port by then.
     async fn change(&mut self, index: usize, release: &str) {
         self.client.leave(&self.target(index)).await.unwrap();
         self.wait_for_health(index, TargetHealth::Absent).await;
@@ -81,7 +83,9 @@ async fn serve(release: &str, host: &str) -> Service {
     let listen = ([127, 0, 0, 1], 0).into();
     let release = release.to_owned();
     let host = host.to_owned();
-    Service::start(Options { listen, release, host, healthy: true, fails_requests: false }).await.unwrap()
+    Service::start(Options { listen, release, host, healthy: true, fails_requests: false })
+        .await
+        .unwrap()
 }
 
 /// Waits until `count` more long requests, and at least as many short ones, have finished.
@@ -151,7 +155,8 @@ async fn killed_host_causes_failed_requests() {
     fleet.server.shutdown().await;
 }
 
-/// Serves one connection at a time, and closes each after one response. Response number `bad` is truncated.
+/// Serves one connection at a time, and closes each after one response. Response number `bad` is
+/// truncated.
 async fn closing_server(bad: u32) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();

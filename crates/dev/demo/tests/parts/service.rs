@@ -25,7 +25,11 @@ use crate::support::wait_for;
 
 fn command() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_demo-service"));
-    command.env_clear().env("PORT", "0").env("DEPLOYINATOR_RELEASE", "r7").env("DEPLOYINATOR_HOST", "h3");
+    command
+        .env_clear()
+        .env("PORT", "0")
+        .env("DEPLOYINATOR_RELEASE", "r7")
+        .env("DEPLOYINATOR_HOST", "h3");
     command.stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
     command
 }
@@ -98,8 +102,9 @@ async fn shutdown_aborts_requests_after_grace_period() {
     let (mut child, address) = serve(&mut command()).await;
     let slow = start_get(address, "/slow?ms=600000").await;
     terminate(&child);
-    let ended =
-        tokio::time::timeout(Duration::from_secs(30), child.wait()).await.expect("process should exit");
+    let ended = tokio::time::timeout(Duration::from_secs(30), child.wait())
+        .await
+        .expect("process should exit");
     assert_eq!(ended.unwrap().code(), Some(0));
     assert!(text(slow).await.is_err(), "an aborted response looked complete");
 }
@@ -127,8 +132,9 @@ async fn sigterm_during_startup_exits_immediately() {
     })
     .await;
     terminate(&child);
-    let ended =
-        tokio::time::timeout(Duration::from_secs(30), child.wait()).await.expect("process should exit");
+    let ended = tokio::time::timeout(Duration::from_secs(30), child.wait())
+        .await
+        .expect("process should exit");
     assert_eq!(ended.unwrap().code(), Some(0));
 }
 
@@ -145,14 +151,18 @@ async fn migration_run_is_recorded_even_on_failure() {
     let failed = run_to_exit(&mut migrate(&["--fail"])).await;
     assert_eq!(failed.status.code(), Some(1));
     assert!(String::from_utf8_lossy(&failed.stderr).contains("migration of r7"), "{failed:?}");
-    assert_eq!(run_to_exit(migrate(&[]).env("DEMO_MIGRATE_FAIL", "1")).await.status.code(), Some(1));
+    assert_eq!(
+        run_to_exit(migrate(&[]).env("DEMO_MIGRATE_FAIL", "1")).await.status.code(),
+        Some(1)
+    );
     assert_eq!(migrate::runs(&file).unwrap(), 3);
 }
 
 #[tokio::test]
 async fn close_flag_closes_port_without_exiting() {
     let (mut child, address) = serve(command().args(["--close-ms", "10"])).await;
-    wait_for("the port to close", || async { TcpStream::connect(address).await.err().map(drop) }).await;
+    wait_for("the port to close", || async { TcpStream::connect(address).await.err().map(drop) })
+        .await;
     assert_eq!(child.try_wait().unwrap(), None);
 }
 
@@ -176,7 +186,9 @@ impl ProcessGuard {
             environment.split(|&byte| byte == 0).any(|pair| pair == self.0.as_bytes())
         };
         let all = std::fs::read_dir("/proc").unwrap().flatten();
-        all.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).filter(has_marker).collect()
+        all.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+            .filter(has_marker)
+            .collect()
     }
 }
 
@@ -227,7 +239,8 @@ async fn service_floods_stdout_and_reports_readiness() {
         let mut bytes = [0; 100];
         let received = tokio::time::timeout(Duration::from_secs(30), socket.recv(&mut bytes)).await;
         assert_eq!(
-            std::str::from_utf8(&bytes[..received.expect("missing notification").unwrap()]).unwrap(),
+            std::str::from_utf8(&bytes[..received.expect("missing notification").unwrap()])
+                .unwrap(),
             wanted
         );
     }

@@ -36,7 +36,12 @@ pub(crate) struct Reply {
 impl Reply {
     pub(crate) fn xml(document: String) -> Self {
         let body = Bytes::from(document);
-        Self { status: StatusCode::OK, content_type: "text/xml;charset=UTF-8", headers: Vec::new(), body }
+        Self {
+            status: StatusCode::OK,
+            content_type: "text/xml;charset=UTF-8",
+            headers: Vec::new(),
+            body,
+        }
     }
 
     /// The response to an EC2 action.
@@ -105,13 +110,16 @@ impl Reply {
 
     /// A response whose body is shorter than its declared length.
     pub(crate) fn into_truncated_response(self) -> Response<ResponseBody> {
-        let body =
-            TruncatedBody { length: self.body.len(), unsent: Some(self.body.slice(..self.body.len() / 2)) };
+        let body = TruncatedBody {
+            length: self.body.len(),
+            unsent: Some(self.body.slice(..self.body.len() / 2)),
+        };
         self.with_body(body.boxed_unsync())
     }
 
     fn with_body(self, body: ResponseBody) -> Response<ResponseBody> {
-        let mut response = Response::builder().status(self.status).header("content-type", self.content_type);
+        let mut response =
+            Response::builder().status(self.status).header("content-type", self.content_type);
         for (name, value) in self.headers {
             response = response.header(name, value);
         }
@@ -143,7 +151,8 @@ pub(super) fn fault_reply(kind: FaultKind, call: &Call, caller: &Caller) -> Opti
             ApiError::with_status(StatusCode::SERVICE_UNAVAILABLE, code, text)
         }
         FaultKind::Html => {
-            let page = "<html><head><title>502 Bad Gateway</title></head><body>Bad Gateway</body></html>";
+            let page =
+                "<html><head><title>502 Bad Gateway</title></head><body>Bad Gateway</body></html>";
             return Some(Reply {
                 status: StatusCode::BAD_GATEWAY,
                 content_type: "text/html",
@@ -169,7 +178,9 @@ fn throttled(service: Service) -> ApiError {
             "RequestLimitExceeded",
             "Request limit exceeded.",
         ),
-        Service::Elb | Service::Scaling | Service::Sts => ApiError::new("Throttling", "Rate exceeded"),
+        Service::Elb | Service::Scaling | Service::Sts => {
+            ApiError::new("Throttling", "Rate exceeded")
+        }
         Service::Ssm | Service::SecretsManager | Service::CloudWatch => {
             ApiError::new("ThrottlingException", "Rate exceeded")
         }
@@ -197,16 +208,20 @@ pub(super) fn expired(service: Service) -> ApiError {
 
 pub(super) fn invalid(service: Service) -> ApiError {
     let (code, text) = match service {
-        Service::Ec2 => ("AuthFailure", "AWS was not able to validate the provided access credentials"),
+        Service::Ec2 => {
+            ("AuthFailure", "AWS was not able to validate the provided access credentials")
+        }
         Service::Elb | Service::Scaling | Service::Sts => {
             ("InvalidClientTokenId", "The security token included in the request is invalid.")
         }
-        Service::S3 => {
-            ("InvalidAccessKeyId", "The AWS Access Key Id you provided does not exist in our records.")
-        }
-        Service::Ssm | Service::SecretsManager | Service::CloudWatch => {
-            ("UnrecognizedClientException", "The security token included in the request is invalid.")
-        }
+        Service::S3 => (
+            "InvalidAccessKeyId",
+            "The AWS Access Key Id you provided does not exist in our records.",
+        ),
+        Service::Ssm | Service::SecretsManager | Service::CloudWatch => (
+            "UnrecognizedClientException",
+            "The security token included in the request is invalid.",
+        ),
     };
     ApiError::with_status(StatusCode::FORBIDDEN, code, text)
 }

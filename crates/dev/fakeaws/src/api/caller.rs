@@ -45,12 +45,26 @@ impl Caller {
         let Some((key, region)) = credential.as_deref().and_then(scope) else {
             let name = from.ip().to_string();
             let arn = "anonymous".to_owned();
-            return Self { name, arn, state: State::Anonymous, key: None, region: None, server_region };
+            return Self {
+                name,
+                arn,
+                state: State::Anonymous,
+                key: None,
+                region: None,
+                server_region,
+            };
         };
         let region = Some(region.to_owned());
         let Some(issued) = world.keys.get(key) else {
             let arn = format!("arn:aws:iam::{account}:user/{key}");
-            return Self { name: key.to_owned(), arn, state: State::User, key: None, region, server_region };
+            return Self {
+                name: key.to_owned(),
+                arn,
+                state: State::User,
+                key: None,
+                region,
+                server_region,
+            };
         };
         let state = match &issued.owner {
             _ if world.keys.is_revoked(issued) => State::RoleDeleted,
@@ -103,7 +117,11 @@ impl Caller {
                 | Service::CloudWatch,
             ) => {
                 let text = "Request is missing Authentication Token";
-                return Err(ApiError::with_status(StatusCode::FORBIDDEN, "MissingAuthenticationToken", text));
+                return Err(ApiError::with_status(
+                    StatusCode::FORBIDDEN,
+                    "MissingAuthenticationToken",
+                    text,
+                ));
             }
             (State::User | State::Role | State::Foreign, _) => (),
         }
@@ -114,7 +132,8 @@ impl Caller {
                     "Credential should be scoped to a valid region: signed for {region}, this is {}.",
                     self.server_region
                 );
-                let code = if service == Service::Ec2 { "AuthFailure" } else { "SignatureDoesNotMatch" };
+                let code =
+                    if service == Service::Ec2 { "AuthFailure" } else { "SignatureDoesNotMatch" };
                 Err(ApiError::with_status(StatusCode::FORBIDDEN, code, text))
             }
             _ => Ok(()),
@@ -134,7 +153,10 @@ mod tests {
 
     #[test]
     fn scope_parses_key_and_region() {
-        assert_eq!(scope("AKIDX/20261121/eu-central-1/ec2/aws4_request"), Some(("AKIDX", "eu-central-1")));
+        assert_eq!(
+            scope("AKIDX/20261121/eu-central-1/ec2/aws4_request"),
+            Some(("AKIDX", "eu-central-1"))
+        );
         assert_eq!(scope("AKIDX"), None);
     }
 }

@@ -1,5 +1,6 @@
-//! CloudWatch's `DescribeAlarms`. The fake stores each alarm as an S3 object: the bucket is the alarm's type
-//! (`MetricAlarm`, `CompositeAlarm` or `LogAlarm`), the key is its name, and the content is its state.
+//! CloudWatch's `DescribeAlarms`. The fake stores each alarm as an S3 object: the bucket is the
+//! alarm's type (`MetricAlarm`, `CompositeAlarm` or `LogAlarm`), the key is its name, and the
+//! content is its state.
 
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -20,8 +21,9 @@ pub(super) fn execute(cloud: &Cloud, call: &Call) -> Result<Reply, ApiError> {
     if call.action != "DescribeAlarms" || call.header("content-type") != Some(CONTENT_TYPE) {
         return Err(no_such_action(call));
     }
-    let request: DescribeAlarms = serde_json::from_slice(&call.body)
-        .map_err(|error| ApiError::new("SerializationException", format!("read the body: {error}")))?;
+    let request: DescribeAlarms = serde_json::from_slice(&call.body).map_err(|error| {
+        ApiError::new("SerializationException", format!("read the body: {error}"))
+    })?;
     let region = &cloud.settings.region;
     let account = &cloud.settings.account;
     let mut response = json!({ "MetricAlarms": [], "CompositeAlarms": [], "LogAlarms": [] });

@@ -17,8 +17,8 @@ pub(super) fn execute(cloud: &Cloud, call: &Call, now: Uptime) -> Result<Reply, 
     }
 }
 
-/// During a zone outage, EC2 fails unless the request lists instance ids, all in other zones. The API reference
-/// documents this, but not the error code.
+/// During a zone outage, EC2 fails unless the request lists instance ids, all in other zones. The
+/// API reference documents this, but not the error code.
 fn check_zones(cloud: &Cloud, params: &Params, now: Uptime) -> Result<(), ApiError> {
     let ids = params.list("InstanceId");
     let is_affected = |instance: &Instance| {
@@ -33,17 +33,25 @@ fn check_zones(cloud: &Cloud, params: &Params, now: Uptime) -> Result<(), ApiErr
 
 fn describe_instances(cloud: &Cloud, params: &Params, now: Uptime) -> Result<Reply, ApiError> {
     check_zones(cloud, params, now)?;
-    let filters = params.structures("Filter").iter().map(Filter::read).collect::<Result<Vec<_>, _>>()?;
+    let filters =
+        params.structures("Filter").iter().map(Filter::read).collect::<Result<Vec<_>, _>>()?;
     let (page, next) = page(cloud, params, now)?;
     if params.get("DryRun") == Some("true") {
         let text = "Request would have succeeded, but DryRun flag is set.";
-        return Err(ApiError::with_status(hyper::StatusCode::PRECONDITION_FAILED, "DryRunOperation", text));
+        return Err(ApiError::with_status(
+            hyper::StatusCode::PRECONDITION_FAILED,
+            "DryRunOperation",
+            text,
+        ));
     }
     // Filter after paginating, so that a page can be short or empty without being the last one.
-    let found =
-        page.into_iter().filter(|instance| filters.iter().all(|filter| filter.matches(instance, now)));
+    let found = page
+        .into_iter()
+        .filter(|instance| filters.iter().all(|filter| filter.matches(instance, now)));
     Ok(Reply::ec2("DescribeInstances", |xml| {
-        xml.list("reservationSet", "item", found, |xml, instance| reservation(xml, cloud, instance, now));
+        xml.list("reservationSet", "item", found, |xml, instance| {
+            reservation(xml, cloud, instance, now)
+        });
         xml.optional_leaf("nextToken", next);
     }))
 }
@@ -76,8 +84,9 @@ fn page<'a>(
     }
     if let Some(limit) = limit.filter(|limit| !(5..=1000).contains(limit)) {
         let bound = if limit < 5 { "greater than 5" } else { "less than or equal to 1000" };
-        let text =
-            format!("Value ( {limit} ) for parameter maxResults is invalid. Expecting a value {bound}.");
+        let text = format!(
+            "Value ( {limit} ) for parameter maxResults is invalid. Expecting a value {bound}."
+        );
         return Err(ApiError::new("InvalidParameterValue", text));
     }
     let all: Vec<&Instance> = cloud.listed(now).collect();
@@ -91,8 +100,11 @@ fn page<'a>(
             })?
         }
     };
-    let page: Vec<&Instance> =
-        all[from..].iter().copied().take(limit.unwrap_or(1000).min(cloud.settings.page_limit)).collect();
+    let page: Vec<&Instance> = all[from..]
+        .iter()
+        .copied()
+        .take(limit.unwrap_or(1000).min(cloud.settings.page_limit))
+        .collect();
     let next = page.last().filter(|_| from + page.len() < all.len());
     let next = next.map(|instance| format!("after-{}", instance.id));
     Ok((page, next))
@@ -156,13 +168,15 @@ impl Filter {
                 .map(|ip| ip.to_string())
                 .into_iter()
                 .collect(),
-            Field::PublicAddress => {
-                addresses.and_then(|actual| actual.public_ipv4).map(|ip| ip.to_string()).into_iter().collect()
-            }
+            Field::PublicAddress => addresses
+                .and_then(|actual| actual.public_ipv4)
+                .map(|ip| ip.to_string())
+                .into_iter()
+                .collect(),
         };
-        actual
-            .iter()
-            .any(|actual| self.values.iter().any(|wanted| glob_matches(wanted.as_bytes(), actual.as_bytes())))
+        actual.iter().any(|actual| {
+            self.values.iter().any(|wanted| glob_matches(wanted.as_bytes(), actual.as_bytes()))
+        })
     }
 }
 
@@ -171,9 +185,13 @@ fn glob_matches(pattern: &[u8], text: &[u8]) -> bool {
     match (pattern, text) {
         ([], []) => true,
         ([b'*', rest @ ..], _) => (0..=text.len()).any(|from| glob_matches(rest, &text[from..])),
-        ([b'\\', wanted, rest @ ..], [first, others @ ..]) => wanted == first && glob_matches(rest, others),
+        ([b'\\', wanted, rest @ ..], [first, others @ ..]) => {
+            wanted == first && glob_matches(rest, others)
+        }
         ([b'?', rest @ ..], [_, others @ ..]) => glob_matches(rest, others),
-        ([wanted, rest @ ..], [first, others @ ..]) => wanted == first && glob_matches(rest, others),
+        ([wanted, rest @ ..], [first, others @ ..]) => {
+            wanted == first && glob_matches(rest, others)
+        }
         _ => false,
     }
 }
@@ -183,7 +201,9 @@ fn reservation(xml: &mut Xml, cloud: &Cloud, instance: &Instance, now: Uptime) {
     xml.leaf("reservationId", format!("r-{number}"));
     xml.leaf("ownerId", &cloud.settings.account);
     xml.node("groupSet", |_| ());
-    xml.list("instancesSet", "item", [instance], |xml, instance| describe(xml, cloud, instance, now));
+    xml.list("instancesSet", "item", [instance], |xml, instance| {
+        describe(xml, cloud, instance, now)
+    });
 }
 
 fn describe(xml: &mut Xml, cloud: &Cloud, instance: &Instance, now: Uptime) {
@@ -199,7 +219,8 @@ fn describe(xml: &mut Xml, cloud: &Cloud, instance: &Instance, now: Uptime) {
     let host = addresses.private_ipv4.map(|ip| format!("ip-{}", ip.to_string().replace('.', "-")));
     xml.leaf(
         "privateDnsName",
-        host.map(|host| format!("{host}.{}.compute.internal", cloud.settings.region)).unwrap_or_default(),
+        host.map(|host| format!("{host}.{}.compute.internal", cloud.settings.region))
+            .unwrap_or_default(),
     );
     xml.leaf("dnsName", "");
     xml.leaf("reason", "");
@@ -285,7 +306,11 @@ mod tests {
             ("a\\*", "ab", false),
             ("", "", true),
         ] {
-            assert_eq!(glob_matches(pattern.as_bytes(), text.as_bytes()), expected, "{pattern} {text}");
+            assert_eq!(
+                glob_matches(pattern.as_bytes(), text.as_bytes()),
+                expected,
+                "{pattern} {text}"
+            );
         }
     }
 }

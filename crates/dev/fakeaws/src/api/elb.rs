@@ -10,8 +10,8 @@ use super::{
 use crate::{
     api_error::ApiError,
     cloud::{
-        Balancer, Cloud, Group, Listener, Target, TargetAttributes, TargetState, Uptime, balancer_not_found,
-        group_not_found,
+        Balancer, Cloud, Group, Listener, Target, TargetAttributes, TargetState, Uptime,
+        balancer_not_found, group_not_found,
     },
     query::Params,
     shared::Shared,
@@ -44,7 +44,9 @@ pub(super) fn execute(
             if cloud.group(arn)?.options.outside
                 && attributes.iter().any(|attributes| attributes.zone.is_none())
             {
-                return Err(ApiError::validation("You must specify an Availability Zone for IP targets"));
+                return Err(ApiError::validation(
+                    "You must specify an Availability Zone for IP targets",
+                ));
             }
             shared.register(arn, &targets)?;
             shared.update(|cloud, _| cloud.set_attributes(arn, &targets, attributes))?;
@@ -64,17 +66,18 @@ pub(super) fn execute(
 fn targets(params: &Params) -> Result<Vec<(String, Option<u16>)>, ApiError> {
     let members = params.structures("Targets.member");
     if members.is_empty() {
-        return Err(ApiError::validation("1 validation error detected: Value at 'targets' must not be null"));
+        return Err(ApiError::validation(
+            "1 validation error detected: Value at 'targets' must not be null",
+        ));
     }
     members.iter().map(target).collect()
 }
 
 fn target(params: &Params) -> Result<(String, Option<u16>), ApiError> {
     let port = params.number::<u32>("Port")?.map(|port| {
-        u16::try_from(port)
-            .ok()
-            .filter(|port| *port > 0)
-            .ok_or_else(|| ApiError::validation(format!("Port '{port}' must be between 1 and 65535")))
+        u16::try_from(port).ok().filter(|port| *port > 0).ok_or_else(|| {
+            ApiError::validation(format!("Port '{port}' must be between 1 and 65535"))
+        })
     });
     Ok((params.require("Id")?.to_owned(), port.transpose()?))
 }
@@ -86,12 +89,16 @@ fn parse_attributes(params: &Params) -> TargetAttributes {
 
 fn target_health(cloud: &Cloud, params: &Params, now: Uptime) -> Result<Reply, ApiError> {
     let group = cloud.group(params.require("TargetGroupArn")?)?;
-    let requested = params.structures("Targets.member").iter().map(target).collect::<Result<Vec<_>, _>>()?;
+    let requested =
+        params.structures("Targets.member").iter().map(target).collect::<Result<Vec<_>, _>>()?;
     let described: Vec<TargetDescription> = if requested.is_empty() {
         let registered = group.targets.iter().filter(|target| !target.is_drained(now));
         registered.map(|target| describe(cloud, group, target, now)).collect()
     } else {
-        requested.into_iter().map(|(id, port)| describe_by_id(cloud, group, id, port, now)).collect()
+        requested
+            .into_iter()
+            .map(|(id, port)| describe_by_id(cloud, group, id, port, now))
+            .collect()
     };
     Ok(Reply::query(NAMESPACE, "DescribeTargetHealth", |xml| {
         xml.list("TargetHealthDescriptions", "member", &described, |xml, described| {
@@ -138,8 +145,9 @@ fn target_groups(cloud: &Cloud, params: &Params) -> Result<Reply, ApiError> {
     let found = cloud.groups.iter().filter(|group| {
         (arns.is_empty() || arns.contains(&group.arn.as_str()))
             && (names.is_empty() || names.contains(&group.name.as_str()))
-            && balancer
-                .is_none_or(|wanted| cloud.balancers_of(group).any(|attached| attached.arn == wanted.arn))
+            && balancer.is_none_or(|wanted| {
+                cloud.balancers_of(group).any(|attached| attached.arn == wanted.arn)
+            })
     });
     let found: Vec<&Group> = found.collect();
     if found.len() < names.len() {
@@ -166,7 +174,9 @@ fn load_balancers(cloud: &Cloud, params: &Params) -> Result<Reply, ApiError> {
     }
     let (page, next) = page(&found, params)?;
     Ok(Reply::query(NAMESPACE, "DescribeLoadBalancers", |xml| {
-        xml.list("LoadBalancers", "member", page, |xml, balancer| views::balancer(xml, cloud, balancer));
+        xml.list("LoadBalancers", "member", page, |xml, balancer| {
+            views::balancer(xml, cloud, balancer)
+        });
         xml.optional_leaf("NextMarker", next);
     }))
 }
@@ -175,7 +185,9 @@ fn listeners(cloud: &Cloud, params: &Params) -> Result<Reply, ApiError> {
     let arns = params.list("ListenerArns.member");
     let balancer = params.get("LoadBalancerArn").map(|arn| cloud.balancer(arn)).transpose()?;
     if balancer.is_none() && arns.is_empty() {
-        return Err(ApiError::validation("You must specify either listener ARNs or a load balancer ARN"));
+        return Err(ApiError::validation(
+            "You must specify either listener ARNs or a load balancer ARN",
+        ));
     }
     let found = cloud.listeners.iter().filter(|listener| {
         balancer.is_none_or(|balancer| listener.balancer == balancer.arn)
@@ -193,8 +205,8 @@ fn listeners(cloud: &Cloud, params: &Params) -> Result<Reply, ApiError> {
 fn rules(cloud: &Cloud, params: &Params) -> Result<Reply, ApiError> {
     let arn = params.require("ListenerArn")?;
     let listener = cloud.listeners.iter().find(|listener| listener.arn == arn);
-    let listener =
-        listener.ok_or_else(|| ApiError::new("ListenerNotFound", "One or more listeners not found"))?;
+    let listener = listener
+        .ok_or_else(|| ApiError::new("ListenerNotFound", "One or more listeners not found"))?;
     Ok(Reply::query(NAMESPACE, "DescribeRules", |xml| {
         xml.list("Rules", "member", [listener], views::default_rule);
     }))

@@ -49,8 +49,12 @@ pub(super) fn group(xml: &mut Xml, cloud: &Cloud, group: &Group) {
     xml.leaf("Protocol", options.protocol.as_deref().unwrap_or(protocol(kind.unwrap_or_default())));
     xml.leaf("Port", options.port);
     xml.leaf("VpcId", VPC);
-    xml.leaf("HealthCheckProtocol", if options.check_by == CheckProtocol::Tcp { "TCP" } else { "HTTP" });
-    let port = options.health_port.map_or_else(|| "traffic-port".to_owned(), |port| port.to_string());
+    xml.leaf(
+        "HealthCheckProtocol",
+        if options.check_by == CheckProtocol::Tcp { "TCP" } else { "HTTP" },
+    );
+    let port =
+        options.health_port.map_or_else(|| "traffic-port".to_owned(), |port| port.to_string());
     xml.leaf("HealthCheckPort", port);
     xml.leaf("HealthCheckEnabled", true);
     xml.leaf("HealthCheckIntervalSeconds", seconds_at_least_one(options.health_interval));
@@ -95,8 +99,8 @@ pub(super) fn seconds_at_least_one(time: std::time::Duration) -> u64 {
 pub(super) fn attributes(xml: &mut Xml, cloud: &Cloud, group: &Group) {
     let delay = group.options.deregistration_delay.as_millis().div_ceil(1000);
     let network = cloud.balancers_of(group).any(|balancer| balancer.kind == BalancerKind::Network);
-    let termination =
-        network.then(|| ("deregistration_delay.connection_termination.enabled", "false".to_owned()));
+    let termination = network
+        .then(|| ("deregistration_delay.connection_termination.enabled", "false".to_owned()));
     let attributes = [
         ("deregistration_delay.timeout_seconds", delay.to_string()),
         ("load_balancing.algorithm.type", "round_robin".to_owned()),
@@ -105,10 +109,15 @@ pub(super) fn attributes(xml: &mut Xml, cloud: &Cloud, group: &Group) {
         ("stickiness.enabled", "false".to_owned()),
         ("stickiness.type", "lb_cookie".to_owned()),
     ];
-    xml.list("Attributes", "member", attributes.into_iter().chain(termination), |xml, (key, value)| {
-        xml.leaf("Key", key);
-        xml.leaf("Value", value);
-    });
+    xml.list(
+        "Attributes",
+        "member",
+        attributes.into_iter().chain(termination),
+        |xml, (key, value)| {
+            xml.leaf("Key", key);
+            xml.leaf("Value", value);
+        },
+    );
 }
 
 pub(super) fn balancer(xml: &mut Xml, cloud: &Cloud, balancer: &Balancer) {
@@ -141,7 +150,10 @@ pub(super) fn listener(xml: &mut Xml, listener: &Listener) {
 }
 
 pub(super) fn default_rule(xml: &mut Xml, listener: &Listener) {
-    xml.leaf("RuleArn", format!("{}/default", listener.arn.replace(":listener/", ":listener-rule/")));
+    xml.leaf(
+        "RuleArn",
+        format!("{}/default", listener.arn.replace(":listener/", ":listener-rule/")),
+    );
     xml.leaf("Priority", "default");
     xml.node("Conditions", |_| ());
     xml.list("Actions", "member", [listener], forward);

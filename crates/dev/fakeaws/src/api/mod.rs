@@ -1,9 +1,11 @@
-//! The AWS APIs: EC2, ELBv2, Auto Scaling and STS over the Query protocol, path-style S3, and secrets and alarms
-//! over JSON.
+//! The AWS APIs: EC2, ELBv2, Auto Scaling and STS over the Query protocol, path-style S3, and
+//! secrets and alarms over JSON.
 //!
-//! Guarantees: every response comes from the shared state, or from a past snapshot if a fault requests that.
+//! Guarantees: every response comes from the shared state, or from a past snapshot if a fault
+//! requests that.
 //!
-//! The access key identifies the caller. STS always verifies signatures, and S3 does for keys that this server issued.
+//! The access key identifies the caller. STS always verifies signatures, and S3 does for keys that
+//! this server issued.
 //!
 //! Out of scope: signature verification in the other services.
 
@@ -146,7 +148,16 @@ async fn read(request: Request<Incoming>) -> Result<Call, ApiError> {
     if method != Method::POST && query_params.get("Action").is_none() {
         let service = Service::S3;
         let action = s3::action(&method, &path).to_owned();
-        return Ok(Call { service, action, params: query_params, method, path, query, headers, body });
+        return Ok(Call {
+            service,
+            action,
+            params: query_params,
+            method,
+            path,
+            query,
+            headers,
+            body,
+        });
     }
     let target = headers.get("x-amz-target").and_then(|value| value.to_str().ok());
     if let Some((service, action)) = target.and_then(secrets::action) {
@@ -169,7 +180,8 @@ async fn read(request: Request<Incoming>) -> Result<Call, ApiError> {
     Ok(Call { service, action, params, method, path, query, headers, body })
 }
 
-/// Verifies the signature of an S3 request. Skips keys that this server did not issue, whose secrets are unknown.
+/// Verifies the signature of an S3 request. Skips keys that this server did not issue, whose
+/// secrets are unknown.
 fn verify_signature(call: &Call, caller: &Caller) -> Result<(), ApiError> {
     if call.service != Service::S3 {
         return Ok(());
@@ -181,7 +193,8 @@ fn verify_signature(call: &Call, caller: &Caller) -> Result<(), ApiError> {
 
 /// Enforces role permissions and denies other accounts. STS is open to all callers.
 fn authorize(shared: &Shared, call: &Call, caller: &Caller) -> Result<(), ApiError> {
-    let refused = caller.is_foreign() || caller.has_role() && !shared.is_allowed(&call.iam_action());
+    let refused =
+        caller.is_foreign() || caller.has_role() && !shared.is_allowed(&call.iam_action());
     if refused && call.service != Service::Sts { Err(answer::denied(call, caller)) } else { Ok(()) }
 }
 

@@ -33,7 +33,11 @@ pub(super) fn execute(shared: &Shared, cloud: &Cloud, call: &Call) -> Result<Rep
     let etag_matches = |name| call.header(name).map(|tag| tag == object.etag || tag == "*");
     if etag_matches("if-match") == Some(false) {
         let text = "At least one of the pre-conditions you specified did not hold";
-        return Err(ApiError::with_status(StatusCode::PRECONDITION_FAILED, "PreconditionFailed", text));
+        return Err(ApiError::with_status(
+            StatusCode::PRECONDITION_FAILED,
+            "PreconditionFailed",
+            text,
+        ));
     }
     let mut headers = vec![
         ("etag", object.etag.clone()),
@@ -51,10 +55,15 @@ pub(super) fn execute(shared: &Shared, cloud: &Cloud, call: &Call) -> Result<Rep
         None => (StatusCode::OK, object.bytes.clone()),
         Some(part) if part.is_empty() => {
             let text = "The requested range is not satisfiable";
-            return Err(ApiError::with_status(StatusCode::RANGE_NOT_SATISFIABLE, "InvalidRange", text));
+            return Err(ApiError::with_status(
+                StatusCode::RANGE_NOT_SATISFIABLE,
+                "InvalidRange",
+                text,
+            ));
         }
         Some(part) => {
-            headers.push(("content-range", format!("bytes {}-{}/{length}", part.start, part.end - 1)));
+            headers
+                .push(("content-range", format!("bytes {}-{}/{length}", part.start, part.end - 1)));
             (StatusCode::PARTIAL_CONTENT, object.bytes.slice(part))
         }
     };
@@ -66,7 +75,8 @@ pub(super) fn execute(shared: &Shared, cloud: &Cloud, call: &Call) -> Result<Rep
     Ok(Reply { status, content_type: "binary/octet-stream", headers, body })
 }
 
-/// Rejects `aws-chunked` bodies, which would otherwise be stored with their chunk headers and signatures.
+/// Rejects `aws-chunked` bodies, which would otherwise be stored with their chunk headers and
+/// signatures.
 pub(super) fn reject_chunked(call: &Call) -> Result<(), ApiError> {
     let mut encodings = call.header("content-encoding").unwrap_or_default().split(',');
     let is_framed = encodings.any(|encoding| encoding.trim().eq_ignore_ascii_case("aws-chunked"));
@@ -87,8 +97,8 @@ fn put(shared: &Shared, call: &Call, bucket: &str, key: &str) -> Result<Reply, A
     Ok(Reply { headers: vec![("etag", etag)], ..Reply::xml(String::new()) })
 }
 
-/// Resolves a `Range` header against the object's length. An empty range is unsatisfiable. Returns `None`, meaning
-/// the whole object, for multiple ranges or an invalid header.
+/// Resolves a `Range` header against the object's length. An empty range is unsatisfiable. Returns
+/// `None`, meaning the whole object, for multiple ranges or an invalid header.
 fn parse_range(range: &str, length: usize) -> Option<Range<usize>> {
     let (first, last) = range.strip_prefix("bytes=")?.split_once('-')?;
     if first.is_empty() {

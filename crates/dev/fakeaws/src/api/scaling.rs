@@ -21,7 +21,9 @@ pub(super) fn execute(shared: &Arc<Shared>, cloud: &Cloud, call: &Call) -> Resul
         "CompleteLifecycleAction" => match params.require("LifecycleActionResult")? {
             "CONTINUE" => answer_hook(shared, call, HookAnswer::Continue),
             "ABANDON" => answer_hook(shared, call, HookAnswer::Abandon),
-            result => Err(ApiError::validation(format!("Invalid Lifecycle Action Result: {result}"))),
+            result => {
+                Err(ApiError::validation(format!("Invalid Lifecycle Action Result: {result}")))
+            }
         },
         "TerminateInstanceInAutoScalingGroup" => terminate(shared, call),
         _ => Err(no_such_action(call)),
@@ -47,7 +49,10 @@ fn terminate(shared: &Arc<Shared>, call: &Call) -> Result<Reply, ApiError> {
 /// Describes the named groups, or all of them. Unknown names are skipped.
 fn groups(cloud: &Cloud, params: &Params) -> Result<Reply, ApiError> {
     let names = params.list("AutoScalingGroupNames.member");
-    let found = cloud.scaling.iter().filter(|group| names.is_empty() || names.contains(&group.name.as_str()));
+    let found = cloud
+        .scaling
+        .iter()
+        .filter(|group| names.is_empty() || names.contains(&group.name.as_str()));
     Ok(Reply::query(NAMESPACE, "DescribeAutoScalingGroups", |xml| {
         xml.list("AutoScalingGroups", "member", found, |xml, group| {
             xml.leaf("AutoScalingGroupName", &group.name);
@@ -63,18 +68,27 @@ fn groups(cloud: &Cloud, params: &Params) -> Result<Reply, ApiError> {
 
 fn hooks(cloud: &Cloud, params: &Params) -> Result<Reply, ApiError> {
     let group = cloud.scaling_group(params.require("AutoScalingGroupName")?)?;
-    let launching = group.options.launch_hooks.iter().map(|it| (&it.name, "LAUNCHING", it.timeout, None));
-    let terminating =
-        group.options.hooks.iter().map(|it| (&it.name, "TERMINATING", it.timeout, it.notifies.as_ref()));
+    let launching =
+        group.options.launch_hooks.iter().map(|it| (&it.name, "LAUNCHING", it.timeout, None));
+    let terminating = group
+        .options
+        .hooks
+        .iter()
+        .map(|it| (&it.name, "TERMINATING", it.timeout, it.notifies.as_ref()));
     let hooks = launching.chain(terminating);
     Ok(Reply::query(NAMESPACE, "DescribeLifecycleHooks", |xml| {
-        xml.list("LifecycleHooks", "member", hooks, |xml, (name, transition, timeout, notifies)| {
-            xml.leaf("LifecycleHookName", name);
-            xml.leaf("AutoScalingGroupName", &group.name);
-            xml.leaf("LifecycleTransition", format!("autoscaling:EC2_INSTANCE_{transition}"));
-            xml.optional_leaf("NotificationTargetARN", notifies);
-            xml.leaf("HeartbeatTimeout", seconds_at_least_one(timeout));
-            xml.leaf("DefaultResult", "ABANDON");
-        });
+        xml.list(
+            "LifecycleHooks",
+            "member",
+            hooks,
+            |xml, (name, transition, timeout, notifies)| {
+                xml.leaf("LifecycleHookName", name);
+                xml.leaf("AutoScalingGroupName", &group.name);
+                xml.leaf("LifecycleTransition", format!("autoscaling:EC2_INSTANCE_{transition}"));
+                xml.optional_leaf("NotificationTargetARN", notifies);
+                xml.leaf("HeartbeatTimeout", seconds_at_least_one(timeout));
+                xml.leaf("DefaultResult", "ABANDON");
+            },
+        );
     }))
 }

@@ -1,5 +1,5 @@
-//! Parameter Store and Secrets Manager, which use JSON. Their values are stored as objects in the buckets `ssm` and
-//! `secretsmanager`.
+//! Parameter Store and Secrets Manager, which use JSON. Their values are stored as objects in the
+//! buckets `ssm` and `secretsmanager`.
 
 use bytes::Bytes;
 use hyper::StatusCode;
@@ -22,9 +22,14 @@ pub(super) fn action(target: &str) -> Option<(Service, String)> {
 
 /// The string fields of a JSON body.
 pub(super) fn params(body: &[u8]) -> Result<Params, ApiError> {
-    let unreadable = |error| ApiError::new("SerializationException", format!("read the body: {error}"));
-    let fields: serde_json::Map<String, Value> = serde_json::from_slice(body).map_err(unreadable)?;
-    Ok(fields.into_iter().filter_map(|(name, value)| Some((name, value.as_str()?.to_owned()))).collect())
+    let unreadable =
+        |error| ApiError::new("SerializationException", format!("read the body: {error}"));
+    let fields: serde_json::Map<String, Value> =
+        serde_json::from_slice(body).map_err(unreadable)?;
+    Ok(fields
+        .into_iter()
+        .filter_map(|(name, value)| Some((name, value.as_str()?.to_owned())))
+        .collect())
 }
 
 pub(super) fn execute(cloud: &Cloud, call: &Call) -> Result<Reply, ApiError> {
@@ -38,7 +43,9 @@ pub(super) fn execute(cloud: &Cloud, call: &Call) -> Result<Reply, ApiError> {
     let object = cloud.objects.get(bucket, id).map_err(|_| ApiError::new(missing, ""))?;
     let text = String::from_utf8_lossy(&object.bytes);
     Ok(reply(&match call.service {
-        Service::Ssm => json!({ "Parameter": { "Name": id, "Type": "SecureString", "Value": text } }),
+        Service::Ssm => {
+            json!({ "Parameter": { "Name": id, "Type": "SecureString", "Value": text } })
+        }
         _ => json!({ "Name": id, "SecretString": text }),
     }))
 }

@@ -39,8 +39,9 @@ pub(super) struct Claim {
 
 impl Claim {
     pub(super) fn of(call: &Call) -> Option<Self> {
-        let header =
-            |name, query_name| call.header(name).map(str::to_owned).or_else(|| auth_field(call, query_name));
+        let header = |name, query_name| {
+            call.header(name).map(str::to_owned).or_else(|| auth_field(call, query_name))
+        };
         Some(Self {
             credential: auth_field(call, "Credential")?,
             headers: auth_field(call, "SignedHeaders")?,
@@ -65,7 +66,9 @@ pub(super) fn auth_field(call: &Call, name: &str) -> Option<String> {
     match call.headers.get(AUTHORIZATION) {
         Some(header) => {
             let mut parts = header.to_str().ok()?.strip_prefix("AWS4-HMAC-SHA256 ")?.split(',');
-            parts.find_map(|part| Some(part.trim().strip_prefix(name)?.strip_prefix('=')?.to_owned()))
+            parts.find_map(|part| {
+                Some(part.trim().strip_prefix(name)?.strip_prefix('=')?.to_owned())
+            })
         }
         None if call.service == Service::S3 => None,
         None => Params::parse(&call.query).get(&format!("X-Amz-{name}")).map(str::to_owned),
@@ -74,9 +77,13 @@ pub(super) fn auth_field(call: &Call, name: &str) -> Option<String> {
 
 /// Verifies that an S3 request was recently signed with this key.
 pub(super) fn check(call: &Call, key: &Key, now: SystemTime) -> Result<(), ApiError> {
-    let forbidden = |code, text: &str| Err(ApiError::with_status(StatusCode::FORBIDDEN, code, text));
+    let forbidden =
+        |code, text: &str| Err(ApiError::with_status(StatusCode::FORBIDDEN, code, text));
     if call.header("x-amz-security-token") != key.token().as_deref() {
-        return Err(ApiError::new("InvalidToken", "The provided token is malformed or otherwise invalid."));
+        return Err(ApiError::new(
+            "InvalidToken",
+            "The provided token is malformed or otherwise invalid.",
+        ));
     }
     let Some(claimed_hash) = call.header("x-amz-content-sha256") else {
         let text = "Missing required header for this request: x-amz-content-sha256";
@@ -87,12 +94,18 @@ pub(super) fn check(call: &Call, key: &Key, now: SystemTime) -> Result<(), ApiEr
         return Err(ApiError::new("XAmzContentSHA256Mismatch", text));
     }
     let Some(claim) = Claim::of(call) else {
-        return Err(ApiError::new("AuthorizationHeaderMalformed", "The authorization header is malformed"));
+        return Err(ApiError::new(
+            "AuthorizationHeaderMalformed",
+            "The authorization header is malformed",
+        ));
     };
     let mut amz_headers =
         call.headers.keys().map(|name| name.as_str()).filter(|name| name.starts_with("x-amz-"));
     if !claim.signs("host") || !amz_headers.all(|name| claim.signs(name)) {
-        return forbidden("AccessDenied", "There were headers present in the request which were not signed");
+        return forbidden(
+            "AccessDenied",
+            "There were headers present in the request which were not signed",
+        );
     }
     // Timestamps in this format sort chronologically.
     if claim.date < time::basic(now - SKEW) || claim.date > time::basic(now + SKEW) {
@@ -109,15 +122,23 @@ pub(super) fn check(call: &Call, key: &Key, now: SystemTime) -> Result<(), ApiEr
 
 /// The payload hash that the signature covers.
 fn payload_hash(call: &Call) -> String {
-    let is_unsigned = call.service == Service::S3 && call.header("x-amz-content-sha256") == Some(UNSIGNED);
+    let is_unsigned =
+        call.service == Service::S3 && call.header("x-amz-content-sha256") == Some(UNSIGNED);
     if is_unsigned { UNSIGNED.to_owned() } else { hex(&Sha256::digest(&call.body)) }
 }
 
 /// The signature of a call with these headers, at this time, in a scope of region and service.
-pub(super) fn signature(call: &Call, headers: &str, date: &str, scope: [&str; 2], secret: &str) -> String {
+pub(super) fn signature(
+    call: &Call,
+    headers: &str,
+    date: &str,
+    scope: [&str; 2],
+    secret: &str,
+) -> String {
     let mut request = format!("{}\n{}\n", call.method, encode(&decode(&call.path), "/"));
     // A presigned URL's signature does not cover itself.
-    let is_signed = |name: &str| name != "X-Amz-Signature" || call.headers.contains_key(AUTHORIZATION);
+    let is_signed =
+        |name: &str| name != "X-Amz-Signature" || call.headers.contains_key(AUTHORIZATION);
     let mut query: Vec<String> = pairs(&call.query)
         .filter(|(name, _)| is_signed(name))
         .map(|(name, value)| format!("{}={}", encode(&name, ""), encode(&value, "")))
@@ -125,7 +146,11 @@ pub(super) fn signature(call: &Call, headers: &str, date: &str, scope: [&str; 2]
     query.sort();
     let _ = writeln!(request, "{}", query.join("&"));
     for name in headers.split(';') {
-        let values = call.headers.get_all(name).iter().map(|value| String::from_utf8_lossy(value.as_bytes()));
+        let values = call
+            .headers
+            .get_all(name)
+            .iter()
+            .map(|value| String::from_utf8_lossy(value.as_bytes()));
         let values: Vec<String> =
             values.map(|value| value.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
         let _ = writeln!(request, "{name}:{}", values.join(","));
@@ -133,9 +158,9 @@ pub(super) fn signature(call: &Call, headers: &str, date: &str, scope: [&str; 2]
     let _ = write!(request, "\n{headers}\n{}", payload_hash(call));
 
     let scope = [date.get(..8).unwrap_or_default(), scope[0], scope[1], "aws4_request"];
-    let key = scope
-        .iter()
-        .fold(format!("AWS4{secret}").into_bytes(), |key, component| hmac(&key, component).to_vec());
+    let key = scope.iter().fold(format!("AWS4{secret}").into_bytes(), |key, component| {
+        hmac(&key, component).to_vec()
+    });
     let request = hex(&Sha256::digest(request));
     hex(&hmac(&key, &format!("AWS4-HMAC-SHA256\n{date}\n{}\n{request}", scope.join("/"))))
 }

@@ -12,8 +12,8 @@ use super::{Call, Service, signature::signature};
 use crate::{query::Params, time, wire::AccessKey};
 
 impl AccessKey {
-    /// Signs a request and all its current headers, for one region and service (such as `sts`). The signature is valid
-    /// for 15 minutes before and after `at`.
+    /// Signs a request and all its current headers, for one region and service (such as `sts`). The
+    /// signature is valid for 15 minutes before and after `at`.
     ///
     /// # Errors
     /// The key, region or service is not a valid header value.
@@ -45,8 +45,9 @@ impl AccessKey {
         };
         let signature = signature(&call, &names, &date, [region, service], &self.secret);
         let credential = format!("{}/{}/{region}/{service}/aws4_request", self.id, &date[..8]);
-        let authorization =
-            format!("AWS4-HMAC-SHA256 Credential={credential}, SignedHeaders={names}, Signature={signature}");
+        let authorization = format!(
+            "AWS4-HMAC-SHA256 Credential={credential}, SignedHeaders={names}, Signature={signature}"
+        );
         request.headers_mut().insert(AUTHORIZATION, authorization.parse()?);
         Ok(())
     }

@@ -1,4 +1,5 @@
-//! STS's `GetCallerIdentity`. It always verifies the signature, so that it can be used for authentication.
+//! STS's `GetCallerIdentity`. It always verifies the signature, so that it can be used for
+//! authentication.
 
 use std::time::SystemTime;
 
@@ -44,7 +45,8 @@ pub(super) fn error_reply(call: &Call, api_error: &ApiError) -> Reply {
     if !wants_json(call) {
         return Reply::api_error(Service::Sts, api_error).without_declaration();
     }
-    let error = json!({ "Code": api_error.code, "Message": api_error.message, "Type": api_error.fault() });
+    let error =
+        json!({ "Code": api_error.code, "Message": api_error.message, "Type": api_error.fault() });
     reply(api_error.status, &json!({ "Error": error, "RequestId": REQUEST_ID }))
 }
 
@@ -66,9 +68,12 @@ fn check(call: &Call, key: &Key, region: &str, now: SystemTime) -> Result<(), Ap
     if claim.token != key.token() {
         return Err(answer::invalid(Service::Sts));
     }
-    // As on AWS, only `host` must be signed. A verifier that relies on another header must check that it is signed.
+    // As on AWS, only `host` must be signed. A verifier that relies on another header must check
+    // that it is signed.
     if !claim.signs("host") {
-        return Err(mismatch("'Host' or ':authority' must be a 'SignedHeader' in the AWS Authorization."));
+        return Err(mismatch(
+            "'Host' or ':authority' must be a 'SignedHeader' in the AWS Authorization.",
+        ));
     }
     check_time(&claim.date, now)?;
     check_scope(&claim, region)?;
@@ -96,12 +101,14 @@ fn check_time(date: &str, now: SystemTime) -> Result<(), ApiError> {
     let now = time::basic(now);
     // Timestamps in this format sort chronologically.
     if date < earliest.as_str() {
-        let text = format!("Signature expired: {date} is now earlier than {earliest} ({now} - 15 min.)");
+        let text =
+            format!("Signature expired: {date} is now earlier than {earliest} ({now} - 15 min.)");
         return Err(mismatch(text));
     }
     if date > latest.as_str() {
-        let text =
-            format!("Signature not yet current: {date} is still later than {latest} ({now} + 15 min.)");
+        let text = format!(
+            "Signature not yet current: {date} is still later than {latest} ({now} + 15 min.)"
+        );
         return Err(mismatch(text));
     }
     Ok(())

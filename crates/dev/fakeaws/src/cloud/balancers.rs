@@ -63,8 +63,11 @@ impl Cloud {
         group: &str,
     ) -> Result<Listener, ApiError> {
         let group = self.group_named(group)?.arn.clone();
-        let found =
-            self.balancers.iter().find(|known| known.name == balancer).ok_or_else(balancer_not_found)?;
+        let found = self
+            .balancers
+            .iter()
+            .find(|known| known.name == balancer)
+            .ok_or_else(balancer_not_found)?;
         let balancer = found.arn.clone();
         let path = found.arn.replace(":loadbalancer/", ":listener/");
         let arn = format!("{path}/{}", self.next_arn_suffix());
@@ -79,9 +82,13 @@ impl Cloud {
     }
 
     /// The load balancers that send to this group.
-    pub(crate) fn balancers_of<'a>(&'a self, group: &'a Group) -> impl Iterator<Item = &'a Balancer> {
+    pub(crate) fn balancers_of<'a>(
+        &'a self,
+        group: &'a Group,
+    ) -> impl Iterator<Item = &'a Balancer> {
         let routes_to_group = |balancer: &Balancer| {
-            let mut listeners = self.listeners.iter().filter(|listener| listener.balancer == balancer.arn);
+            let mut listeners =
+                self.listeners.iter().filter(|listener| listener.balancer == balancer.arn);
             listeners.any(|listener| listener.group == group.arn)
         };
         self.balancers.iter().filter(move |balancer| routes_to_group(balancer))

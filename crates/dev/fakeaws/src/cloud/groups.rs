@@ -47,11 +47,17 @@ pub(crate) struct Check {
 
 impl Group {
     /// Deregisters the matching targets. Returns whether there were any.
-    pub(super) fn deregister_where(&mut self, now: Uptime, predicate: impl Fn(&Target) -> bool) -> bool {
+    pub(super) fn deregister_where(
+        &mut self,
+        now: Uptime,
+        predicate: impl Fn(&Target) -> bool,
+    ) -> bool {
         let delay = self.options.deregistration_delay;
         let mut any = false;
-        for target in
-            self.targets.iter_mut().filter(|target| target.deregistration.is_none() && predicate(target))
+        for target in self
+            .targets
+            .iter_mut()
+            .filter(|target| target.deregistration.is_none() && predicate(target))
         {
             target.deregister(delay, now);
             any = true;
@@ -61,20 +67,30 @@ impl Group {
 
     /// Removes the targets whose deregistration delay has passed.
     pub(super) fn expire(&mut self, now: Uptime) -> Vec<MemberId> {
-        self.targets.extract_if(.., |target| target.is_drained(now)).map(|target| target.member).collect()
+        self.targets
+            .extract_if(.., |target| target.is_drained(now))
+            .map(|target| target.member)
+            .collect()
     }
 
     pub(crate) fn target(&self, id: &str, port: u16, now: Uptime) -> Option<&Target> {
-        self.targets.iter().find(|target| target.id == id && target.port == port && !target.is_drained(now))
+        self.targets
+            .iter()
+            .find(|target| target.id == id && target.port == port && !target.is_drained(now))
     }
 }
 
 impl Cloud {
-    pub(crate) fn make_group(&mut self, name: &str, options: GroupOptions) -> Result<&mut Group, ApiError> {
+    pub(crate) fn make_group(
+        &mut self,
+        name: &str,
+        options: GroupOptions,
+    ) -> Result<&mut Group, ApiError> {
         check_name("Target group", name)?;
         if self.groups.iter().any(|group| group.name == name) {
-            let text =
-                format!("A target group with the same name '{name}' exists, but with different settings");
+            let text = format!(
+                "A target group with the same name '{name}' exists, but with different settings"
+            );
             return Err(ApiError::new("DuplicateTargetGroupName", text));
         }
         let suffix = self.next_arn_suffix();
@@ -124,7 +140,8 @@ impl Cloud {
         let mut registrations = Vec::new();
         for ((id, port_override), number) in targets.iter().zip(numbers) {
             let port = port_override.unwrap_or(port);
-            let existing = group.targets.iter_mut().find(|target| target.id == *id && target.port == port);
+            let existing =
+                group.targets.iter_mut().find(|target| target.id == *id && target.port == port);
             match existing {
                 Some(target) if target.deregistration.is_none() => continue,
                 Some(target) => target.reset(RegistrationId(number), now),
@@ -145,7 +162,8 @@ impl Cloud {
         let group = self.group_mut(arn)?;
         for ((id, port_override), attributes) in targets.iter().zip(attributes) {
             let port = port_override.unwrap_or(group.options.port);
-            let existing = group.targets.iter_mut().find(|target| target.id == *id && target.port == port);
+            let existing =
+                group.targets.iter_mut().find(|target| target.id == *id && target.port == port);
             if let Some(target) = existing {
                 target.attributes = attributes;
             }
@@ -153,7 +171,11 @@ impl Cloud {
         Ok(())
     }
 
-    fn check_instances(&self, targets: &[(String, Option<u16>)], now: Uptime) -> Result<(), ApiError> {
+    fn check_instances(
+        &self,
+        targets: &[(String, Option<u16>)],
+        now: Uptime,
+    ) -> Result<(), ApiError> {
         if let Some((id, _)) = targets.iter().find(|(id, _)| !is_instance_id(id)) {
             return Err(ApiError::validation(format!("Instance ID '{id}' is not valid")));
         }
@@ -161,10 +183,12 @@ impl Cloud {
         let ids = || targets.iter().map(|(id, _)| id.as_str());
         let unknown: Vec<&str> = ids().filter(|id| self.instance(id, now).is_err()).collect();
         if !unknown.is_empty() {
-            let text = format!("The following targets are not valid instances: {}", quote_list(unknown));
+            let text =
+                format!("The following targets are not valid instances: {}", quote_list(unknown));
             return Err(ApiError::new("InvalidTarget", text));
         }
-        let is_down = |id: &&str| self.instance(id, now).is_ok_and(|instance| !instance.is_running(now));
+        let is_down =
+            |id: &&str| self.instance(id, now).is_ok_and(|instance| !instance.is_running(now));
         let down: Vec<&str> = ids().filter(is_down).collect();
         if !down.is_empty() {
             let text = format!(
@@ -186,15 +210,20 @@ impl Cloud {
         let group = self.group_mut(arn)?;
         let port = group.options.port;
         group.deregister_where(now, |target| {
-            targets
-                .iter()
-                .any(|(id, port_override)| target.id == *id && target.port == port_override.unwrap_or(port))
+            targets.iter().any(|(id, port_override)| {
+                target.id == *id && target.port == port_override.unwrap_or(port)
+            })
         });
         Ok(())
     }
 
     /// Removes a target without draining, which the AWS API cannot do, and returns it.
-    pub(crate) fn drop_target(&mut self, arn: &str, id: &str, port: u16) -> Result<Vec<MemberId>, ApiError> {
+    pub(crate) fn drop_target(
+        &mut self,
+        arn: &str,
+        id: &str,
+        port: u16,
+    ) -> Result<Vec<MemberId>, ApiError> {
         let targets = &mut self.group_mut(arn)?.targets;
         let removed = targets.extract_if(.., |target| target.id == id && target.port == port);
         Ok(removed.map(|target| target.member).collect())
@@ -233,7 +262,8 @@ impl Cloud {
     /// Whether a load balancer sends to this group, in the target's zone.
     fn is_in_use(&self, group: &Group, target: &Target) -> bool {
         let zone = self.zone(target);
-        self.balancers_of(group).any(|balancer| zone.is_none_or(|zone| balancer.zones.contains(zone)))
+        self.balancers_of(group)
+            .any(|balancer| zone.is_none_or(|zone| balancer.zones.contains(zone)))
     }
 
     /// Whether a zonal shift keeps requests away from the target. This does not affect its health.
@@ -242,7 +272,10 @@ impl Cloud {
     }
 
     fn zone(&self, target: &Target) -> Option<&String> {
-        self.instances.iter().find(|instance| instance.id == target.id).map(|instance| &instance.zone)
+        self.instances
+            .iter()
+            .find(|instance| instance.id == target.id)
+            .map(|instance| &instance.zone)
     }
 
     /// The address to forward a target's requests to.
@@ -258,36 +291,45 @@ impl Cloud {
     }
 
     /// The next step of a registration's health checker.
-    pub(crate) fn next_check(&self, arn: &str, registration_id: RegistrationId, now: Uptime) -> CheckStep {
+    pub(crate) fn next_check(
+        &self,
+        arn: &str,
+        registration_id: RegistrationId,
+        now: Uptime,
+    ) -> CheckStep {
         let found = self.group(arn).ok();
         let found = found.and_then(|g| {
-            g.targets.iter().find(|t| t.registration_id == registration_id).map(|target| (g, target))
+            g.targets
+                .iter()
+                .find(|t| t.registration_id == registration_id)
+                .map(|target| (g, target))
         });
         let Some((group, target)) = found else { return CheckStep::End };
         let options = &group.options;
         match (self.state(group, target, now), self.address(target)) {
             (TargetState::Draining | TargetState::NotRegistered, _) => CheckStep::End,
-            (TargetState::Registering, _) => {
-                CheckStep::Wait((target.registered_at + self.settings.registration).saturating_sub(now))
-            }
+            (TargetState::Registering, _) => CheckStep::Wait(
+                (target.registered_at + self.settings.registration).saturating_sub(now),
+            ),
             (TargetState::NotInUse | TargetState::InvalidState, _) | (_, None) => {
                 CheckStep::Idle(options.health_interval)
             }
-            (TargetState::Checking | TargetState::Healthy | TargetState::Unhealthy(_), Some(address)) => {
-                CheckStep::Check(Check {
-                    address: SocketAddr::new(address.ip(), options.health_port.unwrap_or(target.port)),
-                    protocol: options.check_by,
-                    path: options.health_path.clone(),
-                    healthy_codes: options.healthy_codes,
-                    timeout: options.health_timeout,
-                    interval: options.health_interval,
-                })
-            }
+            (
+                TargetState::Checking | TargetState::Healthy | TargetState::Unhealthy(_),
+                Some(address),
+            ) => CheckStep::Check(Check {
+                address: SocketAddr::new(address.ip(), options.health_port.unwrap_or(target.port)),
+                protocol: options.check_by,
+                path: options.health_path.clone(),
+                healthy_codes: options.healthy_codes,
+                timeout: options.health_timeout,
+                interval: options.health_interval,
+            }),
         }
     }
 
-    /// Records a health check. `None` means that the target cannot be checked, and resets its health.
-    /// Returns whether the health changed.
+    /// Records a health check. `None` means that the target cannot be checked, and resets its
+    /// health. Returns whether the health changed.
     pub(crate) fn record_check(
         &mut self,
         arn: &str,
@@ -297,7 +339,8 @@ impl Cloud {
     ) -> bool {
         let Ok(group) = self.group_mut(arn) else { return false };
         let thresholds = (group.options.healthy_threshold, group.options.unhealthy_threshold);
-        let Some(target) = group.targets.iter_mut().find(|target| target.registration_id == registration_id)
+        let Some(target) =
+            group.targets.iter_mut().find(|target| target.registration_id == registration_id)
         else {
             return false;
         };
@@ -314,15 +357,18 @@ impl Cloud {
         }
     }
 
-    /// The targets that may receive a request, and whether they are healthy. Without healthy targets, the group fails
-    /// open to the unhealthy ones.
+    /// The targets that may receive a request, and whether they are healthy. Without healthy
+    /// targets, the group fails open to the unhealthy ones.
     pub(crate) fn routable(&self, arn: &str, now: Uptime) -> (Vec<(MemberId, SocketAddr)>, bool) {
         let Ok(group) = self.group(arn) else { return (Vec::new(), true) };
         let propagation = group.options.propagation;
         let with_address = |target: &Target| Some((target.member, self.address(target)?));
         let choose = |predicate: &dyn Fn(&Target) -> bool| {
             let unshifted = group.targets.iter().filter(|target| !self.is_shifted(group, target));
-            unshifted.filter(|target| predicate(target)).filter_map(with_address).collect::<Vec<_>>()
+            unshifted
+                .filter(|target| predicate(target))
+                .filter_map(with_address)
+                .collect::<Vec<_>>()
         };
         let healthy = choose(&|target| match self.state(group, target, now) {
             TargetState::Healthy => target.since + propagation <= now,
@@ -334,7 +380,8 @@ impl Cloud {
         if !healthy.is_empty() {
             return (healthy, true);
         }
-        let unhealthy = choose(&|target| matches!(self.state(group, target, now), TargetState::Unhealthy(_)));
+        let unhealthy =
+            choose(&|target| matches!(self.state(group, target, now), TargetState::Unhealthy(_)));
         let is_empty = unhealthy.is_empty();
         (unhealthy, is_empty)
     }
@@ -350,7 +397,8 @@ fn check_ips(targets: &[(String, Option<u16>)]) -> Result<(), ApiError> {
 }
 
 pub(crate) fn check_arn(arn: &str, part: &str) -> Result<(), ApiError> {
-    let ok = arn.starts_with("arn:aws") && arn.contains(":elasticloadbalancing:") && arn.contains(part);
+    let ok =
+        arn.starts_with("arn:aws") && arn.contains(":elasticloadbalancing:") && arn.contains(part);
     if ok {
         return Ok(());
     }
@@ -363,7 +411,8 @@ pub(crate) fn check_arn(arn: &str, part: &str) -> Result<(), ApiError> {
 }
 
 pub(super) fn check_name(resource: &str, name: &str) -> Result<(), ApiError> {
-    let ok = matches!(name.len(), 1..=32) && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
+    let ok = matches!(name.len(), 1..=32)
+        && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
     let text = format!("{resource} name '{name}' must be 1 to 32 letters, digits and hyphens");
     if ok { Ok(()) } else { Err(ApiError::validation(text)) }
 }

@@ -112,10 +112,18 @@ impl Cloud {
             return Err(malformed_id(&id));
         }
         if self.instances.iter().any(|instance| instance.id == id) {
-            return Err(ApiError::new("InvalidInstanceID.Duplicate", format!("there is an instance {id}")));
+            return Err(ApiError::new(
+                "InvalidInstanceID.Duplicate",
+                format!("there is an instance {id}"),
+            ));
         }
-        if let Some(address) = addresses(&new).find(|address| self.instance_at(*address, now).is_some()) {
-            return Err(ApiError::new("InvalidIPAddress.InUse", format!("Address {address} is in use.")));
+        if let Some(address) =
+            addresses(&new).find(|address| self.instance_at(*address, now).is_some())
+        {
+            return Err(ApiError::new(
+                "InvalidIPAddress.InUse",
+                format!("Address {address} is in use."),
+            ));
         }
         if new.user_data.as_ref().is_some_and(|data| data.len() > USER_DATA_LIMIT_BYTES) {
             let text = format!("User data is limited to {USER_DATA_LIMIT_BYTES} bytes");
@@ -125,7 +133,15 @@ impl Cloud {
         let until = now + self.settings.pending;
         let desired = DesiredState::Started;
         let interruption = None;
-        self.instances.push(Instance { id, zone, launched: now, spec: new, interruption, desired, until });
+        self.instances.push(Instance {
+            id,
+            zone,
+            launched: now,
+            spec: new,
+            interruption,
+            desired,
+            until,
+        });
         Ok(&self.instances[self.instances.len() - 1])
     }
 
@@ -169,7 +185,8 @@ impl Cloud {
                 return Ok(());
             }
             (InstanceAction::Stop | InstanceAction::Start, DesiredState::Terminated) => {
-                let text = format!("The instance '{id}' is terminated, and cannot be started or stopped.");
+                let text =
+                    format!("The instance '{id}' is terminated, and cannot be started or stopped.");
                 return Err(ApiError::new("IncorrectInstanceState", text));
             }
         };
@@ -181,18 +198,25 @@ impl Cloud {
     /// The visible instances, including recently terminated ones.
     pub(crate) fn listed(&self, now: Uptime) -> impl Iterator<Item = &Instance> {
         let limit = self.settings.terminated_listed;
-        self.instances
-            .iter()
-            .filter(move |instance| instance.state(now) != State::Terminated || now < instance.until + limit)
+        self.instances.iter().filter(move |instance| {
+            instance.state(now) != State::Terminated || now < instance.until + limit
+        })
     }
 
     pub(crate) fn instance(&self, id: &str, now: Uptime) -> Result<&Instance, ApiError> {
         self.listed(now).find(|instance| instance.id == id).ok_or_else(|| unknown_instances(&[id]))
     }
 
-    pub(crate) fn instance_mut(&mut self, id: &str, now: Uptime) -> Result<&mut Instance, ApiError> {
+    pub(crate) fn instance_mut(
+        &mut self,
+        id: &str,
+        now: Uptime,
+    ) -> Result<&mut Instance, ApiError> {
         self.instance(id, now)?;
-        self.instances.iter_mut().find(|instance| instance.id == id).ok_or_else(|| unknown_instances(&[id]))
+        self.instances
+            .iter_mut()
+            .find(|instance| instance.id == id)
+            .ok_or_else(|| unknown_instances(&[id]))
     }
 
     /// The instance that has this address.
@@ -219,6 +243,7 @@ pub(crate) fn malformed_id(id: &str) -> ApiError {
 /// Whether `id` is `i-` followed by 8 or 17 hex digits.
 pub(crate) fn is_instance_id(id: &str) -> bool {
     id.strip_prefix("i-").is_some_and(|digits| {
-        matches!(digits.len(), 8 | 17) && digits.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'))
+        matches!(digits.len(), 8 | 17)
+            && digits.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'))
     })
 }

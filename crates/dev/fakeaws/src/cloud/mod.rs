@@ -1,7 +1,8 @@
 //! The account's state, shared by all endpoints.
 //!
-//! Guarantees: no I/O and no clock; the time since the server's start is an argument. Time-dependent states, such as
-//! `pending` and `draining`, are computed on each query, so an old snapshot can be queried at its own time.
+//! Guarantees: no I/O and no clock; the time since the server's start is an argument.
+//! Time-dependent states, such as `pending` and `draining`, are computed on each query, so an old
+//! snapshot can be queried at its own time.
 
 mod balancers;
 mod groups;
@@ -70,13 +71,14 @@ impl Cloud {
         let mut targets = self.groups.iter().flat_map(|group| &group.targets);
         let is_due = targets.any(|target| {
             target.is_drained(now)
-                || target.deregistration.is_none() && is_instance_terminating(&self.instances, target, now)
+                || target.deregistration.is_none()
+                    && is_instance_terminating(&self.instances, target, now)
         });
         is_due || self.has_finished_termination_hooks(now) || self.abandoned(now).next().is_some()
     }
 
-    /// Terminates instances whose lifecycle hooks have ended, drains the targets of terminated instances, and removes
-    /// fully drained targets. Returns the removed targets.
+    /// Terminates instances whose lifecycle hooks have ended, drains the targets of terminated
+    /// instances, and removes fully drained targets. Returns the removed targets.
     pub(crate) fn advance(&mut self, now: Uptime) -> Vec<MemberId> {
         self.terminate_abandoned(now);
         self.finish_scaling_in(now);

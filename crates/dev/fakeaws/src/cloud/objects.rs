@@ -25,7 +25,12 @@ impl Objects {
     pub(crate) fn put(&mut self, bucket: &str, key: &str, bytes: Bytes, now: Uptime) -> &Object {
         let etag = format!("\"{}\"", hex(&bytes, 16));
         let object = Object { bytes, modified_at: now, etag };
-        self.0.entry(bucket.to_owned()).or_default().entry(key.to_owned()).insert_entry(object).into_mut()
+        self.0
+            .entry(bucket.to_owned())
+            .or_default()
+            .entry(key.to_owned())
+            .insert_entry(object)
+            .into_mut()
     }
 
     /// Removes an object. The bucket stays.
@@ -37,7 +42,9 @@ impl Objects {
 
     /// The objects of a bucket that must exist.
     pub(crate) fn require(&self, bucket: &str) -> Result<&BTreeMap<String, Object>, ApiError> {
-        self.0.get(bucket).ok_or_else(|| not_found("NoSuchBucket", "The specified bucket does not exist"))
+        self.0
+            .get(bucket)
+            .ok_or_else(|| not_found("NoSuchBucket", "The specified bucket does not exist"))
     }
 
     pub(crate) fn get(&self, bucket: &str, key: &str) -> Result<&Object, ApiError> {

@@ -1,5 +1,5 @@
-//! Auto Scaling groups and their lifecycle hooks. A group never launches instances: a test launches each one, and adds
-//! it to the group with a tag.
+//! Auto Scaling groups and their lifecycle hooks. A group never launches instances: a test launches
+//! each one, and adds it to the group with a tag.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -52,10 +52,19 @@ impl Termination {
 
 impl ScalingGroup {
     /// Returns whether the instance was waiting for a launch hook of this name.
-    fn answer_launch_hook(&mut self, hook: &str, instance: &str, answer: HookAnswer, now: Uptime) -> bool {
-        let is_active = |it: &LaunchAction| it.instance == instance && it.hook == hook && it.until > now;
+    fn answer_launch_hook(
+        &mut self,
+        hook: &str,
+        instance: &str,
+        answer: HookAnswer,
+        now: Uptime,
+    ) -> bool {
+        let is_active =
+            |it: &LaunchAction| it.instance == instance && it.hook == hook && it.until > now;
         let Some(index) = self.launching.iter().position(is_active) else { return false };
-        let Some(hook) = self.options.launch_hooks.iter().find(|it| it.name == hook) else { return false };
+        let Some(hook) = self.options.launch_hooks.iter().find(|it| it.name == hook) else {
+            return false;
+        };
         match answer {
             HookAnswer::Heartbeat => self.launching[index].until = now + hook.timeout,
             HookAnswer::Abandon => self.launching[index].until = now,
@@ -66,13 +75,19 @@ impl ScalingGroup {
 }
 
 impl Cloud {
-    /// Creates or updates an Auto Scaling group. Instances that are already being scaled in are not affected.
+    /// Creates or updates an Auto Scaling group. Instances that are already being scaled in are not
+    /// affected.
     pub(crate) fn put_scaling_group(&mut self, name: &str, options: ScalingOptions) {
         match self.scaling.iter_mut().find(|group| group.name == name) {
             Some(group) => group.options = options,
             None => {
                 let name = name.to_owned();
-                self.scaling.push(ScalingGroup { name, options, launching: Vec::new(), leaving: Vec::new() });
+                self.scaling.push(ScalingGroup {
+                    name,
+                    options,
+                    launching: Vec::new(),
+                    leaving: Vec::new(),
+                });
             }
         }
     }
@@ -97,7 +112,8 @@ impl Cloud {
         now: Uptime,
     ) -> Result<BTreeMap<String, LifecycleState>, ApiError> {
         let group = self.scaling_group(name)?;
-        let members = self.listed(now).filter(|it| it.spec.tags.get(SCALING_TAG) == Some(&group.name));
+        let members =
+            self.listed(now).filter(|it| it.spec.tags.get(SCALING_TAG) == Some(&group.name));
         let states = members.map(|instance| {
             let state = if instance.is_terminating(now) {
                 LifecycleState::Terminated
@@ -115,11 +131,14 @@ impl Cloud {
 
     fn scaling_group_of(&mut self, id: &str, now: Uptime) -> Result<&mut ScalingGroup, ApiError> {
         let name = self.instance(id, now)?.spec.tags.get(SCALING_TAG).cloned().unwrap_or_default();
-        self.scaling.iter_mut().find(|group| group.name == name).ok_or_else(|| group_not_found(&name))
+        self.scaling
+            .iter_mut()
+            .find(|group| group.name == name)
+            .ok_or_else(|| group_not_found(&name))
     }
 
-    /// Makes an instance wait for its group's launch hooks. As on AWS, its metadata already has the target
-    /// state `InService`.
+    /// Makes an instance wait for its group's launch hooks. As on AWS, its metadata already has the
+    /// target state `InService`.
     pub(crate) fn scale_out(&mut self, id: &str, now: Uptime) -> Result<(), ApiError> {
         let group = self.scaling_group_of(id, now)?;
         group.launching.extend(group.options.launch_hooks.iter().map(|hook| LaunchAction {
@@ -130,13 +149,19 @@ impl Cloud {
         self.set_lifecycle(id, Some("InService".to_owned()), now)
     }
 
-    /// Starts a scale-in, and announces it in the instance's metadata. The instance is terminated after its hooks end.
+    /// Starts a scale-in, and announces it in the instance's metadata. The instance is terminated
+    /// after its hooks end.
     pub(crate) fn scale_in(&mut self, id: &str, now: Uptime) -> Result<(), ApiError> {
         let group = self.scaling_group_of(id, now)?;
         group.launching.retain(|action| action.instance != id);
         let hooks_start = now + group.options.before_hooks;
-        let hooks = group.options.hooks.iter().map(|hook| (hook.name.clone(), hooks_start + hook.timeout));
-        group.leaving.push(Termination { instance: id.to_owned(), hooks_start, hooks: hooks.collect() });
+        let hooks =
+            group.options.hooks.iter().map(|hook| (hook.name.clone(), hooks_start + hook.timeout));
+        group.leaving.push(Termination {
+            instance: id.to_owned(),
+            hooks_start,
+            hooks: hooks.collect(),
+        });
         self.instance_mut(id, now)?.spec.lifecycle = Some("Terminated".to_owned());
         Ok(())
     }
@@ -172,9 +197,11 @@ impl Cloud {
         if group.answer_launch_hook(hook, instance, answer, now) {
             return Ok(());
         }
-        let timeout = group.options.hooks.iter().find(|known| known.name == hook).map(|known| known.timeout);
+        let timeout =
+            group.options.hooks.iter().find(|known| known.name == hook).map(|known| known.timeout);
         let leaving = group.leaving.iter_mut();
-        let leaving = leaving.filter(|leaving| leaving.instance == instance && leaving.hooks_start <= now);
+        let leaving =
+            leaving.filter(|leaving| leaving.instance == instance && leaving.hooks_start <= now);
         let mut waits = leaving.flat_map(|leaving| leaving.hooks.iter_mut());
         let wait = waits.find(|(name, until)| name == hook && now < *until);
         let (Some((_, until)), Some(timeout)) = (wait, timeout) else {
@@ -211,8 +238,9 @@ impl Cloud {
     /// Terminates the instances that have finished their termination hooks.
     pub(super) fn finish_scaling_in(&mut self, now: Uptime) {
         let groups = self.scaling.iter_mut();
-        let finished =
-            groups.flat_map(|group| group.leaving.extract_if(.., move |leaving| leaving.is_finished(now)));
+        let finished = groups.flat_map(|group| {
+            group.leaving.extract_if(.., move |leaving| leaving.is_finished(now))
+        });
         let finished: Vec<String> = finished.map(|leaving| leaving.instance).collect();
         for instance in finished {
             // The instance may have been terminated already.
@@ -222,5 +250,7 @@ impl Cloud {
 }
 
 fn group_not_found(name: &str) -> ApiError {
-    ApiError::validation(format!("AutoScalingGroup name not found - AutoScalingGroup {name} not found"))
+    ApiError::validation(format!(
+        "AutoScalingGroup name not found - AutoScalingGroup {name} not found"
+    ))
 }

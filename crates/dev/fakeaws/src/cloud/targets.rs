@@ -87,18 +87,24 @@ impl TargetState {
             Self::Registering => {
                 ("initial", "Elb.RegistrationInProgress", "Target registration is in progress")
             }
-            Self::Checking => ("initial", "Elb.InitialHealthChecking", "Initial health checks in progress"),
+            Self::Checking => {
+                ("initial", "Elb.InitialHealthChecking", "Initial health checks in progress")
+            }
             Self::Unhealthy(Failure::Code(code)) => {
                 let text = format!("Health checks failed with these codes: [{code}]");
                 return ("unhealthy", Some("Target.ResponseCodeMismatch"), Some(text));
             }
-            Self::Unhealthy(Failure::Timeout) => ("unhealthy", "Target.Timeout", "Request timed out"),
+            Self::Unhealthy(Failure::Timeout) => {
+                ("unhealthy", "Target.Timeout", "Request timed out")
+            }
             Self::Unhealthy(Failure::Broken) => {
                 ("unhealthy", "Target.FailedHealthChecks", "Health checks failed")
             }
-            Self::Draining => {
-                ("draining", "Target.DeregistrationInProgress", "Target deregistration is in progress")
-            }
+            Self::Draining => (
+                "draining",
+                "Target.DeregistrationInProgress",
+                "Target deregistration is in progress",
+            ),
             Self::NotRegistered => {
                 ("unused", "Target.NotRegistered", "Target is not registered to the target group")
             }
@@ -107,7 +113,9 @@ impl TargetState {
                 "Target.NotInUse",
                 "Target group is not configured to receive traffic from the load balancer",
             ),
-            Self::InvalidState => ("unused", "Target.InvalidState", "Target is in the stopped state"),
+            Self::InvalidState => {
+                ("unused", "Target.InvalidState", "Target is in the stopped state")
+            }
         };
         (state, Some(reason), Some(text.to_owned()))
     }
@@ -146,7 +154,11 @@ impl Target {
     /// Deregisters the target. Does nothing if it is already draining.
     pub(crate) fn deregister(&mut self, delay: Uptime, now: Uptime) {
         let was_healthy = self.health == Health::Healthy;
-        self.deregistration.get_or_insert(Deregistration { since: now, until: now + delay, was_healthy });
+        self.deregistration.get_or_insert(Deregistration {
+            since: now,
+            until: now + delay,
+            was_healthy,
+        });
     }
 
     /// Records a health check. Returns whether the health changed.

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::*;
 use crate::wire::{
-    GroupOptions, InstanceAction, LaunchHook, LifecycleState, NewBalancer, NewInstance, SCALING_TAG,
-    ScalingOptions, TerminationHook,
+    GroupOptions, InstanceAction, LaunchHook, LifecycleState, NewBalancer, NewInstance,
+    SCALING_TAG, ScalingOptions, TerminationHook,
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -41,15 +41,24 @@ fn health(cloud: &Cloud, group: &str, now: Uptime) -> Vec<TargetState> {
 #[test]
 fn instance_state_advances_with_time() {
     let (mut cloud, _, id) = cloud();
-    assert_eq!((state(&cloud, &id, Duration::ZERO), state(&cloud, &id, SECOND)), ("pending", "running"));
+    assert_eq!(
+        (state(&cloud, &id, Duration::ZERO), state(&cloud, &id, SECOND)),
+        ("pending", "running")
+    );
     cloud.apply_action(&id, InstanceAction::Stop, 2 * SECOND).unwrap();
-    assert_eq!((state(&cloud, &id, 2 * SECOND), state(&cloud, &id, 3 * SECOND)), ("stopping", "stopped"));
+    assert_eq!(
+        (state(&cloud, &id, 2 * SECOND), state(&cloud, &id, 3 * SECOND)),
+        ("stopping", "stopped")
+    );
     cloud.apply_action(&id, InstanceAction::Terminate, 4 * SECOND).unwrap();
     assert_eq!(
         (state(&cloud, &id, 4 * SECOND), state(&cloud, &id, 5 * SECOND)),
         ("shutting-down", "terminated")
     );
-    assert_eq!((state(&cloud, &id, 14 * SECOND), state(&cloud, &id, 15 * SECOND)), ("terminated", "gone"));
+    assert_eq!(
+        (state(&cloud, &id, 14 * SECOND), state(&cloud, &id, 15 * SECOND)),
+        ("terminated", "gone")
+    );
     assert!(cloud.apply_action(&id, InstanceAction::Start, 6 * SECOND).is_err());
     assert!(cloud.instance(&id, 6 * SECOND).unwrap().addresses(6 * SECOND).is_none());
 }
@@ -118,7 +127,10 @@ fn reregistering_during_drain_restarts_checks() {
     let second = cloud.register(&group, &target, 3 * SECOND).unwrap()[0];
     assert_eq!(cloud.group(&group).unwrap().targets[0].member, member);
     assert_eq!(cloud.next_check(&group, first, 4 * SECOND), CheckStep::End);
-    assert!(!cloud.record_check(&group, first, Some(Ok(())), 4 * SECOND), "a stale check was counted");
+    assert!(
+        !cloud.record_check(&group, first, Some(Ok(())), 4 * SECOND),
+        "a stale check was counted"
+    );
     assert!(cloud.record_check(&group, second, Some(Ok(())), 4 * SECOND));
 }
 
@@ -132,10 +144,13 @@ fn routing_prefers_healthy_targets_and_fails_open() {
         cloud.record_check(&group, registration_id, Some(Err(Failure::Broken)), 2 * SECOND);
     }
     assert_eq!((routable(&cloud, 2 * SECOND), cloud.routable(&group, 2 * SECOND).1), (1, false));
-    let other = cloud
-        .launch(NewInstance { private_ipv4: Some([10, 0, 0, 2].into()), ..NewInstance::default() }, SECOND);
+    let other = cloud.launch(
+        NewInstance { private_ipv4: Some([10, 0, 0, 2].into()), ..NewInstance::default() },
+        SECOND,
+    );
     let other = other.unwrap().id.clone();
-    let other_registration = cloud.register(&group, &[(other.clone(), Some(80))], 2 * SECOND).unwrap()[0];
+    let other_registration =
+        cloud.register(&group, &[(other.clone(), Some(80))], 2 * SECOND).unwrap()[0];
     cloud.record_check(&group, other_registration, Some(Ok(())), 3 * SECOND);
     let (targets, healthy) = cloud.routable(&group, 3 * SECOND);
     assert_eq!((targets.len(), targets[0].1, healthy), (1, ([10, 0, 0, 2], 80).into(), true));
@@ -152,7 +167,8 @@ fn termination_hook_delays_scale_in_until_completed() {
     tags.insert(SCALING_TAG.to_owned(), "web".to_owned());
     assert!(cloud.scale_in(&id, SECOND).is_err(), "there is no such group");
     let hook = TerminationHook { name: "drain".to_owned(), timeout: 10 * SECOND, notifies: None };
-    let options = ScalingOptions { hooks: vec![hook], before_hooks: 2 * SECOND, ..ScalingOptions::default() };
+    let options =
+        ScalingOptions { hooks: vec![hook], before_hooks: 2 * SECOND, ..ScalingOptions::default() };
     cloud.put_scaling_group("web", options);
     cloud.scale_in(&id, SECOND).unwrap();
     assert_eq!(cloud.instance(&id, SECOND).unwrap().spec.lifecycle.as_deref(), Some("Terminated"));
@@ -179,10 +195,19 @@ fn termination_hook_delays_scale_in_until_completed() {
 /// An instance that waits for the hook `launch` from second 1 to second 11.
 fn cloud_with_launch_hook() -> (Cloud, String) {
     let (mut cloud, _, id) = cloud();
-    cloud.instance_mut(&id, SECOND).unwrap().spec.tags.insert(SCALING_TAG.to_owned(), "web".to_owned());
+    cloud
+        .instance_mut(&id, SECOND)
+        .unwrap()
+        .spec
+        .tags
+        .insert(SCALING_TAG.to_owned(), "web".to_owned());
     let options = ScalingOptions {
         launch_hooks: vec![LaunchHook { name: "launch".to_owned(), timeout: 10 * SECOND }],
-        hooks: vec![TerminationHook { name: "drain".to_owned(), timeout: 5 * SECOND, notifies: None }],
+        hooks: vec![TerminationHook {
+            name: "drain".to_owned(),
+            timeout: 5 * SECOND,
+            notifies: None,
+        }],
         ..ScalingOptions::default()
     };
     cloud.put_scaling_group("web", options);

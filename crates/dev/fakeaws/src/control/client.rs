@@ -9,9 +9,10 @@ use localbalancer::http::{SendError, send};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::wire::{
-    AccessKey, BalancerView, CallCount, Counters, Credentials, ErrorBody, Fault, GroupOptions, GroupView,
-    InstanceAction, InstanceView, LifecycleState, ListenerView, MetadataAddress, NewBalancer, NewInstance,
-    NewKey, NewListener, Rate, Sample, ScalingOptions, TargetName, TargetView,
+    AccessKey, BalancerView, CallCount, Counters, Credentials, ErrorBody, Fault, GroupOptions,
+    GroupView, InstanceAction, InstanceView, LifecycleState, ListenerView, MetadataAddress,
+    NewBalancer, NewInstance, NewKey, NewListener, Rate, Sample, ScalingOptions, TargetName,
+    TargetView,
 };
 
 /// Timeout of a call, including its response body.
@@ -88,16 +89,26 @@ impl Control {
         self.call(Method::PUT, &format!("/instances/{instance}/tags"), tags).await
     }
 
-    /// Sets the target lifecycle state in an instance's metadata, such as `InService` or `Terminated`.
+    /// Sets the target lifecycle state in an instance's metadata, such as `InService` or
+    /// `Terminated`.
     ///
     /// # Errors
     /// When the call fails, or there is no such instance.
-    pub async fn set_lifecycle(&self, instance: &str, state: Option<&str>) -> Result<(), ControlError> {
+    pub async fn set_lifecycle(
+        &self,
+        instance: &str,
+        state: Option<&str>,
+    ) -> Result<(), ControlError> {
         self.call(Method::PUT, &format!("/instances/{instance}/lifecycle"), &state).await
     }
 
-    /// Creates or updates an Auto Scaling group. Instances join it by [`SCALING_TAG`](crate::SCALING_TAG).
-    pub async fn put_scaling_group(&self, name: &str, options: &ScalingOptions) -> Result<(), ControlError> {
+    /// Creates or updates an Auto Scaling group. Instances join it by
+    /// [`SCALING_TAG`](crate::SCALING_TAG).
+    pub async fn put_scaling_group(
+        &self,
+        name: &str,
+        options: &ScalingOptions,
+    ) -> Result<(), ControlError> {
         self.call(Method::PUT, &format!("/scaling/{name}"), options).await
     }
 
@@ -112,7 +123,8 @@ impl Control {
         self.call(Method::GET, &format!("/scaling/{group}"), &()).await
     }
 
-    /// Makes an instance wait for the launch hooks of its Auto Scaling group. It is terminated if one times out.
+    /// Makes an instance wait for the launch hooks of its Auto Scaling group. It is terminated if
+    /// one times out.
     ///
     /// # Errors
     /// When the call fails, or the instance has no such group.
@@ -128,11 +140,16 @@ impl Control {
         self.call(Method::POST, &format!("/instances/{instance}/scale-in"), &()).await
     }
 
-    /// Announces that EC2 will `terminate`, `stop` or `hibernate` a spot instance. `None` withdraws the notice.
+    /// Announces that EC2 will `terminate`, `stop` or `hibernate` a spot instance. `None` withdraws
+    /// the notice.
     ///
     /// # Errors
     /// When the call fails, or there is no such instance.
-    pub async fn interrupt(&self, instance: &str, action: Option<&str>) -> Result<(), ControlError> {
+    pub async fn interrupt(
+        &self,
+        instance: &str,
+        action: Option<&str>,
+    ) -> Result<(), ControlError> {
         self.call(Method::PUT, &format!("/instances/{instance}/interruption"), &action).await
     }
 
@@ -155,7 +172,11 @@ impl Control {
     ///
     /// # Errors
     /// When the call fails, or the name cannot be used.
-    pub async fn put_group(&self, name: &str, options: &GroupOptions) -> Result<GroupView, ControlError> {
+    pub async fn put_group(
+        &self,
+        name: &str,
+        options: &GroupOptions,
+    ) -> Result<GroupView, ControlError> {
         self.call(Method::PUT, &format!("/groups/{name}"), options).await
     }
 
@@ -191,7 +212,8 @@ impl Control {
         self.call(Method::POST, &format!("/groups/{group}/reset"), &()).await
     }
 
-    /// Deregisters a target, which then drains, as an Auto Scaling group does before it terminates an instance.
+    /// Deregisters a target, which then drains, as an Auto Scaling group does before it terminates
+    /// an instance.
     ///
     /// # Errors
     /// When the call fails, or there is no such group.
@@ -229,7 +251,11 @@ impl Control {
     ///
     /// # Errors
     /// When the call fails, the address cannot be listened on, or one of the names is unknown.
-    pub async fn listen(&self, balancer: &str, new: &NewListener) -> Result<ListenerView, ControlError> {
+    pub async fn listen(
+        &self,
+        balancer: &str,
+        new: &NewListener,
+    ) -> Result<ListenerView, ControlError> {
         self.call(Method::POST, &format!("/balancers/{balancer}/listeners"), new).await
     }
 
@@ -253,13 +279,14 @@ impl Control {
         self.call(Method::PUT, "/rates", &rates).await
     }
 
-    /// Sets the zones with an outage. EC2 then describes only instances in other zones, and only by id.
+    /// Sets the zones with an outage. EC2 then describes only instances in other zones, and only by
+    /// id.
     pub async fn set_disrupted_zones(&self, zones: &[&str]) -> Result<(), ControlError> {
         self.call(Method::PUT, "/disrupted", &zones).await
     }
 
-    /// Sets the IAM actions that roles may call, such as `ec2:DescribeInstances` or `s3:*`. `None` allows all.
-    /// User keys and unknown keys always have all permissions.
+    /// Sets the IAM actions that roles may call, such as `ec2:DescribeInstances` or `s3:*`. `None`
+    /// allows all. User keys and unknown keys always have all permissions.
     pub async fn allow(&self, actions: Option<&[&str]>) -> Result<(), ControlError> {
         self.call(Method::PUT, "/allowed", &actions).await
     }
@@ -283,7 +310,12 @@ impl Control {
     }
 
     /// Puts an object, and returns its ETag, with the quotes.
-    pub async fn put_object(&self, bucket: &str, key: &str, bytes: Vec<u8>) -> Result<String, ControlError> {
+    pub async fn put_object(
+        &self,
+        bucket: &str,
+        key: &str,
+        bytes: Vec<u8>,
+    ) -> Result<String, ControlError> {
         let path = format!("/objects/{bucket}/{key}");
         self.exchange(Method::PUT, &path, bytes).await
     }
@@ -322,7 +354,8 @@ impl Control {
         path: &str,
         body: Vec<u8>,
     ) -> Result<T, ControlError> {
-        let result = tokio::time::timeout(CALL_TIMEOUT, self.send_request(method.clone(), path, body)).await;
+        let result =
+            tokio::time::timeout(CALL_TIMEOUT, self.send_request(method.clone(), path, body)).await;
         result.unwrap_or_else(|_| Err(Cause::TimedOut.into())).map_err(|source| ControlError {
             method,
             path: path.to_owned(),

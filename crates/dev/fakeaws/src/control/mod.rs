@@ -49,9 +49,9 @@ use crate::{
     server::{listen, listen_for_metadata},
     shared::Shared,
     wire::{
-        AccessKey, BalancerView, Credentials, ErrorBody, Fault, GroupOptions, GroupView, InstanceAction,
-        ListenerView, MetadataAddress, NewBalancer, NewInstance, NewKey, NewListener, Rate, TargetName,
-        TargetView,
+        AccessKey, BalancerView, Credentials, ErrorBody, Fault, GroupOptions, GroupView,
+        InstanceAction, ListenerView, MetadataAddress, NewBalancer, NewInstance, NewKey,
+        NewListener, Rate, TargetName, TargetView,
     },
 };
 
@@ -70,9 +70,10 @@ pub(crate) async fn handle(
     };
     let mut response = Response::new(Full::new(body));
     *response.status_mut() = status;
-    response
-        .headers_mut()
-        .insert(hyper::header::CONTENT_TYPE, hyper::header::HeaderValue::from_static("application/json"));
+    response.headers_mut().insert(
+        hyper::header::CONTENT_TYPE,
+        hyper::header::HeaderValue::from_static("application/json"),
+    );
     Ok(response)
 }
 
@@ -88,7 +89,9 @@ async fn route(shared: &Arc<Shared>, request: Request<Incoming>) -> Outcome {
         ["instances", rest @ ..] => instances(shared, &head.method, rest, &body).await,
         ["groups", name, rest @ ..] => groups(shared, &head.method, name, rest, &body),
         ["balancers", rest @ ..] => balancers(shared, &head.method, rest, &body).await,
-        ["objects", bucket, key @ ..] => objects(shared, &head.method, bucket, &decode(&key.join("/")), body),
+        ["objects", bucket, key @ ..] => {
+            objects(shared, &head.method, bucket, &decode(&key.join("/")), body)
+        }
         rest => other_routes(shared, &head.method, rest, &body),
     }
 }
@@ -115,7 +118,11 @@ async fn instances(shared: &Arc<Shared>, method: &Method, path: &[&str], body: &
         }
         (&Method::PUT, [id, "lifecycle"]) => {
             let lifecycle = parse(body)?;
-            json(&shared.update(|cloud, now| cloud.set_lifecycle(id, lifecycle, now)).map_err(conflict)?)
+            json(
+                &shared
+                    .update(|cloud, now| cloud.set_lifecycle(id, lifecycle, now))
+                    .map_err(conflict)?,
+            )
         }
         (&Method::PUT, [id, "interruption"]) => {
             let action = parse(body)?;
@@ -131,8 +138,9 @@ async fn instances(shared: &Arc<Shared>, method: &Method, path: &[&str], body: &
             let MetadataAddress { address } = parse(body)?;
             shared.update(|cloud, now| cloud.instance(id, now).map(drop)).map_err(conflict)?;
             let instance = Some(Arc::from(*id));
-            let address =
-                listen_for_metadata(shared, address, instance).await.map_err(bind_error(address))?;
+            let address = listen_for_metadata(shared, address, instance)
+                .await
+                .map_err(bind_error(address))?;
             json(&MetadataAddress { address })
         }
         (&Method::POST, [id, segment]) => match InstanceAction::from_label(segment) {
@@ -146,13 +154,20 @@ async fn instances(shared: &Arc<Shared>, method: &Method, path: &[&str], body: &
     }
 }
 
-fn groups(shared: &Arc<Shared>, method: &Method, name: &str, path: &[&str], body: &Bytes) -> Outcome {
+fn groups(
+    shared: &Arc<Shared>,
+    method: &Method,
+    name: &str,
+    path: &[&str],
+    body: &Bytes,
+) -> Outcome {
     if (method, path) == (&Method::PUT, &[]) {
         let options: GroupOptions = parse(body)?;
         let created = shared.update(|cloud, _| put_group(cloud, name, options));
         return json(&created.map_err(conflict)?);
     }
-    let arn = shared.lock().cloud().group_named(name).map(|group| group.arn.clone()).map_err(conflict)?;
+    let arn =
+        shared.lock().cloud().group_named(name).map(|group| group.arn.clone()).map_err(conflict)?;
     match (method, path) {
         (&Method::GET, ["targets"]) => json(&targets(shared, &arn)),
         (&Method::GET, ["counters"]) => json(&shared.lock().plane.counters(&arn)),
@@ -163,7 +178,8 @@ fn groups(shared: &Arc<Shared>, method: &Method, name: &str, path: &[&str], body
         }
         (&Method::POST, ["deregister"]) => {
             let TargetName { id, port } = parse(body)?;
-            let deregister = |cloud: &mut Cloud, now| cloud.deregister(&arn, &[(id, Some(port))], now);
+            let deregister =
+                |cloud: &mut Cloud, now| cloud.deregister(&arn, &[(id, Some(port))], now);
             json(&shared.update(deregister).map_err(conflict)?)
         }
         (&Method::POST, ["drop"]) => {
@@ -226,7 +242,8 @@ async fn balancers(shared: &Arc<Shared>, method: &Method, path: &[&str], body: &
         (&Method::POST, [balancer, "listeners"]) => {
             let NewListener { address, group } = parse(body)?;
             let view = listen(shared, balancer, address, &group).await;
-            let ListenerView { arn, address } = view.map_err(bind_error(address))?.map_err(conflict)?;
+            let ListenerView { arn, address } =
+                view.map_err(bind_error(address))?.map_err(conflict)?;
             json(&ListenerView { arn, address })
         }
         _ => no_such_call(method, path),
@@ -235,7 +252,9 @@ async fn balancers(shared: &Arc<Shared>, method: &Method, path: &[&str], body: &
 
 fn objects(shared: &Shared, method: &Method, bucket: &str, key: &str, body: Bytes) -> Outcome {
     let result = match *method {
-        Method::PUT => shared.update(|cloud, now| Ok(cloud.objects.put(bucket, key, body, now).etag.clone())),
+        Method::PUT => {
+            shared.update(|cloud, now| Ok(cloud.objects.put(bucket, key, body, now).etag.clone()))
+        }
         Method::DELETE => shared.update(|cloud, _| {
             cloud.objects.remove(bucket, key);
             Ok(String::new())
@@ -286,7 +305,9 @@ fn other_routes(shared: &Shared, method: &Method, path: &[&str], body: &Bytes) -
             let mode: Credentials = parse(body)?;
             shared.lock().keys.set(mode, now);
         }
-        (&Method::POST, ["keys"]) => return json(&make_key(shared, parse(body)?).map_err(conflict)?),
+        (&Method::POST, ["keys"]) => {
+            return json(&make_key(shared, parse(body)?).map_err(conflict)?);
+        }
         (&Method::POST, ["roles", name, "remake"]) => {
             let mut world = shared.lock();
             let account = world.cloud().settings.account.clone();
@@ -299,7 +320,10 @@ fn other_routes(shared: &Shared, method: &Method, path: &[&str], body: &Bytes) -
     json(&())
 }
 
-fn make_key(shared: &Shared, NewKey { account, role, name }: NewKey) -> Result<AccessKey, ApiError> {
+fn make_key(
+    shared: &Shared,
+    NewKey { account, role, name }: NewKey,
+) -> Result<AccessKey, ApiError> {
     let now = shared.now();
     let mut world = shared.lock();
     let settings = &world.cloud().settings;
@@ -323,7 +347,8 @@ fn bind_error(address: SocketAddr) -> impl Fn(std::io::Error) -> (StatusCode, St
 }
 
 fn parse<T: DeserializeOwned>(body: &Bytes) -> Result<T, (StatusCode, String)> {
-    serde_json::from_slice(body).map_err(|error| (StatusCode::BAD_REQUEST, format!("read the body: {error}")))
+    serde_json::from_slice(body)
+        .map_err(|error| (StatusCode::BAD_REQUEST, format!("read the body: {error}")))
 }
 
 fn json<T: Serialize>(value: &T) -> Outcome {

@@ -33,12 +33,16 @@ pub(crate) async fn forward(
         return Ok(error_response(StatusCode::SERVICE_UNAVAILABLE, "no target is healthy"));
     };
     let idle = IdleTracker::default();
-    let idle_timer = spawn_idle_timer(idle.clone(), idle_timeout, route.abort.clone(), idle_expired.clone());
+    let idle_timer =
+        spawn_idle_timer(idle.clone(), idle_timeout, route.abort.clone(), idle_expired.clone());
     let request = request.map(|body| TrackedBody::new(body, idle.clone(), None));
     let response = forward_request(route, in_flight, request, caller).await;
     let is_from_target = response.extensions().get::<FromTarget>().is_some();
     if !is_from_target && idle_expired.load(Ordering::SeqCst) {
-        return Ok(error_response(StatusCode::GATEWAY_TIMEOUT, "the target did not answer in time"));
+        return Ok(error_response(
+            StatusCode::GATEWAY_TIMEOUT,
+            "the target did not answer in time",
+        ));
     }
     if is_from_target && response.status().is_server_error() {
         shared.lock().plane.record_5xx(&group);

@@ -28,7 +28,11 @@ pub(crate) async fn check(shared: Arc<Shared>, group: String, registration_id: R
             }
             CheckStep::Check(check) => {
                 let result = tokio::time::timeout(check.timeout, probe(&check)).await;
-                shared.record_check(&group, registration_id, Some(result.unwrap_or(Err(Failure::Timeout))));
+                shared.record_check(
+                    &group,
+                    registration_id,
+                    Some(result.unwrap_or(Err(Failure::Timeout))),
+                );
                 check.interval
             }
         };
@@ -38,7 +42,9 @@ pub(crate) async fn check(shared: Arc<Shared>, group: String, registration_id: R
 
 async fn probe(check: &Check) -> Result<(), Failure> {
     match check.protocol {
-        CheckProtocol::Tcp => TcpStream::connect(check.address).await.map(drop).map_err(|_| Failure::Broken),
+        CheckProtocol::Tcp => {
+            TcpStream::connect(check.address).await.map(drop).map_err(|_| Failure::Broken)
+        }
         CheckProtocol::Http => {
             let request = Request::get(&check.path)
                 .header("host", check.address.to_string())

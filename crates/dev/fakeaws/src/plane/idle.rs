@@ -91,7 +91,11 @@ mod tests {
         let sender = tokio::spawn(async move {
             for _ in 0..5 {
                 tokio::time::sleep(SECOND).await;
-                let body = TrackedBody::new(Full::new(Bytes::from_static(b"part")), activity.clone(), None);
+                let body = TrackedBody::new(
+                    Full::new(Bytes::from_static(b"part")),
+                    activity.clone(),
+                    None,
+                );
                 assert_eq!(body.collect().await.unwrap().to_bytes(), "part");
             }
         });

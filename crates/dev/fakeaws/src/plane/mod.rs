@@ -39,7 +39,12 @@ struct MemberTraffic {
 
 impl DataPlane {
     /// Chooses a target of the group by round robin.
-    pub(crate) fn pick(&mut self, cloud: &Cloud, arn: &str, now: Uptime) -> Option<(MemberId, Route)> {
+    pub(crate) fn pick(
+        &mut self,
+        cloud: &Cloud,
+        arn: &str,
+        now: Uptime,
+    ) -> Option<(MemberId, Route)> {
         let (targets, healthy) = cloud.routable(arn, now);
         let group = self.groups.entry(arn.to_owned()).or_default();
         group.counters.requests += 1;

@@ -103,7 +103,9 @@ async fn pump(from: &mut OwnedReadHalf, to: &mut OwnedWriteHalf) -> CopyEnd {
     loop {
         match from.read(&mut bytes).await {
             Ok(0) => return CopyEnd::Done,
-            Ok(length) if to.write_all(&bytes[..length]).await.is_err() => return CopyEnd::WriteFailed,
+            Ok(length) if to.write_all(&bytes[..length]).await.is_err() => {
+                return CopyEnd::WriteFailed;
+            }
             Ok(_) => (),
             Err(_) => return CopyEnd::ReadFailed,
         }

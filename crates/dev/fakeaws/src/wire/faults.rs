@@ -8,8 +8,9 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Fault {
-    /// An IAM action pattern: `elasticloadbalancing:RegisterTargets`, `ec2:*` or `*`. For the metadata service, use
-    /// `imds:` and the path without `latest/`, such as `imds:meta-data/instance-id`.
+    /// An IAM action pattern: `elasticloadbalancing:RegisterTargets`, `ec2:*` or `*`. For the
+    /// metadata service, use `imds:` and the path without `latest/`, such as
+    /// `imds:meta-data/instance-id`.
     pub action: String,
     /// An instance id or access key id. The default is all callers.
     #[serde(default)]
@@ -111,13 +112,19 @@ impl Rate {
     /// A limit that these actions share.
     #[must_use]
     pub fn new(actions: &[&str], burst: u32, per_second: u32) -> Self {
-        Self { actions: actions.iter().map(|action| (*action).to_owned()).collect(), burst, per_second }
+        Self {
+            actions: actions.iter().map(|action| (*action).to_owned()).collect(),
+            burst,
+            per_second,
+        }
     }
 
-    /// AWS's limits per account and region. Before 2026, ELB allowed a burst of 40 reads and 10 per second.
+    /// AWS's limits per account and region. Before 2026, ELB allowed a burst of 40 reads and 10 per
+    /// second.
     #[must_use]
     pub fn aws_defaults() -> Vec<Self> {
-        let changes = ["elasticloadbalancing:RegisterTargets", "elasticloadbalancing:DeregisterTargets"];
+        let changes =
+            ["elasticloadbalancing:RegisterTargets", "elasticloadbalancing:DeregisterTargets"];
         vec![
             Self::new(&["elasticloadbalancing:Describe*"], 200, 50),
             Self::new(&changes, 20, 4),

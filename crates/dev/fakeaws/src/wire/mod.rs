@@ -83,7 +83,8 @@ pub struct NewInstance {
     pub role: Option<String>,
     /// Whether its tags are in its metadata.
     pub tags_in_metadata: bool,
-    /// The target lifecycle state in its metadata, such as `InService`. `None` outside an Auto Scaling group.
+    /// The target lifecycle state in its metadata, such as `InService`. `None` outside an Auto
+    /// Scaling group.
     pub lifecycle: Option<String>,
     /// The user data for its first boot.
     pub user_data: Option<Vec<u8>>,
@@ -184,20 +185,23 @@ pub struct GroupOptions {
     /// The timeout of one check.
     #[serde(rename = "health_timeout_ms", with = "millis")]
     pub health_timeout: Duration,
-    /// Consecutive checks that must pass before an unhealthy target is healthy. A new target needs only one check.
+    /// Consecutive checks that must pass before an unhealthy target is healthy. A new target needs
+    /// only one check.
     pub healthy_threshold: u32,
     /// Checks in a row that must fail before a target is unhealthy.
     pub unhealthy_threshold: u32,
     /// How long a deregistered target drains before its in-flight requests are aborted.
     #[serde(rename = "deregistration_delay_ms", with = "millis")]
     pub deregistration_delay: Duration,
-    /// The protocol between the load balancer and the targets, such as `TCP`. The default is the load balancer's.
+    /// The protocol between the load balancer and the targets, such as `TCP`. The default is the
+    /// load balancer's.
     pub protocol: Option<String>,
     /// Whether the targets are outside the VPC, and must be registered with a zone.
     pub outside: bool,
     /// Zones that a zonal shift keeps requests away from.
     pub shifted_zones: Vec<String>,
-    /// The delay before routing reflects a change. A deregistered target still gets requests during it.
+    /// The delay before routing reflects a change. A deregistered target still gets requests
+    /// during it.
     #[serde(rename = "propagation_ms", with = "millis")]
     pub propagation: Duration,
 }
@@ -261,7 +265,8 @@ pub enum BalancerKind {
     /// An ALB.
     #[default]
     Application,
-    /// An NLB. It forwards each connection to one target, and keeps it open after the deregistration delay.
+    /// An NLB. It forwards each connection to one target, and keeps it open after the
+    /// deregistration delay.
     Network,
 }
 
@@ -333,7 +338,8 @@ impl Counters {
     /// Requests that failed because of the load balancer or its targets.
     #[must_use]
     pub fn failed(&self) -> u64 {
-        let target_failures = self.unreachable + self.no_answer + self.broken_answer + self.target_5xx;
+        let target_failures =
+            self.unreachable + self.no_answer + self.broken_answer + self.target_5xx;
         self.no_target + target_failures + self.timed_out + self.cut
     }
 }
@@ -377,11 +383,16 @@ mod millis {
 
     use serde::{Deserialize, Deserializer, Serializer};
 
-    pub(super) fn serialize<S: Serializer>(duration: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
+    pub(super) fn serialize<S: Serializer>(
+        duration: &Duration,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
         serializer.serialize_u64(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
     }
 
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Duration, D::Error> {
         u64::deserialize(deserializer).map(Duration::from_millis)
     }
 }

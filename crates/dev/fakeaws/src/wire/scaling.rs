@@ -17,7 +17,8 @@ pub struct ScalingOptions {
     pub hooks: Vec<TerminationHook>,
     /// The hooks that delay a new instance before it is in service.
     pub launch_hooks: Vec<LaunchHook>,
-    /// The delay before the termination hooks start. On AWS, the group uses this time to drain the instance's targets.
+    /// The delay before the termination hooks start. On AWS, the group uses this time to drain the
+    /// instance's targets.
     #[serde(rename = "before_hooks_ms", with = "millis")]
     pub before_hooks: Duration,
     /// Whether the health check type is ELB.
@@ -36,7 +37,8 @@ pub struct TerminationHook {
     pub notifies: Option<String>,
 }
 
-/// A lifecycle hook of the transition `autoscaling:EC2_INSTANCE_LAUNCHING`, with the default result `ABANDON`.
+/// A lifecycle hook of the transition `autoscaling:EC2_INSTANCE_LAUNCHING`, with the default result
+/// `ABANDON`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct LaunchHook {

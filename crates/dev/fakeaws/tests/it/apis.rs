@@ -17,7 +17,8 @@ async fn tag_and_state_filters_apply_to_all_pages() {
     let mut prod = Vec::new();
     for number in 0..12 {
         let cluster = if number % 2 == 0 { "prod" } else { "test" };
-        let launched = fixture.control.launch(&tagged([10, 0, 0, number], "cluster", cluster)).await.unwrap();
+        let launched =
+            fixture.control.launch(&tagged([10, 0, 0, number], "cluster", cluster)).await.unwrap();
         if number % 2 == 0 {
             prod.push(launched.id);
         }
@@ -42,7 +43,11 @@ async fn tag_and_state_filters_apply_to_all_pages() {
             None => break,
         }
     }
-    assert_eq!((pages, found.as_slice()), (3, &prod[1..]), "pagination should happen before filtering");
+    assert_eq!(
+        (pages, found.as_slice()),
+        (3, &prod[1..]),
+        "pagination should happen before filtering"
+    );
 }
 
 #[tokio::test]
@@ -54,7 +59,8 @@ async fn pages_can_be_short_and_later_calls_can_fail() {
     let first = fixture.ec2("Action=DescribeInstances&MaxResults=1000").await;
     let next = first.text("nextToken").expect("missing next page").to_owned();
     assert_eq!(first.texts("instanceId").len(), 2);
-    let second = fixture.ec2(&format!("Action=DescribeInstances&MaxResults=1000&NextToken={next}")).await;
+    let second =
+        fixture.ec2(&format!("Action=DescribeInstances&MaxResults=1000&NextToken={next}")).await;
     assert_eq!((second.texts("instanceId").len(), second.text("nextToken")), (1, None));
     let fault = Fault::new("ec2:DescribeInstances", FaultKind::Error).after(1).calls(1);
     fixture.control.add_fault(&fault).await.unwrap();
@@ -67,10 +73,18 @@ async fn ec2_errors_use_the_aws_codes() {
     let fixture = Fixture::new().await;
     let launched = fixture.control.launch(&tagged([10, 0, 0, 1], "a", "b")).await.unwrap();
     for (form, status, code) in [
-        ("Action=DescribeInstances&InstanceId.1=i-0123456789abcdef0", 400, "InvalidInstanceID.NotFound"),
+        (
+            "Action=DescribeInstances&InstanceId.1=i-0123456789abcdef0",
+            400,
+            "InvalidInstanceID.NotFound",
+        ),
         ("Action=DescribeInstances&MaxResults=3", 400, "InvalidParameterValue"),
         ("Action=DescribeInstances&MaxResults=1001", 400, "InvalidParameterValue"),
-        ("Action=DescribeInstances&Filter.1.Name=x&Filter.1.Value.1=y", 400, "InvalidParameterValue"),
+        (
+            "Action=DescribeInstances&Filter.1.Name=x&Filter.1.Value.1=y",
+            400,
+            "InvalidParameterValue",
+        ),
         ("Action=DescribeInstances&NextToken=x", 400, "InvalidPaginationToken"),
         ("Action=DescribeInstances&InstanceId.1=nonsense", 400, "InvalidInstanceID.Malformed"),
         ("Action=DescribeInstances&DryRun=true", 412, "DryRunOperation"),
@@ -144,6 +158,7 @@ async fn unsigned_and_wrong_region_requests_are_rejected() {
         assert_eq!(raw.error(), (status, code), "{}", raw.body);
     }
     let calls = fixture.control.calls().await.unwrap();
-    let call_count = calls.iter().find(|count| count.caller == "AKIDTEST").expect("missing counted call");
+    let call_count =
+        calls.iter().find(|count| count.caller == "AKIDTEST").expect("missing counted call");
     assert_eq!((call_count.action.as_str(), call_count.calls), ("ec2:DescribeInstances", 1));
 }

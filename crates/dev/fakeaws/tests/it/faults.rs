@@ -2,7 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use fakeaws::{Credentials, Fault, FaultKind, GroupOptions, NewInstance, NewKey, Options, Rate, Server};
+use fakeaws::{
+    Credentials, Fault, FaultKind, GroupOptions, NewInstance, NewKey, Options, Rate, Server,
+};
 
 use crate::fixture::{Fixture, request};
 
@@ -25,7 +27,12 @@ async fn faults_use_service_specific_error_codes() {
         assert_eq!(fixture.elb(elb).await.error(), elb_error);
         let raw = fixture.ec2(ec2).await;
         assert_eq!(raw.error(), ec2_error);
-        assert_eq!(raw.body.contains("ec2:DescribeInstances"), kind == FaultKind::Denied, "{}", raw.body);
+        assert_eq!(
+            raw.body.contains("ec2:DescribeInstances"),
+            kind == FaultKind::Denied,
+            "{}",
+            raw.body
+        );
         assert_eq!((fixture.elb(elb).await.status, fixture.ec2(ec2).await.status), (200, 200));
     }
     assert_eq!(fixture.control.faults().await.unwrap(), []);
@@ -44,8 +51,10 @@ async fn excess_calls_are_throttled_and_counted() {
     assert_eq!(fixture.elb(form).await.error(), (400, "Throttling"));
     assert_eq!(fixture.ec2("Action=DescribeInstances").await.status, 200);
     let calls = fixture.control.calls().await.unwrap();
-    let call_count =
-        calls.iter().find(|count| count.action == "elasticloadbalancing:DescribeTargetGroups").unwrap();
+    let call_count = calls
+        .iter()
+        .find(|count| count.action == "elasticloadbalancing:DescribeTargetGroups")
+        .unwrap();
     assert_eq!((call_count.calls, call_count.faulted, call_count.throttled), (3, 0, 1));
     fixture.control.set_rates(&[]).await.unwrap();
     assert_eq!(fixture.elb(form).await.status, 200);
@@ -70,9 +79,11 @@ async fn write_applies_unless_the_request_is_dropped() {
     let fixture = Fixture::new().await;
     let group = fixture.control.put_group("web", &GroupOptions::default()).await.unwrap();
     let id = fixture.control.launch(&NewInstance::default()).await.unwrap().id;
-    for (port, kind, applied) in
-        [(1, FaultKind::Drop, false), (2, FaultKind::LoseAnswer, true), (3, FaultKind::CutAnswer, true)]
-    {
+    for (port, kind, applied) in [
+        (1, FaultKind::Drop, false),
+        (2, FaultKind::LoseAnswer, true),
+        (3, FaultKind::CutAnswer, true),
+    ] {
         fixture
             .control
             .add_fault(&Fault::new("elasticloadbalancing:RegisterTargets", kind).calls(1))
@@ -95,7 +106,11 @@ async fn slow_fault_delays_and_stale_fault_reads_old_state() {
     let fixture = Fixture::new().await;
     let group = fixture.control.put_group("web", &GroupOptions::default()).await.unwrap();
     let id = fixture.control.launch(&NewInstance::default()).await.unwrap().id;
-    fixture.control.add_fault(&Fault::new(HEALTH, FaultKind::Slow { ms: 100 }).calls(1)).await.unwrap();
+    fixture
+        .control
+        .add_fault(&Fault::new(HEALTH, FaultKind::Slow { ms: 100 }).calls(1))
+        .await
+        .unwrap();
     let began = Instant::now();
     assert_eq!(fixture.health(&group, &id, 80).await.1, "Target.NotRegistered");
     assert!(began.elapsed() >= Duration::from_millis(100));
@@ -103,7 +118,8 @@ async fn slow_fault_delays_and_stale_fault_reads_old_state() {
     fixture.change_target("RegisterTargets", &group, &id, Some(80)).await;
     let stale = Fault::new(HEALTH, FaultKind::Stale { ms: 60_000 });
     fixture.control.add_fault(&stale).await.unwrap();
-    let response = fixture.elb(&format!("Action=DescribeTargetHealth&TargetGroupArn={}", group.arn)).await;
+    let response =
+        fixture.elb(&format!("Action=DescribeTargetHealth&TargetGroupArn={}", group.arn)).await;
     assert_eq!(
         response.error(),
         (400, "TargetGroupNotFound"),
@@ -134,18 +150,26 @@ async fn role_credentials_follow_mode_and_permissions() {
     assert_eq!(fixture.identity(&role_key).await.status, 200);
     fixture.control.allow(Some(&["ec2:Describe*"])).await.unwrap();
     let signed = |key: &str| {
-        format!("AWS4-HMAC-SHA256 Credential={key}/20260101/eu-central-1/any/aws4_request, Signature=0")
+        format!(
+            "AWS4-HMAC-SHA256 Credential={key}/20260101/eu-central-1/any/aws4_request, Signature=0"
+        )
     };
     let call_as = async |key: &str, form: &str| {
         let url = fixture.server.api_url();
-        request(&url, "POST", "/", &[("authorization", &signed(key))], form.to_owned()).await.unwrap()
+        request(&url, "POST", "/", &[("authorization", &signed(key))], form.to_owned())
+            .await
+            .unwrap()
     };
     let instances = "Version=2016-11-15&Action=DescribeInstances";
     let groups = "Version=2015-12-01&Action=DescribeTargetGroups";
     assert_eq!(call_as(&role_key.id, instances).await.status, 200);
     let denied = call_as(&role_key.id, groups).await;
     assert_eq!(denied.error(), (403, "AccessDenied"));
-    assert!(denied.body.contains("perform: elasticloadbalancing:DescribeTargetGroups"), "{}", denied.body);
+    assert!(
+        denied.body.contains("perform: elasticloadbalancing:DescribeTargetGroups"),
+        "{}",
+        denied.body
+    );
     assert_eq!(call_as("AKIDOTHER", groups).await.status, 200);
     assert_eq!(fixture.identity(&role_key).await.status, 200, "STS needs no permission");
     fixture.control.allow(None).await.unwrap();

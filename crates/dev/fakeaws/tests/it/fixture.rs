@@ -13,8 +13,8 @@ use std::{
 
 use bytes::Bytes;
 use fakeaws::{
-    AccessKey, Control, GroupOptions, GroupView, InstanceView, ListenerView, NewBalancer, NewInstance,
-    NewListener, Options, Server, Settings,
+    AccessKey, Control, GroupOptions, GroupView, InstanceView, ListenerView, NewBalancer,
+    NewInstance, NewListener, Options, Server, Settings,
 };
 use http_body_util::{BodyExt, Full};
 use hyper::{HeaderMap, Request, Response, body::Incoming};
@@ -67,8 +67,9 @@ impl Fixture {
     /// Disables rate limits, because the tests poll faster than AWS allows.
     pub(crate) async fn with_settings(settings: Settings) -> Self {
         let settings = Settings { rates: vec![], ..settings };
-        let server =
-            Server::start(Options { settings, ..Options::default() }).await.expect("start the server");
+        let server = Server::start(Options { settings, ..Options::default() })
+            .await
+            .expect("start the server");
         let control = server.control();
         Self { server, control }
     }
@@ -81,7 +82,11 @@ impl Fixture {
     }
 
     /// Creates a group behind a new load balancer.
-    pub(crate) async fn create_group(&self, name: &str, options: GroupOptions) -> (GroupView, ListenerView) {
+    pub(crate) async fn create_group(
+        &self,
+        name: &str,
+        options: GroupOptions,
+    ) -> (GroupView, ListenerView) {
         let group = self.control.put_group(name, &options).await.expect("create a group");
         let balancer = NewBalancer { name: format!("lb-{name}"), ..NewBalancer::default() };
         self.control.make_balancer(&balancer).await.expect("create a load balancer");
@@ -95,7 +100,9 @@ impl Fixture {
     }
 
     pub(crate) async fn elb(&self, form: &str) -> RawResponse {
-        self.query(&format!("Version=2015-12-01&{form}")).await.expect("missing response from ELBv2")
+        self.query(&format!("Version=2015-12-01&{form}"))
+            .await
+            .expect("missing response from ELBv2")
     }
 
     pub(crate) async fn query(&self, form: &str) -> Result<RawResponse, String> {
@@ -108,14 +115,21 @@ impl Fixture {
         let url = self.server.metadata_url();
         let fetch = async |method, path: &str, header| {
             let path = format!("/{instance}/latest/{path}");
-            request(&url, method, &path, &[header], String::new()).await.expect("missing metadata response")
+            request(&url, method, &path, &[header], String::new())
+                .await
+                .expect("missing metadata response")
         };
-        let token = fetch("PUT", "api/token", ("x-aws-ec2-metadata-token-ttl-seconds", "60")).await.body;
+        let token =
+            fetch("PUT", "api/token", ("x-aws-ec2-metadata-token-ttl-seconds", "60")).await.body;
         let path = "meta-data/iam/security-credentials/host";
         let raw = fetch("GET", path, ("x-aws-ec2-metadata-token", &token)).await;
         let json: serde_json::Value = serde_json::from_str(&raw.body).ok()?;
         let text = |name: &str| json[name].as_str().map(str::to_owned);
-        Some(AccessKey { id: text("AccessKeyId")?, secret: text("SecretAccessKey")?, token: text("Token") })
+        Some(AccessKey {
+            id: text("AccessKeyId")?,
+            secret: text("SecretAccessKey")?,
+            token: text("Token"),
+        })
     }
 
     /// Calls `GetCallerIdentity` with this key.
@@ -133,7 +147,9 @@ impl Fixture {
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
-        request.body("Action=GetCallerIdentity&Version=2011-06-15".into()).expect("build the request")
+        request
+            .body("Action=GetCallerIdentity&Version=2011-06-15".into())
+            .expect("build the request")
     }
 
     /// Sends a request to the AWS APIs unchanged.
@@ -154,7 +170,13 @@ impl Fixture {
         (field("State"), field("Reason"))
     }
 
-    pub(crate) async fn wait_for_state(&self, group: &GroupView, id: &str, port: u16, wanted: &str) {
+    pub(crate) async fn wait_for_state(
+        &self,
+        group: &GroupView,
+        id: &str,
+        port: u16,
+        wanted: &str,
+    ) {
         wait_for(&format!("{id}:{port} to be {wanted}"), || async {
             self.health(group, id, port).await.0 == wanted
         })
@@ -170,7 +192,8 @@ impl Fixture {
         port: Option<u16>,
     ) -> RawResponse {
         let port = port.map(|port| format!("&Targets.member.1.Port={port}")).unwrap_or_default();
-        let form = format!("Action={action}&TargetGroupArn={}&Targets.member.1.Id={id}{port}", group.arn);
+        let form =
+            format!("Action={action}&TargetGroupArn={}&Targets.member.1.Id={id}{port}", group.arn);
         self.elb(&form).await
     }
 }
@@ -194,13 +217,17 @@ pub(crate) async fn request(
 async fn exchange(authority: &str, request: Request<Bytes>) -> Result<RawResponse, String> {
     let description = format!("{} {}", request.method(), request.uri());
     let exchange = async {
-        let answer = send(authority, request.map(Full::new)).await.map_err(|error| format!("{error:?}"))?;
+        let answer =
+            send(authority, request.map(Full::new)).await.map_err(|error| format!("{error:?}"))?;
         let (head, body) = answer.response.into_parts();
-        let body = body.collect().await.map_err(|error| format!("read the answer: {error:?}"))?.to_bytes();
+        let body =
+            body.collect().await.map_err(|error| format!("read the answer: {error:?}"))?.to_bytes();
         let body = String::from_utf8_lossy(&body).into_owned();
         Ok(RawResponse { status: head.status.as_u16(), headers: head.headers, body })
     };
-    tokio::time::timeout(DEADLINE, exchange).await.map_err(|_| format!("no answer to {description}"))?
+    tokio::time::timeout(DEADLINE, exchange)
+        .await
+        .map_err(|_| format!("no answer to {description}"))?
 }
 
 pub(crate) async fn get(address: SocketAddr, path: &str) -> Result<RawResponse, String> {
@@ -208,15 +235,22 @@ pub(crate) async fn get(address: SocketAddr, path: &str) -> Result<RawResponse, 
 }
 
 /// Polls until `condition` holds.
-pub(crate) async fn wait_for<F: Future<Output = bool>>(description: &str, mut condition: impl FnMut() -> F) {
+pub(crate) async fn wait_for<F: Future<Output = bool>>(
+    description: &str,
+    mut condition: impl FnMut() -> F,
+) {
     let began = Instant::now();
     while !condition().await {
-        assert!(began.elapsed() < DEADLINE, "deadline has elapsed: waited {DEADLINE:?} for {description}");
+        assert!(
+            began.elapsed() < DEADLINE,
+            "deadline has elapsed: waited {DEADLINE:?} for {description}"
+        );
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
-/// A service that responds with its address. `/slow` waits for `slow_ms`, and `/upload` returns the body's length.
+/// A service that responds with its address. `/slow` waits for `slow_ms`, and `/upload` returns the
+/// body's length.
 pub(crate) struct Service {
     pub(crate) address: SocketAddr,
     pub(crate) health: Arc<AtomicU16>,
@@ -268,7 +302,8 @@ async fn respond(
         "/healthz" => *response.status_mut() = health.try_into().expect("missing status"),
         "/slow" => tokio::time::sleep(Duration::from_millis(delay_ms)).await,
         "/upload" => {
-            let length = request.into_body().collect().await.map_or(0, |body| body.to_bytes().len());
+            let length =
+                request.into_body().collect().await.map_or(0, |body| body.to_bytes().len());
             *response.body_mut() = Full::new(Bytes::from(length.to_string()));
         }
         "/error" => *response.status_mut() = hyper::StatusCode::INTERNAL_SERVER_ERROR,

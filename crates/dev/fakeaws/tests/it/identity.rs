@@ -69,7 +69,10 @@ async fn instance_identity_is_returned_as_xml_or_json() {
     assert_eq!(xml.headers["content-type"], "text/xml");
 
     let json = fixture.send(signed(&fixture, &key, &[("accept", "application/json")])).await;
-    assert_eq!((json.status, &json.headers["content-type"]), (200, &"application/json".parse().unwrap()));
+    assert_eq!(
+        (json.status, &json.headers["content-type"]),
+        (200, &"application/json".parse().unwrap())
+    );
     let body: serde_json::Value = serde_json::from_str(&json.body).unwrap();
     let response = &body["GetCallerIdentityResponse"];
     let expected = serde_json::json!({ "Account": "123456789012", "Arn": arn, "UserId": user });
@@ -79,7 +82,8 @@ async fn instance_identity_is_returned_as_xml_or_json() {
     fixture.control.add_fault(&Fault::new("sts:*", FaultKind::Throttle)).await.unwrap();
     let json = fixture.send(signed(&fixture, &key, &[("accept", "application/json")])).await;
     let body: serde_json::Value = serde_json::from_str(&json.body).unwrap();
-    let expected = serde_json::json!({ "Code": "Throttling", "Message": "Rate exceeded", "Type": "Sender" });
+    let expected =
+        serde_json::json!({ "Code": "Throttling", "Message": "Rate exceeded", "Type": "Sender" });
     assert_eq!((json.status, &body["Error"]), (400, &expected));
 }
 
@@ -111,9 +115,16 @@ async fn signature_protects_only_the_signed_parts() {
     let headers = [("x-cluster", "prod")];
     let good = signed(&fixture, &key, &headers);
     for _ in 0..2 {
-        assert_eq!(fixture.send(good.clone()).await.status, 200, "the request should be replayable");
+        assert_eq!(
+            fixture.send(good.clone()).await.status,
+            200,
+            "the request should be replayable"
+        );
     }
-    assert_eq!(fixture.send(with_header(good.clone(), "x-cluster", "staging")).await.error(), MISMATCH);
+    assert_eq!(
+        fixture.send(with_header(good.clone(), "x-cluster", "staging")).await.error(),
+        MISMATCH
+    );
     assert_eq!(fixture.send(with_header(good.clone(), "host", "another")).await.error(), MISMATCH);
     let mut missing_header = good.clone();
     missing_header.headers_mut().remove("x-cluster");
@@ -124,7 +135,8 @@ async fn signature_protects_only_the_signed_parts() {
     let mut changed_query = Request::from_parts(head, body);
     *changed_query.uri_mut() = "/?More=1".parse().unwrap();
     assert_eq!(fixture.send(changed_query).await.error(), MISMATCH);
-    // Unsigned headers are accepted, so a verifier must check that the ones it relies on are signed.
+    // Unsigned headers are accepted, so a verifier must check that the ones it relies on are
+    // signed.
     let unsigned = with_header(signed(&fixture, &key, &[]), "x-cluster", "prod");
     assert_eq!(fixture.send(unsigned).await.status, 200);
     let hostless = signed(&fixture, &key, &[]);
@@ -165,10 +177,12 @@ async fn key_requires_its_own_secret_and_token() {
     let form = "Action=GetCallerIdentity&Version=2011-06-15".to_owned();
     let unsigned = request(&fixture.server.api_url(), "POST", "/", &[], form).await.unwrap();
     assert_eq!(unsigned.error(), (403, "MissingAuthenticationToken"));
-    let incomplete =
-        [("authorization", format!("AWS4-HMAC-SHA256 Credential={}/1/{REGION}/sts/aws4_request", user.id))];
-    let incomplete =
-        fixture.identity_request(&incomplete.each_ref().map(|(name, value)| (*name, value.as_str())));
+    let incomplete = [(
+        "authorization",
+        format!("AWS4-HMAC-SHA256 Credential={}/1/{REGION}/sts/aws4_request", user.id),
+    )];
+    let incomplete = fixture
+        .identity_request(&incomplete.each_ref().map(|(name, value)| (*name, value.as_str())));
     assert_eq!(fixture.send(incomplete).await.error(), (400, "IncompleteSignature"));
 }
 
@@ -194,7 +208,10 @@ async fn signature_allows_15_minutes_of_clock_skew() {
         let (raw, date) = send_signed_at(time).await;
         let text = raw.text("Message").unwrap_or_default();
         assert_eq!(raw.error(), MISMATCH);
-        assert!(text.starts_with(&prefix.replace("DATE", &date)) && text.ends_with(suffix), "{text}");
+        assert!(
+            text.starts_with(&prefix.replace("DATE", &date)) && text.ends_with(suffix),
+            "{text}"
+        );
     }
     let bad_date = with_header(signed(&fixture, &key, &[]), "x-amz-date", "yesterday");
     assert_eq!(fixture.send(bad_date).await.error(), (400, "IncompleteSignature"));
@@ -212,8 +229,8 @@ async fn wrong_region_or_service_is_rejected() {
         assert!(raw.body.contains(expected), "{}", raw.body);
         // Rewriting the scope invalidates the signature.
         let misscoped = signed_for(&fixture, &key, &[], region, service);
-        let text =
-            authorization(&misscoped).replace(&format!("/{region}/{service}/"), &format!("/{REGION}/sts/"));
+        let text = authorization(&misscoped)
+            .replace(&format!("/{region}/{service}/"), &format!("/{REGION}/sts/"));
         let raw = fixture.send(with_header(misscoped, "authorization", &text)).await;
         assert_eq!(raw.error(), MISMATCH);
         assert!(raw.body.contains("The request signature we calculated"), "{}", raw.body);
@@ -231,9 +248,13 @@ async fn session_names_are_arbitrary_and_role_ids_per_account() {
         identity(&instance),
         "STS cannot tell them apart"
     );
-    let custom = fixture.control.make_key(&NewKey::session("host", "botocore-session-1")).await.unwrap();
+    let custom =
+        fixture.control.make_key(&NewKey::session("host", "botocore-session-1")).await.unwrap();
     let custom = fixture.identity(&custom).await;
-    assert_eq!(identity(&custom).0, "arn:aws:sts::123456789012:assumed-role/host/botocore-session-1");
+    assert_eq!(
+        identity(&custom).0,
+        "arn:aws:sts::123456789012:assumed-role/host/botocore-session-1"
+    );
 
     let new = NewKey::session("host", &id).in_account("210987654321");
     let foreign = fixture.control.make_key(&new).await.unwrap();
@@ -242,11 +263,16 @@ async fn session_names_are_arbitrary_and_role_ids_per_account() {
     assert_eq!(arn, format!("arn:aws:sts::210987654321:assumed-role/host/{id}"));
     assert_eq!(raw.text("Account"), Some("210987654321"));
     assert_ne!(user, identity(&instance).1, "role ids should differ between accounts");
-    let scope = format!("AWS4-HMAC-SHA256 Credential={}/20260101/{REGION}/ec2/aws4_request", foreign.id);
+    let scope =
+        format!("AWS4-HMAC-SHA256 Credential={}/20260101/{REGION}/ec2/aws4_request", foreign.id);
     let form = "Version=2016-11-15&Action=DescribeInstances".to_owned();
     let url = fixture.server.api_url();
     let raw = request(&url, "POST", "/", &[("authorization", &scope)], form).await.unwrap();
-    assert_eq!(raw.error(), (403, "UnauthorizedOperation"), "another account should see no resources");
+    assert_eq!(
+        raw.error(),
+        (403, "UnauthorizedOperation"),
+        "another account should see no resources"
+    );
 
     let error = fixture.control.make_key(&NewKey::session("ops/host", &id)).await.unwrap_err();
     assert!(format!("{error:?}").contains("ValidationError"), "{error:?}");

@@ -61,14 +61,21 @@ async fn caller_is_identified_by_listener_path_or_address() {
     let one = launch(&fixture, 1).await;
     let two = launch(&fixture, 2).await;
     let shared = fixture.server.metadata_url();
-    let dedicated =
-        fixture.control.open_metadata(&two.id, ([127, 0, 0, 1], 0).into()).await.unwrap().to_string();
+    let dedicated = fixture
+        .control
+        .open_metadata(&two.id, ([127, 0, 0, 1], 0).into())
+        .await
+        .unwrap()
+        .to_string();
     let path = "/latest/meta-data/instance-id";
     // The test's requests come from 127.0.0.1, which is the first instance's address.
     assert_eq!(get(&shared, &token(&shared, "").await, path).await.body, one.id);
     assert_eq!(get(&dedicated, &token(&dedicated, "").await, path).await.body, two.id);
     let prefix = format!("/{}", two.id);
-    assert_eq!(get(&shared, &token(&shared, &prefix).await, &format!("{prefix}{path}")).await.body, two.id);
+    assert_eq!(
+        get(&shared, &token(&shared, &prefix).await, &format!("{prefix}{path}")).await.body,
+        two.id
+    );
 }
 
 #[tokio::test]
@@ -107,7 +114,10 @@ async fn metadata_reports_identity_and_placement() {
     );
     let role: serde_json::Value =
         serde_json::from_str(&fetch("meta-data/iam/security-credentials/host").await.1).unwrap();
-    assert_eq!((&role["Code"], role["Expiration"].as_str().unwrap().len()), (&"Success".into(), 20));
+    assert_eq!(
+        (&role["Code"], role["Expiration"].as_str().unwrap().len()),
+        (&"Success".into(), 20)
+    );
     assert_eq!(fetch("meta-data/iam/security-credentials/other").await.0, 404);
     assert_eq!(fetch("meta-data/nothing").await.0, 404);
 
@@ -119,7 +129,10 @@ async fn metadata_reports_identity_and_placement() {
 
     let prefix = format!("/{}", two.id);
     let valid_token = token(&url, &prefix).await;
-    assert_eq!(get(&url, &valid_token, &format!("{prefix}/latest/meta-data/ipv6")).await.status, 404);
+    assert_eq!(
+        get(&url, &valid_token, &format!("{prefix}/latest/meta-data/ipv6")).await.status,
+        404
+    );
     assert_eq!(
         get(&url, &valid_token, &format!("{prefix}/latest/meta-data/tags/instance")).await.status,
         404
@@ -135,7 +148,8 @@ async fn user_data_is_served_in_every_api_version() {
     let valid_token = token(&url, "").await;
     let fetch = async |path: &str| get(&url, &valid_token, path).await.status;
     for version in ["latest", "2009-04-04", "2021-03-23"] {
-        for name in ["user-data", "meta-data/", "meta-data/placement/", "meta-data/local-hostname"] {
+        for name in ["user-data", "meta-data/", "meta-data/placement/", "meta-data/local-hostname"]
+        {
             assert_eq!(fetch(&format!("/{version}/{name}")).await, 200, "{version} {name}");
         }
     }
@@ -147,8 +161,10 @@ async fn user_data_is_served_in_every_api_version() {
     let valid_token = token(&url, &prefix).await;
     assert_eq!(get(&url, &valid_token, &format!("{prefix}/latest/user-data")).await.status, 404);
     let optional = NewInstance { tokens_optional: true, ..NewInstance::default() };
-    let path =
-        format!("/{}/latest/meta-data/instance-id", fixture.control.launch(&optional).await.unwrap().id);
+    let path = format!(
+        "/{}/latest/meta-data/instance-id",
+        fixture.control.launch(&optional).await.unwrap().id
+    );
     assert_eq!(request(&url, "GET", &path, &[], String::new()).await.unwrap().status, 200);
     assert_eq!(get(&url, "x", &path).await.status, 401, "an invalid token is still rejected");
     let long = NewInstance { user_data: Some(vec![b'#'; 16_385]), ..NewInstance::default() };

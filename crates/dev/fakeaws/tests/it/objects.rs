@@ -12,7 +12,11 @@ async fn conditional_get_detects_changes_by_etag() {
         request(&url, "GET", path, headers, String::new()).await.unwrap()
     };
     assert_eq!(get("/channel/web", &[]).await.error(), (404, "NoSuchBucket"));
-    let first = fixture.control.put_object("channel", "prod/web", b"/nix/store/one".to_vec()).await.unwrap();
+    let first = fixture
+        .control
+        .put_object("channel", "prod/web", b"/nix/store/one".to_vec())
+        .await
+        .unwrap();
     assert_eq!(get("/channel/other", &[]).await.error(), (404, "NoSuchKey"));
     let raw = get("/channel/prod%2Fweb?x-id=GetObject", &[]).await;
     assert_eq!(
@@ -20,12 +24,20 @@ async fn conditional_get_detects_changes_by_etag() {
         (200, "/nix/store/one", first.as_str())
     );
     assert_eq!(get("/channel/prod/web", &[("if-none-match", &first)]).await.status, 304);
-    let second = fixture.control.put_object("channel", "prod/web", b"/nix/store/two".to_vec()).await.unwrap();
+    let second = fixture
+        .control
+        .put_object("channel", "prod/web", b"/nix/store/two".to_vec())
+        .await
+        .unwrap();
     assert_ne!(first, second);
     assert_eq!(get("/channel/prod/web", &[("if-none-match", &first)]).await.body, "/nix/store/two");
     let head = request(&url, "HEAD", "/channel/prod/web", &[], String::new()).await.unwrap();
     assert_eq!((head.status, head.headers["etag"].to_str().unwrap()), (200, second.as_str()));
-    fixture.control.add_fault(&Fault::new("s3:GetObject", FaultKind::Denied).calls(1)).await.unwrap();
+    fixture
+        .control
+        .add_fault(&Fault::new("s3:GetObject", FaultKind::Denied).calls(1))
+        .await
+        .unwrap();
     assert_eq!(get("/channel/prod/web", &[]).await.error(), (403, "AccessDenied"));
     fixture.control.remove_object("channel", "prod/web").await.unwrap();
     assert_eq!(get("/channel/prod/web", &[]).await.error(), (404, "NoSuchKey"));
@@ -53,8 +65,9 @@ async fn range_request_requires_a_matching_etag() {
 async fn put_object_requires_an_existing_bucket() {
     let fixture = Fixture::new().await;
     let url = fixture.server.api_url();
-    let put =
-        async || request(&url, "PUT", "/channel/prod%2Fweb", &[], "/nix/store/one".to_owned()).await.unwrap();
+    let put = async || {
+        request(&url, "PUT", "/channel/prod%2Fweb", &[], "/nix/store/one".to_owned()).await.unwrap()
+    };
     assert_eq!(put().await.error(), (404, "NoSuchBucket"));
     fixture.control.put_object("channel", "another", Vec::new()).await.unwrap();
     let tag = put().await.headers["etag"].clone();
@@ -79,5 +92,8 @@ async fn chunked_upload_is_rejected_and_not_stored() {
     let read = request(&url, "GET", "/channel/web", &[], String::new()).await.unwrap();
     assert_eq!(read.error(), (404, "NoSuchKey"));
     let gzip = [("content-encoding", "gzip")];
-    assert_eq!(request(&url, "PUT", "/channel/web", &gzip, "one".to_owned()).await.unwrap().status, 200);
+    assert_eq!(
+        request(&url, "PUT", "/channel/web", &gzip, "one".to_owned()).await.unwrap().status,
+        200
+    );
 }

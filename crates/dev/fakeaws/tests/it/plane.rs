@@ -41,7 +41,9 @@ async fn round_robin_uses_healthy_targets_and_counts_requests() {
     }
     assert_eq!((one.requests.load(Ordering::SeqCst), two.requests.load(Ordering::SeqCst)), (5, 5));
     let upload =
-        request(&frontend.address.to_string(), "POST", "/upload", &[], "x".repeat(300_000)).await.unwrap();
+        request(&frontend.address.to_string(), "POST", "/upload", &[], "x".repeat(300_000))
+            .await
+            .unwrap();
     assert_eq!(upload.body, "300000");
     assert_eq!(get(frontend.address, "/error").await.unwrap().status, 500);
     let counters = fixture.control.counters("web").await.unwrap();
@@ -52,7 +54,8 @@ async fn round_robin_uses_healthy_targets_and_counts_requests() {
     assert_eq!(counters.failed(), 2);
     fixture.control.reset("web").await.unwrap();
 
-    // A dead target gets requests until its health checks fail, and the balancer does not retry them.
+    // A dead target gets requests until its health checks fail, and the balancer does not retry
+    // them.
     let port = two.address.port();
     two.kill();
     let mut failed = 0;
@@ -81,7 +84,11 @@ async fn in_flight_requests_are_aborted_only_after_the_drain() {
         })
         .await;
         fixture.change_target("DeregisterTargets", &group, &id, Some(service.address.port())).await;
-        assert_eq!(get(frontend.address, "/").await.unwrap().status, 503, "a draining target got a request");
+        assert_eq!(
+            get(frontend.address, "/").await.unwrap().status,
+            503,
+            "a draining target got a request"
+        );
         let response = slow.await.unwrap();
         assert_eq!(response.as_ref().is_ok_and(|raw| raw.status == 200), succeeds, "{response:?}");
         let counters = fixture.control.counters("web").await.unwrap();
@@ -96,7 +103,8 @@ async fn in_flight_requests_are_aborted_only_after_the_drain() {
 async fn idle_target_times_out_with_504() {
     let fixture = Fixture::new().await;
     let group = fixture.control.put_group("web", &fast_options()).await.unwrap();
-    let balancer = NewBalancer { name: "b".to_owned(), idle_timeout_ms: Some(100), ..NewBalancer::default() };
+    let balancer =
+        NewBalancer { name: "b".to_owned(), idle_timeout_ms: Some(100), ..NewBalancer::default() };
     fixture.control.make_balancer(&balancer).await.unwrap();
     let listener = NewListener { address: ([127, 0, 0, 1], 0).into(), group: "web".to_owned() };
     let frontend = fixture.control.listen("b", &listener).await.unwrap();
@@ -115,7 +123,9 @@ async fn client_connection_is_kept_alive() {
     let (_service, _) = start_target(&fixture, &group, [127, 0, 0, 2]).await;
     let stream = TcpStream::connect(frontend.address).await.unwrap();
     let (mut sender, connection) =
-        hyper::client::conn::http1::handshake::<_, Empty<Bytes>>(TokioIo::new(stream)).await.unwrap();
+        hyper::client::conn::http1::handshake::<_, Empty<Bytes>>(TokioIo::new(stream))
+            .await
+            .unwrap();
     let connection = tokio::spawn(connection);
     for _ in 0..3 {
         let request = Request::get("/").header("host", "web").body(Empty::new()).unwrap();
@@ -134,7 +144,15 @@ async fn nlb_connections_outlive_the_deregistration_delay() {
     let group = fixture.control.put_group("web", &options).await.unwrap();
     let balancer =
         NewBalancer { name: "n".to_owned(), kind: BalancerKind::Network, ..NewBalancer::default() };
-    assert!(fixture.control.make_balancer(&balancer).await.unwrap().arn.contains(":loadbalancer/net/n/"));
+    assert!(
+        fixture
+            .control
+            .make_balancer(&balancer)
+            .await
+            .unwrap()
+            .arn
+            .contains(":loadbalancer/net/n/")
+    );
     let listener = NewListener { address: ([127, 0, 0, 1], 0).into(), group: "web".to_owned() };
     let frontend = fixture.control.listen("n", &listener).await.unwrap();
     assert!(get(frontend.address, "/").await.is_err(), "no target is registered");
@@ -143,7 +161,9 @@ async fn nlb_connections_outlive_the_deregistration_delay() {
 
     let stream = TcpStream::connect(frontend.address).await.unwrap();
     let (mut sender, connection) =
-        hyper::client::conn::http1::handshake::<_, Empty<Bytes>>(TokioIo::new(stream)).await.unwrap();
+        hyper::client::conn::http1::handshake::<_, Empty<Bytes>>(TokioIo::new(stream))
+            .await
+            .unwrap();
     let connection = tokio::spawn(connection);
     let mut assert_responds = async || {
         let request = Request::get("/").header("host", "web").body(Empty::new()).unwrap();
@@ -167,7 +187,10 @@ async fn nlb_connections_outlive_the_deregistration_delay() {
     .await;
     connection.await.unwrap().unwrap();
     let groups = fixture.elb("Action=DescribeTargetGroups&Names.member.1=web").await;
-    assert_eq!((groups.text("Protocol"), groups.text("HealthCheckProtocol")), (Some("TCP"), Some("TCP")));
+    assert_eq!(
+        (groups.text("Protocol"), groups.text("HealthCheckProtocol")),
+        (Some("TCP"), Some("TCP"))
+    );
 }
 
 #[tokio::test]
@@ -190,7 +213,11 @@ async fn routing_changes_after_the_propagation_delay() {
     fixture.change_target("DeregisterTargets", &group, &id, Some(service.address.port())).await;
     assert_eq!(get(frontend.address, "/").await.unwrap().status, 503);
     fixture.control.put_group("web", &slow).await.unwrap();
-    assert_eq!(get(frontend.address, "/").await.unwrap().status, 200, "the change has not propagated yet");
+    assert_eq!(
+        get(frontend.address, "/").await.unwrap().status,
+        200,
+        "the change has not propagated yet"
+    );
 }
 
 #[tokio::test]
@@ -208,7 +235,13 @@ async fn samples_record_every_target_state_change() {
     let samples = fixture.control.samples("web").await.unwrap();
     let healthy: Vec<_> =
         samples.iter().map(|sample| (sample.initial, sample.healthy, sample.draining)).collect();
-    assert_eq!(healthy, [(0, 0, 0), (1, 0, 0), (0, 1, 0), (1, 1, 0), (0, 2, 0), (0, 1, 1), (0, 1, 0)]);
+    assert_eq!(
+        healthy,
+        [(0, 0, 0), (1, 0, 0), (0, 1, 0), (1, 1, 0), (0, 2, 0), (0, 1, 1), (0, 1, 0)]
+    );
     assert!(samples.is_sorted_by_key(|sample| sample.at_ms));
-    assert!(u128::from(samples.last().unwrap().at_ms) <= fixture.control.now().await.unwrap().as_millis());
+    assert!(
+        u128::from(samples.last().unwrap().at_ms)
+            <= fixture.control.now().await.unwrap().as_millis()
+    );
 }

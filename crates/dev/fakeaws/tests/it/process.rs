@@ -11,8 +11,14 @@ use tokio::{
 #[tokio::test]
 async fn process_prints_endpoints_and_exits_on_sigterm() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_deployinator-fakeaws"));
-    command.args(["--region", "us-east-1", "--settings", r#"{"account":"999999999999","pending_ms":0}"#]);
-    let mut child = command.stdout(Stdio::piped()).kill_on_drop(true).spawn().expect("start fakeaws");
+    command.args([
+        "--region",
+        "us-east-1",
+        "--settings",
+        r#"{"account":"999999999999","pending_ms":0}"#,
+    ]);
+    let mut child =
+        command.stdout(Stdio::piped()).kill_on_drop(true).spawn().expect("start fakeaws");
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
     let line = lines.next_line().await.unwrap().expect("missing line with the endpoints");
     let endpoints: serde_json::Value = serde_json::from_str(&line).unwrap();

@@ -10,11 +10,13 @@ use crate::fixture::{AUTHORIZATION, Fixture, request, wait_for};
 async fn completing_the_hook_terminates_the_instance() {
     let fixture = Fixture::new().await;
     let tags = [(SCALING_TAG.to_owned(), "web".to_owned())].into();
-    let id = fixture.control.launch(&NewInstance { tags, ..NewInstance::default() }).await.unwrap().id;
+    let id =
+        fixture.control.launch(&NewInstance { tags, ..NewInstance::default() }).await.unwrap().id;
     let name = "drain".to_owned();
     let notifies = Some("arn:aws:sns:eu-central-1:1:x".to_owned());
     let hook = TerminationHook { name, notifies, timeout: Duration::from_secs(300) };
-    let options = ScalingOptions { hooks: vec![hook], checks_balancer: true, ..ScalingOptions::default() };
+    let options =
+        ScalingOptions { hooks: vec![hook], checks_balancer: true, ..ScalingOptions::default() };
     fixture.control.put_scaling_group("web", &options).await.unwrap();
 
     let call = async |form: &str| {
@@ -39,7 +41,11 @@ async fn completing_the_hook_terminates_the_instance() {
     let heartbeat = format!("Action=RecordLifecycleActionHeartbeat{params}");
     let early = call(&heartbeat).await;
     assert_eq!(early.error(), (400, "ValidationError"));
-    assert!(early.body.contains("No active Lifecycle Action found with instance ID"), "{}", early.body);
+    assert!(
+        early.body.contains("No active Lifecycle Action found with instance ID"),
+        "{}",
+        early.body
+    );
     fixture.control.scale_in(&id).await.unwrap();
     assert_eq!(call(&heartbeat).await.status, 200);
     let complete = format!("Action=CompleteLifecycleAction&LifecycleActionResult=CONTINUE{params}");

@@ -2,7 +2,9 @@
 
 use std::{sync::atomic::Ordering, time::Duration};
 
-use fakeaws::{GroupOptions, InstanceAction, NewBalancer, NewInstance, NewListener, Settings, TargetType};
+use fakeaws::{
+    GroupOptions, InstanceAction, NewBalancer, NewInstance, NewListener, Settings, TargetType,
+};
 
 use crate::fixture::{Fixture, Service, wait_for};
 
@@ -16,10 +18,16 @@ fn fast_options() -> GroupOptions {
     }
 }
 
-/// A fixture in which a registration takes one second, so that a test can observe the `initial` state.
+/// A fixture in which a registration takes one second, so that a test can observe the `initial`
+/// state.
 async fn fixture() -> Fixture {
     let registration = Duration::from_secs(1);
-    Fixture::with_settings(Settings { pending: Duration::ZERO, registration, ..Settings::default() }).await
+    Fixture::with_settings(Settings {
+        pending: Duration::ZERO,
+        registration,
+        ..Settings::default()
+    })
+    .await
 }
 
 #[tokio::test]
@@ -39,13 +47,21 @@ async fn target_starts_initial_and_drains_for_the_full_delay() {
     fixture.wait_for_state(&group, &id, port, "healthy").await;
     assert_eq!(states().await.1, "");
 
-    // A draining target keeps the delay that the group had when it was deregistered, even if the group's delay changes.
+    // A draining target keeps the delay that the group had when it was deregistered, even if the
+    // group's delay changes.
     let deregistered = tokio::time::Instant::now();
-    assert_eq!(fixture.change_target("DeregisterTargets", &group, &id, Some(port)).await.status, 200);
+    assert_eq!(
+        fixture.change_target("DeregisterTargets", &group, &id, Some(port)).await.status,
+        200
+    );
     let longer = GroupOptions { deregistration_delay: Duration::from_secs(600), ..fast_options() };
     fixture.control.put_group("web", &longer).await.unwrap();
-    assert_eq!(states().await, ("draining".to_owned(), "Target.DeregistrationInProgress".to_owned()));
-    let list_targets = async || fixture.elb(&format!("{DESCRIBE_HEALTH}&TargetGroupArn={}", group.arn)).await;
+    assert_eq!(
+        states().await,
+        ("draining".to_owned(), "Target.DeregistrationInProgress".to_owned())
+    );
+    let list_targets =
+        async || fixture.elb(&format!("{DESCRIBE_HEALTH}&TargetGroupArn={}", group.arn)).await;
     assert_eq!(list_targets().await.texts("State"), ["draining"], "a draining target is listed");
     fixture.wait_for_state(&group, &id, port, "unused").await;
     assert!(
@@ -64,10 +80,14 @@ async fn deregistration_is_per_port_and_idempotent() {
     let id = fixture.launch_instance(one.address).await.id;
     let first_port = one.address.port();
     let second_port = two.address.port();
-    let (group, _) = fixture.create_group("web", GroupOptions { port: first_port, ..fast_options() }).await;
+    let (group, _) =
+        fixture.create_group("web", GroupOptions { port: first_port, ..fast_options() }).await;
     // The port defaults to the group's.
     assert_eq!(fixture.change_target("RegisterTargets", &group, &id, None).await.status, 200);
-    assert_eq!(fixture.change_target("RegisterTargets", &group, &id, Some(second_port)).await.status, 200);
+    assert_eq!(
+        fixture.change_target("RegisterTargets", &group, &id, Some(second_port)).await.status,
+        200
+    );
     fixture.wait_for_state(&group, &id, first_port, "healthy").await;
     fixture.wait_for_state(&group, &id, second_port, "healthy").await;
     for _ in 0..2 {
@@ -77,14 +97,23 @@ async fn deregistration_is_per_port_and_idempotent() {
     assert_eq!(fixture.health(&group, &id, second_port).await.0, "healthy");
     fixture.wait_for_state(&group, &id, first_port, "unused").await;
     assert_eq!(
-        fixture.change_target("DeregisterTargets", &group, "i-0123456789abcdef0", None).await.status,
+        fixture
+            .change_target("DeregisterTargets", &group, "i-0123456789abcdef0", None)
+            .await
+            .status,
         200
     );
     assert_eq!(fixture.health(&group, "i-0123456789abcdef0", 1).await.1, "Target.NotRegistered");
 
     // Registering a draining target restarts its health checks.
-    assert_eq!(fixture.change_target("DeregisterTargets", &group, &id, Some(second_port)).await.status, 200);
-    assert_eq!(fixture.change_target("RegisterTargets", &group, &id, Some(second_port)).await.status, 200);
+    assert_eq!(
+        fixture.change_target("DeregisterTargets", &group, &id, Some(second_port)).await.status,
+        200
+    );
+    assert_eq!(
+        fixture.change_target("RegisterTargets", &group, &id, Some(second_port)).await.status,
+        200
+    );
     assert_eq!(fixture.health(&group, &id, second_port).await.0, "initial");
     fixture.wait_for_state(&group, &id, second_port, "healthy").await;
 }
@@ -100,7 +129,9 @@ async fn detached_group_or_disabled_zone_is_unused() {
     let not_in_use = ("unused".to_owned(), "Target.NotInUse".to_owned());
     assert_eq!(fixture.health(&group, &id, port).await, not_in_use);
     let describe_group = async || {
-        fixture.elb(&format!("Action=DescribeTargetGroups&TargetGroupArns.member.1={}", group.arn)).await
+        fixture
+            .elb(&format!("Action=DescribeTargetGroups&TargetGroupArns.member.1={}", group.arn))
+            .await
     };
     assert!(describe_group().await.body.contains("<LoadBalancerArns></LoadBalancerArns>"));
 
@@ -146,7 +177,13 @@ async fn stopped_target_is_unused_and_terminated_one_drains() {
     assert_eq!(refused.error(), (400, "InvalidTarget"), "{}", refused.body);
     // Health checks resume after a restart.
     wait_for("the health check to see the stop", async || {
-        fixture.control.samples("web").await.unwrap().last().is_some_and(|sample| sample.unused == 1)
+        fixture
+            .control
+            .samples("web")
+            .await
+            .unwrap()
+            .last()
+            .is_some_and(|sample| sample.unused == 1)
     })
     .await;
     fixture.control.act(&id, InstanceAction::Start).await.unwrap();
@@ -163,8 +200,11 @@ async fn elbv2_errors_use_the_aws_codes() {
     let group = fixture.control.put_group("web", &fast_options()).await.unwrap();
     let ips = GroupOptions { target_type: TargetType::Ip, ..fast_options() };
     let ips = fixture.control.put_group("ips", &ips).await.unwrap();
-    let pending =
-        Fixture::with_settings(Settings { pending: Duration::from_secs(600), ..Settings::default() }).await;
+    let pending = Fixture::with_settings(Settings {
+        pending: Duration::from_secs(600),
+        ..Settings::default()
+    })
+    .await;
     let pending_id = pending.control.launch(&NewInstance::default()).await.unwrap().id;
     let pending_group = pending.control.put_group("web", &fast_options()).await.unwrap();
     let refused = pending.change_target("RegisterTargets", &pending_group, &pending_id, None).await;
@@ -172,7 +212,10 @@ async fn elbv2_errors_use_the_aws_codes() {
 
     let missing_arn = group.arn.replace("targetgroup/web", "targetgroup/gone");
     for (form, code) in [
-        (format!("Action=DescribeTargetHealth&TargetGroupArn={missing_arn}"), "TargetGroupNotFound"),
+        (
+            format!("Action=DescribeTargetHealth&TargetGroupArn={missing_arn}"),
+            "TargetGroupNotFound",
+        ),
         ("Action=DescribeTargetHealth&TargetGroupArn=x".to_owned(), "ValidationError"),
         ("Action=DescribeTargetHealth".to_owned(), "ValidationError"),
         (format!("Action=RegisterTargets&TargetGroupArn={}", group.arn), "ValidationError"),
@@ -184,7 +227,10 @@ async fn elbv2_errors_use_the_aws_codes() {
             "InvalidTarget",
         ),
         (
-            format!("Action=RegisterTargets&TargetGroupArn={}&Targets.member.1.Id=10.0.0.1", group.arn),
+            format!(
+                "Action=RegisterTargets&TargetGroupArn={}&Targets.member.1.Id=10.0.0.1",
+                group.arn
+            ),
             "ValidationError",
         ),
         (
@@ -214,8 +260,11 @@ async fn elbv2_errors_use_the_aws_codes() {
 #[tokio::test]
 async fn describe_calls_return_the_balancer_configuration() {
     let fixture = Fixture::new().await;
-    let options =
-        GroupOptions { deregistration_delay: Duration::from_millis(1500), port: 8080, ..fast_options() };
+    let options = GroupOptions {
+        deregistration_delay: Duration::from_millis(1500),
+        port: 8080,
+        ..fast_options()
+    };
     let (group, listener) = fixture.create_group("web", options).await;
     let balancer = fixture.elb("Action=DescribeLoadBalancers&Names.member.1=lb-web").await;
     let arn = balancer.text("LoadBalancerArn").expect("missing ARN").to_owned();
@@ -228,8 +277,9 @@ async fn describe_calls_return_the_balancer_configuration() {
         (rules.text("IsDefault"), rules.text("TargetGroupArn")),
         (Some("true"), Some(group.arn.as_str()))
     );
-    let attributes =
-        fixture.elb(&format!("Action=DescribeTargetGroupAttributes&TargetGroupArn={}", group.arn)).await;
+    let attributes = fixture
+        .elb(&format!("Action=DescribeTargetGroupAttributes&TargetGroupArn={}", group.arn))
+        .await;
     assert!(
         attributes.body.contains("<Key>deregistration_delay.timeout_seconds</Key><Value>2</Value>"),
         "rounded up"

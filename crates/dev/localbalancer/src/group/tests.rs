@@ -148,7 +148,8 @@ fn target_changes_are_recorded_with_timestamps() {
     group.stamp(at(2));
     group.finish_request(pick.member, RequestOutcome::Completed);
     group.stamp(at(3));
-    let history: Vec<_> = group.changes().into_iter().map(|change| (change.at, change.state)).collect();
+    let history: Vec<_> =
+        group.changes().into_iter().map(|change| (change.at, change.state)).collect();
     let expected = [
         (at(1), TargetState::Initial),
         (at(1), TargetState::InService),

@@ -43,13 +43,16 @@ impl Fixture for World {
         let address = self.server.data_address();
         let before = backend.requests();
         *self.in_flight.lock().unwrap() = Some(tokio::spawn(support::get(address, "/hold")));
-        support::wait_for("the request to arrive", || async { backend.requests() == before + 1 }).await;
+        support::wait_for("the request to arrive", || async { backend.requests() == before + 1 })
+            .await;
     }
 
     async fn end_request(&self, target: &Target) {
         self.backend(target).release_one();
-        let in_flight = self.in_flight.lock().unwrap().take().expect("a request should be in flight");
-        let response = in_flight.await.unwrap().expect("an in-flight request should survive a drain");
+        let in_flight =
+            self.in_flight.lock().unwrap().take().expect("a request should be in flight");
+        let response =
+            in_flight.await.unwrap().expect("an in-flight request should survive a drain");
         assert_eq!((response.status.as_u16(), response.text.as_str()), (200, target.host.as_str()));
     }
 

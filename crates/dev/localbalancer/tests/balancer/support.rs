@@ -88,11 +88,13 @@ pub(crate) async fn send(
     request: Request<Full<Bytes>>,
 ) -> Result<FullResponse, hyper::Error> {
     let stream = TcpStream::connect(address).await.expect("balancer should be listening");
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+    let (mut sender, connection) =
+        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     tokio::spawn(connection);
     let response = sender.send_request(request).await?;
     let status = response.status();
-    let text = String::from_utf8(response.into_body().collect().await?.to_bytes().to_vec()).unwrap();
+    let text =
+        String::from_utf8(response.into_body().collect().await?.to_bytes().to_vec()).unwrap();
     Ok(FullResponse { status, text })
 }
 
@@ -119,7 +121,8 @@ struct Shared {
 impl Backend {
     pub(crate) async fn start(host: &str) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let target = Target { host: host.parse().unwrap(), address: listener.local_addr().unwrap() };
+        let target =
+            Target { host: host.parse().unwrap(), address: listener.local_addr().unwrap() };
         let shared = Arc::new(Shared {
             host: host.to_owned(),
             healthy: AtomicBool::new(true),
@@ -169,7 +172,10 @@ impl Drop for Backend {
 
 type BackendResponse = Response<UnsyncBoxBody<Bytes, Infallible>>;
 
-async fn handle(shared: Arc<Shared>, request: Request<Incoming>) -> Result<BackendResponse, hyper::Error> {
+async fn handle(
+    shared: Arc<Shared>,
+    request: Request<Incoming>,
+) -> Result<BackendResponse, hyper::Error> {
     let path = request.uri().path().to_owned();
     if path == "/healthz" {
         let healthy = shared.healthy.load(Ordering::SeqCst);

@@ -2,7 +2,9 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use crate::support::{Backend, FullResponse, GROUP, admit, get, send, start, wait_for, wait_for_health};
+use crate::support::{
+    Backend, FullResponse, GROUP, admit, get, send, start, wait_for, wait_for_health,
+};
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::{Request, StatusCode};
@@ -115,7 +117,8 @@ async fn killed_target_failures_are_counted() {
     let address = server.data_address();
     let backend = Backend::start("h1").await;
     admit(&client, &backend.target).await;
-    let options = localbalancer::GroupOptions { unhealthy_threshold: u32::MAX, ..Default::default() };
+    let options =
+        localbalancer::GroupOptions { unhealthy_threshold: u32::MAX, ..Default::default() };
     client.configure(&options).await.unwrap();
     let awaiting_headers = start_held_request(address, "/hold", &backend).await;
     let streaming_body = start_held_request(address, "/hold-body", &backend).await;
@@ -124,7 +127,8 @@ async fn killed_target_failures_are_counted() {
     assert!(streaming_body.await.unwrap().is_err(), "a truncated response looked complete");
     assert_eq!(get(address, "/").await.unwrap().status, StatusCode::BAD_GATEWAY);
     wait_for("all three failures to be counted", || async {
-        let Counters { no_answer, broken_answer, unreachable, .. } = client.counters().await.unwrap();
+        let Counters { no_answer, broken_answer, unreachable, .. } =
+            client.counters().await.unwrap();
         (no_answer, broken_answer, unreachable) == (1, 1, 1)
     })
     .await;
@@ -168,15 +172,22 @@ async fn requests_are_routed_by_group_header() {
     let [one, two] = [Backend::start("h1").await, Backend::start("h2").await];
     admit(&web, &one.target).await;
     admit(&other, &two.target).await;
-    for (group, host) in
-        [(None, "h1"), (Some("web"), "h1"), (Some("other"), "h2"), (Some("none"), "no target in service\n")]
-    {
+    for (group, host) in [
+        (None, "h1"),
+        (Some("web"), "h1"),
+        (Some("other"), "h2"),
+        (Some("none"), "no target in service\n"),
+    ] {
         let mut request = Request::get("/").header("host", "test");
         if let Some(group) = group {
             request = request.header(GROUP_HEADER, group);
         }
         let request = request.body(Full::default()).unwrap();
-        assert_eq!(send(server.data_address(), request).await.unwrap().text, host, "group {group:?}");
+        assert_eq!(
+            send(server.data_address(), request).await.unwrap().text,
+            host,
+            "group {group:?}"
+        );
     }
     server.shutdown().await;
 }

@@ -1,8 +1,8 @@
-//! Known cases in which an invariant does not apply. Counting them shows when an exception starts to apply more often
-//! than it should.
+//! Known cases in which an invariant does not apply. Counting them shows when an exception starts
+//! to apply more often than it should.
 //!
-//! Each label names the check that allows the exception (a promise such as `P1`, or a module of `invariants`), and then
-//! the case.
+//! Each label names the check that allows the exception (a promise such as `P1`, or a module of
+//! `invariants`), and then the case.
 
 use super::{Coverage, Group, labels};
 

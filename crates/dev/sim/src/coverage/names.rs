@@ -1,9 +1,10 @@
-//! The labels of all counted cases, as the coverage report prints them. `unmet` refers to cases by these labels.
+//! The labels of all counted cases, as the coverage report prints them. `unmet` refers to cases by
+//! these labels.
 
 use model::{
     fleet::{
-        Halt, HaltedPhase, Mutation, Obstacle, Outcome, PhaseKind, Refusal, Report, Request, RolloutPhase,
-        Step, Task,
+        Halt, HaltedPhase, Mutation, Obstacle, Outcome, PhaseKind, Refusal, Report, Request,
+        RolloutPhase, Step, Task,
     },
     host::Effect,
     planner::HoldReason,
@@ -47,8 +48,8 @@ pub(crate) enum Group {
     Advice,
     /// The events of `--cron`.
     Job,
-    /// Events of `--gates` that need not occur: a short run may miss them, and some exist only in the service
-    /// simulation or only in the system simulation.
+    /// Events of `--gates` that need not occur: a short run may miss them, and some exist only in
+    /// the service simulation or only in the system simulation.
     Rare,
     /// Cases that an invariant accepts by exception. They are counted, but need not occur.
     Exception,

@@ -1,8 +1,10 @@
-//! The cases that a run without options need not hit. `names` maps each label to the enum variant that it counts.
+//! The cases that a run without options need not hit. `names` maps each label to the enum variant
+//! that it counts.
 
 use super::Group;
 
-/// Cases that coverage does not require, with the reason: they cannot occur here, or need too many seeds.
+/// Cases that coverage does not require, with the reason: they cannot occur here, or need too many
+/// seeds.
 pub(crate) const UNMET: &[(Group, &str, &str)] = &[
     (Group::Command, "give way", "clusters that are rebuilt are not simulated"),
     (Group::Step, "swap in", "about once in 2000 seeds"),
@@ -65,7 +67,11 @@ pub(crate) const UNMET: &[(Group, &str, &str)] = &[
     ),
     (Group::Halt, "set back", "twice in 2000 seeds"),
     (Group::Phase, "granted", "a host's own change begins with draining"),
-    (Group::Hold, "migration_failed", "needs a migration that fails only on a joiner: not in 2000 seeds"),
+    (
+        Group::Hold,
+        "migration_failed",
+        "needs a migration that fails only on a joiner: not in 2000 seeds",
+    ),
 ];
 
 const NO_SYSTEMS: &str = "system releases are simulated only with --systems";

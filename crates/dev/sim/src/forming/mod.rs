@@ -1,12 +1,13 @@
 //! A model checker for cluster forming, which explores every order of events on a few hosts.
 //!
-//! Each host's shipped [`FormingMachine`](model::forming::FormingMachine) receives every possible input ([`node`]), and
-//! each global state is visited once ([`search`]). A sent message may arrive at any time, repeatedly, or never. That
-//! models delay, loss, duplication and reordering. Any time may pass between two events.
+//! Each host's shipped [`FormingMachine`](model::forming::FormingMachine) receives every possible
+//! input ([`node`]), and each global state is visited once ([`search`]). A sent message may arrive
+//! at any time, repeatedly, or never. That models delay, loss, duplication and reordering. Any time
+//! may pass between two events.
 //!
-//! If two groups can form, the search finds the shortest trace. Only [`walks`] uses randomness, for clusters that are
-//! too large to search. Raft and its majorities are out of scope. There is no switch to disable a forming rule:
-//! mutation tests do that by patching a copy of the source.
+//! If two groups can form, the search finds the shortest trace. Only [`walks`] uses randomness, for
+//! clusters that are too large to search. Raft and its majorities are out of scope. There is no
+//! switch to disable a forming rule: mutation tests do that by patching a copy of the source.
 
 mod liveness;
 mod node;
@@ -62,9 +63,11 @@ pub(crate) fn check(options: &Options) -> ExitCode {
     let began = Instant::now();
     let all = SAFE.iter().chain(LIMITS).chain(RULES).map(|scenario| (scenario, false));
     let all = all.chain(WALKS.iter().map(|scenario| (scenario, true)));
-    let selected: Vec<(&Scenario, bool)> = all.filter(|(scenario, _)| options.selects(scenario)).collect();
+    let selected: Vec<(&Scenario, bool)> =
+        all.filter(|(scenario, _)| options.selects(scenario)).collect();
     if selected.is_empty() {
-        let names: Vec<_> = SAFE.iter().chain(LIMITS).chain(WALKS).map(|scenario| scenario.name).collect();
+        let names: Vec<_> =
+            SAFE.iter().chain(LIMITS).chain(WALKS).map(|scenario| scenario.name).collect();
         println!("sim: forming: no scenario matches; choose from {}", names.join(", "));
         return ExitCode::FAILURE;
     }
@@ -82,15 +85,18 @@ pub(crate) fn check(options: &Options) -> ExitCode {
                 scenario.description,
                 exploration.trace()
             );
-            passed
-                .fetch_and(exploration.counterexample.is_some() == scenario.expects_split, Ordering::Relaxed);
+            passed.fetch_and(
+                exploration.counterexample.is_some() == scenario.expects_split,
+                Ordering::Relaxed,
+            );
         }
     };
     let cores = thread::available_parallelism().map_or(1, usize::from);
     thread::scope(|scope| (0..cores).for_each(|_| drop(scope.spawn(explore))));
     let states = states.into_inner();
     let passed = passed.into_inner();
-    let verdict = if passed { "two groups only where no rule prevents them" } else { "unexpected result" };
+    let verdict =
+        if passed { "two groups only where no rule prevents them" } else { "unexpected result" };
     println!("sim: forming: {states} states, {verdict}, {} s", began.elapsed().as_secs());
     if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

@@ -111,8 +111,9 @@ impl Node {
         let stored = if disk == 0 { initial_record(scenario, host) } else { Record::default() };
         let machine = new_machine(scenario, host, disk, &stored);
         let group = if disk == 0 { initial_group(scenario, host) } else { None };
-        let started =
-            group.into_iter().filter(|group| group.voters().any(|entry| entry.identity.host == name(host)));
+        let started = group
+            .into_iter()
+            .filter(|group| group.voters().any(|entry| entry.identity.host == name(host)));
         let is_terminated = scenario.absent & (1 << host) != 0;
         Self {
             host,
@@ -132,8 +133,8 @@ impl Node {
         Self { machine, starting: None, ..self.clone() }.normalized(scenario)
     }
 
-    /// Drops state that a host with a group no longer uses. Such a host only answers from its record, and finishes
-    /// initialising its group.
+    /// Drops state that a host with a group no longer uses. Such a host only answers from its
+    /// record, and finishes initialising its group.
     fn normalized(mut self, scenario: &Scenario) -> Self {
         if self.stored == *self.machine.record() && self.stored.cluster().is_some() {
             self.machine = new_machine(scenario, self.host, self.disk, &self.stored);
@@ -163,7 +164,8 @@ impl Node {
         self.started.iter().chain(&self.lost).chain(starting).collect()
     }
 
-    /// The possible outcomes of an input: first without a crash, then with a crash after each effect.
+    /// The possible outcomes of an input: first without a crash, then with a crash after each
+    /// effect.
     pub(super) fn outcomes(
         &self,
         scenario: &Scenario,
@@ -175,7 +177,10 @@ impl Node {
             Input::Crash => return without_messages(self.restarted(scenario)),
             Input::DiskLost => {
                 let lost = self.lost.union(&self.started).cloned().collect();
-                return without_messages(Self { lost, ..Self::new(scenario, self.host, self.disk + 1) });
+                return without_messages(Self {
+                    lost,
+                    ..Self::new(scenario, self.host, self.disk + 1)
+                });
             }
             Input::Terminated => {
                 return without_messages(Self { is_terminated: true, ..self.restarted(scenario) });
@@ -185,10 +190,12 @@ impl Node {
                 None => return Vec::new(),
             },
             Input::Timeout => Event::DeadlinePassed,
-            Input::Listed { listed, dead } => {
-                Event::Listed(hosts_of(listed).map(|host| listing(host, dead & (1 << host) != 0)).collect())
+            Input::Listed { listed, dead } => Event::Listed(
+                hosts_of(listed).map(|host| listing(host, dead & (1 << host) != 0)).collect(),
+            ),
+            Input::Exclude(host) => {
+                Event::Bootstrap { without: [name(host)].into(), reason: "dead".into() }
             }
-            Input::Exclude(host) => Event::Bootstrap { without: [name(host)].into(), reason: "dead".into() },
             Input::StartFailed => Event::InitialiseFailed { problem: "disk is full".into() },
             Input::Started => return self.finish_start(scenario),
         };
@@ -205,14 +212,17 @@ impl Node {
         let mut node = self.clone();
         let Some(roster) = node.starting.take() else { return Vec::new() };
         let cluster = roster.cluster.clone();
-        let voters =
-            roster.voters().map(|entry| host_index(&entry.identity.host)).filter(|to| *to != self.host);
+        let voters = roster
+            .voters()
+            .map(|entry| host_index(&entry.identity.host))
+            .filter(|to| *to != self.host);
         let body = Body::Contact(cluster.clone());
         let sent: Vec<Message> =
             voters.map(|to| Message { from: self.host, to, body: body.clone() }).collect();
         node.started.insert(roster);
         let crashed = Outcome { node: node.restarted(scenario), sent: sent.clone() };
-        let mut outcomes = node.handle(scenario, Event::Initialised { cluster }, Timestamp(0), None, sent);
+        let mut outcomes =
+            node.handle(scenario, Event::Initialised { cluster }, Timestamp(0), None, sent);
         outcomes.push(crashed);
         outcomes
     }
@@ -241,7 +251,11 @@ impl Node {
         match effect {
             Effect::Persist(record) => self.stored = record,
             Effect::Reply(answer) => {
-                sent.extend(requester.map(|to| Message { from, to, body: Body::Answer(normalized(answer)) }));
+                sent.extend(requester.map(|to| Message {
+                    from,
+                    to,
+                    body: Body::Answer(normalized(answer)),
+                }));
             }
             Effect::Send { to, request, .. } => {
                 sent.push(Message { from, to: host_index(&to), body: Body::Request(request) });
@@ -249,7 +263,8 @@ impl Node {
             Effect::Initialise(roster) => self.starting = Some(roster),
             Effect::Join { cluster, via } => {
                 let member = via.keys().next().map(host_index);
-                let joined = |member| Message { from: member, to: from, body: Body::Joined(cluster) };
+                let joined =
+                    |member| Message { from: member, to: from, body: Body::Joined(cluster) };
                 sent.extend(member.map(joined));
             }
             Effect::Refuse(_) => {}
@@ -257,7 +272,8 @@ impl Node {
     }
 }
 
-/// The roster of round 1 for the hosts in the bit mask, as proposed by the host with the lowest index.
+/// The roster of round 1 for the hosts in the bit mask, as proposed by the host with the lowest
+/// index.
 fn proposed_roster(hosts: u8) -> Option<Roster> {
     let entries: Vec<_> =
         hosts_of(hosts).map(|host| (listing(host, false), identity(host, 0).state)).collect();
@@ -276,13 +292,15 @@ fn initial_record(scenario: &Scenario, host: HostIndex) -> Record {
     }
     let initial = scenario.initial_roster.filter(|(_, agreed)| agreed & (1 << host) != 0);
     match initial.and_then(|(hosts, _)| proposed_roster(hosts)) {
-        Some(roster) => Record { round: 1, state: FormingState::Agreed(roster), ..Record::default() },
+        Some(roster) => {
+            Record { round: 1, state: FormingState::Agreed(roster), ..Record::default() }
+        }
         None => Record::default(),
     }
 }
 
-/// Drops details that do not affect the receiver: the reason for a refusal, unless it names hosts, and which other
-/// roster the sender has agreed to.
+/// Drops details that do not affect the receiver: the reason for a refusal, unless it names hosts,
+/// and which other roster the sender has agreed to.
 fn normalized(mut answer: ResponseMessage) -> ResponseMessage {
     match &mut answer.body {
         ResponseBody::Refused { why, .. } if !matches!(why, Refusal::LeavesOut(_)) => {
@@ -317,5 +335,6 @@ fn new_machine(scenario: &Scenario, host: HostIndex, disk: u8, record: &Record) 
         peer_timeout,
         launch_window: scenario.launch_window,
     };
-    FormingMachine::new(identity(host, disk), options, record.clone(), Timestamp(0)).without_timestamps()
+    FormingMachine::new(identity(host, disk), options, record.clone(), Timestamp(0))
+        .without_timestamps()
 }

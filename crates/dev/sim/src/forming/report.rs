@@ -43,7 +43,8 @@ impl Exploration {
     /// The counterexample, with a line for each event. Empty if there is none.
     pub(super) fn trace(&self) -> String {
         let Some(counterexample) = &self.counterexample else { return String::new() };
-        let mut text = format!("  {}, after {} events:\n", counterexample.text, counterexample.steps.len());
+        let mut text =
+            format!("  {}, after {} events:\n", counterexample.text, counterexample.steps.len());
         for (number, step) in counterexample.steps.iter().enumerate() {
             text.push_str(&format!("  {:>3}. {step}\n", number + 1));
         }

@@ -1,7 +1,8 @@
-//! For each safety rule of cluster forming, a scenario in which two groups form if a mutant disables that rule.
+//! For each safety rule of cluster forming, a scenario in which two groups form if a mutant
+//! disables that rule.
 //!
-//! Sets of hosts are bit masks. In the descriptions, a "list" is the inventory's list of hosts, and to "set a host
-//! aside" is to bootstrap the cluster without it.
+//! Sets of hosts are bit masks. In the descriptions, a "list" is the inventory's list of hosts, and
+//! to "set a host aside" is to bootstrap the cluster without it.
 
 use super::scenario::{BASE, Lists, Scenario, at, on_any_host};
 

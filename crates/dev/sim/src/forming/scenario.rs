@@ -1,4 +1,5 @@
-//! Forming scenarios: the number of hosts, their inventory lists and the faults. Sets of hosts are bit masks.
+//! Forming scenarios: the number of hosts, their inventory lists and the faults. Sets of hosts are
+//! bit masks.
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Scenario {
@@ -10,7 +11,8 @@ pub(super) struct Scenario {
     pub(super) expected: usize,
     /// The host lists that the inventory can return to each host.
     pub(super) lists: Lists,
-    /// A roster that its first host has already proposed in round 1, as (its hosts, the hosts that have agreed to it).
+    /// A roster that its first host has already proposed in round 1, as (its hosts, the hosts that
+    /// have agreed to it).
     pub(super) initial_roster: Option<(u8, u8)>,
     /// Hosts that have already formed a group. All others are new.
     pub(super) formed: u8,
@@ -247,7 +249,8 @@ pub(super) const SAFE: &[Scenario] = &[
     },
 ];
 
-/// Cases in which no rule prevents two groups. They are why `bootstrap_expect` must exceed half of the fleet.
+/// Cases in which no rule prevents two groups. They are why `bootstrap_expect` must exceed half of
+/// the fleet.
 pub(super) const LIMITS: &[Scenario] = &[
     Scenario {
         name: "limit-halves",

@@ -53,7 +53,13 @@ impl Search {
     pub(super) fn new(scenario: Scenario) -> Self {
         let table = Table::new(scenario);
         let lists = (0..scenario.hosts).map(|host| (host, lists(&scenario, host))).collect();
-        Self { table, visited: HashSet::new(), parents: Vec::new(), liveness_checked: HashSet::new(), lists }
+        Self {
+            table,
+            visited: HashSet::new(),
+            parents: Vec::new(),
+            liveness_checked: HashSet::new(),
+            lists,
+        }
     }
 
     pub(super) fn initial_state(&mut self) -> State {
@@ -74,7 +80,8 @@ impl Search {
             self.saturate(&mut state, host);
         }
         for host in super::node::hosts_of(scenario.dead) {
-            let termination = Action { host: to_u8(host), input: Input::Terminated, crash_point: 0 };
+            let termination =
+                Action { host: to_u8(host), input: Input::Terminated, crash_point: 0 };
             state = self.successor(&state, termination).unwrap_or(state);
         }
         state
@@ -135,7 +142,9 @@ impl Search {
 
     pub(super) fn exceeds_rounds(&self, state: &State) -> bool {
         let rounds = self.table.scenario.max_rounds;
-        state.nodes[..self.table.scenario.hosts].iter().any(|id| rounds < self.table.summary(*id).round)
+        state.nodes[..self.table.scenario.hosts]
+            .iter()
+            .any(|id| rounds < self.table.summary(*id).round)
     }
 
     /// Checks safety (at most one group exists) and liveness (a group can still form).
@@ -145,13 +154,17 @@ impl Search {
         let mut group: Option<u32> = None;
         for id in &state.nodes[..hosts] {
             let summary = self.table.summary(*id);
-            let is_other_group = summary.group.is_some() && group.is_some() && summary.group != group;
+            let is_other_group =
+                summary.group.is_some() && group.is_some() && summary.group != group;
             if summary.is_in_two_groups || is_other_group {
                 return Some("two groups".to_owned());
             }
             group = group.or(summary.group);
         }
-        if scenario.is_mutant || scenario.expects_split || !self.liveness_checked.insert(state.nodes) {
+        if scenario.is_mutant
+            || scenario.expects_split
+            || !self.liveness_checked.insert(state.nodes)
+        {
             return None;
         }
         liveness::check(&mut self.table, &state.nodes).err()
@@ -169,7 +182,10 @@ impl Search {
             }
             let arriving = state.messages.iter().filter(|message| {
                 self.table.receiver(**message) == host
-                    && self.table.joins(**message).is_none_or(|group| self.has_majority(state, group))
+                    && self
+                        .table
+                        .joins(**message)
+                        .is_none_or(|group| self.has_majority(state, group))
             });
             let mut inputs: Vec<Input> = arriving.map(|message| Input::Deliver(*message)).collect();
             inputs.push(Input::Timeout);
@@ -191,8 +207,11 @@ impl Search {
                 }
             }
             if state.budget.exclusions > 0 && scenario.exclusions.at & (1 << host) != 0 {
-                let exclusions = super::node::hosts_of(dead).map(Input::Exclude).collect::<Vec<_>>();
-                exclusions.into_iter().for_each(|input| self.add_actions(state, host, input, &mut actions));
+                let exclusions =
+                    super::node::hosts_of(dead).map(Input::Exclude).collect::<Vec<_>>();
+                exclusions
+                    .into_iter()
+                    .for_each(|input| self.add_actions(state, host, input, &mut actions));
             }
         }
         actions
@@ -201,21 +220,31 @@ impl Search {
     /// A group can admit a host only after a majority of its voters have initialised it.
     fn has_majority(&self, state: &State, group: u32) -> bool {
         let hosts = &state.nodes[..self.table.scenario.hosts];
-        let voted =
-            hosts.iter().flat_map(|id| &self.table.summary(*id).voter_groups).filter(|(id, _)| *id == group);
+        let voted = hosts
+            .iter()
+            .flat_map(|id| &self.table.summary(*id).voter_groups)
+            .filter(|(id, _)| *id == group);
         let mut initialised = 0;
         let mut voters = 0;
         voted.for_each(|(_, count)| (initialised, voters) = (initialised + 1, *count));
         voters < 2 * initialised
     }
 
-    /// Adds the input's actions if it changes the host. `saturate` has already applied the other inputs.
-    fn add_actions(&mut self, state: &State, host: HostIndex, input: Input, actions: &mut Vec<Action>) {
+    /// Adds the input's actions if it changes the host. `saturate` has already applied the other
+    /// inputs.
+    fn add_actions(
+        &mut self,
+        state: &State,
+        host: HostIndex,
+        input: Input,
+        actions: &mut Vec<Action>,
+    ) {
         let transitions = self.table.transitions(state.nodes[host], input);
         if is_self_loop(&transitions, state.nodes[host]) && input != Input::Started {
             return;
         }
-        let may_crash = state.budget.crashes > 0 && self.table.scenario.crashes.at & (1 << host) != 0;
+        let may_crash =
+            state.budget.crashes > 0 && self.table.scenario.crashes.at & (1 << host) != 0;
         let count = if may_crash { transitions.len() } else { transitions.len().min(1) };
         actions.extend((0..count).map(|crash_point| Action {
             host: to_u8(host),
@@ -226,14 +255,20 @@ impl Search {
 
     fn listings(&self, host: HostIndex, dead: u8) -> Vec<Input> {
         let lists = &self.lists[&host];
-        let inputs_with = |dead| lists.iter().map(move |listed| Input::Listed { listed: *listed, dead });
-        if dead == 0 { inputs_with(0).collect() } else { inputs_with(0).chain(inputs_with(dead)).collect() }
+        let inputs_with =
+            |dead| lists.iter().map(move |listed| Input::Listed { listed: *listed, dead });
+        if dead == 0 {
+            inputs_with(0).collect()
+        } else {
+            inputs_with(0).chain(inputs_with(dead)).collect()
+        }
     }
 
     fn dead(&self, state: &State) -> u8 {
         let is_absent = |host: usize| self.table.scenario.absent & (1 << host) != 0;
-        let is_dead =
-            |host: &usize| self.table.summary(state.nodes[*host]).is_terminated && !is_absent(*host);
+        let is_dead = |host: &usize| {
+            self.table.summary(state.nodes[*host]).is_terminated && !is_absent(*host)
+        };
         (0..self.table.scenario.hosts).filter(is_dead).fold(0, |bits, host| bits | (1 << host))
     }
 
@@ -262,8 +297,9 @@ impl Search {
         Some(successor)
     }
 
-    /// Applies every input that makes the host send messages without changing its state. The search need not branch on
-    /// such inputs, because a sent message stays available and disables no action.
+    /// Applies every input that makes the host send messages without changing its state. The search
+    /// need not branch on such inputs, because a sent message stays available and disables no
+    /// action.
     fn saturate(&mut self, state: &mut State, host: HostIndex) {
         let node = state.nodes[host];
         let mut inputs = vec![Input::Timeout];
@@ -272,8 +308,12 @@ impl Search {
             let transitions = self.table.transitions(node, input);
             self.send_if_self_loop(state, node, &transitions);
         }
-        let arriving: Vec<MessageId> =
-            state.messages.iter().copied().filter(|message| self.table.receiver(*message) == host).collect();
+        let arriving: Vec<MessageId> = state
+            .messages
+            .iter()
+            .copied()
+            .filter(|message| self.table.receiver(*message) == host)
+            .collect();
         for message in arriving {
             self.saturate_message(state, message);
         }
@@ -305,12 +345,13 @@ impl Search {
         let budget = state.budget;
         let node = state.nodes[changed];
         let table = &mut self.table;
-        state
-            .messages
-            .retain(|message| table.receiver(*message) != changed || !table.is_stale(node, *message));
+        state.messages.retain(|message| {
+            table.receiver(*message) != changed || !table.is_stale(node, *message)
+        });
         let is_done = |host: HostIndex| {
             let summary = table.summary(state.nodes[host]);
-            let may_lose_disk = budget.disk_losses > 0 && table.scenario.disk_losses.at & (1 << host) != 0;
+            let may_lose_disk =
+                budget.disk_losses > 0 && table.scenario.disk_losses.at & (1 << host) != 0;
             summary.is_terminated || (summary.is_member && !may_lose_disk)
         };
         let done: Vec<bool> = (0..table.scenario.hosts).map(is_done).collect();

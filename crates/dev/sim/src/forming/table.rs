@@ -1,4 +1,5 @@
-//! Interns host states and messages, and caches transitions so that the machine computes each only once.
+//! Interns host states and messages, and caches transitions so that the machine computes each only
+//! once.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -125,7 +126,8 @@ impl Table {
         self.joins[id as usize]
     }
 
-    /// The possible outcomes of an input: first without a crash, then with a crash after each effect.
+    /// The possible outcomes of an input: first without a crash, then with a crash after each
+    /// effect.
     pub(super) fn transitions(&mut self, id: NodeId, input: Input) -> Rc<[Transition]> {
         if let Some(cached) = self.transitions.get(&(id, input)) {
             return cached.clone();
@@ -142,7 +144,9 @@ impl Table {
         let mut transitions: Vec<Transition> = Vec::new();
         for outcome in outcomes {
             let transition = self.intern_outcome(outcome);
-            if !transitions.iter().any(|other| other.node == transition.node && other.sent == transition.sent)
+            if !transitions
+                .iter()
+                .any(|other| other.node == transition.node && other.sent == transition.sent)
             {
                 transitions.push(transition);
             }
@@ -152,7 +156,8 @@ impl Table {
         transitions
     }
 
-    /// Whether a message can no longer affect its receiver, because it concerns a roster that the host has left.
+    /// Whether a message can no longer affect its receiver, because it concerns a roster that the
+    /// host has left.
     pub(super) fn is_stale(&mut self, id: NodeId, message: MessageId) -> bool {
         if let Some(cached) = self.stale.get(&(id, message)) {
             return *cached;

@@ -60,7 +60,8 @@ pub(super) fn describe(search: &mut Search, path: &[Action]) -> Vec<Step> {
 }
 
 fn describe_input(node: &Node, input: Input, names: &mut Names) -> String {
-    let text = |bits: u8| hosts_of(bits).map(|host| name(host).to_string()).collect::<Vec<_>>().join(" ");
+    let text =
+        |bits: u8| hosts_of(bits).map(|host| name(host).to_string()).collect::<Vec<_>>().join(" ");
     match input {
         Input::Deliver(_) => String::new(),
         Input::Timeout => "times out".into(),
@@ -85,13 +86,17 @@ fn describe_message(message: &Message, names: &mut Names) -> String {
     match &message.body {
         Body::Request(request) => match &request.question {
             RequestBody::Group => format!("is asked by {from} for a group"),
-            RequestBody::Agree(roster) => format!("is asked by {from} to agree to {}", names.roster(roster)),
+            RequestBody::Agree(roster) => {
+                format!("is asked by {from} to agree to {}", names.roster(roster))
+            }
             RequestBody::Withdraw { cluster, .. } => {
                 format!("is asked by {from} to withdraw from {}", names.cluster(cluster))
             }
         },
         Body::Answer(answer) => match &answer.body {
-            ResponseBody::NoGroup { agreed: None, .. } => format!("learns that {from} has no group"),
+            ResponseBody::NoGroup { agreed: None, .. } => {
+                format!("learns that {from} has no group")
+            }
             ResponseBody::NoGroup { agreed: Some(_), .. } => {
                 format!("learns that {from} has no group but is bound")
             }
@@ -128,7 +133,9 @@ fn state_change(before: &Node, after: &Node, names: &mut Names) -> Option<String
     Some(match new {
         FormingState::Free => "is free again".into(),
         FormingState::Agreed(roster) => format!("agrees to {}", names.roster(roster)),
-        FormingState::Withdrawn(roster) => format!("withdraws from {}", names.cluster(&roster.cluster)),
+        FormingState::Withdrawn(roster) => {
+            format!("withdraws from {}", names.cluster(&roster.cluster))
+        }
         FormingState::Initialising(roster) => {
             format!("will start the group of {}", names.cluster(&roster.cluster))
         }
@@ -143,7 +150,8 @@ impl Names {
     }
 
     fn roster(&mut self, roster: &Roster) -> String {
-        let hosts: Vec<&str> = roster.members.iter().map(|entry| entry.identity.host.as_str()).collect();
+        let hosts: Vec<&str> =
+            roster.members.iter().map(|entry| entry.identity.host.as_str()).collect();
         format!("{} ({})", self.cluster(&roster.cluster), hosts.join(" "))
     }
 }

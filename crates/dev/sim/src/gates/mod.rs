@@ -1,4 +1,5 @@
-//! `--gates` adds gated policies, windows, alarms, operators and checks to the service and system simulations.
+//! `--gates` adds gated policies, windows, alarms, operators and checks to the service and system
+//! simulations.
 //!
 //! They use separate random streams, so a seed without `--gates` keeps its scenario.
 
@@ -36,8 +37,8 @@ pub(crate) struct Gates {
     record: Record,
 }
 
-/// The moment at which a leader plans. Windows and alarms are checked as of then, because a plan may be committed much
-/// later.
+/// The moment at which a leader plans. Windows and alarms are checked as of then, because a plan
+/// may be committed much later.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct PlanTime {
     pub(crate) term: u64,
@@ -82,7 +83,10 @@ pub(crate) const MIN_SEEDS: u64 = 500;
 /// The required coverage, in both simulations.
 pub(crate) const NAMES: Names = &[
     (Group::Gate, WAITS),
-    (Group::Gate, &["passed start", "passed wave", "passed done", "gated downtime", "gated rollback"]),
+    (
+        Group::Gate,
+        &["passed start", "passed wave", "passed done", "gated downtime", "gated rollback"],
+    ),
     (Group::Gate, &["approved", "overridden", "not allowed", "quarantined by a person"]),
     (Group::Gate, &["alarm halts", "alarm rolls back", "new host at a gate"]),
     (Group::Gate, &["plain rollback", "rollback to", "rollback from", "rollback with quarantine"]),

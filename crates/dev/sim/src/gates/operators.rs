@@ -3,7 +3,9 @@
 use model::{
     Policy, Release, ServiceName,
     advice::Remedy,
-    fleet::{Ban, Caller, Fleet, Mutation, Operator, PushOptions, Request, Revert, Rights, Service},
+    fleet::{
+        Ban, Caller, Fleet, Mutation, Operator, PushOptions, Request, Revert, Rights, Service,
+    },
     planner::{GateWait, Hold, HoldReason},
     policy::FREEZE,
 };
@@ -49,8 +51,8 @@ pub(crate) fn is_manual(reason: &str) -> bool {
     reason.ends_with(REASON)
 }
 
-/// The mutations that carry out a remedy. The three approvers never push, and "dan" and "eve" are never banned, so two
-/// approvals always count.
+/// The mutations that carry out a remedy. The three approvers never push, and "dan" and "eve" are
+/// never banned, so two approvals always count.
 pub(super) fn remedy_mutations(remedy: &Remedy) -> Vec<Mutation> {
     let request_as = |service: &ServiceName, name, request| Mutation::Request {
         service: service.clone(),
@@ -61,10 +63,16 @@ pub(super) fn remedy_mutations(remedy: &Remedy) -> Vec<Mutation> {
         Remedy::Contract(service) => vec![request_as(service, "ann", Request::Contract)],
         Remedy::Thaw => vec![Mutation::Thaw { by: operator("ann") }],
         Remedy::Approve(rollout, service) => ["cat", "dan", "eve"]
-            .map(|name| request_as(service, name, Request::Approve { rollout: *rollout, gate: None }))
+            .map(|name| {
+                request_as(service, name, Request::Approve { rollout: *rollout, gate: None })
+            })
             .into(),
         Remedy::OpenGate(gate, rollout, service) => {
-            vec![request_as(service, "ann", Request::OpenGate { rollout: *rollout, gate: gate.clone() })]
+            vec![request_as(
+                service,
+                "ann",
+                Request::OpenGate { rollout: *rollout, gate: gate.clone() },
+            )]
         }
         _ => Vec::new(),
     }
@@ -74,8 +82,8 @@ fn lacks_comparison(wait: &GateWait) -> bool {
     matches!(wait, GateWait::Unknown { reason, .. } if reason.contains("no unchanged host"))
 }
 
-/// The first remedy of each gate hold that needs an operator. An alarm that can be read is not overridden, because its
-/// hold must end by itself once the alarm is quiet.
+/// The first remedy of each gate hold that needs an operator. An alarm that can be read is not
+/// overridden, because its hold must end by itself once the alarm is quiet.
 fn remedies(holds: &[Hold]) -> Vec<Mutation> {
     let is_due = |hold: &&Hold| match &hold.why {
         HoldReason::Gate { wait } if lacks_comparison(wait) => hold.needs_person,
@@ -85,7 +93,9 @@ fn remedies(holds: &[Hold]) -> Vec<Mutation> {
         _ => false,
     };
     let due = holds.iter().filter(is_due);
-    due.filter_map(|hold| hold.ends_when().remedies().next().map(remedy_mutations)).flatten().collect()
+    due.filter_map(|hold| hold.ends_when().remedies().next().map(remedy_mutations))
+        .flatten()
+        .collect()
 }
 
 impl Action {
@@ -116,7 +126,8 @@ impl Action {
     /// The action's mutations in this state. `seed` chooses the service, the gate and the person.
     pub(crate) fn mutations(self, seed: u64, fleet: &Fleet, holds: &[Hold]) -> Vec<Mutation> {
         let mut rng = Rng::new(seed, 0);
-        let Some((name, service)) = fleet.services.iter().nth(rng.index(fleet.services.len())) else {
+        let Some((name, service)) = fleet.services.iter().nth(rng.index(fleet.services.len()))
+        else {
             return Vec::new();
         };
         let mut by = operator(["ann", "bob", "ci"][rng.index(3)]);
@@ -132,7 +143,10 @@ impl Action {
                 by.caller.take_if(|_| rng.one_in(5));
                 // A self-reported name must not count as a different approver.
                 by.name = seed.to_string();
-                rollout.map(|rollout| Request::Approve { rollout, gate: rng.one_in(3).then_some(gate) })
+                rollout.map(|rollout| Request::Approve {
+                    rollout,
+                    gate: rng.one_in(3).then_some(gate),
+                })
             }
             Self::Override => rollout.map(|rollout| Request::OpenGate { rollout, gate }),
             Self::Quarantine => release.map(|release| Request::Quarantine { release: release.id }),
@@ -165,11 +179,20 @@ impl Action {
             Self::DropGates => {
                 let is_operator = rng.one_in(2);
                 by.rights = Rights { is_operator, knows_gates: !is_operator };
-                let policy = Some(Policy { gates: Vec::new(), alarms: Vec::new(), ..service.policy.clone() });
-                release.filter(|_| service.policy.is_gated()).map(|release| push(release, policy, Vec::new()))
+                let policy = Some(Policy {
+                    gates: Vec::new(),
+                    alarms: Vec::new(),
+                    ..service.policy.clone()
+                });
+                release
+                    .filter(|_| service.policy.is_gated())
+                    .map(|release| push(release, policy, Vec::new()))
             }
         };
-        request.map(|request| Mutation::Request { service: name.clone(), by, request }).into_iter().collect()
+        request
+            .map(|request| Mutation::Request { service: name.clone(), by, request })
+            .into_iter()
+            .collect()
     }
 }
 
@@ -201,12 +224,16 @@ fn random_rollback(rng: &mut Rng, service: &Service, by: &mut Operator) -> Reque
         by.reason = format!("{}{}", Operator::LEGACY_ROLLBACK_PREFIX, release.id);
         return push(release, None, also);
     }
-    let [from, to] = [(); 2].map(|()| Some(random_release(rng, service).filter(|_| rng.one_in(3))?.id));
+    let [from, to] =
+        [(); 2].map(|()| Some(random_release(rng, service).filter(|_| rng.one_in(3))?.id));
     Request::Revert(Revert { also, from, to, quarantine: rng.one_in(5), ..Revert::default() })
 }
 
 fn random_gate(rng: &mut Rng, Service { policy, .. }: &Service) -> String {
-    let names =
-        policy.gates.iter().map(|it| it.name.as_str()).chain(policy.alarms.iter().map(|it| it.name.as_str()));
+    let names = policy
+        .gates
+        .iter()
+        .map(|it| it.name.as_str())
+        .chain(policy.alarms.iter().map(|it| it.name.as_str()));
     (*rng.pick(&names.chain([FREEZE]).collect::<Vec<_>>())).to_owned()
 }

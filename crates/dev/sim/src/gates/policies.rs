@@ -4,18 +4,26 @@ use std::time::Duration;
 
 use model::{
     Policy,
-    policy::{Alarm, AlarmAction, AlarmSource, CHANGED, Gate, GatePoint, HostOrder, UNCHANGED, Window},
+    policy::{
+        Alarm, AlarmAction, AlarmSource, CHANGED, Gate, GatePoint, HostOrder, UNCHANGED, Window,
+    },
 };
 
 use crate::Rng;
 
-/// Gives a policy random gates, alarms, percentages and a host order. All policies use the same gate names, so a new
-/// policy can redefine a gate during a rollout.
+/// Gives a policy random gates, alarms, percentages and a host order. All policies use the same
+/// gate names, so a new policy can redefine a gate during a rollout.
 pub(crate) fn add_gates(rng: &mut Rng, policy: &mut Policy) {
-    policy.gates =
-        ["first", "second", "third"].iter().take(rng.index(4)).map(|name| random_gate(rng, name)).collect();
-    policy.alarms =
-        ["errors", "latency"].iter().take(rng.index(3)).map(|name| random_alarm(rng, name)).collect();
+    policy.gates = ["first", "second", "third"]
+        .iter()
+        .take(rng.index(4))
+        .map(|name| random_gate(rng, name))
+        .collect();
+    policy.alarms = ["errors", "latency"]
+        .iter()
+        .take(rng.index(3))
+        .map(|name| random_alarm(rng, name))
+        .collect();
     let mut percent = || rng.one_in(3).then(|| *rng.pick(&[1, 25, 34, 50, 67, 100]));
     policy.max_unavailable_percent = percent();
     policy.wave_percent = percent();
@@ -46,8 +54,8 @@ fn random_alarm(rng: &mut Rng, name: &str) -> Alarm {
     }
 }
 
-/// A seed that determines how a window or an alarm behaves. It is stored in place of the window's opening hours or the
-/// alarm's URL, neither of which the model parses.
+/// A seed that determines how a window or an alarm behaves. It is stored in place of the window's
+/// opening hours or the alarm's URL, neither of which the model parses.
 fn source_seed(rng: &mut Rng) -> String {
     rng.below(1 << 32).to_string()
 }

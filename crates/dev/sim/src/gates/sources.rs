@@ -48,7 +48,8 @@ pub(super) fn window_at(window: &Window, at: SimTime) -> WindowReading {
     if rng.one_in(15) {
         return WindowReading::Unreadable { reason: "unknown zone".into() };
     }
-    // Every window is open at each multiple of this period, so several gates at one point can always be passed.
+    // Every window is open at each multiple of this period, so several gates at one point can
+    // always be passed.
     const COMMON_PERIOD: u64 = 120_000;
     let period = COMMON_PERIOD / rng.pick(&[1, 3, 6, 12]);
     let open = rng.between(2000, period * 3 / 4);
@@ -56,7 +57,10 @@ pub(super) fn window_at(window: &Window, at: SimTime) -> WindowReading {
     if phase < open {
         WindowReading::Open { closes_in: Some(Duration::from_millis(open - phase)) }
     } else {
-        WindowReading::Closed { opens_in: Duration::from_millis(period - phase), opens_at: "later".into() }
+        WindowReading::Closed {
+            opens_in: Duration::from_millis(period - phase),
+            opens_at: "later".into(),
+        }
     }
 }
 
@@ -79,7 +83,8 @@ fn alarm_at(query: &AlarmQuery, at: SimTime) -> (AlarmReading, u64) {
 }
 
 impl Sources {
-    /// Reads windows and alarms before a plan, as the leader's agent does. Returns when the next call or answer is due.
+    /// Reads windows and alarms before a plan, as the leader's agent does. Returns when the next
+    /// call or answer is due.
     pub(crate) fn poll(
         &mut self,
         fleet: &Fleet,
@@ -90,8 +95,9 @@ impl Sources {
         for window in wanted_windows(fleet) {
             sightings.record_window(window, window_at(window, at), clock.read(at));
         }
-        self.calls
-            .retain(|call| call.term != term || !call.is_delivered || at < call.sent_at + POLL_INTERVAL);
+        self.calls.retain(|call| {
+            call.term != term || !call.is_delivered || at < call.sent_at + POLL_INTERVAL
+        });
         for query in wanted_alarms(fleet) {
             if !self.calls.iter().any(|call| call.term == term && call.query == query) {
                 let (reading, latency) =
@@ -106,8 +112,10 @@ impl Sources {
                 });
             }
         }
-        for call in
-            self.calls.iter_mut().filter(|it| it.term == term && !it.is_delivered && it.answered_at <= at)
+        for call in self
+            .calls
+            .iter_mut()
+            .filter(|it| it.term == term && !it.is_delivered && it.answered_at <= at)
         {
             sightings.record_alarm(
                 &call.query,
@@ -121,7 +129,11 @@ impl Sources {
         }
         let leader_calls = self.calls.iter().filter(|call| call.term == term);
         leader_calls
-            .map(|call| if call.is_delivered { call.sent_at + POLL_INTERVAL } else { call.answered_at })
+            .map(
+                |call| {
+                    if call.is_delivered { call.sent_at + POLL_INTERVAL } else { call.answered_at }
+                },
+            )
             .min()
     }
 

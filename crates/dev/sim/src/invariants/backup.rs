@@ -1,5 +1,5 @@
-//! No migration or contract starts without its backup. A failed backup (a veto) halts the rollout and quarantines
-//! nothing.
+//! No migration or contract starts without its backup. A failed backup (a veto) halts the rollout
+//! and quarantines nothing.
 
 use std::collections::BTreeMap;
 
@@ -29,8 +29,14 @@ impl Backups {
         task: Task,
     ) -> Verdict {
         let has_backup = self.0.remove(&instance).as_ref() == Some(&release.id);
-        if !has_backup && !task.is_backup() && world.scenario.backs_up(instance.host, instance.service) {
-            return Err(("backup", format!("{instance} starts {task} of {} without a backup", release.id)));
+        if !has_backup
+            && !task.is_backup()
+            && world.scenario.backs_up(instance.host, instance.service)
+        {
+            return Err((
+                "backup",
+                format!("{instance} starts {task} of {} without a backup", release.id),
+            ));
         }
         Ok(())
     }
@@ -48,7 +54,10 @@ pub(crate) fn on_entry(world: &World, applied: &AppliedEntry<'_>) -> Verdict {
         if let Some(lock) = applied.new_lock(name).filter(|lock| !backs_up(&lock.host, name))
             && service.migrations.get(&lock.release.id).is_none_or(|it| it.per == MigratePer::Fleet)
             && sharing.any(|name| {
-                applied.after.hosts_declaring(name).any(|(_, host_service)| host_service.declaration.backs_up)
+                applied
+                    .after
+                    .hosts_declaring(name)
+                    .any(|(_, host_service)| host_service.declaration.backs_up)
             })
         {
             return Err((
@@ -62,7 +71,10 @@ pub(crate) fn on_entry(world: &World, applied: &AppliedEntry<'_>) -> Verdict {
         };
         let succeeded = matches!(
             applied.mutation,
-            Mutation::Report { report: Report::MigrationEnded { end: MigrationEnd::Succeeded, .. }, .. }
+            Mutation::Report {
+                report: Report::MigrationEnded { end: MigrationEnd::Succeeded, .. },
+                ..
+            }
         );
         if succeeded || service.migration_lock.as_ref() == Some(lock) {
             continue;
@@ -71,7 +83,9 @@ pub(crate) fn on_entry(world: &World, applied: &AppliedEntry<'_>) -> Verdict {
             return Err(("P6", format!("a failed backup quarantines {}", lock.release.id)));
         }
         let continues = service.active().is_some_and(|it| {
-            it.phase == RolloutPhase::Migrating && !it.is_undo() && it.target.as_ref() == Some(&lock.release)
+            it.phase == RolloutPhase::Migrating
+                && !it.is_undo()
+                && it.target.as_ref() == Some(&lock.release)
         });
         if continues && lock.task == Task::BackupForMigrate {
             return Err(("backup", format!("the rollout of {name} continues after a veto")));

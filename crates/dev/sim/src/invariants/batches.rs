@@ -1,6 +1,7 @@
-//! Checks that an update or rollback takes at most `instances_at_once` instances of a host out of service, and ends
-//! with all instances on one release. A rollback starts no further batch while an instance that it has restored is
-//! down. `p04_order` checks the order of the steps for each instance.
+//! Checks that an update or rollback takes at most `instances_at_once` instances of a host out of
+//! service, and ends with all instances on one release. A rollback starts no further batch while an
+//! instance that it has restored is down. `p04_order` checks the order of the steps for each
+//! instance.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,8 +24,9 @@ const EXIT_NOTICE_MS: u64 = 1_000;
 pub(crate) struct Batches {
     /// The instances that a change took out of service, until they are back.
     out: BTreeMap<Instance, Fence>,
-    /// Hosts to which the limit does not apply, because all their instances are down or must stop. The exemption ends
-    /// with the change. Without a change, it ends when an instance serves again.
+    /// Hosts to which the limit does not apply, because all their instances are down or must stop.
+    /// The exemption ends with the change. Without a change, it ends when an instance serves
+    /// again.
     exempt: BTreeSet<(HostIndex, ServiceIndex)>,
     /// The instances without a process, and since when.
     down: BTreeMap<Instance, SimTime>,
@@ -40,7 +42,8 @@ impl Batches {
         }
         let change = world.ledger(instance).change.as_ref();
         let stops_all = change.is_some_and(|it| it.park || it.goal.is_none() || it.from.is_none());
-        let all_down = world.instances(instance).all(|sibling| world.keeper(sibling).process().is_none());
+        let all_down =
+            world.instances(instance).all(|sibling| world.keeper(sibling).process().is_none());
         if stops_all || all_down {
             self.exempt.insert((instance.host, instance.service));
         } else if change.is_none()
@@ -55,13 +58,16 @@ impl Batches {
         }
     }
 
-    /// Called when the balancer reports an instance in service. A joining instance counts as back even if the report is
-    /// stale and predates its drain. The user guide documents this limitation.
+    /// Called when the balancer reports an instance in service. A joining instance counts as back
+    /// even if the report is stale and predates its drain. The user guide documents this
+    /// limitation.
     pub(crate) fn on_reported_in_service(&mut self, world: &World, instance: Instance) {
         let Some(change) = &world.ledger(instance).change else { return };
-        let rejoins = world.keeper(instance).process().is_some_and(|process| process.fence != change.fence);
+        let rejoins =
+            world.keeper(instance).process().is_some_and(|process| process.fence != change.fence);
         let predates_drain = world.at
-            < world.target(instance).deregistered_at + world.balancers[instance.service].staleness_ms;
+            < world.target(instance).deregistered_at
+                + world.balancers[instance.service].staleness_ms;
         if change.phase.step() == Some(Step::Joining)
             && self.out.contains_key(&instance)
             && (rejoins || world.exempts(Exception::StaleBalancer, predates_drain))
@@ -93,9 +99,10 @@ impl Batches {
             }
         }
         match dead.filter(|_| starts_batch) {
-            Some(sibling) => {
-                Err(("batches", format!("the rollback takes another batch while {sibling} is down")))
-            }
+            Some(sibling) => Err((
+                "batches",
+                format!("the rollback takes another batch while {sibling} is down"),
+            )),
             None => Ok(()),
         }
     }
@@ -104,14 +111,19 @@ impl Batches {
     pub(crate) fn check_disruption(&mut self, world: &World, instance: Instance) -> Verdict {
         self.update(world, instance);
         let limit = world.scenario.service(instance.service).instances_at_once;
-        let (Some(limit), Some(change)) = (limit, &world.ledger(instance).change) else { return Ok(()) };
-        if self.exempt.contains(&(instance.host, instance.service)) || !world.is_instance_in_service(instance)
+        let (Some(limit), Some(change)) = (limit, &world.ledger(instance).change) else {
+            return Ok(());
+        };
+        if self.exempt.contains(&(instance.host, instance.service))
+            || !world.is_instance_in_service(instance)
         {
             return Ok(());
         }
         self.out.insert(instance, change.fence);
-        let out =
-            world.instances(instance).filter(|sibling| self.out.get(sibling) == Some(&change.fence)).count();
+        let out = world
+            .instances(instance)
+            .filter(|sibling| self.out.get(sibling) == Some(&change.fence))
+            .count();
         if out > limit as usize {
             return Err((
                 "batches",

@@ -1,13 +1,14 @@
-//! Hosts stop for a downtime only if the push or the policy asks for it. No process runs during the downtime's
-//! migration. If the release has no `[schema]`, older releases may run afterwards only at an operator's request.
+//! Hosts stop for a downtime only if the push or the policy asks for it. No process runs during the
+//! downtime's migration. If the release has no `[schema]`, older releases may run afterwards only
+//! at an operator's request.
 
 use std::collections::BTreeMap;
 
 use model::{
     Fence, ReleaseId, RolloutId,
     fleet::{
-        Availability, Change, HostService, MigrationState, Mutation, Outcome, PhaseKind, Purpose, Reply,
-        Request, RolloutKind, RolloutPhase, Service, Task,
+        Availability, Change, HostService, MigrationState, Mutation, Outcome, PhaseKind, Purpose,
+        Reply, Request, RolloutKind, RolloutPhase, Service, Task,
     },
     policy::MigratePer,
 };
@@ -20,7 +21,8 @@ use crate::{
 
 #[derive(Default)]
 pub(crate) struct Downtime {
-    /// The pushes that need a downtime. The value is true if the push had `--downtime`, and false if a policy asked.
+    /// The pushes that need a downtime. The value is true if the push had `--downtime`, and false
+    /// if a policy asked.
     requested: BTreeMap<RolloutId, bool>,
     /// The services that must be down while a migration has the lock.
     down: BTreeMap<ServiceIndex, RequiredDowntime>,
@@ -35,7 +37,8 @@ struct RequiredDowntime {
     has_started: bool,
 }
 
-/// Whether the change stops a host for a downtime. Such a grant is exempt from promise P1 (capacity).
+/// Whether the change stops a host for a downtime. Such a grant is exempt from promise P1
+/// (capacity).
 pub(super) fn is_stop(service: &Service, change: &Change) -> bool {
     change.purpose == Purpose::Converge
         && change.to.is_none()
@@ -65,8 +68,10 @@ impl Downtime {
     /// A retry repeats a failed push with its options.
     pub(crate) fn inherit_on_retry(&mut self, applied: &AppliedEntry<'_>) {
         let Some(Request::RetryMigration { release }) = applied.request() else { return };
-        let rollouts = applied.before.services.values().flat_map(|service| service.rollouts.values());
-        let pushes = rollouts.filter(|it| it.target.as_ref().is_some_and(|target| target.id == *release));
+        let rollouts =
+            applied.before.services.values().flat_map(|service| service.rollouts.values());
+        let pushes =
+            rollouts.filter(|it| it.target.as_ref().is_some_and(|target| target.id == *release));
         if let Some(has_flag) = pushes.filter_map(|it| self.requested.get(&it.id).copied()).max() {
             self.requested.insert(RolloutId(applied.after.revision.0), has_flag);
         }
@@ -95,18 +100,24 @@ impl Downtime {
                 .values()
                 .any(|it| it.migration_lock.as_ref().is_some_and(|lock| lock.fence == down.fence))
         });
-        let lock =
-            services.keys().find_map(|name| applied.new_lock(name)).filter(|lock| lock.task == Task::Migrate);
+        let lock = services
+            .keys()
+            .find_map(|name| applied.new_lock(name))
+            .filter(|lock| lock.task == Task::Migrate);
         for (number, name) in world.services.iter().enumerate() {
             let Some(service) = services.get(name) else { continue };
-            let Some((active, target)) = service.active().and_then(|it| Some((it, it.target.as_ref()?)))
+            let Some((active, target)) =
+                service.active().and_then(|it| Some((it, it.target.as_ref()?)))
             else {
                 continue;
             };
-            let requested =
-                self.requested.get(&active.id).copied().filter(|_| active.kind == RolloutKind::Push);
-            // A joint push stops nothing while it is queued. Until then, another service's policy does not bind this
-            // one.
+            let requested = self
+                .requested
+                .get(&active.id)
+                .copied()
+                .filter(|_| active.kind == RolloutKind::Push);
+            // A joint push stops nothing while it is queued. Until then, another service's policy
+            // does not bind this one.
             let is_queued = services.values().any(|other| other.next == Some(active.id));
             let must_be_down =
                 requested.is_some_and(|has_flag| has_flag || service.policy.downtime || !is_queued);
@@ -121,16 +132,23 @@ impl Downtime {
                     },
                 );
             }
-            let hosts = || applied.after.hosts_declaring(name).map(|(_, host_service)| host_service);
+            let hosts =
+                || applied.after.hosts_declaring(name).map(|(_, host_service)| host_service);
             if !hosts()
                 .filter_map(|host_service| applied.new_change(host_service))
                 .any(|change| is_stop(service, change))
             {
                 continue;
             }
-            let is_first =
-                applied.before.services.values().filter_map(Service::active).all(|it| !it.downtime.stopped);
-            if requested.is_none_or(|has_flag| is_first && !has_flag && has_migrated(service, &target.id)) {
+            let is_first = applied
+                .before
+                .services
+                .values()
+                .filter_map(Service::active)
+                .all(|it| !it.downtime.stopped);
+            if requested
+                .is_none_or(|has_flag| is_first && !has_flag && has_migrated(service, &target.id))
+            {
                 return Err(("P1", format!("{} stops {name} without need", active.id)));
             }
             let is_silent = |host_service: &HostService| {
@@ -141,7 +159,10 @@ impl Downtime {
             if is_first && hosts().any(is_silent) {
                 return Err((
                     "P1",
-                    format!("{} stops {name}, but a silent host will hold the migration", active.id),
+                    format!(
+                        "{} stops {name}, but a silent host will hold the migration",
+                        active.id
+                    ),
                 ));
             }
         }
@@ -157,7 +178,12 @@ impl Downtime {
         }
     }
 
-    pub(crate) fn check_running(&self, world: &World, instance: Instance, release: &ReleaseId) -> Verdict {
+    pub(crate) fn check_running(
+        &self,
+        world: &World,
+        instance: Instance,
+        release: &ReleaseId,
+    ) -> Verdict {
         if let Some(down) = self.down.get(&instance.service).filter(|down| down.has_started) {
             return Err((
                 "downtime",

@@ -1,5 +1,6 @@
-//! Checks that a rollout begins only as its caller intended. A request must have no effect if another rollout has begun
-//! since the caller read the state. An unchanged release pointer in a channel must not start a second rollout.
+//! Checks that a rollout begins only as its caller intended. A request must have no effect if
+//! another rollout has begun since the caller read the state. An unchanged release pointer in a
+//! channel must not start a second rollout.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +23,8 @@ impl Intent {
     pub(crate) fn on_entry(&mut self, applied: &AppliedEntry<'_>) -> Verdict {
         let AppliedEntry { before, after, mutation, .. } = applied;
         let events = after.events.iter().rev().take_while(|event| event.revision == after.revision);
-        let mut starts = events.filter(|event| matches!(event.kind, EventKind::RolloutBegan { .. }));
+        let mut starts =
+            events.filter(|event| matches!(event.kind, EventKind::RolloutBegan { .. }));
         let started_service = starts.find_map(|event| event.service.clone());
         if let Mutation::Request { service, by, request } = mutation
             && before.level >= LEVEL_3
@@ -37,7 +39,10 @@ impl Intent {
             {
                 return Err((
                     "P12",
-                    format!("{request:?} of {} acts on a rollout that its caller never saw", by.name),
+                    format!(
+                        "{request:?} of {} acts on a rollout that its caller never saw",
+                        by.name
+                    ),
                 ));
             }
             if let Request::Follow(pointer) = request

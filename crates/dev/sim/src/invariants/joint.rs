@@ -1,4 +1,5 @@
-//! A joint push is accepted for all its services or none, rolls them in order, and completes for all or none.
+//! A joint push is accepted for all its services or none, rolls them in order, and completes for
+//! all or none.
 
 use model::fleet::{Outcome, PartState, Purpose, Rollout, RolloutPhase};
 
@@ -11,14 +12,15 @@ pub(crate) fn on_entry(world: &World, applied: &AppliedEntry<'_>) -> Verdict {
     for (name, service) in &after.services {
         for rollout in service.rollouts.values().filter(|it| !it.joint.is_empty()) {
             let id = rollout.id;
-            // An entry can begin only one rollout of a service, so the undo waits for the next entry that is not a
-            // duplicate.
+            // An entry can begin only one rollout of a service, so the undo waits for the next
+            // entry that is not a duplicate.
             let is_deferred = || {
                 service.rollouts.keys().any(|new| new.0 == after.revision.0)
                     || before.services == after.services
             };
-            let mut grants =
-                after.hosts_declaring(name).filter_map(|(_, host_service)| applied.new_change(host_service));
+            let mut grants = after
+                .hosts_declaring(name)
+                .filter_map(|(_, host_service)| applied.new_change(host_service));
             let mut must_have_rolled = grants.any(|change| change.purpose == Purpose::Rollout(id));
             for other in &rollout.joint {
                 must_have_rolled &= other != name;
@@ -27,7 +29,8 @@ pub(crate) fn on_entry(world: &World, applied: &AppliedEntry<'_>) -> Verdict {
                     Some(it)
                         if must_have_rolled
                             && !has_rolled(it)
-                            && !world.exempts(Exception::UrgentOrder, is_urgent(world, rollout)) =>
+                            && !world
+                                .exempts(Exception::UrgentOrder, is_urgent(world, rollout)) =>
                     {
                         "comes first and has not finished"
                     }
@@ -41,7 +44,10 @@ pub(crate) fn on_entry(world: &World, applied: &AppliedEntry<'_>) -> Verdict {
                     }
                     _ => continue,
                 };
-                return Err(("joint", format!("{id} of {name} is {}, but {other} {problem}", rollout.phase)));
+                return Err((
+                    "joint",
+                    format!("{id} of {name} is {}, but {other} {problem}", rollout.phase),
+                ));
             }
         }
     }
@@ -50,7 +56,10 @@ pub(crate) fn on_entry(world: &World, applied: &AppliedEntry<'_>) -> Verdict {
 
 fn has_rolled(rollout: &Rollout) -> bool {
     rollout.phase == RolloutPhase::Rolling
-        && !rollout.parts.values().any(|part| matches!(part.state, PartState::Pending | PartState::Changing))
+        && !rollout
+            .parts
+            .values()
+            .any(|part| matches!(part.state, PartState::Pending | PartState::Changing))
 }
 
 fn has_completed(rollout: &Rollout) -> bool {

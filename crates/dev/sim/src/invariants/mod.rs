@@ -1,5 +1,5 @@
-//! Checks of the promises, one per file. They use the real state of the simulated world wherever it can differ from
-//! the machines' view, and never influence the run.
+//! Checks of the promises, one per file. They use the real state of the simulated world wherever it
+//! can differ from the machines' view, and never influence the run.
 
 mod backup;
 mod batches;
@@ -33,7 +33,9 @@ mod users;
 
 use model::{
     Fence, Release, ReleaseId, ServiceName,
-    fleet::{Change, Command, Fleet, HostService, MigrationLock, Mutation, Reply, Request, Rollout, Task},
+    fleet::{
+        Change, Command, Fleet, HostService, MigrationLock, Mutation, Reply, Request, Rollout, Task,
+    },
 };
 
 use crate::{
@@ -55,14 +57,19 @@ pub(crate) struct AppliedEntry<'a> {
 }
 
 impl AppliedEntry<'_> {
-    /// The request that this entry has carried out. A duplicate gets the same reply, but writes no event.
+    /// The request that this entry has carried out. A duplicate gets the same reply, but writes no
+    /// event.
     fn request(&self) -> Option<&Request> {
         let Mutation::Request { request, .. } = self.mutation else { return None };
-        self.after.events.back().is_some_and(|event| event.revision == self.after.revision).then_some(request)
+        self.after
+            .events
+            .back()
+            .is_some_and(|event| event.revision == self.after.revision)
+            .then_some(request)
     }
 
-    /// The release whose quarantine an operator has asked to lift: directly, or by retrying its failed migration or
-    /// marking it as succeeded.
+    /// The release whose quarantine an operator has asked to lift: directly, or by retrying its
+    /// failed migration or marking it as succeeded.
     fn unquarantined(&self) -> Option<&ReleaseId> {
         match self.request()? {
             Request::ReleaseQuarantine { release }
@@ -74,26 +81,28 @@ impl AppliedEntry<'_> {
         }
     }
 
-    /// Whether the entry records a database restore after which the rollback's target release cannot run.
+    /// Whether the entry records a database restore after which the rollback's target release
+    /// cannot run.
     fn invalidates_rollback(&self, world: &World, rollback: &Rollout) -> bool {
         let Some(to) = &rollback.target else { return false };
         match self.request() {
             Some(Request::SetSchema { generation, undo, .. }) if !world.scenario.has_advice => {
                 *generation < to.generation() || undo.contains(&to.id)
             }
-            Some(Request::SetSchema { .. } | Request::RecordRestore { .. }) => !world.storage.data.fits(to),
+            Some(Request::SetSchema { .. } | Request::RecordRestore { .. }) => {
+                !world.storage.data.fits(to)
+            }
             _ => false,
         }
     }
 
-    /// Whether an earlier entry has deferred the undo of a joint push. This entry may then start that undo, whatever
-    /// its own command is.
+    /// Whether an earlier entry has deferred the undo of a joint push. This entry may then start
+    /// that undo, whatever its own command is.
     fn follows_deferred_undo(&self) -> bool {
         let services = &self.before.services;
-        services
-            .values()
-            .filter_map(|service| service.active())
-            .any(|active| active.joint.iter().any(|other| services[other].active != Some(active.id)))
+        services.values().filter_map(|service| service.active()).any(|active| {
+            active.joint.iter().any(|other| services[other].active != Some(active.id))
+        })
     }
 
     /// The migration lock that this entry has granted.
@@ -167,7 +176,8 @@ impl Invariants {
         self.jobs.on_entry(world, applied)?;
         recorded::on_entry(applied)?;
         rollbacks::on_entry(applied, |rollback| {
-            world.exempts(Exception::RestoredRollback, applied.invalidates_rollback(world, rollback))
+            world
+                .exempts(Exception::RestoredRollback, applied.invalidates_rollback(world, rollback))
         })?;
         if world.scenario.database.is_some() {
             self.floor.on_entry(world, applied);
@@ -180,7 +190,12 @@ impl Invariants {
     }
 
     /// A host leaves or joins the balancer.
-    pub(crate) fn check_balancer_call(&mut self, world: &World, instance: Instance, join: bool) -> Verdict {
+    pub(crate) fn check_balancer_call(
+        &mut self,
+        world: &World,
+        instance: Instance,
+        join: bool,
+    ) -> Verdict {
         if join {
             return p04_order::check_join(world, instance);
         }
@@ -213,7 +228,12 @@ impl Invariants {
     }
 
     /// A keeper is about to start a process, on request or by itself.
-    pub(crate) fn check_spawn(&mut self, world: &World, instance: Instance, release: &ReleaseId) -> Verdict {
+    pub(crate) fn check_spawn(
+        &mut self,
+        world: &World,
+        instance: Instance,
+        release: &ReleaseId,
+    ) -> Verdict {
         if self.overrides.was_untracked(instance) {
             return Ok(());
         }
@@ -240,10 +260,17 @@ impl Invariants {
             .running_jobs()
             .filter(|job| world.scenario.sharing_database(instance.service).contains(&job.service))
         {
-            self.jobs.check_running(world, (&self.floor, &self.downtime), job, Some((task, fence)))?;
+            self.jobs.check_running(
+                world,
+                (&self.floor, &self.downtime),
+                job,
+                Some((task, fence)),
+            )?;
         }
-        let mut processes =
-            world.scenario.sharing_database(instance.service).flat_map(|service| world.processes(service));
+        let mut processes = world
+            .scenario
+            .sharing_database(instance.service)
+            .flat_map(|service| world.processes(service));
         processes.try_for_each(|(instance, release)| self.check_spawn(world, instance, release))
     }
 

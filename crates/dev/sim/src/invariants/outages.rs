@@ -1,4 +1,5 @@
-//! Tracks requested stops and downtimes, which allow exceptions to promises P1 (capacity) and P5 (locks).
+//! Tracks requested stops and downtimes, which allow exceptions to promises P1 (capacity) and P5
+//! (locks).
 //!
 //! Each exception applies to one service, and ends with the stop or rollout that caused it.
 
@@ -13,13 +14,14 @@ use super::{AppliedEntry, downtime::Downtime};
 
 #[derive(Default)]
 pub(crate) struct Outages {
-    /// The services that an operator has stopped. The value is the active rollout, if the stop may suspend it for a
-    /// database restore.
+    /// The services that an operator has stopped. The value is the active rollout, if the stop may
+    /// suspend it for a database restore.
     stops: BTreeMap<ServiceName, Option<RolloutId>>,
-    /// The rollouts that have asked for a downtime or inherited one. The value is whether the downtime had a migration
-    /// without `[schema]`.
+    /// The rollouts that have asked for a downtime or inherited one. The value is whether the
+    /// downtime had a migration without `[schema]`.
     downtimes: BTreeMap<(ServiceName, RolloutId), bool>,
-    /// Releases below this schema generation may no longer work, because of a migration, a contract or a restore.
+    /// Releases below this schema generation may no longer work, because of a migration, a
+    /// contract or a restore.
     floor: u32,
     /// The services on a restored database.
     restored: BTreeSet<ServiceName>,
@@ -42,7 +44,8 @@ impl Outages {
         self.downtimes.contains_key(&(rollout.service.clone(), rollout.id))
     }
 
-    /// Whether a person has stopped the service during this rollout, while its database could need a restore.
+    /// Whether a person has stopped the service during this rollout, while its database could need
+    /// a restore.
     pub(crate) fn is_suspended(&self, rollout: &Rollout) -> bool {
         let Some(Some(suspended)) = self.stops.get(&rollout.service) else { return false };
         // A partner's failure can undo a suspended joint push.
@@ -52,8 +55,10 @@ impl Outages {
 
     fn track_downtimes(&mut self, applied: &AppliedEntry<'_>, downtime: &Downtime) {
         for (name, service) in &applied.after.services {
-            // The newest push may already have ended, because a higher floor drops it from the queue.
-            let recent = [service.active, service.next, service.rollouts.keys().next_back().copied()];
+            // The newest push may already have ended, because a higher floor drops it from the
+            // queue.
+            let recent =
+                [service.active, service.next, service.rollouts.keys().next_back().copied()];
             for id in recent.into_iter().flatten().filter(|id| downtime.was_requested(*id)) {
                 self.downtimes.entry((name.clone(), id)).or_default();
             }
@@ -79,7 +84,9 @@ impl Outages {
                 Task::BackupForContract | Task::Contract => lock.release.generation(),
             });
             if lock.task == Task::Migrate && lock.release.generation() == 0 {
-                for active in with_partners(applied.after, name).filter_map(|(_, service)| service.active()) {
+                for active in
+                    with_partners(applied.after, name).filter_map(|(_, service)| service.active())
+                {
                     let entry = self.downtimes.entry((active.service.clone(), active.id));
                     entry.and_modify(|lacks_schema| *lacks_schema = true);
                 }
@@ -88,25 +95,35 @@ impl Outages {
     }
 
     fn track_requests(&mut self, applied: &AppliedEntry<'_>) {
-        let (Mutation::Request { service: name, .. }, Reply::Done) = (applied.mutation, applied.reply) else {
+        let (Mutation::Request { service: name, .. }, Reply::Done) =
+            (applied.mutation, applied.reply)
+        else {
             return;
         };
         let fleet = applied.before;
         match applied.request() {
             Some(Request::Stop) => {
-                let may_need_restore =
-                    with_partners(fleet, name).any(|(name, service)| self.may_need_restore(name, service));
+                let may_need_restore = with_partners(fleet, name)
+                    .any(|(name, service)| self.may_need_restore(name, service));
                 self.stops
                     .entry(name.clone())
                     .or_insert(fleet.services[name].active.filter(|_| may_need_restore));
             }
             Some(Request::SetSchema { .. } | Request::RecordRestore { .. }) => {
                 self.restored.extend(with_partners(fleet, name).map(|(name, _)| name.clone()));
-                let floors = applied.after.services.values().map(|service| service.database.floor.generation);
+                let floors = applied
+                    .after
+                    .services
+                    .values()
+                    .map(|service| service.database.floor.generation);
                 self.floor = floors.max().unwrap_or_default();
             }
-            Some(Request::ResolveMigration { release, verdict: model::fleet::Verdict::Succeeded }) => {
-                // The operator declares that a task has succeeded, possibly one that started before a restore.
+            Some(Request::ResolveMigration {
+                release,
+                verdict: model::fleet::Verdict::Succeeded,
+            }) => {
+                // The operator declares that a task has succeeded, possibly one that started before
+                // a restore.
                 let floor = &applied.after.services[name].database.floor;
                 if floor.raised_by.as_ref() == Some(release) {
                     self.floor = self.floor.max(floor.generation);
@@ -116,11 +133,13 @@ impl Outages {
         }
     }
 
-    /// Whether the database may not fit the release that the service runs, deploys or would roll back to.
+    /// Whether the database may not fit the release that the service runs, deploys or would roll
+    /// back to.
     fn may_need_restore(&self, name: &ServiceName, service: &Service) -> bool {
         let is_too_old = |release: &Release| release.generation() < self.floor;
         let is_too_new = |release: &Release| {
-            self.restored.contains(name) && (service.is_ahead(release) || service.will_migrate(release))
+            self.restored.contains(name)
+                && (service.is_ahead(release) || service.will_migrate(release))
         };
         service.last_completed().is_some_and(is_too_old)
             || service.active().is_some_and(|active| {

@@ -1,5 +1,5 @@
-//! Tracks operator overrides. After a slot is broken, the operator is responsible for its host until the fleet's
-//! record is accurate again.
+//! Tracks operator overrides. After a slot is broken, the operator is responsible for its host
+//! until the fleet's record is accurate again.
 
 use std::collections::BTreeSet;
 
@@ -47,26 +47,33 @@ impl Overrides {
     pub(crate) fn on_entry(&mut self, world: &World, applied: &AppliedEntry<'_>) {
         if world.services.iter().any(|name| applied.new_lock(name).is_some()) {
             self.untracked.extend(
-                self.hosts
-                    .iter()
-                    .filter(|(service, host)| !record_matches_ledger(world, applied, *service, *host)),
+                self.hosts.iter().filter(|(service, host)| {
+                    !record_matches_ledger(world, applied, *service, *host)
+                }),
             );
         }
         if let Some((service, host)) = broken_slot(applied)
-            && let (Some(service), Some(host)) = (world.service_number(service), world.host_number(host))
+            && let (Some(service), Some(host)) =
+                (world.service_number(service), world.host_number(host))
         {
             self.hosts.insert((service, host));
             self.broken.insert((service, host));
         }
         if let Some(release) = applied.unquarantined() {
             let was_quarantined = |name| {
-                applied.before.services.get(name).is_some_and(|it| it.quarantine.contains_key(release))
+                applied
+                    .before
+                    .services
+                    .get(name)
+                    .is_some_and(|it| it.quarantine.contains_key(release))
             };
-            let services = world.services.iter().enumerate().filter(|(_, name)| was_quarantined(*name));
+            let services =
+                world.services.iter().enumerate().filter(|(_, name)| was_quarantined(*name));
             self.unquarantined.extend(services.map(|(service, _)| (service, release.clone())));
         }
         if let Mutation::Report { service, host, .. } = applied.mutation
-            && let (Some(service), Some(host)) = (world.service_number(service), world.host_number(host))
+            && let (Some(service), Some(host)) =
+                (world.service_number(service), world.host_number(host))
             && self.contains(service, host)
             && record_matches_ledger(world, applied, service, host)
         {
@@ -79,9 +86,10 @@ impl Overrides {
 fn broken_slot<'a>(applied: &'a AppliedEntry<'_>) -> Option<(&'a ServiceName, &'a HostId)> {
     let Mutation::Request { service, request, .. } = applied.mutation else { return None };
     match (request, applied.reply) {
-        (Request::BreakSlot { host } | Request::BreakGrant { lock: Lock::SlotOf(host), .. }, Reply::Done) => {
-            Some((service, host))
-        }
+        (
+            Request::BreakSlot { host } | Request::BreakGrant { lock: Lock::SlotOf(host), .. },
+            Reply::Done,
+        ) => Some((service, host)),
         _ => None,
     }
 }
@@ -98,6 +106,7 @@ fn record_matches_ledger(
     let ledger = &world.hosts[host].disks[service].ledger;
     recorded.is_some_and(|recorded| {
         let fence = recorded.change.as_ref().map(|change| change.fence);
-        fence == ledger.change.as_ref().map(|change| change.fence) && recorded.current == ledger.serving
+        fence == ledger.change.as_ref().map(|change| change.fence)
+            && recorded.current == ledger.serving
     })
 }

@@ -1,8 +1,10 @@
-//! P1 capacity: deployinator never takes a host out if more than `max_unavailable` hosts would then be out.
+//! P1 capacity: deployinator never takes a host out if more than `max_unavailable` hosts would then
+//! be out.
 //!
-//! The fleet's records are checked at every grant and every permission to begin. The real state is checked whenever a
-//! serving host is disrupted, counting only the hosts that deployinator took out. The limit does not apply to `stop`,
-//! during which no host may start, or to the grants that stop hosts for a downtime.
+//! The fleet's records are checked at every grant and every permission to begin. The real state is
+//! checked whenever a serving host is disrupted, counting only the hosts that deployinator took
+//! out. The limit does not apply to `stop`, during which no host may start, or to the grants that
+//! stop hosts for a downtime.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +14,8 @@ use model::{
 };
 
 use super::{
-    AppliedEntry, Verdict, downtime::is_stop, outages::Outages, overridden::Overrides, soaks::is_past_canary,
+    AppliedEntry, Verdict, downtime::is_stop, outages::Outages, overridden::Overrides,
+    soaks::is_past_canary,
 };
 use crate::{
     HostIndex, ServiceIndex,
@@ -23,14 +26,16 @@ use crate::{
 pub(crate) struct Capacity {
     /// For each service, the hosts that an unfinished change has taken out.
     taken_out: Vec<BTreeMap<HostIndex, Fence>>,
-    /// For each service, the largest `max_unavailable` that has applied since a host was taken out.
+    /// For each service, the largest `max_unavailable` that has applied since a host was taken
+    /// out.
     budget: Vec<u32>,
-    /// Hosts that were recorded as out when they were allowed to begin. They need no budget, even if they recover.
+    /// Hosts that were recorded as out when they were allowed to begin. They need no budget, even
+    /// if they recover.
     known_out: BTreeSet<(ServiceIndex, HostIndex)>,
     /// Changes that were under way while their service was stopped.
     stopped: BTreeSet<(ServiceIndex, Fence)>,
-    /// Changes that were under way while their host was excluded. Their slots may have gone to others, and `include`
-    /// cannot undo that.
+    /// Changes that were under way while their host was excluded. Their slots may have gone to
+    /// others, and `include` cannot undo that.
     excluded: BTreeSet<(ServiceIndex, HostIndex, Fence)>,
     /// Changes that do not count toward the limit, because of `after_canary = "together"`.
     unbudgeted: BTreeSet<(ServiceIndex, HostIndex, Fence)>,
@@ -70,9 +75,11 @@ impl Capacity {
                     .hosts_declaring(name)
                     .filter_map(|(_, host_service)| host_service.change.as_ref());
                 let begun = changes.filter(|change| change.phase != PhaseKind::Granted);
-                self.stopped
-                    .extend(begun.filter_map(|change| Some((world.service_number(name)?, change.fence))));
-                check_stopped(world, outages, applied.after, name, service).map_err(|text| ("P1", text))?;
+                self.stopped.extend(
+                    begun.filter_map(|change| Some((world.service_number(name)?, change.fence))),
+                );
+                check_stopped(world, outages, applied.after, name, service)
+                    .map_err(|text| ("P1", text))?;
                 continue;
             }
             let has_downtime = service.active().is_some_and(|active| outages.has_downtime(active));
@@ -81,19 +88,23 @@ impl Capacity {
                 .hosts_declaring(name)
                 .filter_map(|(_, host_service)| applied.new_change(host_service));
             let stops = granted.filter(|change| has_downtime && is_stop(service, change));
-            self.stopped.extend(stops.filter_map(|change| Some((world.service_number(name)?, change.fence))));
+            self.stopped.extend(
+                stops.filter_map(|change| Some((world.service_number(name)?, change.fence))),
+            );
             check_records(world, outages, applied.before, applied.after, name, service)
                 .map_err(|text| ("P1", text))?;
         }
         Ok(())
     }
 
-    /// Updates the limit to check against. A lowered limit applies only once the changes begun under the old limit have
-    /// ended, because a change may begin long before it disrupts anything.
+    /// Updates the limit to check against. A lowered limit applies only once the changes begun
+    /// under the old limit have ended, because a change may begin long before it disrupts
+    /// anything.
     fn update_budget(&mut self, fleet: &Fleet, name: &ServiceName, number: ServiceIndex) {
         let limit = limit(fleet, name);
-        let mut changes =
-            fleet.hosts_declaring(name).filter_map(|(_, host_service)| host_service.change.as_ref());
+        let mut changes = fleet
+            .hosts_declaring(name)
+            .filter_map(|(_, host_service)| host_service.change.as_ref());
         let has_begun = changes.any(|change| change.phase != PhaseKind::Granted);
         let is_idle = self.taken_out[number].is_empty() && !has_begun;
         self.budget[number] = if is_idle { limit } else { self.budget[number].max(limit) };
@@ -107,13 +118,19 @@ impl Capacity {
     ) -> Verdict {
         let name = &world.services[service];
         for (host, host_service) in applied.after.hosts_declaring(name) {
-            let Some(change) = applied.new_change(host_service).filter(|change| change.pace.together) else {
+            let Some(change) =
+                applied.new_change(host_service).filter(|change| change.pace.together)
+            else {
                 continue;
             };
             if change.order.replaces() || !is_past_canary(&applied.after.services[name], change) {
-                return Err(("P1", format!("{host} gets a grant without budget, but must take a slot")));
+                return Err((
+                    "P1",
+                    format!("{host} gets a grant without budget, but must take a slot"),
+                ));
             }
-            self.unbudgeted.extend(world.host_number(host).map(|host| (service, host, change.fence)));
+            self.unbudgeted
+                .extend(world.host_number(host).map(|host| (service, host, change.fence)));
         }
         Ok(())
     }
@@ -121,7 +138,8 @@ impl Capacity {
     fn record_excluded(&mut self, world: &World, fleet: &Fleet, service: ServiceIndex) {
         for (host, host_service) in fleet.hosts_declaring(&world.services[service]) {
             if host_service.excluded.is_some()
-                && let Some(change) = host_service.change.as_ref().filter(|it| it.phase != PhaseKind::Granted)
+                && let Some(change) =
+                    host_service.change.as_ref().filter(|it| it.phase != PhaseKind::Granted)
                 && let Some(host) = world.host_number(host)
             {
                 self.excluded.insert((service, host, change.fence));
@@ -133,13 +151,20 @@ impl Capacity {
     fn record_known_out(&mut self, world: &World, applied: &AppliedEntry<'_>, name: &ServiceName) {
         let Some(service) = world.service_number(name) else { return };
         for (host, host_service) in applied.after.hosts_declaring(name) {
-            let previous = applied.before.hosts.get(host).and_then(|record| record.services.get(name));
-            let (Some(host), Some(previous)) = (world.host_number(host), previous) else { continue };
-            let phase = |host_service: &HostService| host_service.change.as_ref().map(|change| change.phase);
+            let previous =
+                applied.before.hosts.get(host).and_then(|record| record.services.get(name));
+            let (Some(host), Some(previous)) = (world.host_number(host), previous) else {
+                continue;
+            };
+            let phase = |host_service: &HostService| {
+                host_service.change.as_ref().map(|change| change.phase)
+            };
             if phase(host_service) == phase(previous) {
                 continue;
             }
-            if phase(previous) == Some(PhaseKind::Granted) && previous.availability == Availability::Out {
+            if phase(previous) == Some(PhaseKind::Granted)
+                && previous.availability == Availability::Out
+            {
                 self.known_out.insert((service, host));
             } else if phase(host_service).is_none() {
                 self.known_out.remove(&(service, host));
@@ -164,7 +189,8 @@ impl Capacity {
         let change = |host: HostIndex| {
             world.hosts[host].disks[service].ledger.change.as_ref().map(|change| change.fence)
         };
-        self.taken_out[service].retain(|host, fence| change(*host) == Some(*fence) && counts(*host));
+        self.taken_out[service]
+            .retain(|host, fence| change(*host) == Some(*fence) && counts(*host));
         let Some(fence) = change(host) else { return Ok(()) };
         self.update_budget(&world.fleet, &world.services[service], service);
         if !counts(host)
@@ -174,8 +200,10 @@ impl Capacity {
         {
             return Ok(());
         }
-        // `p13_no_gap` checks that an overlap keeps the host in service. A host that stops first needs budget.
-        let overlaps = world.ledger(instance).change.as_ref().is_some_and(|change| !change.order.replaces());
+        // `p13_no_gap` checks that an overlap keeps the host in service. A host that stops first
+        // needs budget.
+        let overlaps =
+            world.ledger(instance).change.as_ref().is_some_and(|change| !change.order.replaces());
         if overlaps && self.unbudgeted.contains(&(service, host, fence)) {
             return Ok(());
         }
@@ -189,11 +217,13 @@ impl Capacity {
         {
             return Ok(());
         }
-        let others = self.taken_out[service].keys().filter(|other| !overrides.contains(service, **other));
+        let others =
+            self.taken_out[service].keys().filter(|other| !overrides.contains(service, **other));
         let out = 1 + u32::try_from(others.count()).unwrap_or(u32::MAX);
         let budget = self.budget[service];
         if out > budget {
-            let text = format!("with h{host}, changes have taken {out} hosts out; the limit is {budget}");
+            let text =
+                format!("with h{host}, changes have taken {out} hosts out; the limit is {budget}");
             return Err(("P1", text));
         }
         self.taken_out[service].insert(host, fence);
@@ -201,7 +231,8 @@ impl Capacity {
     }
 }
 
-/// Whether the host counts toward capacity. Like `is_out`, this restates the promise independently of `model`.
+/// Whether the host counts toward capacity. Like `is_out`, this restates the promise independently
+/// of `model`.
 fn is_counted(host_service: &HostService) -> bool {
     host_service.counted && host_service.excluded.is_none()
 }
@@ -210,8 +241,10 @@ fn is_counted(host_service: &HostService) -> bool {
 fn limit(fleet: &Fleet, name: &ServiceName) -> u32 {
     let policy = &fleet.services[name].policy;
     let Some(percent) = policy.max_unavailable_percent else { return policy.max_unavailable.get() };
-    let hosts: u32 =
-        fleet.hosts_declaring(name).map(|(_, host_service)| u32::from(is_counted(host_service))).sum();
+    let hosts: u32 = fleet
+        .hosts_declaring(name)
+        .map(|(_, host_service)| u32::from(is_counted(host_service)))
+        .sum();
     (hosts * percent / 100).max(1)
 }
 
@@ -227,10 +260,9 @@ fn check_stopped(
     service: &Service,
 ) -> Result<(), String> {
     let starts = |host_service: &HostService| {
-        host_service
-            .change
-            .as_ref()
-            .is_some_and(|change| change.phase == PhaseKind::Granted && change.purpose != Purpose::Park)
+        host_service.change.as_ref().is_some_and(|change| {
+            change.phase == PhaseKind::Granted && change.purpose != Purpose::Park
+        })
     };
     if service.migration_lock.as_ref().is_some_and(|lock| lock.fence.revision == fleet.revision) {
         return Err(format!("a program may start for {name}, which is stopped"));
@@ -267,18 +299,31 @@ fn check_records(
         if let Some(granted) = &host_service.change
             && change.map(|change| change.fence) != Some(granted.fence)
         {
-            // A takeover adds no slot, and takes no further host out. `p05_evidence` checks that the host was stuck.
+            // A takeover adds no slot, and takes no further host out. `p05_evidence` checks that
+            // the host was stuck.
             if change.is_none_or(|change| change.phase != PhaseKind::Stuck) {
                 check_budget(after, name, host_service, availability, host.as_str())?;
-                check_slots(world, outages, after, name, host_service, granted.purpose, host.as_str())?;
+                check_slots(
+                    world,
+                    outages,
+                    after,
+                    name,
+                    host_service,
+                    granted.purpose,
+                    host.as_str(),
+                )?;
             }
         }
-        let begun = host_service.change.as_ref().is_some_and(|change| change.phase == change.order.first());
+        let begun =
+            host_service.change.as_ref().is_some_and(|change| change.phase == change.order.first());
         if begun && change.is_some_and(|change| change.phase == PhaseKind::Granted) {
             check_budget(after, name, host_service, availability, host.as_str())?;
         }
         let has_no_release = host_service.current.is_none() && service.last_completed().is_none();
-        if previous.is_some_and(|previous| previous.counted) && !host_service.counted && !has_no_release {
+        if previous.is_some_and(|previous| previous.counted)
+            && !host_service.counted
+            && !has_no_release
+        {
             return Err(format!("{host} no longer counts"));
         }
     }
@@ -299,7 +344,9 @@ fn check_budget(
         .count();
     let limit = limit(fleet, name) as usize;
     if is_counted(host_service) && availability != Availability::Out && out > limit {
-        return Err(format!("{host} may begin, which leaves {out} hosts out; the limit is {limit}"));
+        return Err(format!(
+            "{host} may begin, which leaves {out} hosts out; the limit is {limit}"
+        ));
     }
     Ok(())
 }
@@ -315,16 +362,21 @@ fn check_slots(
 ) -> Result<(), String> {
     let service = &fleet.services[name];
     // After a downtime, hosts that are out anyway start together.
-    let mut recent =
-        service.active().into_iter().chain(service.rollouts.values().next_back().map(AsRef::as_ref));
-    let was_stopped = (host_service.availability == Availability::Out || host_service.current.is_none())
-        && recent.any(|it| (it.downtime.requested || it.downtime.stopped) && outages.has_downtime(it));
+    let mut recent = service
+        .active()
+        .into_iter()
+        .chain(service.rollouts.values().next_back().map(AsRef::as_ref));
+    let was_stopped = (host_service.availability == Availability::Out
+        || host_service.current.is_none())
+        && recent
+            .any(|it| (it.downtime.requested || it.downtime.stopped) && outages.has_downtime(it));
     let policy = &service.policy;
     let is_rollback = service.active().is_some_and(|active| {
         matches!(active.kind, RolloutKind::RollbackOf { .. } | RolloutKind::Rollback)
             && purpose == Purpose::Rollout(active.id)
     });
-    let limit = limit(fleet, name).max(if is_rollback { policy.rollback_parallel.get() } else { 0 });
+    let limit =
+        limit(fleet, name).max(if is_rollback { policy.rollback_parallel.get() } else { 0 });
     let used_slots = fleet
         .hosts_declaring(name)
         .filter(|(_, host_service)| is_counted(host_service) && host_service.change.is_some())

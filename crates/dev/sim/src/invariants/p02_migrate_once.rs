@@ -1,6 +1,6 @@
-//! P2 migrate once: migrations never overlap, and run once per release (or per host) unless an operator retries.
-//! A contract starts once for each schema generation. Both rules apply per database. A shared database is identified by
-//! the index of its first service.
+//! P2 migrate once: migrations never overlap, and run once per release (or per host) unless an
+//! operator retries. A contract starts once for each schema generation. Both rules apply per
+//! database. A shared database is identified by the index of its first service.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +25,8 @@ pub(crate) struct MigrateOnce {
     starts: BTreeMap<Key, u32>,
     /// The number of retries that an operator has allowed.
     allowed_retries: BTreeMap<(ServiceIndex, ReleaseId), u32>,
-    /// Migration locks that an operator broke. The operator is responsible for programs that run under them.
+    /// Migration locks that an operator broke. The operator is responsible for programs that run
+    /// under them.
     broken_locks: BTreeSet<(ServiceIndex, Fence)>,
     /// Migrations that have really succeeded.
     successes: BTreeSet<Key>,
@@ -41,28 +42,38 @@ pub(crate) struct MigrateOnce {
 impl MigrateOnce {
     pub(crate) fn on_entry(&mut self, world: &World, applied: &AppliedEntry<'_>) -> Verdict {
         let Mutation::Request { service, request, .. } = applied.mutation else { return Ok(()) };
-        let (Some(service), Reply::Done | Reply::Joined(_)) = (world.service_number(service), applied.reply)
+        let (Some(service), Reply::Done | Reply::Joined(_)) =
+            (world.service_number(service), applied.reply)
         else {
             return Ok(());
         };
         let database = world.scenario.sharing_database(service).start;
-        if let Some(Request::ResolveMigration { release, verdict: Resolution::Retry }) = applied.request() {
-            self.contract_retries
-                .push((world.release_spec(service, release).release().generation(), applied.after.revision));
+        if let Some(Request::ResolveMigration { release, verdict: Resolution::Retry }) =
+            applied.request()
+        {
+            self.contract_retries.push((
+                world.release_spec(service, release).release().generation(),
+                applied.after.revision,
+            ));
         }
         match request {
             Request::RecordRestore { .. } => {
-                self.contracts.retain(|generation, _| world.storage.data.contracted.contains(generation));
+                self.contracts
+                    .retain(|generation, _| world.storage.data.contracted.contains(generation));
             }
-            Request::SetSchema { generation, undo, keep_migrations } if applied.request().is_some() => {
-                let releases = world.scenario.service(service).releases.iter().map(ReleaseSpec::release);
+            Request::SetSchema { generation, undo, keep_migrations }
+                if applied.request().is_some() =>
+            {
+                let releases =
+                    world.scenario.service(service).releases.iter().map(ReleaseSpec::release);
                 for release in releases {
                     let is_later = *generation < release.generation();
                     if is_later {
                         self.contract_retries.push((release.generation(), applied.after.revision));
                     }
                     if is_later && !keep_migrations || undo.contains(&release.id) {
-                        *self.allowed_retries.entry((database, release.id.clone())).or_default() += 1;
+                        *self.allowed_retries.entry((database, release.id.clone())).or_default() +=
+                            1;
                         self.undone.insert(release.id);
                     }
                 }
@@ -70,7 +81,8 @@ impl MigrateOnce {
             Request::ResolveMigration { release, verdict: Resolution::Retry }
             | Request::ReleaseQuarantine { release }
             | Request::RetryMigration { release } => {
-                // Each of these requests allows a retry of a migration that is not known to have succeeded.
+                // Each of these requests allows a retry of a migration that is not known to have
+                // succeeded.
                 *self.allowed_retries.entry((database, release.clone())).or_default() += 1;
             }
             Request::ResolveMigration { release, verdict: Resolution::Succeeded } => {
@@ -108,10 +120,9 @@ impl MigrateOnce {
         task: Task,
     ) -> Verdict {
         let Instance { host, service, .. } = instance;
-        let mut instances = world
-            .scenario
-            .sharing_database(service)
-            .flat_map(|service| (0..world.hosts.len()).map(move |host| Instance::first(host, service)));
+        let mut instances = world.scenario.sharing_database(service).flat_map(|service| {
+            (0..world.hosts.len()).map(move |host| Instance::first(host, service))
+        });
         let other = instances.find(|other| {
             let run = world.keeper(*other).migration.as_ref().filter(|run| run.end.is_none());
             run.is_some_and(|run| !self.broken_locks.contains(&(other.service, run.fence)))
@@ -119,7 +130,10 @@ impl MigrateOnce {
         if let Some(other) = other.filter(|_| !self.broken_locks.contains(&(service, fence))) {
             return Err((
                 "P2",
-                format!("{instance} starts {task} of {}, and a program runs on {other}", release.id),
+                format!(
+                    "{instance} starts {task} of {}, and a program runs on {other}",
+                    release.id
+                ),
             ));
         }
         if task == Task::Contract
@@ -131,7 +145,10 @@ impl MigrateOnce {
             }) {
                 return Err((
                     "P2",
-                    format!("{instance} starts the contract of generation {} again", release.generation()),
+                    format!(
+                        "{instance} starts the contract of generation {} again",
+                        release.generation()
+                    ),
                 ));
             }
         }
@@ -142,7 +159,8 @@ impl MigrateOnce {
         let starts = self.starts.entry(key).or_default();
         *starts += 1;
         let database = world.scenario.sharing_database(service).start;
-        let retries = self.allowed_retries.get(&(database, release.id.clone())).copied().unwrap_or_default();
+        let retries =
+            self.allowed_retries.get(&(database, release.id.clone())).copied().unwrap_or_default();
         if *starts > 1 + retries {
             return Err((
                 "P2",
@@ -156,9 +174,15 @@ impl MigrateOnce {
     }
 
     /// A migration has really succeeded.
-    pub(crate) fn record_success(&mut self, world: &World, instance: Instance, release: &ReleaseId) {
+    pub(crate) fn record_success(
+        &mut self,
+        world: &World,
+        instance: Instance,
+        release: &ReleaseId,
+    ) {
         let database = world.scenario.sharing_database(instance.service).start;
-        self.successes.extend([None, Some(instance.host)].map(|host| (database, release.clone(), host)));
+        self.successes
+            .extend([None, Some(instance.host)].map(|host| (database, release.clone(), host)));
     }
 
     pub(crate) fn was_undone(&self, release: &ReleaseId) -> bool {

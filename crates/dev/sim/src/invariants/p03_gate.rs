@@ -1,5 +1,5 @@
-//! P3 gate: a host starts a release only if it needs no migration, or if its migration has really succeeded and is
-//! recorded as succeeded.
+//! P3 gate: a host starts a release only if it needs no migration, or if its migration has really
+//! succeeded and is recorded as succeeded.
 
 use model::Release;
 
@@ -18,8 +18,8 @@ pub(crate) fn check_start(
     }
     let record = world.fleet.services.get(&world.services[service]);
     let state = record.map(|record| record.migration(release, &world.hosts[host].name));
-    // If a restore has undone the migration, a host that already has the release may still restart it. The module
-    // `recorded` checks that no other host gets the release.
+    // If a restore has undone the migration, a host that already has the release may still restart
+    // it. The module `recorded` checks that no other host gets the release.
     if !migrations.was_undone(&release.id)
         && !state.as_ref().is_some_and(model::fleet::MigrationState::allows_start)
     {

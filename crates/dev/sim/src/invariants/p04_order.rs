@@ -1,5 +1,6 @@
-//! P4 order on the host: leave and drain before stopping, probe before joining, and soak before releasing the slot.
-//! A process is never stopped while the balancer sends it requests, or has any in flight.
+//! P4 order on the host: leave and drain before stopping, probe before joining, and soak before
+//! releasing the slot. A process is never stopped while the balancer sends it requests, or has any
+//! in flight.
 
 use model::{
     Fence,
@@ -25,9 +26,10 @@ pub(crate) fn check_stop(world: &World, instance: Instance) -> Verdict {
     match world.target_health(instance) {
         TargetHealth::Absent => Ok(()),
         TargetHealth::Draining if idle => Ok(()),
-        target_health => {
-            Err(("P4", format!("{instance} stops its process, and the balancer has it as {target_health:?}")))
-        }
+        target_health => Err((
+            "P4",
+            format!("{instance} stops its process, and the balancer has it as {target_health:?}"),
+        )),
     }
 }
 
@@ -43,13 +45,16 @@ pub(crate) fn check_join(world: &World, instance: Instance) -> Verdict {
         || process.is_some_and(|process| process.healthy_since.is_some());
     // If the process has exited by now, the agent saw it running earlier.
     if process.is_some() && !probed {
-        return Err(("P4", format!("{instance} joins the balancer before its process was ever healthy")));
+        return Err((
+            "P4",
+            format!("{instance} joins the balancer before its process was ever healthy"),
+        ));
     }
     Ok(())
 }
 
-/// A host has just stored the end of a change, which it may report much later. After a successful change, it must have
-/// been in service for the whole soak.
+/// A host has just stored the end of a change, which it may report much later. After a successful
+/// change, it must have been in service for the whole soak.
 pub(crate) fn check_change_end(
     world: &World,
     instance: Instance,
@@ -58,8 +63,7 @@ pub(crate) fn check_change_end(
     soaks: &Soaks,
 ) -> Verdict {
     let ledger = world.ledger(instance);
-    let changed =
-        |report: &Report| matches!(report, Report::Changed { fence: reported } if *reported == fence);
+    let changed = |report: &Report| matches!(report, Report::Changed { fence: reported } if *reported == fence);
     if !ledger.reports.iter().any(|unanswered| changed(&unanswered.report)) {
         return Ok(());
     }
@@ -74,16 +78,18 @@ pub(crate) fn check_change_end(
     let soak = ms(soaks.required(world, instance, fence, shortest, serving)) * 9 / 10;
     let balancer = &world.balancers[instance.service];
     let target = world.target(instance);
-    // Skip the check if the balancer's stale answer may predate the drain. The host cannot detect that.
-    let answer_time = world.at.saturating_sub(balancer.staleness_ms + 2 * world.scenario.noise.call);
+    // Skip the check if the balancer's stale answer may predate the drain. The host cannot detect
+    // that.
+    let answer_time =
+        world.at.saturating_sub(balancer.staleness_ms + 2 * world.scenario.noise.call);
     if balancer.staleness_ms > 0 && answer_time <= target.deregistered_at {
         return Ok(());
     }
     let in_service_since = target.first_in_service;
     let has_served =
         |soak| in_service_since.is_some_and(|in_service_since| in_service_since + soak <= world.at);
-    // The soak that a release defines reaches the host with its grant. Once an operator has broken the slot, only the
-    // policy's soak applies.
+    // The soak that a release defines reaches the host with its grant. Once an operator has broken
+    // the slot, only the policy's soak applies.
     let has_lost_slot = overrides.had_slot_broken(instance) && has_served(ms(shortest) * 9 / 10);
     if !has_served(soak) && !world.exempts(Exception::SoakAfterBrokenSlot, has_lost_slot) {
         let since = in_service_since.map_or_else(

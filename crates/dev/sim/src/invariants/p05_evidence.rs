@@ -1,9 +1,12 @@
-//! P5: locks never expire. A slot or the migration lock is freed only when its holder releases it, the cloud reports
-//! the holder as terminated, or an operator removes the holder or breaks the lock.
+//! P5: locks never expire. A slot or the migration lock is freed only when its holder releases it,
+//! the cloud reports the holder as terminated, or an operator removes the holder or breaks the
+//! lock.
 
 use model::{
     Fence, HostId,
-    fleet::{EventKind, Evidence, Fleet, Lock, MigrationLock, Mutation, PhaseKind, Report, Request, Step},
+    fleet::{
+        EventKind, Evidence, Fleet, Lock, MigrationLock, Mutation, PhaseKind, Report, Request, Step,
+    },
 };
 
 use super::{AppliedEntry, Verdict, outages::Outages};
@@ -40,10 +43,14 @@ pub(crate) fn on_entry(world: &World, outages: &Outages, applied: &AppliedEntry<
             {
                 continue;
             }
-            return Err(("P5", format!("{host} loses the slot of fence {} by {mutation:?}", change.fence)));
+            return Err((
+                "P5",
+                format!("{host} loses the slot of fence {} by {mutation:?}", change.fence),
+            ));
         }
         let Some(lock) = &service.migration_lock else { continue };
-        let lock_after = after.services.get(name).and_then(|service| service.migration_lock.as_ref());
+        let lock_after =
+            after.services.get(name).and_then(|service| service.migration_lock.as_ref());
         if lock_after != Some(lock) && !frees_migration(mutation, lock) {
             return Err(("P5", format!("{} loses the migration lock by {mutation:?}", lock.host)));
         }
@@ -51,7 +58,8 @@ pub(crate) fn on_entry(world: &World, outages: &Outages, applied: &AppliedEntry<
     Ok(())
 }
 
-/// Whether the host really got stuck under `fence`, and this entry gives it a new grant for a rollout.
+/// Whether the host really got stuck under `fence`, and this entry gives it a new grant for a
+/// rollout.
 fn is_taken_over(
     world: &World,
     applied: &AppliedEntry<'_>,
@@ -59,8 +67,12 @@ fn is_taken_over(
     name: &model::ServiceName,
     fence: Fence,
 ) -> bool {
-    let mut events =
-        applied.after.events.iter().rev().take_while(|event| event.revision == applied.after.revision);
+    let mut events = applied
+        .after
+        .events
+        .iter()
+        .rev()
+        .take_while(|event| event.revision == applied.after.revision);
     events.any(|event| {
         matches!(event.kind, EventKind::Granted { .. })
             && event.rollout.is_some()
@@ -92,7 +104,8 @@ fn parks_host(mutation: &Mutation, host: &HostId) -> bool {
 }
 
 fn stops_host(mutation: &Mutation, host: &HostId) -> bool {
-    let is_stop = |step: &Step| matches!(step, Step::StopHost { host: stopped, .. } if stopped == host);
+    let is_stop =
+        |step: &Step| matches!(step, Step::StopHost { host: stopped, .. } if stopped == host);
     matches!(mutation, Mutation::Plan { steps, .. } if steps.iter().any(is_stop))
 }
 
@@ -103,9 +116,10 @@ fn frees_slot(mutation: &Mutation, host: &HostId, slot_fence: Fence) -> bool {
         }
         Mutation::Depart { host: departed, .. } => departed == host,
         Mutation::Request { request: Request::BreakSlot { host: holder }, .. } => holder == host,
-        Mutation::Request { request: Request::BreakGrant { lock: Lock::SlotOf(holder), fence }, .. } => {
-            holder == host && *fence == slot_fence
-        }
+        Mutation::Request {
+            request: Request::BreakGrant { lock: Lock::SlotOf(holder), fence },
+            ..
+        } => holder == host && *fence == slot_fence,
         _ => false,
     }
 }
@@ -128,9 +142,9 @@ fn frees_migration(mutation: &Mutation, lock: &MigrationLock) -> bool {
         }
         Mutation::Depart { host, .. } => *host == lock.host,
         Mutation::Request { request: Request::BreakMigrationLock, .. } => true,
-        Mutation::Request { request: Request::BreakGrant { lock: Lock::Migration, fence }, .. } => {
-            *fence == lock.fence
-        }
+        Mutation::Request {
+            request: Request::BreakGrant { lock: Lock::Migration, fence }, ..
+        } => *fence == lock.fence,
         _ => false,
     }
 }

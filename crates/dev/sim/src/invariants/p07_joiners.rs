@@ -1,5 +1,5 @@
-//! P7 joiners: a new host gets the last completed release, or the release being rolled out once its canary wave has
-//! soaked. It never gets a failed or unproven release.
+//! P7 joiners: a new host gets the last completed release, or the release being rolled out once its
+//! canary wave has soaked. It never gets a failed or unproven release.
 
 use model::fleet::{Fleet, Outcome, PartState, Purpose, Rollout, RolloutPhase};
 
@@ -59,7 +59,12 @@ pub(crate) fn on_entry(world: &World, applied: &AppliedEntry<'_>) -> Verdict {
     Ok(())
 }
 
-fn check_no_early_joiner(world: &World, before: &Fleet, old: &Rollout, updated: &Rollout) -> Verdict {
+fn check_no_early_joiner(
+    world: &World,
+    before: &Fleet,
+    old: &Rollout,
+    updated: &Rollout,
+) -> Verdict {
     let name = &updated.service;
     // A host that was stopped for the downtime does not count as new.
     let is_stopped = |host| {
@@ -72,7 +77,8 @@ fn check_no_early_joiner(world: &World, before: &Fleet, old: &Rollout, updated: 
             })
     };
     let runs_nothing = |host| {
-        let mut processes = world.service_number(name).into_iter().flat_map(|number| world.processes(number));
+        let mut processes =
+            world.service_number(name).into_iter().flat_map(|number| world.processes(number));
         processes.all(|(instance, _)| Some(instance.host) != world.host_number(host))
     };
     // A stuck host serves nothing, and may hold the only slot.
@@ -86,8 +92,8 @@ fn check_no_early_joiner(world: &World, before: &Fleet, old: &Rollout, updated: 
             world.stuck_grants.contains(&(host, service, change.fence))
         })
     };
-    // Hosts that are present when staging begins take part, and later hosts wait for the canary. A rollback has no
-    // canary, because its target has already run.
+    // Hosts that are present when staging begins take part, and later hosts wait for the canary. A
+    // rollback has no canary, because its target has already run.
     let is_rolling = old.phase == RolloutPhase::Rolling && old.has_canary();
     let mut early_joiners = updated
         .parts

@@ -2,14 +2,18 @@
 //!
 //! - If a leader proposes nothing for an open rollout, it reports a hold that explains the wait.
 //! - A host that has reported recently is never marked silent.
-//! - No lock goes to a host that the leader has not heard from. A dead holder would block the other hosts forever.
+//! - No lock goes to a host that the leader has not heard from. A dead holder would block the other
+//!   hosts forever.
 //! - No deadline of a rollout expires early, or during a pause.
 
 use std::collections::BTreeMap;
 
 use model::{
     RolloutId, ServiceName,
-    fleet::{EventKind, Fleet, Halt, HaltedPhase, Mutation, PartState, Rollout, RolloutPhase, Service, Step},
+    fleet::{
+        EventKind, Fleet, Halt, HaltedPhase, Mutation, PartState, Rollout, RolloutPhase, Service,
+        Step,
+    },
     planner::Hold,
 };
 
@@ -58,7 +62,8 @@ pub(crate) fn check_plan(world: &World, leader: &Leader, fleet: &Fleet) -> Verdi
     }
     for (name, service) in &fleet.services {
         for rollout in [service.active(), service.next()].into_iter().flatten() {
-            let has_hold = leader.holds.iter().any(|hold| hold.service == *name && applies_to(hold, rollout));
+            let has_hold =
+                leader.holds.iter().any(|hold| hold.service == *name && applies_to(hold, rollout));
             if !has_hold {
                 return Err((
                     "P10",
@@ -92,33 +97,46 @@ impl Waits {
                 self.update(world, before, service, rollout)?;
             }
         }
-        for event in applied.after.events.iter().rev().take_while(|event| event.revision == revision) {
+        for event in
+            applied.after.events.iter().rev().take_while(|event| event.revision == revision)
+        {
             let (EventKind::WaveSoaked { wave }, Some(id), Some(name)) =
                 (&event.kind, event.rollout, &event.service)
             else {
                 continue;
             };
             let service = &applied.after.services[name];
-            let needs_soak = applied.before.services[name].rollouts.get(&id).is_some_and(|rollout| {
-                // The last wave soaks only if the policy has alarms.
-                let is_last = !rollout.parts.values().any(|it| it.state == PartState::Pending);
-                rollout.has_canary() && !(is_last && service.policy.alarms.is_empty())
-            });
-            let elapsed = self.soaking.remove(&(name.clone(), id, *wave)).map_or(0, |mut stopwatch| {
-                stopwatch.update(world.at, true);
-                stopwatch.elapsed
-            });
+            let needs_soak =
+                applied.before.services[name].rollouts.get(&id).is_some_and(|rollout| {
+                    // The last wave soaks only if the policy has alarms.
+                    let is_last = !rollout.parts.values().any(|it| it.state == PartState::Pending);
+                    rollout.has_canary() && !(is_last && service.policy.alarms.is_empty())
+                });
+            let elapsed =
+                self.soaking.remove(&(name.clone(), id, *wave)).map_or(0, |mut stopwatch| {
+                    stopwatch.update(world.at, true);
+                    stopwatch.elapsed
+                });
             if needs_soak
                 && elapsed < lower_bound(service.policy.wave_soak)
                 && !has_policy_changed(world, name)
             {
-                return Err(("P10", format!("wave {wave} of {id} has soaked for {elapsed} ms only")));
+                return Err((
+                    "P10",
+                    format!("wave {wave} of {id} has soaked for {elapsed} ms only"),
+                ));
             }
         }
         Ok(())
     }
 
-    fn update(&mut self, world: &World, before: &Service, service: &Service, rollout: &Rollout) -> Verdict {
+    fn update(
+        &mut self,
+        world: &World,
+        before: &Service,
+        service: &Service,
+        rollout: &Rollout,
+    ) -> Verdict {
         let at = world.at;
         let paused = rollout.paused.is_some();
         let id = rollout.id;
@@ -144,7 +162,10 @@ impl Waits {
             if stopwatch.elapsed < lower_bound(service.policy.deadlines.stage)
                 && !has_policy_changed(world, &rollout.service)
             {
-                return Err(("P10", format!("{id} is halted after {} ms of staging", stopwatch.elapsed)));
+                return Err((
+                    "P10",
+                    format!("{id} is halted after {} ms of staging", stopwatch.elapsed),
+                ));
             }
         }
         let wave = rollout.waves.saturating_sub(1);
@@ -167,14 +188,17 @@ impl Waits {
 fn wave_is_done(rollout: &Rollout) -> bool {
     let wave = rollout.waves.checked_sub(1);
     let mut parts = rollout.parts.values().filter(|part| part.wave == wave);
-    wave.is_some() && !parts.any(|part| matches!(part.state, PartState::Pending | PartState::Changing))
+    wave.is_some()
+        && !parts.any(|part| matches!(part.state, PartState::Pending | PartState::Changing))
 }
 
-/// Whether the service's policy has been replaced. A deadline follows the policy in effect when it expires.
+/// Whether the service's policy has been replaced. A deadline follows the policy in effect when it
+/// expires.
 fn has_policy_changed(world: &World, name: &ServiceName) -> bool {
     let index = world.service_number(name);
     world.scenario.items.iter().any(|(at, item)| {
-        *at <= world.at && matches!(item, Item::SetPolicy { service, .. } if Some(*service) == index)
+        *at <= world.at
+            && matches!(item, Item::SetPolicy { service, .. } if Some(*service) == index)
     })
 }
 
@@ -195,7 +219,10 @@ fn check_grants(leader: &Leader) -> Verdict {
             continue;
         };
         if !leader.sightings.has_reported(host) {
-            return Err(("P10", format!("{host} is given a lock by a leader that has never heard it")));
+            return Err((
+                "P10",
+                format!("{host} is given a lock by a leader that has never heard it"),
+            ));
         }
     }
     Ok(())

@@ -23,7 +23,10 @@ impl Acknowledgements {
             // Later proposals may have evicted the original reply. The duplicate is then refused.
             let is_valid_reply = first == *reply || matches!(reply, Reply::Refused(_));
             if !is_unchanged || !is_valid_reply {
-                return Err(("P11", format!("{:?} is a duplicate, but was applied again", command.mutation)));
+                return Err((
+                    "P11",
+                    format!("{:?} is a duplicate, but was applied again", command.mutation),
+                ));
             }
             return Ok(());
         }
@@ -33,22 +36,29 @@ impl Acknowledgements {
 }
 
 fn check_push_joins(applied: &AppliedEntry<'_>) -> Verdict {
-    let Mutation::Request { service, request: Request::Push { release, options, .. }, by } = applied.mutation
+    let Mutation::Request { service, request: Request::Push { release, options, .. }, by } =
+        applied.mutation
     else {
         return Ok(());
     };
     let Some(service) = applied.before.services.get(service) else { return Ok(()) };
-    let targets_release =
-        |rollout: &model::fleet::Rollout| rollout.target.as_ref().is_some_and(|it| it.has_same_code(release));
+    let targets_release = |rollout: &model::fleet::Rollout| {
+        rollout.target.as_ref().is_some_and(|it| it.has_same_code(release))
+    };
     let is_active_target =
         service.active().is_some_and(|active| !active.is_undo() && targets_release(active));
     let is_target = match service.next() {
         Some(next) => targets_release(next),
         None => is_active_target,
     };
-    // A joint push replaces a halted rollout of one of its services, and an older client's rollback replaces a push.
+    // A joint push replaces a halted rollout of one of its services, and an older client's rollback
+    // replaces a push.
     let is_rollback = by.reason.starts_with(Operator::LEGACY_ROLLBACK_PREFIX);
-    if is_target && !is_rollback && options.also.is_empty() && matches!(applied.reply, Reply::Accepted(_)) {
+    if is_target
+        && !is_rollback
+        && options.also.is_empty()
+        && matches!(applied.reply, Reply::Accepted(_))
+    {
         return Err((
             "P11",
             format!("{} is the target already, and its push began another rollout", release.id),
@@ -83,7 +93,9 @@ pub(crate) fn check_settled(world: &World) -> Verdict {
                     ),
                 ));
             }
-            Some(rollout) if rollout.target.as_ref().is_none_or(|target| target.id != pushed.release) => {
+            Some(rollout)
+                if rollout.target.as_ref().is_none_or(|target| target.id != pushed.release) =>
+            {
                 return Err((
                     "P11",
                     format!("the push of {} as {acknowledged} was overwritten", pushed.release),

@@ -5,7 +5,11 @@ use model::fleet::{Availability, EventKind, Outcome, PartState, Rollout, Rollout
 use super::{AppliedEntry, Verdict, overridden::Overrides};
 use crate::{ServiceIndex, coverage::Exception, scenario::Defect, world::World};
 
-pub(crate) fn on_entry(world: &World, overrides: &Overrides, applied: &AppliedEntry<'_>) -> Verdict {
+pub(crate) fn on_entry(
+    world: &World,
+    overrides: &Overrides,
+    applied: &AppliedEntry<'_>,
+) -> Verdict {
     let revision = applied.after.revision;
     for event in applied.after.events.iter().rev().take_while(|event| event.revision == revision) {
         let (EventKind::RolloutEnded { outcome }, Some(name), Some(id)) =
@@ -13,7 +17,8 @@ pub(crate) fn on_entry(world: &World, overrides: &Overrides, applied: &AppliedEn
         else {
             continue;
         };
-        let (Some(number), Some(service)) = (world.service_number(name), applied.after.services.get(name))
+        let (Some(number), Some(service)) =
+            (world.service_number(name), applied.after.services.get(name))
         else {
             continue;
         };
@@ -46,19 +51,26 @@ fn check_rolled_back(
     rollout: &Rollout,
 ) -> Verdict {
     for (host, _) in rollout.parts.iter().filter(|(_, part)| part.state != PartState::Dropped) {
-        let record =
-            world.fleet.hosts.get(host).and_then(|record| record.services.get(&world.services[number]));
+        let record = world
+            .fleet
+            .hosts
+            .get(host)
+            .and_then(|record| record.services.get(&world.services[number]));
         // A host that waits to be parked leaves anyway, as soon as it gets a slot.
         let counts = record.is_some_and(|host_service| {
             host_service.counts_toward_capacity()
                 && host_service.parked.is_none()
                 && host_service.availability == Availability::In
         });
-        let index = world.host_number(host).filter(|index| counts && !overrides.contains(number, *index));
+        let index =
+            world.host_number(host).filter(|index| counts && !overrides.contains(number, *index));
         let index = index.filter(|index| world.is_recorded_machine(*index));
         let Some(index) = index else { continue };
         let ledger = &world.hosts[index].disks[number].ledger;
-        if ledger.change.is_none() && ledger.serving == rollout.target && rollout.before != rollout.target {
+        if ledger.change.is_none()
+            && ledger.serving == rollout.target
+            && rollout.before != rollout.target
+        {
             return Err((
                 "P12",
                 format!("{} was rolled back, and {host} still serves its release", rollout.id),
@@ -70,20 +82,25 @@ fn check_rolled_back(
 
 /// A rollout must not complete if its release is faulty on every host.
 fn check_release_works(world: &World, number: ServiceIndex, rollout: &Rollout) -> Verdict {
-    let Some(target) = rollout.target.as_ref().filter(|_| world.scenario.service(number).probe) else {
+    let Some(target) = rollout.target.as_ref().filter(|_| world.scenario.service(number).probe)
+    else {
         return Ok(());
     };
     match world.release_spec(number, &target.id).defect {
         Some((defect @ (Defect::Exits | Defect::NoExec | Defect::NeverHealthy), None)) => Err((
             "P12",
-            format!("{} has completed, and its release is faulty on every host: {defect:?}", rollout.id),
+            format!(
+                "{} has completed, and its release is faulty on every host: {defect:?}",
+                rollout.id
+            ),
         )),
         _ => Ok(()),
     }
 }
 
-/// The cause of an undo, if it is not a host failure of this service: an alarm fired, or another service of the joint
-/// push ended first. Any earlier host failures were then within the tolerance, and quarantine nothing.
+/// The cause of an undo, if it is not a host failure of this service: an alarm fired, or another
+/// service of the joint push ended first. Any earlier host failures were then within the tolerance,
+/// and quarantine nothing.
 fn other_cause(world: &World, rollout: &Rollout) -> Option<Exception> {
     let mut cause = None;
     for event in world.fleet.events.iter().filter(|event| event.rollout == Some(rollout.id)) {
@@ -115,7 +132,8 @@ fn check_outcome(
     let quarantined =
         rollout.target.as_ref().is_some_and(|target| service.quarantine.contains_key(&target.id));
     let target = rollout.target.as_ref();
-    let unquarantined = target.is_some_and(|target| overrides.was_unquarantined(number, &target.id));
+    let unquarantined =
+        target.is_some_and(|target| overrides.was_unquarantined(number, &target.id));
     match outcome {
         Outcome::Completed => {
             check_release_works(world, number, rollout)?;
@@ -126,14 +144,21 @@ fn check_outcome(
                     format!("{} has completed, and {host} is {}", rollout.id, part.state.label()),
                 ));
             }
-            for (host, _) in rollout.parts.iter().filter(|(_, part)| part.state == PartState::Changed) {
-                let host = world.host_number(host).filter(|host| !overrides.contains(number, *host));
-                let Some(host) = host.filter(|host| world.is_recorded_machine(*host)) else { continue };
+            for (host, _) in
+                rollout.parts.iter().filter(|(_, part)| part.state == PartState::Changed)
+            {
+                let host =
+                    world.host_number(host).filter(|host| !overrides.contains(number, *host));
+                let Some(host) = host.filter(|host| world.is_recorded_machine(*host)) else {
+                    continue;
+                };
                 let node = &world.hosts[host];
                 let ledger = &node.disks[number].ledger;
                 if !node.terminated && ledger.change.is_none() && ledger.serving != rollout.target {
-                    let text =
-                        format!("{} has completed, and h{host} serves {:?}", rollout.id, ledger.serving);
+                    let text = format!(
+                        "{} has completed, and h{host} serves {:?}",
+                        rollout.id, ledger.serving
+                    );
                     return Err(("P12", text));
                 }
             }
@@ -146,18 +171,24 @@ fn check_outcome(
                 && !unquarantined
                 && !other_cause(world, rollout).is_some_and(|cause| world.exempts(cause, true))
             {
-                let text =
-                    format!("{} was rolled back after a failure, and its release may be used", rollout.id);
+                let text = format!(
+                    "{} was rolled back after a failure, and its release may be used",
+                    rollout.id
+                );
                 return Err(("P12", text));
             }
             check_rolled_back(world, overrides, number, rollout)
         }
-        // The last completed release is not quarantined if its migration fails on a new host, because the other hosts
-        // already run it.
+        // The last completed release is not quarantined if its migration fails on a new host,
+        // because the other hosts already run it.
         Outcome::FailedInMigration
-            if !quarantined && service.last_completed().map(|it| &it.id) != target.map(|it| &it.id) =>
+            if !quarantined
+                && service.last_completed().map(|it| &it.id) != target.map(|it| &it.id) =>
         {
-            Err(("P12", format!("{} failed in its migration, and its release may be used", rollout.id)))
+            Err((
+                "P12",
+                format!("{} failed in its migration, and its release may be used", rollout.id),
+            ))
         }
         Outcome::Superseded { by }
             if !rollout

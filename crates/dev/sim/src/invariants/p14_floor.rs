@@ -1,7 +1,8 @@
-//! P14 floor: once a migration or contract has started, no release that is incompatible with it runs.
+//! P14 floor: once a migration or contract has started, no release that is incompatible with it
+//! runs.
 //!
-//! The check tracks the real database, not the fleet's record. Only restores, and migrations and contracts that really
-//! start, change the database.
+//! The check tracks the real database, not the fleet's record. Only restores, and migrations and
+//! contracts that really start, change the database.
 
 use model::{
     Fence, Release, ReleaseId, Revision,
@@ -31,9 +32,11 @@ impl Floor {
     }
 
     pub(crate) fn on_task_start(&mut self, release: &Release, fence: Fence, task: Task) {
-        // Ignore a task that was granted before the last restore. The operator must have broken its lock, and so has
-        // declared its host dead.
-        let Some(schema) = release.schema.filter(|_| self.restored < fence.revision) else { return };
+        // Ignore a task that was granted before the last restore. The operator must have broken its
+        // lock, and so has declared its host dead.
+        let Some(schema) = release.schema.filter(|_| self.restored < fence.revision) else {
+            return;
+        };
         self.oldest = self.oldest.max(match task {
             Task::Migrate => schema.tolerates,
             Task::Contract => schema.generation,
@@ -41,8 +44,14 @@ impl Floor {
         });
     }
 
-    pub(crate) fn check_running(&self, world: &World, instance: Instance, release: &ReleaseId) -> Verdict {
-        let generation = world.release_spec(instance.service, release).schema.unwrap_or_default().generation;
+    pub(crate) fn check_running(
+        &self,
+        world: &World,
+        instance: Instance,
+        release: &ReleaseId,
+    ) -> Verdict {
+        let generation =
+            world.release_spec(instance.service, release).schema.unwrap_or_default().generation;
         if generation < self.oldest {
             return Err((
                 "P14",

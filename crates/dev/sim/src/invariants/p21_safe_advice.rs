@@ -1,5 +1,6 @@
-//! P21 safe advice: an operator who follows the advice of `status` never runs a release on an incompatible database,
-//! repeats a migration that a restore has undone, skips a contract, or restores a damaged backup when a good one exists.
+//! P21 safe advice: an operator who follows the advice of `status` never runs a release on an
+//! incompatible database, repeats a migration that a restore has undone, skips a contract, or
+//! restores a damaged backup when a good one exists.
 
 use model::{Release, ReleaseId, Revision, fleet::Task};
 
@@ -14,7 +15,10 @@ pub(crate) fn check_running(world: &World, instance: Instance, release: &Release
     if world.scenario.has_advice
         && !storage.data.fits(&world.release_spec(instance.service, release).release())
     {
-        return Err(("P21", format!("{instance} runs {release}, which does not fit {:?}", storage.data)));
+        return Err((
+            "P21",
+            format!("{instance} runs {release}, which does not fit {:?}", storage.data),
+        ));
     }
     Ok(())
 }
@@ -42,8 +46,8 @@ pub(crate) fn check_restore_start(world: &World) -> Verdict {
         world
             .processes(service)
             .try_for_each(|(instance, release)| check_running(world, instance, release))?;
-        if let Some(host) =
-            (0..world.hosts.len()).find(|host| world.keeper(Instance::first(*host, service)).is_migrating())
+        if let Some(host) = (0..world.hosts.len())
+            .find(|host| world.keeper(Instance::first(*host, service)).is_migrating())
         {
             return Err(("P21", format!("h{host} runs a program during a restore")));
         }
@@ -51,10 +55,16 @@ pub(crate) fn check_restore_start(world: &World) -> Verdict {
     Ok(())
 }
 
-/// Checks a backup that the advice recommends for a return to `generation`, which defaults to the backup's own.
-pub(crate) fn check_advised_backup(world: &World, id: Revision, generation: Option<u32>) -> Verdict {
+/// Checks a backup that the advice recommends for a return to `generation`, which defaults to the
+/// backup's own.
+pub(crate) fn check_advised_backup(
+    world: &World,
+    id: Revision,
+    generation: Option<u32>,
+) -> Verdict {
     let storage = &world.storage;
-    let generation = generation.or(storage.backups.get(&id).map(Data::generation)).unwrap_or_default();
+    let generation =
+        generation.or(storage.backups.get(&id).map(Data::generation)).unwrap_or_default();
     let Some(advised) = storage.backups.get(&id).filter(|data| data.supports(generation)) else {
         return Err(("P21", format!("backup {id} does not fit generation {generation}")));
     };
@@ -66,7 +76,11 @@ pub(crate) fn check_advised_backup(world: &World, id: Revision, generation: Opti
                 generation < *release_generation || data.migrated.contains_key(release)
             })
     };
-    match storage.backups.iter().find(|(other, data)| !storage.abandoned.contains(other) && is_good(data)) {
+    match storage
+        .backups
+        .iter()
+        .find(|(other, data)| !storage.abandoned.contains(other) && is_good(data))
+    {
         Some((good, _)) if !is_good(advised) => {
             Err(("P21", format!("backup {id} is damaged, and {good} is not")))
         }

@@ -1,12 +1,14 @@
-//! P22 no dead end: once the faults stop, following the advice brings every service back in a bounded number of
-//! commands. An advised command is accepted, or its refusal says what to do instead.
+//! P22 no dead end: once the faults stop, following the advice brings every service back in a
+//! bounded number of commands. An advised command is accepted, or its refusal says what to do
+//! instead.
 
 use model::{advice::Remedy, fleet::Refusal, planner::Hold};
 
 use super::Verdict;
 use crate::{SimTime, world::World};
 
-/// Includes refused commands. The operator chooses at random, so this is well above the shortest recovery.
+/// Includes refused commands. The operator chooses at random, so this is well above the shortest
+/// recovery.
 const MAX_COMMANDS: u32 = 40;
 const MAX_TIME: SimTime = 20 * 60 * 1000;
 
@@ -18,7 +20,8 @@ pub(crate) fn has_recovered(world: &World, holds: &[Hold]) -> bool {
             world.service_record(number).is_some_and(|service| {
                 service.active.is_none()
                     && service.stopped.is_none()
-                    && (service.completed.is_empty() || hosts.all(|host| world.is_in_service(host, number)))
+                    && (service.completed.is_empty()
+                        || hosts.all(|host| world.is_in_service(host, number)))
             })
         })
 }

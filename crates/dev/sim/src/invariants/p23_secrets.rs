@@ -1,5 +1,5 @@
-//! P23 secrets first: no program starts without its version of the secrets, and a change ends with the version that the
-//! host has recorded.
+//! P23 secrets first: no program starts without its version of the secrets, and a change ends with
+//! the version that the host has recorded.
 
 use std::collections::BTreeMap;
 
@@ -40,7 +40,12 @@ impl Secrets {
         check_present(world, host, service, release)
     }
 
-    pub(crate) fn check_change_end(&self, world: &World, host: HostIndex, service: ServiceIndex) -> Verdict {
+    pub(crate) fn check_change_end(
+        &self,
+        world: &World,
+        host: HostIndex,
+        service: ServiceIndex,
+    ) -> Verdict {
         let Some(serving) = &world.hosts[host].disks[service].ledger.serving else { return Ok(()) };
         let processes = world
             .instances(world.front(host, service))
@@ -50,7 +55,10 @@ impl Secrets {
             if let Some(used) = used.filter(|used| **used != serving.secrets) {
                 return Err((
                     "P23",
-                    format!("h{host} runs with the secrets {used:?}, and has recorded {:?}", serving.secrets),
+                    format!(
+                        "h{host} runs with the secrets {used:?}, and has recorded {:?}",
+                        serving.secrets
+                    ),
                 ));
             }
         }

@@ -1,14 +1,18 @@
-//! P24 jobs: a job starts at most once per due time, and never overlaps itself. It does not start during a migration or
-//! run on an incompatible database, and it runs again after the faults end.
+//! P24 jobs: a job starts at most once per due time, and never overlaps itself. It does not start
+//! during a migration or run on an incompatible database, and it runs again after the faults end.
 //!
-//! The start conditions are checked at the log entry that allows a run, because its process always starts a bit later.
+//! The start conditions are checked at the log entry that allows a run, because its process always
+//! starts a bit later.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use model::{
     Fence, JobName, Release, ServiceName,
     definition::Schedule,
-    fleet::{Fleet, JobReport, JobRun, JobTrigger, Lock, Mutation, Obstacle, Report, Request, Rollout, Task},
+    fleet::{
+        Fleet, JobReport, JobRun, JobTrigger, Lock, Mutation, Obstacle, Report, Request, Rollout,
+        Task,
+    },
     planner::{HoldReason, jobs::MAX_CLOCK_SKEW_MS},
     time::WallTime,
 };
@@ -37,7 +41,8 @@ fn violation(run: &JobRun, text: &str) -> Verdict {
 
 /// The migrations, contracts and backups that really run on the service's database.
 fn tasks(world: &World, service: ServiceIndex) -> impl Iterator<Item = (Task, Fence)> {
-    let instances = |service| (0..world.hosts.len()).map(move |host| Instance::first(host, service));
+    let instances =
+        |service| (0..world.hosts.len()).map(move |host| Instance::first(host, service));
     let runs = world
         .scenario
         .sharing_database(service)
@@ -46,11 +51,14 @@ fn tasks(world: &World, service: ServiceIndex) -> impl Iterator<Item = (Task, Fe
     runs.filter(|run| run.end.is_none()).map(|run| (run.task, run.fence))
 }
 
-/// Whether a due time may run twice: `cluster recover` has lost the record of the first start, and a wrong clock puts
-/// the due time after the recovery.
+/// Whether a due time may run twice: `cluster recover` has lost the record of the first start, and
+/// a wrong clock puts the due time after the recovery.
 fn may_repeat(world: &World, run: &JobRun, due: WallTime) -> bool {
     let recovered = world.jobs.lost_starts.get(&run.fence);
-    world.exempts(Exception::LostStart, recovered.is_some_and(|at| due.0 + world.jobs.max_lag > at.0))
+    world.exempts(
+        Exception::LostStart,
+        recovered.is_some_and(|at| due.0 + world.jobs.max_lag > at.0),
+    )
 }
 
 impl Jobs {
@@ -59,17 +67,21 @@ impl Jobs {
     }
 
     pub(crate) fn on_entry(&mut self, world: &World, applied: &AppliedEntry<'_>) -> Verdict {
-        if let Some(Request::BreakGrant { lock: Lock::Job(_) | Lock::Migration, fence }) = applied.request() {
+        if let Some(Request::BreakGrant { lock: Lock::Job(_) | Lock::Migration, fence }) =
+            applied.request()
+        {
             self.broken_locks.insert(*fence);
         }
         for job in world.services.iter().flat_map(|name| applied.after.defined_jobs(name)) {
             let key = (job.service.clone(), job.name.clone(), job.schedule.clone());
             self.deployed.entry(key).or_insert_with(|| world.true_wall());
         }
-        if let Mutation::Report { service, report: Report::Job(JobReport::Start { job, .. }), .. } =
-            applied.mutation
+        if let Mutation::Report {
+            service, report: Report::Job(JobReport::Start { job, .. }), ..
+        } = applied.mutation
             && let Some(number) = world.service_number(service)
-            && let Some(run) = applied.after.services[service].jobs.get(job).and_then(|it| it.running())
+            && let Some(run) =
+                applied.after.services[service].jobs.get(job).and_then(|it| it.running())
             && applied.before.services[service].jobs[job].running().is_none()
         {
             self.check_service(world, number, run)?;
@@ -130,7 +142,9 @@ impl Jobs {
             }
             let fences = [other.run.fence, run.fence];
             if other.ends_at > world.at
-                && !fences.iter().any(|it| self.is_lock_broken(world, Exception::BrokenJobLock, *it))
+                && !fences
+                    .iter()
+                    .any(|it| self.is_lock_broken(world, Exception::BrokenJobLock, *it))
             {
                 return violation(run, &format!("overlaps its run on h{}", other.host));
             }
@@ -138,7 +152,8 @@ impl Jobs {
         Ok(())
     }
 
-    /// Checks a running job against the database. `starting` is a database task that is about to start.
+    /// Checks a running job against the database. `starting` is a database task that is about to
+    /// start.
     pub(crate) fn check_running(
         &self,
         world: &World,
@@ -162,7 +177,11 @@ impl Jobs {
         } else {
             return Ok(());
         };
-        if self.is_lock_broken(world, Exception::BrokenJobLock, run.fence) { Ok(()) } else { verdict }
+        if self.is_lock_broken(world, Exception::BrokenJobLock, run.fence) {
+            Ok(())
+        } else {
+            verdict
+        }
     }
 }
 
@@ -174,7 +193,10 @@ pub(crate) fn check_plan(leader: &Leader, fleet: &Fleet) -> Verdict {
             | Obstacle::JobHostSilent { .. }
             | Obstacle::JobsUnreported { .. } = obstacle
             && let Some(id) = hold.rollout
-            && fleet.services[&hold.service].rollouts.get(&id).is_some_and(|it| Rollout::is_rollback(it))
+            && fleet.services[&hold.service]
+                .rollouts
+                .get(&id)
+                .is_some_and(|it| Rollout::is_rollback(it))
         {
             return Err(("P24", format!("the rollback {id} waits: {obstacle}")));
         }
@@ -186,7 +208,8 @@ pub(crate) fn check_plan(leader: &Leader, fleet: &Fleet) -> Verdict {
 pub(crate) fn overdue_job(world: &World) -> Option<&JobName> {
     let faults_ended_at = world.scenario.end_time();
     let has_run = |job: &JobName| {
-        let mut recent = world.jobs.processes.iter().filter(|process| process.started_at > faults_ended_at);
+        let mut recent =
+            world.jobs.processes.iter().filter(|process| process.started_at > faults_ended_at);
         recent.any(|it| it.run.job == *job && matches!(it.run.trigger, JobTrigger::Due(_)))
     };
     world.services.iter().enumerate().find_map(|(number, name)| {
@@ -199,16 +222,19 @@ pub(crate) fn overdue_job(world: &World) -> Option<&JobName> {
 fn cannot_run(world: &World, number: ServiceIndex, release: &Release) -> bool {
     let name = &world.services[number];
     let service = &world.fleet.services[name];
-    let included =
-        world.fleet.hosts_declaring(name).filter(|(_, host_service)| host_service.excluded.is_none());
+    let included = world
+        .fleet
+        .hosts_declaring(name)
+        .filter(|(_, host_service)| host_service.excluded.is_none());
     let has_host = included.filter_map(|(host, _)| world.host_number(host)).any(|host| {
         !world.jobs.opted_out.contains(&(host, number))
             && world.is_in_service(host, number)
             && world.hosts[host].disks[number].ledger.serving.as_ref() == Some(release)
             && world.release_spec(number, &release.id).defect_on(host).is_none()
     });
-    let is_unfit =
-        !service.allows(release) || service.is_ahead(release) || service.quarantine.contains_key(&release.id);
+    let is_unfit = !service.allows(release)
+        || service.is_ahead(release)
+        || service.quarantine.contains_key(&release.id);
     world.exempts(Exception::NoJobHost, !has_host)
         || world.exempts(Exception::UnfitJobRelease, is_unfit)
         || world.exempts(Exception::ClocksAhead, world.jobs.was_majority_ahead)

@@ -1,11 +1,11 @@
-//! Checks that the fleet's records are consistent, for any proposer: migration state transitions, eligibility for
-//! slots, and agreement between a rollout's parts and its hosts' changes.
+//! Checks that the fleet's records are consistent, for any proposer: migration state transitions,
+//! eligibility for slots, and agreement between a rollout's parts and its hosts' changes.
 
 use std::sync::Arc;
 
 use model::fleet::{
-    Change, Fleet, HostService, MigrationEnd, MigrationState, Mutation, PartState, Purpose, Report, Request,
-    Rollout, RolloutPhase, Service, Task, Verdict as Resolution,
+    Change, Fleet, HostService, MigrationEnd, MigrationState, Mutation, PartState, Purpose, Report,
+    Request, Rollout, RolloutPhase, Service, Task, Verdict as Resolution,
 };
 
 use super::{AppliedEntry, Verdict, downtime::is_stop};
@@ -38,8 +38,10 @@ fn check_migrations(before: &Service, after: &Service, mutation: &Mutation) -> R
     let mut running = 0;
     for (release, migration) in &after.migrations {
         let previous = before.migrations.get(release);
-        running +=
-            migration.states().filter(|(_, state)| matches!(state, MigrationState::Running { .. })).count();
+        running += migration
+            .states()
+            .filter(|(_, state)| matches!(state, MigrationState::Running { .. }))
+            .count();
         if previous.is_some_and(|previous| Arc::ptr_eq(previous, migration)) {
             continue;
         }
@@ -55,13 +57,22 @@ fn check_migrations(before: &Service, after: &Service, mutation: &Mutation) -> R
             }
         }
     }
-    if running != usize::from(after.migration_lock.as_ref().is_some_and(|lock| lock.task == Task::Migrate)) {
-        return Err(format!("{running} migrations run, and the lock is {:?}", after.migration_lock));
+    if running
+        != usize::from(after.migration_lock.as_ref().is_some_and(|lock| lock.task == Task::Migrate))
+    {
+        return Err(format!(
+            "{running} migrations run, and the lock is {:?}",
+            after.migration_lock
+        ));
     }
     Ok(())
 }
 
-fn is_valid_transition(before: &MigrationState, after: &MigrationState, mutation: &Mutation) -> bool {
+fn is_valid_transition(
+    before: &MigrationState,
+    after: &MigrationState,
+    mutation: &Mutation,
+) -> bool {
     let is_retry = matches!(
         mutation,
         Mutation::Request {
@@ -73,21 +84,32 @@ fn is_valid_transition(before: &MigrationState, after: &MigrationState, mutation
     );
     let not_started = matches!(
         mutation,
-        Mutation::Report { report: Report::MigrationEnded { end: MigrationEnd::NotStarted { .. }, .. }, .. }
+        Mutation::Report {
+            report: Report::MigrationEnded { end: MigrationEnd::NotStarted { .. }, .. },
+            ..
+        }
     );
     match (before, after) {
         (_, MigrationState::Never)
             if matches!(
                 mutation,
-                Mutation::Request { request: Request::SetSchema { .. } | Request::RecordRestore { .. }, .. }
+                Mutation::Request {
+                    request: Request::SetSchema { .. } | Request::RecordRestore { .. },
+                    ..
+                }
             ) =>
         {
             true
         }
         (MigrationState::Succeeded, after) => *after == MigrationState::Succeeded,
         (MigrationState::Running { .. }, MigrationState::Never) => not_started,
-        (MigrationState::Failed { .. } | MigrationState::Unknown { .. }, MigrationState::Never) => is_retry,
-        (MigrationState::Never | MigrationState::Running { .. }, MigrationState::Running { .. }) => true,
+        (MigrationState::Failed { .. } | MigrationState::Unknown { .. }, MigrationState::Never) => {
+            is_retry
+        }
+        (
+            MigrationState::Never | MigrationState::Running { .. },
+            MigrationState::Running { .. },
+        ) => true,
         (_, MigrationState::Running { .. }) => false,
         _ => true,
     }
@@ -111,23 +133,32 @@ fn check_grant(
         return Err(("P6", format!("{host} was given a slot for {}, which is quarantined", to.id)));
     }
     if !service.migration(to, host).allows_start() {
-        return Err(("P3", format!("{host} was given a slot for {}, which is not migrated", to.id)));
+        return Err((
+            "P3",
+            format!("{host} was given a slot for {}, which is not migrated", to.id),
+        ));
     }
     if !host_service.staged.contains(&to.id) {
-        return Err(("P9", format!("{host} was given a slot for {}, which it does not have", to.id)));
+        return Err((
+            "P9",
+            format!("{host} was given a slot for {}, which it does not have", to.id),
+        ));
     }
     Ok(())
 }
 
-/// Each part of the active rollout matches its host's change, and every pending host can get a turn.
+/// Each part of the active rollout matches its host's change, and every pending host can get a
+/// turn.
 fn check_parts(fleet: &Fleet, active: &Rollout) -> Verdict {
     if matches!(active.phase, RolloutPhase::RollingBack { .. } | RolloutPhase::Queued) {
         return Err(("P10", format!("{} is under way, but {}", active.id, active.phase)));
     }
     for (host, part) in &active.parts {
-        let host_service = fleet.hosts.get(host).and_then(|record| record.services.get(&active.service));
+        let host_service =
+            fleet.hosts.get(host).and_then(|record| record.services.get(&active.service));
         let change = host_service.and_then(|host_service| host_service.change.as_ref());
-        let is_for_rollout = change.is_some_and(|change| change.purpose == Purpose::Rollout(active.id));
+        let is_for_rollout =
+            change.is_some_and(|change| change.purpose == Purpose::Rollout(active.id));
         let is_consistent = match part.state {
             PartState::Changing => is_for_rollout,
             PartState::Pending | PartState::Changed => !is_for_rollout,
@@ -135,10 +166,14 @@ fn check_parts(fleet: &Fleet, active: &Rollout) -> Verdict {
         };
         if !is_consistent {
             let state = part.state.label();
-            return Err(("P10", format!("the part of {host} in {} is {state}: {change:?}", active.id)));
+            return Err((
+                "P10",
+                format!("the part of {host} in {} is {state}: {change:?}", active.id),
+            ));
         }
-        let is_ineligible = host_service
-            .is_none_or(|host_service| host_service.excluded.is_some() || host_service.parked.is_some());
+        let is_ineligible = host_service.is_none_or(|host_service| {
+            host_service.excluded.is_some() || host_service.parked.is_some()
+        });
         if part.state == PartState::Pending && is_ineligible {
             return Err((
                 "P10",

@@ -1,5 +1,6 @@
-//! Checks that a rollback that can make progress is neither aborted nor superseded by a push. Also checks that a refused
-//! command changes nothing, and that one log entry begins at most one rollout per service.
+//! Checks that a rollback that can make progress is neither aborted nor superseded by a push. Also
+//! checks that a refused command changes nothing, and that one log entry begins at most one rollout
+//! per service.
 
 use std::collections::BTreeSet;
 
@@ -10,12 +11,17 @@ use model::fleet::{
 
 use super::{AppliedEntry, Verdict};
 
-/// `is_outdated` returns whether the entry makes a rollback's target unusable, which justifies aborting the rollback.
-pub(crate) fn on_entry(applied: &AppliedEntry<'_>, is_outdated: impl Fn(&Rollout) -> bool) -> Verdict {
+/// `is_outdated` returns whether the entry makes a rollback's target unusable, which justifies
+/// aborting the rollback.
+pub(crate) fn on_entry(
+    applied: &AppliedEntry<'_>,
+    is_outdated: impl Fn(&Rollout) -> bool,
+) -> Verdict {
     let AppliedEntry { before, after, mutation, reply, .. } = applied;
     if matches!(reply, Reply::Refused(_))
         && !applied.follows_deferred_undo()
-        && (&before.services, &before.hosts, &before.freeze) != (&after.services, &after.hosts, &after.freeze)
+        && (&before.services, &before.hosts, &before.freeze)
+            != (&after.services, &after.hosts, &after.freeze)
     {
         return Err(("P12", format!("a refused command changes the fleet: {mutation:?}")));
     }
@@ -27,11 +33,15 @@ pub(crate) fn on_entry(applied: &AppliedEntry<'_>, is_outdated: impl Fn(&Rollout
         }
         let rollback = |id| before.services[name].rollouts.get(&id).filter(|old| !old.has_canary());
         let is_violation = match &event.kind {
-            EventKind::RolloutBegan { why: RolloutKind::RollbackOf { rollout, aborted: true }, .. } => {
-                rollback(*rollout).is_some()
+            EventKind::RolloutBegan {
+                why: RolloutKind::RollbackOf { rollout, aborted: true },
+                ..
+            } => rollback(*rollout).is_some(),
+            EventKind::RolloutEnded { outcome: Outcome::Aborted } => {
+                rollback(id).is_some_and(|old| {
+                    old.paused.is_none() && !is_blocked(before, old) && !is_outdated(old)
+                })
             }
-            EventKind::RolloutEnded { outcome: Outcome::Aborted } => rollback(id)
-                .is_some_and(|old| old.paused.is_none() && !is_blocked(before, old) && !is_outdated(old)),
             EventKind::RolloutEnded { outcome: Outcome::Superseded { by } } => {
                 let rollouts = &after.services[name].rollouts;
                 // One plan can halt a rollback and replace it.
@@ -51,7 +61,10 @@ pub(crate) fn on_entry(applied: &AppliedEntry<'_>, is_outdated: impl Fn(&Rollout
             _ => false,
         };
         if is_violation {
-            return Err(("P19", format!("a rollback of {name} is cut short: {id} {:?}", event.kind)));
+            return Err((
+                "P19",
+                format!("a rollback of {name} is cut short: {id} {:?}", event.kind),
+            ));
         }
     }
     Ok(())
@@ -61,11 +74,17 @@ pub(crate) fn on_entry(applied: &AppliedEntry<'_>, is_outdated: impl Fn(&Rollout
 fn is_blocked(fleet: &Fleet, rollback: &Rollout) -> bool {
     rollback.joint.iter().chain([&rollback.service]).any(|name| {
         let service = &fleet.services[name];
-        let Some((member, target)) = service.rollouts.get(&rollback.id).zip(rollback.target.as_ref()) else {
+        let Some((member, target)) =
+            service.rollouts.get(&rollback.id).zip(rollback.target.as_ref())
+        else {
             return false;
         };
-        let mut contracts =
-            service.database.partners.iter().chain([name]).flat_map(|name| &fleet.services[name].contract);
+        let mut contracts = service
+            .database
+            .partners
+            .iter()
+            .chain([name])
+            .flat_map(|name| &fleet.services[name].contract);
         let unfinished = &service.database.history.unfinished.contracts;
         member.is_halted()
             || contracts.any(|contract| contract.release.generation() < target.generation())
@@ -76,7 +95,10 @@ fn is_blocked(fleet: &Fleet, rollback: &Rollout) -> bool {
                 host_service.staging_errors.contains_key(&target.id)
                     || host_service.change.as_ref().is_some_and(|change| {
                         change.phase == PhaseKind::Stuck
-                            && member.parts.get(host).is_none_or(|part| part.state != PartState::Pending)
+                            && member
+                                .parts
+                                .get(host)
+                                .is_none_or(|part| part.state != PartState::Pending)
                     })
                     || matches!(
                         service.migration(target, host),

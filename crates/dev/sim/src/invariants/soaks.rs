@@ -30,13 +30,16 @@ impl Soaks {
         for (name, service) in &applied.after.services {
             for (host, host_service) in applied.after.hosts_declaring(name) {
                 let Some(change) = &host_service.change else { continue };
-                let Some((number, host)) = world.service_number(name).zip(world.host_number(host)) else {
+                let Some((number, host)) = world.service_number(name).zip(world.host_number(host))
+                else {
                     continue;
                 };
                 let key = (number, host, change.fence);
                 if service.active().is_some_and(|active| is_urgent(world, active)) {
                     self.0.insert(key, SoakExemption::Urgent);
-                } else if applied.new_change(host_service).is_some() && is_past_canary(service, change) {
+                } else if applied.new_change(host_service).is_some()
+                    && is_past_canary(service, change)
+                {
                     self.0.insert(
                         key,
                         if change.order.replaces() {
@@ -78,5 +81,6 @@ pub(super) fn is_past_canary(service: &Service, change: &Change) -> bool {
 pub(super) fn is_urgent(world: &World, rollout: &Rollout) -> bool {
     rollout.urgent
         && rollout.is_rollback()
-        && world.was_requested(|request| matches!(request, Request::Revert(revert) if revert.urgent))
+        && world
+            .was_requested(|request| matches!(request, Request::Revert(revert) if revert.urgent))
 }

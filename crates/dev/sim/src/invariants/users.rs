@@ -1,8 +1,8 @@
-//! Every request that the balancer routes is answered. It may fail because the service, its machine or its disk fails,
-//! but never because deployinator acts or crashes.
+//! Every request that the balancer routes is answered. It may fail because the service, its machine
+//! or its disk fails, but never because deployinator acts or crashes.
 //!
-//! Traffic is continuous, so this is checked whenever a target or process changes. `p04_order` covers requests in
-//! flight.
+//! Traffic is continuous, so this is checked whenever a target or process changes. `p04_order`
+//! covers requests in flight.
 
 use std::collections::BTreeSet;
 
@@ -26,7 +26,10 @@ impl Users {
         if world.serves(instance) {
             self.failed.remove(&instance);
         } else if world.routes_to(instance) && !self.failed.contains(&instance) {
-            return Err(("users", format!("requests go to {instance}, which does not answer them")));
+            return Err((
+                "users",
+                format!("requests go to {instance}, which does not answer them"),
+            ));
         }
         Ok(())
     }

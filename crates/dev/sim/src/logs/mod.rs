@@ -1,7 +1,7 @@
 //! Recorded logs, which pin the behaviour of `Fleet::apply` at each released fleet level.
 //!
-//! Every entry has a checksum of the state, reply and events that the released code produced. If today's code produces
-//! a different checksum, voters that run the two releases would diverge.
+//! Every entry has a checksum of the state, reply and events that the released code produced. If
+//! today's code produces a different checksum, voters that run the two releases would diverge.
 
 mod probes;
 mod record;
@@ -27,7 +27,8 @@ pub(crate) struct Options {
     /// Replays the recorded logs in this folder, and fails if any entry has a different result.
     #[arg(long, value_name = "DIR")]
     logs: Option<PathBuf>,
-    /// With --logs: first records the current fleet level, from --seeds seeds and the unit tests' logs in this folder.
+    /// With --logs: first records the current fleet level, from --seeds seeds and the unit tests'
+    /// logs in this folder.
     #[arg(long, value_name = "SCRIPTS", requires = "logs")]
     record: Option<PathBuf>,
 }
@@ -43,7 +44,8 @@ struct Log {
 
 #[derive(Serialize, Deserialize)]
 struct Entry {
-    /// A probe is an extra command that is applied to a copy of the state, so that later entries do not see it.
+    /// A probe is an extra command that is applied to a copy of the state, so that later entries
+    /// do not see it.
     is_probe: bool,
     command: Command,
     checksum: u32,
@@ -65,7 +67,8 @@ impl Log {
         self.entries.iter().map(move |entry| {
             let mut after = fleet.clone();
             let reply = after.apply(Revision(fleet.revision.0 + 1), &entry.command);
-            let result = inspect(&AppliedEntry { entry, before: &fleet, after: &after, reply: &reply });
+            let result =
+                inspect(&AppliedEntry { entry, before: &fleet, after: &after, reply: &reply });
             if !entry.is_probe {
                 fleet = after;
             }
@@ -81,10 +84,11 @@ impl AppliedEntry<'_> {
     }
 
     fn checksum(&self) -> u32 {
-        // Hash only the revisions of older events. They are most of the state, and earlier checksums cover their
-        // content.
+        // Hash only the revisions of older events. They are most of the state, and earlier
+        // checksums cover their content.
         let mut state = self.after.clone();
-        let event_revisions: Vec<Revision> = state.events.drain(..).map(|event| event.revision).collect();
+        let event_revisions: Vec<Revision> =
+            state.events.drain(..).map(|event| event.revision).collect();
         let mut crc = Crc::new();
         crc.update(json(&(state, event_revisions, self.reply, self.events())).as_bytes());
         crc.sum()
@@ -124,7 +128,8 @@ fn current_file(folder: &Path) -> PathBuf {
 
 fn replay_all(folder: &Path) -> Result<()> {
     files(folder)?.iter().try_for_each(|file| {
-        replay(file, *file == current_file(folder)).with_context(|| format!("replay {}", file.display()))
+        replay(file, *file == current_file(folder))
+            .with_context(|| format!("replay {}", file.display()))
     })
 }
 
@@ -135,10 +140,11 @@ fn files(folder: &Path) -> Result<BTreeSet<PathBuf>> {
     Ok(files)
 }
 
-/// Replays one file. The logs of the current level must contain an accepted command of every kind. Older levels lack
-/// the newer kinds.
+/// Replays one file. The logs of the current level must contain an accepted command of every kind.
+/// Older levels lack the newer kinds.
 fn replay(file: &Path, is_current: bool) -> Result<()> {
-    let logs: Vec<Log> = serde_json::from_str(&std::io::read_to_string(GzDecoder::new(File::open(file)?))?)?;
+    let logs: Vec<Log> =
+        serde_json::from_str(&std::io::read_to_string(GzDecoder::new(File::open(file)?))?)?;
     let mut missing = if is_current { variants::all() } else { BTreeSet::new() };
     for log in &logs {
         let results = log.play(|applied| {

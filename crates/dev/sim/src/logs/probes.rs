@@ -1,5 +1,5 @@
-//! Extra commands for the recorded logs, which try to replace, end or advance a rollout. They are added in every rollout
-//! state, because the simulator's own requests cover too few states.
+//! Extra commands for the recorded logs, which try to replace, end or advance a rollout. They are
+//! added in every rollout state, because the simulator's own requests cover too few states.
 
 use model::{
     Release, ServiceName,
@@ -24,7 +24,8 @@ pub(super) fn for_service(fleet: &Fleet, name: &ServiceName, service: &Service) 
     ];
     requests.extend(service.last_completed().map(|release| push(release, Vec::new())));
     if let Some(target) = service.active().and_then(|active| active.target.clone()) {
-        let new = Release { id: "probe".parse().expect("the release id should be valid"), ..target };
+        let new =
+            Release { id: "probe".parse().expect("the release id should be valid"), ..target };
         let others = fleet.services.keys().filter(|other| *other != name && !other.is_system());
         requests.extend([push(&new, Vec::new()), push(&new, others.cloned().collect())]);
     }
@@ -37,7 +38,11 @@ pub(super) fn for_service(fleet: &Fleet, name: &ServiceName, service: &Service) 
         ]
     });
     let alarms = service.active.into_iter().flat_map(|rollout| {
-        service.policy.alarms.iter().map(move |alarm| Step::AlarmFired { rollout, alarm: alarm.name.clone() })
+        service
+            .policy
+            .alarms
+            .iter()
+            .map(move |alarm| Step::AlarmFired { rollout, alarm: alarm.name.clone() })
     });
     let plan = Mutation::Plan {
         service: name.clone(),

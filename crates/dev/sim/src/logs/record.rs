@@ -1,4 +1,5 @@
-//! Collects logs from unit tests and simulator runs, and keeps a small subset that covers all observed behaviours.
+//! Collects logs from unit tests and simulator runs, and keeps a small subset that covers all
+//! observed behaviours.
 
 use std::{
     collections::BTreeSet,
@@ -9,7 +10,9 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use flate2::{Compression, write::GzEncoder};
-use model::fleet::{Command, Event, Fleet, Mutation, Refusal, Reply, RolloutPhase, SUPPORTED_LEVEL, Service};
+use model::fleet::{
+    Command, Event, Fleet, Mutation, Refusal, Reply, RolloutPhase, SUPPORTED_LEVEL, Service,
+};
 
 use super::{AppliedEntry, Entry, Log, files, json, probes, variants};
 use crate::{Scenario, system, world};
@@ -18,15 +21,25 @@ use crate::{Scenario, system, world};
 const MAX_ENTRIES: usize = 400;
 
 pub(super) fn record(scripts: &Path, seeds: u64, file: &Path) -> Result<()> {
-    ensure!(!file.exists(), "{} exists; a released fleet level is recorded only once", file.display());
+    ensure!(
+        !file.exists(),
+        "{} exists; a released fleet level is recorded only once",
+        file.display()
+    );
     let mut logs = select(
-        unit_test_logs(scripts)?.into_iter().chain((1..=seeds).flat_map(simulator_logs)).map(with_probes),
+        unit_test_logs(scripts)?
+            .into_iter()
+            .chain((1..=seeds).flat_map(simulator_logs))
+            .map(with_probes),
     );
     // Select again in reverse order, because later logs also cover many behaviours of earlier logs.
     logs = select(logs.into_iter().rev());
     for log in &mut logs {
         let checksums: Vec<u32> = log.play(|applied| applied.checksum()).collect();
-        log.entries.iter_mut().zip(checksums).for_each(|(entry, checksum)| entry.checksum = checksum);
+        log.entries
+            .iter_mut()
+            .zip(checksums)
+            .for_each(|(entry, checksum)| entry.checksum = checksum);
     }
     let output = File::create(file).with_context(|| format!("create {}", file.display()))?;
     let mut encoder = GzEncoder::new(output, Compression::best());
@@ -35,7 +48,8 @@ pub(super) fn record(scripts: &Path, seeds: u64, file: &Path) -> Result<()> {
 }
 
 fn log(name: String, level: u32, commands: Vec<Command>) -> Log {
-    // Cut the log where an upgrade test raises the fleet to a made-up level. A later release will use that number.
+    // Cut the log where an upgrade test raises the fleet to a made-up level. A later release will
+    // use that number.
     let is_real = |command: &Command| !matches!(command.mutation, Mutation::RaiseLevel { level } if SUPPORTED_LEVEL < level);
     let commands = commands.into_iter().take_while(is_real).take(MAX_ENTRIES);
     Log {
@@ -45,8 +59,8 @@ fn log(name: String, level: u32, commands: Vec<Command>) -> Log {
     }
 }
 
-/// Reads the files that `model`'s tests write. A revision that does not increase starts a new log: the test has created
-/// a new fleet, or continued from a copy of an earlier state.
+/// Reads the files that `model`'s tests write. A revision that does not increase starts a new log:
+/// the test has created a new fleet, or continued from a copy of an earlier state.
 fn unit_test_logs(folder: &Path) -> Result<Vec<Log>> {
     let mut logs = Vec::new();
     for file in files(folder)? {
@@ -84,11 +98,12 @@ fn simulator_logs(seed: u64) -> [Log; 5] {
 fn with_probes(log: Log) -> Log {
     let mut seen = BTreeSet::new();
     let probe_mutations = log.play(|AppliedEntry { after, .. }| {
-        let services = after
-            .services
-            .iter()
-            .filter(|(name, service)| seen.insert(((*name).clone(), rollout_state_key(after, service))));
-        services.flat_map(|(name, service)| probes::for_service(after, name, service)).collect::<Vec<_>>()
+        let services = after.services.iter().filter(|(name, service)| {
+            seen.insert(((*name).clone(), rollout_state_key(after, service)))
+        });
+        services
+            .flat_map(|(name, service)| probes::for_service(after, name, service))
+            .collect::<Vec<_>>()
     });
     let probe_mutations: Vec<Vec<Mutation>> = probe_mutations.collect();
     let entries = log.entries.into_iter().zip(probe_mutations).flat_map(|(entry, mutations)| {
@@ -99,7 +114,11 @@ fn with_probes(log: Log) -> Log {
             at,
             mutation,
         });
-        [entry].into_iter().chain(commands.map(|command| Entry { is_probe: true, command, checksum: 0 }))
+        [entry].into_iter().chain(commands.map(|command| Entry {
+            is_probe: true,
+            command,
+            checksum: 0,
+        }))
     });
     Log { entries: entries.collect(), ..log }
 }
@@ -126,7 +145,8 @@ fn select(logs: impl Iterator<Item = Log>) -> Vec<Log> {
 fn behaviours(applied: &AppliedEntry<'_>) -> Vec<String> {
     let mutation = &applied.entry.command.mutation;
     let events = applied.events();
-    let events: BTreeSet<_> = events.iter().map(|event| variants::variant_of(&event.kind)).collect();
+    let events: BTreeSet<_> =
+        events.iter().map(|event| variants::variant_of(&event.kind)).collect();
     let results = match (mutation, applied.reply) {
         (Mutation::Plan { steps, .. }, Reply::Planned(results)) => {
             let steps = steps.iter().zip(results);
@@ -136,11 +156,17 @@ fn behaviours(applied: &AppliedEntry<'_>) -> Vec<String> {
                 })
                 .collect()
         }
-        (_, Reply::Refused(refusal)) => vec![json(&(variants::in_mutation(mutation), refusal_kind(refusal)))],
-        (_, reply) => vec![json(&(variants::in_mutation(mutation), variants::variant_of(reply), events))],
+        (_, Reply::Refused(refusal)) => {
+            vec![json(&(variants::in_mutation(mutation), refusal_kind(refusal)))]
+        }
+        (_, reply) => {
+            vec![json(&(variants::in_mutation(mutation), variants::variant_of(reply), events))]
+        }
     };
     let context = match mutation {
-        Mutation::Request { service, .. } | Mutation::Plan { service, .. } if applied.entry.is_probe => {
+        Mutation::Request { service, .. } | Mutation::Plan { service, .. }
+            if applied.entry.is_probe =>
+        {
             rollout_state_key(applied.before, &applied.before.services[service])
         }
         _ => String::new(),
@@ -148,7 +174,8 @@ fn behaviours(applied: &AppliedEntry<'_>) -> Vec<String> {
     results.into_iter().map(|result| result + &context).chain(release_behaviours(applied)).collect()
 }
 
-/// The refusal's variant. Most refusals are `Rejected`, so those are distinguished by their inner variant.
+/// The refusal's variant. Most refusals are `Rejected`, so those are distinguished by their inner
+/// variant.
 fn refusal_kind(refusal: &Refusal) -> variants::Variant {
     match refusal {
         Refusal::Rejected(rejection) => variants::variant_of(rejection),
@@ -156,14 +183,19 @@ fn refusal_kind(refusal: &Refusal) -> variants::Variant {
     }
 }
 
-/// Describes each rollout event together with whether the release has a definition or secrets, so that each combination
-/// counts as a separate behaviour.
+/// Describes each rollout event together with whether the release has a definition or secrets, so
+/// that each combination counts as a separate behaviour.
 fn release_behaviours(applied: &AppliedEntry<'_>) -> Vec<String> {
     let describe = |event: &Event| {
-        let rollout = applied.after.services.get(event.service.as_ref()?)?.rollouts.get(&event.rollout?)?;
+        let rollout =
+            applied.after.services.get(event.service.as_ref()?)?.rollouts.get(&event.rollout?)?;
         let target = rollout.target.as_ref()?;
         let features = [target.definition.is_some(), target.secrets.is_some()];
-        Some(json(&(variants::variant_of(&event.kind), variants::variant_of(&rollout.kind), features)))
+        Some(json(&(
+            variants::variant_of(&event.kind),
+            variants::variant_of(&rollout.kind),
+            features,
+        )))
     };
     applied.events().into_iter().filter_map(describe).collect()
 }

@@ -26,8 +26,10 @@ pub(super) fn all() -> BTreeSet<Variant> {
 
 /// Serde names all variants when it meets an unknown one, so this list cannot fall behind the enum.
 fn list<T: DeserializeOwned>() -> Vec<Variant> {
-    let error =
-        serde_json::from_str::<T>("\"?\"").err().expect("an unknown variant should be rejected").to_string();
+    let error = serde_json::from_str::<T>("\"?\"")
+        .err()
+        .expect("an unknown variant should be rejected")
+        .to_string();
     let (_, names) = error.split_once("expected").expect("serde's error should list the variants");
     names.split('`').skip(1).step_by(2).map(|name| (type_name::<T>(), name.to_owned())).collect()
 }

@@ -16,7 +16,8 @@ pub(crate) enum Incident {
     Push { build: Build, only: Option<ServiceIndex>, downtime: bool },
     /// The operator rolls back by one release or, with `is_far`, to the previous schema generation.
     RollBack { service: ServiceIndex, is_far: bool },
-    /// An environment variable is wrong for `length`. Processes that a change starts meanwhile exit at once.
+    /// An environment variable is wrong for `length`. Processes that a change starts meanwhile exit
+    /// at once.
     WrongVariable { service: ServiceIndex, length: Millis },
     /// Extends the period of faults by this long, so that fixes and restores can still fail.
     Wait(Millis),
@@ -41,7 +42,8 @@ pub(crate) enum Flaw {
 
 impl Build {
     pub(crate) fn draw(rng: &mut Rng, scenario: &Scenario) -> Self {
-        let defect = *rng.pick(&[Defect::Exits, Defect::Exits, Defect::NoExec, Defect::NeverHealthy]);
+        let defect =
+            *rng.pick(&[Defect::Exits, Defect::Exits, Defect::NoExec, Defect::NeverHealthy]);
         let host = rng.one_in(3).then(|| rng.index(scenario.hosts));
         let code = Flaw::Code(defect, rng.index(scenario.services.len()), host);
         Self {
@@ -78,7 +80,9 @@ impl Scenario {
         // The other scenarios cover frequent snapshots, which are slow.
         scenario.noise.snapshot += 100;
         let build = Build { is_next_generation: true, migrates: true, breaks: false, flaw: None };
-        scenario.items.push((4000, Item::Incident(Incident::Push { build, only: None, downtime: false })));
+        scenario
+            .items
+            .push((4000, Item::Incident(Incident::Push { build, only: None, downtime: false })));
         let interval = 4000 + 3000 * (hosts * count) as u64;
         let mut at = 4000 + interval;
         for number in 0..rng.between(2, 6) {
@@ -86,13 +90,14 @@ impl Scenario {
                 scenario.items.push((at + offset, item));
             }
             let fault = draw::fault(rng, &scenario);
-            // Skip two faults that the advice does not cover: a lost registration causes no hold, and no advice tells
-            // the operator to break the lock of a working host.
+            // Skip two faults that the advice does not cover: a lost registration causes no hold,
+            // and no advice tells the operator to break the lock of a working host.
             if rng.one_in(3)
                 && fault.duration_ms() < 50_000
                 && !matches!(
                     fault,
-                    Item::LosesTarget { .. } | Item::During { disruption: Disruption::LockBroken { .. }, .. }
+                    Item::LosesTarget { .. }
+                        | Item::During { disruption: Disruption::LockBroken { .. }, .. }
                 )
             {
                 scenario.items.push((at - 2000 + rng.below(interval), fault));
@@ -117,7 +122,8 @@ fn service(rng: &mut Rng, number: ServiceIndex, hosts: usize) -> Service {
     draw::add_instances(rng, &mut service);
     service.probe = true;
     service.drain = Millis(service.drain.0 / 4);
-    // Releases are built during the run, because their schema generation depends on the state at that time.
+    // Releases are built during the run, because their schema generation depends on the state at
+    // that time.
     service.releases.clear();
     service.policies.truncate(1);
     let policy = &mut service.policies[0];
@@ -136,14 +142,18 @@ fn incident(rng: &mut Rng, scenario: &Scenario, is_first: bool) -> Vec<Item> {
     let build = Build::draw(rng, scenario);
     let only = rng.one_in(5).then_some(service);
     let push = Item::Incident(Incident::Push { build, only, downtime: rng.one_in(5) });
-    let wrong_variable =
-        Item::Incident(Incident::WrongVariable { service, length: Millis(*rng.pick(&[5000, 20_000])) });
+    let wrong_variable = Item::Incident(Incident::WrongVariable {
+        service,
+        length: Millis(*rng.pick(&[5000, 20_000])),
+    });
     match rng.below(14) {
         _ if is_first => vec![push],
         0..=3 => vec![Item::Incident(Incident::RollBack { service, is_far: rng.one_in(2) })],
         4 => vec![wrong_variable, Item::Restart { service }],
         5 => vec![wrong_variable, push],
-        6 => vec![rng.pick(&[Item::Join, Item::Restart { service }, Item::Contract { service }]).clone()],
+        6 => vec![
+            rng.pick(&[Item::Join, Item::Restart { service }, Item::Contract { service }]).clone(),
+        ],
         _ => vec![push],
     }
 }

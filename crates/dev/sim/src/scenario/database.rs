@@ -1,4 +1,5 @@
-//! Adds a shared database to a third of the scenarios: generations, contracts, backups, downtime and joint pushes.
+//! Adds a shared database to a third of the scenarios: generations, contracts, backups, downtime
+//! and joint pushes.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -44,18 +45,23 @@ pub(super) fn add(rng: &mut Rng, scenario: &mut Scenario) {
     }
 }
 
-/// Pushes two good releases that raise the schema floor early, while a host or service stays on the old release. Random
-/// faults seldom produce this case.
+/// Pushes two good releases that raise the schema floor early, while a host or service stays on the
+/// old release. Random faults seldom produce this case.
 fn leave_old_code_behind(rng: &mut Rng, scenario: &mut Scenario) {
     const PUSH: u64 = 30_000;
     let downtime = rng.one_in(3);
-    let schema =
-        Some(Schema { generation: 1, tolerates: downtime.into(), contracts: true, ..Default::default() });
+    let schema = Some(Schema {
+        generation: 1,
+        tolerates: downtime.into(),
+        contracts: true,
+        ..Default::default()
+    });
     for service in &mut scenario.services {
         for (release, schema) in service.releases.iter_mut().zip([None, schema, schema]) {
             release.schema = schema;
             release.defect = None;
-            release.migration = schema.map(|_| Migration { takes: Millis(500), code: 0, only: None });
+            release.migration =
+                schema.map(|_| Migration { takes: Millis(500), code: 0, only: None });
         }
         for policy in &mut service.policies {
             policy.migrate = MigratePer::Fleet;
@@ -84,7 +90,8 @@ fn leave_old_code_behind(rng: &mut Rng, scenario: &mut Scenario) {
         services.into_iter().filter(|&service| !before.contains(&Item::Stop { service })).collect();
     scenario.items.extend(before.into_iter().map(|item| (PUSH - rng.below(10_000), item)));
     scenario.items.push((PUSH + rng.between(10_000, 60_000), after));
-    for (at, release) in [(PUSH, 1), (PUSH + 60_000, 2)].into_iter().filter(|_| !pushed.is_empty()) {
+    for (at, release) in [(PUSH, 1), (PUSH + 60_000, 2)].into_iter().filter(|_| !pushed.is_empty())
+    {
         scenario.items.push((at, Item::Deploy { services: pushed.clone(), release, downtime }));
     }
 }
@@ -94,11 +101,13 @@ fn add_schemas(rng: &mut Rng, scenario: &mut Scenario) {
     let has_schema = !rng.one_in(4);
     let mut generation = u32::from(rng.one_in(2));
     for number in 0..RELEASES.len() {
-        let successful = Migration { takes: Millis(*rng.pick(&[0, 500, 5000])), code: 0, only: None };
+        let successful =
+            Migration { takes: Millis(*rng.pick(&[0, 500, 5000])), code: 0, only: None };
         let migration =
             scenario.services[0].releases[number].migration.or(rng.one_in(2).then_some(successful));
         let tolerates = generation.saturating_sub(*rng.pick(&[0, 1, 1, 1, 2]));
-        let schema = Schema { generation, tolerates, contracts: rng.one_in(2), ..Default::default() };
+        let schema =
+            Schema { generation, tolerates, contracts: rng.one_in(2), ..Default::default() };
         for service in &mut scenario.services {
             let release = &mut service.releases[number];
             release.migration = migration;
@@ -110,8 +119,8 @@ fn add_schemas(rng: &mut Rng, scenario: &mut Scenario) {
 }
 
 fn adjust_policies(rng: &mut Rng, scenario: &mut Scenario) {
-    let may_migrate_per_host =
-        scenario.services.len() == 1 && scenario.services[0].releases.iter().all(|it| it.schema.is_none());
+    let may_migrate_per_host = scenario.services.len() == 1
+        && scenario.services[0].releases.iter().all(|it| it.schema.is_none());
     for (number, service) in scenario.services.iter_mut().enumerate() {
         for policy in &mut service.policies {
             policy.downtime = rng.one_in(5);
@@ -125,7 +134,8 @@ fn adjust_policies(rng: &mut Rng, scenario: &mut Scenario) {
     }
 }
 
-/// Replaces the later pushes by a series in the order of generations, with more requests and faults around each.
+/// Replaces the later pushes by a series in the order of generations, with more requests and faults
+/// around each.
 fn replace_pushes(rng: &mut Rng, scenario: &mut Scenario) {
     scenario.items.retain(|(_, item)| !matches!(item, Item::Push { release: 1.., .. }));
     let count = scenario.services.len();
@@ -137,7 +147,8 @@ fn replace_pushes(rng: &mut Rng, scenario: &mut Scenario) {
         let host = rng.index(scenario.hosts);
         let order = (0..count).map(|it| (service + it) % count);
         let downtime = rng.one_in(3);
-        let order: Vec<ServiceIndex> = order.filter(|it| *it == service || !rng.one_in(8)).collect();
+        let order: Vec<ServiceIndex> =
+            order.filter(|it| *it == service || !rng.one_in(8)).collect();
         for services in order.chunks(if rng.one_in(3) { 1 } else { count }) {
             scenario.items.push((
                 at + rng.below(2000),
@@ -146,7 +157,11 @@ fn replace_pushes(rng: &mut Rng, scenario: &mut Scenario) {
         }
         let series = match rng.below(10) {
             0 => vec![Item::Contract { service }, Item::Rollback { service }],
-            1 => vec![Item::Restore { service }, Item::Rollback { service }, Item::PushAgain { service }],
+            1 => vec![
+                Item::Restore { service },
+                Item::Rollback { service },
+                Item::PushAgain { service },
+            ],
             2 => vec![Item::Drain { service, host }, Item::Admit { service, host }],
             3 => vec![Item::Exclude { service, host }, Item::Contract { service }],
             4 => vec![Item::Unquarantine { service }, Item::Resume { service }],

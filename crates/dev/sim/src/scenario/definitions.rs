@@ -15,8 +15,9 @@ pub(super) fn add(rng: &mut Rng, scenario: &mut Scenario) {
     let names: Vec<&str> = scenario.services.iter().map(|service| service.name).collect();
     let mut by_release = BTreeMap::new();
     for release in scenario.services.iter_mut().flat_map(|service| &mut service.releases) {
-        let definition =
-            by_release.entry(release.id).or_insert_with(|| (!rng.one_in(4)).then(|| draw(rng, &names)));
+        let definition = by_release
+            .entry(release.id)
+            .or_insert_with(|| (!rng.one_in(4)).then(|| draw(rng, &names)));
         release.definition.clone_from(definition);
     }
 }

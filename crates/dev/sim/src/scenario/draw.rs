@@ -7,7 +7,9 @@ use model::{
     policy::{Deadlines, MigratePer, OnFailure},
 };
 
-use super::{Defect, Disruption, Item, Migration, Millis, Noise, ReleaseSpec, Scenario, Service, Work};
+use super::{
+    Defect, Disruption, Item, Migration, Millis, Noise, ReleaseSpec, Scenario, Service, Work,
+};
 use crate::{HostIndex, Rng};
 
 pub(super) const NAMES: [&str; 3] = ["web", "api", "jobs"];
@@ -53,8 +55,14 @@ impl Scenario {
             original_numbers: Vec::new(),
         };
         scenario.items = items(&mut rng, &scenario);
-        scenario.services.iter_mut().for_each(|service| add_overlap(&mut Rng::new(seed, 6), service));
-        scenario.services.iter_mut().for_each(|service| add_instances(&mut Rng::new(seed, 9), service));
+        scenario
+            .services
+            .iter_mut()
+            .for_each(|service| add_overlap(&mut Rng::new(seed, 6), service));
+        scenario
+            .services
+            .iter_mut()
+            .for_each(|service| add_instances(&mut Rng::new(seed, 9), service));
         let incidents = incidents(&mut Rng::new(seed, 8), &scenario);
         scenario.items.extend(incidents);
         super::database::add(&mut Rng::new(seed, 523), &mut scenario);
@@ -124,7 +132,8 @@ pub(super) fn add_instances(rng: &mut Rng, service: &mut Service) {
     if !service.beside && rng.one_in(5) {
         service.instances = *rng.pick(&[2, 3, 3]);
         service.instances_at_once = *rng.pick(&[None, Some(1), Some(1), Some(1), Some(2)]);
-        service.faulty_instance = *rng.pick(&[None, None, Some(0), Some(1), Some(service.instances - 1)]);
+        service.faulty_instance =
+            *rng.pick(&[None, None, Some(0), Some(1), Some(service.instances - 1)]);
     }
 }
 
@@ -146,7 +155,8 @@ pub(super) fn noise(rng: &mut Rng) -> Noise {
 pub(super) fn service(rng: &mut Rng, name: &'static str, hosts: usize) -> Service {
     let has_balancer = !rng.one_in(4);
     let policies = (0..3).map(|_| policy(rng)).collect();
-    let mut releases: Vec<ReleaseSpec> = RELEASES.iter().map(|id| release_spec(rng, id, hosts)).collect();
+    let mut releases: Vec<ReleaseSpec> =
+        RELEASES.iter().map(|id| release_spec(rng, id, hosts)).collect();
     // Most services get a good first release to roll back to.
     if !rng.one_in(8) {
         releases[0].defect = None;
@@ -314,7 +324,11 @@ pub(super) fn fault(rng: &mut Rng, scenario: &Scenario) -> Item {
         0 => host_fault(rng, service, host, length),
         1 => network_fault(rng, scenario.hosts, host, length),
         2 => balancer_fault(rng, service, host, length),
-        3 => Item::AgentDiesAt { host, effects: u32::try_from(rng.below(120)).unwrap_or(0), down: length },
+        3 => Item::AgentDiesAt {
+            host,
+            effects: u32::try_from(rng.below(120)).unwrap_or(0),
+            down: length,
+        },
         _ => match rng.below(9) {
             8 => Item::StoreCorrupted { service, host },
             7 => Item::Misconfigured { service, host, length },
@@ -331,7 +345,8 @@ pub(super) fn fault(rng: &mut Rng, scenario: &Scenario) -> Item {
 
 /// A fault that hits the next host to start a change or migration.
 fn triggered_fault(rng: &mut Rng, scenario: &Scenario, service: usize) -> Item {
-    let migrates = scenario.services[service].releases.iter().any(|release| release.migration.is_some());
+    let migrates =
+        scenario.services[service].releases.iter().any(|release| release.migration.is_some());
     let work = if migrates && rng.one_in(2) { Work::Migration } else { Work::Change };
     let max = *rng.pick(&[10, 300, 3000, 10_000]);
     let after = Millis(u32::try_from(rng.below(max)).unwrap_or(0));

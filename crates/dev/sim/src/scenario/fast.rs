@@ -12,7 +12,11 @@ impl Scenario {
             if service.has_balancer && service.instances == 1 && !rng.one_in(4) {
                 service.beside = true;
                 service.singleton = rng.one_in(8);
-                service.policies.iter_mut().skip(2).for_each(|policy| policy.beside = rng.one_in(2));
+                service
+                    .policies
+                    .iter_mut()
+                    .skip(2)
+                    .for_each(|policy| policy.beside = rng.one_in(2));
             }
             service.beside_fallback = rng.one_in(2);
             service.has_target_group = rng.one_in(3);

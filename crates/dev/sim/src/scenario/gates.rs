@@ -18,9 +18,14 @@ impl Scenario {
         for (number, service) in self.services.iter_mut().enumerate() {
             // Most fleets get their gates later, so that they have a release to go back to.
             let first_gated = usize::from(!rng.one_in(3));
-            service.policies[first_gated..].iter_mut().for_each(|policy| add_gates(&mut rng, policy));
+            service.policies[first_gated..]
+                .iter_mut()
+                .for_each(|policy| add_gates(&mut rng, policy));
             if first_gated == 1 {
-                self.items.push((rng.between(8000, 25_000), Item::SetPolicy { service: number, policy: 1 }));
+                self.items.push((
+                    rng.between(8000, 25_000),
+                    Item::SetPolicy { service: number, policy: 1 },
+                ));
             }
             for release in &mut service.releases {
                 release.defect.take_if(|_| rng.one_in(2));
@@ -31,7 +36,10 @@ impl Scenario {
         let mut at = FIRST_PUSH + 2000;
         while at < end {
             at += rng.below(max_gap);
-            self.items.push((at, Item::Gates { action: Action::draw(&mut rng), seed: rng.below(1 << 32) }));
+            self.items.push((
+                at,
+                Item::Gates { action: Action::draw(&mut rng), seed: rng.below(1 << 32) },
+            ));
         }
         for _ in 0..rng.between(2, 7) {
             let item = self.draw_extra(&mut rng);
@@ -50,8 +58,10 @@ impl Scenario {
         let max_gap = *rng.pick(&[500, 4000, 20_000]);
         for _ in 0..rng.between(1, 5) {
             at += rng.below(max_gap);
-            self.items
-                .push((at, Item::Gates { action: Action::draw_incident(rng), seed: rng.below(1 << 32) }));
+            self.items.push((
+                at,
+                Item::Gates { action: Action::draw_incident(rng), seed: rng.below(1 << 32) },
+            ));
         }
     }
 

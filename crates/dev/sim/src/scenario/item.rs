@@ -38,7 +38,8 @@ pub(crate) enum Item {
     Rollback { service: ServiceIndex },
     /// Two operators read the same status. One rolls back; the other one rolls back too, or aborts.
     Race { service: ServiceIndex, abort: bool },
-    /// The leader polls the release channel, which names this release. `None` means that it returns an error page.
+    /// The leader polls the release channel, which names this release. `None` means that it returns
+    /// an error page.
     Channel { service: ServiceIndex, release: Option<usize> },
     /// An operator stops a service.
     Stop { service: ServiceIndex },
@@ -108,7 +109,8 @@ pub(crate) enum Item {
     Terminated { host: HostIndex, reported_after: Millis },
     /// A machine disappears, and the cloud never reports it.
     Vanished { host: HostIndex },
-    /// A machine is rebuilt with its old name and an empty disk. An operator removes the old one later.
+    /// A machine is rebuilt with its old name and an empty disk. An operator removes the old one
+    /// later.
     Rebuilt { host: HostIndex, down: Millis, removed: Millis },
     /// The disk of an agent is full.
     DiskFull { host: HostIndex, length: Millis },
@@ -122,8 +124,8 @@ pub(crate) enum Item {
     LinkDown { one: HostIndex, other: HostIndex, length: Millis },
     /// The hosts in this bit set are partitioned from the others.
     Split { side: u16, length: Millis },
-    /// A host reads the fleet's state from a cluster member that lags. Its agent restarts after `restarts`, and so
-    /// forgets any newer state.
+    /// A host reads the fleet's state from a cluster member that lags. Its agent restarts after
+    /// `restarts`, and so forgets any newer state.
     Behind { host: HostIndex, restarts: Millis, length: Millis },
     /// Another host leads; the old leader does not know it for a while.
     LeaderChange { unaware: Millis },
@@ -231,7 +233,9 @@ impl Item {
             | Self::AgentFrozen { length, .. }
             | Self::HostFrozen { length, .. }
             | Self::Terminated { reported_after: length, .. }
-            | Self::Incident(super::Incident::WrongVariable { length, .. } | super::Incident::Wait(length))
+            | Self::Incident(
+                super::Incident::WrongVariable { length, .. } | super::Incident::Wait(length),
+            )
             | Self::DiskFull { length, .. }
             | Self::CutOff { length, .. }
             | Self::InboundLost { length, .. }

@@ -8,7 +8,8 @@ use super::{Item, Millis, Scenario, definitions};
 use crate::{HostIndex, Rng, ServiceIndex};
 
 const JOBS: [&str; 2] = ["invoices", "cleanup"];
-/// Job periods in milliseconds. Most are below cron's minimum of a minute, so that more runs coincide with a fault.
+/// Job periods in milliseconds. Most are below cron's minimum of a minute, so that more runs
+/// coincide with a fault.
 const PERIODS: [u64; 4] = [7_000, 10_000, 20_000, 60_000];
 /// Wall clock errors in milliseconds, both within the tolerated skew and far beyond it.
 const CLOCK_ERRORS: [i64; 7] = [0, 5_000, -5_000, 50_000, -50_000, 36_000_000, -36_000_000];
@@ -69,7 +70,10 @@ impl Scenario {
                     }
                 }
                 let jobs = jobs.iter().filter(|_| !rng.one_in(6)).cloned().collect();
-                Arc::new(Definition { jobs, ..Arc::unwrap_or_clone(definitions::draw(rng, &names)) })
+                Arc::new(Definition {
+                    jobs,
+                    ..Arc::unwrap_or_clone(definitions::draw(rng, &names))
+                })
             });
             release.definition = Some(definition.clone());
         }

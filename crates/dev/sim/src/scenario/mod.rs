@@ -1,7 +1,8 @@
-//! The input of one run: a fleet, its services and releases, and a timed list of operator actions and faults.
+//! The input of one run: a fleet, its services and releases, and a timed list of operator actions
+//! and faults.
 //!
-//! The items are generated before the run, so that a failure can be replayed with only some of them. Noise, such as
-//! message latency, is drawn during the run from the same seed.
+//! The items are generated before the run, so that a failure can be replayed with only some of
+//! them. Noise, such as message latency, is drawn during the run from the same seed.
 
 mod advice;
 mod database;
@@ -38,8 +39,8 @@ pub(crate) struct Scenario {
     /// Each item's number in the whole scenario. Empty unless items were removed.
     original_numbers: Vec<usize>,
     pub(crate) noise: Noise,
-    /// The database that all services share. With `None`, each service has its own database, and its migrations have no
-    /// schemas, contracts or backups.
+    /// The database that all services share. With `None`, each service has its own database, and
+    /// its migrations have no schemas, contracts or backups.
     pub(crate) database: Option<Database>,
     /// Whether it runs with `--gates`.
     pub(crate) has_gates: bool,
@@ -115,7 +116,8 @@ pub(crate) struct Migration {
     pub(crate) takes: Millis,
     /// Its exit code.
     pub(crate) code: i32,
-    /// The only host on which the migration has this duration and exit code. On other hosts, it succeeds at once.
+    /// The only host on which the migration has this duration and exit code. On other hosts, it
+    /// succeeds at once.
     pub(crate) only: Option<HostIndex>,
 }
 
@@ -147,7 +149,8 @@ impl Noise {
 impl ReleaseSpec {
     #[must_use]
     pub(crate) fn release(&self) -> Release {
-        let id = self.id.parse().unwrap_or_else(|_| unreachable!("the simulator's names are valid"));
+        let id =
+            self.id.parse().unwrap_or_else(|_| unreachable!("the simulator's names are valid"));
         Release {
             id,
             source: format!("/store/{}", self.id),
@@ -160,7 +163,9 @@ impl ReleaseSpec {
 
     #[must_use]
     pub(crate) fn defect_on(&self, host: HostIndex) -> Option<Defect> {
-        self.defect.filter(|(_, only)| only.is_none_or(|only| only == host)).map(|(defect, _)| defect)
+        self.defect
+            .filter(|(_, only)| only.is_none_or(|only| only == host))
+            .map(|(defect, _)| defect)
     }
 
     /// The duration and exit code of its migration on this host.
@@ -182,7 +187,8 @@ impl ReleaseSpec {
         })
     }
 
-    /// Whether the release works on this host. If so, the host must never cause the release to be quarantined.
+    /// Whether the release works on this host. If so, the host must never cause the release to be
+    /// quarantined.
     #[must_use]
     pub(crate) fn is_good_on(&self, host: HostIndex, policy: &Policy) -> bool {
         let (takes, code) = self.migration_on(host);
@@ -198,7 +204,8 @@ impl Scenario {
     #[must_use]
     pub(crate) fn with_only_items(&self, items: &[usize]) -> Self {
         let selected = self.items.iter().enumerate().filter(|(number, _)| items.contains(number));
-        let (original_numbers, items) = selected.map(|(number, item)| (number, item.clone())).unzip();
+        let (original_numbers, items) =
+            selected.map(|(number, item)| (number, item.clone())).unzip();
         Self { items, original_numbers, ..self.clone() }
     }
 
@@ -222,7 +229,9 @@ impl Scenario {
     /// Whether the host has `before_migrate` for the service.
     #[must_use]
     pub(crate) fn backs_up(&self, host: HostIndex, service: ServiceIndex) -> bool {
-        self.database.as_ref().is_some_and(|database| database.backup_hosts.contains(&(host % 2, service)))
+        self.database
+            .as_ref()
+            .is_some_and(|database| database.backup_hosts.contains(&(host % 2, service)))
     }
 
     #[must_use]

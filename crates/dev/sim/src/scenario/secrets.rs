@@ -11,7 +11,8 @@ pub(super) fn add(rng: &mut Rng, scenario: &mut Scenario) {
     let end = scenario.end_time().max(30_000);
     for _ in 0..rng.between(1, 6) {
         let first = rng.index(count);
-        let services = (0..if rng.one_in(2) { count } else { 1 }).map(|it| (first + it) % count).collect();
+        let services =
+            (0..if rng.one_in(2) { count } else { 1 }).map(|it| (first + it) % count).collect();
         let stage = rng.one_in(4);
         let wrong = rng.one_in(3);
         scenario.items.push((rng.between(1500, end), Item::Secrets { services, stage, wrong }));
@@ -24,14 +25,16 @@ pub(super) fn add(rng: &mut Rng, scenario: &mut Scenario) {
             1 => {
                 let host = rng.index(scenario.hosts);
                 scenario.items.push((at, Item::GrantSecrets { service, host, revoke: true }));
-                scenario
-                    .items
-                    .push((rng.between(at, end), Item::GrantSecrets { service, host, revoke: false }));
+                scenario.items.push((
+                    rng.between(at, end),
+                    Item::GrantSecrets { service, host, revoke: false },
+                ));
             }
             _ => {
-                scenario
-                    .items
-                    .push((at - 1000, Item::Secrets { services: vec![service], stage: true, wrong: false }));
+                scenario.items.push((
+                    at - 1000,
+                    Item::Secrets { services: vec![service], stage: true, wrong: false },
+                ));
                 scenario.items.push((at, Item::RollBackWithSecrets { service }));
             }
         }

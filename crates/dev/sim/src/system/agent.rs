@@ -46,7 +46,9 @@ impl World {
         let node = &self.nodes[host];
         // A system that cannot be activated boots into emergency mode.
         let is_broken = match self.flaw(host) {
-            Some(Flaw::ActivationFails | Flaw::ActivationHangs) => self.scenario.kind == Kind::Nixos,
+            Some(Flaw::ActivationFails | Flaw::ActivationHangs) => {
+                self.scenario.kind == Kind::Nixos
+            }
             flaw => flaw == Some(Flaw::NoAgent),
         };
         if node.agent.is_some() || is_broken {
@@ -57,7 +59,12 @@ impl World {
         self.events += 1;
         self.nodes[host].agent = Some(Agent {
             run_id: self.events,
-            drivers: node.services.iter().enumerate().map(|(index, it)| Driver::new(index, it)).collect(),
+            drivers: node
+                .services
+                .iter()
+                .enumerate()
+                .map(|(index, it)| Driver::new(index, it))
+                .collect(),
             statuses: names.iter().map(|name| (name.clone(), ServiceStatus::default())).collect(),
             is_enrolled: false,
             is_enrolling: false,
@@ -65,7 +72,10 @@ impl World {
             level,
             machine: Machine::new(self.scenario.kind, level, node.ledger.clone()),
             assignment: Assignment::default(),
-            dependencies: names.windows(2).map(|pair| (pair[1].clone(), [pair[0].clone()].into())).collect(),
+            dependencies: names
+                .windows(2)
+                .map(|pair| (pair[1].clone(), [pair[0].clone()].into()))
+                .collect(),
             verdicts: BTreeMap::new(),
         });
         self.trace(|| format!("h{host} starts its agent"));
@@ -90,7 +100,8 @@ impl World {
         ms: u64,
         task: impl FnOnce(&mut Self) + 'static,
     ) {
-        let current = move |world: &Self| world.nodes[host].agent.as_ref().map(|agent| agent.run_id);
+        let current =
+            move |world: &Self| world.nodes[host].agent.as_ref().map(|agent| agent.run_id);
         let Some(run_id) = current(self) else { return };
         self.schedule(ms, move |world| {
             if current(world) == Some(run_id) {
@@ -107,7 +118,10 @@ impl World {
     }
 
     fn enrol(&mut self, host: HostIndex) {
-        let Some(agent) = self.nodes[host].agent.as_mut().filter(|agent| !agent.is_enrolling) else { return };
+        let Some(agent) = self.nodes[host].agent.as_mut().filter(|agent| !agent.is_enrolling)
+        else {
+            return;
+        };
         agent.is_enrolling = true;
         let declaration = Declaration {
             port: 0,
@@ -124,7 +138,12 @@ impl World {
             state: String::new(),
             address: ([10, 0, 0, 1], 7100).into(),
             zone: None,
-            declares: self.scenario.services.iter().map(|name| (name.clone(), declaration.clone())).collect(),
+            declares: self
+                .scenario
+                .services
+                .iter()
+                .map(|name| (name.clone(), declaration.clone()))
+                .collect(),
             level: agent.level,
             ledger_incarnation: None,
             migrated: BTreeMap::new(),
@@ -133,13 +152,16 @@ impl World {
             system: Some(declaration),
         };
         self.propose(host, Mutation::Enrol(enrolment), move |world, is_accepted| {
-            world.update_agent(host, |agent| (agent.is_enrolled, agent.is_enrolling) = (is_accepted, false));
+            world.update_agent(host, |agent| {
+                (agent.is_enrolled, agent.is_enrolling) = (is_accepted, false)
+            });
             world.send_assignment(host);
         });
     }
 
     pub(super) fn send_assignment(&mut self, host: HostIndex) {
-        let is_behind = |agent: &Agent| agent.is_enrolled && agent.assignment.revision < self.fleet.revision;
+        let is_behind =
+            |agent: &Agent| agent.is_enrolled && agent.assignment.revision < self.fleet.revision;
         if self.nodes[host].agent.as_ref().is_some_and(is_behind) && self.reaches_leader(host) {
             let assignment = self.fleet.assignment(&self.cluster.names[host]);
             let latency = self.latency();
@@ -149,7 +171,8 @@ impl World {
 
     fn assign(&mut self, host: HostIndex, assignment: Assignment) {
         let revision = assignment.revision;
-        let Some(agent) = self.nodes[host].agent.as_mut().filter(|it| it.assignment.revision < revision)
+        let Some(agent) =
+            self.nodes[host].agent.as_mut().filter(|it| it.assignment.revision < revision)
         else {
             return;
         };
@@ -172,7 +195,9 @@ impl World {
         }
         match assignment.services.get(&self.system) {
             None => self.enrol(host),
-            Some(new) if before.services.get(&self.system).is_none_or(|old| old.stage != new.stage) => {
+            Some(new)
+                if before.services.get(&self.system).is_none_or(|old| old.stage != new.stage) =>
+            {
                 new.stage.iter().for_each(|release| self.stage(host, release));
             }
             Some(_) => (),
@@ -265,7 +290,9 @@ impl World {
                 self.after_write(host);
                 self.schedule_for_boot(host, 20, move |world| world.step_guard(host, None));
             }
-            Effect::StartGuard => self.schedule_for_boot(host, 50, move |world| world.start_guard(host)),
+            Effect::StartGuard => {
+                self.schedule_for_boot(host, 50, move |world| world.start_guard(host))
+            }
             Effect::Prepare(fence, goal) => {
                 let delay = self.latency();
                 self.schedule_for_agent(host, delay, move |world| {
@@ -277,7 +304,8 @@ impl World {
             Effect::Report(report) => {
                 let name = self.cluster.names[host].clone();
                 let service = self.system.clone();
-                let mutation = Mutation::Report { host: name, service, report: Report::System(report) };
+                let mutation =
+                    Mutation::Report { host: name, service, report: Report::System(report) };
                 self.propose(host, mutation, move |world, is_accepted| {
                     world.update_agent(host, |agent| agent.machine.on_report_answered(is_accepted));
                 });
@@ -304,10 +332,9 @@ impl World {
         self.check_reachable(host)?;
         let node = &self.nodes[host];
         let old = if is_script { node.ledger.system.clone() } else { Some(running.to_string()) };
-        let limits = node
-            .agent
-            .as_ref()
-            .map(|agent| Limits::new(ACTIVATE_TIMEOUT, CONFIRM_TIMEOUT, BOOT_TIMEOUT, &agent.assignment));
+        let limits = node.agent.as_ref().map(|agent| {
+            Limits::new(ACTIVATE_TIMEOUT, CONFIRM_TIMEOUT, BOOT_TIMEOUT, &agent.assignment)
+        });
         Ok(limits.map(|limits| Plan {
             method,
             new,
@@ -320,10 +347,11 @@ impl World {
         }))
     }
 
-    /// Whether a witness, which tests the host's network from outside, can connect. A witness always exists: another
-    /// host, or the CLI that waits for the rollout.
+    /// Whether a witness, which tests the host's network from outside, can connect. A witness
+    /// always exists: another host, or the CLI that waits for the rollout.
     fn check_reachable(&self, host: HostIndex) -> Result<(), String> {
-        let is_early = self.nodes[host].open_trial().is_some_and(|trial| trial.stage == Stage::Confirming);
+        let is_early =
+            self.nodes[host].open_trial().is_some_and(|trial| trial.stage == Stage::Confirming);
         let passes = match self.flaw(host) {
             Some(Flaw::LockedOut) => false,
             Some(Flaw::LockedOutLate) if !is_early => false,
@@ -342,7 +370,9 @@ impl World {
         }
         self.schedule_for_agent(host, delay, move |world| {
             let now = world.now(host);
-            world.update_agent(host, |agent| agent.machine.on_witness_result(fence, step, result, now));
+            world.update_agent(host, |agent| {
+                agent.machine.on_witness_result(fence, step, result, now)
+            });
         });
     }
 }

@@ -51,8 +51,9 @@ impl World {
     }
 
     pub(super) fn reaches_leader(&self, host: HostIndex) -> bool {
-        self.leader()
-            .is_some_and(|leader| leader == host || self.is_connected(host) && self.is_connected(leader))
+        self.leader().is_some_and(|leader| {
+            leader == host || self.is_connected(host) && self.is_connected(leader)
+        })
     }
 
     pub(super) fn tick(&mut self) {
@@ -102,13 +103,19 @@ impl World {
         let delay = if is_sent { self.latency() } else { TICK_MS / 2 };
         self.schedule(delay, move |world| {
             let is_alive = run_id(world) == sender;
-            // Drop an enrolment whose agent has restarted since. A real agent recovers from such a late enrolment by
-            // enrolling again, which the service simulation (`crate::world`) covers.
-            if is_sent && world.leader().is_some() && (is_alive || !matches!(mutation, Mutation::Enrol(_))) {
+            // Drop an enrolment whose agent has restarted since. A real agent recovers from such a
+            // late enrolment by enrolling again, which the service simulation
+            // (`crate::world`) covers.
+            if is_sent
+                && world.leader().is_some()
+                && (is_alive || !matches!(mutation, Mutation::Enrol(_)))
+            {
                 let is_accepted = !matches!(world.commit(mutation), Reply::Refused(_));
                 let reply_latency = world.latency();
                 if is_alive {
-                    world.schedule_for_agent(host, reply_latency, move |world| on_reply(world, is_accepted));
+                    world.schedule_for_agent(host, reply_latency, move |world| {
+                        on_reply(world, is_accepted)
+                    });
                 }
             } else if is_alive {
                 world.propose(host, mutation, on_reply);
@@ -119,7 +126,8 @@ impl World {
     pub(super) fn commit(&mut self, mutation: Mutation) -> Reply {
         let revision = Revision(self.fleet.revision.0 + 1);
         self.check_proposal(&mutation);
-        let command = Command { proposer: String::new(), sequence: revision.0, at: WallTime(0), mutation };
+        let command =
+            Command { proposer: String::new(), sequence: revision.0, at: WallTime(0), mutation };
         let before = self.gates.is_some().then(|| self.fleet.clone());
         let reply = self.fleet.apply(revision, &command);
         self.committed.push(command.clone());
@@ -153,8 +161,10 @@ impl World {
         let Cluster { names, voters, leader, wake, .. } = &mut self.cluster;
         *wake = 0;
         let Some((leader, sightings)) = leader.as_mut().filter(|_| leads) else { return };
-        sightings
-            .set_voters(names[*leader].clone(), voters.iter().map(|voter| names[*voter].clone()).collect());
+        sightings.set_voters(
+            names[*leader].clone(),
+            voters.iter().map(|voter| names[*voter].clone()).collect(),
+        );
         sightings.observe(&self.fleet, now);
         let plan = planner::plan(&self.fleet, sightings, now);
         *wake = plan.wake.map_or(poll, |wake| poll.min(wake.0));

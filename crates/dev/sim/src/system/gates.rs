@@ -67,7 +67,8 @@ impl World {
     }
 
     pub(super) fn check_gated_plan(&mut self, plan: &Plan) {
-        let Some((gates, (_, sightings))) = self.gates.as_mut().zip(self.cluster.leader.as_ref()) else {
+        let Some((gates, (_, sightings))) = self.gates.as_mut().zip(self.cluster.leader.as_ref())
+        else {
             return;
         };
         let planning = Planning { moment: self.cluster.plan_time, clock: CLOCK, sightings };
@@ -76,10 +77,20 @@ impl World {
         }
     }
 
-    pub(super) fn check_gated_entry(&mut self, before: Option<Fleet>, command: &Command, reply: &Reply) {
+    pub(super) fn check_gated_entry(
+        &mut self,
+        before: Option<Fleet>,
+        command: &Command,
+        reply: &Reply,
+    ) {
         let Some((gates, before)) = self.gates.as_mut().zip(before) else { return };
-        let applied =
-            AppliedEntry { before: &before, after: &self.fleet, command, mutation: &command.mutation, reply };
+        let applied = AppliedEntry {
+            before: &before,
+            after: &self.fleet,
+            command,
+            mutation: &command.mutation,
+            reply,
+        };
         if let Err((promise, text)) = rollbacks::on_entry(&applied, |_| false)
             .and_then(|()| gates.on_entry(&applied, self.cluster.plan_time, self.at))
         {

@@ -1,4 +1,5 @@
-//! Simulates the guard, which activates a new system and reverts it on failure, and its effects on the machine.
+//! Simulates the guard, which activates a new system and reverts it on failure, and its effects on
+//! the machine.
 
 use model::system::{
     Kind,
@@ -35,19 +36,27 @@ impl World {
     pub(super) fn step_guard(&mut self, host: HostIndex, result: Option<ActionResult>) {
         let now = self.now(host);
         let node = &mut self.nodes[host];
-        let Some(process) = node.guard.as_mut().filter(|it| it.action.is_none() || result.is_some()) else {
+        let Some(process) =
+            node.guard.as_mut().filter(|it| it.action.is_none() || result.is_some())
+        else {
             return;
         };
         let running = (self.scenario.kind == Kind::Nixos).then(|| node.running.to_string());
-        let facts =
-            Facts { now, boot: &node.boot_id, running: running.as_deref(), signal: node.signal.as_ref() };
+        let facts = Facts {
+            now,
+            boot: &node.boot_id,
+            running: running.as_deref(),
+            signal: node.signal.as_ref(),
+        };
         let has_changed = process.guard.advance(&facts, result);
         let action = process.guard.action(now);
         process.action = action.as_ref().map(|_| self.events);
         if has_changed {
             let trial = process.guard.trial().clone();
             node.guard.take_if(|_| trial.outcome().is_some());
-            self.trace(|| format!("h{host} guard: {:?} {:?} {:?}", trial.stage, trial.fault, trial.damage));
+            self.trace(|| {
+                format!("h{host} guard: {:?} {:?} {:?}", trial.stage, trial.fault, trial.damage)
+            });
             self.check_record(host, &trial);
             self.nodes[host].trial = Some(trial);
             self.after_write(host);
@@ -60,8 +69,14 @@ impl World {
     }
 
     /// Runs `task` later, unless the guard dies first.
-    fn schedule_for_guard(&mut self, host: HostIndex, ms: u64, task: impl FnOnce(&mut Self) + 'static) {
-        let current = move |world: &Self| world.nodes[host].guard.as_ref().and_then(|guard| guard.action);
+    fn schedule_for_guard(
+        &mut self,
+        host: HostIndex,
+        ms: u64,
+        task: impl FnOnce(&mut Self) + 'static,
+    ) {
+        let current =
+            move |world: &Self| world.nodes[host].guard.as_ref().and_then(|guard| guard.action);
         let Some(action) = current(self) else { return };
         self.schedule(ms, move |world| {
             if current(world) == Some(action) {

@@ -1,7 +1,8 @@
-//! Fleets that take system releases: the shipped fleet machine, planner, system machine, guard and host machines on
-//! simulated hosts.
+//! Fleets that take system releases: the shipped fleet machine, planner, system machine, guard and
+//! host machines on simulated hosts.
 //!
-//! Services, the balancer and the log are simpler than in `world`, so that a seed spends its time on system changes.
+//! Services, the balancer and the log are simpler than in `world`, so that a seed spends its time
+//! on system changes.
 
 mod agent;
 mod checks;

@@ -170,8 +170,8 @@ impl World {
         self.schedule(delay, move |world| world.recover_hung_host(host));
     }
 
-    /// Called after each durable write of a system change, to inject a pending crash. The caller must then check that
-    /// its process has survived.
+    /// Called after each durable write of a system change, to inject a pending crash. The caller
+    /// must then check that its process has survived.
     pub(super) fn after_write(&mut self, host: HostIndex) {
         let Some((writes_left, crash)) = self.crashes.last_mut() else { return };
         if let Some(remaining) = writes_left.checked_sub(1) {
@@ -192,7 +192,8 @@ impl World {
             Crash::Power => {
                 let stage: Option<Stage> = self.nodes[host].trial.as_ref().map(|trial| trial.stage);
                 stage.iter().for_each(|stage| self.hit(super::checks::power_cut_label(stage)));
-                // Until the guard has run on the new kernel, a power cut is indistinguishable from a kernel panic.
+                // Until the guard has run on the new kernel, a power cut is indistinguishable from
+                // a kernel panic.
                 self.nodes[host].history.is_ambiguous |= stage == Some(Stage::Rebooting);
                 self.reboot(host);
             }

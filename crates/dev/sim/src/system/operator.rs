@@ -3,7 +3,8 @@
 use model::{
     Release, ServiceName,
     fleet::{
-        Availability, Evidence, Halt, Mutation, Operator, PushOptions, Request, Revert, RolloutPhase, Verdict,
+        Availability, Evidence, Halt, Mutation, Operator, PushOptions, Request, Revert,
+        RolloutPhase, Verdict,
     },
     planner::HoldReason,
     system::{Kind, Reboot},
@@ -21,7 +22,8 @@ use crate::{
 
 /// The time that a fleet without faults gets to settle, in milliseconds.
 const SETTLE_LIMIT: u64 = 600_000;
-/// If the fleet has not settled after this many milliseconds, the operator checks whether the completed system is bad.
+/// If the fleet has not settled after this many milliseconds, the operator checks whether the
+/// completed system is bad.
 const SUSPECT_AFTER_MS: u64 = 150_000;
 
 impl World {
@@ -42,7 +44,8 @@ impl World {
                     world.push(&name, release(name.as_str(), false));
                 }
             }
-            // In most fleets with script releases, deploy a good release first, so that there is one to revert to.
+            // In most fleets with script releases, deploy a good release first, so that there is
+            // one to revert to.
             if world.scenario.kind == Kind::Script && !world.rng.one_in(3) {
                 let release = world.scenario.good_release();
                 world.push(&ServiceName::system(), release);
@@ -56,7 +59,11 @@ impl World {
         self.is_faulty = self.scenario.has_faults;
         self.schedule(
             0,
-            if self.events.is_multiple_of(6) { Self::send_random_request } else { Self::push_system },
+            if self.events.is_multiple_of(6) {
+                Self::send_random_request
+            } else {
+                Self::push_system
+            },
         );
         let mut end = 0;
         for _ in 0..self.rng.between(1, 5) {
@@ -69,9 +76,11 @@ impl World {
                 let at = self.rng.below(end + 3000);
                 self.schedule(at, Self::inject_random_fault);
             }
-            // Crashes are popped from the end. The later crashes follow within a few writes, to hit the revert.
+            // Crashes are popped from the end. The later crashes follow within a few writes, to hit
+            // the revert.
             for writes in [8, 12, 40].into_iter().skip(self.rng.index(4)) {
-                let crash = *self.rng.pick(&[Crash::Power, Crash::Power, Crash::Guard, Crash::Agent]);
+                let crash =
+                    *self.rng.pick(&[Crash::Power, Crash::Power, Crash::Guard, Crash::Agent]);
                 self.crashes.push((self.rng.below(writes), crash));
             }
         }
@@ -95,16 +104,24 @@ impl World {
         self.push(&ServiceName::system(), release);
         self.settle(self.at, |world| {
             let last = world.scenario.systems.len() - 1;
-            let has_converged =
-                world.nodes.iter().all(|it| it.power == Power::Terminated || it.boot_default == last);
-            world.require(has_converged, "settles", || "a good release did not reach every host".into());
+            let has_converged = world
+                .nodes
+                .iter()
+                .all(|it| it.power == Power::Terminated || it.boot_default == last);
+            world.require(has_converged, "settles", || {
+                "a good release did not reach every host".into()
+            });
             world.is_done = true;
         });
     }
 
     fn send_request(&mut self, service: &ServiceName, request: Request) {
         if self.leader().is_some() {
-            self.commit(Mutation::Request { service: service.clone(), by: self.operator(), request });
+            self.commit(Mutation::Request {
+                service: service.clone(),
+                by: self.operator(),
+                request,
+            });
         }
     }
 
@@ -150,7 +167,12 @@ impl World {
                 let options = PushOptions { downtime: true, also: Vec::new(), rename_from: None };
                 self.send_request(
                     &service,
-                    Request::Push { release, policy: None, provenance: Default::default(), options },
+                    Request::Push {
+                        release,
+                        policy: None,
+                        provenance: Default::default(),
+                        options,
+                    },
                 );
             }
             21 => {
@@ -159,7 +181,8 @@ impl World {
                 }
             }
             _ if self.leader().is_some() => {
-                let services = self.scenario.services.iter().filter(|it| service <= **it).cloned().collect();
+                let services =
+                    self.scenario.services.iter().filter(|it| service <= **it).cloned().collect();
                 self.commit(Mutation::DrainHost { host, services, by: self.operator() });
             }
             _ => (),
@@ -168,7 +191,8 @@ impl World {
 
     fn inject_random_fault(&mut self) {
         let on_trial = self.nodes.iter().position(|node| node.ledger.change.is_some());
-        let host = on_trial.filter(|_| self.rng.one_in(2)).unwrap_or(self.rng.index(self.nodes.len()));
+        let host =
+            on_trial.filter(|_| self.rng.one_in(2)).unwrap_or(self.rng.index(self.nodes.len()));
         let until = self.at + self.rng.pick(&[2000, 8000, 40_000]);
         let is_nixos = self.scenario.kind == Kind::Nixos;
         match self.rng.below(8) {
@@ -185,8 +209,11 @@ impl World {
     }
 
     fn drift(&mut self, host: HostIndex) {
-        let is_granted =
-            self.fleet.hosts.get(&self.cluster.names[host]).is_some_and(|it| it.system_change().is_some());
+        let is_granted = self
+            .fleet
+            .hosts
+            .get(&self.cluster.names[host])
+            .is_some_and(|it| it.system_change().is_some());
         if self.nodes[host].power == Power::Up && !is_granted {
             self.hit("drift");
             self.nodes[host].boot_default = NEW_IMAGE;
@@ -198,7 +225,8 @@ impl World {
     /// Auto Scaling terminates the host and starts another one, if the cluster can record that.
     fn replace(&mut self, host: HostIndex) -> bool {
         let voters = &self.cluster.voters;
-        let others = voters.iter().filter(|voter| **voter != host && self.is_connected(**voter)).count();
+        let others =
+            voters.iter().filter(|voter| **voter != host && self.is_connected(**voter)).count();
         if 2 * others <= voters.len()
             || self.leader().is_none()
             || self.nodes[host].power == Power::Terminated
@@ -212,7 +240,11 @@ impl World {
             evidence: Evidence::Terminated,
         });
         let new = self.add_node(NEW_IMAGE);
-        self.cluster.voters.iter_mut().filter(|voter| **voter == host).for_each(|voter| *voter = new);
+        self.cluster
+            .voters
+            .iter_mut()
+            .filter(|voter| **voter == host)
+            .for_each(|voter| *voter = new);
         true
     }
 
@@ -240,10 +272,12 @@ impl World {
         if since + limit < self.at {
             let holds: Vec<_> =
                 self.cluster.holds.iter().map(|it| format!("{}: {}", it.service, it.why)).collect();
-            return self.require(false, "P10", || format!("the fleet does not settle; holds: {holds:?}"));
+            return self
+                .require(false, "P10", || format!("the fleet does not settle; holds: {holds:?}"));
         }
         for host in 0..self.nodes.len() {
-            // Repair a host that a trial has left flawed. `checks::trial` has already checked that this was allowed.
+            // Repair a host that a trial has left flawed. `checks::trial` has already checked that
+            // this was allowed.
             let node = &self.nodes[host];
             let is_flawed = self.flaw(host).is_some() || node.has_leftover;
             if node.power == Power::Up && node.open_trial().is_none() && is_flawed {
@@ -262,16 +296,21 @@ impl World {
         self.schedule(900, move |world| world.settle(since, next));
     }
 
-    /// Rolls back or replaces a bad system whose rollout has completed. That can happen if its hosts were drained, or
-    /// repaired at the console. New hosts then fail on that system.
+    /// Rolls back or replaces a bad system whose rollout has completed. That can happen if its
+    /// hosts were drained, or repaired at the console. New hosts then fail on that system.
     fn recover_from_bad_system(&mut self) {
         let system = &self.fleet.services[&self.system];
-        let Some(completed) = system.last_completed().filter(|_| system.active.is_none()) else { return };
-        let mut systems = (0..self.nodes.len()).filter_map(|host| self.scenario.system_of(completed, host));
+        let Some(completed) = system.last_completed().filter(|_| system.active.is_none()) else {
+            return;
+        };
+        let mut systems =
+            (0..self.nodes.len()).filter_map(|host| self.scenario.system_of(completed, host));
         if systems.any(|system| self.scenario.systems[system].flaw.is_some()) {
-            // Sometimes push a fix instead of rolling back: there may be no earlier system, or its agent may be too old.
+            // Sometimes push a fix instead of rolling back: there may be no earlier system, or its
+            // agent may be too old.
             if self.rng.one_in(2) {
-                return self.send_request(&ServiceName::system(), Request::Revert(Revert::default()));
+                return self
+                    .send_request(&ServiceName::system(), Request::Revert(Revert::default()));
             }
             let fix = self.scenario.good_release();
             return self.push(&ServiceName::system(), fix);
@@ -292,20 +331,27 @@ impl World {
     fn remedies(&mut self) -> Vec<(ServiceName, Request)> {
         let mut requests = Vec::new();
         for (name, service) in &self.fleet.services {
-            let drained =
-                self.fleet.hosts_declaring(name).filter(|(_, host_service)| host_service.parked.is_some());
-            requests.extend(drained.map(|(host, _)| (name.clone(), Request::Admit { host: host.clone() })));
+            let drained = self
+                .fleet
+                .hosts_declaring(name)
+                .filter(|(_, host_service)| host_service.parked.is_some());
+            requests.extend(
+                drained.map(|(host, _)| (name.clone(), Request::Admit { host: host.clone() })),
+            );
             requests.extend(service.stopped.iter().map(|_| (name.clone(), Request::Start)));
             let Some(active) = service.active() else { continue };
             let request = match &active.phase {
                 RolloutPhase::Halted { why: Halt::MigrationUnknown { .. }, .. } => {
                     let Some(target) = &active.target else { continue };
-                    Request::ResolveMigration { release: target.id.clone(), verdict: Verdict::Succeeded }
+                    Request::ResolveMigration {
+                        release: target.id.clone(),
+                        verdict: Verdict::Succeeded,
+                    }
                 }
                 RolloutPhase::Halted { .. } if self.rng.one_in(4) => Request::Resume,
-                RolloutPhase::Halted { .. } => {
-                    Request::Abort { leave: (name.is_system() || active.is_rollback()) && self.rng.one_in(4) }
-                }
+                RolloutPhase::Halted { .. } => Request::Abort {
+                    leave: (name.is_system() || active.is_rollback()) && self.rng.one_in(4),
+                },
                 _ if active.paused.is_some() && self.rng.one_in(4) => Request::Resume,
                 _ => continue,
             };
@@ -313,9 +359,10 @@ impl World {
         }
         for hold in &self.cluster.holds {
             let request = match &hold.why {
-                HoldReason::MigrationUnknown { release, .. } => {
-                    Request::ResolveMigration { release: release.clone(), verdict: Verdict::Succeeded }
-                }
+                HoldReason::MigrationUnknown { release, .. } => Request::ResolveMigration {
+                    release: release.clone(),
+                    verdict: Verdict::Succeeded,
+                },
                 HoldReason::NoHosts if self.rng.one_in(8) => Request::Abort { leave: false },
                 _ => continue,
             };
@@ -333,9 +380,13 @@ impl World {
                 && self.flaw(host).is_none()
                 && node.lock_busy_until <= self.at
                 && node.ledger.change.is_none()
-                && record.and_then(|it| it.system()).is_some_and(|it| it.current == node.ledger.current)
+                && record
+                    .and_then(|it| it.system())
+                    .is_some_and(|it| it.current == node.ledger.current)
                 && services.all(|it| {
-                    it.change.is_none() && it.parked.is_none() && it.availability == Availability::In
+                    it.change.is_none()
+                        && it.parked.is_none()
+                        && it.availability == Availability::In
                 })
                 && (0..node.services.len()).all(|service| self.serves(host, service))
         };

@@ -16,7 +16,8 @@ pub(super) type SystemIndex = usize;
 
 /// The system of the first hosts.
 pub(super) const OLD_IMAGE: SystemIndex = 0;
-/// The system of hosts that are added later or switched by hand. Its agent supports every fleet level.
+/// The system of hosts that are added later or switched by hand. Its agent supports every fleet
+/// level.
 pub(super) const NEW_IMAGE: SystemIndex = 1;
 /// The services' soak, in milliseconds.
 pub(super) const SOAK_MS: u64 = 300;
@@ -27,7 +28,8 @@ pub(super) enum Flaw {
     Network,
     /// Breaks the network even after a switch back, until the host boots another system.
     Leftover,
-    /// The agent works, but inbound connection checks fail: a closed firewall, a removed SSH key or a dead sshd.
+    /// The agent works, but inbound connection checks fail: a closed firewall, a removed SSH key or
+    /// a dead sshd.
     LockedOut,
     /// Like `LockedOut`, but the first connection check passes.
     LockedOutLate,
@@ -82,7 +84,8 @@ pub(super) struct Scenario {
     /// The first service is behind a balancer. The second, if any, starts after the first.
     pub(super) services: Vec<ServiceName>,
     pub(super) always_drains: bool,
-    /// Whether infrastructure failures are injected. Without them, the result of each trial is predictable.
+    /// Whether infrastructure failures are injected. Without them, the result of each trial is
+    /// predictable.
     pub(super) has_faults: bool,
     /// Slow messages per thousand.
     pub(super) slow_messages: u64,
@@ -136,7 +139,9 @@ impl Scenario {
             kind: if rng.one_in(4) { Kind::Script } else { Kind::Nixos },
             hosts,
             voters,
-            services: services.map(|name| name.parse().expect("the name should be valid")).collect(),
+            services: services
+                .map(|name| name.parse().expect("the name should be valid"))
+                .collect(),
             always_drains: !rng.one_in(3),
             has_faults: !rng.one_in(4),
             slow_messages: *rng.pick(&[0, 0, 20, 100]),
@@ -147,8 +152,8 @@ impl Scenario {
 
     fn draw_system(&mut self, rng: &mut Rng) -> SystemIndex {
         use Flaw::{
-            ActivationFails, ActivationHangs, BootLoader, BreaksService, Fatal, Leftover, LockedOut,
-            LockedOutLate, Network, NoAgent, Panics, Wrong,
+            ActivationFails, ActivationHangs, BootLoader, BreaksService, Fatal, Leftover,
+            LockedOut, LockedOutLate, Network, NoAgent, Panics, Wrong,
         };
         let flaws = [
             Network,
@@ -174,8 +179,8 @@ impl Scenario {
         next
     }
 
-    /// A release with a new system for the even hosts. With NixOS, the odd hosts may get a different new system, their
-    /// `current` system, or none.
+    /// A release with a new system for the even hosts. With NixOS, the odd hosts may get a
+    /// different new system, their `current` system, or none.
     pub(super) fn draw_release(&mut self, rng: &mut Rng, current: SystemIndex) -> Release {
         let first = Some(self.draw_system(rng));
         let second = match rng.below(8) {

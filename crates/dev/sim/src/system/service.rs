@@ -1,4 +1,5 @@
-//! A service on one host: its real host machine, with a keeper, a store and a balancer that never fail.
+//! A service on one host: its real host machine, with a keeper, a store and a balancer that never
+//! fail.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -6,8 +7,8 @@ use model::{
     Fence, ReleaseId,
     fleet::{Mutation, Report},
     host::{
-        Answer, Denied, Effect, Event, Exit, Host, Ledger, MigrationRun, Observation, PrestartResult,
-        ProbeError, Process, ReportId, Setup, TargetHealth,
+        Answer, Denied, Effect, Event, Exit, Host, Ledger, MigrationRun, Observation,
+        PrestartResult, ProbeError, Process, ReportId, Setup, TargetHealth,
     },
 };
 
@@ -16,7 +17,8 @@ use crate::{HostIndex, ServiceIndex, SimTime};
 
 /// The balancer's deregistration delay, in milliseconds.
 const DRAIN_MS: u64 = 200;
-/// The duration of each call, in milliseconds. Faster answers make the host machine poll more often.
+/// The duration of each call, in milliseconds. Faster answers make the host machine poll more
+/// often.
 const CALL_LATENCY_MS: u64 = 60;
 
 /// The state that outlives an agent.
@@ -49,15 +51,16 @@ impl Service {
 
     fn observe(&mut self) -> Observation {
         self.observations += 1;
-        let process = self.process.clone().map_or(Process::Stopped, |(release, fence, _)| Process::Running {
-            release,
-            fence,
-            pid: 1,
-            restarts: 0,
-            ready: true,
-            status: None,
-            readiness_unknown: false,
-        });
+        let process =
+            self.process.clone().map_or(Process::Stopped, |(release, fence, _)| Process::Running {
+                release,
+                fence,
+                pid: 1,
+                restarts: 0,
+                ready: true,
+                status: None,
+                readiness_unknown: false,
+            });
         let change = self.observations;
         let migration = self.migration.clone();
         Observation {
@@ -128,8 +131,8 @@ impl Driver {
 impl World {
     pub(super) fn is_healthy(&self, host: HostIndex, service: ServiceIndex) -> bool {
         let node = &self.nodes[host];
-        let fails =
-            self.flaw(host) == Some(Flaw::BreaksService) && service == node.running % node.services.len();
+        let fails = self.flaw(host) == Some(Flaw::BreaksService)
+            && service == node.running % node.services.len();
         node.services[service].process.is_some() && !fails
     }
 
@@ -143,14 +146,19 @@ impl World {
         driver.wake = due.unwrap_or(driver.wake);
         let name = &self.scenario.services[service];
         let status = driver.machine.status();
-        if let Some(previous) = agent.statuses.get_mut(name).filter(|previous| **previous != status) {
+        if let Some(previous) = agent.statuses.get_mut(name).filter(|previous| **previous != status)
+        {
             previous.clone_from(&status);
             self.trace(|| format!("h{host} service {service}: {status:?}"));
             self.wake_agent(host);
         }
         if let Some(due) = due {
             self.schedule_for_agent(host, due - self.at, move |world| {
-                if world.nodes[host].agent.as_ref().is_some_and(|agent| agent.drivers[service].wake == due) {
+                if world.nodes[host]
+                    .agent
+                    .as_ref()
+                    .is_some_and(|agent| agent.drivers[service].wake == due)
+                {
                     world.deliver_event(host, service, Event::DeadlinePassed);
                 }
             });
@@ -173,7 +181,12 @@ impl World {
         }
     }
 
-    fn execute_effect(&mut self, host: HostIndex, service: ServiceIndex, effect: Effect) -> Option<Event> {
+    fn execute_effect(
+        &mut self,
+        host: HostIndex,
+        service: ServiceIndex,
+        effect: Effect,
+    ) -> Option<Event> {
         let at = self.at;
         let is_healthy = self.is_healthy(host, service);
         let local = &mut self.nodes[host].services[service];
@@ -193,7 +206,9 @@ impl World {
                 age: Duration::ZERO,
                 result: Ok(local.health(is_healthy, at)),
             },
-            Effect::QueryStaged { ticket } => Event::StagedRead { ticket, result: Ok(local.staged.clone()) },
+            Effect::QueryStaged { ticket } => {
+                Event::StagedRead { ticket, result: Ok(local.staged.clone()) }
+            }
             Effect::Stage { ticket, release, .. } => {
                 local.staged.insert(release.id);
                 Event::StageEnded { ticket, result: Ok(()) }
@@ -218,26 +233,33 @@ impl World {
             }
             Effect::KeepRunning { ticket, .. } => Event::KeepRunningSet { ticket, result: Ok(()) },
             Effect::Probe { ticket } => {
-                let result = is_healthy.then_some(()).ok_or_else(|| ProbeError::Service("status 503".into()));
+                let result = is_healthy
+                    .then_some(())
+                    .ok_or_else(|| ProbeError::Service("status 503".into()));
                 Event::Probed { ticket, result }
             }
-            Effect::Migrate { ticket, fence, release, .. } => {
-                Event::MigrateCalled { ticket, result: Ok(self.migrate(host, service, fence, release.id)) }
-            }
+            Effect::Migrate { ticket, fence, release, .. } => Event::MigrateCalled {
+                ticket,
+                result: Ok(self.migrate(host, service, fence, release.id)),
+            },
             Effect::StopMigration { ticket, .. } => {
                 local.end_migration(Exit::Signal(15));
                 Event::MigrationStopped { ticket, result: Ok(local.observe()) }
             }
-            Effect::ReadTail { ticket, .. } => Event::TailRead { ticket, result: Ok(String::new()) },
+            Effect::ReadTail { ticket, .. } => {
+                Event::TailRead { ticket, result: Ok(String::new()) }
+            }
         })
     }
 
     fn report(&mut self, host: HostIndex, service: ServiceIndex, id: ReportId, report: Report) {
         let name = self.scenario.services[service].clone();
         let began = self.at;
-        let mutation = Mutation::Report { host: self.cluster.names[host].clone(), service: name, report };
+        let mutation =
+            Mutation::Report { host: self.cluster.names[host].clone(), service: name, report };
         self.propose(host, mutation, move |world, is_accepted| {
-            let answer = if is_accepted { Answer::Accepted } else { Answer::Refused(String::new()) };
+            let answer =
+                if is_accepted { Answer::Accepted } else { Answer::Refused(String::new()) };
             let elapsed = Duration::from_millis(world.at - began);
             world.deliver_event(host, service, Event::ReportAnswered { id, answer, took: elapsed });
         });
@@ -251,7 +273,9 @@ impl World {
         release: ReleaseId,
     ) -> Observation {
         match self.history.migrations.insert(release.clone(), fence) {
-            Some(first) => self.require(first == fence, "P2", || format!("{release} migrates twice")),
+            Some(first) => {
+                self.require(first == fence, "P2", || format!("{release} migrates twice"))
+            }
             None => {
                 self.hit("migration");
                 self.nodes[host].services[service].migration =

@@ -108,8 +108,9 @@ impl World {
     /// Adds a host that has not enrolled yet.
     pub(crate) fn add_host(&mut self) {
         let number = self.hosts.len();
-        let name: HostId =
-            format!("h{number}").parse().unwrap_or_else(|_| unreachable!("the name should be valid"));
+        let name: HostId = format!("h{number}")
+            .parse()
+            .unwrap_or_else(|_| unreachable!("the name should be valid"));
         let drift = self.scenario.noise.drift;
         let rate = self.rng.between(1000 - drift, 1000 + drift);
         let offset = self.rng.below(10_000_000);
@@ -210,13 +211,14 @@ impl World {
 
     fn enrol(&mut self, host: HostIndex) {
         let config_errors = &self.hosts[host].config_errors;
-        let declares =
-            self.scenario.services.iter().zip(&self.services).enumerate().map(|(service, (spec, name))| {
+        let declares = self.scenario.services.iter().zip(&self.services).enumerate().map(
+            |(service, (spec, name))| {
                 let declaration = Declaration {
                     port: if config_errors[service] > 0 { 81 } else { 80 },
                     probe: spec.probe.then(|| "GET /".into()),
                     balancer: spec.has_balancer.then(|| {
-                        if spec.has_target_group { "group" } else { Declaration::OWN_BALANCER }.into()
+                        if spec.has_target_group { "group" } else { Declaration::OWN_BALANCER }
+                            .into()
                     }),
                     channel: None,
                     notifies: false,
@@ -225,7 +227,8 @@ impl World {
                     backs_up: self.scenario.backs_up(host, service),
                 };
                 (name.clone(), declaration)
-            });
+            },
+        );
         let node = &self.hosts[host];
         let enrolment = Enrolment {
             host: node.name.clone(),
@@ -288,7 +291,12 @@ impl World {
                     Reply::Refused(refusal) => Answer::Refused(refusal.to_string()),
                     _ => Answer::Accepted,
                 };
-                self.deliver(host, service, run, Event::ReportAnswered { id, answer, took: elapsed });
+                self.deliver(
+                    host,
+                    service,
+                    run,
+                    Event::ReportAnswered { id, answer, took: elapsed },
+                );
             }
             Origin::Enrolment => {
                 let Some(agent) = &mut self.hosts[host].agent else { return };
@@ -324,26 +332,30 @@ impl World {
         }
         let fleet = stale.unwrap_or_else(|| self.fleet.clone());
         let assignment = fleet.assignment(&self.hosts[host].name);
-        let is_own_record = assignment.state.as_ref().is_none_or(|state| *state == self.hosts[host].state);
-        // Below level 5, the fleet does not record `beside_fallback` and `jobs = false`. Once the level has risen, the
-        // host must enrol again to declare them.
+        let is_own_record =
+            assignment.state.as_ref().is_none_or(|state| *state == self.hosts[host].state);
+        // Below level 5, the fleet does not record `beside_fallback` and `jobs = false`. Once the
+        // level has risen, the host must enrol again to declare them.
         let mut recorded =
             fleet.hosts.get(&self.hosts[host].name).into_iter().flat_map(|record| &record.services);
         let is_key_unknown = assignment.level >= model::fleet::LEVEL_5
             && recorded.any(|(name, host_service)| {
                 let Some(service) = self.service_number(name) else { return false };
-                (self.scenario.service(service).beside_fallback && !host_service.declaration.beside_fallback)
+                (self.scenario.service(service).beside_fallback
+                    && !host_service.declaration.beside_fallback)
                     || (self.jobs.opted_out.contains(&(host, service))
                         && !host_service.declaration.declines_jobs)
             });
         let proposer = self.proposer(host);
         let Some(agent) = &mut self.hosts[host].agent else { return };
-        // Some members lag, so each run of an agent ignores states older than the newest that it has seen.
+        // Some members lag, so each run of an agent ignores states older than the newest that it
+        // has seen.
         if !agent.enrolled || agent.view.is_some_and(|view| assignment.revision <= view) {
             return;
         }
         agent.view = Some(assignment.revision);
-        let mut hooks = self.services.iter().enumerate().filter(|(it, _)| self.scenario.backs_up(host, *it));
+        let mut hooks =
+            self.services.iter().enumerate().filter(|(it, _)| self.scenario.backs_up(host, *it));
         let is_hook_unknown = hooks.any(|(_, name)| assignment.without_backup.contains(name));
         let needs_enrolment = !agent.enrolling
             && (assignment.needs_enrolment(&proposer, agent.enrolment_revision)
@@ -395,7 +407,10 @@ impl World {
         for service in 0..self.services.len() {
             let name = self.services[service].clone();
             if let Some(assigned) = assignment.services.remove(&name) {
-                let event = Event::Assigned { revision: assignment.revision, assignment: Box::new(assigned) };
+                let event = Event::Assigned {
+                    revision: assignment.revision,
+                    assignment: Box::new(assigned),
+                };
                 self.deliver(host, service, run, event);
             }
         }

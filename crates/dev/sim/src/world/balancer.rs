@@ -61,7 +61,9 @@ impl World {
             (Registration::Draining(_), _) => TargetHealth::Draining,
             (Registration::Registered, None) => TargetHealth::Initial,
             (Registration::Registered, Some(true)) => TargetHealth::InService,
-            (Registration::Registered, Some(false)) => TargetHealth::Unhealthy { reason: "timeout".into() },
+            (Registration::Registered, Some(false)) => {
+                TargetHealth::Unhealthy { reason: "timeout".into() }
+            }
         }
     }
 
@@ -76,13 +78,15 @@ impl World {
         history.map_or_else(|| self.target_health(instance), |(_, health)| health.clone())
     }
 
-    /// The combined state of several targets: unhealthy if any is, or else their common state. Mixed states give
-    /// `Draining` if all targets have left, and `Initial` otherwise.
+    /// The combined state of several targets: unhealthy if any is, or else their common state.
+    /// Mixed states give `Draining` if all targets have left, and `Initial` otherwise.
     pub(super) fn combined_health(&self, instances: &[Instance]) -> TargetHealth {
-        let all: Vec<_> = instances.iter().map(|instance| self.reported_health(*instance)).collect();
+        let all: Vec<_> =
+            instances.iter().map(|instance| self.reported_health(*instance)).collect();
         let unhealthy = all.iter().find(|health| matches!(health, TargetHealth::Unhealthy { .. }));
-        let have_left =
-            all.iter().all(|health| matches!(health, TargetHealth::Absent | TargetHealth::Draining));
+        let have_left = all
+            .iter()
+            .all(|health| matches!(health, TargetHealth::Absent | TargetHealth::Draining));
         match unhealthy.or(all.first().filter(|first| all.iter().all(|health| health == *first))) {
             Some(health) => health.clone(),
             None if have_left => TargetHealth::Draining,
@@ -121,11 +125,13 @@ impl World {
     }
 
     fn drain_time(&self, service: ServiceIndex) -> u64 {
-        self.balancers[service].drain_override_ms.unwrap_or(self.scenario.service(service).drain.ms())
+        self.balancers[service]
+            .drain_override_ms
+            .unwrap_or(self.scenario.service(service).drain.ms())
     }
 
-    /// The drain time that the API reports. A quarter of the balancers report the real time, a quarter report the usual
-    /// time regardless of faults, and the rest report none.
+    /// The drain time that the API reports. A quarter of the balancers report the real time, a
+    /// quarter report the usual time regardless of faults, and the rest report none.
     pub(super) fn reported_drain(&self, service: ServiceIndex) -> Option<Duration> {
         let usual = self.scenario.service(service).drain.ms();
         match usual % 4 {
@@ -194,7 +200,10 @@ impl World {
         }
         target.last_check = Some(healthy);
         self.trace(|| {
-            format!("balancer: {instance} is found {}", if healthy { "healthy" } else { "unhealthy" })
+            format!(
+                "balancer: {instance} is found {}",
+                if healthy { "healthy" } else { "unhealthy" }
+            )
         });
         self.record_health(instance);
     }

@@ -3,7 +3,8 @@
 use model::{
     ReleaseId, RolloutId,
     fleet::{
-        Basis, ChannelReading, Evidence, Lock, Mutation, Operator, Reply, Request, ResolvedContent, Verdict,
+        Basis, ChannelReading, Evidence, Lock, Mutation, Operator, Reply, Request, ResolvedContent,
+        Verdict,
     },
 };
 
@@ -31,7 +32,11 @@ impl World {
     pub(super) fn send_request(&mut self, service: ServiceIndex, request: Request) {
         let push = match &request {
             Request::Push { release, .. } => {
-                self.pushes.push(PushRecord { service, release: release.id.clone(), acknowledged: None });
+                self.pushes.push(PushRecord {
+                    service,
+                    release: release.id.clone(),
+                    acknowledged: None,
+                });
                 Some(self.pushes.len() - 1)
             }
             _ => None,
@@ -85,7 +90,8 @@ impl World {
     }
 
     pub(super) fn on_client_reply(&mut self, push: Option<usize>, reply: Option<Reply>) {
-        if let (Some(push), Some(Reply::Accepted(rollout) | Reply::Joined(rollout))) = (push, reply) {
+        if let (Some(push), Some(Reply::Accepted(rollout) | Reply::Joined(rollout))) = (push, reply)
+        {
             self.pushes[push].acknowledged = Some(rollout);
         }
     }
@@ -97,7 +103,12 @@ impl World {
         let policy = (first || self.lacks_policy(service)).then(|| spec.policies[0].clone());
         self.send_request(
             service,
-            Request::Push { release, policy, options: Default::default(), provenance: Default::default() },
+            Request::Push {
+                release,
+                policy,
+                options: Default::default(),
+                provenance: Default::default(),
+            },
         );
     }
 
@@ -105,10 +116,16 @@ impl World {
         let last = self.pushes.iter().rev().find(|pushed| pushed.service == service);
         let Some(release) = last.map(|pushed| pushed.release.clone()) else { return };
         let release = self.release_spec(service, &release).release();
-        let policy = self.lacks_policy(service).then(|| self.scenario.service(service).policies[0].clone());
+        let policy =
+            self.lacks_policy(service).then(|| self.scenario.service(service).policies[0].clone());
         self.send_request(
             service,
-            Request::Push { release, policy, options: Default::default(), provenance: Default::default() },
+            Request::Push {
+                release,
+                policy,
+                options: Default::default(),
+                provenance: Default::default(),
+            },
         );
     }
 
@@ -121,7 +138,11 @@ impl World {
         for (operator, request) in [("ann", Request::Rollback), ("bob", second)] {
             let by = Operator { basis, ..Operator::new(operator, "the alarm") };
             let delay = 1 + self.rng.below(MAX_THINK_TIME_MS);
-            self.send_as_client_later(delay, Mutation::Request { service: name.clone(), by, request }, None);
+            self.send_as_client_later(
+                delay,
+                Mutation::Request { service: name.clone(), by, request },
+                None,
+            );
         }
     }
 
@@ -131,21 +152,29 @@ impl World {
             return;
         }
         let record = self.fleet.services.get(&self.services[service]);
-        let before =
-            record.and_then(|record| record.channels.get(CHANNEL)).map(|reading| reading.fingerprint.clone());
+        let before = record
+            .and_then(|record| record.channels.get(CHANNEL))
+            .map(|reading| reading.fingerprint.clone());
         let (fingerprint, content) = match release
             .map(|release| self.scenario.service(service).releases[release].release())
         {
-            Some(release) => {
-                (release.id.to_string(), ResolvedContent::Release { release, provenance: Default::default() })
-            }
-            None => {
-                ("error page".to_owned(), ResolvedContent::Unusable { reason: "it is no pointer".into() })
-            }
+            Some(release) => (
+                release.id.to_string(),
+                ResolvedContent::Release { release, provenance: Default::default() },
+            ),
+            None => (
+                "error page".to_owned(),
+                ResolvedContent::Unusable { reason: "it is no pointer".into() },
+            ),
         };
         self.send_request(
             service,
-            Request::Follow(ChannelReading { channel: CHANNEL.into(), before, fingerprint, content }),
+            Request::Follow(ChannelReading {
+                channel: CHANNEL.into(),
+                before,
+                fingerprint,
+                content,
+            }),
         );
     }
 
@@ -161,11 +190,18 @@ impl World {
     /// An operator breaks the slot that the status shows now.
     pub(super) fn break_slot(&mut self, service: ServiceIndex, host: HostIndex) {
         let name = self.hosts[host].name.clone();
-        let host_service =
-            self.fleet.hosts.get(&name).and_then(|record| record.services.get(&self.services[service]));
-        if let Some(fence) = host_service.and_then(|record| record.change.as_ref()).map(|change| change.fence)
+        let host_service = self
+            .fleet
+            .hosts
+            .get(&name)
+            .and_then(|record| record.services.get(&self.services[service]));
+        if let Some(fence) =
+            host_service.and_then(|record| record.change.as_ref()).map(|change| change.fence)
         {
-            self.send_after_think_time(service, Request::BreakGrant { lock: Lock::SlotOf(name), fence });
+            self.send_after_think_time(
+                service,
+                Request::BreakGrant { lock: Lock::SlotOf(name), fence },
+            );
         }
     }
 
@@ -174,8 +210,10 @@ impl World {
         let record = self.fleet.services.get(&self.services[service]);
         let lock = record.and_then(|record| record.migration_lock.as_ref());
         if let Some((fence, release)) = lock.map(|lock| (lock.fence, lock.release.id.clone())) {
-            let delay =
-                self.send_after_think_time(service, Request::BreakGrant { lock: Lock::Migration, fence });
+            let delay = self.send_after_think_time(
+                service,
+                Request::BreakGrant { lock: Lock::Migration, fence },
+            );
             if retry {
                 let request = Request::ResolveMigration { release, verdict: Verdict::Retry };
                 self.send_request_later(delay + 500, service, request);
@@ -232,7 +270,8 @@ impl World {
             return;
         }
         let by = Operator::new("ann", "it was built anew");
-        let mutation = Mutation::Depart { host: node.name.clone(), evidence: Evidence::Removed(by) };
+        let mutation =
+            Mutation::Depart { host: node.name.clone(), evidence: Evidence::Removed(by) };
         self.hosts[host].removal = Some(self.proposals.len());
         self.send_as_client(mutation, None);
     }

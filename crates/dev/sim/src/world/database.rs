@@ -1,9 +1,11 @@
-//! Operator actions on a shared database: pushes, restores, and resolving its holds once the faults end.
+//! Operator actions on a shared database: pushes, restores, and resolving its holds once the faults
+//! end.
 
 use model::{
     Policy, Release, ReleaseId,
     fleet::{
-        HaltedPhase, MigrationState, Obstacle, PushOptions, Request, RolloutPhase, Service, Task, Verdict,
+        HaltedPhase, MigrationState, Obstacle, PushOptions, Request, RolloutPhase, Service, Task,
+        Verdict,
     },
     planner::{Hold, HoldReason},
 };
@@ -19,7 +21,8 @@ impl World {
         self.fleet.services.get(&self.services[service])
     }
 
-    /// Whether the service still lacks the policy that declares its shared database. Until then, each push includes it.
+    /// Whether the service still lacks the policy that declares its shared database. Until then,
+    /// each push includes it.
     pub(super) fn lacks_policy(&self, service: ServiceIndex) -> bool {
         self.scenario.database.is_some()
             && self.service_record(service).is_none_or(|it| it.policy == Policy::default())
@@ -38,7 +41,8 @@ impl World {
         );
     }
 
-    /// Sends `schema set` for the previous release. The simulated database is restored when the fleet accepts that.
+    /// Sends `schema set` for the previous release. The simulated database is restored when the
+    /// fleet accepts that.
     pub(super) fn restore(&mut self, service: ServiceIndex) {
         let previous = self
             .service_record(service)
@@ -47,9 +51,13 @@ impl World {
         let newest = self
             .service_record(service)
             .and_then(|it| it.active().map_or(it.last_completed(), |it| it.target.as_ref()));
-        // Choose by the time instead of a random number, so that the seed's other draws stay the same.
-        let undo =
-            newest.filter(|it| it.migrates && self.at % 4 == 1).map(|it| it.id.clone()).into_iter().collect();
+        // Choose by the time instead of a random number, so that the seed's other draws stay the
+        // same.
+        let undo = newest
+            .filter(|it| it.migrates && self.at % 4 == 1)
+            .map(|it| it.id.clone())
+            .into_iter()
+            .collect();
         self.send_request(
             service,
             Request::SetSchema { generation, undo, keep_migrations: self.at % 4 == 2 },
@@ -93,14 +101,20 @@ impl World {
                 is_blocked |= hold.rollout == record.active && needs_operator(&hold.why);
                 match &hold.why {
                     HoldReason::ContractFailed { release, .. } => {
-                        let verdict =
-                            if round.is_multiple_of(2) { Verdict::Retry } else { Verdict::Succeeded };
-                        requests.push(Request::ResolveMigration { release: release.clone(), verdict });
+                        let verdict = if round.is_multiple_of(2) {
+                            Verdict::Retry
+                        } else {
+                            Verdict::Succeeded
+                        };
+                        requests
+                            .push(Request::ResolveMigration { release: release.clone(), verdict });
                     }
                     HoldReason::Blocked { obstacle: Obstacle::ContractPending { .. } } => {
                         requests.push(Request::Contract);
                     }
-                    HoldReason::BudgetSpent { .. } | HoldReason::MigrationFailed { .. } => is_blocked = true,
+                    HoldReason::BudgetSpent { .. } | HoldReason::MigrationFailed { .. } => {
+                        is_blocked = true
+                    }
                     _ => (),
                 }
             }
@@ -110,7 +124,8 @@ impl World {
             if let Some(active) =
                 record.active().filter(|_| is_blocked && round.is_multiple_of(GIVE_UP_ROUNDS))
             {
-                if let Some(before) = active.before.as_ref().filter(|before| !record.allows(before)) {
+                if let Some(before) = active.before.as_ref().filter(|before| !record.allows(before))
+                {
                     requests.extend([
                         Request::Pause,
                         Request::SetSchema {
@@ -144,7 +159,8 @@ impl World {
             })
     }
 
-    /// Whether no migration lock is taken, and each remaining contract is manual or blocked with a reason.
+    /// Whether no migration lock is taken, and each remaining contract is manual or blocked with a
+    /// reason.
     pub(super) fn is_database_settled(&self) -> bool {
         self.scenario.database.is_none()
             || (0..self.services.len()).all(|service| {
@@ -159,8 +175,8 @@ impl World {
     }
 }
 
-/// Whether the operator should resolve this hold. Waits for another service or a job are left alone, so that a deadlock
-/// fails the run.
+/// Whether the operator should resolve this hold. Waits for another service or a job are left
+/// alone, so that a deadlock fails the run.
 fn needs_operator(why: &HoldReason) -> bool {
     matches!(why, HoldReason::Blocked { obstacle } | HoldReason::SchemaMismatch { obstacle, .. } if !matches!(obstacle, Obstacle::OtherService { .. } | Obstacle::JobRunning { .. }))
 }

@@ -5,7 +5,10 @@ use std::time::Duration;
 use model::{
     Fence, Release,
     fleet::{Task, TaskStep},
-    host::{Denied, Effect, Event, FaultKind, Observation, ObservedFault, ProbeError, TargetHealth, Ticket},
+    host::{
+        Denied, Effect, Event, FaultKind, Observation, ObservedFault, ProbeError, TargetHealth,
+        Ticket,
+    },
 };
 
 use super::{Instance, ProcessState, SimEvent, World};
@@ -41,12 +44,14 @@ impl World {
             return;
         }
         if node.host_stalls != 0 {
-            return self.schedule(700, SimEvent::Call { host, service, run, effect: Box::new(effect) });
+            return self
+                .schedule(700, SimEvent::Call { host, service, run, effect: Box::new(effect) });
         }
         let (only, effect) = effect.by_instances();
         let (side, effect) = effect.by_side();
         let instance = Instance { host, service, side, index: 0 };
-        let selected = |instance: &Instance| only.as_ref().is_none_or(|only| only.contains(&instance.index));
+        let selected =
+            |instance: &Instance| only.as_ref().is_none_or(|only| only.contains(&instance.index));
         let instances: &[Instance] = &self.instances(instance).filter(selected).collect::<Vec<_>>();
         let caller = Caller { instance, run };
         match effect {
@@ -54,9 +59,11 @@ impl World {
                 let result = Ok(self.observation(instance));
                 self.answer(caller, 1, Event::Observed { ticket, result });
             }
-            // Each host queries the balancer itself. Answers shared between hosts are not simulated, because they stay
-            // valid no longer than a host's own answer.
-            Effect::QueryTargetHealth { ticket, .. } => self.query_target_health(caller, instances, ticket),
+            // Each host queries the balancer itself. Answers shared between hosts are not
+            // simulated, because they stay valid no longer than a host's own answer.
+            Effect::QueryTargetHealth { ticket, .. } => {
+                self.query_target_health(caller, instances, ticket)
+            }
             Effect::Leave { ticket, .. } => self.join_or_leave(caller, instances, ticket, false),
             Effect::Join { ticket } => self.join_or_leave(caller, instances, ticket, true),
             Effect::QueryStaged { ticket } => {
@@ -64,7 +71,11 @@ impl World {
                 self.answer(caller, 1, Event::StagedRead { ticket, result });
             }
             Effect::Stage { ticket, release, .. } => {
-                let delay = if self.hosts[host].store_slow > 0 { SLOW_STORE_MS } else { self.call_latency() };
+                let delay = if self.hosts[host].store_slow > 0 {
+                    SLOW_STORE_MS
+                } else {
+                    self.call_latency()
+                };
                 let result = self.stage(host, service, &release);
                 self.answer(caller, delay, Event::StageEnded { ticket, result });
             }
@@ -134,16 +145,22 @@ impl World {
         };
         if matches!(result, Ok(TargetHealth::InService)) {
             self.check_invariants(|invariants, world| {
-                instances
-                    .iter()
-                    .for_each(|instance| invariants.batches.on_reported_in_service(world, *instance));
+                instances.iter().for_each(|instance| {
+                    invariants.batches.on_reported_in_service(world, *instance)
+                });
                 Ok(())
             });
         }
         self.answer(caller, delay, Event::TargetHealthRead { ticket, age: Duration::ZERO, result });
     }
 
-    fn join_or_leave(&mut self, caller: Caller, instances: &[Instance], ticket: Ticket, join: bool) {
+    fn join_or_leave(
+        &mut self,
+        caller: Caller,
+        instances: &[Instance],
+        ticket: Ticket,
+        join: bool,
+    ) {
         let drain = self.reported_drain(caller.instance.service);
         let event = |result: Result<(), ObservedFault>| {
             if join {
@@ -155,7 +172,11 @@ impl World {
         let latency = self.call_latency();
         let balancer = &self.balancers[caller.instance.service];
         if balancer.throttled > 0 {
-            return self.answer(caller, latency, event(Err(fault(FaultKind::Throttled, "slow down"))));
+            return self.answer(
+                caller,
+                latency,
+                event(Err(fault(FaultKind::Throttled, "slow down"))),
+            );
         }
         let lost = balancer.answers_lost > 0;
         if balancer.slow > 0 && self.rng.one_in(3) {
@@ -166,7 +187,9 @@ impl World {
             );
         }
         for &instance in instances {
-            self.check_invariants(|invariants, world| invariants.check_balancer_call(world, instance, join));
+            self.check_invariants(|invariants, world| {
+                invariants.check_balancer_call(world, instance, join)
+            });
             if join {
                 let delay = self.balancers[instance.service].registration_delay_ms;
                 if delay == 0 {
@@ -186,7 +209,14 @@ impl World {
         self.answer(caller, latency, event(Ok(())));
     }
 
-    fn stop(&mut self, caller: Caller, instances: &[Instance], ticket: Ticket, fence: Fence, grace: u64) {
+    fn stop(
+        &mut self,
+        caller: Caller,
+        instances: &[Instance],
+        ticket: Ticket,
+        fence: Fence,
+        grace: u64,
+    ) {
         if let Err(stale) = self.check_fence(instances, fence) {
             return self.answer(caller, 1, Event::Stopped { ticket, result: Err(stale) });
         }
@@ -200,7 +230,9 @@ impl World {
                     let first = !process.stopping;
                     keeper.waiting.push((ticket, caller.run));
                     if first {
-                        self.check_invariants(|invariants, world| invariants.check_stop(world, instance));
+                        self.check_invariants(|invariants, world| {
+                            invariants.check_stop(world, instance)
+                        });
                         self.terminate(instance, grace);
                     }
                 }
@@ -217,7 +249,8 @@ impl World {
         }
     }
 
-    /// Returns the newest fence that these keepers have seen, or an error if `fence` is older than that.
+    /// Returns the newest fence that these keepers have seen, or an error if `fence` is older than
+    /// that.
     fn check_fence(&self, instances: &[Instance], fence: Fence) -> Result<Option<Fence>, Denied> {
         match instances.iter().filter_map(|instance| self.keeper(*instance).newest_fence).max() {
             Some(newest) if fence < newest => Err(Denied::Stale { newest }),
@@ -233,7 +266,8 @@ impl World {
         fence: Fence,
         release: &Release,
     ) {
-        let verified = self.verify_staged(caller.instance.host, caller.instance.service, &release.id);
+        let verified =
+            self.verify_staged(caller.instance.host, caller.instance.service, &release.id);
         let result = match verified {
             Err(fault) => Err(Denied::Fault(fault)),
             Ok(()) => self.start_all(caller, instances, fence, release),
@@ -252,11 +286,14 @@ impl World {
         let newest = self.check_fence(instances, fence)?;
         let running: Vec<_> =
             instances.iter().filter_map(|instance| self.keeper(*instance).process()).collect();
-        // If an earlier call has started only some of the instances, start the rest under that call's fence.
-        let incomplete =
-            running.first().filter(|it| running.len() < instances.len() && newest == Some(it.fence));
+        // If an earlier call has started only some of the instances, start the rest under that
+        // call's fence.
+        let incomplete = running
+            .first()
+            .filter(|it| running.len() < instances.len() && newest == Some(it.fence));
         let fence = incomplete.map_or(fence, |process| process.fence);
-        if let Some(other) = running.iter().find(|it| it.release != release.id || it.fence != fence) {
+        if let Some(other) = running.iter().find(|it| it.release != release.id || it.fence != fence)
+        {
             return Err(Denied::Occupied { text: format!("{} runs", other.release) });
         }
         let mut result = Ok(());
@@ -268,7 +305,12 @@ impl World {
         result.map(|()| self.observation(caller.instance))
     }
 
-    fn start_one(&mut self, instance: Instance, fence: Fence, release: &Release) -> Result<(), Denied> {
+    fn start_one(
+        &mut self,
+        instance: Instance,
+        fence: Fence,
+        release: &Release,
+    ) -> Result<(), Denied> {
         let keeper = self.keeper_mut(instance);
         keeper.newest_fence = Some(fence);
         keeper.keep_running = false;
@@ -313,11 +355,19 @@ impl World {
         self.answer(caller, 1, Event::KeepRunningSet { ticket, result: Ok(()) });
     }
 
-    fn migrate(&mut self, caller: Caller, ticket: Ticket, fence: Fence, release: &Release, step: TaskStep) {
+    fn migrate(
+        &mut self,
+        caller: Caller,
+        ticket: Ticket,
+        fence: Fence,
+        release: &Release,
+        step: TaskStep,
+    ) {
         let lacks_backup = self.scenario.backs_up(caller.instance.host, caller.instance.service)
             && !step.backed_up
             && !step.task.is_backup();
-        let verified = self.verify_staged(caller.instance.host, caller.instance.service, &release.id);
+        let verified =
+            self.verify_staged(caller.instance.host, caller.instance.service, &release.id);
         let result = match verified {
             Err(fault) => Err(Denied::Fault(fault)),
             // The lock was granted before the fleet knew that this host has a backup hook.
@@ -347,7 +397,9 @@ impl World {
                 return Ok(self.observation(caller.instance));
             }
             if last.end.is_none() {
-                return Err(Denied::Occupied { text: format!("the migration of {} runs", last.release) });
+                return Err(Denied::Occupied {
+                    text: format!("the migration of {} runs", last.release),
+                });
             }
         }
         keeper.newest_migration_fence = Some(fence);

@@ -11,8 +11,8 @@ use crate::{
     scenario::{ARMED_FOR_MS, Item, Work, disruption_label, item_label},
 };
 
-/// The time that a service gets to serve again after a reboot or a lost keeper record. It exceeds the start time plus
-/// all retry delays.
+/// The time that a service gets to serve again after a reboot or a lost keeper record. It exceeds
+/// the start time plus all retry delays.
 pub(super) const RECOVERY_LIMIT_MS: u64 = 60_000;
 
 impl World {
@@ -30,7 +30,9 @@ impl World {
         }
         match item {
             Item::Push { service, release } => self.push(service, release),
-            Item::Deploy { services, release, downtime } => self.deploy(&services, release, downtime),
+            Item::Deploy { services, release, downtime } => {
+                self.deploy(&services, release, downtime)
+            }
             Item::Contract { service } => self.send_request(service, Request::Contract),
             Item::Restore { service } => self.restore(service),
             Item::PushAgain { service } => self.push_again(service),
@@ -43,13 +45,20 @@ impl World {
             Item::Restart { service } => self.send_request(service, Request::Restart),
             Item::Secrets { services, stage, wrong } => self.set_secret(&services, stage, wrong),
             Item::UnsetSecret { service, stage } => self.unset_secret(service, stage),
-            Item::GrantSecrets { service, host, revoke } => self.grant_secrets(service, host, revoke),
+            Item::GrantSecrets { service, host, revoke } => {
+                self.grant_secrets(service, host, revoke)
+            }
             Item::UrgentRollback { service } => {
-                let partners = self.scenario.sharing_database(service).filter(|other| *other != service);
+                let partners =
+                    self.scenario.sharing_database(service).filter(|other| *other != service);
                 let also = partners.map(|other| self.services[other].clone()).collect();
                 self.send_request(
                     service,
-                    Request::Revert(model::fleet::Revert { also, urgent: true, ..Default::default() }),
+                    Request::Revert(model::fleet::Revert {
+                        also,
+                        urgent: true,
+                        ..Default::default()
+                    }),
                 );
             }
             Item::RollBackWithSecrets { service } => self.roll_back_with_secrets(service),
@@ -63,7 +72,9 @@ impl World {
             Item::BreakSlot { service, host } => {
                 self.break_slot(service, host);
             }
-            Item::BreakMigrationLock { service, again } => self.break_migration_lock(service, again),
+            Item::BreakMigrationLock { service, again } => {
+                self.break_migration_lock(service, again)
+            }
             Item::Exclude { service, host } => {
                 let host = self.hosts[host].name.clone();
                 self.send_request(service, Request::Exclude { host });
@@ -215,7 +226,8 @@ impl World {
 
     /// Turns a network or balancer fault on or off.
     fn toggle_fault(&mut self, item: &Item, on: bool) {
-        let update_count = |count: &mut u32| *count = if on { *count + 1 } else { count.saturating_sub(1) };
+        let update_count =
+            |count: &mut u32| *count = if on { *count + 1 } else { count.saturating_sub(1) };
         match *item {
             Item::CutOff { host, .. } => {
                 self.network.drop_inbound(host, on);
@@ -227,7 +239,9 @@ impl World {
             Item::Split { side, .. } => self.network.split(side, on),
             Item::Throttled { service, .. } => update_count(&mut self.balancers[service].throttled),
             Item::Slow { service, .. } => update_count(&mut self.balancers[service].slow),
-            Item::AnswersLost { service, .. } => update_count(&mut self.balancers[service].answers_lost),
+            Item::AnswersLost { service, .. } => {
+                update_count(&mut self.balancers[service].answers_lost)
+            }
             Item::Stale { service, by, .. } => {
                 self.balancers[service].staleness_ms = if on { by.ms() } else { 0 }
             }
@@ -338,10 +352,12 @@ impl World {
         self.schedule_health_checks(host);
     }
 
-    /// Whether the host still has its disk, and a majority of the voters' disks would remain without it.
+    /// Whether the host still has its disk, and a majority of the voters' disks would remain
+    /// without it.
     fn can_lose_host(&self, host: HostIndex) -> bool {
-        let has_disk =
-            |host: HostIndex| !self.hosts[host].terminated && self.hosts[host].removal_delay.is_none();
+        let has_disk = |host: HostIndex| {
+            !self.hosts[host].terminated && self.hosts[host].removal_delay.is_none()
+        };
         let voters = self.voters();
         let remaining = voters.iter().filter(|voter| **voter != host && has_disk(**voter)).count();
         has_disk(host) && voters.len() < 2 * remaining

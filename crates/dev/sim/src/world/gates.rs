@@ -38,8 +38,8 @@ impl World {
     /// Opens gates when the faults are over.
     pub(super) fn resolve_gate_holds(&mut self) {
         self.apply_gate_action(Action::FollowHolds, 0);
-        // Override closed windows that block a migration. Its other holds show only while the window is open, and the
-        // operator's rounds could miss every opening.
+        // Override closed windows that block a migration. Its other holds show only while the
+        // window is open, and the operator's rounds could miss every opening.
         for service in 0..self.services.len() {
             let active = self
                 .service_record(service)
@@ -87,9 +87,13 @@ impl World {
         {
             gates.served.insert((service.clone(), host.clone(), release.id.clone()));
         }
-        let planned = self.plan_times.remove(&(applied.command.proposer.clone(), applied.command.sequence));
-        let moment =
-            planned.unwrap_or(PlanTime { term: self.terms, at: self.at, revision: applied.before.revision });
+        let planned =
+            self.plan_times.remove(&(applied.command.proposer.clone(), applied.command.sequence));
+        let moment = planned.unwrap_or(PlanTime {
+            term: self.terms,
+            at: self.at,
+            revision: applied.before.revision,
+        });
         if let Err((promise, text)) = gates.on_entry(applied, moment, self.at) {
             self.record_violation(promise, text);
         }

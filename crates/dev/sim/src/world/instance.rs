@@ -76,8 +76,11 @@ impl World {
 
     /// All instances on the same side as `instance`.
     pub(crate) fn instances(&self, instance: Instance) -> impl Iterator<Item = Instance> + use<> {
-        let count =
-            if instance.side == Side::A { self.scenario.service(instance.service).instances } else { 1 };
+        let count = if instance.side == Side::A {
+            self.scenario.service(instance.service).instances
+        } else {
+            1
+        };
         (0..count).map(move |index| Instance { index, ..instance })
     }
 
@@ -88,17 +91,25 @@ impl World {
         if instances.len() > 1 {
             return *self.rng.pick(&instances);
         }
-        if self.ledger(front).other().is_some() && self.rng.one_in(2) { front.other_side() } else { front }
+        if self.ledger(front).other().is_some() && self.rng.one_in(2) {
+            front.other_side()
+        } else {
+            front
+        }
     }
 
     /// All instances on a host.
     pub(super) fn host_instances(&self, host: HostIndex) -> impl Iterator<Item = Instance> + use<> {
-        let sides = (0..self.services.len()).flat_map(|service| Instance::both_sides(host, service));
+        let sides =
+            (0..self.services.len()).flat_map(|service| Instance::both_sides(host, service));
         sides.flat_map(|side| self.instances(side)).collect::<Vec<_>>().into_iter()
     }
 
     /// Every process of a service, on any host.
-    pub(crate) fn processes(&self, service: ServiceIndex) -> impl Iterator<Item = (Instance, &ReleaseId)> {
+    pub(crate) fn processes(
+        &self,
+        service: ServiceIndex,
+    ) -> impl Iterator<Item = (Instance, &ReleaseId)> {
         let sides = (0..self.hosts.len()).flat_map(move |host| Instance::both_sides(host, service));
         sides
             .flat_map(|side| self.instances(side))

@@ -49,7 +49,8 @@ pub(crate) struct MigrationRun {
     pub(crate) task: Task,
     /// Its exit code, unless it is stopped.
     code: i32,
-    /// A replacement keeper has started this backup or contract itself, and so sees its exit status.
+    /// A replacement keeper has started this backup or contract itself, and so sees its exit
+    /// status.
     is_exit_known: bool,
     pub(crate) end: Option<Exit>,
 }
@@ -118,13 +119,15 @@ impl Keeper {
                 status: None,
                 readiness_unknown: false,
             },
-            ProcessState::Exited { release, fence, exit, restarts } => model::host::Process::Exited {
-                release: release.clone(),
-                fence: *fence,
-                exit: *exit,
-                restarts: *restarts,
-                note: None,
-            },
+            ProcessState::Exited { release, fence, exit, restarts } => {
+                model::host::Process::Exited {
+                    release: release.clone(),
+                    fence: *fence,
+                    exit: *exit,
+                    restarts: *restarts,
+                    note: None,
+                }
+            }
         };
         let migration = self.migration.as_ref().map(|run| {
             let state = match run.end {
@@ -157,14 +160,22 @@ impl World {
     /// How a release of a service behaves.
     pub(crate) fn release_spec(&self, service: ServiceIndex, release: &ReleaseId) -> &ReleaseSpec {
         let releases = &self.scenario.service(service).releases;
-        releases.iter().find(|release_spec| release_spec.id == release.as_str()).unwrap_or(&releases[0])
+        releases
+            .iter()
+            .find(|release_spec| release_spec.id == release.as_str())
+            .unwrap_or(&releases[0])
     }
 
     /// The release's defect, if it affects this instance.
     pub(super) fn defect(&self, instance: Instance, release: &ReleaseId) -> Option<Defect> {
-        let is_affected =
-            self.scenario.service(instance.service).faulty_instance.is_none_or(|only| only == instance.index);
-        self.release_spec(instance.service, release).defect_on(instance.host).filter(|_| is_affected)
+        let is_affected = self
+            .scenario
+            .service(instance.service)
+            .faulty_instance
+            .is_none_or(|only| only == instance.index);
+        self.release_spec(instance.service, release)
+            .defect_on(instance.host)
+            .filter(|_| is_affected)
     }
 
     /// Whether requests that come to this host are answered.
@@ -172,7 +183,10 @@ impl World {
         let node = &self.hosts[instance.host];
         node.has_power
             && node.host_stalls == 0
-            && self.keeper(instance).process().is_some_and(|process| process.healthy && !process.stopping)
+            && self
+                .keeper(instance)
+                .process()
+                .is_some_and(|process| process.healthy && !process.stopping)
     }
 
     /// Checks the invariants on traffic after a change of this instance.
@@ -192,7 +206,13 @@ impl World {
     }
 
     /// Starts a process, and schedules its health changes and exit.
-    pub(super) fn spawn(&mut self, instance: Instance, release: &ReleaseId, fence: Fence, restarts: u32) {
+    pub(super) fn spawn(
+        &mut self,
+        instance: Instance,
+        release: &ReleaseId,
+        fence: Fence,
+        restarts: u32,
+    ) {
         let release_spec = self.release_spec(instance.service, release).clone();
         self.check_invariants(|invariants, world| invariants.check_spawn(world, instance, release));
         let started = self.at;
@@ -283,7 +303,9 @@ impl World {
 
     pub(super) fn restart(&mut self, instance: Instance, pid: u32) {
         let keeper = self.keeper(instance);
-        let ProcessState::Exited { release, fence, restarts, .. } = keeper.state.clone() else { return };
+        let ProcessState::Exited { release, fence, restarts, .. } = keeper.state.clone() else {
+            return;
+        };
         if keeper.keep_running && keeper.pid == pid && self.hosts[instance.host].has_power {
             self.spawn(instance, &release, fence, restarts + 1);
         }
@@ -315,7 +337,10 @@ impl World {
         let waiting = std::mem::take(&mut keeper.waiting);
         let observation = self.observation(instance);
         for (ticket, run) in waiting {
-            if self.instances(instance).any(|sibling| self.keeper(sibling).waiting.contains(&(ticket, run))) {
+            if self
+                .instances(instance)
+                .any(|sibling| self.keeper(sibling).waiting.contains(&(ticket, run)))
+            {
                 continue;
             }
             let event = Box::new(Event::Stopped { ticket, result: Ok(observation.clone()) });
@@ -357,11 +382,18 @@ impl World {
     pub(super) fn on_migration_exit(&mut self, instance: Instance, run: u64) {
         let keeper = self.keeper(instance);
         let Some(migration) = keeper.migration.clone() else { return };
-        if migration.number != run || migration.end.is_some() || !self.hosts[instance.host].has_power {
+        if migration.number != run
+            || migration.end.is_some()
+            || !self.hosts[instance.host].has_power
+        {
             return;
         }
         let code = migration.code;
-        let exit = if keeper.adopted && !migration.is_exit_known { Exit::Unknown } else { Exit::Code(code) };
+        let exit = if keeper.adopted && !migration.is_exit_known {
+            Exit::Unknown
+        } else {
+            Exit::Code(code)
+        };
         self.end_migration(instance, exit, code == 0);
     }
 
@@ -391,8 +423,9 @@ impl World {
         self.notify_agent(instance);
     }
 
-    /// Replaces a keeper, losing its record and processes. This is skipped if a migration has started but the agent's
-    /// ledger does not say so yet, because no evidence of the start would remain.
+    /// Replaces a keeper, losing its record and processes. This is skipped if a migration has
+    /// started but the agent's ledger does not say so yet, because no evidence of the start
+    /// would remain.
     pub(super) fn lose_record(&mut self, instance: Instance) {
         let note = self.hosts[instance.host].disks[instance.service].ledger.migration.as_ref();
         if note.is_some_and(|note| note.state == MigrationProgress::Called) {
@@ -407,8 +440,10 @@ impl World {
         let waiting = std::mem::take(&mut keeper.waiting);
         *keeper = keeper.without_record();
         for (ticket, run) in waiting {
-            let fault =
-                ObservedFault { kind: FaultKind::Transient, text: "ask the keeper: it is gone".to_owned() };
+            let fault = ObservedFault {
+                kind: FaultKind::Transient,
+                text: "ask the keeper: it is gone".to_owned(),
+            };
             let event = Box::new(Event::Stopped { ticket, result: Err(Denied::Fault(fault)) });
             self.schedule(
                 1,

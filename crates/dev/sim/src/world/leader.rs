@@ -1,5 +1,6 @@
-//! The log and its leader. This models Raft without openraft: there is one log, commits need a majority, a deposed
-//! leader may not know it yet, and proposals can be lost, delayed or committed without a reply.
+//! The log and its leader. This models Raft without openraft: there is one log, commits need a
+//! majority, a deposed leader may not know it yet, and proposals can be lost, delayed or committed
+//! without a reply.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -44,8 +45,8 @@ pub(crate) struct Leader {
     pub(super) deposed_view: Option<Arc<Fleet>>,
     pending: VecDeque<Mutation>,
     is_plan_scheduled: bool,
-    /// The leader waits before it retries a refused plan. Services that share a database are planned from the same
-    /// state, so one service's plan can invalidate another's.
+    /// The leader waits before it retries a refused plan. Services that share a database are
+    /// planned from the same state, so one service's plan can invalidate another's.
     is_backing_off: bool,
     wake: Option<SimTime>,
     sequence: u64,
@@ -92,7 +93,11 @@ impl World {
         let reply = Arc::make_mut(&mut self.fleet).apply(revision, command);
         self.committed.push(command.clone());
         self.trace(|| {
-            format!("#{revision} {} -> {}", describe_mutation(&command.mutation), describe_reply(&reply))
+            format!(
+                "#{revision} {} -> {}",
+                describe_mutation(&command.mutation),
+                describe_reply(&reply)
+            )
         });
         let after = self.fleet.clone();
         self.coverage.record_entry(&before, &after, &command.mutation, &reply);
@@ -109,8 +114,8 @@ impl World {
         self.check_gated_entry(&applied);
         self.storage.assign_backup_id(&before, &after);
         let events = after.events.iter().rev().take_while(|event| event.revision == revision);
-        let endings =
-            events.filter(|event| matches!(event.kind, model::fleet::EventKind::RolloutEnded { .. }));
+        let endings = events
+            .filter(|event| matches!(event.kind, model::fleet::EventKind::RolloutEnded { .. }));
         self.rollouts += endings.count() as u64;
         self.check_snapshot();
         self.broadcast_commit();
@@ -128,8 +133,12 @@ impl World {
         let restored = text.and_then(|text| serde_json::from_str::<Fleet>(&text));
         match restored {
             Ok(restored) if restored == *self.fleet => self.fleet = Arc::new(restored),
-            Ok(_) => self.record_violation("P11", "a snapshot differs from the original state".into()),
-            Err(error) => self.record_violation("P11", format!("a snapshot cannot be read: {error}")),
+            Ok(_) => {
+                self.record_violation("P11", "a snapshot differs from the original state".into())
+            }
+            Err(error) => {
+                self.record_violation("P11", format!("a snapshot cannot be read: {error}"))
+            }
         }
     }
 
@@ -225,7 +234,9 @@ impl World {
     }
 
     pub(super) fn plan(&mut self, term: u64) {
-        let Some(index) = self.leaders.iter().position(|leader| leader.term == term) else { return };
+        let Some(index) = self.leaders.iter().position(|leader| leader.term == term) else {
+            return;
+        };
         let host = self.leaders[index].host;
         if !self.is_awake(host) {
             // A stalled leader plans when it resumes.
@@ -258,14 +269,16 @@ impl World {
             _ => None,
         };
         let backoff: Option<SimTime> = mutations.iter().filter_map(backoff_until).min();
-        leader.pending = mutations.into_iter().filter(|mutation| backoff_until(mutation).is_none()).collect();
+        leader.pending =
+            mutations.into_iter().filter(|mutation| backoff_until(mutation).is_none()).collect();
         let wake = wake.into_iter().chain(backoff).chain(poll).min();
         let busy = !leader.pending.is_empty();
         for number in 0..self.leaders[index].holds.len() {
             let name = hold_label(&self.leaders[index].holds[number].why);
             self.coverage.hit(Group::Hold, name);
         }
-        self.leaders[index].is_backing_off = backoff.is_some() && self.scenario.sharing_database(0).len() > 1;
+        self.leaders[index].is_backing_off =
+            backoff.is_some() && self.scenario.sharing_database(0).len() > 1;
         self.check_invariants(|invariants, world| {
             invariants.check_plan(world, &world.leaders[index], &fleet)
         });
@@ -273,7 +286,9 @@ impl World {
             let delay = self.message_latency();
             self.schedule(delay, SimEvent::Propose { term });
         } else if let Some(wake) = wake {
-            let sooner = self.leaders[index].wake.is_none_or(|scheduled| wake < scheduled || scheduled <= at);
+            let sooner = self.leaders[index]
+                .wake
+                .is_none_or(|scheduled| wake < scheduled || scheduled <= at);
             if sooner {
                 self.leaders[index].wake = Some(wake);
                 self.schedule_at(wake.max(at + 1), SimEvent::Plan { term });
@@ -282,15 +297,19 @@ impl World {
     }
 
     pub(super) fn propose_planned(&mut self, term: u64) {
-        let Some(index) = self.leaders.iter().position(|leader| leader.term == term) else { return };
+        let Some(index) = self.leaders.iter().position(|leader| leader.term == term) else {
+            return;
+        };
         let host = self.leaders[index].host;
         let Some(mutation) = self.leaders[index].pending.pop_front() else { return };
         let is_leader = self.leaders[index].deposed_view.is_none() && self.has_majority(host);
         self.leaders[index].sequence += 1;
         let sequence = self.leaders[index].sequence;
-        let command = Self::command(format!("{}.leader.{term}", self.hosts[host].name), sequence, mutation);
+        let command =
+            Self::command(format!("{}.leader.{term}", self.hosts[host].name), sequence, mutation);
         if self.gates.is_some() {
-            self.plan_times.insert((command.proposer.clone(), sequence), self.leaders[index].plan_time);
+            self.plan_times
+                .insert((command.proposer.clone(), sequence), self.leaders[index].plan_time);
         }
         if is_leader {
             let reply = self.commit(&command);
@@ -301,14 +320,17 @@ impl World {
             let delay = self.rng.below(MAX_DELAY_MS);
             self.schedule(delay, SimEvent::ProposalArrives { proposal, from: host });
         }
-        let more = self.leaders.iter().any(|leader| leader.term == term && !leader.pending.is_empty());
+        let more =
+            self.leaders.iter().any(|leader| leader.term == term && !leader.pending.is_empty());
         let delay = self.message_latency() + 1;
         let next = if more { SimEvent::Propose { term } } else { SimEvent::Plan { term } };
         self.schedule(delay, next);
     }
 
     fn record_refusal(&mut self, index: usize, mutation: &Mutation, reply: &Reply) {
-        let (Mutation::Plan { service, planned_at, .. }, Reply::Planned(results)) = (mutation, reply) else {
+        let (Mutation::Plan { service, planned_at, .. }, Reply::Planned(results)) =
+            (mutation, reply)
+        else {
             return;
         };
         if results.iter().all(Result::is_err)
@@ -319,7 +341,12 @@ impl World {
     }
 
     /// Registers a proposal, and returns its index.
-    pub(super) fn add_proposal(&mut self, host: HostIndex, origin: Origin, command: Command) -> usize {
+    pub(super) fn add_proposal(
+        &mut self,
+        host: HostIndex,
+        origin: Origin,
+        command: Command,
+    ) -> usize {
         let run = self.hosts[host].run_count;
         let began = self.hosts[host].clock.read(self.at);
         self.proposals.push(Proposal {

@@ -22,7 +22,8 @@ impl World {
             notifies_ready: false,
             instances: spec.instances,
             instances_at_once: spec.instances_at_once,
-            // Every fourth host has no `beside` port, and a configuration error removes the port temporarily.
+            // Every fourth host has no `beside` port, and a configuration error removes the port
+            // temporarily.
             beside: (spec.beside && host % 4 != 3 && self.hosts[host].config_errors[service] == 0)
                 .then_some(180),
             seed: self.scenario.seed ^ ((host as u64) << 8) ^ service as u64,
@@ -45,7 +46,13 @@ impl World {
     }
 
     /// Delivers an event to a machine, and starts its effects.
-    pub(super) fn deliver(&mut self, host: HostIndex, service: ServiceIndex, run: u64, event: Event) {
+    pub(super) fn deliver(
+        &mut self,
+        host: HostIndex,
+        service: ServiceIndex,
+        run: u64,
+        event: Event,
+    ) {
         let now = self.hosts[host].clock.read(self.at);
         let node = &mut self.hosts[host];
         if node.run_count != run {
@@ -118,14 +125,20 @@ impl World {
                 }
                 let stored = &mut self.hosts[host].disks[service].ledger;
                 let has_begun = stored.change.is_none() && ledger.change.is_some();
-                let ended_fence =
-                    stored.change.as_ref().map(|change| change.fence).filter(|_| ledger.change.is_none());
-                let stuck = ledger.change.as_ref().filter(|change| change.phase.kind() == PhaseKind::Stuck);
+                let ended_fence = stored
+                    .change
+                    .as_ref()
+                    .map(|change| change.fence)
+                    .filter(|_| ledger.change.is_none());
+                let stuck =
+                    ledger.change.as_ref().filter(|change| change.phase.kind() == PhaseKind::Stuck);
                 self.stuck_grants.extend(stuck.map(|change| (host, service, change.fence)));
                 *stored = *ledger;
                 let expected = self.hosts[host].disks[service].ledger.serving.as_ref();
-                let running =
-                    self.keeper(self.front(host, service)).process().map(|process| &process.release);
+                let running = self
+                    .keeper(self.front(host, service))
+                    .process()
+                    .map(|process| &process.release);
                 // A process that is missing at the end of its change gets time to come back.
                 if ended_fence.is_some() && expected.map(|release| &release.id) != running {
                     self.hosts[host].disturbed_at = self.at;
@@ -149,7 +162,10 @@ impl World {
             }
             effect => {
                 let after = if is_local(&effect) { 1 } else { self.call_latency() };
-                self.schedule(after, SimEvent::Call { host, service, run, effect: Box::new(effect) });
+                self.schedule(
+                    after,
+                    SimEvent::Call { host, service, run, effect: Box::new(effect) },
+                );
             }
         }
     }

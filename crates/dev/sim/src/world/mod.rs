@@ -137,7 +137,8 @@ pub(crate) struct World {
 
 type Slot = usize;
 
-/// Runs a scenario to its end, or until a promise is broken. `with_trace` records a line for each step.
+/// Runs a scenario to its end, or until a promise is broken. `with_trace` records a line for each
+/// step.
 pub(crate) fn run(scenario: &Scenario, with_trace: bool) -> RunResult {
     let mut world = World::new(scenario.clone(), with_trace);
     let events = world.run_events();
@@ -167,7 +168,9 @@ impl World {
         let services: Vec<ServiceName> = scenario
             .services
             .iter()
-            .map(|service| service.name.parse().unwrap_or_else(|_| unreachable!("the name should be valid")))
+            .map(|service| {
+                service.name.parse().unwrap_or_else(|_| unreachable!("the name should be valid"))
+            })
             .collect();
         let mut world = Self {
             at: 0,
@@ -269,14 +272,17 @@ impl World {
         self.queue.push(Reverse((at, self.counter, slot)));
     }
 
-    /// Whether the event concerns a process on a stalled host. Such an event waits until the host resumes.
+    /// Whether the event concerns a process on a stalled host. Such an event waits until the host
+    /// resumes.
     fn is_stalled(&self, scheduled: &SimEvent) -> bool {
         match scheduled {
             SimEvent::Health { instance, .. }
             | SimEvent::Exit { instance, .. }
             | SimEvent::Restart { instance, .. }
             | SimEvent::Stopped { instance, .. }
-            | SimEvent::MigrationEnds { instance, .. } => self.hosts[instance.host].host_stalls != 0,
+            | SimEvent::MigrationEnds { instance, .. } => {
+                self.hosts[instance.host].host_stalls != 0
+            }
             _ => false,
         }
     }
@@ -292,8 +298,12 @@ impl World {
                 self.deliver(host, service, run, *event);
             }
             SimEvent::Deadline { host, service, run } => self.on_deadline(host, service, run),
-            SimEvent::Call { host, service, run, effect } => self.execute_effect(host, service, run, *effect),
-            SimEvent::SendProposal { host, run, proposal } => self.send_proposal(host, run, proposal),
+            SimEvent::Call { host, service, run, effect } => {
+                self.execute_effect(host, service, run, *effect)
+            }
+            SimEvent::SendProposal { host, run, proposal } => {
+                self.send_proposal(host, run, proposal)
+            }
             SimEvent::ProposalArrives { proposal, from } => self.receive_proposal(proposal, from),
             SimEvent::ReplyArrives { proposal, run } => self.on_reply(proposal, run),
             SimEvent::DeliverState { host } => self.deliver_state(host),
@@ -326,8 +336,9 @@ impl World {
 
     /// Builds a command with an arbitrary wall time, because no decision may depend on that.
     pub(crate) fn command(proposer: String, sequence: u64, mutation: Mutation) -> Command {
-        let hash =
-            proposer.bytes().fold(sequence, |hash, byte| hash.wrapping_mul(31).wrapping_add(byte.into()));
+        let hash = proposer
+            .bytes()
+            .fold(sequence, |hash, byte| hash.wrapping_mul(31).wrapping_add(byte.into()));
         let at = WallTime(hash.wrapping_mul(0x9E37_79B9_7F4A_7C15) % WALL_RANGE_MS);
         Command { proposer, sequence, at, mutation }
     }

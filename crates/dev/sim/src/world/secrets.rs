@@ -1,4 +1,5 @@
-//! Operators change secrets, and hosts fetch them. The transfer of values is not simulated: a fetch always finds them.
+//! Operators change secrets, and hosts fetch them. The transfer of values is not simulated: a fetch
+//! always finds them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +17,8 @@ use crate::{HostIndex, ServiceIndex, invariants::AppliedEntry};
 pub(crate) struct SecretsState {
     /// A process that starts with one of these values exits.
     wrong: BTreeSet<BatchId>,
-    /// The values that no restart can test: they were staged, or set while the service ran nothing.
+    /// The values that no restart can test: they were staged, or set while the service ran
+    /// nothing.
     untested: BTreeSet<(ServiceIndex, BatchId)>,
     /// The values in each environment file that a host has written.
     files: BTreeMap<(ServiceIndex, Fence), Vec<BatchId>>,
@@ -53,7 +55,8 @@ impl World {
 
     pub(super) fn grant_secrets(&mut self, service: ServiceIndex, host: HostIndex, revoke: bool) {
         let Some(host) = self.hosts.get(host) else { return };
-        let grant = SecretsGrant { hosts: [host.name.clone()].into(), future_hosts: revoke, revoke };
+        let grant =
+            SecretsGrant { hosts: [host.name.clone()].into(), future_hosts: revoke, revoke };
         self.send_request(service, Request::GrantSecrets(grant));
     }
 
@@ -89,11 +92,18 @@ impl World {
         match (request, self.service_number(service)) {
             _ if matches!(applied.reply, Reply::Refused(_))
                 || applied.before.services == applied.after.services => {}
-            (Request::ChangeSecrets(SecretsChange { set: Some((batch, _)), also, stage, .. }), _) => {
+            (
+                Request::ChangeSecrets(SecretsChange {
+                    set: Some((batch, _)), also, stage, ..
+                }),
+                _,
+            ) => {
                 for name in also.iter().chain([service]) {
                     let before = &applied.before.services[name];
                     if *stage || before.stopped.is_some() || before.last_completed().is_none() {
-                        self.secrets.untested.extend(self.service_number(name).map(|it| (it, batch.clone())));
+                        self.secrets
+                            .untested
+                            .extend(self.service_number(name).map(|it| (it, batch.clone())));
                     }
                 }
             }
@@ -102,23 +112,29 @@ impl World {
             }
             (Request::GrantSecrets(grant), Some(number)) => {
                 let is_granted = |host| grant.future_hosts || grant.hosts.contains(&host);
-                self.secrets.revoked.retain(|(other, host)| *other != number || !is_granted(host.clone()));
+                self.secrets
+                    .revoked
+                    .retain(|(other, host)| *other != number || !is_granted(host.clone()));
             }
             _ => (),
         }
     }
 
-    /// A host that is in contact with the leader stores the versions that it is assigned, and reports them.
+    /// A host that is in contact with the leader stores the versions that it is assigned, and
+    /// reports them.
     pub(super) fn fetch_secrets(&mut self, host: HostIndex) {
         let name = self.hosts[host].name.clone();
-        for number in (0..self.services.len()).filter(|_| self.is_recorded_machine(host)).collect::<Vec<_>>()
+        for number in
+            (0..self.services.len()).filter(|_| self.is_recorded_machine(host)).collect::<Vec<_>>()
         {
             let service = self.services[number].clone();
             let host_service = self.fleet.hosts[&name].services.get(&service);
-            let Some((host_service, record)) = host_service.zip(self.fleet.services.get(&service)) else {
+            let Some((host_service, record)) = host_service.zip(self.fleet.services.get(&service))
+            else {
                 continue;
             };
-            let versions = if record.secrets.is_granted(&name) { &record.secrets.versions[..] } else { &[] };
+            let versions =
+                if record.secrets.is_granted(&name) { &record.secrets.versions[..] } else { &[] };
             let stored = StoredSecrets {
                 versions: versions.iter().map(|version| version.id).collect(),
                 ..StoredSecrets::default()
@@ -127,7 +143,10 @@ impl World {
                 continue;
             }
             if !versions.is_empty() && self.secrets.revoked.contains(&(number, name.clone())) {
-                return self.record_violation("P23", format!("h{host} gets secrets after their revocation"));
+                return self.record_violation(
+                    "P23",
+                    format!("h{host} gets secrets after their revocation"),
+                );
             }
             for version in versions {
                 let values = version.entries.values().map(|entry| entry.batch.clone());
@@ -142,12 +161,16 @@ impl World {
         }
     }
 
-    /// Whether a process that starts now exits because of a wrong secret. This never happens once the faults have ended.
+    /// Whether a process that starts now exits because of a wrong secret. This never happens once
+    /// the faults have ended.
     pub(super) fn fails_on_secret(&mut self, service: ServiceIndex, release: &Release) -> bool {
         let SecretsState { wrong, untested, files, failed_untested, .. } = &mut self.secrets;
-        let file =
-            release.secrets.and_then(|version| files.get(&(service, version))).filter(|_| !self.settling);
-        let wrong: Vec<&BatchId> = file.into_iter().flatten().filter(|batch| wrong.contains(batch)).collect();
+        let file = release
+            .secrets
+            .and_then(|version| files.get(&(service, version)))
+            .filter(|_| !self.settling);
+        let wrong: Vec<&BatchId> =
+            file.into_iter().flatten().filter(|batch| wrong.contains(batch)).collect();
         if wrong.iter().any(|batch| untested.contains(&(service, (*batch).clone()))) {
             failed_untested.insert((service, release.id.clone()));
         }

@@ -2,7 +2,8 @@
 
 use model::{
     fleet::{
-        Availability, Halt, HaltedPhase, MigrationState, PhaseKind, Request, RolloutPhase, Service, Verdict,
+        Availability, Halt, HaltedPhase, MigrationState, PhaseKind, Request, RolloutPhase, Service,
+        Verdict,
     },
     host::{Phase, TargetHealth},
 };
@@ -41,25 +42,29 @@ impl World {
             self.resolve_database_holds();
         }
         self.resolve_gate_holds();
-        // Some holds show only while a window is open. Shift the rounds, so that they do not always find it closed.
+        // Some holds show only while a window is open. Shift the rounds, so that they do not always
+        // find it closed.
         let drift = if self.gates.is_some() { 1100 } else { 0 };
         self.schedule(ROUND_INTERVAL_MS + drift, SimEvent::OperatorRound);
     }
 
-    /// Removes dead hosts. The cloud keeps reporting those that it knows of, and the operator removes the others.
+    /// Removes dead hosts. The cloud keeps reporting those that it knows of, and the operator
+    /// removes the others.
     fn remove_dead_hosts(&mut self) {
         for host in 0..self.hosts.len() {
             self.remove_predecessor(host);
             let recorded = self.fleet.hosts.get(&self.hosts[host].name);
-            if self.hosts[host].terminated && recorded.is_some_and(|recorded| recorded.departed.is_none()) {
+            if self.hosts[host].terminated
+                && recorded.is_some_and(|recorded| recorded.departed.is_none())
+            {
                 self.commit_departure(host);
             }
         }
     }
 
-    /// Whether a service after `number` is halted because the result of the release's migration is unknown. The
-    /// operator must then not retry that migration for this service: in every round, the retry would arrive before the
-    /// request that resolves the other service's halt.
+    /// Whether a service after `number` is halted because the result of the release's migration is
+    /// unknown. The operator must then not retry that migration for this service: in every
+    /// round, the retry would arrive before the request that resolves the other service's halt.
     fn awaits_verdict_after(&self, number: ServiceIndex, release: &model::ReleaseId) -> bool {
         let later = &self.services[number + 1..];
         later.iter().filter_map(|name| self.fleet.services.get(name)?.active()).any(|rollout| {
@@ -69,15 +74,20 @@ impl World {
     }
 
     fn remedies_for(&self, number: ServiceIndex) -> Vec<Request> {
-        let Some(service) = self.fleet.services.get(&self.services[number]) else { return Vec::new() };
+        let Some(service) = self.fleet.services.get(&self.services[number]) else {
+            return Vec::new();
+        };
         let mut requests: Vec<Request> = service.stopped.iter().map(|_| Request::Start).collect();
         for rollout in [service.active(), service.next()].into_iter().flatten() {
             let target = rollout.target.as_ref().map(|target| target.id.clone());
             match &rollout.phase {
                 RolloutPhase::Halted { why: Halt::MigrationUnknown { .. }, .. } => {
                     let verdict = Verdict::Succeeded;
-                    requests
-                        .extend(target.clone().map(|release| Request::ResolveMigration { release, verdict }));
+                    requests.extend(
+                        target
+                            .clone()
+                            .map(|release| Request::ResolveMigration { release, verdict }),
+                    );
                 }
                 RolloutPhase::Halted { during: HaltedPhase::Rolling, .. } => {
                     // A rollback cannot be undone.
@@ -101,27 +111,31 @@ impl World {
             if host_service.parked.is_some() {
                 requests.push(Request::Admit { host: host.clone() });
             }
-            let is_faulty =
-                self.host_number(host).zip(host_service.current.as_ref()).is_some_and(|(index, current)| {
+            let is_faulty = self.host_number(host).zip(host_service.current.as_ref()).is_some_and(
+                |(index, current)| {
                     self.release_spec(number, &current.id).defect_on(index).is_some()
-                });
+                },
+            );
             let lacks_hosts = service.active().is_some_and(model::fleet::Rollout::has_no_hosts);
-            if host_service.excluded.is_some() && (lacks_hosts || service.active.is_none() && !is_faulty) {
+            if host_service.excluded.is_some()
+                && (lacks_hosts || service.active.is_none() && !is_faulty)
+            {
                 requests.push(Request::Include { host: host.clone() });
             }
             // A host that could not roll back keeps its slot until an operator breaks it.
             if host_service.change.as_ref().is_some_and(|change| change.phase == PhaseKind::Stuck) {
                 requests.push(Request::BreakSlot { host: host.clone() });
             }
-            // The agent reports an external deregistration, but does not undo it. Draining the host and then admitting
-            // it registers it again.
+            // The agent reports an external deregistration, but does not undo it. Draining the host
+            // and then admitting it registers it again.
             let is_deregistered = self.host_number(host).is_some_and(|host_index| {
                 self.instances(self.front(host_index, number)).any(|instance| {
                     self.target_health(instance) == TargetHealth::Absent && self.serves(instance)
                 })
             });
-            let is_idle =
-                service.active.is_none() && host_service.change.is_none() && host_service.parked.is_none();
+            let is_idle = service.active.is_none()
+                && host_service.change.is_none()
+                && host_service.parked.is_none();
             if is_idle
                 && is_deregistered
                 && self.scenario.service(number).has_balancer
@@ -133,19 +147,26 @@ impl World {
         requests
     }
 
-    /// Hosts that are down can use up the budget. The operator then aborts the rollout, or excludes them.
+    /// Hosts that are down can use up the budget. The operator then aborts the rollout, or excludes
+    /// them.
     fn budget_remedies(&self, number: ServiceIndex, service: &Service) -> Vec<Request> {
         let name = &self.services[number];
         let is_budget_spent = self.leaders.last().is_some_and(|leader| {
-            leader.holds.iter().any(|hold| hold.service == *name && hold.why.name() == "budget_spent")
+            leader
+                .holds
+                .iter()
+                .any(|hold| hold.service == *name && hold.why.name() == "budget_spent")
         });
         match service.active() {
-            Some(active) if is_budget_spent && !active.is_rollback() => vec![Request::Abort { leave: false }],
+            Some(active) if is_budget_spent && !active.is_rollback() => {
+                vec![Request::Abort { leave: false }]
+            }
             _ if is_budget_spent => {
                 let out = self.fleet.hosts_declaring(name).filter(|(_, host_service)| {
                     host_service.counts_toward_capacity() && host_service.change.is_none()
                 });
-                let out = out.filter(|(_, host_service)| host_service.availability != Availability::In);
+                let out =
+                    out.filter(|(_, host_service)| host_service.availability != Availability::In);
                 out.map(|(host, _)| Request::Exclude { host: host.clone() }).collect()
             }
             _ => Vec::new(),
@@ -171,35 +192,47 @@ impl World {
         let ledger = agent.machines[number].host.ledger();
         let Some(service) = self.fleet.services.get(&self.services[number]) else { return false };
         let record = self.fleet.hosts.get(&node.name);
-        let Some(recorded) = record.and_then(|record| record.services.get(&self.services[number])) else {
+        let Some(recorded) = record.and_then(|record| record.services.get(&self.services[number]))
+        else {
             return false;
         };
         let desired = service.last_completed();
-        // A stuck host whose slot was broken counts as settled if it has nothing left to try: no release has
-        // completed, the completed one has failed here, or its old release is faulty here.
-        let stuck = ledger.change.as_ref().is_some_and(|change| matches!(change.phase, Phase::Stuck { .. }));
+        // A stuck host whose slot was broken counts as settled if it has nothing left to try: no
+        // release has completed, the completed one has failed here, or its old release is
+        // faulty here.
+        let stuck = ledger
+            .change
+            .as_ref()
+            .is_some_and(|change| matches!(change.phase, Phase::Stuck { .. }));
         let is_faulty = ledger
             .serving
             .as_ref()
             .is_some_and(|it| self.release_spec(number, &it.id).defect_on(host).is_some());
-        let has_no_target =
-            desired.is_none_or(|desired| recorded.failed.as_ref().is_some_and(|(it, _)| *it == desired.id));
+        let has_no_target = desired.is_none_or(|desired| {
+            recorded.failed.as_ref().is_some_and(|(it, _)| *it == desired.id)
+        });
         let is_idle = ledger.change.is_none() && ledger.other().is_none()
             || stuck && (is_faulty || has_no_target || self.awaits_newer_release(number));
         if !agent.enrolled || !is_idle || !ledger.reports.is_empty() {
             return false;
         }
         let failed = recorded.failed.as_ref().map(|(release, _)| release);
-        // A new host whose per-host migration cannot succeed counts as settled, if a hold reports the failure.
+        // A new host whose per-host migration cannot succeed counts as settled, if a hold reports
+        // the failure.
         let is_migration_blocked = desired.is_some_and(|desired| {
-            let failed = matches!(service.migration(desired, &node.name), MigrationState::Failed { .. });
-            let holds = self.leaders.last().map(|leader| leader.holds.as_slice()).unwrap_or_default();
-            let has_hold = holds
-                .iter()
-                .any(|hold| hold.why.name() == "migration_failed" && hold.why.host() == Some(&node.name));
-            failed && has_hold && !self.release_spec(number, &desired.id).migration_succeeds(&service.policy)
+            let failed =
+                matches!(service.migration(desired, &node.name), MigrationState::Failed { .. });
+            let holds =
+                self.leaders.last().map(|leader| leader.holds.as_slice()).unwrap_or_default();
+            let has_hold = holds.iter().any(|hold| {
+                hold.why.name() == "migration_failed" && hold.why.host() == Some(&node.name)
+            });
+            failed
+                && has_hold
+                && !self.release_spec(number, &desired.id).migration_succeeds(&service.policy)
         });
-        // Without a completed release, a process left by an exclusion or a failed rollback keeps running.
+        // Without a completed release, a process left by an exclusion or a failed rollback keeps
+        // running.
         let has_converged = desired.is_none()
             || recorded.current.as_ref() == desired
             || (desired.is_some() && failed == desired.map(|desired| &desired.id))
@@ -208,7 +241,8 @@ impl World {
             || service.mixed;
         let is_healthy = recorded.current.as_ref().is_none_or(|current| {
             let is_faulty = self.release_spec(number, &current.id).defect_on(host).is_some();
-            is_faulty || recorded.availability == Availability::In && self.is_in_service(host, number)
+            is_faulty
+                || recorded.availability == Availability::In && self.is_in_service(host, number)
         });
         recorded.change.is_none()
             && recorded.overlap.retiring.is_none()
@@ -235,26 +269,39 @@ impl World {
         let holds = self.leaders.last().map(|leader| {
             leader.holds.iter().map(|hold| hold.why.to_string()).collect::<Vec<_>>().join("; ")
         });
-        let mut text =
-            format!("the fleet has not settled; holds: {}", holds.unwrap_or_else(|| "no leader".into()));
+        let mut text = format!(
+            "the fleet has not settled; holds: {}",
+            holds.unwrap_or_else(|| "no leader".into())
+        );
         if let Some(job) = p24_jobs::overdue_job(self) {
             text.push_str(&format!("; the job {job} has not run"));
         }
         for (name, service) in &self.fleet.services {
             for rollout in [service.active(), service.next()].into_iter().flatten() {
-                text.push_str(&format!("\n{name} {}: {:?} {:?}", rollout.id, rollout.phase, rollout.parts));
+                text.push_str(&format!(
+                    "\n{name} {}: {:?} {:?}",
+                    rollout.id, rollout.phase, rollout.parts
+                ));
             }
         }
         for host in (0..self.hosts.len()).filter(|host| !self.hosts[*host].terminated) {
-            for service in (0..self.services.len()).filter(|service| !self.host_is_settled(host, *service)) {
+            for service in
+                (0..self.services.len()).filter(|service| !self.host_is_settled(host, *service))
+            {
                 let node = &self.hosts[host];
                 let ledger = node.agent.as_ref().map(|agent| agent.machines[service].host.ledger());
                 let record = self.fleet.hosts.get(&node.name);
-                let recorded = record.and_then(|record| record.services.get(&self.services[service]));
-                text.push_str(&format!("\nh{host} {service}: ledger {ledger:?}\n  known {recorded:?}"));
+                let recorded =
+                    record.and_then(|record| record.services.get(&self.services[service]));
+                text.push_str(&format!(
+                    "\nh{host} {service}: ledger {ledger:?}\n  known {recorded:?}"
+                ));
                 if let Some(agent) = &node.agent {
                     let now = node.clock.read(self.at);
-                    text.push_str(&format!("\n  sees {:?}", agent.machines[service].host.sighting(now)));
+                    text.push_str(&format!(
+                        "\n  sees {:?}",
+                        agent.machines[service].host.sighting(now)
+                    ));
                 }
             }
         }

@@ -47,10 +47,14 @@ impl World {
         if disk.staged.contains(release) {
             return Ok(());
         }
-        Err(ObservedFault { kind: FaultKind::Permanent, text: format!("verify {release}: it is not staged") })
+        Err(ObservedFault {
+            kind: FaultKind::Permanent,
+            text: format!("verify {release}: it is not staged"),
+        })
     }
 
-    /// The result of a prestart check. Until the faults end, it sometimes fails for one release or for all.
+    /// The result of a prestart check. Until the faults end, it sometimes fails for one release or
+    /// for all.
     pub(super) fn prestart_check(&self, host: HostIndex, releases: &[Release]) -> PrestartResult {
         let period = ((self.at / PRESTART_PERIOD_MS) << 16) + host as u64;
         let mut rng = Rng::new(self.scenario.seed ^ period, 5);
@@ -64,7 +68,8 @@ impl World {
             };
         }
         let failing = releases.get(rng.index(releases.len().max(1)));
-        let releases = failing.map(|release| (release.id.clone(), "no such interpreter".to_owned()));
+        let releases =
+            failing.map(|release| (release.id.clone(), "no such interpreter".to_owned()));
         PrestartResult { host: None, beside: None, releases: releases.into_iter().collect() }
     }
 

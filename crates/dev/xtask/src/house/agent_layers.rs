@@ -1,4 +1,5 @@
-//! Each top-level module of the agent imports only the modules below it, so they cannot form a cycle.
+//! Each top-level module of the agent imports only the modules below it, so they cannot form a
+//! cycle.
 //!
 //! Out of scope: paths that reach the crate root through `super`.
 
@@ -39,7 +40,10 @@ pub(super) fn check(tree: &Tree) -> Vec<Problem> {
     for (path, text) in tree.with_extension("rs") {
         let Some(module) = top_level_module(path) else { continue };
         let Some(layer) = LAYERS.iter().position(|name| *name == module) else {
-            problems.push(Problem::in_file(path, format!("`{module}` has no layer; add it in {}", file!())));
+            problems.push(Problem::in_file(
+                path,
+                format!("`{module}` has no layer; add it in {}", file!()),
+            ));
             continue;
         };
         for (line, name) in root_imports(text) {
@@ -61,7 +65,8 @@ fn top_level_module(path: &Path) -> Option<&str> {
     Some(first.to_str()?.trim_end_matches(".rs"))
 }
 
-/// The line and first segment of each path that starts with `crate::`, including those in `crate::{a::b, c}`.
+/// The line and first segment of each path that starts with `crate::`, including those in
+/// `crate::{a::b, c}`.
 fn root_imports(text: &str) -> Vec<(usize, &str)> {
     let mut imports = Vec::new();
     for (start, prefix) in text.match_indices("crate::") {
@@ -110,7 +115,8 @@ mod tests {
 
     #[test]
     fn only_imports_of_higher_layers_are_problems() {
-        let allowed = "//! See [`crate::grpc`].\nuse crate::{adapters::web, host_of, tasks::{Task, status}};";
+        let allowed =
+            "//! See [`crate::grpc`].\nuse crate::{adapters::web, host_of, tasks::{Task, status}};";
         assert_eq!(problems("adapters/aws/mod.rs", allowed), [""; 0]);
         for text in [
             "\nuse crate::{\n    tasks::{Task, Tasks},\n    cluster::link,\n};",

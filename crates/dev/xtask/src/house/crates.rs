@@ -13,15 +13,19 @@ pub(super) fn check(metadata: &Metadata, tree: &Tree) -> Vec<Problem> {
 fn check_crate(metadata: &Metadata, tree: &Tree, package: &Package) -> Vec<Problem> {
     let description = package.description.as_deref().unwrap_or_default().trim();
     let manifest = metadata.relative(&package.manifest_path);
-    let undescribed = description
-        .is_empty()
-        .then(|| Problem::in_file(manifest, "`description` is empty; say in one line what the crate is for"));
+    let undescribed = description.is_empty().then(|| {
+        Problem::in_file(manifest, "`description` is empty; say in one line what the crate is for")
+    });
     let roots = package.targets.iter().filter(|target| needs_docs(target));
     let undocumented = roots.filter_map(|target| {
         let path = metadata.relative(&target.src_path);
         let starts_with_docs = tree.text(path)?.trim_start().starts_with("//!");
         (!starts_with_docs).then(|| {
-            Problem::at(path, 1, "starts without `//!` docs; describe its purpose, guarantees and scope")
+            Problem::at(
+                path,
+                1,
+                "starts without `//!` docs; describe its purpose, guarantees and scope",
+            )
         })
     });
     undescribed.into_iter().chain(undocumented).collect()
@@ -54,7 +58,10 @@ mod tests {
 
     #[test]
     fn documented_crate_passes() {
-        assert_eq!(problem_messages(Some("Does it"), "lib", "\n//! Does it.\n"), Vec::<String>::new());
+        assert_eq!(
+            problem_messages(Some("Does it"), "lib", "\n//! Does it.\n"),
+            Vec::<String>::new()
+        );
         assert_eq!(problem_messages(Some("Does it"), "test", "use a::b;\n"), Vec::<String>::new());
     }
 
@@ -63,7 +70,8 @@ mod tests {
         for description in [None, Some(""), Some(" ")] {
             let messages = problem_messages(description, "lib", "//! Does it.\n");
             assert!(
-                messages.len() == 1 && messages[0].starts_with("crates/a/Cargo.toml: `description`"),
+                messages.len() == 1
+                    && messages[0].starts_with("crates/a/Cargo.toml: `description`"),
                 "{messages:?}"
             );
         }
@@ -71,7 +79,8 @@ mod tests {
             let messages =
                 problem_messages(Some("Does it"), kind, "/// Not about the crate.\nfn main() {}\n");
             assert!(
-                messages.len() == 1 && messages[0].starts_with("crates/a/src/x.rs:1: starts without"),
+                messages.len() == 1
+                    && messages[0].starts_with("crates/a/src/x.rs:1: starts without"),
                 "{messages:?}"
             );
         }

@@ -19,7 +19,8 @@ mod tests {
     use super::*;
 
     fn problems(lines: usize) -> usize {
-        check(&Tree::from_files(&[("a.rs", &"x\n".repeat(lines)), ("long.md", &"x\n".repeat(900))])).len()
+        check(&Tree::from_files(&[("a.rs", &"x\n".repeat(lines)), ("long.md", &"x\n".repeat(900))]))
+            .len()
     }
 
     #[test]

@@ -18,14 +18,19 @@ pub(super) fn check(tree: &Tree) -> Vec<Problem> {
 }
 
 /// Returns the files and folders of the repository that a page links to.
-pub(crate) fn linked_paths<'a>(tree: &'a Tree, page: &'a Path) -> impl Iterator<Item = PathBuf> + 'a {
+pub(crate) fn linked_paths<'a>(
+    tree: &'a Tree,
+    page: &'a Path,
+) -> impl Iterator<Item = PathBuf> + 'a {
     let links = markdown::links(tree.text(page).unwrap_or_default()).into_iter();
-    let paths = links.filter_map(|link| link.to.split('#').next()).filter(|path| !is_external(path));
+    let paths =
+        links.filter_map(|link| link.to.split('#').next()).filter(|path| !is_external(path));
     paths.filter_map(|path| resolve(page, path)).filter(|path| tree.has(path))
 }
 
 fn check_link(tree: &Tree, page: &Path, text: &str, link: &Link<'_>) -> Option<Problem> {
-    let problem = |reason: &str| Some(Problem::at(page, link.line, format!("link to {}: {reason}", link.to)));
+    let problem =
+        |reason: &str| Some(Problem::at(page, link.line, format!("link to {}: {reason}", link.to)));
     let (path, anchor) = link.to.split_once('#').unwrap_or((link.to, ""));
     if is_external(path) {
         return None;
@@ -49,7 +54,8 @@ fn check_link(tree: &Tree, page: &Path, text: &str, link: &Link<'_>) -> Option<P
 
 /// Whether a link has a URL scheme, such as `https:` or `mailto:`.
 fn is_external(path: &str) -> bool {
-    path.split_once(':').is_some_and(|(scheme, _)| scheme.bytes().all(|b| b.is_ascii_alphanumeric()))
+    path.split_once(':')
+        .is_some_and(|(scheme, _)| scheme.bytes().all(|b| b.is_ascii_alphanumeric()))
 }
 
 /// Resolves a link on `page` relative to the repository root. Returns `None` if it points outside.

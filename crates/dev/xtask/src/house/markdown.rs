@@ -88,7 +88,8 @@ fn label(before: &str) -> &str {
     inside.rfind('[').map_or(inside, |open| &inside[open + 1..])
 }
 
-/// The position of the bracket that closes the one at the start of `text`, or the end of `text` if there is none.
+/// The position of the bracket that closes the one at the start of `text`, or the end of `text` if
+/// there is none.
 fn closing_paren(text: &str) -> usize {
     let mut depth = 0_usize;
     for (at, c) in text.char_indices() {
@@ -121,8 +122,7 @@ mod tests {
 
     #[test]
     fn parses_all_link_forms() {
-        let text =
-            "see [a](a.md) and ![b](img/b.png \"B\")\n\n- [c](<c d.md>) [e](f(1).md#g)\n[label]: h.md 'H'\n";
+        let text = "see [a](a.md) and ![b](img/b.png \"B\")\n\n- [c](<c d.md>) [e](f(1).md#g)\n[label]: h.md 'H'\n";
         assert_eq!(
             link_targets(text),
             [(1, "a.md"), (1, "img/b.png"), (3, "c d.md"), (3, "f(1).md#g"), (4, "h.md")]
@@ -144,8 +144,7 @@ mod tests {
 
     #[test]
     fn anchors_match_git_hosting_sites() {
-        let text =
-            "# The design\n## 1. What it *is*: `P1`\n## Again\n## Again\n```\n# not this\n```\n#neither\n";
+        let text = "# The design\n## 1. What it *is*: `P1`\n## Again\n## Again\n```\n# not this\n```\n#neither\n";
         let expected = ["1-what-it-is-p1", "again", "again-1", "the-design"];
         assert_eq!(anchors(text), expected.map(str::to_owned).into());
     }

@@ -1,4 +1,5 @@
-//! Checks that the CLI uses no Linux-only paths, which the type check in the `macos` step cannot detect.
+//! Checks that the CLI uses no Linux-only paths, which the type check in the `macos` step cannot
+//! detect.
 
 use anyhow::Result;
 
@@ -21,10 +22,12 @@ pub(super) fn check(shell: &Shell, tree: &Tree) -> Result<Vec<Problem>> {
 
 /// `crate_list` has a crate on each line: `api v0.1.0 (/repo/crates/api)`.
 fn problems(crate_list: &str, tree: &Tree) -> Vec<Problem> {
-    let folders = crate_list.lines().filter_map(|line| line.split_once("/crates/")?.1.split(')').next());
+    let folders =
+        crate_list.lines().filter_map(|line| line.split_once("/crates/")?.1.split(')').next());
     let folders: Vec<String> = folders.map(|name| format!("crates/{name}/src")).collect();
-    let sources =
-        tree.with_extension("rs").filter(|(path, _)| folders.iter().any(|folder| path.starts_with(folder)));
+    let sources = tree
+        .with_extension("rs")
+        .filter(|(path, _)| folders.iter().any(|folder| path.starts_with(folder)));
     let problems = sources.flat_map(|(path, text)| {
         let lines = (1..).zip(text.lines());
         let found = lines.filter(|(_, line)| LINUX_PATHS.iter().any(|path| line.contains(path)));
@@ -42,14 +45,17 @@ mod tests {
 
     fn problem_messages(crate_list: &str) -> Vec<String> {
         let source = "fn f() {\n    read(\"/proc/self/exe\");\n}\n";
-        let tree =
-            Tree::from_files(&[("crates/agent/src/a.rs", source), ("crates/api/src/b.rs", "fn f() {}\n")]);
+        let tree = Tree::from_files(&[
+            ("crates/agent/src/a.rs", source),
+            ("crates/api/src/b.rs", "fn f() {}\n"),
+        ]);
         problems(crate_list, &tree).iter().map(Problem::to_string).collect()
     }
 
     #[test]
     fn portable_code_passes() {
-        let crate_list = "cli v0.1.0 (/repo/crates/cli)\napi v0.1.0 (/repo/crates/api) (*)\nlibc v0.2.191\n";
+        let crate_list =
+            "cli v0.1.0 (/repo/crates/cli)\napi v0.1.0 (/repo/crates/api) (*)\nlibc v0.2.191\n";
         assert_eq!(problem_messages(crate_list), Vec::<String>::new());
     }
 

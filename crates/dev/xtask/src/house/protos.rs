@@ -4,7 +4,8 @@ use super::tree::Tree;
 use crate::verify::Problem;
 
 /// Statements that look like declarations but are not.
-const IGNORED_KEYWORDS: [&str; 6] = ["syntax", "package", "import", "option", "reserved", "extensions"];
+const IGNORED_KEYWORDS: [&str; 6] =
+    ["syntax", "package", "import", "option", "reserved", "extensions"];
 
 /// Declarations that start with a keyword.
 const DECLARATION_KEYWORDS: [&str; 5] = ["message", "enum", "service", "rpc", "oneof"];
@@ -47,7 +48,8 @@ fn undocumented(text: &str) -> Vec<(usize, String)> {
 /// Describes the declaration on a line, if there is one.
 fn parse_declaration(line: &str) -> Option<String> {
     let code = line.split("//").next()?.trim();
-    let words: Vec<_> = code.split(|c: char| c.is_whitespace() || matches!(c, '(' | '{' | ';')).collect();
+    let words: Vec<_> =
+        code.split(|c: char| c.is_whitespace() || matches!(c, '(' | '{' | ';')).collect();
     let first = *words.first()?;
     if IGNORED_KEYWORDS.contains(&first) {
         return None;
@@ -119,17 +121,30 @@ enum Kind {
             ("map<string, uint32> ages=2;", "field ages"),
             ("KIND_ONE = 1;", "value KIND_ONE"),
         ] {
-            assert_eq!(undocumented(&format!("\n{line}\n")), [(2, declaration.to_owned())], "{line}");
+            assert_eq!(
+                undocumented(&format!("\n{line}\n")),
+                [(2, declaration.to_owned())],
+                "{line}"
+            );
             assert_eq!(undocumented(&format!("// About it.\n{line}\n")), [], "{line}");
-            assert_eq!(undocumented(&format!("// About something else.\n\n{line}\n")).len(), 1, "{line}");
+            assert_eq!(
+                undocumented(&format!("// About something else.\n\n{line}\n")).len(),
+                1,
+                "{line}"
+            );
         }
     }
 
     #[test]
     fn problem_includes_location_and_fix() {
-        let found =
-            check(&Tree::from_files(&[("proto/a.proto", "message M {}\n"), ("a.rs", "message M {}\n")]));
+        let found = check(&Tree::from_files(&[
+            ("proto/a.proto", "message M {}\n"),
+            ("a.rs", "message M {}\n"),
+        ]));
         let found: Vec<_> = found.iter().map(Problem::to_string).collect();
-        assert_eq!(found, ["proto/a.proto:1: message M has no comment; say on the line above what it means"]);
+        assert_eq!(
+            found,
+            ["proto/a.proto:1: message M has no comment; say on the line above what it means"]
+        );
     }
 }

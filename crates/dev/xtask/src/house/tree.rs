@@ -34,20 +34,23 @@ impl Tree {
         self.paths.insert(folder.to_owned());
         for entry in fs::read_dir(&full).with_context(|| format!("list {}", full.display()))? {
             let entry = entry.with_context(|| format!("list {}", full.display()))?;
-            let kind = entry.file_type().with_context(|| format!("stat {}", entry.path().display()))?;
+            let kind =
+                entry.file_type().with_context(|| format!("stat {}", entry.path().display()))?;
             let name = entry.file_name();
             let path = folder.join(&name);
             if kind.is_dir() {
                 let name = name.to_string_lossy();
                 let is_tool_folder = name.starts_with('.') && !HIDDEN_FOLDERS.contains(&&*name);
                 // Cargo tags its target directory, whatever that is called.
-                let is_build_output = name == "target" || entry.path().join("CACHEDIR.TAG").exists();
+                let is_build_output =
+                    name == "target" || entry.path().join("CACHEDIR.TAG").exists();
                 if !is_tool_folder && !is_build_output {
                     self.descend(root, &path)?;
                 }
             } else if kind.is_file() {
-                let is_text =
-                    path.extension().is_some_and(|ext| TEXT_EXTENSIONS.iter().any(|known| ext == *known));
+                let is_text = path
+                    .extension()
+                    .is_some_and(|ext| TEXT_EXTENSIONS.iter().any(|known| ext == *known));
                 if is_text {
                     let text = fs::read_to_string(entry.path());
                     let text = text.with_context(|| format!("read {}", entry.path().display()))?;
@@ -89,7 +92,8 @@ impl Tree {
     pub(crate) fn from_files(files: &[(&str, &str)]) -> Self {
         let texts: BTreeMap<_, _> =
             files.iter().map(|(path, text)| (path.into(), (*text).to_owned())).collect();
-        let paths = texts.keys().flat_map(|path: &PathBuf| path.ancestors().map(Path::to_owned)).collect();
+        let paths =
+            texts.keys().flat_map(|path: &PathBuf| path.ancestors().map(Path::to_owned)).collect();
         Self { texts, paths }
     }
 }

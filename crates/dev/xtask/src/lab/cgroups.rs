@@ -1,4 +1,5 @@
-//! Removes the cgroups that scenarios create. Unlike their other resources, cgroups outlive their namespaces.
+//! Removes the cgroups that scenarios create. Unlike their other resources, cgroups outlive their
+//! namespaces.
 
 use std::{
     fs, io,
@@ -8,7 +9,8 @@ use std::{
 };
 
 /// The cgroup mount points: v2, v1 and hybrid.
-const MOUNT_POINTS: [&str; 3] = ["/sys/fs/cgroup", "/sys/fs/cgroup/systemd", "/sys/fs/cgroup/unified"];
+const MOUNT_POINTS: [&str; 3] =
+    ["/sys/fs/cgroup", "/sys/fs/cgroup/systemd", "/sys/fs/cgroup/unified"];
 /// The name prefix, which is followed by the process id of the run.
 const PREFIX: &str = "deployinator-lab-";
 /// How long to wait for a cgroup's processes to exit.
@@ -26,7 +28,8 @@ impl Cgroups {
 
 impl Drop for Cgroups {
     fn drop(&mut self) {
-        let is_finished = |run| run == process::id() || !Path::new(&format!("/proc/{run}")).exists();
+        let is_finished =
+            |run| run == process::id() || !Path::new(&format!("/proc/{run}")).exists();
         for tree in MOUNT_POINTS {
             sweep(Path::new(tree), is_finished);
         }
@@ -62,7 +65,9 @@ fn remove(cgroup: &Path) -> io::Result<()> {
     loop {
         match fs::remove_dir(cgroup) {
             // Its last processes were killed, and are not gone yet.
-            Err(error) if error.kind() == io::ErrorKind::ResourceBusy && Instant::now() < deadline => {
+            Err(error)
+                if error.kind() == io::ErrorKind::ResourceBusy && Instant::now() < deadline =>
+            {
                 thread::sleep(Duration::from_millis(20));
             }
             result => return result,
@@ -77,7 +82,12 @@ mod tests {
     #[test]
     fn sweep_removes_only_finished_runs() {
         let tree = std::env::temp_dir().join(format!("deployinator-cgroups-{}", process::id()));
-        let all = ["deployinator-lab-7-a/payload/x", "deployinator-lab-7-b", "deployinator-lab-77-a", "init"];
+        let all = [
+            "deployinator-lab-7-a/payload/x",
+            "deployinator-lab-7-b",
+            "deployinator-lab-77-a",
+            "init",
+        ];
         for cgroup in all {
             fs::create_dir_all(tree.join(cgroup)).unwrap();
         }

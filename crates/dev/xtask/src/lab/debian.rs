@@ -10,7 +10,8 @@ use anyhow::{Context, Result, ensure};
 
 use crate::{setup, shell::Shell};
 
-const PACKAGES: &str = "--include=systemd,systemd-sysv,dbus,openssh-server,sudo,iproute2,procps,python3,ufw";
+const PACKAGES: &str =
+    "--include=systemd,systemd-sysv,dbus,openssh-server,sudo,iproute2,procps,python3,ufw";
 /// The hosts have no network, so they get what `setup --install` needs as a local repository.
 const PREPARE: &str = r#"--customize-hook=export APT_CONFIG=$MMDEBSTRAP_APT_CONFIG
 apt-get clean && apt-get install --yes --download-only caddy runc openssl &&

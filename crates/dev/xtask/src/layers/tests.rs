@@ -99,18 +99,28 @@ fn confined_crates_are_rejected_elsewhere() {
         problems_for("raft", &[external("openraft"), external("redb"), external("tonic")]),
         Vec::<String>::new()
     );
-    assert_one_problem(&problems_for("agent", &[external("redb")]), &["agent -> redb", "only for raft"]);
+    assert_one_problem(
+        &problems_for("agent", &[external("redb")]),
+        &["agent -> redb", "only for raft"],
+    );
     assert_one_problem(
         &problems_for("supervisor", &[external("tonic-health")]),
         &["tonic is only for agent, api, bench, cli, demo, probe, raft, tests"],
     );
-    assert_one_problem(&problems_for("agent", &[external("aws-sdk-ec2")]), &["aws-sdk- is only for aws"]);
-    assert_one_problem(&problems_for("agent", &[external("prost-types")]), &["prost is only for api"]);
+    assert_one_problem(
+        &problems_for("agent", &[external("aws-sdk-ec2")]),
+        &["aws-sdk- is only for aws"],
+    );
+    assert_one_problem(
+        &problems_for("agent", &[external("prost-types")]),
+        &["prost is only for api"],
+    );
 }
 
 #[test]
 fn model_may_use_only_serde_and_thiserror() {
-    let dependencies = [external("serde"), external("thiserror"), with_kind("dev", external("proptest"))];
+    let dependencies =
+        [external("serde"), external("thiserror"), with_kind("dev", external("proptest"))];
     assert_eq!(problems_for("model", &dependencies), Vec::<String>::new());
     assert_one_problem(
         &problems_for("model", &[external("tokio")]),
@@ -139,9 +149,9 @@ fn entry_for_a_removed_crate_is_reported() {
 
 #[test]
 fn aws_sdk_in_default_build_is_reported() {
-    let tree =
-        "agent v0.1.0 (/repo/crates/agent)\naws v0.1.0 (/repo/crates/adapters/aws)\naws-lc-rs v1.19.0\n";
+    let tree = "agent v0.1.0 (/repo/crates/agent)\naws v0.1.0 (/repo/crates/adapters/aws)\naws-lc-rs v1.19.0\n";
     assert!(check_opt_in(tree).is_none(), "our aws crate is not the SDK");
-    let problem = check_opt_in(&format!("{tree}aws-sdk-ec2 v1.274.0\n")).expect("the SDK should be reported");
+    let problem =
+        check_opt_in(&format!("{tree}aws-sdk-ec2 v1.274.0\n")).expect("the SDK should be reported");
     assert!(problem.to_string().contains("compiles aws-sdk-ec2 v1.274.0"), "{problem}");
 }

@@ -1,4 +1,5 @@
-//! Planted bugs in cluster formation. Each must produce two groups in the scenario of the same name.
+//! Planted bugs in cluster formation. Each must produce two groups in the scenario of the same
+//! name.
 
 use std::{
     path::Path,
@@ -24,7 +25,10 @@ pub(super) fn run(binary: &Path, name: &str) -> Result<Option<Detection>> {
 
 fn explore(binary: &Path, scenario: &str, planted: &str) -> Result<Option<Detection>> {
     let mut command = Command::new(binary);
-    command.args(["--forming", "--planted", "--only", scenario]).env(SWITCH, planted).stdin(Stdio::null());
+    command
+        .args(["--forming", "--planted", "--only", scenario])
+        .env(SWITCH, planted)
+        .stdin(Stdio::null());
     let output = command.output().with_context(|| format!("run {}", binary.display()))?;
     let stdout = String::from_utf8_lossy(&output.stdout);
     let detection = parse_detection(&stdout);
@@ -54,7 +58,10 @@ mod tests {
     fn parses_simulator_output() {
         let stdout = "forming: a: 7 states\n  two groups, after 2 events:\n    1. one\n    2. other\nsim: forming: 7 states\n";
         let found = parse_detection(stdout).unwrap();
-        assert_eq!((found.effort.as_str(), found.trace.as_str()), ("2 events", "\n    1. one\n    2. other"));
+        assert_eq!(
+            (found.effort.as_str(), found.trace.as_str()),
+            ("2 events", "\n    1. one\n    2. other")
+        );
         assert!(parse_detection("sim: forming: 9 states, never two groups, 0 s").is_none());
     }
 }

@@ -26,7 +26,8 @@ pub(super) struct Edit {
 /// A bug's name, and one of its edits.
 type Bug<'a> = (&'a str, &'a Edit);
 
-/// Plants the bugs in `text`. Bugs with the same range become alternatives; any other overlap is an error.
+/// Plants the bugs in `text`. Bugs with the same range become alternatives; any other overlap is an
+/// error.
 pub(super) fn plant(text: &str, edits: &[Bug<'_>]) -> Result<String> {
     let mut ranges: Vec<(Range<usize>, Vec<Bug<'_>>)> = Vec::new();
     for (name, edit) in edits {
@@ -40,7 +41,10 @@ pub(super) fn plant(text: &str, edits: &[Bug<'_>]) -> Result<String> {
     for pair in ranges.windows(2) {
         let one = pair[0].1[0].0;
         let other = pair[1].1[0].0;
-        ensure!(pair[0].0.end <= pair[1].0.start, "{one} and {other} overlap, and are not at the same place");
+        ensure!(
+            pair[0].0.end <= pair[1].0.start,
+            "{one} and {other} overlap, and are not at the same place"
+        );
     }
     let mut planted = String::new();
     let mut copied_to = 0;
@@ -76,11 +80,16 @@ pub fn quarantine_forgotten_in_snapshot<T>(_: &T) -> bool {{
 fn locate(text: &str, edit: &Edit) -> Result<Range<usize>> {
     let from = match &edit.after {
         None => 0,
-        Some(after) => text.find(after).with_context(|| format!("there is no `{after}`"))? + after.len(),
+        Some(after) => {
+            text.find(after).with_context(|| format!("there is no `{after}`"))? + after.len()
+        }
     };
     // Stop at the next function, where a match would be unrelated.
-    let until =
-        edit.after.as_ref().and_then(|_| next_function(&text[from..])).map_or(text.len(), |end| from + end);
+    let until = edit
+        .after
+        .as_ref()
+        .and_then(|_| next_function(&text[from..]))
+        .map_or(text.len(), |end| from + end);
     let mut found = text[from..until].match_indices(&edit.find);
     let nth = edit.nth.unwrap_or(1);
     let (at, matched) = found
@@ -112,8 +121,9 @@ fn with_switch(original: &str, bugs: &[Bug<'_>]) -> Result<String> {
     let mut code = String::new();
     for (name, edit) in bugs {
         let replacement = edit.plant.as_ref().filter(|_| edit.text.is_none());
-        let replacement = replacement
-            .with_context(|| format!("{name} must set `plant`, or set `text` and be the only edit here"))?;
+        let replacement = replacement.with_context(|| {
+            format!("{name} must set `plant`, or set `text` and be the only edit here")
+        })?;
         code += &format!("if crate::planted::is({name:?}) {{ {replacement} }} else ");
     }
     code += &format!("{{ {original} }}");
@@ -156,7 +166,8 @@ mod tests {
 
     #[test]
     fn missing_or_ambiguous_match_is_rejected() {
-        let error_for = |text: &str, edit: &Edit| format!("{:#}", plant(text, &[("x", edit)]).unwrap_err());
+        let error_for =
+            |text: &str, edit: &Edit| format!("{:#}", plant(text, &[("x", edit)]).unwrap_err());
         assert!(error_for("a", &edit("b", "c")).contains("there is no `b`"));
         assert!(error_for("b b", &edit("b", "c")).contains("more than one `b`"));
         let after = Edit { after: Some("2".to_owned()), ..edit("b", "c") };

@@ -31,18 +31,33 @@ pub(super) fn search(binary: &Path, mutant: &Mutant, seeds: u64) -> Result<Optio
     ];
     let sim_flags = &flags.map(|(is_set, flag)| if *is_set { flag } else { "" }).concat();
     let known = seed.map(|seed| run(binary, sim_flags, name, seed, 1)).transpose()?.flatten();
-    let found = known.map_or_else(|| run(binary, sim_flags, name, 1, seeds), |broken| Ok(Some(broken)))?;
+    let found =
+        known.map_or_else(|| run(binary, sim_flags, name, 1, seeds), |broken| Ok(Some(broken)))?;
     let Some(Violation { seed, promise }) = found else { return Ok(None) };
-    ensure!(promise != "panic", "{name} panics with seed {seed}: an invariant must catch it instead");
+    ensure!(
+        promise != "panic",
+        "{name} panics with seed {seed}: an invariant must catch it instead"
+    );
     if let Some(Violation { promise, .. }) = run(binary, sim_flags, "", seed, 1)? {
         bail!(
             "with no bug enabled, seed {seed} breaks {promise}; `cargo xtask sim{sim_flags} --replay {seed}` shows it"
         );
     }
-    Ok(Some(Detection { effort: format!("seed {seed}"), promise, seed: Some(seed), trace: String::new() }))
+    Ok(Some(Detection {
+        effort: format!("seed {seed}"),
+        promise,
+        seed: Some(seed),
+        trace: String::new(),
+    }))
 }
 
-fn run(binary: &Path, sim_flags: &str, name: &str, from: u64, seeds: u64) -> Result<Option<Violation>> {
+fn run(
+    binary: &Path,
+    sim_flags: &str,
+    name: &str,
+    from: u64,
+    seeds: u64,
+) -> Result<Option<Violation>> {
     let mut command = Command::new(binary);
     command.args(["--brief", "--from", &from.to_string(), "--seeds", &seeds.to_string()]);
     command.args(sim_flags.split_whitespace());

@@ -37,7 +37,8 @@ impl BuildOutput {
         }
     }
 
-    /// The staging directory. cargo-deb maps `target/release` in `packaging/Cargo.toml` to its parent.
+    /// The staging directory. cargo-deb maps `target/release` in `packaging/Cargo.toml` to its
+    /// parent.
     pub(super) fn staging_dir(&self) -> PathBuf {
         let directory = self.target_directory.join(self.triple.as_deref().unwrap_or_default());
         directory.join("release/packaged")
@@ -73,7 +74,9 @@ pub(super) fn debian_architecture(architecture: &str) -> &str {
 
 /// Reuses the debug build. Returns `None` if the build fails.
 pub(super) fn debug(shell: &Shell, target_directory: &Path) -> Result<Option<BuildOutput>> {
-    let Some(agent) = build::executable_of_workspace(shell, "deployinatord")? else { return Ok(None) };
+    let Some(agent) = build::executable_of_workspace(shell, "deployinatord")? else {
+        return Ok(None);
+    };
     let native_programs = target_directory.join("debug");
     ensure!(
         agent.starts_with(&native_programs),
@@ -81,18 +84,29 @@ pub(super) fn debug(shell: &Shell, target_directory: &Path) -> Result<Option<Bui
         agent.display(),
         native_programs.display()
     );
-    Ok(Some(BuildOutput { target_directory: target_directory.to_owned(), triple: None, native_programs }))
+    Ok(Some(BuildOutput {
+        target_directory: target_directory.to_owned(),
+        triple: None,
+        native_programs,
+    }))
 }
 
 /// Builds for the oldest supported glibc, with AWS support. Returns `None` if the build fails.
-pub(super) fn for_linux(shell: &Shell, target_directory: &Path, triple: &str) -> Result<Option<BuildOutput>> {
-    // A Mac has no apt-get. Its `objdump` comes with the linker that Rust needs, and Python is checked below.
+pub(super) fn for_linux(
+    shell: &Shell,
+    target_directory: &Path,
+    triple: &str,
+) -> Result<Option<BuildOutput>> {
+    // A Mac has no apt-get. Its `objdump` comes with the linker that Rust needs, and Python is
+    // checked below.
     if IS_ON_LINUX {
         python::prepare(shell, "package")?;
     }
     let python = python::environment(shell, ZIG, &target_directory.join("packaging/zig"))?;
     add_target(triple)?;
-    eprintln!("package: building with AWS support; the first time takes many minutes, and 9 GB of memory");
+    eprintln!(
+        "package: building with AWS support; the first time takes many minutes, and 9 GB of memory"
+    );
     let mut command = shell.cargo([
         "zigbuild",
         "--locked",
@@ -106,8 +120,13 @@ pub(super) fn for_linux(shell: &Shell, target_directory: &Path, triple: &str) ->
     command.env("CARGO_TARGET_DIR", target_directory);
     let path = env::var_os("PATH").unwrap_or_default();
     let venv_bin = python.parent().map(Path::to_owned);
-    let path = env::join_paths(venv_bin.into_iter().chain(env::split_paths(&path))).context("extend PATH")?;
-    if !shell.time_compile(|| command.env("PATH", path).status()).context("start cargo zigbuild")?.success() {
+    let path = env::join_paths(venv_bin.into_iter().chain(env::split_paths(&path)))
+        .context("extend PATH")?;
+    if !shell
+        .time_compile(|| command.env("PATH", path).status())
+        .context("start cargo zigbuild")?
+        .success()
+    {
         return Ok(None);
     }
     for program in PROGRAMS {
@@ -117,7 +136,11 @@ pub(super) fn for_linux(shell: &Shell, target_directory: &Path, triple: &str) ->
 }
 
 /// Builds the CLI for macOS, with AWS support. Returns `None` if the build fails.
-pub(super) fn for_macos(shell: &Shell, target_directory: &Path, triple: &str) -> Result<Option<BuildOutput>> {
+pub(super) fn for_macos(
+    shell: &Shell,
+    target_directory: &Path,
+    triple: &str,
+) -> Result<Option<BuildOutput>> {
     add_target(triple)?;
     // The package with all programs depends on the agent, which compiles only for Linux.
     let mut command = shell.cargo(["build", "--locked", "--package", "cli", "--features", "aws"]);
@@ -128,8 +151,13 @@ pub(super) fn for_macos(shell: &Shell, target_directory: &Path, triple: &str) ->
     with_native_programs(shell, target_directory, triple)
 }
 
-/// Describes a finished build. If this machine cannot run it, builds the programs that print the manual pages.
-fn with_native_programs(shell: &Shell, target_directory: &Path, triple: &str) -> Result<Option<BuildOutput>> {
+/// Describes a finished build. If this machine cannot run it, builds the programs that print the
+/// manual pages.
+fn with_native_programs(
+    shell: &Shell,
+    target_directory: &Path,
+    triple: &str,
+) -> Result<Option<BuildOutput>> {
     let native_programs = if is_native(triple) {
         target_directory.join(triple).join(build::DIST)
     } else {

@@ -24,7 +24,8 @@ const SHELLS: [(&str, &str, &str, &str); 3] = [
 /// Repository folders to ship, and their destinations.
 const FOLDERS: [(&str, &str); 5] = [
     ("packaging/systemd", "lib/systemd/system"),
-    // systemd looks in `share` under both `/usr/local` and `~/.local`, but in `lib` only under `/usr/local`.
+    // systemd looks in `share` under both `/usr/local` and `~/.local`, but in `lib` only under
+    // `/usr/local`.
     ("packaging/systemd/user", "share/systemd/user"),
     ("packaging/nginx", "share/deployinator/nginx"),
     ("packaging/inventory", "share/deployinator/inventory"),
@@ -35,7 +36,8 @@ const FOLDERS: [(&str, &str); 5] = [
 pub(super) fn gather(root: &Path, built: &BuildOutput) -> Result<()> {
     let staging_dir = built.staging_dir();
     if staging_dir.exists() {
-        fs::remove_dir_all(&staging_dir).with_context(|| format!("remove {}", staging_dir.display()))?;
+        fs::remove_dir_all(&staging_dir)
+            .with_context(|| format!("remove {}", staging_dir.display()))?;
     }
     if built.is_for_macos() {
         copy(&built.programs().join("deployinator"), &staging_dir.join("bin/deployinator"))?;
@@ -88,7 +90,8 @@ pub(super) fn files(folder: &Path) -> Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// Copies the files of a folder, without those of its subfolders, and without hidden ones such as Finder's `.DS_Store`.
+/// Copies the files of a folder, without those of its subfolders, and without hidden ones such as
+/// Finder's `.DS_Store`.
 fn copy_files(from: &Path, to: &Path) -> Result<()> {
     let is_shipped =
         |name: &PathBuf| name.components().count() == 1 && !name.to_string_lossy().starts_with('.');
@@ -98,7 +101,9 @@ fn copy_files(from: &Path, to: &Path) -> Result<()> {
 
 fn copy(from: &Path, to: &Path) -> Result<()> {
     create_parent(to)?;
-    fs::copy(from, to).with_context(|| format!("copy {} to {}", from.display(), to.display())).map(drop)
+    fs::copy(from, to)
+        .with_context(|| format!("copy {} to {}", from.display(), to.display()))
+        .map(drop)
 }
 
 fn write(to: &Path, text: &[u8]) -> Result<()> {
@@ -107,7 +112,8 @@ fn write(to: &Path, text: &[u8]) -> Result<()> {
 }
 
 fn create_parent(file: &Path) -> Result<()> {
-    let folder = file.parent().with_context(|| format!("{} has no parent directory", file.display()))?;
+    let folder =
+        file.parent().with_context(|| format!("{} has no parent directory", file.display()))?;
     fs::create_dir_all(folder).with_context(|| format!("create {}", folder.display()))
 }
 

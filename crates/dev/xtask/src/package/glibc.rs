@@ -6,7 +6,8 @@ use anyhow::{Context, Result, ensure};
 
 use crate::shell::describe;
 
-/// Amazon Linux 2023's version. Ubuntu 22.04 has 2.35, and Debian 12 has 2.36. Also set in `packaging/Cargo.toml`.
+/// Amazon Linux 2023's version. Ubuntu 22.04 has 2.35, and Debian 12 has 2.36. Also set in
+/// `packaging/Cargo.toml`.
 pub(super) const OLDEST: Version = Version(2, 34);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,8 +27,13 @@ pub(super) fn check(program: &Path) -> Result<()> {
     let stderr = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{}: {}", describe(&command), stderr.trim_end());
     let newest = newest(&String::from_utf8_lossy(&output.stdout));
-    let newest = newest.with_context(|| format!("{}: no symbol is from glibc", describe(&command)))?;
-    ensure!(newest <= OLDEST, "{} needs glibc {newest}, but must run with {OLDEST}", program.display());
+    let newest =
+        newest.with_context(|| format!("{}: no symbol is from glibc", describe(&command)))?;
+    ensure!(
+        newest <= OLDEST,
+        "{} needs glibc {newest}, but must run with {OLDEST}",
+        program.display()
+    );
     Ok(())
 }
 

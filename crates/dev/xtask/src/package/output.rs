@@ -21,26 +21,31 @@ pub(super) fn prepare(folder: &Path, version: &str) -> Result<()> {
         let entry = entry.with_context(|| format!("list {}", folder.display()))?;
         if platform_of(&entry.file_name().to_string_lossy(), version).is_none() {
             let path = entry.path();
-            let removed = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
+            let removed =
+                if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
             removed.with_context(|| format!("remove {}", path.display()))?;
         }
     }
     Ok(())
 }
 
-/// The platform in the name of a package of `version`, such as `x86_64`, `amd64` or `aarch64-darwin`.
+/// The platform in the name of a package of `version`, such as `x86_64`, `amd64` or
+/// `aarch64-darwin`.
 fn platform_of<'n>(name: &'n str, version: &str) -> Option<&'n str> {
     let forms = [('-', ".tar.gz"), ('-', ".cdx.json"), ('_', ".deb")];
     let platform = forms.into_iter().find_map(|(separator, extension)| {
-        name.strip_prefix(&format!("deployinator{separator}{version}{separator}"))?.strip_suffix(extension)
+        name.strip_prefix(&format!("deployinator{separator}{version}{separator}"))?
+            .strip_suffix(extension)
     })?;
     // Another hyphen belongs to a longer version, such as 0.5.0-rc.1.
     (!platform.trim_end_matches("-darwin").contains('-')).then_some(platform)
 }
 
-/// Packs the files of `from` under the folder `top`. Every file gets the modification time `date`, in Unix seconds.
+/// Packs the files of `from` under the folder `top`. Every file gets the modification time `date`,
+/// in Unix seconds.
 pub(super) fn tarball(from: &Path, top: &str, date: u64, to: &Path) -> Result<()> {
-    // Write under a temporary name, so that a later run cannot mistake an incomplete file for a package.
+    // Write under a temporary name, so that a later run cannot mistake an incomplete file for a
+    // package.
     let partial = to.with_extension("partial");
     let file = File::create(&partial).with_context(|| format!("create {}", partial.display()))?;
     let gzip = Command::new("gzip").arg("-n").stdin(Stdio::piped()).stdout(file).spawn();
@@ -72,12 +77,15 @@ pub(super) fn tarball(from: &Path, top: &str, date: u64, to: &Path) -> Result<()
 pub(super) fn write_sums(folder: &Path, version: &str) -> Result<String> {
     let mut sums = String::new();
     for name in contents::files(folder)? {
-        let Some(name) = name.to_str().filter(|name| platform_of(name, version).is_some()) else { continue };
+        let Some(name) = name.to_str().filter(|name| platform_of(name, version).is_some()) else {
+            continue;
+        };
         let bytes = fs::read(folder.join(name)).with_context(|| format!("read {name}"))?;
         sums.extend(Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")));
         sums.push_str(&format!("  {name}\n"));
     }
-    fs::write(folder.join(SUMS), &sums).with_context(|| format!("write {SUMS} in {}", folder.display()))?;
+    fs::write(folder.join(SUMS), &sums)
+        .with_context(|| format!("write {SUMS} in {}", folder.display()))?;
     Ok(sums)
 }
 
@@ -123,11 +131,17 @@ mod tests {
         fs::create_dir_all(from.join("bin")).unwrap();
         for (name, mode, _) in files {
             fs::write(from.join("bin").join(name), name).unwrap();
-            fs::set_permissions(from.join("bin").join(name), fs::Permissions::from_mode(mode)).unwrap();
+            fs::set_permissions(from.join("bin").join(name), fs::Permissions::from_mode(mode))
+                .unwrap();
         }
         tarball(&from, "top", 1_000_000, &folder.path().join("a.tar.gz")).unwrap();
         assert!(
-            Command::new("tar").args(["-xpzf", "a.tar.gz"]).current_dir(&folder).status().unwrap().success()
+            Command::new("tar")
+                .args(["-xpzf", "a.tar.gz"])
+                .current_dir(&folder)
+                .status()
+                .unwrap()
+                .success()
         );
         for (name, _, mode) in files {
             let path = folder.path().join("top/bin").join(name);

@@ -1,4 +1,5 @@
-//! Tests the Debian package in a fresh container that runs systemd. The scripts are in `packaging/trial`.
+//! Tests the Debian package in a fresh container that runs systemd. The scripts are in
+//! `packaging/trial`.
 
 use std::{
     fs,

@@ -66,7 +66,14 @@ pub(super) const PARTS: [Part; 13] = [
     Part {
         name: "nix",
         about: "Nix, Elixir with Dialyzer, and OpenSSH's client, for the tests of releases that are store paths (`cargo xtask nix`)",
-        packages: &["nix-bin", "elixir", "erlang-dialyzer", "iproute2", "openssh-client", "shellcheck"],
+        packages: &[
+            "nix-bin",
+            "elixir",
+            "erlang-dialyzer",
+            "iproute2",
+            "openssh-client",
+            "shellcheck",
+        ],
         programs: &[
             "nix",
             "nix-store",

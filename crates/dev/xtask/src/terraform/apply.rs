@@ -1,6 +1,8 @@
-//! Applies the examples to moto, on this machine's loopback, and plans once more: a second apply must replace nothing.
+//! Applies the examples to moto, on this machine's loopback, and plans once more: a second apply
+//! must replace nothing.
 //!
-//! moto is the provider's HTTP proxy, so no request leaves the machine. This also covers S3's per-account host names.
+//! moto is the provider's HTTP proxy, so no request leaves the machine. This also covers S3's
+//! per-account host names.
 
 use std::{
     fs,
@@ -25,7 +27,8 @@ const VARIABLES: [(&str, &str); 4] = [
     ("TF_VAR_public_key", "builds-1:mXLl3qtKrWNPKXhcWMUDLFUVHTJrSjBBlKLHSK3nkTo="),
 ];
 
-/// Pins moto and its dependencies. The `conformance` step uses the same file and virtual environment.
+/// Pins moto and its dependencies. The `conformance` step uses the same file and virtual
+/// environment.
 const REQUIREMENTS: &str = "crates/dev/fakeaws/conformance/requirements.txt";
 const ENVIRONMENT: &str = "conformance/moto";
 /// The images that the examples look for, which moto does not have.
@@ -51,8 +54,8 @@ pub(super) fn apply(shell: &Shell, workspace: &Workspace) -> Result<Vec<Outcome>
     thread::scope(|scope| {
         let root = &root;
         let moto = &moto;
-        let applies =
-            EXAMPLES.map(|example| scope.spawn(move || apply_one(shell, workspace, moto, root, example)));
+        let applies = EXAMPLES
+            .map(|example| scope.spawn(move || apply_one(shell, workspace, moto, root, example)));
         applies.into_iter().map(|apply| apply.join().expect("apply thread panicked")).collect()
     })
 }
@@ -97,9 +100,10 @@ fn apply_one(
     let second_plan = terraform(&["plan", "-json"])?;
     Ok(match changes(&second_plan.output) {
         // moto drops a few attributes, so in-place changes are expected.
-        Some(Changes { add: 0, remove: 0, .. }) => {
-            Outcome::Passed(format!("{example}: applied to moto in {:.0} s", began.elapsed().as_secs_f64()))
-        }
+        Some(Changes { add: 0, remove: 0, .. }) => Outcome::Passed(format!(
+            "{example}: applied to moto in {:.0} s",
+            began.elapsed().as_secs_f64()
+        )),
         _ => Outcome::Failed(format!(
             "{example}: a second apply would replace something\n{}",
             second_plan.output
@@ -126,7 +130,11 @@ fn changes(output: &str) -> Option<Changes> {
     struct Line {
         changes: Changes,
     }
-    output.lines().rev().find_map(|line| serde_json::from_str::<Line>(line).ok()).map(|line| line.changes)
+    output
+        .lines()
+        .rev()
+        .find_map(|line| serde_json::from_str::<Line>(line).ok())
+        .map(|line| line.changes)
 }
 
 fn write(file: &Path, text: &str) -> Result<()> {
@@ -148,9 +156,11 @@ impl Moto {
         command.env_clear().env("PATH", "/usr/bin:/bin").env("MOTO_AMIS_PATH", images);
         command.env("S3_IGNORE_SUBDOMAIN_BUCKETNAME", "true");
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
-        let process = command.spawn().with_context(|| format!("start moto with {}", python.display()))?;
+        let process =
+            command.spawn().with_context(|| format!("start moto with {}", python.display()))?;
         let mut moto = Self { process, url: String::new() };
-        let mut lines = BufReader::new(moto.process.stderr.take().context("capture moto's stderr")?).lines();
+        let mut lines =
+            BufReader::new(moto.process.stderr.take().context("capture moto's stderr")?).lines();
         let mut output = Vec::new();
         for line in lines.by_ref() {
             let line = line.context("read moto's output")?;
@@ -192,7 +202,10 @@ mod tests {
 
     #[test]
     fn errors_are_shown_without_the_plan() {
-        assert_eq!(errors("Plan: 1 to add\n\nError: no\n\n  on main.tf\n"), "Error: no\n\n  on main.tf\n");
+        assert_eq!(
+            errors("Plan: 1 to add\n\nError: no\n\n  on main.tf\n"),
+            "Error: no\n\n  on main.tf\n"
+        );
         assert_eq!(errors("killed"), "killed");
     }
 }

@@ -1,4 +1,5 @@
-//! Finds Terraform and its AWS provider, or installs them from conda-forge. Never contacts the Terraform registry.
+//! Finds Terraform and its AWS provider, or installs them from conda-forge. Never contacts the
+//! Terraform registry.
 
 use std::{
     env,
@@ -53,8 +54,8 @@ impl Terraform {
             Some(found) => Some(found),
             None => find_mirror(&[installed.join("plugins")])?,
         };
-        let (mirror, provider) =
-            mirror.context("conda-forge's terraform-provider-aws has no provider for this machine")?;
+        let (mirror, provider) = mirror
+            .context("conda-forge's terraform-provider-aws has no provider for this machine")?;
         let settings = folder.join("terraform.tfrc");
         let text = format!(
             "disable_checkpoint = true\nprovider_installation {{\n  filesystem_mirror {{\n    path = {:?}\n  }}\n}}\n",
@@ -129,16 +130,21 @@ fn find_program(program: &OsStr) -> Option<(PathBuf, Version)> {
     (version >= OLDEST).then(|| (program.into(), version))
 }
 
-/// The candidate mirrors: `$TF_PLUGIN_MIRROR` if set, otherwise Terraform's default locations and `/opt/tf-plugins`.
+/// The candidate mirrors: `$TF_PLUGIN_MIRROR` if set, otherwise Terraform's default locations and
+/// `/opt/tf-plugins`.
 fn search_dirs() -> Vec<PathBuf> {
     if let Some(named) = env::var_os(MIRROR) {
         return vec![named.into()];
     }
     let home = env::var_os("HOME").map(PathBuf::from).unwrap_or_default();
-    let data = env::var_os("XDG_DATA_HOME").map_or_else(|| home.join(".local/share"), PathBuf::from);
-    let shared = env::var_os("XDG_DATA_DIRS").unwrap_or_else(|| "/usr/local/share:/usr/share".into());
-    let data_dirs =
-        [data].into_iter().chain(env::split_paths(&shared)).map(|folder| folder.join("terraform/plugins"));
+    let data =
+        env::var_os("XDG_DATA_HOME").map_or_else(|| home.join(".local/share"), PathBuf::from);
+    let shared =
+        env::var_os("XDG_DATA_DIRS").unwrap_or_else(|| "/usr/local/share:/usr/share".into());
+    let data_dirs = [data]
+        .into_iter()
+        .chain(env::split_paths(&shared))
+        .map(|folder| folder.join("terraform/plugins"));
     let mut search_dirs = vec![home.join(".terraform.d/plugins")];
     search_dirs.extend(env::var_os("TF_PLUGIN_CACHE_DIR").map(PathBuf::from));
     search_dirs.extend(data_dirs);
@@ -149,7 +155,9 @@ fn search_dirs() -> Vec<PathBuf> {
 /// The first folder with a provider for AWS that is new enough, and its newest version.
 fn find_mirror(search_dirs: &[PathBuf]) -> Result<Option<(PathBuf, Version)>> {
     let found = search_dirs.iter().find_map(|dir| Some((dir.clone(), newest(dir)?)));
-    if found.is_none() && env::var_os(MIRROR).is_some_and(|named| search_dirs == [PathBuf::from(named)]) {
+    if found.is_none()
+        && env::var_os(MIRROR).is_some_and(|named| search_dirs == [PathBuf::from(named)])
+    {
         bail!(
             "{MIRROR}: {} has no {PROVIDER} of {OLDEST_PROVIDER} or later for {}: `terraform providers mirror` fills such a folder",
             search_dirs[0].display(),
@@ -159,7 +167,8 @@ fn find_mirror(search_dirs: &[PathBuf]) -> Result<Option<(PathBuf, Version)>> {
     Ok(found)
 }
 
-/// The newest usable provider version in a mirror. Each is either a folder `VERSION/PLATFORM`, or a zip file.
+/// The newest usable provider version in a mirror. Each is either a folder `VERSION/PLATFORM`, or a
+/// zip file.
 fn newest(mirror: &Path) -> Option<Version> {
     let platform = platform();
     let entries = fs::read_dir(mirror.join(PROVIDER)).ok()?.filter_map(Result::ok);
@@ -208,7 +217,8 @@ mod tests {
         assert_eq!(found(), None);
         fs::create_dir_all(folder.join("5.100.0").join(platform())).unwrap();
         assert_eq!(found().as_deref(), Some("5.100.0"));
-        fs::write(folder.join(format!("terraform-provider-aws_6.46.0_{}.zip", platform())), "").unwrap();
+        fs::write(folder.join(format!("terraform-provider-aws_6.46.0_{}.zip", platform())), "")
+            .unwrap();
         assert_eq!(found().as_deref(), Some("6.46.0"));
         fs::remove_dir_all(mirror).unwrap();
     }

@@ -1,8 +1,10 @@
 //! Reads a failed test's output, to decide whether it may be tried again.
 //!
-//! Only a missed deadline is retried, because a busy machine can cause it. Any other failure under load may be a race.
+//! Only a missed deadline is retried, because a busy machine can cause it. Any other failure under
+//! load may be a race.
 
-/// Marks a missed deadline, as an error's root cause or the start of a panic message. Matches Tokio's timeout error.
+/// Marks a missed deadline, as an error's root cause or the start of a panic message. Matches
+/// Tokio's timeout error.
 const DEADLINE: &str = "deadline has elapsed";
 /// The end of the message when a Tokio timeout is unwrapped.
 const ELAPSED: &str = ": Elapsed(())";
@@ -14,20 +16,23 @@ const SUMMARY_WORDS: usize = 60;
 /// Whether a missed deadline is all that went wrong.
 pub(super) fn is_missed_deadline(output: &str) -> bool {
     let lines: Vec<&str> = output.lines().collect();
-    let mut panics = lines.windows(2).filter(|pair| is_panic(pair[0])).map(|pair| pair[1]).peekable();
+    let mut panics =
+        lines.windows(2).filter(|pair| is_panic(pair[0])).map(|pair| pair[1]).peekable();
     let has_panicked = panics.peek().is_some();
     if !panics.all(|message| message.starts_with(DEADLINE) || message.ends_with(ELAPSED))
         || lines.iter().any(|it| it.starts_with(NO_RETRY))
     {
         return false;
     }
-    // A test that re-executes itself in a namespace prints two errors. The first error has the cause.
+    // A test that re-executes itself in a namespace prints two errors. The first error has the
+    // cause.
     let mut report = lines.iter().skip_while(|line| !is_error(line));
     match report.next() {
         None => has_panicked,
         Some(first) => {
             let mut causes = report.take_while(|line| !is_error(line));
-            first.strip_prefix("Error: ") == Some(DEADLINE) || causes.any(|line| cause(line) == DEADLINE)
+            first.strip_prefix("Error: ") == Some(DEADLINE)
+                || causes.any(|line| cause(line) == DEADLINE)
         }
     }
 }
@@ -55,8 +60,7 @@ fn cause(line: &str) -> &str {
 mod tests {
     use super::*;
 
-    const TIMEOUT_OUTPUT: &str =
-        "--- h1 ---\na log\nError: waited 45s until it leads\n\nCaused by:\n    deadline has elapsed\n";
+    const TIMEOUT_OUTPUT: &str = "--- h1 ---\na log\nError: waited 45s until it leads\n\nCaused by:\n    deadline has elapsed\n";
     const PANIC: &str = "\nthread 'a' (7) panicked at a.rs:1:1:\n";
 
     #[test]

@@ -7,7 +7,8 @@ pub(super) const NEEDS_ALL_CORES: &str = "stress test, needs all cores";
 pub(crate) enum Group {
     /// Not ignored: `cargo test` runs it.
     Standard,
-    /// Ignored for a reason that no other group matches. A test with a mistyped reason therefore still runs.
+    /// Ignored for a reason that no other group matches. A test with a mistyped reason therefore
+    /// still runs.
     Extended,
     Stress,
     LastRelease,

@@ -24,7 +24,8 @@ const START_BINARIES: [&str; 2] = ["bench", "tests"];
 /// A compiled test program.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Program {
-    /// The name of the crate's folder, followed by the target's name if that differs: `model`, `tests/cluster`.
+    /// The name of the crate's folder, followed by the target's name if that differs: `model`,
+    /// `tests/cluster`.
     pub(crate) name: String,
     pub(crate) executable: PathBuf,
     /// The crate's folder, in which the program runs.
@@ -47,7 +48,8 @@ pub(crate) fn build_command(shell: &Shell, tier: &Tier) -> Command {
     command
 }
 
-/// Returns the changes if only the changed crates need to be built, or `None` for the whole workspace.
+/// Returns the changes if only the changed crates need to be built, or `None` for the whole
+/// workspace.
 fn partial_build(tier: &Tier) -> Option<&Changes> {
     let Tier::Quick(changes) = tier else { return None };
     (!changes.packages().any(|name| START_BINARIES.contains(&name))).then_some(changes)
@@ -58,7 +60,8 @@ pub(crate) fn build(shell: &Shell, mut build: Command) -> Result<Vec<Program>> {
     let errors = if shell.verbose() { Stdio::inherit() } else { Stdio::piped() };
     build.arg("--message-format=json-render-diagnostics").stderr(errors);
     let command_line = describe(&build);
-    let output = shell.time_compile(|| build.output()).with_context(|| format!("start {command_line}"))?;
+    let output =
+        shell.time_compile(|| build.output()).with_context(|| format!("start {command_line}"))?;
     ensure!(output.status.success(), "{command_line}\n{}", String::from_utf8_lossy(&output.stderr));
     let mut programs = parse(&String::from_utf8_lossy(&output.stdout));
     for program in &mut programs {
@@ -68,21 +71,24 @@ pub(crate) fn build(shell: &Shell, mut build: Command) -> Result<Vec<Program>> {
     Ok(programs)
 }
 
-/// The tests of these programs. Clusters come first: they take longest, and the short tests fill the gaps at the end.
+/// The tests of these programs. Clusters come first: they take longest, and the short tests fill
+/// the gaps at the end.
 pub(crate) fn list(programs: &[Program]) -> Vec<Test<'_>> {
-    let tests = programs.iter().flat_map(|program| program.tests.iter().map(|name| Test { program, name }));
+    let tests =
+        programs.iter().flat_map(|program| program.tests.iter().map(|name| Test { program, name }));
     let mut tests: Vec<Test> = tests.filter(|test| test.group() != Group::Helper).collect();
     tests.sort_by_key(|test| (test.program.name != CLUSTER, test.id()));
     tests
 }
 
 fn names(executable: &Path, filter: &[&str]) -> Result<Vec<String>> {
-    let listed = output(Command::new(executable).args(["--list", "--format", "terse"]).args(filter))?;
+    let listed =
+        output(Command::new(executable).args(["--list", "--format", "terse"]).args(filter))?;
     Ok(listed.lines().filter_map(|line| line.strip_suffix(": test")).map(str::to_owned).collect())
 }
 
-/// The `#[ignore]` reason of each ignored test. `--list` omits the reasons, so this selects the tests without
-/// `--ignored`: libtest then skips each test and prints its reason.
+/// The `#[ignore]` reason of each ignored test. `--list` omits the reasons, so this selects the
+/// tests without `--ignored`: libtest then skips each test and prints its reason.
 fn ignore_reasons(executable: &Path) -> Result<BTreeMap<String, String>> {
     let ignored = names(executable, &["--ignored"])?;
     if ignored.is_empty() {
@@ -92,15 +98,18 @@ fn ignore_reasons(executable: &Path) -> Result<BTreeMap<String, String>> {
     let reason = |name: String| {
         let prefix = format!("test {name} ... ignored, ");
         let reason = printed.lines().find_map(|line| line.strip_prefix(&prefix));
-        let reason = reason.with_context(|| format!("{name} is ignored without a reason: give one"))?;
+        let reason =
+            reason.with_context(|| format!("{name} is ignored without a reason: give one"))?;
         Ok((name, reason.to_owned()))
     };
     ignored.into_iter().map(reason).collect()
 }
 
 fn output(command: &mut Command) -> Result<String> {
-    let output =
-        command.stdin(Stdio::null()).output().with_context(|| format!("start {}", describe(command)))?;
+    let output = command
+        .stdin(Stdio::null())
+        .output()
+        .with_context(|| format!("start {}", describe(command)))?;
     ensure!(output.status.success(), "{} failed with {}", describe(command), output.status);
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

@@ -19,7 +19,10 @@ pub(super) fn check(root: &Path, tests: &[Test]) -> Result<Vec<Problem>> {
     let listed = toml::from_str(&read(FILE)?).with_context(|| format!("parse {FILE}"))?;
     let standard = tests.iter().filter(|test| test.group() == Group::Standard);
     let ids: Vec<String> = standard.map(Test::id).collect();
-    Ok(problems(&listed, &read(PAGE)?, &ids).into_iter().map(|text| Problem::in_file(FILE, text)).collect())
+    Ok(problems(&listed, &read(PAGE)?, &ids)
+        .into_iter()
+        .map(|text| Problem::in_file(FILE, text))
+        .collect())
 }
 
 fn problems(listed: &PromiseTests, page: &str, ids: &[String]) -> Vec<String> {
@@ -58,7 +61,10 @@ mod tests {
         let page = "| P1 | one |\n| P2 | two |\n| P3 | three |\n| Page | other |";
         assert_eq!(
             problems(&listed, page, &["model a::b".to_owned()]),
-            ["`cargo test` runs no test that begins with \"model gone\"", "P3 has no test: list one"]
+            [
+                "`cargo test` runs no test that begins with \"model gone\"",
+                "P3 has no test: list one"
+            ]
         );
     }
 }

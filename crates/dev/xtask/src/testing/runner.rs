@@ -27,7 +27,8 @@ use crate::{
 /// How many more tests than cores run at once. Cluster tests spend most of their time waiting.
 const EXTRA_JOBS: usize = 2;
 const TIME_LIMIT: Duration = Duration::from_secs(15 * 60);
-/// If more tests than this miss a deadline, none is retried: a busy machine does not explain so many.
+/// If more tests than this miss a deadline, none is retried: a busy machine does not explain so
+/// many.
 const MAX_RETRIES: usize = 12;
 const SLOWEST_SHOWN: usize = 10;
 const OUTPUT_LINES_SHOWN: usize = 400;
@@ -129,7 +130,11 @@ impl Runner {
         let retryable = attempts.iter().filter(|attempt| self.may_retry(attempt)).count();
         if retryable <= MAX_RETRIES && !stop.into_inner() {
             for attempt in attempts.iter_mut().filter(|attempt| self.may_retry(attempt)) {
-                notes.push(format!("retried: {}: {}", attempt.test.id(), failure::summary(&attempt.output)));
+                notes.push(format!(
+                    "retried: {}: {}",
+                    attempt.test.id(),
+                    failure::summary(&attempt.output)
+                ));
                 *attempt = self.attempt(shell, attempt.test)?;
             }
         }
@@ -180,7 +185,10 @@ impl Runner {
         } else if attempt.passed && !result.is_some_and(|line| line.contains(" 1 passed;")) {
             Some("the test binary exited without running it".to_owned())
         } else if attempt.skipped().is_some() && !self.allows_skips {
-            Some("it skipped itself, and with --all or CI=true every selected test must run".to_owned())
+            Some(
+                "it skipped itself, and with --all or CI=true every selected test must run"
+                    .to_owned(),
+            )
         } else {
             None
         };
@@ -202,8 +210,12 @@ impl Runner {
         command.args(["--foreground", "--kill-after=10", &self.time_limit.as_secs().to_string()]);
         command.args(self.wrapper).arg(&program.executable);
         command.args(["--exact", name, "--include-ignored", "--nocapture", "--format", "terse"]);
-        command.current_dir(&program.folder).env("CARGO_MANIFEST_DIR", &program.folder).stdin(Stdio::null());
-        // The binaries are already built. If `CARGO` were set, each test would run Cargo to build them again.
+        command
+            .current_dir(&program.folder)
+            .env("CARGO_MANIFEST_DIR", &program.folder)
+            .stdin(Stdio::null());
+        // The binaries are already built. If `CARGO` were set, each test would run Cargo to build
+        // them again.
         command.env_remove("CARGO");
         // This machine's Nix and proxies must not change a result.
         for (name, _) in env::vars_os() {
@@ -221,12 +233,16 @@ impl Runner {
 
 fn summarise(mut attempts: Vec<Attempt>, selected: usize, mut notes: Vec<String>) -> StepResult {
     let failures: Vec<&Attempt> = attempts.iter().filter(|attempt| !attempt.passed).collect();
-    let skip = |attempt: &Attempt| Some(format!("{SKIPPED}{}: {}", attempt.test.id(), attempt.skipped()?));
-    let skips: Vec<String> = attempts.iter().filter(|attempt| attempt.passed).filter_map(skip).collect();
+    let skip =
+        |attempt: &Attempt| Some(format!("{SKIPPED}{}: {}", attempt.test.id(), attempt.skipped()?));
+    let skips: Vec<String> =
+        attempts.iter().filter(|attempt| attempt.passed).filter_map(skip).collect();
     let failed = failures.len();
     let skipped = skips.len();
-    let counts =
-        format!("tests: {} passed, {failed} failed, {skipped} skipped", attempts.len() - failed - skipped);
+    let counts = format!(
+        "tests: {} passed, {failed} failed, {skipped} skipped",
+        attempts.len() - failed - skipped
+    );
     if failed > 0 {
         let mut report: Vec<String> = failures.iter().map(|attempt| attempt.report()).collect();
         report.extend(notes);
@@ -244,7 +260,8 @@ fn summarise(mut attempts: Vec<Attempt>, selected: usize, mut notes: Vec<String>
     notes.extend(skips);
     attempts.sort_by_key(|attempt| std::cmp::Reverse(attempt.took));
     let slowest = attempts.iter().take(SLOWEST_SHOWN).filter(|attempt| attempt.took.as_secs() > 0);
-    notes.extend(slowest.map(|it| format!("slow: {:.1} s {}", it.took.as_secs_f64(), it.test.id())));
+    notes
+        .extend(slowest.map(|it| format!("slow: {:.1} s {}", it.took.as_secs_f64(), it.test.id())));
     notes.push(counts);
     StepResult::Passed { notes }
 }

@@ -28,8 +28,14 @@ pub(crate) enum Suite {
 
 /// The other suites, with the path prefixes of their sources.
 const SUITES: [(Suite, &[&str]); 7] = [
-    (Suite::Nix, &["crates/host/tests/real/", "crates/adapters/nixstore/tests/real/", "tests/tests/nix"]),
-    (Suite::Aws, &["crates/adapters/aws/src/sdk", "crates/adapters/aws/tests/sdk/", "tests/tests/aws"]),
+    (
+        Suite::Nix,
+        &["crates/host/tests/real/", "crates/adapters/nixstore/tests/real/", "tests/tests/nix"],
+    ),
+    (
+        Suite::Aws,
+        &["crates/adapters/aws/src/sdk", "crates/adapters/aws/tests/sdk/", "tests/tests/aws"],
+    ),
     (Suite::Lab, &["tests/lab/"]),
     (Suite::Proxies, &["tests/tests/proxies/"]),
     (Suite::Databases, &["tests/tests/databases/"]),
@@ -39,7 +45,9 @@ const SUITES: [(Suite, &[&str]); 7] = [
 
 impl Suite {
     fn of_source(path: &Path) -> Self {
-        let has = |sources: &[&str]| sources.iter().any(|start| path.to_string_lossy().starts_with(start));
+        let has = |sources: &[&str]| {
+            sources.iter().any(|start| path.to_string_lossy().starts_with(start))
+        };
         SUITES.iter().find(|(_, sources)| has(sources)).map_or(Self::Default, |it| it.0)
     }
 }
@@ -64,11 +72,15 @@ fn missing<'t>(
     sources: impl Iterator<Item = (&'t Path, &'t str)>,
     programs: &[Program],
 ) -> Vec<Problem> {
-    // Modules of one crate can have tests of the same name, so match each built test with only one test in the sources.
+    // Modules of one crate can have tests of the same name, so match each built test with only one
+    // test in the sources.
     let mut built: BTreeMap<&str, Vec<&Path>> = BTreeMap::new();
     for program in programs {
         for name in &program.tests {
-            built.entry(name.rsplit("::").next().unwrap_or(name)).or_default().push(&program.folder);
+            built
+                .entry(name.rsplit("::").next().unwrap_or(name))
+                .or_default()
+                .push(&program.folder);
         }
     }
     let mut problems = Vec::new();
@@ -98,7 +110,8 @@ fn tests_in(text: &str) -> Vec<(usize, &str)> {
     for (number, line) in (1..).zip(text.lines().map(str::trim_start)) {
         is_test |= line == "#[test]" || line.starts_with("#[tokio::test");
         let function = line.trim_start_matches("async ").strip_prefix("fn ");
-        if let Some((name, _)) = function.and_then(|rest| rest.split_once('(')).filter(|_| is_test) {
+        if let Some((name, _)) = function.and_then(|rest| rest.split_once('(')).filter(|_| is_test)
+        {
             is_test = false;
             // The names of a macro's tests are not in its source.
             if !name.starts_with('$') {
@@ -116,13 +129,17 @@ mod tests {
     #[test]
     fn unbuilt_test_is_reported() {
         let text = "#[test]\nfn one() {}\nfn helper() {}\n  #[tokio::test]\n  #[should_panic]\n  async fn two() {}\n";
-        let sources = [(Path::new("crates/a/src/x.rs"), text), (Path::new("crates/a/src/y.rs"), text)];
+        let sources =
+            [(Path::new("crates/a/src/x.rs"), text), (Path::new("crates/a/src/y.rs"), text)];
         let programs = [
             Program::fake("a", "/r/crates/a".as_ref(), &["x::one", "x::two", "y::one"]),
             Program::fake("b", "/r/crates/b".as_ref(), &["y::two"]),
         ];
         let found = missing("/r".as_ref(), sources.into_iter(), &programs);
         let [only] = &found[..] else { panic!("{found:?}") };
-        assert!(only.to_string().starts_with("crates/a/src/y.rs:6: the test two was not built"), "{only}");
+        assert!(
+            only.to_string().starts_with("crates/a/src/y.rs:6: the test two was not built"),
+            "{only}"
+        );
     }
 }

@@ -20,13 +20,14 @@ const WORKSPACE_FILES: [&str; 2] = ["Cargo.toml", "Cargo.lock"];
 const CLUSTER_TESTS: &str = "tests/tests/cluster";
 const LANDING_WINDOW_SECS: u64 = 4 * 60 * 60;
 
-/// The commit that `--landing` compares with. A fresh clone does not know which commit CI last checked, so the last few
-/// hours of commits count as new.
+/// The commit that `--landing` compares with. A fresh clone does not know which commit CI last
+/// checked, so the last few hours of commits count as new.
 pub(super) fn landing_base(shell: &Shell) -> Result<String> {
     let time = shell.git(["log", "-1", "--no-show-signature", "--format=%ct"])?;
     let time: u64 = time.trim_end().parse().context("read the time of HEAD")?;
     let cutoff = format!("--min-age={}", time.saturating_sub(LANDING_WINDOW_SECS));
-    let base = shell.git(["rev-list", "-1", "--first-parent", "--abbrev-commit", &cutoff, "HEAD"])?;
+    let base =
+        shell.git(["rev-list", "-1", "--first-parent", "--abbrev-commit", &cutoff, "HEAD"])?;
     ensure!(
         !base.is_empty(),
         "the history is too short to find the changes: run `git fetch --unshallow`, or give --since"
@@ -50,7 +51,10 @@ impl Changes {
         let new = shell.git(["ls-files", "--others", "--exclude-standard"])?;
         let metadata = Metadata::of_workspace(shell)?;
         let folders = metadata.members().filter_map(|package| {
-            Some((package.name.clone(), metadata.relative(package.manifest_path.parent()?).to_owned()))
+            Some((
+                package.name.clone(),
+                metadata.relative(package.manifest_path.parent()?).to_owned(),
+            ))
         });
         Ok(Self::new(shell.root(), changed.lines().chain(new.lines()), folders.collect()))
     }
@@ -87,14 +91,15 @@ impl Changes {
         self.crates.values().any(|folder| path.starts_with(folder))
     }
 
-    /// Whether `--quick` runs a test, because its crate has changed. The cluster tests take minutes in total, so they
-    /// run only if their own module has changed.
+    /// Whether `--quick` runs a test, because its crate has changed. The cluster tests take minutes
+    /// in total, so they run only if their own module has changed.
     pub(crate) fn selects(&self, test: &Test) -> bool {
         if test.program.name != CLUSTER {
             let folder = test.program.folder.strip_prefix(&self.root);
             return folder.is_ok_and(|folder| self.has_crate_of(folder));
         }
-        let module = Path::new(CLUSTER_TESTS).join(test.name.split("::").take(2).collect::<PathBuf>());
+        let module =
+            Path::new(CLUSTER_TESTS).join(test.name.split("::").take(2).collect::<PathBuf>());
         self.files.iter().any(|file| file.with_extension("").starts_with(&module))
     }
 }

@@ -17,9 +17,11 @@ pub(super) fn by_name(names: &[String]) -> Result<Vec<&'static Step>> {
     Ok(STEPS.iter().filter(|step| names.iter().any(|name| name == step.name)).collect())
 }
 
-/// With `--landing`, slow steps affected by the changes run last, the most affected first, because time may run out.
+/// With `--landing`, slow steps affected by the changes run last, the most affected first, because
+/// time may run out.
 pub(super) fn of_tier(tier: &Tier) -> Vec<&'static Step> {
-    let (mut steps, mut others): (Vec<_>, Vec<_>) = STEPS.iter().partition(|step| is_required(step, tier));
+    let (mut steps, mut others): (Vec<_>, Vec<_>) =
+        STEPS.iter().partition(|step| is_required(step, tier));
     if let Tier::Landing(_, changes) = tier {
         let changed_files = |step: &Step| match step.when {
             When::Slow { paths, .. } => changes.count_matching(paths),
@@ -32,7 +34,8 @@ pub(super) fn of_tier(tier: &Tier) -> Vec<&'static Step> {
     steps
 }
 
-/// Whether a step may start. The time limit applies only to the steps that `--landing` adds for changed files.
+/// Whether a step may start. The time limit applies only to the steps that `--landing` adds for
+/// changed files.
 pub(super) fn has_time(step: &Step, tier: &Tier, time_left: Duration) -> bool {
     match (step.when, tier) {
         (When::Slow { minutes, .. }, Tier::Landing(..)) if !is_required(step, tier) => {
@@ -47,10 +50,13 @@ fn is_required(step: &Step, tier: &Tier) -> bool {
         // `.ci/run` has run these tests with `cargo test`.
         (_, Tier::Landing(..)) if step.name == "test" => false,
         (When::Quick, Tier::Quick(changes)) => {
-            !matches!(step.name, "clippy" | "test" | "extended") || changes.packages().next().is_some()
+            !matches!(step.name, "clippy" | "test" | "extended")
+                || changes.packages().next().is_some()
         }
         (When::OnRequest, _) | (_, Tier::Quick(_)) => false,
-        (When::Quick | When::Default, _) | (_, Tier::All) | (When::Landing, Tier::Landing(..)) => true,
+        (When::Quick | When::Default, _) | (_, Tier::All) | (When::Landing, Tier::Landing(..)) => {
+            true
+        }
         (When::Slow { share, .. }, Tier::Landing(own, _)) => share == own.0,
         (_, Tier::Default) => false,
     }
@@ -103,8 +109,12 @@ mod tests {
 
     #[test]
     fn landing_adds_affected_steps_within_time_limit() {
-        let files =
-            ["README.md", "crates/ui/a.rs", "crates/host/src/images/a.rs", "crates/util/ociimage/b.rs"];
+        let files = [
+            "README.md",
+            "crates/ui/a.rs",
+            "crates/host/src/images/a.rs",
+            "crates/util/ociimage/b.rs",
+        ];
         let tier = landing(Share(1), &files);
         let required = names(of_tier(&landing(Share(1), &[])));
         let started = |minutes| {
@@ -120,7 +130,11 @@ mod tests {
     fn each_path_of_a_slow_step_matches_a_file() {
         let shell = Shell::new(false).unwrap();
         let tree = Tree::read(shell.root()).unwrap();
-        let all = Changes::new(shell.root(), tree.paths().filter_map(|path| path.to_str()), BTreeMap::new());
+        let all = Changes::new(
+            shell.root(),
+            tree.paths().filter_map(|path| path.to_str()),
+            BTreeMap::new(),
+        );
         for step in STEPS {
             let When::Slow { paths, .. } = step.when else { continue };
             for path in paths {

@@ -16,9 +16,11 @@ pub(super) const FILE: &str = "progress.json";
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Progress {
-    /// The commits at which steps ran. If there are several, no single commit has passed all steps.
+    /// The commits at which steps ran. If there are several, no single commit has passed all
+    /// steps.
     pub(super) commits: BTreeSet<String>,
-    /// The steps that have not passed, with the ids of their failed tests. An empty list repeats the whole step.
+    /// The steps that have not passed, with the ids of their failed tests. An empty list repeats
+    /// the whole step.
     pub(super) open: BTreeMap<String, Vec<String>>,
 }
 
@@ -37,7 +39,8 @@ impl Progress {
     }
 
     pub(super) fn save(&self, path: &Path) -> Result<()> {
-        fs::write(path, serde_json::to_vec_pretty(self)?).with_context(|| format!("write {}", path.display()))
+        fs::write(path, serde_json::to_vec_pretty(self)?)
+            .with_context(|| format!("write {}", path.display()))
     }
 
     pub(super) fn record(&mut self, step: &str, result: &StepResult) {
@@ -66,10 +69,15 @@ mod tests {
         let mut progress = Progress::new(["fmt", "doc", "test", "nix"]);
         progress.record("fmt", &StepResult::Passed { notes: Vec::new() });
         progress.record("doc", &StepResult::Failed { report: String::new() });
-        progress
-            .record("test", &StepResult::TestsFailed { report: String::new(), tests: vec!["a b".into()] });
+        progress.record(
+            "test",
+            &StepResult::TestsFailed { report: String::new(), tests: vec!["a b".into()] },
+        );
         progress.save(&path).unwrap();
         let open = Progress::load(&path).unwrap().open;
-        assert_eq!(serde_json::json!(open), serde_json::json!({ "doc": [], "test": ["a b"], "nix": [] }));
+        assert_eq!(
+            serde_json::json!(open),
+            serde_json::json!({ "doc": [], "test": ["a b"], "nix": [] })
+        );
     }
 }

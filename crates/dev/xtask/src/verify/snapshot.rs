@@ -24,7 +24,8 @@ pub(super) fn run(shell: &Shell, is_repeat: bool) -> Result<ExitCode> {
         Progress::load(&progress_file)?;
     } else if progress_file.exists() {
         // If this run dies early, `--failed` must not continue the previous one.
-        fs::remove_file(&progress_file).with_context(|| format!("remove {}", progress_file.display()))?;
+        fs::remove_file(&progress_file)
+            .with_context(|| format!("remove {}", progress_file.display()))?;
     }
     let source = folder.join("source");
     check_out(shell, shell.root(), &commit, &source)?;
@@ -51,11 +52,14 @@ fn lock(folder: &Path) -> Result<File> {
         Err(TryLockError::WouldBlock) => {
             bail!("another `cargo verify` is using {}: wait for it, or stop it", folder.display())
         }
-        Err(TryLockError::Error(error)) => Err(error).with_context(|| format!("lock {}", path.display())),
+        Err(TryLockError::Error(error)) => {
+            Err(error).with_context(|| format!("lock {}", path.display()))
+        }
     }
 }
 
-/// Checks out `commit` in `copy`. Unchanged files keep their modification times, so Cargo rebuilds only what changed.
+/// Checks out `commit` in `copy`. Unchanged files keep their modification times, so Cargo rebuilds
+/// only what changed.
 fn check_out(shell: &Shell, repository: &Path, commit: &str, copy: &Path) -> Result<()> {
     fs::create_dir_all(copy).with_context(|| format!("create {}", copy.display()))?;
     let repository = repository.to_string_lossy();
@@ -66,8 +70,8 @@ fn check_out(shell: &Shell, repository: &Path, commit: &str, copy: &Path) -> Res
 }
 
 fn git(shell: &Shell, folder: &Path, arguments: &[&str]) -> Result<String> {
-    // A forced checkout must never affect the user's repository. Keep git from finding that repository in a parent
-    // folder, or through the environment variables of a git hook.
+    // A forced checkout must never affect the user's repository. Keep git from finding that
+    // repository in a parent folder, or through the environment variables of a git hook.
     let mut command = Command::new("git");
     command
         .args(["--git-dir=.git", "--work-tree=."])

@@ -26,8 +26,8 @@ pub(super) enum When {
     Default,
     /// Every CI run (`--landing`). The step needs tools besides Rust.
     Landing,
-    /// The slow steps are split into numbered shares. CI runs this step if the commit's hash selects its `share`, or if
-    /// a changed file matches `paths`.
+    /// The slow steps are split into numbered shares. CI runs this step if the commit's hash
+    /// selects its `share`, or if a changed file matches `paths`.
     Slow {
         share: u8,
         /// The expected time on two cores, with the step's own builds.
@@ -134,7 +134,11 @@ pub(super) const STEPS: &[Step] = &[
     Step {
         name: "macos",
         about: "a type check of the command line for macOS",
-        when: When::Slow { share: 1, minutes: 5, paths: &["macos", "Cargo.lock", "dirstore", "nixstore"] },
+        when: When::Slow {
+            share: 1,
+            minutes: 5,
+            paths: &["macos", "Cargo.lock", "dirstore", "nixstore"],
+        },
         run: |shell, _| macos::check(shell),
     },
     Step {
@@ -264,7 +268,13 @@ pub(super) const STEPS: &[Step] = &[
         when: When::Slow {
             share: 8,
             minutes: 35,
-            paths: &["adapters/aws/", "crates/dev/fakeaws/", "userdata", "tests/lab/", "examples/nixos/"],
+            paths: &[
+                "adapters/aws/",
+                "crates/dev/fakeaws/",
+                "userdata",
+                "tests/lab/",
+                "examples/nixos/",
+            ],
         },
         run: |shell, run| lab::check(shell, run, Area::Aws),
     },
@@ -333,7 +343,9 @@ impl Step {
             "boot" | "guest" => boot::prepare(self.name),
             "package" => package::prepare(),
             // Without these programs some tests skip themselves.
-            "test" | "extended" if matches!(tier, Tier::Landing(..) | Tier::All) => setup::ensure("test"),
+            "test" | "extended" if matches!(tier, Tier::Landing(..) | Tier::All) => {
+                setup::ensure("test")
+            }
             _ => Ok(()),
         }
     }

@@ -1,4 +1,5 @@
-//! The tiers of `cargo verify`. The slow steps are split into shares, and CI (`--landing`) runs one share per commit.
+//! The tiers of `cargo verify`. The slow steps are split into shares, and CI (`--landing`) runs one
+//! share per commit.
 
 use std::{fmt, str::FromStr};
 
@@ -16,8 +17,8 @@ pub(crate) enum Tier {
     Quick(Changes),
     /// The steps that need only Rust, without the slow ones.
     Default,
-    /// CI's steps after `cargo test`. They include one share of the slow steps, and the slow steps that the changed
-    /// files affect.
+    /// CI's steps after `cargo test`. They include one share of the slow steps, and the slow steps
+    /// that the changed files affect.
     Landing(Share, Changes),
     All,
 }
@@ -68,7 +69,10 @@ mod tests {
         let shares: Vec<Share> =
             (0..=255).map(|byte| Share::of_commit(&format!("{byte:02x}f1")).unwrap()).collect();
         for share in Share::all() {
-            assert_eq!(shares.iter().filter(|it| **it == share).count(), 256 / usize::from(SHARE_COUNT));
+            assert_eq!(
+                shares.iter().filter(|it| **it == share).count(),
+                256 / usize::from(SHARE_COUNT)
+            );
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Performs one effect and returns the resulting event. The host machine makes all decisions except one: whether a
-//! start can reuse the result of [`PreVerification`](super::PreVerification).
+//! Performs one effect and returns the resulting event. The host machine makes all decisions except
+//! one: whether a start can reuse the result of [`PreVerification`](super::PreVerification).
 
 use std::{sync::atomic::Ordering, time::Duration};
 
@@ -26,13 +26,13 @@ const LISTENERS_TIMEOUT: Duration = Duration::from_millis(500);
 /// Timeout for one attempt to stage a release.
 const STAGE_TIMEOUT: Duration = Duration::from_secs(1800);
 
-/// How much output to read after a failure. This is more than a report holds, so that the error message can be found
-/// above a long stack trace.
+/// How much output to read after a failure. This is more than a report holds, so that the error
+/// message can be found above a long stack trace.
 const TAIL_READ_BYTES: usize = 256 << 10;
 
 impl World {
-    /// Performs an effect that has a ticket, the id that pairs it with its result event. Returns `None` for other
-    /// effects, which the driver handles itself.
+    /// Performs an effect that has a ticket, the id that pairs it with its result event. Returns
+    /// `None` for other effects, which the driver handles itself.
     pub(super) async fn perform(&self, effect: Effect) -> Option<Event> {
         Some(match effect {
             Effect::Persist(_)
@@ -47,7 +47,8 @@ impl World {
             }
             Effect::QueryTargetHealth { ticket, age } => self.query_health(ticket, age).await,
             Effect::QueryStaged { ticket } => {
-                let result = with_timeout(KEEPER_TIMEOUT, "list staged releases", self.store.staged()).await;
+                let result =
+                    with_timeout(KEEPER_TIMEOUT, "list staged releases", self.store.staged()).await;
                 Event::StagedRead { ticket, result: result.map_err(|error| convert::fault(&error)) }
             }
             Effect::Stage { ticket, release, preflight } => {
@@ -61,7 +62,8 @@ impl World {
             Effect::Collect { ticket, keep } => {
                 self.collect_mirrors(&keep).await;
                 let result =
-                    with_timeout(STAGE_TIMEOUT, "collect old releases", self.store.collect(&keep)).await;
+                    with_timeout(STAGE_TIMEOUT, "collect old releases", self.store.collect(&keep))
+                        .await;
                 Event::Collected { ticket, result: result.map_err(|error| convert::fault(&error)) }
             }
             Effect::PrestartCheck { ticket, releases, first, .. } => {
@@ -88,12 +90,14 @@ impl World {
                 let result = self.call_keeper(grace, self.supervisor.stop(fence, grace)).await;
                 Event::Stopped { ticket, result: observed(result) }
             }
-            Effect::VerifyAndStart { ticket, fence, release } => {
-                Event::Started { ticket, result: self.launch(fence, &release, Purpose::Serve).await }
-            }
+            Effect::VerifyAndStart { ticket, fence, release } => Event::Started {
+                ticket,
+                result: self.launch(fence, &release, Purpose::Serve).await,
+            },
             Effect::KeepRunning { ticket, fence, auto_restart: keep } => {
-                let result =
-                    self.call_keeper(Duration::ZERO, self.supervisor.keep_running(fence, keep)).await;
+                let result = self
+                    .call_keeper(Duration::ZERO, self.supervisor.keep_running(fence, keep))
+                    .await;
                 Event::KeepRunningSet {
                     ticket,
                     result: result.map(drop).map_err(|error| convert::denied(&error)),
@@ -105,22 +109,31 @@ impl World {
                 result: self.launch(fence, &release, Purpose::Task(step)).await,
             },
             Effect::StopMigration { ticket, fence, grace } => {
-                let result = self.call_keeper(grace, self.supervisor.stop_migration(fence, grace)).await;
+                let result =
+                    self.call_keeper(grace, self.supervisor.stop_migration(fence, grace)).await;
                 Event::MigrationStopped { ticket, result: observed(result) }
             }
             Effect::ReadTail { ticket, fence, migration } => {
                 let result = self
-                    .call_keeper(Duration::ZERO, self.supervisor.tail(fence, migration, TAIL_READ_BYTES))
+                    .call_keeper(
+                        Duration::ZERO,
+                        self.supervisor.tail(fence, migration, TAIL_READ_BYTES),
+                    )
                     .await;
-                let result = result.map(|tail| crate::instances::reported_tail(&tail, &self.mask()));
-                Event::TailRead { ticket, result: result.map_err(|error| convert::supervisor_fault(&error)) }
+                let result =
+                    result.map(|tail| crate::instances::reported_tail(&tail, &self.mask()));
+                Event::TailRead {
+                    ticket,
+                    result: result.map_err(|error| convert::supervisor_fault(&error)),
+                }
             }
         })
     }
 
     async fn check_balancer(&self) -> Result<(), Fault> {
         let Some((balancer, target)) = &self.balancer else { return Ok(()) };
-        let checked = with_timeout(timeout_of(&**balancer), "check the target", balancer.check(target)).await;
+        let checked =
+            with_timeout(timeout_of(&**balancer), "check the target", balancer.check(target)).await;
         self.context.is_balancer_usable.store(checked.is_ok(), Ordering::Relaxed);
         checked.map_err(|fault| Fault {
             attempted: format!("the balancer cannot be used: {}", fault.attempted),
@@ -128,11 +141,12 @@ impl World {
         })
     }
 
-    /// Stages the release and checks the balancer, so that no host is changed unless every host can be drained and
-    /// readmitted (promise P9).
+    /// Stages the release and checks the balancer, so that no host is changed unless every host can
+    /// be drained and readmitted (promise P9).
     async fn stage_with_preflight(&self, release: &Release) -> Result<(), Fault> {
         if release.is_uploaded() {
-            // Stage an upload first. Until then, it is lost if the agent restarts or the upload expires (promise P11).
+            // Stage an upload first. Until then, it is lost if the agent restarts or the upload
+            // expires (promise P11).
             self.stage(release).await?;
             return self.check_balancer().await;
         }
@@ -140,15 +154,19 @@ impl World {
         self.stage(release).await
     }
 
-    /// Repeats the balancer check for uploads that are not yet reported as staged. An upload is staged before that
-    /// check, so a restarted agent would otherwise report it as staged although the check never passed.
+    /// Repeats the balancer check for uploads that are not yet reported as staged. An upload is
+    /// staged before that check, so a restarted agent would otherwise report it as staged
+    /// although the check never passed.
     async fn balancer_obstacles(&self, releases: &[Release]) -> Vec<(ReleaseId, String)> {
         let assignment = self.context.assignments.borrow().clone();
-        let assigned = self.definitions.service.as_ref().and_then(|name| assignment.services.get(name));
+        let assigned =
+            self.definitions.service.as_ref().and_then(|name| assignment.services.get(name));
         let is_waiting = |release: &&Release| {
             release.is_uploaded()
                 && !assignment.completed.contains(&release.id)
-                && assigned.is_some_and(|it| it.stage.contains(release) && !it.staged.contains(&release.id))
+                && assigned.is_some_and(|it| {
+                    it.stage.contains(release) && !it.staged.contains(&release.id)
+                })
         };
         let waiting: Vec<&Release> = releases.iter().filter(is_waiting).collect();
         if waiting.is_empty() || self.context.is_balancer_usable.load(Ordering::Relaxed) {
@@ -162,11 +180,13 @@ impl World {
     async fn stage(&self, release: &Release) -> Result<(), Fault> {
         let progress = self.staging.begin(&release.id);
         let result =
-            with_timeout(STAGE_TIMEOUT, "stage the release", self.store.stage(release, &progress)).await;
+            with_timeout(STAGE_TIMEOUT, "stage the release", self.store.stage(release, &progress))
+                .await;
         self.staging.end();
         result?;
         self.prepare_staged(release).await?;
-        // Share the assets here too: during a change, the host reports a release as staged without a prestart check.
+        // Share the assets here too: during a change, the host reports a release as staged without
+        // a prestart check.
         self.share_assets(None).await;
         Ok(())
     }
@@ -174,46 +194,63 @@ impl World {
     async fn query_health(&self, ticket: Ticket, age: Duration) -> Event {
         let result = match &self.balancer {
             Some((balancer, target)) => {
-                with_timeout(timeout_of(&**balancer), "ask the balancer", balancer.health_within(target, age))
-                    .await
+                with_timeout(
+                    timeout_of(&**balancer),
+                    "ask the balancer",
+                    balancer.health_within(target, age),
+                )
+                .await
             }
             None => Err(no_balancer()),
         };
         match result {
             Ok((health, age)) => Event::TargetHealthRead { ticket, age, result: Ok(health) },
-            Err(error) => {
-                Event::TargetHealthRead { ticket, age: Duration::ZERO, result: Err(convert::fault(&error)) }
-            }
+            Err(error) => Event::TargetHealthRead {
+                ticket,
+                age: Duration::ZERO,
+                result: Err(convert::fault(&error)),
+            },
         }
     }
 
     async fn join(&self) -> Result<(), ObservedFault> {
-        let Some((balancer, target)) = &self.balancer else { return Err(convert::fault(&no_balancer())) };
-        let joined = with_timeout(timeout_of(&**balancer), "join the balancer", balancer.join(target)).await;
+        let Some((balancer, target)) = &self.balancer else {
+            return Err(convert::fault(&no_balancer()));
+        };
+        let joined =
+            with_timeout(timeout_of(&**balancer), "join the balancer", balancer.join(target)).await;
         joined.map_err(|error| convert::fault(&error))
     }
 
     async fn leave(&self) -> Result<Option<Duration>, ObservedFault> {
-        let Some((balancer, target)) = &self.balancer else { return Err(convert::fault(&no_balancer())) };
+        let Some((balancer, target)) = &self.balancer else {
+            return Err(convert::fault(&no_balancer()));
+        };
         let result =
-            with_timeout(timeout_of(&**balancer), "leave the balancer", balancer.leave(target)).await;
+            with_timeout(timeout_of(&**balancer), "leave the balancer", balancer.leave(target))
+                .await;
         result.map_err(|error| convert::fault(&error))
     }
 
-    /// Health requires readiness: a service that notifies is not probed until it has reported ready.
+    /// Health requires readiness: a service that notifies is not probed until it has reported
+    /// ready.
     async fn probe(&self) -> Result<(), ProbeError> {
         let observation = match self.notifies() || self.definitions.checks_differ() {
             true => Some(self.call_keeper(Duration::ZERO, self.supervisor.observe()).await),
             false => None,
         };
+        let observation = observation
+            .transpose()
+            .map_err(|error| ProbeError::NotRun(Chain(&error).to_string()))?;
         let observation =
-            observation.transpose().map_err(|error| ProbeError::NotRun(Chain(&error).to_string()))?;
-        let observation = observation.as_ref().map(|observation| observation.side(self.context.side));
+            observation.as_ref().map(|observation| observation.side(self.context.side));
         let running = observation
             .and_then(|observation| self.definitions.running(observation, &self.selected))
             .or_else(|| self.definitions.front());
-        let readiness =
-            running.as_ref().and_then(|(_, definition)| definition.readiness).unwrap_or(self.readiness);
+        let readiness = running
+            .as_ref()
+            .and_then(|(_, definition)| definition.readiness)
+            .unwrap_or(self.readiness);
         let prober = self.prober_of(running.as_ref()).map_err(ProbeError::NotRun)?;
         if let Some(observation) = observation.filter(|_| readiness == Readiness::Notify) {
             self.report_readiness(observation, prober.as_ref().map(|(_, spec)| spec)).await;
@@ -249,11 +286,14 @@ impl World {
                 Process::Stopped | Process::Exited { .. } => None,
             })
             .collect();
-        let find = move || instances.into_iter().find_map(|(pid, at)| open_ports::listens_elsewhere(pid, at));
+        let find = move || {
+            instances.into_iter().find_map(|(pid, at)| open_ports::listens_elsewhere(pid, at))
+        };
         tokio::task::spawn_blocking(find).await.ok()?
     }
 
-    /// Sends each instance's readiness to the check responder, which cannot see `READY=1` notifications itself.
+    /// Sends each instance's readiness to the check responder, which cannot see `READY=1`
+    /// notifications itself.
     async fn report_readiness(&self, observation: &Observation, probe: Option<&ProbeSpec>) {
         let Some(responder) = &self.responder else { return };
         let probe_reports = probe.is_some_and(crate::responder::is_agent_probe);
@@ -277,14 +317,20 @@ impl World {
     ) -> Result<Observation, Denied> {
         let migrate = matches!(purpose, Purpose::Task(_));
         let verified = async {
-            let root = if migrate { None } else { self.preverification.end(&release.id, clock::now()).await };
+            let root = if migrate {
+                None
+            } else {
+                self.preverification.end(&release.id, clock::now()).await
+            };
             let root = match root {
                 Some(root) => Ok(root),
                 None => self.store.verify(&release.id).await,
             }?;
             if migrate {
                 let checked = self.context.release_variables.check_schema(release, &root);
-                checked.map_err(|why| Fault::new(ports::FaultKind::Permanent, "check the release", why))?;
+                checked.map_err(|why| {
+                    Fault::new(ports::FaultKind::Permanent, "check the release", why)
+                })?;
             }
             self.store.prepare_start(&release.id).await.map(|()| root)
         };
@@ -306,8 +352,13 @@ impl World {
     }
 
     /// Starts a release that has served on this host, even if the start cannot be recorded.
-    pub(crate) async fn rescue(&self, fence: Fence, release: &Release) -> Result<Observation, Denied> {
-        let root = with_timeout(STAGE_TIMEOUT, "verify the release", self.store.verify(&release.id)).await;
+    pub(crate) async fn rescue(
+        &self,
+        fence: Fence,
+        release: &Release,
+    ) -> Result<Observation, Denied> {
+        let root =
+            with_timeout(STAGE_TIMEOUT, "verify the release", self.store.verify(&release.id)).await;
         let root = root.map_err(|error| Denied::Fault(convert::fault(&error)))?;
         let launch = self
             .prepare_launch(fence, release, root, Purpose::Serve)

@@ -57,8 +57,10 @@ async fn start(world: &World) {
         definition: None,
         secrets: None,
     };
-    let launch =
-        world.prepare_launch(fence, &release, "/a".into(), crate::driver::Purpose::Serve).await.unwrap();
+    let launch = world
+        .prepare_launch(fence, &release, "/a".into(), crate::driver::Purpose::Serve)
+        .await
+        .unwrap();
     world.supervisor.start(&launch).await.unwrap();
 }
 
@@ -103,7 +105,9 @@ async fn unresponsive_keeper_differs_from_unready_service() {
     start(&world).await;
     supervisor.notify(true, None);
     supervisor.fail(1);
-    let Err(ProbeError::NotRun(why)) = world.probe().await else { panic!("the service was blamed") };
+    let Err(ProbeError::NotRun(why)) = world.probe().await else {
+        panic!("the service was blamed")
+    };
     assert!(why.contains("scripted failure"), "{why}");
     assert_eq!(world.probe().await, Ok(()));
 }
@@ -119,8 +123,14 @@ fn a_lost_notification_does_not_count_against_the_service() {
         status: None,
         readiness_unknown: notification_lost,
     };
-    assert!(matches!(convert::readiness(&process(false, false), str::to_owned), Err(ProbeError::Service(_))));
-    assert!(matches!(convert::readiness(&process(false, true), str::to_owned), Err(ProbeError::NotRun(_))));
+    assert!(matches!(
+        convert::readiness(&process(false, false), str::to_owned),
+        Err(ProbeError::Service(_))
+    ));
+    assert!(matches!(
+        convert::readiness(&process(false, true), str::to_owned),
+        Err(ProbeError::NotRun(_))
+    ));
     assert_eq!(convert::readiness(&process(true, true), str::to_owned), Ok(()));
 }
 
@@ -139,22 +149,27 @@ async fn release_is_not_fetched_while_the_balancer_cannot_be_used() {
         secrets: None,
     };
     store.offer(&release);
-    let stage =
-        |preflight| world.perform(Effect::Stage { ticket: Ticket(1), release: release.clone(), preflight });
+    let stage = |preflight| {
+        world.perform(Effect::Stage { ticket: Ticket(1), release: release.clone(), preflight })
+    };
     balancer.outage(Some(ports::FaultKind::Permanent));
     let Some(Event::StageEnded { result: Err(fault), .. }) = stage(true).await else {
         panic!("staging should fail")
     };
     assert!(fault.text.starts_with("the balancer cannot be used: "), "{fault:?}");
     assert_eq!(store.calls(), [], "nothing was fetched");
-    let Some(Event::StageEnded { result, .. }) = stage(false).await else { panic!("unexpected event") };
+    let Some(Event::StageEnded { result, .. }) = stage(false).await else {
+        panic!("unexpected event")
+    };
     assert_eq!(
         result,
         Ok(()),
         "a release that a host needs to return to service is fetched regardless of the balancer"
     );
     balancer.outage(None);
-    let Some(Event::StageEnded { result, .. }) = stage(true).await else { panic!("unexpected event") };
+    let Some(Event::StageEnded { result, .. }) = stage(true).await else {
+        panic!("unexpected event")
+    };
     assert_eq!(result, Ok(()));
 }
 
@@ -177,7 +192,8 @@ async fn release_verified_during_drain_is_rechecked_if_changed() {
         let calls = store.calls();
         calls.iter().filter(|call| **call == Call::Verify(release.id.clone())).count()
     };
-    let leave = || world.perform(Effect::Leave { ticket: Ticket(1), next: Some(release.id.clone()) });
+    let leave =
+        || world.perform(Effect::Leave { ticket: Ticket(1), next: Some(release.id.clone()) });
     let start = |revision| {
         let fence = Fence { incarnation: Incarnation(1), revision: Revision(revision) };
         let ticket = Ticket(2);

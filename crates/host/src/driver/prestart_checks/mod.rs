@@ -1,8 +1,9 @@
-//! Runs the prestart checks for the host machine, and keeps another program's responses from passing as the service's.
+//! Runs the prestart checks for the host machine, and keeps another program's responses from
+//! passing as the service's.
 //!
-//! A listener counts as foreign only if none of the service's processes can have opened it: the service has never run
-//! on this host, or the running process was started for another port. A listener that appears with a start (`docker run
-//! -p`, a systemd socket) belongs to the service.
+//! A listener counts as foreign only if none of the service's processes can have opened it: the
+//! service has never run on this host, or the running process was started for another port. A
+//! listener that appears with a start (`docker run -p`, a systemd socket) belongs to the service.
 
 use std::{collections::BTreeSet, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
@@ -24,7 +25,8 @@ use crate::{
     resolved::Resolver,
 };
 
-/// Timeout for the checks. A hung file system or user database is not an obstacle, and does not block a rollout.
+/// Timeout for the checks. A hung file system or user database is not an obstacle, and does not
+/// block a rollout.
 pub(super) const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl World {
@@ -34,21 +36,31 @@ impl World {
         releases: Vec<Release>,
         is_first_start: bool,
     ) -> PrestartResult {
-        let new_addresses =
-            if is_first_start { self.context.addresses.clone() } else { self.new_addresses().await };
+        let new_addresses = if is_first_start {
+            self.context.addresses.clone()
+        } else {
+            self.new_addresses().await
+        };
         {
             let mut foreign = self.context.lock();
-            (foreign.is_first_start, foreign.new_addresses) = (is_first_start, new_addresses.clone());
+            (foreign.is_first_start, foreign.new_addresses) =
+                (is_first_start, new_addresses.clone());
         }
         if let Some(secrets) = &self.secrets
             && let Err(fault) = secrets.check().await
         {
-            return PrestartResult { host: Some(Chain(&fault).to_string()), ..PrestartResult::default() };
+            return PrestartResult {
+                host: Some(Chain(&fault).to_string()),
+                ..PrestartResult::default()
+            };
         }
         if let Some(rule) = &self.metadata
             && let Err(fault) = rule.renew(metadata_firewall::RENEW_INTERVAL).await
         {
-            return PrestartResult { host: Some(Chain(&fault).to_string()), ..PrestartResult::default() };
+            return PrestartResult {
+                host: Some(Chain(&fault).to_string()),
+                ..PrestartResult::default()
+            };
         }
         let Ok(guard) = Arc::clone(&self.context.check_running).try_lock_owned() else {
             return PrestartResult::default();
@@ -60,7 +72,8 @@ impl World {
             let _guard = guard;
             let resolver = world.resolver();
             let Resolver { programs, directories, release_variables, .. } = &resolver;
-            // Mask the files' current values in output, because the keeper may restart the service with them.
+            // Mask the files' current values in output, because the keeper may restart the service
+            // with them.
             world.masks.add_files(&programs.environment_files);
             let taken = if needs_port {
                 foreign_listeners(&new_addresses, is_first_start, world.context.keepers.as_deref())
@@ -68,12 +81,13 @@ impl World {
                 Vec::new()
             };
             let taken = taken.first().map(checks::port_taken_message);
-            let host = checks::check_host(programs, directories).and(checks::check_directories(directories));
+            let host = checks::check_host(programs, directories)
+                .and(checks::check_directories(directories));
             let release_obstacle = |release: Release| {
                 let root = resolver.staged(&release);
                 let findings = checks::check_release(&resolver, &release, &root, release.migrates);
-                // Compare only new releases with the fleet's record, so that a release that completed under older
-                // agents stays usable.
+                // Compare only new releases with the fleet's record, so that a release that
+                // completed under older agents stays usable.
                 let is_new = root.is_dir() && !assigned.completed.contains(&release.id);
                 let matches = || {
                     release_variables
@@ -84,9 +98,12 @@ impl World {
                 let obstacle = mismatch
                     .or(findings.obstacles.into_iter().next())
                     .or_else(|| world.definitions.obstacle(&release))
-                    // Only for new releases: a taken `EXPOSE` port must not block a restart or a rollback.
+                    // Only for new releases: a taken `EXPOSE` port must not block a restart or a
+                    // rollback.
                     .or_else(|| {
-                        is_new.then(|| world.definitions.exposed_port_obstacle(&release, &root)).flatten()
+                        is_new
+                            .then(|| world.definitions.exposed_port_obstacle(&release, &root))
+                            .flatten()
                     })
                     .or_else(|| world.space_obstacle(&release, is_new))?;
                 Some((release.id, obstacle))
@@ -100,34 +117,42 @@ impl World {
         match timeout(CHECK_TIMEOUT, tokio::task::spawn_blocking(check)).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) | Err(_) => {
-                tracing::warn!("the prestart checks did not finish; any problem will show at the start");
+                tracing::warn!(
+                    "the prestart checks did not finish; any problem will show at the start"
+                );
                 PrestartResult::default()
             }
         }
     }
 
-    /// Blocks a new release, or one whose mirror must be created, if only the disk reserve is left. That space is set
-    /// aside for restarts and rollbacks.
+    /// Blocks a new release, or one whose mirror must be created, if only the disk reserve is left.
+    /// That space is set aside for restarts and rollbacks.
     fn space_obstacle(&self, release: &Release, is_new: bool) -> Option<String> {
-        let is_current = self.definitions.front().is_some_and(|(current, _)| current.id == release.id);
+        let is_current =
+            self.definitions.front().is_some_and(|(current, _)| current.id == release.id);
         if is_current || (!is_new && self.resolver().root(release).exists()) {
             return None;
         }
         checks::needs_reserve(&self.context.directories.state)
     }
 
-    /// Whether a balancer, held socket or probe is known to use the service's port. Otherwise the service may not need it.
+    /// Whether a balancer, held socket or probe is known to use the service's port. Otherwise the
+    /// service may not need it.
     fn needs_port(&self) -> bool {
-        let probe = self.prober.clone().map(|(_, spec)| spec).or_else(|| self.definitions.front()?.1.probe);
+        let probe =
+            self.prober.clone().map(|(_, spec)| spec).or_else(|| self.definitions.front()?.1.probe);
         let uses_port = |spec| !matches!(spec, ProbeSpec::Command { .. });
         self.balancer.is_some() || self.programs.holds_socket || probe.is_some_and(uses_port)
     }
 
-    /// The addresses that the running processes were not started for, because the port changed or instances were added.
+    /// The addresses that the running processes were not started for, because the port changed or
+    /// instances were added.
     async fn new_addresses(&self) -> Vec<SocketAddr> {
         let observation = timeout(CHECK_TIMEOUT, self.supervisor.observe()).await;
         let Ok(Ok(observation)) = observation else { return Vec::new() };
-        let Some(start_ports) = ports_of(observation.side(self.context.side)) else { return Vec::new() };
+        let Some(start_ports) = ports_of(observation.side(self.context.side)) else {
+            return Vec::new();
+        };
         self.context
             .addresses
             .iter()
@@ -144,7 +169,10 @@ impl World {
         let (is_first_start, new_addresses) = {
             let mut foreign = self.context.lock();
             foreign.before_start.clear();
-            (std::mem::take(&mut foreign.is_first_start), std::mem::take(&mut foreign.new_addresses))
+            (
+                std::mem::take(&mut foreign.is_first_start),
+                std::mem::take(&mut foreign.new_addresses),
+            )
         };
         if new_addresses.is_empty() || !self.needs_port() {
             return Ok(());
@@ -171,8 +199,10 @@ impl World {
         if before.is_empty() {
             return Ok(());
         }
-        let open_sockets: BTreeSet<u64> =
-            checks::listeners_at(&self.context.addresses).iter().map(|listener| listener.socket).collect();
+        let open_sockets: BTreeSet<u64> = checks::listeners_at(&self.context.addresses)
+            .iter()
+            .map(|listener| listener.socket)
+            .collect();
         match before.iter().find(|listener| open_sockets.contains(&listener.socket)) {
             Some(listener) => Err(ProbeError::NotRun(checks::port_taken_message(listener))),
             None => Ok(()),
@@ -180,7 +210,8 @@ impl World {
     }
 }
 
-/// The ports that the running processes were started for. `None` if a process is not running, or its environment is unreadable.
+/// The ports that the running processes were started for. `None` if a process is not running, or
+/// its environment is unreadable.
 fn ports_of(observation: &Observation) -> Option<BTreeSet<u16>> {
     let port_of = |process: &Process| match process {
         Process::Running { pid, .. } => process_variable(*pid, "PORT")?.parse().ok(),

@@ -60,13 +60,15 @@ async fn world(address: SocketAddr) -> World {
 
 async fn start(world: &World) -> Result<(), Denied> {
     let fence = Fence { incarnation: Incarnation(1), revision: Revision(1) };
-    let event = world.perform(Effect::VerifyAndStart { ticket: Ticket(1), fence, release: release() }).await;
+    let event = world
+        .perform(Effect::VerifyAndStart { ticket: Ticket(1), fence, release: release() })
+        .await;
     let Some(Event::Started { result, .. }) = event else { panic!("unexpected event: {event:?}") };
     result.map(drop)
 }
 
-/// Frees the listener's port. Dropping is not enough: a process that another test is starting may still hold a copy of
-/// the socket.
+/// Frees the listener's port. Dropping is not enough: a process that another test is starting may
+/// still hold a copy of the socket.
 fn close(listener: TcpListener) {
     socket2::Socket::from(listener).shutdown(std::net::Shutdown::Both).unwrap();
 }

@@ -120,7 +120,8 @@ impl<S: Supervisor> Supervisors<S> {
     }
 }
 
-/// The fence under which to start `count` instances. Fails if the launch is stale, or conflicts with a running instance.
+/// The fence under which to start `count` instances. Fails if the launch is stale, or conflicts
+/// with a running instance.
 fn start_fence(
     observations: &[Observation],
     count: usize,
@@ -130,7 +131,8 @@ fn start_fence(
     if let Some(newest) = newest.filter(|newest| launch.fence < *newest) {
         return Err(SupervisorError::Stale { offered: launch.fence, newest });
     }
-    let runs: Vec<_> = observations.iter().filter_map(|observation| observation.process.started()).collect();
+    let runs: Vec<_> =
+        observations.iter().filter_map(|observation| observation.process.started()).collect();
     let Some((fence, _)) = runs.first().copied() else { return Ok(launch.fence) };
     let occupied = |(fence, release): (Fence, &ReleaseId)| {
         Err(SupervisorError::Occupied { release: release.clone(), fence })
@@ -139,9 +141,14 @@ fn start_fence(
     if let Some(other) = other {
         return occupied(*other);
     }
-    // If a start under the newest fence was interrupted, start the missing instances under that same fence.
+    // If a start under the newest fence was interrupted, start the missing instances under that
+    // same fence.
     let is_incomplete = runs.len() < count && newest == Some(fence);
-    if is_incomplete || fence == launch.fence { Ok(fence) } else { occupied((fence, &launch.release)) }
+    if is_incomplete || fence == launch.fence {
+        Ok(fence)
+    } else {
+        occupied((fence, &launch.release))
+    }
 }
 
 #[ports::async_trait]
@@ -157,11 +164,10 @@ impl<S: Supervisor> Supervisor for Supervisors<S> {
             if last_change < current.change_count {
                 return Ok(current);
             }
-            let waits = self
-                .keepers
-                .iter()
-                .zip(&observations)
-                .map(|(keeper, observation)| Box::pin(keeper.changed(observation.change_count)));
+            let waits =
+                self.keepers.iter().zip(&observations).map(|(keeper, observation)| {
+                    Box::pin(keeper.changed(observation.change_count))
+                });
             let (changed, number, _) = select_all(waits).await;
             changed.map_err(|error| self.with_instance_number(number, error))?;
         }
@@ -193,15 +199,20 @@ impl<S: Supervisor> Supervisor for Supervisors<S> {
         self.observe().await
     }
 
-    async fn keep_running(&self, fence: Fence, auto_restart: bool) -> Result<Observation, SupervisorError> {
+    async fn keep_running(
+        &self,
+        fence: Fence,
+        auto_restart: bool,
+    ) -> Result<Observation, SupervisorError> {
         let requested_at = self.newest.begin_request();
-        let calls = self.keepers.iter().take(self.count.current()).enumerate().map(|(number, keeper)| {
-            if self.selected.contains(number) {
-                keeper.keep_running(fence, auto_restart)
-            } else {
-                keeper.observe()
-            }
-        });
+        let calls =
+            self.keepers.iter().take(self.count.current()).enumerate().map(|(number, keeper)| {
+                if self.selected.contains(number) {
+                    keeper.keep_running(fence, auto_restart)
+                } else {
+                    keeper.observe()
+                }
+            });
         self.record_responses(requested_at, join_all(calls).await)?;
         self.observe().await
     }
@@ -209,20 +220,29 @@ impl<S: Supervisor> Supervisor for Supervisors<S> {
     async fn stop(&self, fence: Fence, grace: Duration) -> Result<Observation, SupervisorError> {
         let requested_at = self.newest.begin_request();
         let stopped = self.keepers.iter().enumerate().map(|(number, keeper)| {
-            if self.selected.contains(number) { keeper.stop(fence, grace) } else { keeper.observe() }
+            if self.selected.contains(number) {
+                keeper.stop(fence, grace)
+            } else {
+                keeper.observe()
+            }
         });
         let observations = self.record_responses(requested_at, join_all(stopped).await)?;
-        // For a partial stop, observe again: the other instances were last observed before the grace period.
+        // For a partial stop, observe again: the other instances were last observed before the
+        // grace period.
         if self.selected.is_all() { Ok(self.combined(&observations)) } else { self.observe().await }
     }
 
     async fn close_socket(&self) {
-        let closed: Vec<_> =
-            self.selected.of(self.keepers.iter()).map(|(_, keeper)| keeper.close_socket()).collect();
+        let closed: Vec<_> = self
+            .selected
+            .of(self.keepers.iter())
+            .map(|(_, keeper)| keeper.close_socket())
+            .collect();
         join_all(closed).await;
     }
 
-    /// Starts as many instances as ran before. A new count must be recorded, and the disk may not be writable.
+    /// Starts as many instances as ran before. A new count must be recorded, and the disk may not
+    /// be writable.
     async fn rescue(&self, launch: &Launch) -> Result<Observation, SupervisorError> {
         for (number, keeper) in self.keepers.iter().enumerate().take(self.count.current()) {
             keeper.rescue(&self.instance_launch(launch, launch.fence, number)).await?;
@@ -236,13 +256,22 @@ impl<S: Supervisor> Supervisor for Supervisors<S> {
         self.with_others(answer).await
     }
 
-    async fn stop_migration(&self, fence: Fence, grace: Duration) -> Result<Observation, SupervisorError> {
+    async fn stop_migration(
+        &self,
+        fence: Fence,
+        grace: Duration,
+    ) -> Result<Observation, SupervisorError> {
         let answer = self.first().stop_migration(fence, grace).await;
         self.with_others(answer).await
     }
 
     /// For a service, returns the output of the instances that exited, or of all if none has.
-    async fn tail(&self, fence: Fence, migration: bool, limit: usize) -> Result<String, SupervisorError> {
+    async fn tail(
+        &self,
+        fence: Fence,
+        migration: bool,
+        limit: usize,
+    ) -> Result<String, SupervisorError> {
         let count = self.count.current();
         if migration || count == 1 {
             return self.first().tail(fence, migration, limit).await;
@@ -254,8 +283,10 @@ impl<S: Supervisor> Supervisor for Supervisors<S> {
         let instances = if ended.is_empty() { (0..count).collect() } else { ended };
         let heading = |number: usize| format!("{INSTANCE_HEADING}{number} ---\n");
         let share = (limit / instances.len()).saturating_sub(heading(count).len() + 1);
-        let tails =
-            join_all(instances.iter().map(|number| self.keepers[*number].tail(fence, false, share))).await;
+        let tails = join_all(
+            instances.iter().map(|number| self.keepers[*number].tail(fence, false, share)),
+        )
+        .await;
         let mut text = String::new();
         for (number, tail) in instances.into_iter().zip(tails) {
             let tail = tail.map_err(|error| self.with_instance_number(number, error))?;
@@ -269,8 +300,8 @@ impl<S: Supervisor> Supervisor for Supervisors<S> {
     }
 }
 
-/// Masks a tail, and shortens it for a report. Each instance's output is handled separately, because it was cut
-/// separately.
+/// Masks a tail, and shortens it for a report. Each instance's output is handled separately,
+/// because it was cut separately.
 pub(crate) fn reported_tail(tail: &str, mask: &crate::masking::Mask) -> String {
     let sections = excerpt::sections(tail);
     let share = TAIL_LIMIT_BYTES / sections.len().max(1);

@@ -95,7 +95,11 @@ async fn an_interrupted_start_is_resumed_and_restarts_nothing() {
         let pids = fixture.pids();
         let agent = fixture.agent(3);
         let observation = agent.observe().await.unwrap();
-        assert_eq!(running_release(&observation), (done == 3).then_some(("b", 2)), "after {done} of 3");
+        assert_eq!(
+            running_release(&observation),
+            (done == 3).then_some(("b", 2)),
+            "after {done} of 3"
+        );
         let observation = agent.start(&launch(2, "b")).await.unwrap();
         assert_eq!(
             (running_release(&observation), fixture.running_count()),
@@ -119,7 +123,11 @@ async fn an_interrupted_stop_counts_as_running_and_is_resumed() {
         }
         let agent = fixture.agent(3);
         let observation = agent.observe().await.unwrap();
-        assert_eq!(running_release(&observation), (done < 3).then_some(("a", 1)), "after {done} of 3");
+        assert_eq!(
+            running_release(&observation),
+            (done < 3).then_some(("a", 1)),
+            "after {done} of 3"
+        );
         if done > 0 && done < 3 {
             for (revision, release) in [(2, "a"), (2, "b")] {
                 let error = agent.start(&launch(revision, release)).await.unwrap_err();
@@ -132,8 +140,8 @@ async fn an_interrupted_stop_counts_as_running_and_is_resumed() {
     }
 }
 
-/// One instance is missing after a reboot, and a change that restarted nothing has since raised the host's fence. The
-/// instance must start under the older fence of the running instances.
+/// One instance is missing after a reboot, and a change that restarted nothing has since raised the
+/// host's fence. The instance must start under the older fence of the running instances.
 #[tokio::test]
 async fn missing_instance_starts_with_shared_fence() {
     let fixture = Fixture::new();
@@ -144,7 +152,10 @@ async fn missing_instance_starts_with_shared_fence() {
     let observation = agent.start(&launch(5, "a")).await.unwrap();
     assert_eq!((running_release(&observation), fixture.running_count()), (Some(("a", 2)), 3));
     let error = agent.start(&launch(5, "a")).await.unwrap_err();
-    assert!(matches!(error, SupervisorError::Occupied { .. }), "all instances are running: {error}");
+    assert!(
+        matches!(error, SupervisorError::Occupied { .. }),
+        "all instances are running: {error}"
+    );
 }
 
 #[tokio::test]
@@ -152,14 +163,18 @@ async fn other_release_or_newer_fence_blocks_start() {
     let fixture = Fixture::new();
     fixture.keepers[2].start(&launch(3, "b")).await.unwrap();
     let agent = fixture.agent(3);
-    // The third keeper runs a process that was never started as part of this service's instances. It blocks the start.
+    // The third keeper runs a process that was never started as part of this service's instances.
+    // It blocks the start.
     let error = agent.start(&launch(4, "a")).await.unwrap_err();
     assert!(
         matches!(&error, SupervisorError::Occupied { release, .. } if release.as_str() == "b"),
         "{error}"
     );
     let error = agent.start(&launch(2, "b")).await.unwrap_err();
-    assert!(matches!(error, SupervisorError::Stale { newest, .. } if newest == fence(3)), "{error}");
+    assert!(
+        matches!(error, SupervisorError::Stale { newest, .. } if newest == fence(3)),
+        "{error}"
+    );
     assert_eq!(fixture.running_count(), 1);
 }
 
@@ -205,14 +220,20 @@ async fn new_count_applies_only_after_full_stop() {
             "{before} to {after}"
         );
         let observation = agent.start(&launch(2, "a")).await.unwrap();
-        assert_eq!((running_release(&observation), fixture.running_count()), (Some(("a", 2)), after));
+        assert_eq!(
+            (running_release(&observation), fixture.running_count()),
+            (Some(("a", 2)), after)
+        );
         assert!(
             changes_before < observation.change_count,
             "the count of changes never falls: {changes_before} {}",
             observation.change_count
         );
         // The next agent finds the same state.
-        assert_eq!(running_release(&fixture.agent(before).observe().await.unwrap()), Some(("a", 2)));
+        assert_eq!(
+            running_release(&fixture.agent(before).observe().await.unwrap()),
+            Some(("a", 2))
+        );
     }
 }
 
@@ -228,7 +249,10 @@ async fn the_exit_of_any_instance_is_reported() {
             .await
             .expect("the exit should be reported")
             .unwrap();
-        assert!(matches!(changed.process, Process::Exited { exit: Exit::Code(9), .. }), "{changed:?}");
+        assert!(
+            matches!(changed.process, Process::Exited { exit: Exit::Code(9), .. }),
+            "{changed:?}"
+        );
         agent.stop(fence(revision + 1), GRACE).await.unwrap();
     }
 }
@@ -257,20 +281,31 @@ async fn migrations_run_through_the_first_instance() {
     agent.start(&launch(1, "a")).await.unwrap();
     let observation = agent.migrate(&launch(3, "b")).await.unwrap();
     assert_eq!(running_release(&observation), Some(("a", 1)));
-    assert!(matches!(observation.migration, Some((_, MigrationRun::Running { .. }))), "{observation:?}");
-    let migrated: Vec<usize> = fixture.keepers.iter().map(|keeper| keeper.migrated().len()).collect();
+    assert!(
+        matches!(observation.migration, Some((_, MigrationRun::Running { .. }))),
+        "{observation:?}"
+    );
+    let migrated: Vec<usize> =
+        fixture.keepers.iter().map(|keeper| keeper.migrated().len()).collect();
     assert_eq!(migrated, [1, 0, 0, 0]);
     let observation = agent.stop_migration(fence(3), GRACE).await.unwrap();
-    assert!(matches!(observation.migration, Some((_, MigrationRun::Ended { .. }))), "{observation:?}");
+    assert!(
+        matches!(observation.migration, Some((_, MigrationRun::Ended { .. }))),
+        "{observation:?}"
+    );
 }
 
 #[tokio::test]
 async fn tail_comes_from_exited_instance() {
     let fixture = Fixture::new();
-    let failing_program = |output: &str| Program::Exits { exit: Exit::Code(1), output: output.to_owned() };
+    let failing_program =
+        |output: &str| Program::Exits { exit: Exit::Code(1), output: output.to_owned() };
     fixture.keepers[1].script("/b/bin/serve", failing_program("one\nno room\n"));
     let agent = fixture.agent(3);
     agent.start(&launch(2, "b")).await.unwrap();
-    assert_eq!(agent.tail(fence(2), false, 1000).await.unwrap(), "--- instance 1 ---\none\nno room\n");
+    assert_eq!(
+        agent.tail(fence(2), false, 1000).await.unwrap(),
+        "--- instance 1 ---\none\nno room\n"
+    );
     assert_eq!(agent.tail(fence(2), false, 30).await.unwrap(), "--- instance 1 ---\nno room\n");
 }

@@ -14,7 +14,11 @@ fn fence(revision: u64) -> Fence {
 }
 
 fn batch(number: u128, values: &[(&str, &str)]) -> Values {
-    [(number.into(), values.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect())].into()
+    [(
+        number.into(),
+        values.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect(),
+    )]
+    .into()
 }
 
 fn assigned(version: u64, entries: &[(&str, u128)]) -> AssignedSecrets {
@@ -22,11 +26,18 @@ fn assigned(version: u64, entries: &[(&str, u128)]) -> AssignedSecrets {
         ((*name).into(), Entry { batch: (*batch).into(), by: String::new(), at: NOW })
     };
     let version = Version { id: fence(version), entries: entries.iter().map(entry).collect() };
-    AssignedSecrets { is_granted: true, versions: vec![Arc::new(version)], ..AssignedSecrets::default() }
+    AssignedSecrets {
+        is_granted: true,
+        versions: vec![Arc::new(version)],
+        ..AssignedSecrets::default()
+    }
 }
 
 fn all_text(store: &Store) -> String {
-    fs::read_dir(&store.0).unwrap().map(|entry| fs::read_to_string(entry.unwrap().path()).unwrap()).collect()
+    fs::read_dir(&store.0)
+        .unwrap()
+        .map(|entry| fs::read_to_string(entry.unwrap().path()).unwrap())
+        .collect()
 }
 
 #[test]
@@ -59,7 +70,9 @@ fn old_and_unclaimed_values_are_deleted() {
     assert!(store.file(fence(5)).path.exists(), "the host may have to roll back");
     store.prune(&old, Revision(6), &[].into(), NOW, &Masks::default()).unwrap();
     assert!(all_text(&store).contains("new-a"), "an outdated assignment deletes nothing");
-    store.prune(&new, Revision(10), &[].into(), WallTime(NOW.0 + UNCLAIMED_MS), &Masks::default()).unwrap();
+    store
+        .prune(&new, Revision(10), &[].into(), WallTime(NOW.0 + UNCLAIMED_MS), &Masks::default())
+        .unwrap();
     let text = all_text(&store);
     assert_eq!(
         ["old-a", "refused", "new-a", "kept-b"].map(|it| text.contains(it)),

@@ -22,7 +22,13 @@ fn release(state: &TempDir, id: &str, files: &[&str]) -> Source {
         }
     }
     let folder = PathBuf::from("assets");
-    Source { release: id.parse().unwrap(), application: None, root, target: Some(folder.clone()), folder }
+    Source {
+        release: id.parse().unwrap(),
+        application: None,
+        root,
+        target: Some(folder.clone()),
+        folder,
+    }
 }
 
 fn names(folder: &Path) -> Vec<String> {
@@ -38,7 +44,8 @@ fn names(folder: &Path) -> Vec<String> {
 fn release_keeps_its_own_files_and_manifest() {
     let state = tempdir().unwrap();
     let legacy = format!("manifest-{}.json", "a".repeat(32));
-    let files = ["app.js", "app.js.gz", "1.js", "1.js.gz", ".sprockets-manifest-1.json", &legacy, "a.php"];
+    let files =
+        ["app.js", "app.js.gz", "1.js", "1.js.gz", ".sprockets-manifest-1.json", &legacy, "a.php"];
     let sources = [release(&state, "one", &files), release(&state, "two", &["app.js"])];
     assets(&state).share(&sources, None).unwrap();
     assert_eq!(names(&served_dir(&state, "two")), ["1.js", "1.js.gz", "app.js"]);
@@ -54,8 +61,11 @@ fn links_are_never_followed() {
     let two = release(&state, "two", &["2.js"]);
     let linked = Source { folder: "link".into(), ..release(&state, "three", &["3.js"]) };
     let absolute = Source { folder: outside.path().into(), ..release(&state, "four", &["4.js"]) };
-    for link in [one.root.join("assets/out"), served_dir(&state, "two").join("js"), linked.root.join("link")]
-    {
+    for link in [
+        one.root.join("assets/out"),
+        served_dir(&state, "two").join("js"),
+        linked.root.join("link"),
+    ] {
         symlink(outside.path(), link).unwrap();
     }
     symlink(outside.path().join("kept"), one.root.join("assets/file")).unwrap();
@@ -72,7 +82,8 @@ fn links_are_never_followed() {
 #[test]
 fn other_applications_and_written_files_are_not_shared() {
     let state = tempdir().unwrap();
-    let wiki = Source { application: Some("wiki".parse().unwrap()), ..release(&state, "wiki", &["w.js"]) };
+    let wiki =
+        Source { application: Some("wiki".parse().unwrap()), ..release(&state, "wiki", &["w.js"]) };
     let sources = [release(&state, "one", &["1.js"]), release(&state, "two", &["2.js"]), wiki];
     fs::write(served_dir(&state, "one").join("written.js"), "").unwrap();
     assets(&state).share(&sources, None).unwrap();
@@ -89,7 +100,9 @@ fn unused_assets_expire_by_number_and_age() {
     let mut now = SystemTime::UNIX_EPOCH;
     for id in ["a", "b", "c", "d", "e", "f"] {
         now += Duration::from_secs(1);
-        assets(&state).share(&[release(&state, id, &["app.js", &format!("{id}/x.js")])], None).unwrap();
+        assets(&state)
+            .share(&[release(&state, id, &["app.js", &format!("{id}/x.js")])], None)
+            .unwrap();
         assets(&state).expire(&in_use, now).unwrap();
     }
     assert_eq!(names(&served_dir(&state, "current")), ["app.js", "b", "c", "d", "e", "f"]);
@@ -102,10 +115,12 @@ fn unused_assets_expire_by_number_and_age() {
 fn new_mirror_gets_assets_of_a_deleted_release() {
     let state = tempdir().unwrap();
     let sources = [release(&state, "one", &["1.js"]), release(&state, "two", &["2.js"])];
-    fs::set_permissions(sources[0].root.join("assets/1.js"), Permissions::from_mode(0o600)).unwrap();
+    fs::set_permissions(sources[0].root.join("assets/1.js"), Permissions::from_mode(0o600))
+        .unwrap();
     assets(&state).share(&sources, None).unwrap();
     remove_tree(&sources[0].root).unwrap();
-    crate::writable::remove_mirrors(state.path(), &"web".parse().unwrap(), &BTreeSet::new()).unwrap();
+    crate::writable::remove_mirrors(state.path(), &"web".parse().unwrap(), &BTreeSet::new())
+        .unwrap();
     assets(&state).share(&[release(&state, "two", &["2.js"])], Some(&sources[1].release)).unwrap();
     assert_eq!(served_dir(&state, "two").join("1.js").metadata().unwrap().mode() & 0o777, 0o444);
 }

@@ -1,7 +1,8 @@
-//! The list of banned people, hosts and keys. The list only denies access; each host's configuration grants the roles.
+//! The list of banned people, hosts and keys. The list only denies access; each host's
+//! configuration grants the roles.
 //!
-//! A ban releases no locks, because the banned host may still be working. The fleet state does not list the Raft
-//! voters, so it is the leader that checks that a ban preserves the quorum.
+//! A ban releases no locks, because the banned host may still be working. The fleet state does not
+//! list the Raft voters, so it is the leader that checks that a ban preserves the quorum.
 
 use std::{fmt, str::FromStr, sync::Arc};
 
@@ -10,7 +11,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     HostId,
     fleet::{
-        EventKind, Fleet, LEVEL_4, Operator, Refusal, Rejection, Reply, context::EventWriter, stored_text,
+        EventKind, Fleet, LEVEL_4, Operator, Refusal, Rejection, Reply, context::EventWriter,
+        stored_text,
     },
     ids::InvalidId,
     key::KeyId,
@@ -41,7 +43,11 @@ impl Ban {
         if (1..=NAME_LIMIT_BYTES).contains(&name.len()) && !name.contains(char::is_control) {
             return Ok(Self::Person(name.to_owned()));
         }
-        Err(InvalidId { kind: "person", value: name.into(), problem: "must be one line of 1 to 256 bytes" })
+        Err(InvalidId {
+            kind: "person",
+            value: name.into(),
+            problem: "must be one line of 1 to 256 bytes",
+        })
     }
 }
 
@@ -63,9 +69,11 @@ impl FromStr for Ban {
             Some(("person", name)) => Self::person(name),
             Some(("host", host)) => host.parse().map(Self::Host),
             Some(("key", key)) => key.parse().map(Self::Key),
-            _ => {
-                Err(InvalidId { kind: "ban", value: text.into(), problem: "must name a person, host or key" })
-            }
+            _ => Err(InvalidId {
+                kind: "ban",
+                value: text.into(),
+                problem: "must name a person, host or key",
+            }),
         }
     }
 }
@@ -111,20 +119,35 @@ impl Fleet {
             None,
             None,
             None,
-            EventKind::OperatorAction { action: format!("{} banned", stored_text::ban_text(ban)), by },
+            EventKind::OperatorAction {
+                action: format!("{} banned", stored_text::ban_text(ban)),
+                by,
+            },
         );
         self.revoke_banned_approvals();
-        for name in self.services.keys().filter(|_| self.level >= LEVEL_4).cloned().collect::<Vec<_>>() {
+        for name in
+            self.services.keys().filter(|_| self.level >= LEVEL_4).cloned().collect::<Vec<_>>()
+        {
             self.context(&name, writer)?.revoke_held_grants();
         }
         Ok(Reply::Done)
     }
 
-    pub(in crate::fleet) fn lift_ban(&mut self, ban: &Ban, by: &Operator, writer: &mut EventWriter) -> Reply {
+    pub(in crate::fleet) fn lift_ban(
+        &mut self,
+        ban: &Ban,
+        by: &Operator,
+        writer: &mut EventWriter,
+    ) -> Reply {
         if self.keyring.bans.contains_key(ban) {
             Arc::make_mut(&mut self.keyring).bans.remove(ban);
             let action = format!("ban of {} lifted", stored_text::ban_text(ban));
-            writer.emit(None, None, None, EventKind::OperatorAction { action, by: self.stored_operator(by) });
+            writer.emit(
+                None,
+                None,
+                None,
+                EventKind::OperatorAction { action, by: self.stored_operator(by) },
+            );
         }
         Reply::Done
     }

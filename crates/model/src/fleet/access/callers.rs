@@ -1,5 +1,5 @@
-//! Checks who may propose a command. A host reports only on itself, only the leader plans, and a forwarded request
-//! must identify its caller.
+//! Checks who may propose a command. A host reports only on itself, only the leader plans, and a
+//! forwarded request must identify its caller.
 //!
 //! The leader runs these checks before it appends to the log. Replicas trust committed entries.
 
@@ -19,8 +19,8 @@ impl Fleet {
     /// Checks that a follower may propose this command.
     ///
     /// # Errors
-    /// The command is reserved for the leader or another host, or lacks a caller. Not enforced below fleet level 2,
-    /// because older agents forward requests without a caller.
+    /// The command is reserved for the leader or another host, or lacks a caller. Not enforced
+    /// below fleet level 2, because older agents forward requests without a caller.
     pub fn check_proposer(&self, command: &Command) -> Result<(), Refusal> {
         self.check_readable(&command.mutation)?;
         if let Mutation::Key(_) | Mutation::RequireTls { .. } = command.mutation {

@@ -1,6 +1,8 @@
-//! Caches the keys that a leader has verified, so that STS is called once per key and a running fleet does not depend on STS.
+//! Caches the keys that a leader has verified, so that STS is called once per key and a running
+//! fleet does not depend on STS.
 //!
-//! Guarantees: only an enrolled host's current key can authorize its replacement. The key is revoked when the host departs.
+//! Guarantees: only an enrolled host's current key can authorize its replacement. The key is
+//! revoked when the host departs.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,8 +14,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     HostId,
     fleet::{
-        Ban, BanRecord, EventKind, Evidence, Fleet, Operator, Refusal, Rejection, Reply, Ticket, Tickets,
-        context::EventWriter,
+        Ban, BanRecord, EventKind, Evidence, Fleet, Operator, Refusal, Rejection, Reply, Ticket,
+        Tickets, context::EventWriter,
     },
     key::{KeyId, Owner, Verified},
 };
@@ -51,7 +53,8 @@ pub enum KeyChange {
         /// The ticket of the token used as proof.
         token: Option<Ticket>,
     },
-    /// A host's key has signed its successor. The host keeps only these two keys, which may be the same.
+    /// A host's key has signed its successor. The host keeps only these two keys, which may be the
+    /// same.
     Renew { old: KeyId, new: KeyId },
     /// A second key presented a valid proof for a host that already has one.
     Contest {
@@ -68,7 +71,10 @@ impl Keyring {
 
     /// The keys of a host: two while it renews its key.
     pub fn host_keys<'a>(&'a self, host: &'a HostId) -> impl Iterator<Item = KeyId> + 'a {
-        self.keys.iter().filter(move |(_, entry)| entry.owner.host() == Some(host)).map(|(key, _)| *key)
+        self.keys
+            .iter()
+            .filter(move |(_, entry)| entry.owner.host() == Some(host))
+            .map(|(key, _)| *key)
     }
 
     pub(in crate::fleet) fn revoke_host(&mut self, host: &HostId) {
@@ -93,7 +99,8 @@ impl Fleet {
         self.level >= KEYRING_LEVEL
     }
 
-    /// Forces every key to be verified again, because a backup may contain keys that have since been revoked.
+    /// Forces every key to be verified again, because a backup may contain keys that have since
+    /// been revoked.
     pub fn forget_keys(&mut self) {
         let keyring = Arc::make_mut(&mut self.keyring);
         keyring.keys.clear();
@@ -103,8 +110,14 @@ impl Fleet {
     /// Checks that the key may be registered for this owner.
     ///
     /// # Errors
-    /// The key has another owner, the token was already used, or the host is terminated or already has a key.
-    pub fn check_key(&self, key: KeyId, verified: &Verified, token: Option<&Ticket>) -> Result<(), Refusal> {
+    /// The key has another owner, the token was already used, or the host is terminated or already
+    /// has a key.
+    pub fn check_key(
+        &self,
+        key: KeyId,
+        verified: &Verified,
+        token: Option<&Ticket>,
+    ) -> Result<(), Refusal> {
         let Verified { owner, at } = verified;
         let existing = self
             .keyring
@@ -123,7 +136,8 @@ impl Fleet {
             Some(None) if existing.is_none() && self.keyring.host_keys(host).next().is_some() => {
                 Err(Refusal::SecondKey { host: host.clone() })
             }
-            // Allow a second key if the host is not enrolled, because `hosts remove` cannot revoke such a host's key.
+            // Allow a second key if the host is not enrolled, because `hosts remove` cannot revoke
+            // such a host's key.
             _ => Ok(()),
         }
     }
@@ -151,7 +165,8 @@ impl Fleet {
 
     fn trust(&mut self, key: KeyId, verified: &Verified, token: Option<&Ticket>) {
         let keyring = Arc::make_mut(&mut self.keyring);
-        let is_present = |host| self.hosts.get(&host).is_some_and(|record| record.departed.is_none());
+        let is_present =
+            |host| self.hosts.get(&host).is_some_and(|record| record.departed.is_none());
         keyring.keys.retain(|_, entry| {
             entry.is_recent(verified.at) || entry.owner.host().cloned().is_some_and(is_present)
         });
@@ -159,7 +174,9 @@ impl Fleet {
             _ if keyring.keys.contains_key(&key) => (),
             Some(host) => keyring.revoke_host(host),
             None => {
-                keyring.evict_if_full(MAX_KEYS_PER_ORIGIN, |owner| owner.origin() == verified.owner.origin());
+                keyring.evict_if_full(MAX_KEYS_PER_ORIGIN, |owner| {
+                    owner.origin() == verified.owner.origin()
+                });
                 keyring.evict_if_full(MAX_CLIENT_KEYS, |owner| owner.host().is_none());
             }
         }
@@ -190,7 +207,12 @@ impl Fleet {
         if self.keyring.tls_only != required {
             Arc::make_mut(&mut self.keyring).tls_only = required;
             let action = if required { "require TLS" } else { "allow plaintext again" }.into();
-            writer.emit(None, None, None, EventKind::OperatorAction { action, by: self.stored_operator(by) });
+            writer.emit(
+                None,
+                None,
+                None,
+                EventKind::OperatorAction { action, by: self.stored_operator(by) },
+            );
         }
         Ok(Reply::Done)
     }

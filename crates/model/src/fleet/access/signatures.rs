@@ -1,6 +1,7 @@
 //! Distributes release signatures to the hosts, which verify them.
 //!
-//! Guarantees: the number of signatures is bounded. Eviction starts with those of the caller or agent that submitted the most.
+//! Guarantees: the number of signatures is bounded. Eviction starts with those of the caller or
+//! agent that submitted the most.
 
 use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
 
@@ -30,8 +31,9 @@ pub struct Submission {
 }
 
 impl Fleet {
-    /// Drops missing-signature errors of obsolete releases. Only a few staging errors are kept per host, and old ones
-    /// must not crowd out the error of the wanted release, which the planner needs.
+    /// Drops missing-signature errors of obsolete releases. Only a few staging errors are kept per
+    /// host, and old ones must not crowd out the error of the wanted release, which the planner
+    /// needs.
     pub(in crate::fleet) fn prune_signature_errors(
         &mut self,
         host: &HostId,
@@ -42,7 +44,8 @@ impl Fleet {
             return;
         }
         if let Some(wanted) = self.services.get(service).map(Service::wanted_releases)
-            && let Some(record) = self.hosts.get_mut(host).filter(|record| record.departed.is_none())
+            && let Some(record) =
+                self.hosts.get_mut(host).filter(|record| record.departed.is_none())
             && let Some(host_service) = Arc::make_mut(record).services.get_mut(service)
         {
             host_service.staging_errors.retain(|id, reason| {
@@ -72,7 +75,8 @@ impl ServiceContext<'_> {
             return Err(Rejection::NothingToSign { release: release.clone() }.into());
         }
         self.service.signatures.retain(|id, _| in_use.contains(id));
-        let submissions = Arc::make_mut(self.service.signatures.entry(release.clone()).or_default());
+        let submissions =
+            Arc::make_mut(self.service.signatures.entry(release.clone()).or_default());
         let agent = proposer.split('/').next().unwrap_or_default().to_owned();
         let new = Submission { signature: signature.clone(), caller: by.caller.clone(), agent };
         if submissions.contains(&new) {
@@ -81,12 +85,17 @@ impl ServiceContext<'_> {
         submissions.push(new);
         evict_if_full(submissions);
         let action = format!("signature added to {release}");
-        self.emit(self.rollout_with(release), None, EventKind::OperatorAction { action, by: by.clone() });
+        self.emit(
+            self.rollout_with(release),
+            None,
+            EventKind::OperatorAction { action, by: by.clone() },
+        );
         Ok(Reply::Done)
     }
 }
 
-/// Evicts the oldest signature of the submitter that has the most. The fleet cannot tell which signatures are valid.
+/// Evicts the oldest signature of the submitter that has the most. The fleet cannot tell which
+/// signatures are valid.
 fn evict_if_full(submissions: &mut Vec<Submission>) {
     if submissions.len() <= SIGNATURES_KEPT {
         return;
@@ -95,11 +104,14 @@ fn evict_if_full(submissions: &mut Vec<Submission>) {
         submissions
             .iter()
             .map(|other| {
-                usize::from(other.caller == submission.caller) + usize::from(other.agent == submission.agent)
+                usize::from(other.caller == submission.caller)
+                    + usize::from(other.agent == submission.agent)
             })
             .sum()
     };
-    if let Some(at) = (0..submissions.len()).max_by_key(|at| (share(&submissions[*at]), Reverse(*at))) {
+    if let Some(at) =
+        (0..submissions.len()).max_by_key(|at| (share(&submissions[*at]), Reverse(*at)))
+    {
         submissions.remove(at);
     }
 }

@@ -1,7 +1,7 @@
 //! Replay protection for signed calls and tokens.
 //!
-//! Eviction needs no clock. When the set is full, the ticket that expires first is evicted, and any ticket that
-//! expires no later is refused from then on.
+//! Eviction needs no clock. When the set is full, the ticket that expires first is evicted, and any
+//! ticket that expires no later is refused from then on.
 
 use std::collections::BTreeSet;
 

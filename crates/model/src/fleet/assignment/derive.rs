@@ -8,12 +8,13 @@ use std::{
 use crate::{
     HostId, Release, ReleaseId, ServiceName,
     fleet::{
-        Assignment, ChangeGrant, Fleet, HostService, LEVEL_3, LEVEL_5, MigrationGrant, Purpose, Service,
-        ServiceAssignment, TaskStep, slots::overlap::OVERLAP_LEVEL,
+        Assignment, ChangeGrant, Fleet, HostService, LEVEL_3, LEVEL_5, MigrationGrant, Purpose,
+        Service, ServiceAssignment, TaskStep, slots::overlap::OVERLAP_LEVEL,
     },
 };
 
-/// The completed releases that always count as in use: the current one and the target of `rollback`.
+/// The completed releases that always count as in use: the current one and the target of
+/// `rollback`.
 fn completed_in_use(service: &Service) -> impl Iterator<Item = &Release> {
     service.last_completed().into_iter().chain(service.previous_in_use())
 }
@@ -47,26 +48,41 @@ impl Fleet {
             .services
             .keys()
             .filter_map(|name| Some((name.clone(), self.for_service(host, name, keep.clone())?)));
-        let rollback_targets =
-            record.services.keys().filter_map(|name| self.services.get(name)).flat_map(rollback_targets);
-        let without_backup = record
+        let rollback_targets = record
             .services
-            .iter()
-            .filter(|(_, host_service)| self.level >= LEVEL_3 && !host_service.declaration.backs_up);
-        let floor =
-            |name: &ServiceName| Some((name.clone(), self.services.get(name)?.database.floor.generation));
+            .keys()
+            .filter_map(|name| self.services.get(name))
+            .flat_map(rollback_targets);
+        let without_backup = record.services.iter().filter(|(_, host_service)| {
+            self.level >= LEVEL_3 && !host_service.declaration.backs_up
+        });
+        let floor = |name: &ServiceName| {
+            Some((name.clone(), self.services.get(name)?.database.floor.generation))
+        };
         let secrets = record.services.iter().filter_map(|(name, host_service)| {
             let secrets = &self.services.get(name)?.secrets;
-            (!crate::is_default(secrets)).then(|| (name.clone(), secrets.assigned(host, host_service)))
+            (!crate::is_default(secrets))
+                .then(|| (name.clone(), secrets.assigned(host, host_service)))
         });
-        let summary =
-            |name: &ServiceName| Some((name.clone(), self.services.get(name)?.summary(self.incarnation)));
+        let summary = |name: &ServiceName| {
+            Some((name.clone(), self.services.get(name)?.summary(self.incarnation)))
+        };
         Assignment {
-            summaries: record.services.keys().filter(|_| self.level >= LEVEL_5).filter_map(summary).collect(),
+            summaries: record
+                .services
+                .keys()
+                .filter(|_| self.level >= LEVEL_5)
+                .filter_map(summary)
+                .collect(),
             removals: self.assigned_removals(host),
             jobs: self.assigned_jobs(host),
             secrets: secrets.collect(),
-            floors: record.services.keys().filter_map(floor).filter(|(_, floor)| *floor > 0).collect(),
+            floors: record
+                .services
+                .keys()
+                .filter_map(floor)
+                .filter(|(_, floor)| *floor > 0)
+                .collect(),
             without_backup: without_backup.map(|(name, _)| name.clone()).collect(),
             revision: self.revision,
             completed: rollback_targets.map(|release| release.id.clone()).collect(),
@@ -82,8 +98,8 @@ impl Fleet {
         }
     }
 
-    /// The hosts whose [assignment](Self::assignment) may have changed since the snapshot `before`, ignoring its
-    /// revision. Does not build any assignments.
+    /// The hosts whose [assignment](Self::assignment) may have changed since the snapshot `before`,
+    /// ignoring its revision. Does not build any assignments.
     #[must_use]
     pub fn reassigned_since<'a>(&'a self, before: &'a Self) -> BTreeSet<&'a HostId> {
         let services = || self.services.values().zip(before.services.values());
@@ -100,8 +116,10 @@ impl Fleet {
                     && queued_upload(new) == queued_upload(old)
                     && new.summary(self.incarnation) == old.summary(before.incarnation)
             });
-        let removals = self.services.values().chain(before.services.values()).flat_map(|it| &it.removals);
-        let mut hosts: BTreeSet<_> = removals.filter(|(_, it)| !it.is_done()).map(|(host, _)| host).collect();
+        let removals =
+            self.services.values().chain(before.services.values()).flat_map(|it| &it.removals);
+        let mut hosts: BTreeSet<_> =
+            removals.filter(|(_, it)| !it.is_done()).map(|(host, _)| host).collect();
         for name in self.services.keys() {
             if self.has_several_hosts(name) != before.has_several_hosts(name) {
                 let affected = self
@@ -117,8 +135,9 @@ impl Fleet {
             }
             let old_record = earlier.next_if(|(other, _)| *other == host);
             if !same_for_all
-                || !old_record
-                    .is_some_and(|(_, old_record)| Arc::ptr_eq(old_record, record) || old_record == record)
+                || !old_record.is_some_and(|(_, old_record)| {
+                    Arc::ptr_eq(old_record, record) || old_record == record
+                })
             {
                 hosts.insert(host);
             }
@@ -136,12 +155,18 @@ impl Fleet {
     }
 
     /// The releases that a host copies in the background: queued uploads and rollback targets.
-    fn spares(&self, services: &BTreeMap<ServiceName, Box<HostService>>) -> Vec<(ServiceName, Release)> {
+    fn spares(
+        &self,
+        services: &BTreeMap<ServiceName, Box<HostService>>,
+    ) -> Vec<(ServiceName, Release)> {
         let mut spares = Vec::new();
         for (name, host_service) in services {
-            let Some(service) = self.services.get(name).filter(|_| self.level >= LEVEL_3) else { continue };
+            let Some(service) = self.services.get(name).filter(|_| self.level >= LEVEL_3) else {
+                continue;
+            };
             let wanted = service.wanted_releases();
-            // Assign no rollback targets to a new host until it has staged the release that it must serve.
+            // Assign no rollback targets to a new host until it has staged the release that it must
+            // serve.
             let earlier = completed_in_use(service).filter(|_| !host_service.staged.is_empty());
             let releases = queued_upload(service).into_iter().chain(earlier);
             spares.extend(
@@ -153,7 +178,8 @@ impl Fleet {
         spares
     }
 
-    /// The releases that a host must keep: those that its services run, will run, or may roll back to.
+    /// The releases that a host must keep: those that its services run, will run, or may roll back
+    /// to.
     pub(in crate::fleet) fn releases_to_keep(
         &self,
         services: &BTreeMap<ServiceName, Box<HostService>>,
@@ -162,7 +188,8 @@ impl Fleet {
         for (name, host_service) in services {
             let Some(service) = self.services.get(name) else { continue };
             let wanted = service.wanted_releases();
-            let changing = host_service.change.iter().flat_map(|change| [&change.to, &change.from]).flatten();
+            let changing =
+                host_service.change.iter().flat_map(|change| [&change.to, &change.from]).flatten();
             let last = completed_in_use(service);
             let all = wanted
                 .into_iter()
@@ -170,7 +197,9 @@ impl Fleet {
                 .chain(&host_service.current)
                 .chain(last)
                 .chain(queued_upload(service));
-            kept.extend(all.map(|release| release.id.clone()).chain(host_service.overlap.retiring.clone()));
+            kept.extend(
+                all.map(|release| release.id.clone()).chain(host_service.overlap.retiring.clone()),
+            );
         }
         kept
     }
@@ -184,29 +213,31 @@ impl Fleet {
         let host_service = self.hosts.get(host)?.services.get(name)?;
         let service = self.services.get(name)?;
         let wanted = service.wanted_releases();
-        let migrate = service.migration_lock.as_ref().filter(|lock| lock.host == *host).map(|lock| {
-            let raises_floor = service.database.floor.generation < lock.task.floor(&lock.release);
-            let step = TaskStep { task: lock.task, backed_up: lock.backed_up, raises_floor };
-            MigrationGrant {
-                fence: lock.fence,
-                release: lock.release.clone(),
-                started: service.has_started(lock),
-                step,
-            }
-        });
+        let migrate =
+            service.migration_lock.as_ref().filter(|lock| lock.host == *host).map(|lock| {
+                let raises_floor =
+                    service.database.floor.generation < lock.task.floor(&lock.release);
+                let step = TaskStep { task: lock.task, backed_up: lock.backed_up, raises_floor };
+                MigrationGrant {
+                    fence: lock.fence,
+                    release: lock.release.clone(),
+                    started: service.has_started(lock),
+                    step,
+                }
+            });
         // A service that is admitted during a system change stays down until the change ends.
-        let is_system_changing = !name.is_system() && self.hosts.get(host)?.system_change().is_some();
+        let is_system_changing =
+            !name.is_system() && self.hosts.get(host)?.system_change().is_some();
         let change =
-            host_service.change.as_ref().filter(|_| !host_service.is_held_by_system()).map(|change| {
-                ChangeGrant {
+            host_service.change.as_ref().filter(|_| !host_service.is_held_by_system()).map(
+                |change| ChangeGrant {
                     fence: change.fence,
                     rollout: change.purpose.rollout(),
                     to: change.to.clone(),
                     from: change.from.clone(),
-                    fallback: change
-                        .from
-                        .as_ref()
-                        .is_some_and(|from| !service.quarantine.contains_key(&from.id) && service.fits(from)),
+                    fallback: change.from.as_ref().is_some_and(|from| {
+                        !service.quarantine.contains_key(&from.id) && service.fits(from)
+                    }),
                     park: change.purpose == Purpose::Park || is_system_changing,
                     revert: change.revert,
                     phase: change.phase,
@@ -214,8 +245,8 @@ impl Fleet {
                     first_overlap: change.first_overlap,
                     together: change.pace.together,
                     compares_ports: change.compares_ports,
-                }
-            });
+                },
+            );
         let missing = wanted.iter().filter(|release| !host_service.staged.contains(&release.id));
         let signatures = missing.filter_map(|release| {
             let submissions = service.signatures.get(&release.id)?;
@@ -231,7 +262,8 @@ impl Fleet {
             .and_then(|change| change.to.as_ref())
             .or(host_service.current.as_ref());
         let soak = host_service.change.as_ref().map(|change| change.pace.soak).unwrap_or_default();
-        policy.soak = soak.length(policy.soak, next.map(|release| release.soak(name)).unwrap_or_default());
+        policy.soak =
+            soak.length(policy.soak, next.map(|release| release.soak(name)).unwrap_or_default());
         Some(ServiceAssignment {
             signatures: signatures.collect(),
             overlap: (self.level >= OVERLAP_LEVEL).then(|| host_service.overlap.clone()),

@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Fence, Policy, Release, ReleaseId, Revision, RolloutId, ServiceName,
     fleet::{
-        AssignedJobs, AssignedRemoval, Availability, Operator, Order, Overlap, PhaseKind, Summary, Task,
+        AssignedJobs, AssignedRemoval, Availability, Operator, Order, Overlap, PhaseKind, Summary,
+        Task,
     },
     secrets,
     signature::Signature,
@@ -19,26 +20,31 @@ use crate::{
 /// The instructions for one host.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct Assignment {
-    /// The fleet revision of this assignment. A host rejects an assignment older than the newest it has seen.
+    /// The fleet revision of this assignment. A host rejects an assignment older than the newest
+    /// it has seen.
     pub revision: Revision,
     /// Whether the host is enrolled. If not, it must enrol again.
     pub enrolled: bool,
-    /// The agent process that last enrolled the host; empty if the sender does not know. If this is not the current
-    /// process, a delayed enrolment has overwritten the current one, and the host enrols again.
+    /// The agent process that last enrolled the host; empty if the sender does not know. If this
+    /// is not the current process, a delayed enrolment has overwritten the current one, and
+    /// the host enrols again.
     #[serde(default)]
     #[serde(rename = "introduced_by")]
     pub enrolled_by: String,
-    /// The id of the host's state directory. The assignment does not apply to a host with the same name and another id.
+    /// The id of the host's state directory. The assignment does not apply to a host with the same
+    /// name and another id.
     #[serde(default)]
     pub state: Option<String>,
-    /// Completed releases of the host's services that are not quarantined. Garbage collection removes these last.
-    /// Empty if sent by an older agent.
+    /// Completed releases of the host's services that are not quarantined. Garbage collection
+    /// removes these last. Empty if sent by an older agent.
     #[serde(default)]
     pub completed: BTreeSet<ReleaseId>,
-    /// Releases to copy from other hosts in the background, so that they outlive those hosts. No rollout waits for them.
+    /// Releases to copy from other hosts in the background, so that they outlive those hosts. No
+    /// rollout waits for them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub spares: Vec<(ServiceName, Release)>,
-    /// The services for which no `before_migrate` is recorded for this host. Always empty below fleet level 3.
+    /// The services for which no `before_migrate` is recorded for this host. Always empty below
+    /// fleet level 3.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub without_backup: BTreeSet<ServiceName>,
     /// The non-zero schema floors of the host's services.
@@ -70,7 +76,8 @@ pub struct Assignment {
 pub struct ServiceAssignment {
     /// Releases to stage.
     pub stage: Vec<Release>,
-    /// Releases to protect from garbage collection. Covers all of the host's services, because they share one store.
+    /// Releases to protect from garbage collection. Covers all of the host's services, because
+    /// they share one store.
     pub keep: BTreeSet<ReleaseId>,
     /// The migration to run, if this host has the lock for it.
     pub migrate: Option<MigrationGrant>,
@@ -81,7 +88,8 @@ pub struct ServiceAssignment {
     pub held_by_system: bool,
     /// The host's current release, as recorded by the fleet.
     pub current: Option<Release>,
-    /// An operator has drained the host or stopped the service. The host may still be waiting for its slot.
+    /// An operator has drained the host or stopped the service. The host may still be waiting for
+    /// its slot.
     #[serde(default)]
     pub parked: bool,
     /// The operator who drained the host. Older agents omit this.
@@ -94,16 +102,18 @@ pub struct ServiceAssignment {
     pub availability: Availability,
     /// The host's staged releases, as recorded by the fleet.
     pub staged: BTreeSet<ReleaseId>,
-    /// The policy settings that apply to hosts, such as timeouts. The soak is that of the current change.
+    /// The policy settings that apply to hosts, such as timeouts. The soak is that of the current
+    /// change.
     pub policy: Policy,
     /// Signatures of the releases that are still to be staged here.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub signatures: BTreeMap<ReleaseId, Vec<Signature>>,
-    /// The host's overlap state, as recorded by the fleet. `None` if the fleet level does not support overlaps.
+    /// The host's overlap state, as recorded by the fleet. `None` if the fleet level does not
+    /// support overlaps.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overlap: Option<Overlap>,
-    /// Whether the host, if it cannot run both releases at once, gets a new grant to stop the old release first. If so,
-    /// an obstacle to an overlap does not block staging.
+    /// Whether the host, if it cannot run both releases at once, gets a new grant to stop the old
+    /// release first. If so, an obstacle to an overlap does not block staging.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub falls_back: bool,
 }
@@ -123,7 +133,8 @@ pub struct MigrationGrant {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct TaskStep {
     pub task: Task,
-    /// Whether the host's `before_migrate` has just succeeded. A host with that hook requires this to migrate or contract.
+    /// Whether the host's `before_migrate` has just succeeded. A host with that hook requires this
+    /// to migrate or contract.
     pub backed_up: bool,
     /// For a backup: whether the migration or contract that follows will raise the floor.
     pub raises_floor: bool,
@@ -148,7 +159,8 @@ pub struct ChangeGrant {
     pub phase: PhaseKind,
     #[serde(default, skip_serializing_if = "Order::replaces")]
     pub order: Order,
-    /// This is the service's first overlap on this port. The change completes only after the old process has exited.
+    /// This is the service's first overlap on this port. The change completes only after the old
+    /// process has exited.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub first_overlap: bool,
     /// All hosts change at once, so the grant does not allow this one to leave service.
@@ -160,21 +172,28 @@ pub struct ChangeGrant {
 }
 
 impl Assignment {
-    /// Whether the release is below the service's schema floor. A drained host can still have such a release.
+    /// Whether the release is below the service's schema floor. A drained host can still have such
+    /// a release.
     #[must_use]
     pub fn is_below_floor(&self, service: &ServiceName, release: &Release) -> bool {
         self.floors.get(service).is_some_and(|floor| release.generation() < *floor)
     }
 
-    /// Whether the release meets the floor. `None` if the service is idle and the host is not enrolled, because the
-    /// floor may have risen without the host's knowledge.
+    /// Whether the release meets the floor. `None` if the service is idle and the host is not
+    /// enrolled, because the floor may have risen without the host's knowledge.
     #[must_use]
-    pub fn meets_floor(&self, service: &ServiceName, release: &Release, is_idle: bool) -> Option<bool> {
+    pub fn meets_floor(
+        &self,
+        service: &ServiceName,
+        release: &Release,
+        is_idle: bool,
+    ) -> Option<bool> {
         (self.enrolled || !is_idle).then(|| !self.is_below_floor(service, release))
     }
 
-    /// Whether the host must enrol again, after agent process `by` enrolled it at revision `since`. True if the host is
-    /// unknown, or a delayed enrolment from an earlier process has won. Assignments older than `since` are ignored.
+    /// Whether the host must enrol again, after agent process `by` enrolled it at revision `since`.
+    /// True if the host is unknown, or a delayed enrolment from an earlier process has won.
+    /// Assignments older than `since` are ignored.
     #[must_use]
     pub fn needs_enrolment(&self, by: &str, since: Revision) -> bool {
         let is_overwritten = !self.enrolled_by.is_empty() && self.enrolled_by != by;
@@ -230,8 +249,15 @@ mod tests {
             fixture.step(Step::Complete { rollout }).unwrap();
         }
         let (keep, completed) = kept_and_completed(&fixture);
-        assert!(keep.is_superset(&[id("b"), id("c")].into()) && !keep.contains(&id("x")), "{keep:?}");
-        assert_eq!(completed, [id("a"), id("b"), id("c")].into(), "failed releases are collected first");
+        assert!(
+            keep.is_superset(&[id("b"), id("c")].into()) && !keep.contains(&id("x")),
+            "{keep:?}"
+        );
+        assert_eq!(
+            completed,
+            [id("a"), id("b"), id("c")].into(),
+            "failed releases are collected first"
+        );
     }
 
     #[test]

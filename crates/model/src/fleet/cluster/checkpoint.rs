@@ -1,4 +1,5 @@
-//! The part of a service's state that each of its hosts saves, so that a new cluster can adopt it if the log is lost.
+//! The part of a service's state that each of its hosts saves, so that a new cluster can adopt it
+//! if the log is lost.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -54,7 +55,8 @@ pub struct Checkpoint {
     pub versions: Vec<Arc<Version>>,
     /// An operator has drained this host.
     pub is_drained: bool,
-    /// The checkpoint was reconstructed from the host's ledger, because an older agent saved no checkpoint.
+    /// The checkpoint was reconstructed from the host's ledger, because an older agent saved no
+    /// checkpoint.
     pub is_partial: bool,
 }
 
@@ -63,7 +65,8 @@ pub struct Checkpoint {
 pub struct Holdings {
     pub checkpoint: Checkpoint,
     pub running: Option<Release>,
-    /// The releases that the host was allowed to start, which proves that their migrations succeeded (P3).
+    /// The releases that the host was allowed to start, which proves that their migrations
+    /// succeeded (P3).
     pub started: BTreeSet<ReleaseId>,
     /// The host's migration grants.
     pub migrations: Vec<(Fence, Release)>,
@@ -75,21 +78,23 @@ pub struct Holdings {
 impl Service {
     pub(in crate::fleet) fn summary(&self, incarnation: Incarnation) -> Summary {
         let open = self.active().into_iter().chain(self.next());
-        let undone = self
-            .migrations
-            .iter()
-            .filter(|(_, migrations)| migrations.undone && migrations.fleet != MigrationState::Succeeded);
+        let undone = self.migrations.iter().filter(|(_, migrations)| {
+            migrations.undone && migrations.fleet != MigrationState::Succeeded
+        });
         let completed: Vec<Release> =
             self.previous_in_use().into_iter().chain(self.last_completed()).cloned().collect();
         let targets: Vec<Release> = open.filter_map(|rollout| rollout.target.clone()).collect();
-        let git_rev = |release: &Release| Some((release.id.clone(), self.git_rev(&release.id)?.to_owned()));
+        let git_rev =
+            |release: &Release| Some((release.id.clone(), self.git_rev(&release.id)?.to_owned()));
         Summary {
             incarnation,
             policy: self.policy.clone(),
             git_revs: completed.iter().chain(&targets).filter_map(git_rev).collect(),
             completed,
             targets,
-            is_stalled: self.active().is_some_and(|active| active.paused.is_some() || active.is_halted()),
+            is_stalled: self
+                .active()
+                .is_some_and(|active| active.paused.is_some() || active.is_halted()),
             floor: self.database.floor.clone(),
             contracted: self.database.contracted,
             partners: self.database.partners.clone(),
@@ -107,8 +112,10 @@ impl Assignment {
     /// The checkpoint of each service. There are none below fleet level 5.
     pub fn checkpoints(&self) -> impl Iterator<Item = (&ServiceName, Checkpoint)> {
         self.summaries.iter().map(|(name, summary)| {
-            let versions = self.secrets.get(name).map(|secrets| secrets.versions.clone()).unwrap_or_default();
-            let is_drained = self.services.get(name).is_some_and(|assigned| assigned.parked_by.is_some());
+            let versions =
+                self.secrets.get(name).map(|secrets| secrets.versions.clone()).unwrap_or_default();
+            let is_drained =
+                self.services.get(name).is_some_and(|assigned| assigned.parked_by.is_some());
             (
                 name,
                 Checkpoint {
@@ -133,7 +140,8 @@ impl Checkpoint {
     /// Whether this checkpoint is newer than `saved`, and differs from it.
     #[must_use]
     pub fn replaces(&self, saved: &Self) -> bool {
-        self.position() > saved.position() && Self { revision: saved.revision, ..self.clone() } != *saved
+        self.position() > saved.position()
+            && Self { revision: saved.revision, ..self.clone() } != *saved
     }
 
     fn partial(fence: Option<Fence>, running: Option<&Release>, policy: Policy) -> Self {
@@ -157,8 +165,9 @@ impl Holdings {
         let running = ledger.serving.as_ref().or(ledger.front_release());
         let change = ledger.change.as_ref().filter(|change| !change.for_system);
         Self {
-            checkpoint: saved
-                .unwrap_or_else(|| Checkpoint::partial(ledger.fence, running, ledger.policy.clone())),
+            checkpoint: saved.unwrap_or_else(|| {
+                Checkpoint::partial(ledger.fence, running, ledger.policy.clone())
+            }),
             running: running.cloned(),
             started: ledger.release_history().cloned().collect(),
             migrations: ledger.migrated_before.iter().cloned().chain(ledger.migrated()).collect(),
@@ -170,8 +179,13 @@ impl Holdings {
     /// The holdings of `@system`.
     #[must_use]
     pub fn of_system(ledger: &system::ledger::Ledger, saved: Option<Checkpoint>) -> Self {
-        let partial = || Checkpoint::partial(ledger.fence(), ledger.current.as_ref(), Policy::default());
-        Self { checkpoint: saved.unwrap_or_else(partial), running: ledger.current.clone(), ..Self::default() }
+        let partial =
+            || Checkpoint::partial(ledger.fence(), ledger.current.as_ref(), Policy::default());
+        Self {
+            checkpoint: saved.unwrap_or_else(partial),
+            running: ledger.current.clone(),
+            ..Self::default()
+        }
     }
 
     /// Whether the service has had neither a grant nor secrets on this host.

@@ -1,32 +1,36 @@
 //! Fleet levels, which version the behaviour of `apply`.
 //!
-//! Guarantees: all replicas apply an entry under the same rules. New rules take effect at the entry that raises the
-//! level, which is refused until every present host supports it. Older agents cannot enrol afterwards, and a replica
-//! stops if it reaches a level that it does not support.
+//! Guarantees: all replicas apply an entry under the same rules. New rules take effect at the entry
+//! that raises the level, which is refused until every present host supports it. Older agents
+//! cannot enrol afterwards, and a replica stops if it reaches a level that it does not support.
 
 use crate::{
     HostId,
     definition::NewKey,
     fleet::{
-        ChannelReading, EventKind, Fleet, HANDOFF_LEVEL, Lock, Mutation, Refusal, Rejection, Reply, Report,
-        Request, ResolvedContent, access::signatures::SIGNATURES_LEVEL, context::EventWriter,
-        slots::overlap::OVERLAP_LEVEL, supported_level,
+        ChannelReading, EventKind, Fleet, HANDOFF_LEVEL, Lock, Mutation, Refusal, Rejection, Reply,
+        Report, Request, ResolvedContent, access::signatures::SIGNATURES_LEVEL,
+        context::EventWriter, slots::overlap::OVERLAP_LEVEL, supported_level,
     },
 };
 
-/// The highest fleet level that this release supports. Increment it in each release that changes `apply`.
+/// The highest fleet level that this release supports. Increment it in each release that changes
+/// `apply`.
 pub const SUPPORTED_LEVEL: u32 = 5;
-/// The level of release 0.3.0. Its rules: requests with a [basis](crate::fleet::Basis), `stop` and `start`, drains
-/// of several services at once, first overlaps, bans, gates, and the changes that name this constant.
+/// The level of release 0.3.0. Its rules: requests with a [basis](crate::fleet::Basis), `stop` and
+/// `start`, drains of several services at once, first overlaps, bans, gates, and the changes that
+/// name this constant.
 pub const LEVEL_3: u32 = 3;
 
-/// The level of release 0.4.0. Its rules: the request `Revert`, intents and retreats, gates that apply until a host
-/// begins, refusal codes, the database's history, queued joint pushes, secrets, and the changes that name this constant.
+/// The level of release 0.4.0. Its rules: the request `Revert`, intents and retreats, gates that
+/// apply until a host begins, refusal codes, the database's history, queued joint pushes, secrets,
+/// and the changes that name this constant.
 pub const LEVEL_4: u32 = 4;
 
-/// The level of release 0.5.0. Its rules: a push whose migration waits for other releases yields to a newer push, a
-/// push waits for a change of secrets, a rollback can apply staged secrets or be urgent, `after_canary`,
-/// `beside_fallback`, first policies, adoption, application names, jobs, and the changes that name this constant.
+/// The level of release 0.5.0. Its rules: a push whose migration waits for other releases yields to
+/// a newer push, a push waits for a change of secrets, a rollback can apply staged secrets or be
+/// urgent, `after_canary`, `beside_fallback`, first policies, adoption, application names, jobs,
+/// and the changes that name this constant.
 pub const LEVEL_5: u32 = 5;
 
 /// The fleet level is higher than this build supports.
@@ -46,11 +50,10 @@ impl Request {
     fn level_3_feature(&self) -> Option<&'static str> {
         Some(match self {
             Self::Push { release, .. }
-            | Self::Follow(ChannelReading { content: ResolvedContent::Release { release, .. }, .. })
-                if release.schema.is_some() =>
-            {
-                "releases with a deployinator.toml"
-            }
+            | Self::Follow(ChannelReading {
+                content: ResolvedContent::Release { release, .. },
+                ..
+            }) if release.schema.is_some() => "releases with a deployinator.toml",
             Self::Push { options, .. } if !crate::is_default(options) => {
                 "pushes with downtime or to several services"
             }
@@ -80,22 +83,32 @@ impl Mutation {
             Self::Request {
                 request:
                     Request::Push { release, .. }
-                    | Request::Follow(ChannelReading { content: ResolvedContent::Release { release, .. }, .. }),
+                    | Request::Follow(ChannelReading {
+                        content: ResolvedContent::Release { release, .. },
+                        ..
+                    }),
                 ..
             } => release.definition.as_ref()?.newest_key(),
             _ => None,
         }
     }
 
-    /// The feature in this mutation that older agents cannot read, and the fleet level that it requires.
+    /// The feature in this mutation that older agents cannot read, and the fleet level that it
+    /// requires.
     #[must_use]
     pub fn required_level(&self) -> Option<(&'static str, u32)> {
         match self {
-            _ if let Some(key) = self.new_key() => Some(("new keys of deployinator.toml", key.level)),
-            Self::Request { request: Request::Push { options, .. }, .. } if options.rename_from.is_some() => {
+            _ if let Some(key) = self.new_key() => {
+                Some(("new keys of deployinator.toml", key.level))
+            }
+            Self::Request { request: Request::Push { options, .. }, .. }
+                if options.rename_from.is_some() =>
+            {
                 Some(("renames of an application", LEVEL_5))
             }
-            Self::Request { request: Request::Revert(revert), .. } if revert.with_staged_secrets => {
+            Self::Request { request: Request::Revert(revert), .. }
+                if revert.with_staged_secrets =>
+            {
                 Some(("rollbacks with staged secrets", LEVEL_5))
             }
             Self::Request { request: Request::Revert(revert), .. } if revert.urgent => {
@@ -104,7 +117,9 @@ impl Mutation {
             Self::Request {
                 request: Request::SetPolicy { policy } | Request::Push { policy: Some(policy), .. },
                 ..
-            } if !crate::is_default(&policy.after_canary) => Some(("policies with after_canary", LEVEL_5)),
+            } if !crate::is_default(&policy.after_canary) => {
+                Some(("policies with after_canary", LEVEL_5))
+            }
             Self::Request { request: Request::SetFirstPolicy { .. }, .. } => {
                 Some(("first policies", LEVEL_5))
             }
@@ -115,32 +130,47 @@ impl Mutation {
             }
             | Self::Report { report: Report::Job(_), .. } => Some(("jobs", LEVEL_5)),
             Self::Request { request: Request::Remove(_), .. }
-            | Self::Report { report: Report::Removal { .. }, .. } => Some(("removals of services", LEVEL_5)),
+            | Self::Report { report: Report::Removal { .. }, .. } => {
+                Some(("removals of services", LEVEL_5))
+            }
             Self::Request { request: Request::Revert(_), .. } => Some(("calls of Revert", LEVEL_4)),
-            Self::Request { request: Request::ChangeSecrets(_) | Request::GrantSecrets(_), .. }
+            Self::Request {
+                request: Request::ChangeSecrets(_) | Request::GrantSecrets(_), ..
+            }
             | Self::Report { report: Report::Secrets(_), .. } => Some(("secrets", LEVEL_4)),
-            Self::Request { request: Request::RecordRestore { .. }, .. } => Some(("listed backups", LEVEL_4)),
+            Self::Request { request: Request::RecordRestore { .. }, .. } => {
+                Some(("listed backups", LEVEL_4))
+            }
             Self::Request { request: Request::RetryMigration { .. }, .. } => {
                 Some(("retries of a deployment's migration", LEVEL_4))
             }
             Self::Request {
                 request:
                     Request::Push { release, .. }
-                    | Request::Follow(ChannelReading { content: ResolvedContent::Release { release, .. }, .. }),
+                    | Request::Follow(ChannelReading {
+                        content: ResolvedContent::Release { release, .. },
+                        ..
+                    }),
                 ..
-            } if release.definition.is_some() => Some(("releases that define their services", LEVEL_4)),
+            } if release.definition.is_some() => {
+                Some(("releases that define their services", LEVEL_4))
+            }
             Self::Request { service, .. } | Self::Report { service, .. } if service.is_system() => {
                 Some(("system releases", LEVEL_3))
             }
             Self::Request { request: Request::Reboot(_) | Request::AllowLevel, .. }
             | Self::Report { report: Report::System(_), .. } => Some(("system releases", LEVEL_3)),
-            Self::Enrol(enrolment) if enrolment.declares.keys().any(crate::ServiceName::is_system) => {
+            Self::Enrol(enrolment)
+                if enrolment.declares.keys().any(crate::ServiceName::is_system) =>
+            {
                 Some(("system releases", LEVEL_3))
             }
             Self::Request { request, .. } if let Some(feature) = request.level_3_feature() => {
                 Some((feature, LEVEL_3))
             }
-            Self::Request { request: Request::Sign { .. }, .. } => Some(("signatures", SIGNATURES_LEVEL)),
+            Self::Request { request: Request::Sign { .. }, .. } => {
+                Some(("signatures", SIGNATURES_LEVEL))
+            }
             Self::Request {
                 request: Request::SetPolicy { policy } | Request::Push { policy: Some(policy), .. },
                 ..
@@ -154,20 +184,26 @@ impl Mutation {
             Self::DrainHost { .. } | Self::ParkHost { .. } => {
                 Some(("drains of several services at once", LEVEL_3))
             }
-            Self::Report { report: Report::Overlap(_), .. } => Some(("overlapping releases", OVERLAP_LEVEL)),
-            Self::Report { report: Report::HandedOff { .. }, .. } => Some(("handoffs", HANDOFF_LEVEL)),
+            Self::Report { report: Report::Overlap(_), .. } => {
+                Some(("overlapping releases", OVERLAP_LEVEL))
+            }
+            Self::Report { report: Report::HandedOff { .. }, .. } => {
+                Some(("handoffs", HANDOFF_LEVEL))
+            }
             _ => None,
         }
     }
 }
 
 impl Fleet {
-    /// Checks that all agents can read this mutation. Call this before appending it: an unreadable entry stops a voter.
+    /// Checks that all agents can read this mutation. Call this before appending it: an unreadable
+    /// entry stops a voter.
     ///
     /// # Errors
     /// The fleet's level is too low; names the hosts to upgrade.
     pub fn check_readable(&self, mutation: &Mutation) -> Result<(), Refusal> {
-        let Some((feature, level)) = mutation.required_level().filter(|(_, level)| self.level < *level)
+        let Some((feature, level)) =
+            mutation.required_level().filter(|(_, level)| self.level < *level)
         else {
             return Ok(());
         };
@@ -195,10 +231,19 @@ impl Fleet {
         Ok(())
     }
 
-    /// Rejects an agent below the current level. It could otherwise become a replica, or block the next level indefinitely.
-    pub(in crate::fleet) fn check_level(&self, host: &HostId, supported: u32) -> Result<(), Refusal> {
+    /// Rejects an agent below the current level. It could otherwise become a replica, or block the
+    /// next level indefinitely.
+    pub(in crate::fleet) fn check_level(
+        &self,
+        host: &HostId,
+        supported: u32,
+    ) -> Result<(), Refusal> {
         if supported < self.level {
-            return Err(Refusal::AgentTooOld { host: host.clone(), supported, current: self.level });
+            return Err(Refusal::AgentTooOld {
+                host: host.clone(),
+                supported,
+                current: self.level,
+            });
         }
         Ok(())
     }
@@ -213,7 +258,9 @@ impl Fleet {
         }
         let present = self.hosts.iter().filter(|(_, host)| host.departed.is_none());
         if let Some((host, behind)) = present.clone().find(|(_, host)| host.level < level) {
-            return Err(Rejection::HostBelowLevel { host: host.clone(), level: behind.level }.into());
+            return Err(
+                Rejection::HostBelowLevel { host: host.clone(), level: behind.level }.into()
+            );
         }
         if self.level_limit() < level {
             return Err(Rejection::SystemBelowLevel.into());
@@ -221,7 +268,8 @@ impl Fleet {
         let reaches_level_4 = self.level < LEVEL_4 && level >= LEVEL_4;
         self.level = level;
         if reaches_level_4 {
-            for service in self.services.values_mut().filter(|service| !service.rollouts.is_empty()) {
+            for service in self.services.values_mut().filter(|service| !service.rollouts.is_empty())
+            {
                 service.derive_lineage();
                 service.mark_ahead(|service, release| {
                     service.migrations.get(&release.id).is_some_and(|migrations| migrations.undone)

@@ -1,7 +1,8 @@
 //! A mock of the next fleet level, for testing upgrades on real agents.
 //!
-//! Disabled unless [`support_next_level`] is called, which only debug builds do at a test's request. At the mock level,
-//! an enrolment emits one extra event for each service that the host declares.
+//! Disabled unless [`support_next_level`] is called, which only debug builds do at a test's
+//! request. At the mock level, an enrolment emits one extra event for each service that the host
+//! declares.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -13,12 +14,14 @@ use crate::{
 /// Whether this process acts as the next release.
 static SUPPORTS_NEXT_LEVEL: AtomicBool = AtomicBool::new(false);
 
-/// Makes this process support one extra fleet level. Call this before reading or applying any state.
+/// Makes this process support one extra fleet level. Call this before reading or applying any
+/// state.
 pub fn support_next_level() {
     SUPPORTS_NEXT_LEVEL.store(true, Ordering::Relaxed);
 }
 
-/// The highest fleet level that this process supports: [`SUPPORTED_LEVEL`], except in upgrade tests.
+/// The highest fleet level that this process supports: [`SUPPORTED_LEVEL`], except in upgrade
+/// tests.
 #[must_use]
 pub fn supported_level() -> u32 {
     SUPPORTED_LEVEL + u32::from(SUPPORTS_NEXT_LEVEL.load(Ordering::Relaxed))

@@ -1,8 +1,9 @@
 //! Rebuilds a cluster from one replica's state after the loss of its quorum.
 //!
-//! The replica may have missed committed entries, so recovery assumes the worst. Hosts count as unavailable until they
-//! report (P1), granted changes count as started (P5), and migrations that may have started become unknown (P2).
-//! New fences are higher than any that the old cluster can have issued.
+//! The replica may have missed committed entries, so recovery assumes the worst. Hosts count as
+//! unavailable until they report (P1), granted changes count as started (P5), and migrations that
+//! may have started become unknown (P2). New fences are higher than any that the old cluster can
+//! have issued.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,8 +15,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     ClusterId, Fence, HostId, Incarnation, Release, ReleaseId, Revision, ServiceName,
     fleet::{
-        Availability, EventKind, Evidence, Fleet, MigrationState, Migrations, Operator, PartState, PhaseKind,
-        RolloutPhase, Task,
+        Availability, EventKind, Evidence, Fleet, MigrationState, Migrations, Operator, PartState,
+        PhaseKind, RolloutPhase, Task,
         context::{EventWriter, ServiceContext},
     },
     policy::MigratePer,
@@ -27,7 +28,8 @@ const REVISION_ALIGNMENT: u64 = 1_000_000;
 /// The minimum number of revisions to skip, because the lost majority may have used them.
 const MIN_REVISION_GAP: u64 = 100_000;
 const PREDECESSORS_KEPT: usize = 16;
-/// Means that the host has sent no report since the recovery. The text is stored in the replicated state.
+/// Means that the host has sent no report since the recovery. The text is stored in the replicated
+/// state.
 const AWAITING_REPORT_REASON: &str = "the cluster was rebuilt, and the host has not told since";
 
 /// A cluster that this one was rebuilt from.
@@ -50,7 +52,8 @@ pub struct RebuildParams {
     pub newest: Incarnation,
     /// A random number that makes this recovery's fences unique.
     pub nonce: u32,
-    /// Hosts whose disks the operator has declared lost. They are removed, so their names can be reused.
+    /// Hosts whose disks the operator has declared lost. They are removed, so their names can be
+    /// reused.
     pub lost_hosts: BTreeSet<HostId>,
     /// The time of the recovery, for display.
     pub at: WallTime,
@@ -89,8 +92,8 @@ impl Fleet {
     }
 }
 
-/// The first revision of a cluster recovered at `last`. Revisions identify rollouts and order events, so any that the
-/// old cluster may have used are skipped.
+/// The first revision of a cluster recovered at `last`. Revisions identify rollouts and order
+/// events, so any that the old cluster may have used are skipped.
 fn first_revision_after(last: Revision) -> Revision {
     let min = last.0.saturating_add(MIN_REVISION_GAP);
     Revision(min.div_ceil(REVISION_ALIGNMENT).saturating_mul(REVISION_ALIGNMENT))
@@ -99,8 +102,9 @@ fn first_revision_after(last: Revision) -> Revision {
 impl ServiceContext<'_> {
     fn rebuild(&mut self, from: &Predecessor) {
         self.touch();
-        // Cancel unfinished removals: the lost part of the log may have added the service again, with new data.
-        // Keep finished removals, which delete nothing more and record which data is left.
+        // Cancel unfinished removals: the lost part of the log may have added the service again,
+        // with new data. Keep finished removals, which delete nothing more and record which
+        // data is left.
         self.service.removals.retain(|_, removal| removal.is_done());
         self.mark_hosts_unknown();
         let granted = self
@@ -114,14 +118,16 @@ impl ServiceContext<'_> {
             self.mark_release_migrations_unknown(&release, from);
         }
         let next = self.service.next().and_then(|next| next.target.as_ref());
-        let in_use: Vec<Release> = self.service.wanted_releases().into_iter().chain(next).cloned().collect();
+        let in_use: Vec<Release> =
+            self.service.wanted_releases().into_iter().chain(next).cloned().collect();
         for release in in_use {
             self.presume_applied(&release);
         }
         self.pause_after_recovery(from);
     }
 
-    /// Marks all hosts as unknown. Their grants may have started, so they can no longer be revoked automatically.
+    /// Marks all hosts as unknown. Their grants may have started, so they can no longer be revoked
+    /// automatically.
     fn mark_hosts_unknown(&mut self) {
         let hosts: Vec<HostId> = self.members().map(|(host, _)| host.clone()).collect();
         for host in &hosts {
@@ -142,7 +148,8 @@ impl ServiceContext<'_> {
         }
     }
 
-    /// P2: marks the lock's task as started. In the lost log, the lock may have been used or given to another host.
+    /// P2: marks the lock's task as started. In the lost log, the lock may have been used or given
+    /// to another host.
     fn assume_lock_used(&mut self) {
         let Some(lock) = self.service.migration_lock.clone() else { return };
         let state = MigrationState::Running { host: lock.host.clone(), started: true };
@@ -155,7 +162,8 @@ impl ServiceContext<'_> {
         }
     }
 
-    /// All known releases with a migration. Includes those of ended rollouts, which may have been pushed again.
+    /// All known releases with a migration. Includes those of ended rollouts, which may have been
+    /// pushed again.
     fn migrating_releases(&self) -> Vec<Release> {
         let targets = self.service.rollouts.values().filter_map(|rollout| rollout.target.as_ref());
         let releases = targets.chain(&self.service.completed).filter(|release| release.migrates);
@@ -164,17 +172,21 @@ impl ServiceContext<'_> {
         releases.into_values().cloned().collect()
     }
 
-    /// P2: marks the release's unstarted migrations as unknown, because they may have started in the lost log.
+    /// P2: marks the release's unstarted migrations as unknown, because they may have started in
+    /// the lost log.
     fn mark_release_migrations_unknown(&mut self, release: &Release, from: &Predecessor) {
-        let reason =
-            format!("the cluster was rebuilt from what {} knew; it may have been started since", from.host);
+        let reason = format!(
+            "the cluster was rebuilt from what {} knew; it may have been started since",
+            from.host
+        );
         let hosts: Vec<HostId> = self.members().map(|(host, _)| host.clone()).collect();
         for host in &hosts {
             self.mark_migration_unknown(release, host, &reason);
         }
     }
 
-    /// P2: marks a migration as unknown if a host reports a grant from another incarnation that is not recorded here.
+    /// P2: marks a migration as unknown if a host reports a grant from another incarnation that is
+    /// not recorded here.
     pub(in crate::fleet) fn reconcile_migration_grant(
         &mut self,
         host: &HostId,
@@ -188,7 +200,8 @@ impl ServiceContext<'_> {
         if is_recorded || fence.incarnation == self.writer.fence().incarnation {
             return;
         }
-        let reason = format!("{host} was granted it under fence {fence}, before this cluster was rebuilt");
+        let reason =
+            format!("{host} was granted it under fence {fence}, before this cluster was rebuilt");
         if self.service.migration(release, host) == MigrationState::Never {
             self.presume_applied(release);
         }
@@ -210,7 +223,8 @@ impl ServiceContext<'_> {
         self.set_migration_state(release, host, state);
     }
 
-    /// Pauses the active rollout, so that an operator can inspect the fleet before resuming or aborting.
+    /// Pauses the active rollout, so that an operator can inspect the fleet before resuming or
+    /// aborting.
     fn pause_after_recovery(&mut self, from: &Predecessor) {
         let Some(active) = self.service.active() else { return };
         if active.paused.is_some() || matches!(active.phase, RolloutPhase::Halted { .. }) {

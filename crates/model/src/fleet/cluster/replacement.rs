@@ -1,7 +1,8 @@
-//! Lets a restored cluster replace one that formed on empty disks in the meantime and has no rollouts.
+//! Lets a restored cluster replace one that formed on empty disks in the meantime and has no
+//! rollouts.
 //!
-//! Guarantees: no acknowledged push is lost (P11). Log order decides: replacement is refused after a push, and
-//! requests are refused once the cluster is marked for replacement.
+//! Guarantees: no acknowledged push is lost (P11). Log order decides: replacement is refused after
+//! a push, and requests are refused once the cluster is marked for replacement.
 
 use std::sync::Arc;
 
@@ -23,7 +24,9 @@ impl Fleet {
         if by.reason.trim().is_empty() {
             return Err(Refusal::ReasonMissing);
         }
-        if let Some((service, _)) = self.services.iter().find(|(_, existing)| !existing.rollouts.is_empty()) {
+        if let Some((service, _)) =
+            self.services.iter().find(|(_, existing)| !existing.rollouts.is_empty())
+        {
             return Err(Rejection::ClusterInUse { service: service.clone(), to: to.clone() }.into());
         }
         self.replaced_by = Some(to.clone());
@@ -31,7 +34,8 @@ impl Fleet {
     }
 
     /// Adds the state that the `replaced` cluster has adopted to a restored backup.
-    /// Otherwise the hosts would return to the backup's releases, and delete the secrets that it lacks.
+    /// Otherwise the hosts would return to the backup's releases, and delete the secrets that it
+    /// lacks.
     pub fn keep_adopted(&mut self, replaced: &Self, backup_position: Fence) {
         if !replaced.has_adopted {
             return;
@@ -45,7 +49,8 @@ impl Fleet {
         for (name, adopted) in &replaced.services {
             let restored = self.services.entry(name.clone()).or_default();
             restored.mixed |= adopted.mixed;
-            // Copy removals here: a removed service has no adoption record, so it never reaches `catch_up_to` below.
+            // Copy removals here: a removed service has no adoption record, so it never reaches
+            // `catch_up_to` below.
             restored.keep_removals(adopted);
             let Some(adoption) = &adopted.adoption else { continue };
             let Ok(mut context) = self.context(name, &mut writer) else { continue };
@@ -65,12 +70,15 @@ impl Fleet {
 
     /// Fails if this cluster is marked for replacement, because anything it accepts would be lost.
     pub(in crate::fleet) fn check_not_replaced(&self) -> Result<(), Refusal> {
-        self.replaced_by.as_ref().map_or(Ok(()), |to| Err(Refusal::BeingReplaced { to: to.clone() }))
+        self.replaced_by
+            .as_ref()
+            .map_or(Ok(()), |to| Err(Refusal::BeingReplaced { to: to.clone() }))
     }
 }
 
 impl Service {
-    /// Adds the replaced cluster's job records. It began without any history, so the backup's history is kept.
+    /// Adds the replaced cluster's job records. It began without any history, so the backup's
+    /// history is kept.
     fn merge_jobs(&mut self, replaced: &Self) {
         for (name, newer) in &replaced.jobs {
             let job = Arc::make_mut(self.jobs.entry(name.clone()).or_default());
@@ -84,11 +92,13 @@ impl Service {
 
     /// Copies the records of the data that removals in the replaced cluster have left on the hosts.
     fn keep_removals(&mut self, replaced: &Self) {
-        self.removals.extend(replaced.removals.clone().into_iter().filter(|(_, removal)| removal.is_done()));
+        self.removals
+            .extend(replaced.removals.clone().into_iter().filter(|(_, removal)| removal.is_done()));
         if replaced.data_owner.is_some() {
             self.data_owner.clone_from(&replaced.data_owner);
         }
-        // The service stays removed only if the backup has no deployment of it. Otherwise the backup restores it.
+        // The service stays removed only if the backup has no deployment of it. Otherwise the
+        // backup restores it.
         if replaced.is_removed && self.completed.is_empty() && self.rollouts.is_empty() {
             self.is_removed = true;
             self.stopped.clone_from(&replaced.stopped);
@@ -119,11 +129,12 @@ impl ServiceContext<'_> {
             service.channels.values_mut().for_each(|channel| channel.at = self.writer.revision);
         }
         for (release, migrations) in &adopted.migrations {
-            let is_unknown =
-                migrations.states().all(|(_, state)| matches!(state, MigrationState::Unknown { .. }));
+            let is_unknown = migrations
+                .states()
+                .all(|(_, state)| matches!(state, MigrationState::Unknown { .. }));
             let restored = service.migrations.get(release);
-            let is_same =
-                restored.is_some_and(|it| it.fleet == migrations.fleet && it.hosts == migrations.hosts);
+            let is_same = restored
+                .is_some_and(|it| it.fleet == migrations.fleet && it.hosts == migrations.hosts);
             if restored.is_none() || migrations.undone || !(is_unknown || is_same) {
                 service.migrations.insert(release.clone(), migrations.clone());
             }

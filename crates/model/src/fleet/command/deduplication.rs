@@ -9,7 +9,8 @@ use crate::{
     fleet::{Command, Refusal, Reply},
 };
 
-/// The number of cached replies per proposer. Must exceed the number of proposals that a proposer has in flight.
+/// The number of cached replies per proposer. Must exceed the number of proposals that a proposer
+/// has in flight.
 const REPLIES_KEPT: usize = 128;
 /// The number of tracked proposers. Allows for several restarts of each agent in a large fleet.
 const PROPOSERS_KEPT: usize = 512;
@@ -42,7 +43,12 @@ impl Proposals {
         cache.replies.get(&command.sequence).cloned()
     }
 
-    pub(in crate::fleet) fn cache_reply(&mut self, command: &Command, revision: Revision, reply: &Reply) {
+    pub(in crate::fleet) fn cache_reply(
+        &mut self,
+        command: &Command,
+        revision: Revision,
+        reply: &Reply,
+    ) {
         let cache = self.proposers.entry(command.proposer.as_str().into()).or_default();
         let cache = Arc::make_mut(cache);
         cache.last = revision;

@@ -1,4 +1,5 @@
-//! The commands that the fleet machine accepts, and its replies. Each command carries its own preconditions.
+//! The commands that the fleet machine accepts, and its replies. Each command carries its own
+//! preconditions.
 
 pub(super) mod deduplication;
 pub(super) mod operator;
@@ -15,7 +16,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     ClusterId, HostId, JobName, Revision, ServiceName,
-    fleet::{Ban, Caller, Enrolment, JobStep, KeyChange, Operator, OutboxChange, Report, Request, Step},
+    fleet::{
+        Ban, Caller, Enrolment, JobStep, KeyChange, Operator, OutboxChange, Report, Request, Step,
+    },
     time::WallTime,
 };
 
@@ -60,7 +63,8 @@ pub enum Mutation {
     /// Steps that the planner chose for one service.
     Plan {
         service: ServiceName,
-        /// The service's revision when the plan was made. The plan is refused if the service has changed since.
+        /// The service's revision when the plan was made. The plan is refused if the service has
+        /// changed since.
         planned_at: Revision,
         /// Applied in order. A refused step does not stop later ones.
         steps: Vec<Step>,
@@ -92,7 +96,8 @@ pub enum Mutation {
     RaiseLevel {
         level: u32,
     },
-    /// Marks this cluster for replacement by a lost one that is being restored from a backup. Later requests are refused.
+    /// Marks this cluster for replacement by a lost one that is being restored from a backup. Later
+    /// requests are refused.
     #[serde(rename = "give_way")]
     MarkReplaced {
         /// The lost cluster.

@@ -41,15 +41,20 @@ impl Operator {
         }
     }
 
-    /// The verified caller, followed by the self-reported name if that differs. `apply` stores this text, so its
-    /// wording must not change.
+    /// The verified caller, followed by the self-reported name if that differs. `apply` stores this
+    /// text, so its wording must not change.
     #[must_use]
     pub fn attribution(&self) -> String {
         let claimed = &self.name;
-        let Some(Caller { auth_method, name, .. }) = self.caller.as_deref() else { return claimed.clone() };
+        let Some(Caller { auth_method, name, .. }) = self.caller.as_deref() else {
+            return claimed.clone();
+        };
         let verified = match auth_method.as_str() {
-            // An agent is trusted to act for its cloud provider or a channel. Any other name is unverified.
-            "agent" if Initiator::from_operator(self).is_some() || claimed.starts_with("channel ") => {
+            // An agent is trusted to act for its cloud provider or a channel. Any other name is
+            // unverified.
+            "agent"
+                if Initiator::from_operator(self).is_some() || claimed.starts_with("channel ") =>
+            {
                 return claimed.clone();
             }
             "agent" => format!("the agent of {name}"),

@@ -1,4 +1,5 @@
-//! Optimistic concurrency: rejects a request if the service's rollouts have changed since the caller read them.
+//! Optimistic concurrency: rejects a request if the service's rollouts have changed since the
+//! caller read them.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,15 +18,20 @@ pub struct Basis {
 }
 
 impl ServiceContext<'_> {
-    /// Fails if a rollout has started or ended since `basis`. Not enforced below level 3, as older voters ignore it.
+    /// Fails if a rollout has started or ended since `basis`. Not enforced below level 3, as older
+    /// voters ignore it.
     pub(in crate::fleet) fn check_basis(&self, basis: Basis) -> Result<(), Refusal> {
-        let newer = self.service.rollouts.keys().next_back().filter(|newest| basis.revision.0 < newest.0);
+        let newer =
+            self.service.rollouts.keys().next_back().filter(|newest| basis.revision.0 < newest.0);
         let actual = match (newer, basis.active) {
             _ if self.level < LEVEL_3 => return Ok(()),
             (Some(newer), _) => format!("changed: {newer} has begun"),
             (None, active) if active == self.service.active => return Ok(()),
             (None, _) => "changed: the rollout under way has ended".to_owned(),
         };
-        Err(Refusal::Outdated { assumed: format!("{} as at revision {}", self.name, basis.revision), actual })
+        Err(Refusal::Outdated {
+            assumed: format!("{} as at revision {}", self.name, basis.revision),
+            actual,
+        })
     }
 }

@@ -1,11 +1,13 @@
 //! The specific rules that a command can break. Each variant's name is a stable code of the API.
 //!
-//! The messages may be reworded. Where `apply` stores a rejection as text, it uses `fleet/stored_text.rs`.
+//! The messages may be reworded. Where `apply` stores a rejection as text, it uses
+//! `fleet/stored_text.rs`.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ApplicationName, ClusterId, HostId, ReleaseId, RolloutId, ServiceName, fleet::Obstacle, key::KeyId,
+    ApplicationName, ClusterId, HostId, ReleaseId, RolloutId, ServiceName, fleet::Obstacle,
+    key::KeyId,
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -82,7 +84,9 @@ pub enum Rejection {
         "an approval needs an authenticated caller; set up TLS, or set self_approval = true for the gate"
     )]
     AnonymousApproval,
-    #[error("{person} is the pusher of this release ({rollout}), so another deployer must approve it")]
+    #[error(
+        "{person} is the pusher of this release ({rollout}), so another deployer must approve it"
+    )]
     SelfApproval { person: String, rollout: RolloutId },
     #[error("{by} has frozen the fleet: {reason}")]
     Frozen { by: String, reason: String },
@@ -105,7 +109,9 @@ pub enum Rejection {
     /// No migration of the release is waiting for an operator's verdict.
     #[error("no migration of {release} waits for a word")]
     NothingToResolve { release: ReleaseId },
-    #[error("new hosts would start the old release on the migrated database; push a fix, or roll back")]
+    #[error(
+        "new hosts would start the old release on the migrated database; push a fix, or roll back"
+    )]
     LeaveAfterMigration,
     #[error(
         "the restored database lacks the migration of {release}; use `deployinator abort --leave --service {service}`, then push a release"
@@ -222,13 +228,17 @@ pub enum Rejection {
     NoRollbackForSecrets,
     #[error("this would skip {release}, which is quarantined for {service}")]
     SkipsQuarantined { service: ServiceName, release: ReleaseId },
-    #[error("a system must soak before it becomes the boot default, so its rollback cannot be urgent")]
+    #[error(
+        "a system must soak before it becomes the boot default, so its rollback cannot be urgent"
+    )]
     UrgentSystem,
     #[error("this would be a push, and only a rollback can be urgent")]
     UrgentPush,
     #[error("{service} is still in the configuration of {host}")]
     StillDeclared { service: ServiceName, host: HostId },
-    #[error("the services that share a database with {service} need its bin/contract, which has not run")]
+    #[error(
+        "the services that share a database with {service} need its bin/contract, which has not run"
+    )]
     RemovalBeforeContract { service: ServiceName },
     #[error("{service} was removed")]
     ServiceRemoved { service: ServiceName },

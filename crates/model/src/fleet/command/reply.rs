@@ -37,7 +37,8 @@ pub enum Refusal {
         floor: u32,
         /// The name of a backup that fits the release.
         backup: Option<String>,
-        /// The restore to perform. Set only if the database's history lists that backup, which needs fleet level 4.
+        /// The restore to perform. Set only if the database's history lists that backup, which
+        /// needs fleet level 4.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         restore: Option<Box<Restore>>,
     },
@@ -101,10 +102,14 @@ pub enum Refusal {
     #[error("host {host} is enrolled with another state directory ({enrolled}, not {offered})")]
     AnotherHost { host: HostId, enrolled: String, offered: String },
     /// A delayed request from a machine that the inventory has reported as terminated.
-    #[error("the inventory reports host {host} as terminated, so its state directory cannot be reused")]
+    #[error(
+        "the inventory reports host {host} as terminated, so its state directory cannot be reused"
+    )]
     Terminated { host: HostId },
     /// The host's agent does not support the current fleet level.
-    #[error("the agent of {host} supports fleet level {supported}, but the cluster is at {current}")]
+    #[error(
+        "the agent of {host} supports fleet level {supported}, but the cluster is at {current}"
+    )]
     AgentTooOld {
         host: HostId,
         /// The highest level that the agent supports.
@@ -117,7 +122,9 @@ pub enum Refusal {
     #[error("a reason is required for this override")]
     ReasonMissing,
     /// This cluster is marked for replacement by a restored cluster.
-    #[error("this cluster has no rollouts, and is superseded by {to}, which is being rebuilt from a backup")]
+    #[error(
+        "this cluster has no rollouts, and is superseded by {to}, which is being rebuilt from a backup"
+    )]
     #[serde(rename = "gives_way")]
     BeingReplaced {
         /// The lost cluster.
@@ -132,7 +139,8 @@ pub enum Refusal {
     },
     #[error(transparent)]
     Rejected(#[from] Rejection),
-    /// A [`Rejection`] as text: stored below fleet level 4, or raised before a command reaches the log.
+    /// A [`Rejection`] as text: stored below fleet level 4, or raised before a command reaches the
+    /// log.
     #[error("{0}")]
     NotNow(String),
 }
@@ -142,9 +150,9 @@ impl Reply {
     pub(in crate::fleet) fn without_codes(self) -> Self {
         match self {
             Self::Refused(refusal) => Self::Refused(refusal.without_code()),
-            Self::Planned(steps) => {
-                Self::Planned(steps.into_iter().map(|step| step.map_err(Refusal::without_code)).collect())
-            }
+            Self::Planned(steps) => Self::Planned(
+                steps.into_iter().map(|step| step.map_err(Refusal::without_code)).collect(),
+            ),
             other => other,
         }
     }

@@ -28,14 +28,16 @@ pub enum Report {
         /// The host's current release, if any.
         release: Option<Release>,
     },
-    /// The change enters another phase. The first transition, from `Granted`, requests permission to start.
+    /// The change enters another phase. The first transition, from `Granted`, requests permission
+    /// to start.
     #[serde(rename = "moved")]
     PhaseChanged { fence: Fence, from: PhaseKind, to: PhaseKind, reason: Option<String> },
     /// The new release failed, and the host is reverting.
     Failed { fence: Fence, failure: Failure },
     /// The change is done: in service and soaked. Frees the slot.
     Changed { fence: Fence },
-    /// The leader's replacement for `Changed` when other hosts are waiting. Passes the slot to the first eligible one.
+    /// The leader's replacement for `Changed` when other hosts are waiting. Passes the slot to the
+    /// first eligible one.
     HandedOff {
         fence: Fence,
         rollout: RolloutId,
@@ -49,7 +51,8 @@ pub enum Report {
     Reverted { fence: Fence },
     /// The revert failed. The host is out of service, and keeps the slot.
     Stuck { fence: Fence, failure: Failure },
-    /// The host cancelled the change before stopping anything, and is back in service. Frees the slot.
+    /// The host cancelled the change before stopping anything, and is back in service. Frees the
+    /// slot.
     Abandoned {
         fence: Fence,
         /// A description of the infrastructure failure.
@@ -65,7 +68,8 @@ pub enum Report {
         reason: String,
         /// The tail of the process's output, if it exited.
         tail: Arc<str>,
-        /// The release that this report is about. A delayed report must not count against a newer release.
+        /// The release that this report is about. A delayed report must not count against a newer
+        /// release.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         #[serde(rename = "of")]
         release: Option<ReleaseId>,
@@ -95,7 +99,9 @@ impl Report {
     /// A short description for log messages.
     pub(crate) fn subject(&self) -> String {
         match self {
-            Self::Staged { release } | Self::NotStaged { release, .. } => format!("on staging {release}"),
+            Self::Staged { release } | Self::NotStaged { release, .. } => {
+                format!("on staging {release}")
+            }
             Self::Overlap(_) => "on its other port".to_owned(),
             Self::Secrets(_) => "on its secrets".to_owned(),
             Self::Removal { .. } => "on its removal".to_owned(),
@@ -106,7 +112,9 @@ impl Report {
                 format!("that change {fence} went from {from} to {to}")
             }
             Self::Failed { fence, .. } => format!("that change {fence} failed"),
-            Self::Changed { fence } | Self::HandedOff { fence, .. } => format!("that change {fence} is done"),
+            Self::Changed { fence } | Self::HandedOff { fence, .. } => {
+                format!("that change {fence} is done")
+            }
             Self::Reverted { fence } => format!("that change {fence} was taken back"),
             Self::Stuck { fence, .. } => format!("that change {fence} is stuck"),
             Self::Abandoned { fence, .. } => format!("that change {fence} was given up"),
@@ -131,7 +139,8 @@ pub enum MigrationEnd {
     },
     /// The program started, but its exit was not observed or it timed out.
     Unknown { reason: String },
-    /// The program did not start, and never will under this grant; for example, the release is missing from the host.
+    /// The program did not start, and never will under this grant; for example, the release is
+    /// missing from the host.
     NotStarted { reason: String },
 }
 
@@ -174,7 +183,9 @@ impl ServiceContext<'_> {
             _ if self.name.is_system() => {
                 return Err(Rejection::ServiceReportForSystem.into());
             }
-            Report::CurrentRelease { release } => self.on_running_release(host, release.as_ref())?,
+            Report::CurrentRelease { release } => {
+                self.on_running_release(host, release.as_ref())?
+            }
             Report::PhaseChanged { fence, from, to, reason } => {
                 self.on_phase_changed(host, *fence, *from, *to, reason.as_ref())?;
             }
@@ -190,13 +201,21 @@ impl ServiceContext<'_> {
             Report::Abandoned { fence, reason } => self.on_abandoned(host, *fence, reason)?,
             Report::Parked { fence } => self.on_parked(host, *fence)?,
             Report::Availability { availability, cause, reason, tail, release } => {
-                self.on_availability(host, *availability, (*cause, release.as_ref()), reason, tail)?;
+                self.on_availability(
+                    host,
+                    *availability,
+                    (*cause, release.as_ref()),
+                    reason,
+                    tail,
+                )?;
             }
             Report::Job(report) => self.on_job_report(host, report)?,
             Report::Secrets(inventory) => self.on_secrets(host, inventory)?,
             Report::Overlap(overlap) => self.on_overlap(host, overlap)?,
             Report::MigrationStarted { fence } => self.migration_started(host, *fence)?,
-            Report::MigrationEnded { fence, end, tail } => self.migration_ended(host, *fence, end, tail)?,
+            Report::MigrationEnded { fence, end, tail } => {
+                self.migration_ended(host, *fence, end, tail)?
+            }
         }
         Ok(Reply::Done)
     }

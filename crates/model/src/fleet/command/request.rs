@@ -46,7 +46,8 @@ pub enum Request {
     SetPolicy {
         policy: Policy,
     },
-    /// Set a policy from a host's configuration, unless the service has a policy or has had a rollout.
+    /// Set a policy from a host's configuration, unless the service has a policy or has had a
+    /// rollout.
     SetFirstPolicy {
         policy: Policy,
     },
@@ -67,8 +68,8 @@ pub enum Request {
     BreakSlot {
         host: HostId,
     },
-    /// Force-release the migration lock, making the result unknown. If the holder is still alive, the caller is
-    /// responsible for P2.
+    /// Force-release the migration lock, making the result unknown. If the holder is still alive,
+    /// the caller is responsible for P2.
     BreakMigrationLock,
     /// Force-release a lock, but only if it is still held with this fence.
     BreakGrant {
@@ -114,11 +115,13 @@ pub enum Request {
     },
     /// Start a rolling reboot of the hosts of `@system`.
     Reboot(crate::system::Reboot),
-    /// Allow the fleet level to rise, even though hosts can then no longer roll back to systems with older agents.
+    /// Allow the fleet level to rise, even though hosts can then no longer roll back to systems
+    /// with older agents.
     AllowLevel,
     Approve {
         rollout: RolloutId,
-        /// Defaults to the gates that hold the rollout, or else the first ones that need approvals.
+        /// Defaults to the gates that hold the rollout, or else the first ones that need
+        /// approvals.
         gate: Option<String>,
     },
     /// Override a gate, an alarm or the freeze for one rollout.
@@ -196,9 +199,13 @@ impl ServiceContext<'_> {
             self.check_not_stopped()?;
         }
         match request {
-            Request::Push { release, policy, provenance, options } => {
-                self.push_as_owner(&Push { release, policy: policy.as_ref(), provenance, options, by })
-            }
+            Request::Push { release, policy, provenance, options } => self.push_as_owner(&Push {
+                release,
+                policy: policy.as_ref(),
+                provenance,
+                options,
+                by,
+            }),
             Request::Follow(reading) => self.follow_channel(reading, by),
             Request::Revert(revert) => self.atomically(|context| context.revert(revert, by)),
             Request::Rollback => self.atomically(|context| {
@@ -242,7 +249,9 @@ impl ServiceContext<'_> {
             Request::SetSchema { generation, undo, keep_migrations } => {
                 self.set_schema(*generation, undo, *keep_migrations, by)
             }
-            Request::ChangeSecrets(change) => self.atomically(|context| context.change_secrets(change, by)),
+            Request::ChangeSecrets(change) => {
+                self.atomically(|context| context.change_secrets(change, by))
+            }
             Request::GrantSecrets(grant) => self.grant_secrets(grant, by),
             Request::Remove(removal) => self.remove(removal, by),
             Request::RunJob { job, host } => self.run_job(job, host.as_ref(), by),

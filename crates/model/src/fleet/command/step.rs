@@ -25,11 +25,12 @@ pub enum Step {
     },
     /// Give a host the migration lock for the waiting `bin/contract`.
     GrantContract { host: HostId },
-    /// Record that the start gates were passed, without starting a wave. Used if an earlier push has left canary hosts,
-    /// and the first wave would update further hosts. That wave must then also wait for the wave gates.
+    /// Record that the start gates were passed, without starting a wave. Used if an earlier push
+    /// has left canary hosts, and the first wave would update further hosts. That wave must
+    /// then also wait for the wave gates.
     PassStart { rollout: RolloutId },
-    /// Record whether gates block a rollout before the first host of a wave. `apply` needs this to decide a rollback,
-    /// but only the leader knows the state of windows and alarms.
+    /// Record whether gates block a rollout before the first host of a wave. `apply` needs this to
+    /// decide a rollback, but only the leader knows the state of windows and alarms.
     SetHeld { rollout: RolloutId, is_held: bool },
     /// End the staging phase.
     EndStaging {
@@ -63,7 +64,8 @@ pub enum Step {
     Adopt { rollout: RolloutId, host: HostId },
     /// Complete the rollout, once all its hosts have soaked.
     Complete { rollout: RolloutId },
-    /// Fail a rollback that cannot continue, or any other rollout that has no host left to succeed on.
+    /// Fail a rollback that cannot continue, or any other rollout that has no host left to succeed
+    /// on.
     GiveUp { rollout: RolloutId },
     /// Checkpoint a timer, so that a new leader can resume it.
     Elapsed { rollout: RolloutId, timer: Timer, elapsed_ms: u64 },

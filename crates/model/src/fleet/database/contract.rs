@@ -1,4 +1,5 @@
-//! Schedules `bin/contract`. It runs once per generation, after the rollout, and rules out older generations.
+//! Schedules `bin/contract`. It runs once per generation, after the rollout, and rules out older
+//! generations.
 
 use std::time::Duration;
 
@@ -42,15 +43,16 @@ impl Contract {
 }
 
 impl ServiceContext<'_> {
-    /// Schedules the contract of a release that has just completed. Cancels the existing contract if the release has an
-    /// older generation, or if the release has no `bin/contract` and that contract has not been granted yet.
+    /// Schedules the contract of a release that has just completed. Cancels the existing contract
+    /// if the release has an older generation, or if the release has no `bin/contract` and that
+    /// contract has not been granted yet.
     pub(in crate::fleet) fn schedule_contract(&mut self, rollout: RolloutId, release: &Release) {
         let generation = release.generation();
         let is_waiting = |it: &Contract| it.state == MigrationState::Never;
         let has_contract = release.has_contract();
-        self.service
-            .contract
-            .take_if(|it| generation < it.release.generation() || (!has_contract && is_waiting(it)));
+        self.service.contract.take_if(|it| {
+            generation < it.release.generation() || (!has_contract && is_waiting(it))
+        });
         if !has_contract {
             self.withdraw_contract(rollout, generation);
         }
@@ -74,12 +76,14 @@ impl ServiceContext<'_> {
         let mut partner_has_contract = false;
         self.for_partners(|partner| {
             let takes_over = backs_up && !partner.view().has_backup_hosts(partner.name);
-            partner
+            partner.service.contract.take_if(|it| {
+                takes_over && is_waiting(it) && it.release.generation() == generation
+            });
+            partner_has_contract |= partner
                 .service
                 .contract
-                .take_if(|it| takes_over && is_waiting(it) && it.release.generation() == generation);
-            partner_has_contract |=
-                partner.service.contract.as_ref().is_some_and(|it| it.release.generation() == generation);
+                .as_ref()
+                .is_some_and(|it| it.release.generation() == generation);
         });
         let release = release.clone();
         let state = MigrationState::Never;
@@ -92,19 +96,26 @@ impl ServiceContext<'_> {
         });
     }
 
-    /// A push without `bin/contract` withdraws its service's contract of that generation. A rollback only postpones it.
+    /// A push without `bin/contract` withdraws its service's contract of that generation. A
+    /// rollback only postpones it.
     fn withdraw_contract(&mut self, rollout: RolloutId, generation: u32) {
         let name = self.name;
         let is_own = |due: &Program| due.generation == generation && due.service == *name;
-        let is_push = self.service.rollouts.get(&rollout).is_some_and(|it| it.kind == RolloutKind::Push);
+        let is_push =
+            self.service.rollouts.get(&rollout).is_some_and(|it| it.kind == RolloutKind::Push);
         if is_push && self.service.database.history.unfinished.contracts.iter().any(is_own) {
             self.update_history(|history| history.unfinished.contracts.retain(|due| !is_own(due)));
         }
     }
 
-    /// Refuses a release whose generation would skip an unscheduled contract. A scheduled contract only delays the rollout.
-    pub(in crate::fleet) fn check_no_contract_skipped(&self, release: &Release) -> Result<(), Refusal> {
-        let newest = self.service.active().map_or(self.service.last_completed(), |it| it.target.as_ref());
+    /// Refuses a release whose generation would skip an unscheduled contract. A scheduled contract
+    /// only delays the rollout.
+    pub(in crate::fleet) fn check_no_contract_skipped(
+        &self,
+        release: &Release,
+    ) -> Result<(), Refusal> {
+        let newest =
+            self.service.active().map_or(self.service.last_completed(), |it| it.target.as_ref());
         let skipped = newest.filter(|it| {
             it.has_contract()
                 && self.service.allows(it)
@@ -120,11 +131,18 @@ impl ServiceContext<'_> {
         }
     }
 
-    pub(in crate::fleet) fn grant_contract(&mut self, host: &HostId, backed_up: bool) -> Result<(), Refusal> {
+    pub(in crate::fleet) fn grant_contract(
+        &mut self,
+        host: &HostId,
+        backed_up: bool,
+    ) -> Result<(), Refusal> {
         self.check_not_stopped()?;
         self.freeze.map_or(Ok(()), |freeze| Err(freeze.refusal()))?;
-        let contract =
-            self.service.contract.as_ref().filter(|contract| contract.state == MigrationState::Never);
+        let contract = self
+            .service
+            .contract
+            .as_ref()
+            .filter(|contract| contract.state == MigrationState::Never);
         let release = contract.ok_or_else(nothing_to_contract)?.release.clone();
         if !self.service.is_staged(host, self.host(host)?, &release) {
             return Err(Refusal::NotStaged { host: host.clone(), release: release.id });
@@ -132,7 +150,11 @@ impl ServiceContext<'_> {
         if self.lock_for(Task::Contract, host, &release, backed_up)? {
             let state = MigrationState::Running { host: host.clone(), started: false };
             self.set_contract_state(state.clone());
-            self.emit(None, Some(host), EventKind::Task { task: Task::Contract, release: release.id, state });
+            self.emit(
+                None,
+                Some(host),
+                EventKind::Task { task: Task::Contract, release: release.id, state },
+            );
         }
         Ok(())
     }
@@ -142,7 +164,8 @@ impl ServiceContext<'_> {
         let release = contract.release.clone();
         if state != MigrationState::Succeeded {
             contract.state = state;
-            // Drop the partners' copies of this contract, which they may have scheduled before they shared the database.
+            // Drop the partners' copies of this contract, which they may have scheduled before they
+            // shared the database.
             return self.for_partners(|partner| {
                 drop(
                     partner
@@ -163,12 +186,18 @@ impl ServiceContext<'_> {
             database.history.unfinished.contracts.retain(|due| generation < due.generation);
         });
         self.for_self_and_partners(|context| {
-            context.service.contract.take_if(|contract| contract.release.generation() <= generation);
+            context
+                .service
+                .contract
+                .take_if(|contract| contract.release.generation() <= generation);
             context.prune_staged();
         });
     }
 
-    pub(in crate::fleet) fn checkpoint_contract_timer(&mut self, waited: Duration) -> Result<(), Refusal> {
+    pub(in crate::fleet) fn checkpoint_contract_timer(
+        &mut self,
+        waited: Duration,
+    ) -> Result<(), Refusal> {
         self.service.contract.as_mut().ok_or_else(nothing_to_contract)?.waited = waited;
         self.touch();
         Ok(())
@@ -204,8 +233,8 @@ impl ServiceContext<'_> {
         result
     }
 
-    /// Applies an operator's verdict to a contract of `release` that has failed or whose result is unknown. Returns
-    /// `None` if there is no such contract.
+    /// Applies an operator's verdict to a contract of `release` that has failed or whose result is
+    /// unknown. Returns `None` if there is no such contract.
     pub(in crate::fleet) fn resolve_contract(
         &mut self,
         release: &ReleaseId,
@@ -223,7 +252,8 @@ impl ServiceContext<'_> {
             .release
             .generation();
         let view = self.view();
-        // A failed backup does not raise the floor, so hosts may be running an older generation again.
+        // A failed backup does not raise the floor, so hosts may be running an older generation
+        // again.
         if verdict == Verdict::Succeeded
             && let Err(obstacle) =
                 view.database_services().try_for_each(|entry| view.check_service(entry, generation))
@@ -232,7 +262,9 @@ impl ServiceContext<'_> {
         }
         let state = match verdict {
             Verdict::Succeeded => MigrationState::Succeeded,
-            Verdict::Failed => MigrationState::Failed { reason: self.verdict_reason(by), tail: "".into() },
+            Verdict::Failed => {
+                MigrationState::Failed { reason: self.verdict_reason(by), tail: "".into() }
+            }
             Verdict::Retry => MigrationState::Never,
         };
         self.service.contract.as_mut()?.requested = true;
@@ -241,7 +273,11 @@ impl ServiceContext<'_> {
         self.emit(
             None,
             None,
-            EventKind::Task { task: Task::Contract, release: release.clone(), state: state.clone() },
+            EventKind::Task {
+                task: Task::Contract,
+                release: release.clone(),
+                state: state.clone(),
+            },
         );
         self.set_contract_state(state);
         self.cancel_contract_if_ahead();
@@ -251,8 +287,8 @@ impl ServiceContext<'_> {
     /// Marks the contract of `release` as unknown after a recovery, because it may have run.
     pub(super) fn mark_contract_unknown(&mut self, release: &Release) {
         let is_known = |it: &Contract| {
-            let is_covered =
-                it.state != MigrationState::Never && release.generation() <= it.release.generation();
+            let is_covered = it.state != MigrationState::Never
+                && release.generation() <= it.release.generation();
             is_covered || matches!(it.state, MigrationState::Running { .. })
         };
         if !self.service.allows(release)

@@ -1,13 +1,13 @@
-//! Rollouts that stop all hosts before they migrate. A host is stopped by a grant without a target release, so it
-//! stays stopped across a reboot.
+//! Rollouts that stop all hosts before they migrate. A host is stopped by a grant without a target
+//! release, so it stays stopped across a reboot.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
     HostId, Release, RolloutId,
     fleet::{
-        Advance, Availability, Change, HostService, LEVEL_3, MigrationState, Part, PartState, Purpose,
-        Refusal, Rejection, Rollout, RolloutPhase, Service, context::ServiceContext,
+        Advance, Availability, Change, HostService, LEVEL_3, MigrationState, Part, PartState,
+        Purpose, Refusal, Rejection, Rollout, RolloutPhase, Service, context::ServiceContext,
     },
 };
 
@@ -16,11 +16,13 @@ use crate::{
 pub struct Downtime {
     /// The rollout stops all hosts during its *migrating* phase.
     pub requested: bool,
-    /// Requested by the push rather than the policy, so the downtime applies even without a migration.
+    /// Requested by the push rather than the policy, so the downtime applies even without a
+    /// migration.
     pub forced: bool,
     /// Hosts were stopped, by this rollout or by one that it supersedes or rolls back.
     pub stopped: bool,
-    /// A migration without `[schema]` was granted during the downtime, so only an operator may roll back.
+    /// A migration without `[schema]` was granted during the downtime, so only an operator may
+    /// roll back.
     pub irreversible: bool,
 }
 
@@ -32,7 +34,8 @@ impl Change {
 }
 
 impl Rollout {
-    /// Whether the host is stopped or stuck, counts against the budget, and would otherwise have to wait for a later wave.
+    /// Whether the host is stopped or stuck, counts against the budget, and would otherwise have to
+    /// wait for a later wave.
     pub(crate) fn may_swap_in(&self, host: &HostId, host_service: &HostService) -> bool {
         let waits = match self.parts.get(host) {
             None | Some(Part { state: PartState::Dropped, .. }) => {
@@ -40,15 +43,21 @@ impl Rollout {
             }
             Some(part) => *part == Part { wave: None, state: PartState::Pending },
         };
-        let is_stopped = host_service.current.is_none() && host_service.availability == Availability::Out;
+        let is_stopped =
+            host_service.current.is_none() && host_service.availability == Availability::Out;
         let is_free = is_stopped && host_service.change.is_none() && host_service.parked.is_none();
         host_service.counts_toward_capacity()
-            && if self.takes_over(host_service) { waits || !self.has_host(host) } else { waits && is_free }
+            && if self.takes_over(host_service) {
+                waits || !self.has_host(host)
+            } else {
+                waits && is_free
+            }
     }
 }
 
 impl Service {
-    /// Whether hosts were stopped for the active rollout. Those hosts may start only its target release.
+    /// Whether hosts were stopped for the active rollout. Those hosts may start only its target
+    /// release.
     #[must_use]
     pub fn is_down(&self) -> bool {
         self.active().is_some_and(|active| active.downtime.stopped && !active.is_undo())
@@ -56,34 +65,40 @@ impl Service {
 
     /// Whether a downtime keeps a drained host from starting `release` again.
     pub(in crate::fleet) fn keeps_down(&self, release: &Release) -> bool {
-        let is_starting =
-            |it: &Rollout| it.target.as_ref() == Some(release) && (it.waves > 0 || !it.downtime.requested);
+        let is_starting = |it: &Rollout| {
+            it.target.as_ref() == Some(release) && (it.waves > 0 || !it.downtime.requested)
+        };
         self.is_down() && !self.active().is_some_and(is_starting)
     }
 
     /// Whether the active rollout is taking all hosts out of service: an exception to P1.
     #[must_use]
     pub fn is_stopping(&self) -> bool {
-        self.active()
-            .is_some_and(|active| active.downtime.requested && active.phase == RolloutPhase::Migrating)
+        self.active().is_some_and(|active| {
+            active.downtime.requested && active.phase == RolloutPhase::Migrating
+        })
     }
 
     /// Whether a failure may start the rollback of this rollout.
     pub(crate) fn may_undo(&self, rollout: &Rollout) -> bool {
         rollout.before.as_ref().is_none_or(|before| {
-            self.allows(before) && !self.is_migration_undone(before) && !rollout.downtime.irreversible
+            self.allows(before)
+                && !self.is_migration_undone(before)
+                && !rollout.downtime.irreversible
         })
     }
 
-    /// The slot limit for a host that returns to the completed release outside a rollout. There is no limit for hosts
-    /// that a downtime has stopped, so they all start together, even if a drained host holds the only slot.
+    /// The slot limit for a host that returns to the completed release outside a rollout. There is
+    /// no limit for hosts that a downtime has stopped, so they all start together, even if a
+    /// drained host holds the only slot.
     pub(crate) fn converge_slots(&self, host_service: &HostService, max_unavailable: u32) -> u32 {
         let newest = self.rollouts.values().next_back().map(AsRef::as_ref);
         let had_downtime = self.active().into_iter().chain(newest).any(|it| it.downtime.requested);
         if had_downtime && host_service.current.is_none() { u32::MAX } else { max_unavailable }
     }
 
-    /// Whether an earlier run of the migration needs an operator's verdict. No host is stopped until the verdict is given.
+    /// Whether an earlier run of the migration needs an operator's verdict. No host is stopped
+    /// until the verdict is given.
     pub(crate) fn awaits_verdict(&self, release: &Release) -> bool {
         self.migrations.get(&release.id).is_some_and(|it| {
             matches!(it.fleet, MigrationState::Failed { .. } | MigrationState::Unknown { .. })
@@ -92,7 +107,8 @@ impl Service {
 }
 
 impl ServiceContext<'_> {
-    /// Runs `work` for the rollout and its companions: the rollouts of other services that stop and migrate with it.
+    /// Runs `work` for the rollout and its companions: the rollouts of other services that stop and
+    /// migrate with it.
     pub(in crate::fleet) fn for_companions(
         &mut self,
         id: RolloutId,
@@ -106,11 +122,23 @@ impl ServiceContext<'_> {
         }
     }
 
-    pub(in crate::fleet) fn stop_host(&mut self, id: RolloutId, host: &HostId) -> Result<(), Refusal> {
-        if self.service.active != Some(id) || !self.service.is_stopping() || !self.host(host)?.awaits_stop() {
+    pub(in crate::fleet) fn stop_host(
+        &mut self,
+        id: RolloutId,
+        host: &HostId,
+    ) -> Result<(), Refusal> {
+        if self.service.active != Some(id)
+            || !self.service.is_stopping()
+            || !self.host(host)?.awaits_stop()
+        {
             return Err(Rejection::NotStopping { rollout: id, host: host.clone() }.into());
         }
-        if self.rollout(id)?.target.as_ref().is_some_and(|target| self.service.awaits_verdict(target)) {
+        if self
+            .rollout(id)?
+            .target
+            .as_ref()
+            .is_some_and(|target| self.service.awaits_verdict(target))
+        {
             return Err(Rejection::MigrationAwaitsVerdict.into());
         }
         self.view().check_stop(self.rollout(id)?)?;
@@ -132,13 +160,16 @@ impl ServiceContext<'_> {
         replaces: &HostId,
     ) -> Result<(), Refusal> {
         let rollout = self.rollout(id)?;
-        let pending_in_wave = Part { wave: Some(rollout.waves.saturating_sub(1)), state: PartState::Pending };
+        let pending_in_wave =
+            Part { wave: Some(rollout.waves.saturating_sub(1)), state: PartState::Pending };
         if self.level < LEVEL_3
             || rollout.phase != RolloutPhase::Rolling
             || rollout.parts.get(replaces) != Some(&pending_in_wave)
             || !rollout.may_swap_in(host, self.host(host)?)
         {
-            return Err(Rejection::CannotSwap { host: host.clone(), replaces: replaces.clone() }.into());
+            return Err(
+                Rejection::CannotSwap { host: host.clone(), replaces: replaces.clone() }.into()
+            );
         }
         let parts = &mut self.rollout_mut(id)?.parts;
         parts.insert(replaces.clone(), Part { wave: None, state: PartState::Pending });
@@ -147,7 +178,8 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
-    /// Starts a downtime that was skipped because all hosts had been dropped. Called when the rollout adopts a host.
+    /// Starts a downtime that was skipped because all hosts had been dropped. Called when the
+    /// rollout adopts a host.
     pub(in crate::fleet) fn resume_downtime(&mut self, id: RolloutId) {
         let is_due = self.rollout(id).is_ok_and(|it| {
             it.downtime.requested
@@ -161,7 +193,8 @@ impl ServiceContext<'_> {
         }
     }
 
-    /// Cancels a downtime that only the policy asked for, if the migration has succeeded since the push.
+    /// Cancels a downtime that only the policy asked for, if the migration has succeeded since the
+    /// push.
     pub(in crate::fleet) fn review_downtime(&mut self, id: RolloutId) {
         let target = self.rollout(id).ok().and_then(|it| it.target.as_ref());
         let will_migrate = target.is_some_and(|target| self.service.will_migrate(target));
@@ -170,32 +203,43 @@ impl ServiceContext<'_> {
         }
     }
 
-    /// Resets the progress of hosts that already had the release. The downtime stopped them too, so they must restart.
+    /// Resets the progress of hosts that already had the release. The downtime stopped them too, so
+    /// they must restart.
     pub(in crate::fleet) fn reopen_parts(&mut self, id: RolloutId) -> Result<(), Refusal> {
         let rollout = self.rollout(id)?;
         let mut fresh_parts = self.initial_parts(rollout.target.as_ref(), rollout.kind);
         for (host, part) in
             self.rollout_mut(id)?.parts.iter_mut().filter(|(_, it)| it.state == PartState::Changed)
         {
-            *part = fresh_parts.remove(host).unwrap_or(Part { wave: None, state: PartState::Dropped });
+            *part =
+                fresh_parts.remove(host).unwrap_or(Part { wave: None, state: PartState::Dropped });
         }
         Ok(())
     }
 
-    /// Records the downtime in the rollout and its companions when the migration of `release` is granted.
+    /// Records the downtime in the rollout and its companions when the migration of `release` is
+    /// granted.
     pub(in crate::fleet) fn commit_downtime(&mut self, release: &Release) {
-        let Some(rollout) = self.rollout_to(&release.id).filter(|it| it.downtime.requested) else { return };
+        let Some(rollout) = self.rollout_to(&release.id).filter(|it| it.downtime.requested) else {
+            return;
+        };
         let irreversible = release.generation() == 0;
         self.for_companions(rollout.id, |context, id| {
             if let Ok(Rollout { downtime, .. }) = context.rollout_mut(id) {
-                (downtime.stopped, downtime.irreversible) = (true, downtime.irreversible || irreversible);
+                (downtime.stopped, downtime.irreversible) =
+                    (true, downtime.irreversible || irreversible);
             }
             // A drained host must not return with its old release, however late it is admitted.
-            let parked: Vec<HostId> =
-                context.members().filter(|(_, it)| it.is_parked()).map(|(host, _)| host.clone()).collect();
+            let parked: Vec<HostId> = context
+                .members()
+                .filter(|(_, it)| it.is_parked())
+                .map(|(host, _)| host.clone())
+                .collect();
             for host in parked {
-                if let Some(change) =
-                    context.host_mut(&host).ok().and_then(|host_service| host_service.change.as_mut())
+                if let Some(change) = context
+                    .host_mut(&host)
+                    .ok()
+                    .and_then(|host_service| host_service.change.as_mut())
                 {
                     change.to = None;
                 }
@@ -204,7 +248,8 @@ impl ServiceContext<'_> {
         });
     }
 
-    /// Drops all hosts after a failed backup, so that they return to the completed release. `resume` adds them again.
+    /// Drops all hosts after a failed backup, so that they return to the completed release.
+    /// `resume` adds them again.
     pub(super) fn end_downtime(&mut self, id: RolloutId) {
         let may_return = self
             .rollout(id)

@@ -21,24 +21,29 @@ pub struct History {
     /// Oldest first.
     pub backups: Vec<Arc<Backup>>,
     pub unfinished: Unfinished,
-    /// Set once a host has `before_migrate`. Cleared when a push migrates despite the warning that the hook is missing.
+    /// Set once a host has `before_migrate`. Cleared when a push migrates despite the warning that
+    /// the hook is missing.
     pub expects_backups: bool,
-    /// The listed backup that was restored last, unless a backup was taken or the schema was set since.
+    /// The listed backup that was restored last, unless a backup was taken or the schema was set
+    /// since.
     pub restored: Option<Revision>,
 }
 
 /// Schema changes that have begun, but not ended.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct Unfinished {
-    /// Programs that may have left the database half changed. Each stays listed until a program of the same kind, and
-    /// of the same or a later generation, succeeds.
+    /// Programs that may have left the database half changed. Each stays listed until a program of
+    /// the same kind, and of the same or a later generation, succeeds.
     pub failed: Vec<Program>,
-    /// Contracts that must run before a later generation, even if a rollback has cancelled their schedule.
+    /// Contracts that must run before a later generation, even if a rollback has cancelled their
+    /// schedule.
     pub contracts: Vec<Program>,
 }
 
 /// A release's `bin/migrate` or `bin/contract`.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, thiserror::Error)]
+#[derive(
+    Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, thiserror::Error,
+)]
 #[error("{task} of {release}")]
 pub struct Program {
     pub generation: u32,
@@ -63,12 +68,13 @@ pub struct Backup {
     pub floor: Floor,
     pub contracted: u32,
     pub unfinished: Unfinished,
-    /// No release is known to work with this backup. It was taken after a downtime migration without `[schema]`, and
-    /// before that migration's rollout completed.
+    /// No release is known to work with this backup. It was taken after a downtime migration
+    /// without `[schema]`, and before that migration's rollout completed.
     pub is_unproven: bool,
     /// An earlier state was restored since, so this backup lacks all writes after that restore.
     pub is_abandoned: bool,
-    /// The migrations that this backup contains, but that the restore of an earlier state has undone.
+    /// The migrations that this backup contains, but that the restore of an earlier state has
+    /// undone.
     pub undone: BTreeSet<ReleaseId>,
 }
 
@@ -88,7 +94,8 @@ impl History {
         self.backups.push(backup);
         self.expects_backups = true;
         if self.backups.len() > BACKUPS_KEPT {
-            // Evict the oldest backup, unless it is the last good one, as it may be after a series of failed fixes.
+            // Evict the oldest backup, unless it is the last good one, as it may be after a series
+            // of failed fixes.
             let last_good = self.backups.iter().rposition(|it| it.is_usable() && !it.is_damaged());
             self.backups.remove(usize::from(last_good == Some(0)));
         }
@@ -100,7 +107,11 @@ impl History {
         sides.sort_by_key(|side| side.backups.last().map(|backup| backup.id));
         let [older, mut merged] = sides;
         merged.expects_backups |= older.expects_backups;
-        older.unfinished.failed.iter().for_each(|program| add_once(&mut merged.unfinished.failed, program));
+        older
+            .unfinished
+            .failed
+            .iter()
+            .for_each(|program| add_once(&mut merged.unfinished.failed, program));
         older
             .unfinished
             .contracts
@@ -111,7 +122,10 @@ impl History {
 }
 
 fn add_once(programs: &mut Vec<Program>, new: &Program) {
-    if programs.iter().all(|existing| (existing.task, existing.generation) != (new.task, new.generation)) {
+    if programs
+        .iter()
+        .all(|existing| (existing.task, existing.generation) != (new.task, new.generation))
+    {
         programs.push(new.clone());
         programs.sort();
     }
@@ -135,8 +149,9 @@ impl Service {
         self.backups_for(release).max_by_key(|backup| (!backup.is_damaged(), backup.id))
     }
 
-    /// Whether the release may depend on a migration that succeeded after `since`. A release without `bin/migrate` may
-    /// depend on any migration that ran before the release was first pushed.
+    /// Whether the release may depend on a migration that succeeded after `since`. A release
+    /// without `bin/migrate` may depend on any migration that ran before the release was first
+    /// pushed.
     pub(super) fn needs_migration_after(&self, release: &Release, since: Revision) -> bool {
         let mut later = self.migrations.iter().filter(|(_, migrations)| {
             since < migrations.ended && migrations.fleet == MigrationState::Succeeded
@@ -144,8 +159,10 @@ impl Service {
         if release.migrates {
             return later.any(|(id, _)| *id == release.id);
         }
-        let is_release = |other: &Option<Release>| other.as_ref().is_some_and(|other| other.id == release.id);
-        let first = self.rollouts.values().find(|it| is_release(&it.target) || is_release(&it.before));
+        let is_release =
+            |other: &Option<Release>| other.as_ref().is_some_and(|other| other.id == release.id);
+        let first =
+            self.rollouts.values().find(|it| is_release(&it.target) || is_release(&it.before));
         first.filter(|first| !is_release(&first.before)).is_some_and(|first| {
             later.any(|(_, migrations)| {
                 migrations.ended.0 < first.id.0 && migrations.generation <= release.generation()
@@ -166,8 +183,9 @@ impl View<'_> {
         let completed = self.database_services().flat_map(|(_, service)| {
             service.completed.iter().filter(|release| !service.is_migration_undone(release))
         });
-        let generations =
-            migrated.map(|migrations| migrations.generation).chain(completed.map(Release::generation));
+        let generations = migrated
+            .map(|migrations| migrations.generation)
+            .chain(completed.map(Release::generation));
         generations.chain(floor.map(|floor| floor.generation)).max().unwrap_or_default()
     }
 
@@ -203,7 +221,8 @@ impl ServiceContext<'_> {
         }
         let view = self.view();
         let database = &self.service.database;
-        let task = if lock.task == Task::BackupForContract { Task::Contract } else { Task::Migrate };
+        let task =
+            if lock.task == Task::BackupForContract { Task::Contract } else { Task::Migrate };
         let backup = Arc::new(Backup {
             id: self.writer.revision,
             name,
@@ -228,7 +247,12 @@ impl ServiceContext<'_> {
     }
 
     /// Records the effect that a migration or contract has had on the database.
-    pub(in crate::fleet) fn record_result(&mut self, task: Task, release: &Release, state: &MigrationState) {
+    pub(in crate::fleet) fn record_result(
+        &mut self,
+        task: Task,
+        release: &Release,
+        state: &MigrationState,
+    ) {
         if self.level < LEVEL_4 || self.service.migrates_per(release) == MigratePer::Host {
             return;
         }
@@ -273,7 +297,8 @@ impl ServiceContext<'_> {
     /// Derives the due contracts from the completed releases.
     pub(in crate::fleet) fn derive_due_contracts(&mut self) {
         let generation = self.view().generation();
-        let fits = |it: &&Release| it.generation() == generation && !self.service.is_migration_undone(it);
+        let fits =
+            |it: &&Release| it.generation() == generation && !self.service.is_migration_undone(it);
         if let Some(release) = self.service.completed.iter().rfind(fits).cloned() {
             self.record_due_contract(&release);
         }

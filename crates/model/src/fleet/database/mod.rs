@@ -1,7 +1,7 @@
 //! P14: no release runs below its database's schema floor.
 //!
-//! Services that share a database are *partners*. Each has a copy of the [`Database`] and of the migration results,
-//! and every change is written to all copies in the same log entry.
+//! Services that share a database are *partners*. Each has a copy of the [`Database`] and of the
+//! migration results, and every change is written to all copies in the same log entry.
 
 mod contract;
 mod downtime;
@@ -44,7 +44,8 @@ pub struct Database {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct Floor {
     pub generation: u32,
-    /// The release whose migration or contract raised the floor, or `None` if an operator set the floor.
+    /// The release whose migration or contract raised the floor, or `None` if an operator set the
+    /// floor.
     pub raised_by: Option<ReleaseId>,
     /// The backup taken just before the floor was raised.
     pub backup: Option<String>,

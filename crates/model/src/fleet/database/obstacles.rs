@@ -1,5 +1,5 @@
-//! Preconditions that span services. `apply` refuses a step with an [`Obstacle`], and the planner reports that obstacle
-//! as a hold.
+//! Preconditions that span services. `apply` refuses a step with an [`Obstacle`], and the planner
+//! reports that obstacle as a hold.
 
 use std::sync::Arc;
 
@@ -9,17 +9,20 @@ use super::{Program, Task};
 use crate::{
     HostId, JobName, Release, ReleaseId, ServiceName,
     fleet::{
-        Availability, HostService, LEVEL_5, MigrationState, Migrations, PhaseKind, Purpose, Refusal,
-        Rejection, Rollout, RolloutKind, RolloutPhase, Service,
+        Availability, HostService, LEVEL_5, MigrationState, Migrations, PhaseKind, Purpose,
+        Refusal, Rejection, Rollout, RolloutKind, RolloutPhase, Service,
         view::{NamedService, View},
     },
 };
 
 /// Why a step must wait.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, thiserror::Error)]
+#[derive(
+    Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, thiserror::Error,
+)]
 #[serde(rename_all = "snake_case")]
 pub enum Obstacle {
-    /// A migration or contract would break a release that a host may run. Silent and excluded hosts count.
+    /// A migration or contract would break a release that a host may run. Silent and excluded hosts
+    /// count.
     #[error("{host} may still run {release} of {service}, which the schema change would break")]
     OldRelease { host: HostId, service: ServiceName, release: ReleaseId },
     /// The target release is below the schema floor.
@@ -84,17 +87,23 @@ impl From<Obstacle> for Refusal {
 impl HostService {
     /// Whether the service is drained and stopped on this host. It stays stopped across a reboot.
     pub(crate) fn is_parked(&self) -> bool {
-        self.change
-            .as_ref()
-            .is_some_and(|change| change.purpose == Purpose::Park && change.phase == PhaseKind::Parked)
+        self.change.as_ref().is_some_and(|change| {
+            change.purpose == Purpose::Park && change.phase == PhaseKind::Parked
+        })
     }
 
     /// The releases that the host runs or may start without a new grant, with their generations.
-    fn runnable_releases<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = (&'a ReleaseId, u32)> {
+    fn runnable_releases<'a>(
+        &'a self,
+        service: &'a Service,
+    ) -> impl Iterator<Item = (&'a ReleaseId, u32)> {
         let changing = self.change.iter().flat_map(|change| [&change.to, &change.from]).flatten();
         let releases = self.current.iter().chain(changing).filter(|_| !self.is_parked());
-        let retiring =
-            self.overlap.retiring.iter().map(|id| (id, service.release(id).map_or(0, Release::generation)));
+        let retiring = self
+            .overlap
+            .retiring
+            .iter()
+            .map(|id| (id, service.release(id).map_or(0, Release::generation)));
         releases.map(|release| (&release.id, release.generation())).chain(retiring)
     }
 }
@@ -156,7 +165,8 @@ impl<'a> View<'a> {
                 .then(|| Obstacle::ContractPending { service: name.clone(), generation })
         };
         let unscheduled = || {
-            let Program { service, release, generation, .. } = self.skipped_contract(release)?.clone();
+            let Program { service, release, generation, .. } =
+                self.skipped_contract(release)?.clone();
             Some(Obstacle::ContractDue { service, release, generation })
         };
         self.database_services().find_map(pending).or_else(unscheduled).map_or(Ok(()), Err)
@@ -180,21 +190,25 @@ impl<'a> View<'a> {
         self.database_services().map(|(name, _)| name).find(|name| self.has_backup_hosts(name))
     }
 
-    /// The open rollouts that stop and migrate together with `rollout`, including itself: those of the same push,
-    /// and with downtime also separate pushes of the same release to partners.
+    /// The open rollouts that stop and migrate together with `rollout`, including itself: those of
+    /// the same push, and with downtime also separate pushes of the same release to partners.
     pub(crate) fn companions(&self, rollout: &Rollout) -> Vec<&'a Rollout> {
         let id_of = |rollout: &Rollout| rollout.target.as_ref().map(|target| target.id.clone());
-        // Look up the rollout's own service, because this view also checks the gates of partners' rollouts.
+        // Look up the rollout's own service, because this view also checks the gates of partners'
+        // rollouts.
         let partners = &self.service_of(rollout).database.partners;
         let is_companion = |other: &&Rollout| {
             let is_same_push = other.id == rollout.id
                 && (other.service == rollout.service || rollout.joint.contains(&other.service));
-            // Exclude a joint push that is still queued for some of its services. It cannot stop its hosts yet, and may
-            // be waiting for `rollout` to end.
+            // Exclude a joint push that is still queued for some of its services. It cannot stop
+            // its hosts yet, and may be waiting for `rollout` to end.
             let both_stop = rollout.downtime.requested
                 && other.downtime.requested
                 && self.queued_members(other).next().is_none();
-            is_same_push || (both_stop && partners.contains(&other.service) && id_of(other) == id_of(rollout))
+            is_same_push
+                || (both_stop
+                    && partners.contains(&other.service)
+                    && id_of(other) == id_of(rollout))
         };
         let active = self.all.iter().filter_map(|(_, service)| service.active());
         active.filter(is_companion).chain(self.queued_members(rollout)).collect()
@@ -203,13 +217,15 @@ impl<'a> View<'a> {
     /// Fails if any companion rollout has not staged the release, or is paused or halted.
     fn check_companions(&self, rollout: &Rollout) -> Result<(), Obstacle> {
         let is_running = |it: &Rollout| {
-            matches!(it.phase, RolloutPhase::Migrating | RolloutPhase::Rolling) && it.paused.is_none()
+            matches!(it.phase, RolloutPhase::Migrating | RolloutPhase::Rolling)
+                && it.paused.is_none()
         };
         let waiting = self.companions(rollout).into_iter().find(|it| !is_running(it));
         waiting.map_or(Ok(()), |it| Err(Obstacle::OtherService { service: it.service.clone() }))
     }
 
-    /// Whether the first host may stop for a downtime. Everything that could delay the migration is checked now.
+    /// Whether the first host may stop for a downtime. Everything that could delay the migration is
+    /// checked now.
     pub(crate) fn check_stop(&self, rollout: &Rollout) -> Result<(), Obstacle> {
         self.check_companions(rollout)?;
         let companions = self.companions(rollout);
@@ -221,12 +237,15 @@ impl<'a> View<'a> {
         self.check_floor(target)?;
         self.check_contracted(target)?;
         for entry in companions.iter().filter_map(|it| self.find_service(&it.service)) {
-            self.check_hosts(entry, |host_service, _| host_service.availability == Availability::Unknown)?;
+            self.check_hosts(entry, |host_service, _| {
+                host_service.availability == Availability::Unknown
+            })?;
         }
         if self.service.will_migrate(target) {
             self.check_downtime_migration(target, &companions)?;
         }
-        // Jobs come last: they end by themselves, and would hide an obstacle that needs an operator.
+        // Jobs come last: they end by themselves, and would hide an obstacle that needs an
+        // operator.
         companions
             .iter()
             .filter_map(|it| self.find_service(&it.service))
@@ -234,7 +253,11 @@ impl<'a> View<'a> {
     }
 
     /// Whether the migration could start once the hosts of `companions` have stopped.
-    fn check_downtime_migration(&self, target: &Release, companions: &[&Rollout]) -> Result<(), Obstacle> {
+    fn check_downtime_migration(
+        &self,
+        target: &Release,
+        companions: &[&Rollout],
+    ) -> Result<(), Obstacle> {
         if let Some((name, _)) =
             self.database_services().find(|(_, service)| service.migration_lock.is_some())
         {
@@ -245,8 +268,9 @@ impl<'a> View<'a> {
         {
             return Err(Obstacle::NoBackupHost { service: service.clone() });
         }
-        let mut running =
-            self.database_services().filter(|(name, _)| companions.iter().all(|it| it.service != **name));
+        let mut running = self
+            .database_services()
+            .filter(|(name, _)| companions.iter().all(|it| it.service != **name));
         running.try_for_each(|entry| self.check_partner(entry, target, true))?;
         self.database_services().try_for_each(|entry| self.check_jobs_ended(entry))
     }
@@ -260,12 +284,16 @@ impl<'a> View<'a> {
     ) -> Result<(), Obstacle> {
         // If a partner has a downtime for this migration, that partner must run the migration.
         let stopping = service.active().filter(|it| {
-            it.downtime.requested && it.target.as_ref().is_some_and(|target| target.id == release.id)
+            it.downtime.requested
+                && it.target.as_ref().is_some_and(|target| target.id == release.id)
         });
-        if name != self.name && (service.migration_lock.is_some() || (stopping.is_some() && !has_downtime)) {
+        if name != self.name
+            && (service.migration_lock.is_some() || (stopping.is_some() && !has_downtime))
+        {
             return Err(Obstacle::OtherService { service: name.clone() });
         }
-        // A joint push that is still queued for another service is no companion, but its `--downtime` still applies.
+        // A joint push that is still queued for another service is no companion, but its
+        // `--downtime` still applies.
         let is_forced = self.level >= LEVEL_5 && stopping.is_some_and(|it| it.downtime.forced);
         if has_downtime && (service.policy.downtime || is_forced) {
             self.check_hosts(entry, |_, _| true)?;
@@ -273,21 +301,24 @@ impl<'a> View<'a> {
         self.check_service(entry, release.tolerates())
     }
 
-    /// Whether the rollout's migration must wait for another release: either to stop running against the database, or
-    /// to have its `bin/contract` run.
+    /// Whether the rollout's migration must wait for another release: either to stop running
+    /// against the database, or to have its `bin/contract` run.
     pub(in crate::fleet) fn awaits_other_release(&self, rollout: &Rollout) -> bool {
-        let Some(target) = rollout.target.as_ref().filter(|_| rollout.phase == RolloutPhase::Migrating)
+        let Some(target) =
+            rollout.target.as_ref().filter(|_| rollout.phase == RolloutPhase::Migrating)
         else {
             return false;
         };
-        let view = View { name: &rollout.service, service: self.service_of(rollout), ..self.clone() };
+        let view =
+            View { name: &rollout.service, service: self.service_of(rollout), ..self.clone() };
         if view.database_services().any(|(_, service)| service.migration_lock.is_some()) {
             return false;
         }
         let has_downtime = rollout.downtime.requested;
         let stopping = if has_downtime { view.companions(rollout) } else { Vec::new() };
-        let mut running =
-            view.database_services().filter(|(name, _)| stopping.iter().all(|it| it.service != **name));
+        let mut running = view
+            .database_services()
+            .filter(|(name, _)| stopping.iter().all(|it| it.service != **name));
         view.check_contracted(target).is_err()
             || (view.service.will_migrate(target)
                 && running.any(|entry| view.check_partner(entry, target, has_downtime).is_err()))
@@ -338,7 +369,8 @@ impl<'a> View<'a> {
                 .filter_map(|it| self.find_service(&it.service))
                 .try_for_each(|entry| self.check_hosts(entry, |_, _| true))?;
         }
-        self.database_services().try_for_each(|entry| self.check_partner(entry, release, has_downtime))
+        self.database_services()
+            .try_for_each(|entry| self.check_partner(entry, release, has_downtime))
     }
 }
 
@@ -360,8 +392,10 @@ impl Service {
 
     /// Whether `schema set` has undone a migration that this completed release needs.
     pub(crate) fn is_migration_undone(&self, release: &Release) -> bool {
-        let is_undone = self.migrations.get(&release.id).is_some_and(|migrations| migrations.undone);
-        self.is_ahead(release) || ((release.generation() > 0 || is_undone) && self.will_migrate(release))
+        let is_undone =
+            self.migrations.get(&release.id).is_some_and(|migrations| migrations.undone);
+        self.is_ahead(release)
+            || ((release.generation() > 0 || is_undone) && self.will_migrate(release))
     }
 
     /// Looks up a release in the service's history.
@@ -370,6 +404,8 @@ impl Service {
     }
 
     pub(in crate::fleet) fn known_releases(&self) -> impl Iterator<Item = &Release> {
-        self.completed.iter().chain(self.rollouts.values().filter_map(|rollout| rollout.target.as_ref()))
+        self.completed
+            .iter()
+            .chain(self.rollouts.values().filter_map(|rollout| rollout.target.as_ref()))
     }
 }

@@ -1,7 +1,7 @@
 //! Records that an operator has restored the database.
 //!
-//! Releases that need a migration which the restore has undone are *ahead* of the database. Only a push or `start`
-//! brings them back.
+//! Releases that need a migration which the restore has undone are *ahead* of the database. Only a
+//! push or `start` brings them back.
 
 use std::sync::Arc;
 
@@ -9,8 +9,8 @@ use super::{Backup, Floor, Obstacle, Task};
 use crate::{
     Release, ReleaseId, Revision,
     fleet::{
-        EventKind, Halt, HaltedPhase, LEVEL_4, MigrationState, Migrations, Operator, Outcome, Refusal,
-        Rejection, Reply, Rollout, RolloutPhase, Service, context::ServiceContext,
+        EventKind, Halt, HaltedPhase, LEVEL_4, MigrationState, Migrations, Operator, Outcome,
+        Refusal, Rejection, Reply, Rollout, RolloutPhase, Service, context::ServiceContext,
     },
     policy::MigratePer,
 };
@@ -28,16 +28,24 @@ impl Service {
     }
 
     pub(crate) fn check_not_ahead(&self, release: &Release) -> Result<(), Obstacle> {
-        if self.is_ahead(release) { Err(Obstacle::Restored { release: release.id.clone() }) } else { Ok(()) }
+        if self.is_ahead(release) {
+            Err(Obstacle::Restored { release: release.id.clone() })
+        } else {
+            Ok(())
+        }
     }
 
-    /// Marks the known releases that match `is_ahead` as ahead, and forgets marked releases that have left the history.
+    /// Marks the known releases that match `is_ahead` as ahead, and forgets marked releases that
+    /// have left the history.
     pub(in crate::fleet) fn mark_ahead(&mut self, is_ahead: impl Fn(&Self, &Release) -> bool) {
-        let ahead = self.known_releases().filter(|release| self.is_ahead(release) || is_ahead(self, release));
+        let ahead = self
+            .known_releases()
+            .filter(|release| self.is_ahead(release) || is_ahead(self, release));
         self.ahead = ahead.map(|release| release.id.clone()).collect();
     }
 
-    /// Clears the *ahead* mark of the releases that the successful migration of `migrated` makes usable again.
+    /// Clears the *ahead* mark of the releases that the successful migration of `migrated` makes
+    /// usable again.
     pub(super) fn catch_up_with(&mut self, migrated: &Release) {
         let is_covered = |it: &Release| !it.migrates && it.generation() <= migrated.generation();
         let mut ahead = std::mem::take(&mut self.ahead);
@@ -48,10 +56,15 @@ impl Service {
 
 impl ServiceContext<'_> {
     /// Returns the database's record to the state of a listed backup.
-    pub(in crate::fleet) fn record_restore(&mut self, id: Revision, by: &Operator) -> Result<Reply, Refusal> {
-        let backup = self.service.database.history.backups.iter().find(|backup| backup.id == id).cloned();
+    pub(in crate::fleet) fn record_restore(
+        &mut self,
+        id: Revision,
+        by: &Operator,
+    ) -> Result<Reply, Refusal> {
         let backup =
-            backup.ok_or_else(|| Rejection::UnknownBackup { service: self.name.clone(), backup: id })?;
+            self.service.database.history.backups.iter().find(|backup| backup.id == id).cloned();
+        let backup = backup
+            .ok_or_else(|| Rejection::UnknownBackup { service: self.name.clone(), backup: id })?;
         self.check_restore(backup.floor.generation, |_, _| false)?;
         self.emit(
             None,
@@ -79,16 +92,20 @@ impl ServiceContext<'_> {
             });
             context.reset_migrations(is_undone);
             context.reinstate_migrations(&backup);
-            // An unproven backup contains a migration that raised no floor. Keep its rollout open, because nothing else
-            // prevents the old release from starting on the restored database.
-            if !(backup.is_unproven && context.service.active().is_some_and(|it| it.downtime.irreversible)) {
+            // An unproven backup contains a migration that raised no floor. Keep its rollout open,
+            // because nothing else prevents the old release from starting on the
+            // restored database.
+            if !(backup.is_unproven
+                && context.service.active().is_some_and(|it| it.downtime.irreversible))
+            {
                 context.end_rollouts_for_restore();
             }
         });
         Ok(Reply::Done)
     }
 
-    /// Sets the database's generation. Migrations and contracts of later generations may then run again.
+    /// Sets the database's generation. Migrations and contracts of later generations may then run
+    /// again.
     pub(in crate::fleet) fn set_schema(
         &mut self,
         generation: u32,
@@ -97,26 +114,36 @@ impl ServiceContext<'_> {
         by: &Operator,
     ) -> Result<Reply, Refusal> {
         let is_recorded = |id| {
-            self.service.migrations.get(id).is_some_and(|migrations| migrations.per == MigratePer::Fleet)
+            self.service
+                .migrations
+                .get(id)
+                .is_some_and(|migrations| migrations.per == MigratePer::Fleet)
         };
         if let Some(id) = undo.iter().find(|id| !is_recorded(*id)) {
-            return Err(
-                Rejection::NoMigrationToUndo { service: self.name.clone(), release: id.clone() }.into()
-            );
+            return Err(Rejection::NoMigrationToUndo {
+                service: self.name.clone(),
+                release: id.clone(),
+            }
+            .into());
         }
         let is_undone = |id: &ReleaseId, release_generation: u32| {
             (generation < release_generation && !keep_migrations) || undo.contains(id)
         };
         self.check_restore(generation, is_undone)?;
         let undone = undo.iter().map(|id| format!("undo the migration of {id}"));
-        for action in [format!("set the schema generation to {generation}")].into_iter().chain(undone) {
+        for action in
+            [format!("set the schema generation to {generation}")].into_iter().chain(undone)
+        {
             self.emit(None, None, EventKind::OperatorAction { action, by: by.clone() });
         }
         self.set_floor(&Floor { generation, ..Floor::default() });
         self.update_database(|database| database.contracted = database.contracted.min(generation));
         self.update_history(|history| {
             history.restored = None;
-            history.unfinished.contracts.retain(|due| due.generation == generation || keep_migrations);
+            history
+                .unfinished
+                .contracts
+                .retain(|due| due.generation == generation || keep_migrations);
             history.unfinished.failed.retain(|failed| match failed.task {
                 Task::Contract => failed.generation <= generation,
                 _ => !is_undone(&failed.release, failed.generation),
@@ -128,11 +155,15 @@ impl ServiceContext<'_> {
                 .migrations
                 .iter()
                 .filter(|(id, migrations)| is_undone(id, migrations.generation));
-            let since =
-                undone.filter_map(|(_, migrations)| migrations.ended.0.checked_sub(1)).min().map(Revision);
-            self.rewind(if keep_migrations { u32::MAX } else { generation }, since, |id, migrations| {
-                is_undone(id, migrations.generation)
-            });
+            let since = undone
+                .filter_map(|(_, migrations)| migrations.ended.0.checked_sub(1))
+                .min()
+                .map(Revision);
+            self.rewind(
+                if keep_migrations { u32::MAX } else { generation },
+                since,
+                |id, migrations| is_undone(id, migrations.generation),
+            );
         }
         self.for_self_and_partners(|context| {
             context.service.contract.take_if(|contract| generation < contract.release.generation());
@@ -147,22 +178,34 @@ impl ServiceContext<'_> {
         Ok(Reply::Done)
     }
 
-    fn check_restore(&self, floor: u32, is_undone: impl Fn(&ReleaseId, u32) -> bool) -> Result<(), Refusal> {
+    fn check_restore(
+        &self,
+        floor: u32,
+        is_undone: impl Fn(&ReleaseId, u32) -> bool,
+    ) -> Result<(), Refusal> {
         let is_running = |it: &&Rollout| it.is_undo() || (it.paused.is_none() && !it.is_halted());
         let view = self.view();
         for entry @ (name, service) in view.database_services() {
             if let Some(lock) = &service.migration_lock {
-                return Err(
-                    Rejection::MigrationLockHeld { host: lock.host.clone(), service: name.clone() }.into()
-                );
+                return Err(Rejection::MigrationLockHeld {
+                    host: lock.host.clone(),
+                    service: name.clone(),
+                }
+                .into());
             }
             // A running rollout would immediately migrate the restored database.
             if let Some(active) = service.active().filter(is_running)
                 && service.stopped.is_none()
-                && active.target.as_ref().is_some_and(|target| is_undone(&target.id, target.generation()))
+                && active
+                    .target
+                    .as_ref()
+                    .is_some_and(|target| is_undone(&target.id, target.generation()))
                 && !view.joint_members(active).any(Rollout::is_halted)
             {
-                return Err(Refusal::Busy { rollout: active.id, phase: active.phase.label().into() });
+                return Err(Refusal::Busy {
+                    rollout: active.id,
+                    phase: active.phase.label().into(),
+                });
             }
             if self.service.database.floor.generation < floor {
                 view.check_service(entry, floor)?;
@@ -171,8 +214,8 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
-    /// Handles everything newer than the restored state: marks backups as abandoned, and releases without `bin/migrate`
-    /// as ahead. `since` is the revision of the restored state, if known.
+    /// Handles everything newer than the restored state: marks backups as abandoned, and releases
+    /// without `bin/migrate` as ahead. `since` is the revision of the restored state, if known.
     fn rewind(
         &mut self,
         generation: u32,
@@ -182,28 +225,33 @@ impl ServiceContext<'_> {
         let undone = self.service.migrations.iter().filter(|(id, migrations)| {
             migrations.fleet == MigrationState::Succeeded && is_undone(id, migrations)
         });
-        let undone: Vec<_> = undone.map(|(id, migrations)| (id.clone(), migrations.ended)).collect();
+        let undone: Vec<_> =
+            undone.map(|(id, migrations)| (id.clone(), migrations.ended)).collect();
         self.update_history(|history| {
             for backup in &mut history.backups {
                 if generation < backup.generation || since.is_some_and(|since| since < backup.id) {
                     let Backup { id, is_abandoned, undone: contained, .. } = Arc::make_mut(backup);
                     *is_abandoned = true;
                     contained.extend(
-                        undone.iter().filter(|(_, ended)| ended < id).map(|(release, _)| release.clone()),
+                        undone
+                            .iter()
+                            .filter(|(_, ended)| ended < id)
+                            .map(|(release, _)| release.clone()),
                     );
                 }
             }
         });
         self.for_self_and_partners(|context| {
             context.service.mark_ahead(|service, release| {
-                let is_later = since.is_some_and(|since| service.needs_migration_after(release, since));
+                let is_later =
+                    since.is_some_and(|since| service.needs_migration_after(release, since));
                 !release.migrates && (generation < release.generation() || is_later)
             });
         });
     }
 
-    /// Marks the undone migrations as never run. Their records are kept, because after a cluster recovery a missing
-    /// record would be recreated from a host's report of the old run.
+    /// Marks the undone migrations as never run. Their records are kept, because after a cluster
+    /// recovery a missing record would be recreated from a host's report of the old run.
     fn reset_migrations(&mut self, is_undone: impl Fn(&ReleaseId, &Migrations) -> bool) {
         let mut undone = Vec::new();
         for (id, migrations) in
@@ -223,7 +271,8 @@ impl ServiceContext<'_> {
                 && active.target.as_ref().is_some_and(|target| undone.contains(&target.id))
         });
         if let Some(id) = unknown.map(|active| active.id) {
-            // There is no result left to resolve, so the operator chooses between `resume` and `abort`.
+            // There is no result left to resolve, so the operator chooses between `resume` and
+            // `abort`.
             self.halt(
                 id,
                 HaltedPhase::Rolling,
@@ -232,8 +281,9 @@ impl ServiceContext<'_> {
         }
     }
 
-    /// Cancels a waiting contract whose release is ahead of the database. It stays due. A contract that has failed or
-    /// whose result is unknown is kept until an operator resolves it, because the backup may contain its effects (P2).
+    /// Cancels a waiting contract whose release is ahead of the database. It stays due. A contract
+    /// that has failed or whose result is unknown is kept until an operator resolves it,
+    /// because the backup may contain its effects (P2).
     pub(super) fn cancel_contract_if_ahead(&mut self) {
         let Service { contract, ahead, .. } = &mut *self.service;
         contract.take_if(|it| it.state == MigrationState::Never && ahead.contains(&it.release.id));
@@ -242,21 +292,29 @@ impl ServiceContext<'_> {
     /// Reverses the effect of an earlier restore that went further back than this backup.
     fn reinstate_migrations(&mut self, backup: &Backup) {
         let service = &mut *self.service;
-        for (id, migrations) in service.migrations.iter_mut().filter(|(id, _)| backup.undone.contains(id)) {
+        for (id, migrations) in
+            service.migrations.iter_mut().filter(|(id, _)| backup.undone.contains(id))
+        {
             let migrations = Arc::make_mut(migrations);
-            (migrations.fleet, migrations.ended) = (MigrationState::Succeeded, self.writer.revision);
+            (migrations.fleet, migrations.ended) =
+                (MigrationState::Succeeded, self.writer.revision);
             service.ahead.remove(id);
         }
-        for listed in service.database.history.backups.iter_mut().filter(|listed| listed.id == backup.id) {
+        for listed in
+            service.database.history.backups.iter_mut().filter(|listed| listed.id == backup.id)
+        {
             Arc::make_mut(listed).is_abandoned = false;
         }
     }
 
-    /// Aborts the open rollouts, except for a rollback that can continue. Hosts then return to the completed release.
+    /// Aborts the open rollouts, except for a rollback that can continue. Hosts then return to the
+    /// completed release.
     fn end_rollouts_for_restore(&mut self) {
         let service = &*self.service;
         let continues = |it: &Rollout| {
-            it.is_protected() && !it.is_halted() && it.target.as_ref().is_none_or(|to| !service.is_ahead(to))
+            it.is_protected()
+                && !it.is_halted()
+                && it.target.as_ref().is_none_or(|to| !service.is_ahead(to))
         };
         let open = [service.next(), service.active()].into_iter().flatten();
         for id in open.filter(|it| !continues(it)).map(|it| it.id).collect::<Vec<_>>() {
@@ -265,7 +323,8 @@ impl ServiceContext<'_> {
         self.service.mixed = false;
     }
 
-    /// Accepts a requested release without `bin/migrate`, unless a restore has undone a migration that it needs.
+    /// Accepts a requested release without `bin/migrate`, unless a restore has undone a migration
+    /// that it needs.
     pub(in crate::fleet) fn accept_unmigrated(&mut self, release: &Release) -> Result<(), Refusal> {
         if self.level < LEVEL_4 || release.migrates {
             return Ok(());
@@ -276,7 +335,9 @@ impl ServiceContext<'_> {
             db_generation < migrations.generation
                 || (self.service.is_ahead(release) && migrations.fleet != MigrationState::Succeeded)
         };
-        if undone.any(|migrations| is_missing(migrations) && migrations.generation <= release.generation()) {
+        if undone.any(|migrations| {
+            is_missing(migrations) && migrations.generation <= release.generation()
+        }) {
             return Err(Obstacle::Restored { release: release.id.clone() }.into());
         }
         if self.service.ahead.remove(&release.id) {

@@ -23,12 +23,14 @@ pub struct Restore {
     pub backup: Option<Arc<Backup>>,
     /// A later backup has the same name.
     pub is_name_reused: bool,
-    /// A later backup, taken after a failed migration. It loses fewer writes, and is an option if the release kept
-    /// working despite that failure.
+    /// A later backup, taken after a failed migration. It loses fewer writes, and is an option if
+    /// the release kept working despite that failure.
     pub newer: Option<Arc<Backup>>,
-    /// Used if `backup` is `None`: the name of the backup taken when the floor was raised, if the release fits it.
+    /// Used if `backup` is `None`: the name of the backup taken when the floor was raised, if the
+    /// release fits it.
     pub unlisted: Option<String>,
-    /// Used if `backup` is `None`: the later migrations that setting the schema to `generation` would not undo.
+    /// Used if `backup` is `None`: the later migrations that setting the schema to `generation`
+    /// would not undo.
     pub undo: Vec<ReleaseId>,
     /// All services on a shared database. In a joint push, the refusal may come from any of them.
     pub partners: Vec<ServiceName>,
@@ -59,7 +61,8 @@ pub struct Recovery {
     pub retry: Option<ReleaseId>,
     /// The rollout has halted for a reason other than its release.
     pub may_resume: bool,
-    /// Aborting is an option. Without `[schema]`, only an operator can tell whether the previous release still works.
+    /// Aborting is an option. Without `[schema]`, only an operator can tell whether the previous
+    /// release still works.
     pub may_abort: bool,
     pub is_stopped: bool,
     /// The restored backup contains the migration of a failed release without `[schema]`.
@@ -85,7 +88,9 @@ impl Restore {
             ),
             None => (
                 advice![
-                    self.unlisted.as_deref().unwrap_or("a backup of your own from before the schema change")
+                    self.unlisted
+                        .as_deref()
+                        .unwrap_or("a backup of your own from before the schema change")
                 ],
                 Remedy::SetSchema(self.generation, self.undo.clone(), service.clone()),
             ),
@@ -129,8 +134,9 @@ impl Service {
     fn sharing_names(&self) -> Vec<ServiceName> {
         let partners = &self.database.partners;
         let own_name = self.rollouts.values().next().map(|rollout| &rollout.service);
-        let own_name =
-            own_name.or_else(|| self.adoption.as_ref()?.service.as_ref()).filter(|_| !partners.is_empty());
+        let own_name = own_name
+            .or_else(|| self.adoption.as_ref()?.service.as_ref())
+            .filter(|_| !partners.is_empty());
         partners.iter().chain(own_name).cloned().collect()
     }
 
@@ -138,7 +144,8 @@ impl Service {
         let backup = self.backup_for(release).cloned();
         let generation = release.generation();
         let is_name_reused = backup.as_ref().is_some_and(|chosen| {
-            let mut later = self.database.history.backups.iter().filter(|other| chosen.id < other.id);
+            let mut later =
+                self.database.history.backups.iter().filter(|other| chosen.id < other.id);
             chosen.name.is_some() && later.any(|other| other.name == chosen.name)
         });
         let has_completed = |it: &&Arc<Rollout>| {
@@ -146,8 +153,8 @@ impl Service {
                 && it.target.as_ref().is_some_and(|to| to.id == release.id)
         };
         let since = self.rollouts.values().rfind(has_completed).map(|rollout| rollout.id.0);
-        // If no rollout has been evicted from the history yet, a completed release without a rollout must have been
-        // adopted from a lost cluster.
+        // If no rollout has been evicted from the history yet, a completed release without a
+        // rollout must have been adopted from a lost cluster.
         let adopted_at = self.completed.iter().position(|it| it.id == release.id);
         let adopted_at = adopted_at.filter(|_| self.rollouts.len() < crate::fleet::ROLLOUTS_KEPT);
         let is_later = |id: &ReleaseId, ended: u64| match (since, adopted_at) {
@@ -163,8 +170,11 @@ impl Service {
                 && migrations.generation <= generation
         });
         let undo = later.map(|(id, _)| id.clone()).collect();
-        let newer =
-            self.backups_for(release).last().filter(|newest| Some(*newest) != backup.as_ref()).cloned();
+        let newer = self
+            .backups_for(release)
+            .last()
+            .filter(|newest| Some(*newest) != backup.as_ref())
+            .cloned();
         Restore {
             generation,
             backup,
@@ -176,17 +186,19 @@ impl Service {
         }
     }
 
-    /// The name of the backup taken when the floor was last raised, unless the history lists that backup. It suits only
-    /// a release whose generation is just below the floor.
+    /// The name of the backup taken when the floor was last raised, unless the history lists that
+    /// backup. It suits only a release whose generation is just below the floor.
     pub(super) fn floor_backup_for(&self, release: &Release) -> Option<String> {
         let floor = &self.database.floor;
         let mut listed = self.database.history.backups.iter();
-        let is_listed =
-            listed.any(|it| it.name == floor.backup && Some(&it.before.release) == floor.raised_by.as_ref());
+        let is_listed = listed.any(|it| {
+            it.name == floor.backup && Some(&it.before.release) == floor.raised_by.as_ref()
+        });
         floor.backup.clone().filter(|_| release.generation() + 1 == floor.generation && !is_listed)
     }
 
-    /// Whether hosts have left the previous release, and may not return to it without an operator's decision.
+    /// Whether hosts have left the previous release, and may not return to it without an operator's
+    /// decision.
     pub(crate) fn lacks_revert_path(&self, rollout: &Rollout) -> bool {
         (rollout.waves > 0 || rollout.downtime.stopped) && !self.may_undo(rollout)
     }
@@ -201,9 +213,12 @@ impl View<'_> {
     /// Whether a service on this database may need a restore now.
     pub(in crate::fleet) fn may_need_restore(&self) -> bool {
         let is_broken = |service: &Service| {
-            let is_too_old = |release: Option<&Release>| release.is_some_and(|it| !service.allows(it));
+            let is_too_old =
+                |release: Option<&Release>| release.is_some_and(|it| !service.allows(it));
             is_too_old(service.last_completed())
-                || service.active().is_some_and(|it| !service.may_undo(it) || is_too_old(it.target.as_ref()))
+                || service
+                    .active()
+                    .is_some_and(|it| !service.may_undo(it) || is_too_old(it.target.as_ref()))
         };
         self.level >= LEVEL_4
             && self.database_services().any(|(_, service)| is_broken(service))
@@ -219,10 +234,14 @@ impl View<'_> {
         let retry = halted.and_then(|halted| self.retryable_migration(halted));
         let fits = |member: &Rollout| {
             let service = self.service_of(member);
-            member.before.as_ref().is_none_or(|it| service.allows(it) && !service.is_migration_undone(it))
+            member
+                .before
+                .as_ref()
+                .is_none_or(|it| service.allows(it) && !service.is_migration_undone(it))
         };
-        let companions =
-            || active.iter().flat_map(|it| self.companions(it)).map(|it| it.service.clone()).collect();
+        let companions = || {
+            active.iter().flat_map(|it| self.companions(it)).map(|it| it.service.clone()).collect()
+        };
         Recovery {
             services: match active {
                 Some(active) if !active.joint.is_empty() => active.joint.clone(),
@@ -232,7 +251,9 @@ impl View<'_> {
             revert_path: self.revert_path(),
             retry: retry.cloned(),
             may_resume: target.is_some_and(|target| {
-                retry.is_none() && service.allows(target) && !service.quarantine.contains_key(&target.id)
+                retry.is_none()
+                    && service.allows(target)
+                    && !service.quarantine.contains_key(&target.id)
             }),
             may_abort: halted.is_some_and(|halted| !halted.is_protected()) && members().all(fits),
             is_stopped: service.stopped.is_some(),
@@ -249,9 +270,11 @@ impl View<'_> {
     fn revert_path(&self) -> Option<RevertPath> {
         let service = self.service;
         let is_good = |it: &&Release| {
-            !service.is_migration_undone(it) && (service.active.is_none() || !service.is_rejected(&it.id))
+            !service.is_migration_undone(it)
+                && (service.active.is_none() || !service.is_rejected(&it.id))
         };
-        let target = service.last_completed().filter(is_good).or_else(|| service.rollback_target())?;
+        let target =
+            service.last_completed().filter(is_good).or_else(|| service.rollback_target())?;
         let is_irreversible = service.active().is_some_and(|active| active.downtime.irreversible);
         match service.allows(target) {
             true if self.level < LEVEL_4 => None,

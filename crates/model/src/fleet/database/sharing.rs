@@ -31,12 +31,18 @@ impl ServiceContext<'_> {
         mut work: impl FnMut(&mut Self) -> Result<(), Refusal>,
     ) -> Result<(), Refusal> {
         work(self)?;
-        self.service.database.partners.clone().iter().try_for_each(|name| self.switch_to(name, &mut work)?)
+        self.service
+            .database
+            .partners
+            .clone()
+            .iter()
+            .try_for_each(|name| self.switch_to(name, &mut work)?)
     }
 
     /// Applies the database keys of a new policy, or refuses it.
     pub(in crate::fleet) fn adopt_policy(&mut self, policy: &Policy) -> Result<(), Refusal> {
-        let has_schema = self.service.wanted_releases().iter().any(|release| release.generation() > 0);
+        let has_schema =
+            self.service.wanted_releases().iter().any(|release| release.generation() > 0);
         let open = [self.service.active(), self.service.next()].into_iter().flatten();
         let is_planned = open.into_iter().any(|rollout| {
             rollout.downtime.requested
@@ -46,7 +52,9 @@ impl ServiceContext<'_> {
             .schema_of
             .as_ref()
             .map_or(!self.service.database.partners.is_empty(), |other| other != self.name);
-        if policy.migrate == MigratePer::Host && (has_schema || is_planned || shares || policy.downtime) {
+        if policy.migrate == MigratePer::Host
+            && (has_schema || is_planned || shares || policy.downtime)
+        {
             return Err(per_host_refusal(self.name));
         }
         match &policy.schema_of {
@@ -62,14 +70,18 @@ impl ServiceContext<'_> {
             .iter()
             .filter_map(|name| view.find_service(name))
             .find(|(_, it)| it.migration_lock.is_some());
-        locked.map_or(Ok(()), |(name, _)| Err(Rejection::MigrationRunning { service: name.clone() }.into()))
+        locked.map_or(Ok(()), |(name, _)| {
+            Err(Rejection::MigrationRunning { service: name.clone() }.into())
+        })
     }
 
-    /// Detaches the service from its partners. It keeps its copy of the floor and the migration records.
+    /// Detaches the service from its partners. It keeps its copy of the floor and the migration
+    /// records.
     fn detach(&mut self) -> Result<(), Refusal> {
         let name = self.name;
         let partners = &self.service.database.partners;
-        // If all services use one policy file, the database owner's `schema_of` names the owner itself. Do not detach it then.
+        // If all services use one policy file, the database owner's `schema_of` names the owner
+        // itself. Do not detach it then.
         let is_owner = self
             .view()
             .database_services()
@@ -86,7 +98,8 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
-    /// Merges this service's database with that of `other`. All partners get the higher floor and every known migration result.
+    /// Merges this service's database with that of `other`. All partners get the higher floor and
+    /// every known migration result.
     pub(in crate::fleet) fn share_with(&mut self, other: &ServiceName) -> Result<(), Refusal> {
         if self.service.database.partners.contains(other) {
             return Ok(());
@@ -106,7 +119,8 @@ impl ServiceContext<'_> {
             .collect();
         self.check_unlocked(&names)?;
         let floor =
-            std::cmp::max_by_key(&ours.floor, &theirs.database.floor, |floor| floor.generation).clone();
+            std::cmp::max_by_key(&ours.floor, &theirs.database.floor, |floor| floor.generation)
+                .clone();
         names
             .iter()
             .filter_map(|name| view.find_service(name))
@@ -122,7 +136,8 @@ impl ServiceContext<'_> {
                 service.database.partners =
                     names.iter().filter(|partner| *partner != name).cloned().collect();
                 for (id, migrations) in &records {
-                    let own = service.migrations.entry(id.clone()).or_insert_with(|| migrations.clone());
+                    let own =
+                        service.migrations.entry(id.clone()).or_insert_with(|| migrations.clone());
                     if own.per == MigratePer::Fleet && own.fleet == MigrationState::Never {
                         *own = migrations.clone();
                     }
@@ -143,7 +158,8 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
-    /// Copies a migration's result to the partners. Until then, the lock prevents them from starting the same migration.
+    /// Copies a migration's result to the partners. Until then, the lock prevents them from
+    /// starting the same migration.
     pub(in crate::fleet) fn share_result(
         &mut self,
         release: &Release,
@@ -160,7 +176,9 @@ impl ServiceContext<'_> {
             );
             if *state != MigrationState::Never && !is_settled {
                 let migrations = partner.service.migrations.entry(release.id.clone());
-                migrations.or_insert_with(|| Arc::new(Migrations::for_release(release, MigratePer::Fleet)));
+                migrations.or_insert_with(|| {
+                    Arc::new(Migrations::for_release(release, MigratePer::Fleet))
+                });
                 partner.record_migration(release, host, state.clone());
                 partner.resume_if_resolved(&release.id);
             }

@@ -1,4 +1,5 @@
-//! The programs that run under the migration lock. Each gets its own fence, and a host runs it like a migration.
+//! The programs that run under the migration lock. Each gets its own fence, and a host runs it like
+//! a migration.
 
 use std::fmt;
 
@@ -58,7 +59,8 @@ impl fmt::Display for Task {
 }
 
 impl ServiceContext<'_> {
-    /// Gives `host` the lock for `task`, or first for its backup. Returns whether `task` itself was granted.
+    /// Gives `host` the lock for `task`, or first for its backup. Returns whether `task` itself was
+    /// granted.
     pub(in crate::fleet) fn lock_for(
         &mut self,
         task: Task,
@@ -71,7 +73,9 @@ impl ServiceContext<'_> {
         view.check_task(task, release)?;
         self.check_no_system_change(host)?;
         let is_for_fleet = self.service.migrates_per(release) == MigratePer::Fleet;
-        if let Some(service) = view.backup_service().filter(|_| is_for_fleet && !backs_up && !backed_up) {
+        if let Some(service) =
+            view.backup_service().filter(|_| is_for_fleet && !backs_up && !backed_up)
+        {
             return Err(Obstacle::NoBackupHost { service: service.clone() }.into());
         }
         let host = host.clone();
@@ -79,8 +83,15 @@ impl ServiceContext<'_> {
         let fence = self.writer.fence();
         let mut lock = MigrationLock { host, fence, release, task, backed_up, floor_before: None };
         if backs_up && !backed_up {
-            lock.task = if task == Task::Contract { Task::BackupForContract } else { Task::BackupForMigrate };
-            self.emit_task(&lock, MigrationState::Running { host: lock.host.clone(), started: false });
+            lock.task = if task == Task::Contract {
+                Task::BackupForContract
+            } else {
+                Task::BackupForMigrate
+            };
+            self.emit_task(
+                &lock,
+                MigrationState::Running { host: lock.host.clone(), started: false },
+            );
         } else {
             // Raise the floor at grant time, because a failed run may be partly applied.
             let backup = self.service.database.last_backup.clone().filter(|_| backed_up);
@@ -90,8 +101,10 @@ impl ServiceContext<'_> {
     }
 
     pub(in crate::fleet) fn emit_task(&mut self, lock: &MigrationLock, state: MigrationState) {
-        let rollout =
-            self.rollout_to(&lock.release.id).filter(|_| lock.task == Task::BackupForMigrate).map(|it| it.id);
+        let rollout = self
+            .rollout_to(&lock.release.id)
+            .filter(|_| lock.task == Task::BackupForMigrate)
+            .map(|it| it.id);
         self.emit(
             rollout,
             Some(&lock.host),
@@ -99,8 +112,14 @@ impl ServiceContext<'_> {
         );
     }
 
-    /// Records the result of the task whose lock was just released. `Never` means that the program was not started.
-    pub(in crate::fleet) fn task_ended(&mut self, lock: &MigrationLock, state: MigrationState, output: &str) {
+    /// Records the result of the task whose lock was just released. `Never` means that the program
+    /// was not started.
+    pub(in crate::fleet) fn task_ended(
+        &mut self,
+        lock: &MigrationLock,
+        state: MigrationState,
+        output: &str,
+    ) {
         let is_own_floor = self.service.database.floor.raised_by.as_ref() == Some(&lock.release.id);
         if let Some(floor) =
             lock.floor_before.as_ref().filter(|_| state == MigrationState::Never && is_own_floor)
@@ -132,7 +151,8 @@ impl ServiceContext<'_> {
 
     fn backup_succeeded(&mut self, lock: &MigrationLock, output: &str) {
         let last_line = output.lines().map(str::trim).rfind(|line| !line.is_empty());
-        let name: Option<String> = last_line.map(|line| line.chars().take(MAX_BACKUP_NAME_CHARS).collect());
+        let name: Option<String> =
+            last_line.map(|line| line.chars().take(MAX_BACKUP_NAME_CHARS).collect());
         self.update_database(|database| database.last_backup.clone_from(&name));
         self.record_backup(lock, name);
         // If the grant is refused now, the planner retries later with a fresh backup.
@@ -142,7 +162,8 @@ impl ServiceContext<'_> {
         };
     }
 
-    /// A failed backup blocks the migration. Nothing was migrated, so the release is not quarantined.
+    /// A failed backup blocks the migration. Nothing was migrated, so the release is not
+    /// quarantined.
     fn backup_failed(&mut self, lock: &MigrationLock, reason: String, output: &str) {
         let text = stored_text::backup_failure_text(&lock.host, &reason);
         let halt = Halt::BackupFailed { host: lock.host.clone(), reason };

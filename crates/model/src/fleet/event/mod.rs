@@ -18,7 +18,8 @@ use crate::{
     time::WallTime,
 };
 
-/// An entry in the event log. One revision can produce several events, so they are ordered by (`revision`, `index`).
+/// An entry in the event log. One revision can produce several events, so they are ordered by
+/// (`revision`, `index`).
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Event {
     /// The log entry that produced the event.

@@ -1,7 +1,8 @@
 //! Undelivered notifications, and the problems already reported to each target.
 //!
-//! The leader writes the messages. Every change is idempotent, so a new leader may repeat the work of the old one.
-//! A target is known by its name only: its address and secret stay in the hosts' files.
+//! The leader writes the messages. Every change is idempotent, so a new leader may repeat the work
+//! of the old one. A target is known by its name only: its address and secret stay in the hosts'
+//! files.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -16,7 +17,8 @@ use crate::{
     time::WallTime,
 };
 
-/// The limit for undelivered messages, and for ended rollouts without a message. The oldest are dropped first.
+/// The limit for undelivered messages, and for ended rollouts without a message. The oldest are
+/// dropped first.
 pub const MESSAGES_KEPT: usize = 256;
 
 /// The replicated state of notifications. It is empty while there is no target.
@@ -32,7 +34,8 @@ pub struct Outbox {
 /// The state of one receiver.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Target {
-    /// Replicated, so that a leader whose configuration lacks this target still queues the target's messages.
+    /// Replicated, so that a leader whose configuration lacks this target still queues the
+    /// target's messages.
     pub subscription: Subscription,
     /// The reported problems that have not ended.
     pub open: BTreeSet<(ServiceName, Problem)>,
@@ -65,7 +68,8 @@ pub struct Subscription {
 pub enum Problem {
     /// No host is in service.
     Down,
-    /// A hold that needs an operator. Holds with the same name on several hosts count as one problem.
+    /// A hold that needs an operator. Holds with the same name on several hosts count as one
+    /// problem.
     Hold {
         name: String,
         /// The rollout that waits.
@@ -129,8 +133,14 @@ pub enum OutboxChange {
     Unsubscribe(String),
     /// Queues the message, and removes the pending endings of the rollout that it reports.
     Ended(Box<Message>),
-    /// Marks problems as open, and queues the message for each target that was not yet notified of all of them.
-    Open { to: BTreeSet<String>, service: ServiceName, problems: BTreeSet<Problem>, message: Box<Message> },
+    /// Marks problems as open, and queues the message for each target that was not yet notified of
+    /// all of them.
+    Open {
+        to: BTreeSet<String>,
+        service: ServiceName,
+        problems: BTreeSet<Problem>,
+        message: Box<Message>,
+    },
     /// Closes a problem.
     Close {
         service: ServiceName,
@@ -170,7 +180,10 @@ impl Outbox {
     /// The undelivered messages of a target, oldest first.
     pub fn pending<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a QueuedMessage> {
         let target = self.targets.get(name);
-        self.messages.iter().map(|it| &**it).filter(move |it| target.is_some_and(|to| to.awaits(name, it)))
+        self.messages
+            .iter()
+            .map(|it| &**it)
+            .filter(move |it| target.is_some_and(|to| to.awaits(name, it)))
     }
 
     fn wants_endings(&self) -> bool {
@@ -198,7 +211,9 @@ impl Outbox {
                 self.queue(Some(message), stamp, |name, target| {
                     let before = target.open.len();
                     if to.contains(name) {
-                        target.open.extend(problems.iter().map(|problem| (service.clone(), problem.clone())));
+                        target.open.extend(
+                            problems.iter().map(|problem| (service.clone(), problem.clone())),
+                        );
                     }
                     before < target.open.len()
                 });
@@ -214,19 +229,30 @@ impl Outbox {
             }
             OutboxChange::DropsReported(name, total) => {
                 if let Some(target) = self.targets.get_mut(name) {
-                    target.dropped_reported = (*total).clamp(target.dropped_reported, target.dropped);
+                    target.dropped_reported =
+                        (*total).clamp(target.dropped_reported, target.dropped);
                 }
             }
         }
         self.trim(stamp);
     }
 
-    /// Calls `update` for every target, and queues the message for that target if `update` returns true.
-    fn queue(&mut self, message: Option<&Message>, stamp: Stamp, update: impl Fn(&str, &mut Target) -> bool) {
-        let to =
-            self.targets.iter_mut().filter_map(|(name, it)| update(name, it).then(|| name.clone())).collect();
-        self.messages
-            .extend(message.map(|message| Arc::new(QueuedMessage { stamp, message: message.clone(), to })));
+    /// Calls `update` for every target, and queues the message for that target if `update` returns
+    /// true.
+    fn queue(
+        &mut self,
+        message: Option<&Message>,
+        stamp: Stamp,
+        update: impl Fn(&str, &mut Target) -> bool,
+    ) {
+        let to = self
+            .targets
+            .iter_mut()
+            .filter_map(|(name, it)| update(name, it).then(|| name.clone()))
+            .collect();
+        self.messages.extend(
+            message.map(|message| Arc::new(QueuedMessage { stamp, message: message.clone(), to })),
+        );
     }
 
     fn trim(&mut self, stamp: Stamp) {
@@ -240,18 +266,27 @@ impl Outbox {
             waiting.for_each(|(_, target)| target.count_drop(stamp));
         }
         for _ in endings.drain(..endings.len().saturating_sub(MESSAGES_KEPT)) {
-            targets.values_mut().filter(|it| it.subscription.ended).for_each(|it| it.count_drop(stamp));
+            targets
+                .values_mut()
+                .filter(|it| it.subscription.ended)
+                .for_each(|it| it.count_drop(stamp));
         }
     }
 }
 
 impl Fleet {
-    pub(in crate::fleet) fn change_outbox(&mut self, change: &OutboxChange, writer: &EventWriter) -> Reply {
-        Arc::make_mut(&mut self.outbox).apply(change, Stamp { revision: writer.revision, at: writer.at });
+    pub(in crate::fleet) fn change_outbox(
+        &mut self,
+        change: &OutboxChange,
+        writer: &EventWriter,
+    ) -> Reply {
+        Arc::make_mut(&mut self.outbox)
+            .apply(change, Stamp { revision: writer.revision, at: writer.at });
         Reply::Done
     }
 
-    /// Records ended rollouts in the entry that ends them, so that no change of leader can lose one.
+    /// Records ended rollouts in the entry that ends them, so that no change of leader can lose
+    /// one.
     pub(super) fn record_endings(&mut self, writer: &EventWriter) {
         for event in &writer.events {
             let (EventKind::RolloutEnded { outcome }, Some(service), Some(rollout)) =
@@ -259,7 +294,8 @@ impl Fleet {
             else {
                 continue;
             };
-            // An automatic rollback ends together with the push that caused it, whose outcome covers both.
+            // An automatic rollback ends together with the push that caused it, whose outcome
+            // covers both.
             let record = self.services.get(service).and_then(|it| it.rollouts.get(&rollout));
             if self.outbox.wants_endings() && !record.is_some_and(|it| it.is_undo()) {
                 let outbox = Arc::make_mut(&mut self.outbox);

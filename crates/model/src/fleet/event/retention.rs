@@ -1,5 +1,5 @@
-//! Limits the size of the event log. Availability events have their own limit, because a crash loop produces two per
-//! restart and would evict all other events.
+//! Limits the size of the event log. Availability events have their own limit, because a crash loop
+//! produces two per restart and would evict all other events.
 
 use std::sync::Arc;
 
@@ -8,7 +8,8 @@ use crate::fleet::{Event, EventKind, Fleet, LEVEL_3, context::EventWriter};
 /// The number of events to retain. A watcher that resumes from an older one is told of the gap.
 pub const EVENTS_KEPT: usize = 2000;
 
-/// The number of availability events outside rollouts to retain. Evicting them is not reported as a gap.
+/// The number of availability events outside rollouts to retain. Evicting them is not reported as a
+/// gap.
 pub const FLAPS_KEPT: usize = 200;
 
 impl Event {

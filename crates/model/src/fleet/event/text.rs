@@ -1,12 +1,13 @@
-//! The text of each event. It is written when the event is read and never stored, so its wording may change.
+//! The text of each event. It is written when the event is read and never stored, so its wording
+//! may change.
 
 use std::fmt;
 
 use crate::{
     HostId, ReleaseId,
     fleet::{
-        Availability, ChangeOutcome, EventKind, Evidence, HostService, MigrationState, Operator, Outcome,
-        RolloutKind, RolloutPhase,
+        Availability, ChangeOutcome, EventKind, Evidence, HostService, MigrationState, Operator,
+        Outcome, RolloutKind, RolloutPhase,
     },
 };
 
@@ -105,7 +106,8 @@ impl fmt::Display for EventKind {
                 }
             }
             Self::Availability { availability, reason, .. } => match availability {
-                // The host's reason says "healthy", even of a process that is only between two crashes.
+                // The host's reason says "healthy", even of a process that is only between two
+                // crashes.
                 Availability::In => f.write_str("in service"),
                 Availability::Out => write!(f, "out of service: {reason}"),
                 Availability::Unknown if reason == HostService::SILENT_REASON => f.write_str("unreachable"),

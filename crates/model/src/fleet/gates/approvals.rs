@@ -8,8 +8,8 @@ use super::Advance;
 use crate::{
     RolloutId,
     fleet::{
-        Ban, EventKind, Fleet, LEVEL_4, Operator, Refusal, Rejection, Reply, Request, Rollout, RolloutKind,
-        RolloutPhase, context::ServiceContext,
+        Ban, EventKind, Fleet, LEVEL_4, Operator, Refusal, Rejection, Reply, Request, Rollout,
+        RolloutKind, RolloutPhase, context::ServiceContext,
     },
     policy::{FREEZE, Gate},
 };
@@ -20,15 +20,18 @@ pub struct Approval {
     /// The gate's name.
     pub gate: String,
     pub by: Operator,
-    /// The approver is authenticated, and has not pushed the release. Other approvals count only with `self_approval`.
+    /// The approver is authenticated, and has not pushed the release. Other approvals count only
+    /// with `self_approval`.
     pub is_independent: bool,
-    /// The approver was banned while the rollout was open. Lifting the ban does not restore the approval.
+    /// The approver was banned while the rollout was open. Lifting the ban does not restore the
+    /// approval.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub is_revoked: bool,
 }
 
 impl Operator {
-    /// The caller's configured name, which is the same for all of a person's keys. `None` if unauthenticated.
+    /// The caller's configured name, which is the same for all of a person's keys. `None` if
+    /// unauthenticated.
     #[must_use]
     pub fn person(&self) -> Option<&str> {
         let caller = self.caller.as_deref()?;
@@ -40,10 +43,9 @@ impl Operator {
 impl Rollout {
     /// The approvals that count at the gate.
     pub(crate) fn approvals<'a>(&'a self, gate: &'a Gate) -> impl Iterator<Item = &'a Approval> {
-        self.gating
-            .approvals
-            .iter()
-            .filter(|it| it.gate == gate.name && !it.is_revoked && (it.is_independent || gate.self_approval))
+        self.gating.approvals.iter().filter(|it| {
+            it.gate == gate.name && !it.is_revoked && (it.is_independent || gate.self_approval)
+        })
     }
 
     pub(crate) fn lacks_approvals(&self, gate: &Gate) -> bool {
@@ -59,10 +61,9 @@ impl Fleet {
         }
         let is_banned = |approval: &Approval| {
             !approval.is_revoked
-                && approval
-                    .by
-                    .person()
-                    .is_some_and(|person| self.keyring.bans.contains_key(&Ban::Person(person.into())))
+                && approval.by.person().is_some_and(|person| {
+                    self.keyring.bans.contains_key(&Ban::Person(person.into()))
+                })
         };
         for service in self.services.values_mut() {
             let open = service.rollouts.values_mut().filter(|rollout| rollout.outcome().is_none());
@@ -76,8 +77,15 @@ impl Fleet {
     }
 
     /// Refuses an approval that an agent accepted before it learned of the approver's ban.
-    pub(in crate::fleet) fn check_approver(&self, request: &Request, by: &Operator) -> Result<(), Refusal> {
-        match by.person().filter(|_| self.level >= LEVEL_4 && matches!(request, Request::Approve { .. })) {
+    pub(in crate::fleet) fn check_approver(
+        &self,
+        request: &Request,
+        by: &Operator,
+    ) -> Result<(), Refusal> {
+        match by
+            .person()
+            .filter(|_| self.level >= LEVEL_4 && matches!(request, Request::Approve { .. }))
+        {
             Some(person) if self.keyring.bans.contains_key(&Ban::Person(person.into())) => {
                 Err(Rejection::Banned { person: person.into() }.into())
             }
@@ -87,13 +95,16 @@ impl Fleet {
 }
 
 impl ServiceContext<'_> {
-    /// Counts a person whose push has joined an open rollout as its pusher, also for approvals already given.
+    /// Counts a person whose push has joined an open rollout as its pusher, also for approvals
+    /// already given.
     pub(in crate::fleet) fn record_pusher(&mut self, id: RolloutId, by: &Operator) {
         let Some(person) = by.person().filter(|_| self.level >= LEVEL_4) else { return };
         // A rollout that has ended needs no record.
         let _ = self.for_joint(id, |context| {
             let rollout = context.rollout_mut(id)?;
-            if rollout.by.person() != Some(person) && rollout.gating.pushers.insert(person.to_owned()) {
+            if rollout.by.person() != Some(person)
+                && rollout.gating.pushers.insert(person.to_owned())
+            {
                 for approval in &mut rollout.gating.approvals {
                     approval.is_independent &= approval.by.person() != Some(person);
                 }
@@ -119,13 +130,17 @@ impl ServiceContext<'_> {
             independence?;
         }
         gates.retain(|gate| {
-            rollout.lacks_approvals(gate) && rollout.approvals(gate).all(|it| it.by.person() != by.person())
+            rollout.lacks_approvals(gate)
+                && rollout.approvals(gate).all(|it| it.by.person() != by.person())
         });
         for gate in gates.iter().map(|gate| gate.name.clone()).collect::<Vec<_>>() {
             self.emit(
                 Some(id),
                 None,
-                EventKind::OperatorAction { action: format!("approve gate {gate}"), by: by.clone() },
+                EventKind::OperatorAction {
+                    action: format!("approve gate {gate}"),
+                    by: by.clone(),
+                },
             );
             self.rollout_mut(id)?.gating.approvals.push(Approval {
                 gate,
@@ -176,7 +191,12 @@ impl ServiceContext<'_> {
     fn rollout_at_gates(&self, id: RolloutId) -> Result<&Rollout, Refusal> {
         let problem = match self.service.rollouts.get(&id) {
             None => Rejection::UnknownRollout { service: self.name.clone(), rollout: id },
-            Some(it) if matches!(it.phase, RolloutPhase::Ended { .. } | RolloutPhase::RollingBack { .. }) => {
+            Some(it)
+                if matches!(
+                    it.phase,
+                    RolloutPhase::Ended { .. } | RolloutPhase::RollingBack { .. }
+                ) =>
+            {
                 Rejection::RolloutEnded { rollout: id, phase: it.phase.label().into() }
             }
             Some(it) if self.service.is_exempt(it) => Rejection::RollbackHasNoGates { rollout: id },
@@ -185,9 +205,14 @@ impl ServiceContext<'_> {
         Err(problem.into())
     }
 
-    /// The gates that an approval applies to. Without `name`, these are the gates that block the rollout now, or else
-    /// the earliest ones. Later gates must be named, so that a delayed approval cannot open the next gate by accident.
-    fn gates_to_approve(&self, rollout: &Rollout, name: Option<&str>) -> Result<Vec<&Gate>, Refusal> {
+    /// The gates that an approval applies to. Without `name`, these are the gates that block the
+    /// rollout now, or else the earliest ones. Later gates must be named, so that a delayed
+    /// approval cannot open the next gate by accident.
+    fn gates_to_approve(
+        &self,
+        rollout: &Rollout,
+        name: Option<&str>,
+    ) -> Result<Vec<&Gate>, Refusal> {
         let mut gates: Vec<&Gate> =
             self.service.policy.gates.iter().filter(|gate| gate.approvals > 0).collect();
         let names = gates.iter().map(|gate| gate.name.clone()).collect();
@@ -196,7 +221,8 @@ impl ServiceContext<'_> {
         };
         if let Some(name) = name {
             let gate = gates.into_iter().find(|gate| gate.name == name);
-            let unknown = || Rejection::UnknownApprovalGate { gate: name.into(), known: names }.into();
+            let unknown =
+                || Rejection::UnknownApprovalGate { gate: name.into(), known: names }.into();
             return gate.map(|gate| vec![gate]).ok_or_else(unknown);
         }
         let view = self.view();
@@ -209,7 +235,9 @@ impl ServiceContext<'_> {
         if !due.is_empty() {
             return Ok(due);
         }
-        if gates.iter().filter(|gate| rollout.lacks_approvals(gate)).map(|gate| gate.at).min() > Some(first) {
+        if gates.iter().filter(|gate| rollout.lacks_approvals(gate)).map(|gate| gate.at).min()
+            > Some(first)
+        {
             let id = rollout.id;
             return Err(Rejection::NoApprovalDue { rollout: id, known: names }.into());
         }
@@ -217,21 +245,30 @@ impl ServiceContext<'_> {
         Ok(gates)
     }
 
-    /// Checks that the approver is authenticated and has not pushed the release. Earlier pushes count too. Otherwise
-    /// the author could have CI or a channel push the release again, and approve that rollout.
+    /// Checks that the approver is authenticated and has not pushed the release. Earlier pushes
+    /// count too. Otherwise the author could have CI or a channel push the release again, and
+    /// approve that rollout.
     fn check_independent(&self, rollout: &Rollout, by: &Operator) -> Result<(), Refusal> {
         let Some(person) = by.person() else {
             return Err(Rejection::AnonymousApproval.into());
         };
         let pushed = |other: &Rollout| {
-            other.target.as_ref().filter(|_| other.kind == RolloutKind::Push).map(|target| target.id.clone())
+            other
+                .target
+                .as_ref()
+                .filter(|_| other.kind == RolloutKind::Push)
+                .map(|target| target.id.clone())
         };
-        let is_same =
-            |it: &Rollout| it.id == rollout.id || (pushed(it).is_some() && pushed(it) == pushed(rollout));
-        let is_pusher =
-            |other: &Rollout| other.by.person() == Some(person) || other.gating.pushers.contains(person);
+        let is_same = |it: &Rollout| {
+            it.id == rollout.id || (pushed(it).is_some() && pushed(it) == pushed(rollout))
+        };
+        let is_pusher = |other: &Rollout| {
+            other.by.person() == Some(person) || other.gating.pushers.contains(person)
+        };
         match self.service.rollouts.values().rfind(|it| is_pusher(it) && is_same(it)) {
-            Some(own) => Err(Rejection::SelfApproval { person: person.into(), rollout: own.id }.into()),
+            Some(own) => {
+                Err(Rejection::SelfApproval { person: person.into(), rollout: own.id }.into())
+            }
             None => Ok(()),
         }
     }

@@ -26,7 +26,8 @@ impl Freeze {
 }
 
 impl Fleet {
-    /// Freezes the fleet. If it is already frozen, replaces the reason and keeps the original start time.
+    /// Freezes the fleet. If it is already frozen, replaces the reason and keeps the original start
+    /// time.
     pub(in crate::fleet) fn begin_freeze(
         &mut self,
         by: &Operator,
@@ -62,8 +63,10 @@ impl Fleet {
             for service in self.services.values_mut() {
                 service.changed = writer.revision;
                 // Clear the freeze overrides, so that they do not apply to the next freeze.
-                for rollout in
-                    service.rollouts.values_mut().filter(|it| it.outcome().is_none() && it.has_opened(FREEZE))
+                for rollout in service
+                    .rollouts
+                    .values_mut()
+                    .filter(|it| it.outcome().is_none() && it.has_opened(FREEZE))
                 {
                     Arc::make_mut(rollout).gating.opened.remove(FREEZE);
                 }

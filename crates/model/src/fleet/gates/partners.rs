@@ -1,6 +1,7 @@
 //! Keeps a deployer from changing how a gated service is deployed by way of another service.
 //!
-//! The check compares the state before and after the request, so it does not matter which service the request names.
+//! The check compares the state before and after the request, so it does not matter which service
+//! the request names.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +16,8 @@ struct PartnerEffects {
     partners: Vec<ServiceName>,
     has_downtime: bool,
     contract_delays: Vec<ContractAfter>,
-    /// The service is up, but is pushed together with one that is down. Such a push skips wave gates and alarms.
+    /// The service is up, but is pushed together with one that is down. Such a push skips wave
+    /// gates and alarms.
     shares_outage: bool,
 }
 
@@ -30,16 +32,20 @@ impl View<'_> {
                     .filter_map(|name| Some(self.find_service(name)?.1))
                     .chain([service])
             };
-            let gated_push = service.active().filter(|active| self.is_gated(active) && !service.is_down());
+            let gated_push =
+                service.active().filter(|active| self.is_gated(active) && !service.is_down());
             PartnerEffects {
                 partners: service.database.partners.clone(),
-                has_downtime: sharing().any(|partner| partner.policy.downtime && !partner.is_removed),
+                has_downtime: sharing()
+                    .any(|partner| partner.policy.downtime && !partner.is_removed),
                 contract_delays: sharing().map(|partner| partner.policy.contract_after).collect(),
-                shares_outage: gated_push
-                    .is_some_and(|push| self.companions(push).iter().any(|member| member.downtime.stopped)),
+                shares_outage: gated_push.is_some_and(|push| {
+                    self.companions(push).iter().any(|member| member.downtime.stopped)
+                }),
             }
         };
-        let gated = self.all.iter().filter(|(_, service)| service.policy.is_gated() && !service.is_removed);
+        let gated =
+            self.all.iter().filter(|(_, service)| service.policy.is_gated() && !service.is_removed);
         gated.map(|(name, service)| ((*name).clone(), effects_on(service))).collect()
     }
 }

@@ -1,12 +1,15 @@
 //! Refuses requests that would let a deployer bypass a gate.
 //!
-//! The check depends on the fleet's state when the request is applied, so the log entry carries the caller's rights.
+//! The check depends on the fleet's state when the request is applied, so the log entry carries the
+//! caller's rights.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
     Policy, ServiceName,
-    fleet::{LEVEL_4, Mutation, Refusal, Rejection, Request, Rollout, Service, context::ServiceContext},
+    fleet::{
+        LEVEL_4, Mutation, Refusal, Rejection, Request, Rollout, Service, context::ServiceContext,
+    },
 };
 
 /// The rights of a caller over gates.
@@ -45,10 +48,13 @@ impl Service {
     /// Whether a caller with these rights may replace the policy.
     ///
     /// # Errors
-    /// The new policy is invalid, or the change affects a policy with gates and the caller lacks the required rights.
+    /// The new policy is invalid, or the change affects a policy with gates and the caller lacks
+    /// the required rights.
     pub fn check_policy_change(&self, new: &Policy, rights: Rights) -> Result<(), Refusal> {
         if let Some((key, text)) = new.problems().first() {
-            return Err(Rejection::InvalidPolicy { setting: key.clone(), problem: text.clone() }.into());
+            return Err(
+                Rejection::InvalidPolicy { setting: key.clone(), problem: text.clone() }.into()
+            );
         }
         if self.policy == *new || (!self.policy.is_gated() && !new.is_gated()) {
             return Ok(());
@@ -63,25 +69,32 @@ impl Service {
 }
 
 impl ServiceContext<'_> {
-    /// Requires the operator role to make a gated service share its database. A joint push with a migration has that
-    /// effect as soon as it is accepted, even if it never passes a gate.
-    fn check_new_partners(&self, other_services: &[ServiceName], rights: Rights) -> Result<(), Refusal> {
+    /// Requires the operator role to make a gated service share its database. A joint push with a
+    /// migration has that effect as soon as it is accepted, even if it never passes a gate.
+    fn check_new_partners(
+        &self,
+        other_services: &[ServiceName],
+        rights: Rights,
+    ) -> Result<(), Refusal> {
         if other_services.iter().all(|name| self.service.database.partners.contains(name)) {
             return Ok(());
         }
         let view = self.view();
-        let pushed = other_services.iter().chain([self.name]).filter_map(|name| view.find_service(name));
+        let pushed =
+            other_services.iter().chain([self.name]).filter_map(|name| view.find_service(name));
         let mut sharing = pushed.flat_map(|(name, it)| it.database.partners.iter().chain([name]));
-        match sharing.find(|name| view.find_service(name).is_some_and(|(_, it)| it.policy.is_gated())) {
-            Some(gated) => {
-                rights.check_operator(&format!("share the database of {gated}, which has gates or alarms"))
-            }
+        match sharing
+            .find(|name| view.find_service(name).is_some_and(|(_, it)| it.policy.is_gated()))
+        {
+            Some(gated) => rights.check_operator(&format!(
+                "share the database of {gated}, which has gates or alarms"
+            )),
             None => Ok(()),
         }
     }
 
-    /// Requires the operator role to deploy to a service that is stopped after a database restore. Otherwise a CI job
-    /// could end the stop, and migrate the restored database.
+    /// Requires the operator role to deploy to a service that is stopped after a database restore.
+    /// Otherwise a CI job could end the stop, and migrate the restored database.
     fn check_ends_stop(&self, request: &Request, rights: Rights) -> Result<(), Refusal> {
         let other_services = match request {
             Request::Push { options, .. } => &options.also,
@@ -92,17 +105,24 @@ impl ServiceContext<'_> {
         let mut services =
             other_services.iter().chain([self.name]).filter_map(|name| view.find_service(name));
         match services.find(|(_, service)| service.needs_push_after_restore()) {
-            Some((name, _)) => rights.check_operator(&format!("end the stop of {name} after a restore")),
+            Some((name, _)) => {
+                rights.check_operator(&format!("end the stop of {name} after a restore"))
+            }
             None => Ok(()),
         }
     }
 
-    pub(in crate::fleet) fn check_rights(&self, request: &Request, rights: Rights) -> Result<(), Refusal> {
+    pub(in crate::fleet) fn check_rights(
+        &self,
+        request: &Request,
+        rights: Rights,
+    ) -> Result<(), Refusal> {
         let view = self.view();
-        let is_gated =
-            |name: &ServiceName| view.find_service(name).is_some_and(|(_, it)| it.policy.is_gated());
-        // Alarms do not apply during a rollback, so a deployer must not interrupt one that takes canary hosts off an
-        // unapproved release.
+        let is_gated = |name: &ServiceName| {
+            view.find_service(name).is_some_and(|(_, it)| it.policy.is_gated())
+        };
+        // Alarms do not apply during a rollback, so a deployer must not interrupt one that takes
+        // canary hosts off an unapproved release.
         let removes_canary = |rollout: &Rollout| {
             self.level >= LEVEL_4
                 && is_gated(&rollout.service)
@@ -111,13 +131,16 @@ impl ServiceContext<'_> {
         };
         self.check_ends_stop(request, rights)?;
         match request {
-            Request::Revert(revert) if revert.quarantine => rights.check_operator("quarantine a release"),
-            Request::Revert(revert) if revert.with_staged_secrets => rights.check_operator("change secrets"),
+            Request::Revert(revert) if revert.quarantine => {
+                rights.check_operator("quarantine a release")
+            }
+            Request::Revert(revert) if revert.with_staged_secrets => {
+                rights.check_operator("change secrets")
+            }
             Request::Abort { .. }
-                if self
-                    .service
-                    .active()
-                    .is_some_and(|active| active.intent.is_some() && active.quarantines.is_some()) =>
+                if self.service.active().is_some_and(|active| {
+                    active.intent.is_some() && active.quarantines.is_some()
+                }) =>
             {
                 rights.check_operator("abort a rollout that will quarantine a release")
             }
@@ -127,7 +150,8 @@ impl ServiceContext<'_> {
                     .active()
                     .is_some_and(|active| view.push_members(active).any(removes_canary)) =>
             {
-                rights.check_operator("pause the rollback of a release that has not passed its gates")
+                rights
+                    .check_operator("pause the rollback of a release that has not passed its gates")
             }
             // The API already requires the operator role for this call.
             Request::SetPolicy { policy } | Request::SetFirstPolicy { policy } => {
@@ -137,8 +161,11 @@ impl ServiceContext<'_> {
                 if release.migrates || release.generation() > 0 {
                     self.check_new_partners(&options.also, rights)?;
                 }
-                for (_, service) in
-                    options.also.iter().chain([self.name]).filter_map(|name| view.find_service(name))
+                for (_, service) in options
+                    .also
+                    .iter()
+                    .chain([self.name])
+                    .filter_map(|name| view.find_service(name))
                 {
                     let policy = policy.as_ref().unwrap_or(&service.policy);
                     service.check_policy_change(policy, rights)?;
@@ -158,8 +185,10 @@ impl ServiceContext<'_> {
                             "turn on downtime, because it also applies to {name}, which has alarms"
                         ))?;
                     }
-                    let joined =
-                        policy.schema_of.as_ref().filter(|_| policy.schema_of != service.policy.schema_of);
+                    let joined = policy
+                        .schema_of
+                        .as_ref()
+                        .filter(|_| policy.schema_of != service.policy.schema_of);
                     if let Some((name, owner)) = joined.and_then(|name| view.find_service(name))
                         && let Some(gated) =
                             owner.database.partners.iter().chain([name]).find(|it| is_gated(it))
@@ -173,7 +202,8 @@ impl ServiceContext<'_> {
             }
             Request::Abort { leave: true } if let Some(active) = self.service.active() => {
                 if view.push_members(active).any(|it| {
-                    (it.waves > 0 && is_gated(&it.service) && view.is_gated(it)) || removes_canary(it)
+                    (it.waves > 0 && is_gated(&it.service) && view.is_gated(it))
+                        || removes_canary(it)
                 }) {
                     rights.check_operator(
                         "leave hosts on a release that has not passed its gates; abort without --leave",

@@ -3,11 +3,17 @@
 use super::Advance;
 use crate::{
     HostId, RolloutId,
-    fleet::{LEVEL_3, LEVEL_4, Refusal, Rejection, Rollout, RolloutPhase, View, context::ServiceContext},
+    fleet::{
+        LEVEL_3, LEVEL_4, Refusal, Rejection, Rollout, RolloutPhase, View, context::ServiceContext,
+    },
 };
 
 impl View<'_> {
-    pub(in crate::fleet) fn check_gates(&self, rollout: &Rollout, advance: Advance) -> Result<(), Refusal> {
+    pub(in crate::fleet) fn check_gates(
+        &self,
+        rollout: &Rollout,
+        advance: Advance,
+    ) -> Result<(), Refusal> {
         if advance == Advance::Start && self.progress(rollout).next != Advance::Start {
             return Ok(());
         }
@@ -27,28 +33,42 @@ impl View<'_> {
         Ok(())
     }
 
-    /// Whether a gate, an alarm or a freeze holds a rollout that has neither changed nor stopped any host.
+    /// Whether a gate, an alarm or a freeze holds a rollout that has neither changed nor stopped
+    /// any host.
     pub(in crate::fleet) fn is_held_at_start(&self, rollout: &Rollout) -> bool {
-        self.push_members(rollout).all(|member| member.has_changed_no_host() && !member.downtime.stopped)
-            && (rollout.gating.is_held || self.check_gates(rollout, self.progress(rollout).next).is_err())
+        self.push_members(rollout)
+            .all(|member| member.has_changed_no_host() && !member.downtime.stopped)
+            && (rollout.gating.is_held
+                || self.check_gates(rollout, self.progress(rollout).next).is_err())
     }
 }
 
 impl ServiceContext<'_> {
     /// Refuses a step that is blocked by a freeze or a missing approval.
-    pub(in crate::fleet) fn check_gates(&self, id: RolloutId, advance: Advance) -> Result<(), Refusal> {
+    pub(in crate::fleet) fn check_gates(
+        &self,
+        id: RolloutId,
+        advance: Advance,
+    ) -> Result<(), Refusal> {
         self.view().check_gates(self.rollout(id)?, advance)
     }
 
-    pub(in crate::fleet) fn check_wave_gates(&self, id: RolloutId, hosts: &[HostId]) -> Result<(), Refusal> {
+    pub(in crate::fleet) fn check_wave_gates(
+        &self,
+        id: RolloutId,
+        hosts: &[HostId],
+    ) -> Result<(), Refusal> {
         self.check_gates(id, Advance::Start)?;
         self.check_gates(id, self.view().wave_advance(self.rollout(id)?, hosts))
     }
 
-    /// Records that the rollout and its companions have passed their start gates, so that those gates no longer block them.
+    /// Records that the rollout and its companions have passed their start gates, so that those
+    /// gates no longer block them.
     pub(in crate::fleet) fn mark_started(&mut self, id: RolloutId) {
         if self.level < LEVEL_3
-            || self.rollout(id).is_ok_and(|it| it.gating.started || (it.waves > 1 && !it.gating.awaits_start))
+            || self
+                .rollout(id)
+                .is_ok_and(|it| it.gating.started || (it.waves > 1 && !it.gating.awaits_start))
         {
             return;
         }
@@ -64,7 +84,8 @@ impl ServiceContext<'_> {
         });
     }
 
-    /// Passes the start gates without starting a wave, because the windows of the start and wave gates might never overlap.
+    /// Passes the start gates without starting a wave, because the windows of the start and wave
+    /// gates might never overlap.
     pub(in crate::fleet) fn pass_start(&mut self, id: RolloutId) -> Result<(), Refusal> {
         let rollout = self.rollout(id)?;
         let is_due = self.level >= LEVEL_3
@@ -81,24 +102,31 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
-    pub(in crate::fleet) fn set_held(&mut self, id: RolloutId, is_held: bool) -> Result<(), Refusal> {
+    pub(in crate::fleet) fn set_held(
+        &mut self,
+        id: RolloutId,
+        is_held: bool,
+    ) -> Result<(), Refusal> {
         if self.level < LEVEL_4 {
             return Err(Rejection::NotAtStart { rollout: id }.into());
         }
         self.rollout_mut(id)?.gating.is_held = is_held;
         let gating = &self.rollout(id)?.gating;
         if is_held && (gating.awaits_start || gating.awaits_wave) {
-            // A host that was unreachable must not return and use its grant after the window has closed.
+            // A host that was unreachable must not return and use its grant after the window has
+            // closed.
             self.revoke_unstarted(id);
         }
         self.touch();
         Ok(())
     }
 
-    /// Revokes the grants of a wave that no host has begun, so that the planner checks the gates of a new policy.
+    /// Revokes the grants of a wave that no host has begun, so that the planner checks the gates of
+    /// a new policy.
     pub(in crate::fleet) fn recheck_first_grants(&mut self) {
         let Some(active) = self.service.active().filter(|_| self.level >= LEVEL_4) else { return };
-        if (active.gating.awaits_start || active.gating.awaits_wave) && self.view().is_gated(active) {
+        if (active.gating.awaits_start || active.gating.awaits_wave) && self.view().is_gated(active)
+        {
             self.revoke_unstarted(active.id);
         }
     }

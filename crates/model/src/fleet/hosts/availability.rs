@@ -5,14 +5,15 @@ use std::sync::Arc;
 use crate::{
     HostId, Release, ReleaseId, ServiceName,
     fleet::{
-        Availability, Cause, EventKind, Failure, Fleet, HostService, PartState, PhaseKind, Refusal, Reply,
-        RolloutPhase,
+        Availability, Cause, EventKind, Failure, Fleet, HostService, PartState, PhaseKind, Refusal,
+        Reply, RolloutPhase,
         context::{EventWriter, ServiceContext},
     },
 };
 
 impl Fleet {
-    /// Marks the host's availability as unknown. It keeps its locks and slots, because it may still be running.
+    /// Marks the host's availability as unknown. It keeps its locks and slots, because it may still
+    /// be running.
     pub(in crate::fleet) fn mark_silent(
         &mut self,
         host: &HostId,
@@ -77,7 +78,8 @@ impl ServiceContext<'_> {
     ) -> Result<(), Refusal> {
         let host_service = self.host(host)?;
         // Once a change has started, its phase determines the availability.
-        if let Some(change) = host_service.change.as_ref().filter(|change| change.phase != PhaseKind::Granted)
+        if let Some(change) =
+            host_service.change.as_ref().filter(|change| change.phase != PhaseKind::Granted)
         {
             let assumed = "no change is under way".into();
             let actual = change.phase.as_str().into();
@@ -92,9 +94,12 @@ impl ServiceContext<'_> {
                 && active.phase == RolloutPhase::Rolling
         });
         let changed_by = changed_by.map(|active| active.id);
-        // A host that is already out may later attribute the failure to its release. Count that once.
-        let is_about_current = release.is_none() || release == current.as_ref().map(|current| &current.id);
-        let blames_release = availability == Availability::Out && cause == Cause::Release && is_about_current;
+        // A host that is already out may later attribute the failure to its release. Count that
+        // once.
+        let is_about_current =
+            release.is_none() || release == current.as_ref().map(|current| &current.id);
+        let blames_release =
+            availability == Availability::Out && cause == Cause::Release && is_about_current;
         if is_unchanged && !(blames_release && changed_by.is_some()) {
             return Ok(());
         }
@@ -102,7 +107,8 @@ impl ServiceContext<'_> {
         if availability != Availability::In {
             self.host_mut(host)?.out_reason = Some(reason.to_owned());
         }
-        let kind = EventKind::Availability { availability, reason: reason.to_owned(), tail: tail.clone() };
+        let kind =
+            EventKind::Availability { availability, reason: reason.to_owned(), tail: tail.clone() };
         self.emit(changed_by, Some(host), kind);
         if let Some(rollout) = changed_by.filter(|_| blames_release) {
             let reason = format!("left service after its change: {reason}");

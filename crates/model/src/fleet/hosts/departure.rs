@@ -32,9 +32,12 @@ impl Fleet {
                 return Ok(Reply::Done);
             }
         }
-        let trial =
-            self.context(&ServiceName::system(), writer).ok().and_then(|it| it.suspected_rollout(host));
-        let record = self.hosts.get_mut(host).ok_or_else(|| Refusal::UnknownHost { host: host.clone() })?;
+        let trial = self
+            .context(&ServiceName::system(), writer)
+            .ok()
+            .and_then(|it| it.suspected_rollout(host));
+        let record =
+            self.hosts.get_mut(host).ok_or_else(|| Refusal::UnknownHost { host: host.clone() })?;
         if record.departed.is_some() {
             return Ok(Reply::Done);
         }
@@ -47,7 +50,8 @@ impl Fleet {
             if let Ok(mut context) = self.context(&name, writer) {
                 context.remove_host(host, "the host departed");
                 context.free_job_locks_of(host);
-                if services.get(&name).is_some_and(|host_service| host_service.declaration.backs_up) {
+                if services.get(&name).is_some_and(|host_service| host_service.declaration.backs_up)
+                {
                     context.update_history(|history| history.expects_backups = true);
                 }
             }
@@ -59,20 +63,23 @@ impl Fleet {
         Ok(Reply::Done)
     }
 
-    /// Evicts the oldest departed hosts above the limit. A host that later reuses an evicted name is treated as new.
+    /// Evicts the oldest departed hosts above the limit. A host that later reuses an evicted name
+    /// is treated as new.
     fn prune_departed(&mut self, writer: &mut EventWriter) {
-        let mut departed: Vec<_> = self.hosts.iter().filter(|(_, host)| host.departed.is_some()).collect();
+        let mut departed: Vec<_> =
+            self.hosts.iter().filter(|(_, host)| host.departed.is_some()).collect();
         departed.sort_by_key(|(_, host)| host.enrolled);
         let surplus = departed.len().saturating_sub(DEPARTED_KEPT);
-        let surplus: Vec<HostId> = departed.into_iter().take(surplus).map(|(id, _)| id.clone()).collect();
+        let surplus: Vec<HostId> =
+            departed.into_iter().take(surplus).map(|(id, _)| id.clone()).collect();
         for host in surplus {
             self.hosts.remove(&host);
             self.clear_host_migrations(&host, writer);
         }
     }
 
-    /// Deletes the host's per-host migration records, including unknown results. They do not apply to a new machine
-    /// with the same name.
+    /// Deletes the host's per-host migration records, including unknown results. They do not apply
+    /// to a new machine with the same name.
     pub(super) fn clear_host_migrations(&mut self, host: &HostId, writer: &mut EventWriter) {
         let names: Vec<ServiceName> = self.services.keys().cloned().collect();
         for name in names {
@@ -86,7 +93,8 @@ impl Fleet {
 impl ServiceContext<'_> {
     fn clear_host_migrations(&mut self, host: &HostId) {
         let migrated = |migrations: &Arc<Migrations>| migrations.hosts.contains_key(host);
-        let migrations = self.service.migrations.iter().filter(|(_, migrations)| migrated(migrations));
+        let migrations =
+            self.service.migrations.iter().filter(|(_, migrations)| migrated(migrations));
         let releases: Vec<ReleaseId> = migrations.map(|(release, _)| release.clone()).collect();
         for release in releases {
             let migrations = self.service.migrations.get_mut(&release).map(Arc::make_mut);
@@ -102,7 +110,8 @@ impl ServiceContext<'_> {
         }
     }
 
-    /// Removes the host from the service's rollouts. If it holds the migration lock, the result becomes unknown.
+    /// Removes the host from the service's rollouts. If it holds the migration lock, the result
+    /// becomes unknown.
     pub(super) fn remove_host(&mut self, host: &HostId, why: &str) {
         self.touch();
         self.service.secrets.granted.remove(host);
@@ -114,7 +123,8 @@ impl ServiceContext<'_> {
             }
         }
         self.revoke_after_shrinking();
-        let holds_lock = self.service.migration_lock.as_ref().is_some_and(|lock| lock.host == *host);
+        let holds_lock =
+            self.service.migration_lock.as_ref().is_some_and(|lock| lock.host == *host);
         if let Some(lock) = self.service.migration_lock.take_if(|_| holds_lock) {
             let reason = "its host departed while it had the migration lock".to_owned();
             let state = MigrationState::Unknown { host: host.clone(), reason, tail: "".into() };

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Fence, HostId, Incarnation, Release, ServiceName,
     fleet::{
-        Declaration, EventKind, Evidence, Fleet, Holdings, Host, HostService, LEVEL_3, LEVEL_4, LEVEL_5,
-        PhaseKind, Refusal, Reply, context::EventWriter,
+        Declaration, EventKind, Evidence, Fleet, Holdings, Host, HostService, LEVEL_3, LEVEL_4,
+        LEVEL_5, PhaseKind, Refusal, Reply, context::EventWriter,
     },
 };
 
@@ -16,7 +16,8 @@ use crate::{
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Enrolment {
     pub host: HostId,
-    /// The id of the host's state directory. The same name with a different id is a different host.
+    /// The id of the host's state directory. The same name with a different id is a different
+    /// host.
     pub state: String,
     /// The agent's listen address.
     pub address: SocketAddr,
@@ -26,8 +27,9 @@ pub struct Enrolment {
     pub declares: BTreeMap<ServiceName, Declaration>,
     /// The highest fleet level that the agent supports.
     pub level: u32,
-    /// The newest incarnation that the host has accepted. If the cluster's incarnation is older, the cluster raises its
-    /// own above this value. That can happen when two clusters were rebuilt from the same predecessor.
+    /// The newest incarnation that the host has accepted. If the cluster's incarnation is older,
+    /// the cluster raises its own above this value. That can happen when two clusters were
+    /// rebuilt from the same predecessor.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "obeyed")]
     pub ledger_incarnation: Option<Incarnation>,
@@ -37,17 +39,20 @@ pub struct Enrolment {
     /// Earlier migration grants that the host still has records of, oldest first.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub migrated_before: BTreeMap<ServiceName, Vec<(Fence, Release)>>,
-    /// The `@system` declaration. Kept out of `declares`, because agents below fleet level 3 cannot read that name.
+    /// The `@system` declaration. Kept out of `declares`, because agents below fleet level 3
+    /// cannot read that name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub system: Option<Declaration>,
-    /// The state of each service that the host has kept from an earlier cluster. Ignored below fleet level 5.
+    /// The state of each service that the host has kept from an earlier cluster. Ignored below
+    /// fleet level 5.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub holdings: BTreeMap<ServiceName, Holdings>,
 }
 
 impl Enrolment {
     fn declarations(&self, level: u32) -> BTreeMap<ServiceName, Declaration> {
-        let system = self.system.clone().filter(|_| level >= LEVEL_3).map(|it| (ServiceName::system(), it));
+        let system =
+            self.system.clone().filter(|_| level >= LEVEL_3).map(|it| (ServiceName::system(), it));
         self.declares.clone().into_iter().chain(system).collect()
     }
 }
@@ -116,7 +121,8 @@ impl Fleet {
         record.address = *address;
         record.zone.clone_from(zone);
         record.level = *level;
-        // Keep a service that is no longer declared until its change or migration on this host has ended.
+        // Keep a service that is no longer declared until its change or migration on this host has
+        // ended.
         let services = &self.services;
         let migrates = |name: &ServiceName| {
             let lock = services.get(name).and_then(|service| service.migration_lock.as_ref());
@@ -130,7 +136,8 @@ impl Fleet {
                 .is_some_and(|it| !(forgets_parked && it.phase == PhaseKind::Parked));
             declares.contains_key(name) || changes || migrates(name)
         };
-        let undeclared = record.services.iter().filter(|(name, host_service)| !stays(name, host_service));
+        let undeclared =
+            record.services.iter().filter(|(name, host_service)| !stays(name, host_service));
         let undeclared: Vec<ServiceName> = undeclared.map(|(name, _)| name.clone()).collect();
         record.services.retain(|name, _| !undeclared.contains(name));
         for (name, declaration) in declares {
@@ -138,8 +145,8 @@ impl Fleet {
                 .services
                 .entry(name.clone())
                 .or_insert_with(|| Box::new(HostService::new(declaration.clone())));
-            // Clear the fields that voters at this fleet level may not know, so that all replicas store the same state.
-            // The host enrols again when the level has risen.
+            // Clear the fields that voters at this fleet level may not know, so that all replicas
+            // store the same state. The host enrols again when the level has risen.
             host_service.declaration = Declaration {
                 backs_up: declaration.backs_up && self.level >= LEVEL_3,
                 notifies: declaration.notifies && self.level >= LEVEL_4,
@@ -155,18 +162,21 @@ impl Fleet {
         if self.level >= LEVEL_5 && !enrolment.holdings.is_empty() {
             self.adopt(host, &enrolment.holdings, *ledger_incarnation, writer);
         }
-        let before =
-            migrated_before.iter().flat_map(|(name, grants)| grants.iter().map(move |grant| (name, grant)));
+        let before = migrated_before
+            .iter()
+            .flat_map(|(name, grants)| grants.iter().map(move |grant| (name, grant)));
         for (name, (fence, release)) in before.chain(migrated) {
             self.context(name, writer)?.reconcile_migration_grant(host, *fence, release);
         }
         for name in undeclared {
-            self.context(&name, writer)?.remove_host(host, "the host no longer declares the service");
+            self.context(&name, writer)?
+                .remove_host(host, "the host no longer declares the service");
         }
         if self.level == 0 {
             self.level = 1;
         }
-        // If the host has seen a newer incarnation, move past it. Otherwise the host would reject every grant as stale.
+        // If the host has seen a newer incarnation, move past it. Otherwise the host would reject
+        // every grant as stale.
         if let Some(newer) =
             ledger_incarnation.filter(|ledger_incarnation| self.incarnation < *ledger_incarnation)
         {

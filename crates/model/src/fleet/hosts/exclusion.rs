@@ -6,7 +6,11 @@ use crate::{
 };
 
 impl ServiceContext<'_> {
-    pub(in crate::fleet) fn exclude(&mut self, host: &HostId, by: &Operator) -> Result<Reply, Refusal> {
+    pub(in crate::fleet) fn exclude(
+        &mut self,
+        host: &HostId,
+        by: &Operator,
+    ) -> Result<Reply, Refusal> {
         self.host_mut(host)?.excluded = Some(by.clone());
         self.revoke(host);
         for id in [self.service.active, self.service.next].into_iter().flatten() {
@@ -15,15 +19,27 @@ impl ServiceContext<'_> {
             }
         }
         self.revoke_after_shrinking();
-        self.emit(None, Some(host), EventKind::OperatorAction { action: "exclude".into(), by: by.clone() });
+        self.emit(
+            None,
+            Some(host),
+            EventKind::OperatorAction { action: "exclude".into(), by: by.clone() },
+        );
         Ok(Reply::Done)
     }
 
-    pub(in crate::fleet) fn include(&mut self, host: &HostId, by: &Operator) -> Result<Reply, Refusal> {
+    pub(in crate::fleet) fn include(
+        &mut self,
+        host: &HostId,
+        by: &Operator,
+    ) -> Result<Reply, Refusal> {
         self.host_mut(host)?.excluded = None;
         self.add_to_rollback(host);
         self.revoke_over_budget();
-        self.emit(None, Some(host), EventKind::OperatorAction { action: "include".into(), by: by.clone() });
+        self.emit(
+            None,
+            Some(host),
+            EventKind::OperatorAction { action: "include".into(), by: by.clone() },
+        );
         Ok(Reply::Done)
     }
 }

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use crate::{
     HostId, Release, ServiceName,
     fleet::{
-        EventKind, Fleet, HostService, LEVEL_4, Operator, PartState, PhaseKind, Purpose, Refusal, Reply,
-        Service,
+        EventKind, Fleet, HostService, LEVEL_4, Operator, PartState, PhaseKind, Purpose, Refusal,
+        Reply, Service,
         context::{EventWriter, ServiceContext},
     },
 };
@@ -24,14 +24,18 @@ impl HostService {
         self.parked.is_some() && service.stopped.is_none() && !has_slot
     }
 
-    /// Whether this host needs a grant to stop the service. That includes a stuck host, which keeps trying to run a release.
+    /// Whether this host needs a grant to stop the service. That includes a stuck host, which keeps
+    /// trying to run a release.
     pub(crate) fn awaits_stop(&self) -> bool {
-        self.change.as_ref().map_or(self.current.is_some(), |change| change.phase == PhaseKind::Stuck)
+        self.change
+            .as_ref()
+            .map_or(self.current.is_some(), |change| change.phase == PhaseKind::Stuck)
     }
 }
 
 impl Service {
-    /// Whether the service is stopped on a restored database that no earlier release fits, so that a push must end the stop.
+    /// Whether the service is stopped on a restored database that no earlier release fits, so that
+    /// a push must end the stop.
     pub(in crate::fleet) fn needs_push_after_restore(&self) -> bool {
         self.stopped.is_some()
             && self.last_completed().is_some_and(|it| self.is_ahead(it))
@@ -46,7 +50,10 @@ impl Fleet {
         let awaits = |name, host_service: &HostService| {
             self.services.get(name).is_some_and(|it| host_service.awaits_drain(it))
         };
-        services.filter(|(name, host_service)| awaits(*name, host_service)).map(|(name, _)| name).collect()
+        services
+            .filter(|(name, host_service)| awaits(*name, host_service))
+            .map(|(name, _)| name)
+            .collect()
     }
 
     pub(in crate::fleet) fn drain_host(
@@ -65,8 +72,8 @@ impl Fleet {
         Ok(Reply::Done)
     }
 
-    /// Grants the host a drain slot in all of its waiting services, or in none. Otherwise two hosts could each hold one
-    /// service's slot, and wait forever for the other's.
+    /// Grants the host a drain slot in all of its waiting services, or in none. Otherwise two hosts
+    /// could each hold one service's slot, and wait forever for the other's.
     pub(in crate::fleet) fn park_host(
         &mut self,
         host: &HostId,
@@ -84,7 +91,11 @@ impl Fleet {
 }
 
 impl ServiceContext<'_> {
-    pub(in crate::fleet) fn drain(&mut self, host: &HostId, by: &Operator) -> Result<Reply, Refusal> {
+    pub(in crate::fleet) fn drain(
+        &mut self,
+        host: &HostId,
+        by: &Operator,
+    ) -> Result<Reply, Refusal> {
         self.host_mut(host)?.parked = Some(by.clone());
         self.revoke(host);
         // A change in progress finishes first. A pending host is dropped.
@@ -93,26 +104,39 @@ impl ServiceContext<'_> {
                 self.set_part(id, host, PartState::Dropped);
             }
         }
-        self.emit(None, Some(host), EventKind::OperatorAction { action: "drain".into(), by: by.clone() });
+        self.emit(
+            None,
+            Some(host),
+            EventKind::OperatorAction { action: "drain".into(), by: by.clone() },
+        );
         Ok(Reply::Done)
     }
 
-    pub(in crate::fleet) fn admit_host(&mut self, host: &HostId, by: &Operator) -> Result<Reply, Refusal> {
+    pub(in crate::fleet) fn admit_host(
+        &mut self,
+        host: &HostId,
+        by: &Operator,
+    ) -> Result<Reply, Refusal> {
         self.host_mut(host)?.parked = None;
         if self.service.stopped.is_none() {
             self.drop_outdated_release(host)?;
             self.return_to_service(host)?;
         }
-        self.emit(None, Some(host), EventKind::OperatorAction { action: "admit".into(), by: by.clone() });
+        self.emit(
+            None,
+            Some(host),
+            EventKind::OperatorAction { action: "admit".into(), by: by.clone() },
+        );
         Ok(Reply::Done)
     }
 
-    /// Keeps a drained host from restarting a release that the service has replaced, or is replacing. The host then
-    /// gets the wanted release under a new slot.
+    /// Keeps a drained host from restarting a release that the service has replaced, or is
+    /// replacing. The host then gets the wanted release under a new slot.
     fn drop_outdated_release(&mut self, host: &HostId) -> Result<(), Refusal> {
         let service = &*self.service;
         let host_service = self.host(host)?;
-        let Some(completed) = service.last_completed().filter(|_| self.level >= LEVEL_4 && !service.mixed)
+        let Some(completed) =
+            service.last_completed().filter(|_| self.level >= LEVEL_4 && !service.mixed)
         else {
             return Ok(());
         };
@@ -122,18 +146,23 @@ impl ServiceContext<'_> {
             && service.active().is_none_or(|active| !active.has_host(host));
         if gets_release
             && host_service.current_id() != wanted.map(|wanted| &wanted.id)
-            && let Some(change) =
-                self.host_mut(host)?.change.as_mut().filter(|change| change.purpose == Purpose::Park)
+            && let Some(change) = self
+                .host_mut(host)?
+                .change
+                .as_mut()
+                .filter(|change| change.purpose == Purpose::Park)
         {
             change.to = None;
         }
         Ok(())
     }
 
-    /// Whether `to` has old secrets, which may no longer work, and the host can get the current ones under a new slot.
+    /// Whether `to` has old secrets, which may no longer work, and the host can get the current
+    /// ones under a new slot.
     fn has_outdated_secrets(&self, host: &HostId, to: Option<&Release>) -> bool {
         let service = &*self.service;
-        let (Ok(host_service), Some(to), Some(completed)) = (self.host(host), to, service.last_completed())
+        let (Ok(host_service), Some(to), Some(completed)) =
+            (self.host(host), to, service.last_completed())
         else {
             return false;
         };
@@ -153,35 +182,46 @@ impl ServiceContext<'_> {
         let to = self.host(host)?.change.as_ref().and_then(|change| change.to.as_ref());
         let is_quarantined = to.is_some_and(|to| self.service.quarantine.contains_key(&to.id));
         let is_barred = to.is_some_and(|to| {
-            self.service.keeps_down(to) || !self.service.allows(to) || self.service.is_migration_undone(to)
+            self.service.keeps_down(to)
+                || !self.service.allows(to)
+                || self.service.is_migration_undone(to)
         });
         let rollback = self.service.active().filter(|active| active.is_undo());
         let is_rolled_back = rollback.is_some_and(|rollback| rollback.target.as_ref() != to);
         let is_barred = is_barred || self.has_outdated_secrets(host, to);
         let host_service = self.host_mut(host)?;
-        if let Some(change) = host_service.change.as_mut().filter(|change| change.purpose == Purpose::Park) {
+        if let Some(change) =
+            host_service.change.as_mut().filter(|change| change.purpose == Purpose::Park)
+        {
             change.purpose = Purpose::Converge;
-            // Do not restart a release that is quarantined (P6), being rolled back (P12) or below the floor (P14).
-            // The host then gets the completed release under a new slot.
+            // Do not restart a release that is quarantined (P6), being rolled back (P12) or below
+            // the floor (P14). The host then gets the completed release under a new
+            // slot.
             change.to.take_if(|_| is_quarantined || is_rolled_back || is_barred);
         }
         self.add_to_rollback(host);
         Ok(())
     }
 
-    /// Marks the service as stopped. The planner then stops every host regardless of the budget, as an exception to P1.
+    /// Marks the service as stopped. The planner then stops every host regardless of the budget, as
+    /// an exception to P1.
     pub(in crate::fleet) fn stop(&mut self, by: &Operator) -> Result<Reply, Refusal> {
         self.abort_for_stop()?;
         if self.service.stopped.is_none() {
             self.service.stopped = Some(by.clone());
-            self.emit(None, None, EventKind::OperatorAction { action: "stop".into(), by: by.clone() });
+            self.emit(
+                None,
+                None,
+                EventKind::OperatorAction { action: "stop".into(), by: by.clone() },
+            );
             let hosts: Vec<HostId> = self.members().map(|(host, _)| host.clone()).collect();
             hosts.iter().for_each(|host| self.revoke(host));
         }
         Ok(Reply::Done)
     }
 
-    /// Handles `Request::Start`. Starts the last completed release, even if that migrates a restored database again.
+    /// Handles `Request::Start`. Starts the last completed release, even if that migrates a
+    /// restored database again.
     pub(in crate::fleet) fn request_start(&mut self, by: &Operator) -> Result<Reply, Refusal> {
         self.check_not_removed()?;
         let service = &*self.service;
@@ -200,7 +240,11 @@ impl ServiceContext<'_> {
     pub(in crate::fleet) fn start(&mut self, by: &Operator) {
         self.service.is_restored = false;
         if self.service.stopped.take().is_some() {
-            self.emit(None, None, EventKind::OperatorAction { action: "start".into(), by: by.clone() });
+            self.emit(
+                None,
+                None,
+                EventKind::OperatorAction { action: "start".into(), by: by.clone() },
+            );
             let hosts = self.members().filter(|(_, host_service)| host_service.parked.is_none());
             for host in hosts.map(|(host, _)| host.clone()).collect::<Vec<_>>() {
                 let _ = self.return_to_service(&host);
@@ -209,15 +253,16 @@ impl ServiceContext<'_> {
         }
     }
 
-    /// Refuses a rollback or push to a stopped service, unless the request returns to an earlier release after `schema
-    /// set`. In that case the service is started here, because a separate `start` would migrate the restored database
-    /// again.
+    /// Refuses a rollback or push to a stopped service, unless the request returns to an earlier
+    /// release after `schema set`. In that case the service is started here, because a separate
+    /// `start` would migrate the restored database again.
     pub(in crate::fleet) fn start_if_restored(
         &mut self,
         release: Option<&Release>,
         by: &Operator,
     ) -> Result<(), Refusal> {
-        let undone = self.service.last_completed().filter(|it| self.service.is_migration_undone(it));
+        let undone =
+            self.service.last_completed().filter(|it| self.service.is_migration_undone(it));
         let is_rollback_target = |it: &Release| {
             let is_restored = match self.level {
                 LEVEL_4.. => !self.service.is_ahead(it) && !self.is_last_completed(&it.id),
@@ -237,6 +282,10 @@ impl ServiceContext<'_> {
     pub(in crate::fleet) fn check_not_stopped(&self) -> Result<(), Refusal> {
         self.check_not_removed()?;
         let Some(Operator { name, reason, .. }) = &self.service.stopped else { return Ok(()) };
-        Err(Refusal::Stopped { service: self.name.clone(), by: name.clone(), reason: reason.clone() })
+        Err(Refusal::Stopped {
+            service: self.name.clone(),
+            by: name.clone(),
+            reason: reason.clone(),
+        })
     }
 }

@@ -1,4 +1,5 @@
-//! The replicated record of each host, and the commands that change its membership and availability.
+//! The replicated record of each host, and the commands that change its membership and
+//! availability.
 
 mod availability;
 mod departure;
@@ -106,10 +107,12 @@ pub struct HostService {
     pub abandoned_reason: Option<String>,
     /// The reason why the host is out of service.
     pub out_reason: Option<String>,
-    /// The number of consecutive reverts caused by infrastructure failures. Each one restarts the service.
+    /// The number of consecutive reverts caused by infrastructure failures. Each one restarts the
+    /// service.
     #[serde(default)]
     pub setbacks: u32,
-    /// The host got stuck, and has not been in service since, although it may have lost its slot. Recorded from fleet level 4 on.
+    /// The host got stuck, and has not been in service since, although it may have lost its slot.
+    /// Recorded from fleet level 4 on.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub was_stuck: bool,
     #[serde(default, skip_serializing_if = "Overlap::is_none")]
@@ -122,7 +125,8 @@ pub struct HostService {
 }
 
 impl HostService {
-    /// The `out_reason` of an unreachable host. This exact text appears in the stored state and in JSON output.
+    /// The `out_reason` of an unreachable host. This exact text appears in the stored state and in
+    /// JSON output.
     pub const SILENT_REASON: &'static str = "silent";
 
     /// The `out_reason` of a drained or stopped host. It remains after `hosts admit` and `start`.

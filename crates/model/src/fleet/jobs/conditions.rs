@@ -1,4 +1,5 @@
-//! When a job may start, and when other work must wait for one. `apply` and the planner share these rules.
+//! When a job may start, and when other work must wait for one. `apply` and the planner share these
+//! rules.
 
 use super::{Job, JobEnd, JobRun, JobTrigger};
 use crate::{
@@ -11,7 +12,8 @@ use crate::{
     time::WallTime,
 };
 
-/// Why a job cannot start now. `apply` replies with these texts, so a change of wording needs a fleet level.
+/// Why a job cannot start now. `apply` replies with these texts, so a change of wording needs a
+/// fleet level.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum JobWait {
     #[error("the last completed release does not define this job")]
@@ -55,23 +57,29 @@ impl<'a> View<'a> {
         self.service.last_completed()?.jobs(self.name).find(|defined| defined.name == *job)
     }
 
-    /// The schedule that should be in effect. A disabled job has none, so that enabling the job does not catch up on the
-    /// runs that it missed.
+    /// The schedule that should be in effect. A disabled job has none, so that enabling the job
+    /// does not catch up on the runs that it missed.
     pub(crate) fn wanted_schedule(&self, job: &JobName) -> Option<&'a Schedule> {
-        self.job_definition(job).filter(|_| !self.are_jobs_disabled()).map(|defined| &defined.schedule)
+        self.job_definition(job)
+            .filter(|_| !self.are_jobs_disabled())
+            .map(|defined| &defined.schedule)
     }
 
     fn are_jobs_disabled(&self) -> bool {
         let mut hosts = self.members(self.name).peekable();
-        hosts.peek().is_some() && hosts.all(|(_, host_service)| host_service.declaration.declines_jobs)
+        hosts.peek().is_some()
+            && hosts.all(|(_, host_service)| host_service.declaration.declines_jobs)
     }
 
-    /// The job's records in all services of its application, because a push can move a job to another service.
+    /// The job's records in all services of its application, because a push can move a job to
+    /// another service.
     fn job_records(&self, job: &JobName) -> impl Iterator<Item = &'a Job> {
         let own = self.service.last_completed();
         let related = self.all.iter().filter(move |(name, service)| {
             *name == self.name
-                || own.zip(service.last_completed()).is_some_and(|(own, other)| are_related(own, other))
+                || own
+                    .zip(service.last_completed())
+                    .is_some_and(|(own, other)| are_related(own, other))
         });
         related.filter_map(move |(_, service)| service.jobs.get(job).map(AsRef::as_ref))
     }
@@ -86,8 +94,10 @@ impl<'a> View<'a> {
         if let Some(run) = self.job_records(job).find_map(Job::running) {
             return Err(JobWait::Running(run.host.clone()));
         }
-        let release = self.job_definition(job).and(service.last_completed()).ok_or(JobWait::Undefined)?;
-        let is_rolling_back = service.active().is_some_and(|active| active.kind == RolloutKind::Rollback);
+        let release =
+            self.job_definition(job).and(service.last_completed()).ok_or(JobWait::Undefined)?;
+        let is_rolling_back =
+            service.active().is_some_and(|active| active.kind == RolloutKind::Rollback);
         if self.are_jobs_disabled() {
             Err(JobWait::Disabled)
         } else if let Some(host) = service.unreported_job_hosts.first() {
@@ -107,13 +117,15 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Whether a downtime blocks jobs. A partner's downtime blocks them while it migrates. The service's own blocks
-    /// them until its rollout ends, because only then do jobs get the new release.
+    /// Whether a downtime blocks jobs. A partner's downtime blocks them while it migrates. The
+    /// service's own blocks them until its rollout ends, because only then do jobs get the new
+    /// release.
     fn is_in_downtime(&self) -> bool {
         let own = self.service.active().map(|active| self.companions(active)).unwrap_or_default();
         let mut partners = self.database_services().filter_map(|(_, service)| service.active());
         own.iter().any(|rollout| rollout.downtime.stopped)
-            || partners.any(|rollout| rollout.downtime.stopped && rollout.phase == RolloutPhase::Migrating)
+            || partners
+                .any(|rollout| rollout.downtime.stopped && rollout.phase == RolloutPhase::Migrating)
     }
 
     fn may_be_migrating(&self) -> bool {
@@ -121,7 +133,9 @@ impl<'a> View<'a> {
             let target = service.active().and_then(|active| active.target.as_ref());
             let record = target.and_then(|target| service.migrations.get(&target.id));
             service.migration_lock.is_some()
-                || record.is_some_and(|migrations| matches!(migrations.fleet, MigrationState::Unknown { .. }))
+                || record.is_some_and(|migrations| {
+                    matches!(migrations.fleet, MigrationState::Unknown { .. })
+                })
         })
     }
 
@@ -147,8 +161,12 @@ impl<'a> View<'a> {
             None => 1,
         };
         self.members(self.name)
-            .filter(|(host, host_service)| is_allowed(host) && self.can_run_jobs(host, host_service, release))
-            .min_by_key(|(host, host_service)| (rank(host), host_service.current_id() != Some(&release.id)))
+            .filter(|(host, host_service)| {
+                is_allowed(host) && self.can_run_jobs(host, host_service, release)
+            })
+            .min_by_key(|(host, host_service)| {
+                (rank(host), host_service.current_id() != Some(&release.id))
+            })
             .map(|(host, _)| host)
             .ok_or(JobWait::NoHost)
     }
@@ -173,11 +191,15 @@ impl<'a> View<'a> {
         (name, service): NamedService<'_>,
         blocks: impl Fn(&JobRun) -> bool,
     ) -> Result<(), Obstacle> {
-        let Some(run) = service.jobs.values().filter_map(|job| job.running()).find(|run| blocks(run)) else {
+        let Some(run) =
+            service.jobs.values().filter_map(|job| job.running()).find(|run| blocks(run))
+        else {
             return Ok(());
         };
-        let mut declared = self.hosts.get(&run.host).into_iter().flat_map(|host| host.services.values());
-        let is_silent = declared.any(|host_service| host_service.availability == Availability::Unknown);
+        let mut declared =
+            self.hosts.get(&run.host).into_iter().flat_map(|host| host.services.values());
+        let is_silent =
+            declared.any(|host_service| host_service.availability == Availability::Unknown);
         let service = name.clone();
         let job = run.job.clone();
         let host = run.host.clone();
@@ -200,7 +222,8 @@ impl<'a> View<'a> {
     }
 }
 
-/// Whether two releases belong to one application: they have the same name, or define a common service.
+/// Whether two releases belong to one application: they have the same name, or define a common
+/// service.
 fn are_related(one: &Release, other: &Release) -> bool {
     one.application().is_some_and(|name| other.application() == Some(name))
         || one.services().any(|service| other.services().any(|it| it.name == service.name))

@@ -10,14 +10,17 @@ use crate::{
 };
 
 impl Job {
-    /// Frees the lock. A scheduled run that has not started leaves no result, because it will be granted again.
+    /// Frees the lock. A scheduled run that has not started leaves no result, because it will be
+    /// granted again.
     fn finish(&mut self, end: JobEnd, duration: Duration) {
         let Some(run) = self.lock.take() else { return };
         if !run.started && matches!(run.trigger, JobTrigger::Due(_)) {
             return;
         }
         let began = run.granted_at;
-        let ended = WallTime(began.0.saturating_add(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)));
+        let ended = WallTime(
+            began.0.saturating_add(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)),
+        );
         if end == JobEnd::Succeeded {
             self.last_success = Some(ended);
         }
@@ -27,8 +30,11 @@ impl Job {
     /// Frees the lock without a report from its host.
     fn abandon(&mut self, reason: &str) {
         let reason = reason.to_owned();
-        let end =
-            if self.running().is_some() { JobEnd::Unknown { reason } } else { JobEnd::NotStarted { reason } };
+        let end = if self.running().is_some() {
+            JobEnd::Unknown { reason }
+        } else {
+            JobEnd::NotStarted { reason }
+        };
         self.finish(end, Duration::ZERO);
     }
 }
@@ -61,10 +67,14 @@ impl ServiceContext<'_> {
             JobStep::Grant { host, due, now } => {
                 return self.grant_job(job, host, JobTrigger::Due(*due), *now);
             }
-            JobStep::Revoke { fence } if lock.is_some_and(|run| run.fence == *fence && !run.started) => {
+            JobStep::Revoke { fence }
+                if lock.is_some_and(|run| run.fence == *fence && !run.started) =>
+            {
                 self.job_mut(job).abandon("its host or the service changed before the start");
             }
-            JobStep::Skip { due } if self.service.jobs.get(job).is_some_and(|it| *due > it.handled_until) => {
+            JobStep::Skip { due }
+                if self.service.jobs.get(job).is_some_and(|it| *due > it.handled_until) =>
+            {
                 let record = self.job_mut(job);
                 record.handled_until = *due;
                 record.last_skipped = Some(*due);
@@ -72,7 +82,11 @@ impl ServiceContext<'_> {
             JobStep::Forget if lock.is_none() && self.view().job_definition(job).is_none() => {
                 self.service.jobs.remove(job);
             }
-            _ => return Err(Refusal::NotNow("the job has changed since this step was planned".into())),
+            _ => {
+                return Err(Refusal::NotNow(
+                    "the job has changed since this step was planned".into(),
+                ));
+            }
         }
         Ok(Reply::Done)
     }
@@ -84,7 +98,8 @@ impl ServiceContext<'_> {
         host: Option<&HostId>,
         by: &Operator,
     ) -> Result<Reply, Refusal> {
-        let host = self.view().choose_job_host(job, |it| host.is_none_or(|host| host == it))?.clone();
+        let host =
+            self.view().choose_job_host(job, |it| host.is_none_or(|host| host == it))?.clone();
         let name = by.caller.as_ref().map_or(&by.name, |caller| &caller.name).clone();
         let reply = self.grant_job(job, &host, JobTrigger::Operator(name), self.writer.at)?;
         self.emit(
@@ -157,8 +172,8 @@ impl ServiceContext<'_> {
         if !self.service.unreported_job_hosts.contains(host) {
             return Ok(());
         }
-        // A job has only one lock. If another host holds it, refuse the report; the host retries until one of the two
-        // runs has ended.
+        // A job has only one lock. If another host holds it, refuse the report; the host retries
+        // until one of the two runs has ended.
         let mut locks = runs.iter().filter_map(|run| self.job_lock(&run.job));
         if let Some(other) = locks.find(|lock| lock.host != *host) {
             return Err(JobWait::Running(other.host.clone()).into());
@@ -188,8 +203,9 @@ impl ServiceContext<'_> {
         }
     }
 
-    /// Resets all jobs, because the lost part of the log may have started any scheduled run on any host. Schedules
-    /// restart from the current time, and the locks are rebuilt from the hosts' reports of their running jobs.
+    /// Resets all jobs, because the lost part of the log may have started any scheduled run on any
+    /// host. Schedules restart from the current time, and the locks are rebuilt from the hosts'
+    /// reports of their running jobs.
     pub(in crate::fleet) fn reset_jobs_after_recovery(&mut self) {
         let hosts: Vec<HostId> = self.members().map(|(host, _)| host.clone()).collect();
         for host in &hosts {

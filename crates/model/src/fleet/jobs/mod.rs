@@ -1,11 +1,12 @@
 //! Scheduled jobs (fleet level 5).
 //!
-//! P24: a job starts at most once for each scheduled time (its *due time*), and never overlaps itself. The leader
-//! grants a run to a host. The host then asks to start the run, which succeeds only once. Until then the grant can be
-//! revoked; afterwards only the host's report, its departure or an operator frees the lock (P5).
+//! P24: a job starts at most once for each scheduled time (its *due time*), and never overlaps
+//! itself. The leader grants a run to a host. The host then asks to start the run, which succeeds
+//! only once. Until then the grant can be revoked; afterwards only the host's report, its departure
+//! or an operator frees the lock (P5).
 //!
-//! Runs write no events and do not mark the service as changed: a frequent job would evict the events of rollouts,
-//! and invalidate their plans.
+//! Runs write no events and do not mark the service as changed: a frequent job would evict the
+//! events of rollouts, and invalidate their plans.
 
 mod conditions;
 mod lock;
@@ -62,10 +63,17 @@ pub struct JobRun {
 }
 
 impl JobRun {
-    /// The id that `runs list` shows. It includes the time, because revisions can repeat if the Raft log is lost.
+    /// The id that `runs list` shows. It includes the time, because revisions can repeat if the
+    /// Raft log is lost.
     #[must_use]
     pub fn id(&self) -> String {
-        format!("{}.{}-{:x}{:x}", self.host, self.job, self.granted_at.0 / 1000, self.fence.revision.0)
+        format!(
+            "{}.{}-{:x}{:x}",
+            self.host,
+            self.job,
+            self.granted_at.0 / 1000,
+            self.fence.revision.0
+        )
     }
 }
 
@@ -148,7 +156,8 @@ pub enum JobReport {
         end: JobEnd,
         duration: Duration,
     },
-    /// The runs in progress. A recovered cluster asks for them, because its log may lack their grants.
+    /// The runs in progress. A recovered cluster asks for them, because its log may lack their
+    /// grants.
     Running(Vec<JobRun>),
 }
 
@@ -162,7 +171,10 @@ pub struct AssignedJobs {
 
 impl Fleet {
     /// The jobs of the service's last completed release.
-    pub fn defined_jobs<'a>(&'a self, name: &'a ServiceName) -> impl Iterator<Item = &'a JobDefinition> {
+    pub fn defined_jobs<'a>(
+        &'a self,
+        name: &'a ServiceName,
+    ) -> impl Iterator<Item = &'a JobDefinition> {
         let release = self.services.get(name).and_then(|service| service.last_completed());
         release.into_iter().flat_map(move |release| release.jobs(name))
     }
@@ -188,7 +200,9 @@ impl Fleet {
         let mut hosts = BTreeSet::new();
         for service in self.services.values().chain(before.services.values()) {
             hosts.extend(&service.unreported_job_hosts);
-            hosts.extend(service.jobs.values().filter_map(|job| job.lock.as_ref()).map(|run| &run.host));
+            hosts.extend(
+                service.jobs.values().filter_map(|job| job.lock.as_ref()).map(|run| &run.host),
+            );
         }
         hosts.retain(|host| self.assigned_jobs(host) != before.assigned_jobs(host));
         hosts

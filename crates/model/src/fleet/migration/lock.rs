@@ -1,22 +1,25 @@
-//! Grants and releases the migration lock. A migration starts at most once (P2), and its outcome is recorded (P3).
+//! Grants and releases the migration lock. A migration starts at most once (P2), and its outcome is
+//! recorded (P3).
 
 use std::sync::Arc;
 
 use crate::{
     Fence, HostId, Release, ReleaseId, RolloutId,
     fleet::{
-        Advance, EventKind, MigrationEnd, MigrationLock, MigrationState, Migrations, Refusal, RolloutPhase,
-        Service, Task, context::ServiceContext,
+        Advance, EventKind, MigrationEnd, MigrationLock, MigrationState, Migrations, Refusal,
+        RolloutPhase, Service, Task, context::ServiceContext,
     },
 };
 
 impl Service {
-    /// Whether the lock's holder has reported that its program started. Not recorded for a backup, which may run twice.
+    /// Whether the lock's holder has reported that its program started. Not recorded for a backup,
+    /// which may run twice.
     pub(in crate::fleet) fn has_started(&self, lock: &MigrationLock) -> bool {
         let state = match lock.task {
-            Task::Migrate => {
-                self.migrations.get(&lock.release.id).map(|migrations| migrations.state_for(&lock.host))
-            }
+            Task::Migrate => self
+                .migrations
+                .get(&lock.release.id)
+                .map(|migrations| migrations.state_for(&lock.host)),
             Task::Contract => self.contract.as_ref().map(|contract| &contract.state),
             Task::BackupForMigrate | Task::BackupForContract => None,
         };
@@ -25,7 +28,8 @@ impl Service {
 }
 
 impl ServiceContext<'_> {
-    /// Gives `host` the migration lock for `release`, if the lock is free and the migration was never started.
+    /// Gives `host` the migration lock for `release`, if the lock is free and the migration was
+    /// never started.
     pub(in crate::fleet) fn grant_migration(
         &mut self,
         host: &HostId,
@@ -34,7 +38,8 @@ impl ServiceContext<'_> {
     ) -> Result<(), Refusal> {
         self.check_not_stopped()?;
         let (release, rollout) = self.migratable(release)?;
-        let refuse = |reason: String| Refusal::MigrationLocked { release: release.id.clone(), reason };
+        let refuse =
+            |reason: String| Refusal::MigrationLocked { release: release.id.clone(), reason };
         if self.service.quarantine.contains_key(&release.id) {
             return Err(refuse("it is quarantined".into()));
         }
@@ -52,11 +57,15 @@ impl ServiceContext<'_> {
             MigrationState::Never => (),
             state => return Err(refuse(format!("it is {}", state.label()))),
         }
-        // If a new host migrates the completed release during a restart, the restart's start gates do not apply.
-        let starting = rollout
-            .filter(|_| !self.is_last_completed(&release.id) || self.service.is_migration_undone(&release));
+        // If a new host migrates the completed release during a restart, the restart's start gates
+        // do not apply.
+        let starting = rollout.filter(|_| {
+            !self.is_last_completed(&release.id) || self.service.is_migration_undone(&release)
+        });
         starting.map_or(Ok(()), |id| self.check_gates(id, Advance::Start))?;
-        if let Some(freeze) = starting.and_then(|id| self.view().migration_freeze(self.rollout(id).ok()?)) {
+        if let Some(freeze) =
+            starting.and_then(|id| self.view().migration_freeze(self.rollout(id).ok()?))
+        {
             return Err(freeze.refusal());
         }
         let is_granted = self.lock_for(Task::Migrate, host, &release, backed_up)?;
@@ -70,14 +79,16 @@ impl ServiceContext<'_> {
         self.accept_missing_backup(&release.id);
         let per = self.service.policy.migrate;
         let migrations = self.service.migrations.entry(release.id.clone());
-        let migrations = migrations.or_insert_with(|| Arc::new(Migrations::for_release(&release, per)));
+        let migrations =
+            migrations.or_insert_with(|| Arc::new(Migrations::for_release(&release, per)));
         let state = MigrationState::Running { host: host.clone(), started: false };
         Arc::make_mut(migrations).set(host, state.clone());
         self.emit(rollout, Some(host), EventKind::Migration { release: release.id, state });
         Ok(())
     }
 
-    /// Looks up a release that may be migrated now: the active rollout's target, or the last completed release.
+    /// Looks up a release that may be migrated now: the active rollout's target, or the last
+    /// completed release.
     fn migratable(&self, id: &ReleaseId) -> Result<(Release, Option<RolloutId>), Refusal> {
         let active = self.service.active().filter(|active| {
             let phase = matches!(active.phase, RolloutPhase::Migrating | RolloutPhase::Rolling);
@@ -85,11 +96,16 @@ impl ServiceContext<'_> {
         });
         let target = active.and_then(|active| Some((active.target.clone()?, Some(active.id))));
         let completed = self.service.last_completed().map(|release| (release.clone(), None));
-        let found = [target, completed].into_iter().flatten().find(|(release, _)| release.id == *id);
+        let found =
+            [target, completed].into_iter().flatten().find(|(release, _)| release.id == *id);
         found.ok_or(Refusal::NoRollout)
     }
 
-    pub(in crate::fleet) fn migration_started(&mut self, host: &HostId, fence: Fence) -> Result<(), Refusal> {
+    pub(in crate::fleet) fn migration_started(
+        &mut self,
+        host: &HostId,
+        fence: Fence,
+    ) -> Result<(), Refusal> {
         let lock = self.lock_of(host, fence)?.clone();
         let release = lock.release.id.clone();
         let state = MigrationState::Running { host: host.clone(), started: true };
@@ -123,7 +139,8 @@ impl ServiceContext<'_> {
         self.service.migration_lock = None;
         let tail = output.clone();
         let state = match end {
-            // The host has reported both started and not started, so the result is unknown and needs an operator's verdict.
+            // The host has reported both started and not started, so the result is unknown and
+            // needs an operator's verdict.
             MigrationEnd::NotStarted { reason } if started => {
                 MigrationState::Unknown { host: host.clone(), reason: reason.clone(), tail }
             }
@@ -131,12 +148,15 @@ impl ServiceContext<'_> {
                 MigrationState::Failed { reason: reason.clone(), tail }
             }
             MigrationEnd::Succeeded => MigrationState::Succeeded,
-            MigrationEnd::Failed { reason } => MigrationState::Failed { reason: reason.clone(), tail },
+            MigrationEnd::Failed { reason } => {
+                MigrationState::Failed { reason: reason.clone(), tail }
+            }
             MigrationEnd::Unknown { reason } => {
                 MigrationState::Unknown { host: host.clone(), reason: reason.clone(), tail }
             }
             MigrationEnd::NotStarted { reason } => {
-                // Count this toward the backoff, or a host that cannot start the program would be retried in a tight loop.
+                // Count this toward the backoff, or a host that cannot start the program would be
+                // retried in a tight loop.
                 let host_service = self.host_mut(host)?;
                 host_service.abandoned = host_service.abandoned.saturating_add(1);
                 host_service.abandoned_reason = Some(reason.clone());
@@ -149,10 +169,13 @@ impl ServiceContext<'_> {
 
     fn lock_of(&self, host: &HostId, fence: Fence) -> Result<&MigrationLock, Refusal> {
         let lock = self.service.migration_lock.as_ref();
-        let actual = lock.map_or("free".to_owned(), |lock| format!("{} at fence {}", lock.host, lock.fence));
-        lock.filter(|lock| lock.host == *host && lock.fence == fence).ok_or_else(|| Refusal::Outdated {
-            assumed: format!("the migration lock is with {host} at fence {fence}"),
-            actual,
+        let actual =
+            lock.map_or("free".to_owned(), |lock| format!("{} at fence {}", lock.host, lock.fence));
+        lock.filter(|lock| lock.host == *host && lock.fence == fence).ok_or_else(|| {
+            Refusal::Outdated {
+                assumed: format!("the migration lock is with {host} at fence {fence}"),
+                actual,
+            }
         })
     }
 }

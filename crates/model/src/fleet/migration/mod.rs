@@ -16,7 +16,8 @@ use crate::{
     policy::MigratePer,
 };
 
-/// The migration records of one release. The first grant fixes `per`, even if the policy changes later.
+/// The migration records of one release. The first grant fixes `per`, even if the policy changes
+/// later.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Migrations {
     /// Whether the migration runs once per fleet or once per host.
@@ -31,7 +32,8 @@ pub struct Migrations {
     /// Whether `schema set` has ever reset this record.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub undone: bool,
-    /// The revision of the last result, which tells whether a backup contains it. Recorded from fleet level 4 on.
+    /// The revision of the last result, which tells whether a backup contains it. Recorded from
+    /// fleet level 4 on.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub ended: Revision,
 }
@@ -67,7 +69,8 @@ impl Migrations {
         }
     }
 
-    /// Discards the output of failed migrations, but keeps their reasons. Migrations with an unknown result keep their output.
+    /// Discards the output of failed migrations, but keeps their reasons. Migrations with an
+    /// unknown result keep their output.
     pub fn discard_output(&mut self) {
         for state in std::iter::once(&mut self.fleet).chain(self.hosts.values_mut()) {
             if let MigrationState::Failed { tail, .. } = state {

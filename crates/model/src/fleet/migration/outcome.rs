@@ -33,13 +33,24 @@ impl ServiceContext<'_> {
             Arc::make_mut(migrations).set(host, state.clone());
         }
         let id = self.rollout_to(&release.id).map(|rollout| rollout.id);
-        self.emit(id, Some(host), EventKind::Migration { release: release.id.clone(), state: state.clone() });
+        self.emit(
+            id,
+            Some(host),
+            EventKind::Migration { release: release.id.clone(), state: state.clone() },
+        );
         match state {
-            MigrationState::Failed { reason, .. } => self.migration_failed(&release.id, host, &reason),
+            MigrationState::Failed { reason, .. } => {
+                self.migration_failed(&release.id, host, &reason)
+            }
             MigrationState::Unknown { .. } => {
-                let phase = self.rollout_to(&release.id).map(|rollout| (rollout.id, rollout.phase.clone()));
+                let phase =
+                    self.rollout_to(&release.id).map(|rollout| (rollout.id, rollout.phase.clone()));
                 if let Some((id, RolloutPhase::Migrating | RolloutPhase::Rolling)) = phase {
-                    self.halt(id, HaltedPhase::Migrating, Halt::MigrationUnknown { host: host.clone() });
+                    self.halt(
+                        id,
+                        HaltedPhase::Migrating,
+                        Halt::MigrationUnknown { host: host.clone() },
+                    );
                 }
             }
             _ => (),
@@ -47,8 +58,9 @@ impl ServiceContext<'_> {
         self.start_staging_next();
     }
 
-    /// P6: quarantines a release whose migration failed, even if its rollout has since been aborted. The last completed
-    /// release is exempt: it is only withheld from the new host on which the migration failed.
+    /// P6: quarantines a release whose migration failed, even if its rollout has since been
+    /// aborted. The last completed release is exempt: it is only withheld from the new host on
+    /// which the migration failed.
     pub(super) fn migration_failed(&mut self, release: &ReleaseId, host: &HostId, reason: &str) {
         let rollout = self.rollout_to(release).map(|rollout| (rollout.id, rollout.phase.clone()));
         if !self.is_last_completed(release) {
@@ -56,7 +68,10 @@ impl ServiceContext<'_> {
             self.quarantine(release, id, &format!("its migration failed on {host}: {reason}"));
         }
         let Some((id, phase)) = rollout else { return };
-        if matches!(phase, RolloutPhase::Halted { during: HaltedPhase::Rolling, why: Halt::Failed { .. } }) {
+        if matches!(
+            phase,
+            RolloutPhase::Halted { during: HaltedPhase::Rolling, why: Halt::Failed { .. } }
+        ) {
             return;
         }
         if self.rollout(id).is_ok_and(Rollout::is_undo) {

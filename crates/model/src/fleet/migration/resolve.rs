@@ -5,14 +5,14 @@ use std::sync::Arc;
 use crate::{
     ReleaseId,
     fleet::{
-        EventKind, LEVEL_3, LEVEL_4, MigrationState, Operator, Refusal, Rejection, Reply, Task, Verdict,
-        context::ServiceContext, stored_text,
+        EventKind, LEVEL_3, LEVEL_4, MigrationState, Operator, Refusal, Rejection, Reply, Task,
+        Verdict, context::ServiceContext, stored_text,
     },
 };
 
 impl ServiceContext<'_> {
-    /// Applies the verdict to the release's migration if it is unresolved, and otherwise to the release's contract.
-    /// On a refusal, the caller must undo any partial changes.
+    /// Applies the verdict to the release's migration if it is unresolved, and otherwise to the
+    /// release's contract. On a refusal, the caller must undo any partial changes.
     pub(in crate::fleet) fn resolve(
         &mut self,
         release: &ReleaseId,
@@ -38,18 +38,21 @@ impl ServiceContext<'_> {
     ) -> Result<Reply, Refusal> {
         let verdict_text = self.verdict_reason(by);
         let migrations = self.service.migrations.get_mut(release).map(Arc::make_mut);
-        let migrations =
-            migrations.ok_or_else(|| Rejection::MigrationNeverStarted { release: release.clone() })?;
+        let migrations = migrations
+            .ok_or_else(|| Rejection::MigrationNeverStarted { release: release.clone() })?;
         let is_resolvable = |state: &MigrationState| match state {
             MigrationState::Unknown { .. } => true,
             MigrationState::Failed { .. } => {
-                verdict == Verdict::Retry || (verdict == Verdict::Succeeded && self.level >= LEVEL_4)
+                verdict == Verdict::Retry
+                    || (verdict == Verdict::Succeeded && self.level >= LEVEL_4)
             }
             _ => false,
         };
         let new = match verdict {
             Verdict::Succeeded => MigrationState::Succeeded,
-            Verdict::Failed => MigrationState::Failed { reason: verdict_text.clone(), tail: "".into() },
+            Verdict::Failed => {
+                MigrationState::Failed { reason: verdict_text.clone(), tail: "".into() }
+            }
             Verdict::Retry => MigrationState::Never,
         };
         let states = std::iter::once(&mut migrations.fleet).chain(migrations.hosts.values_mut());
@@ -73,8 +76,8 @@ impl ServiceContext<'_> {
                 self.migration_failed(release, host, &verdict_text);
             }
         }
-        // The floor normally rises when the migration is granted. This cluster never granted a migration that a
-        // recovery marked as unknown, so raise the floor now.
+        // The floor normally rises when the migration is granted. This cluster never granted a
+        // migration that a recovery marked as unknown, so raise the floor now.
         if verdict == Verdict::Succeeded
             && let Some(release) = self.service.release(release).cloned()
         {
@@ -85,8 +88,8 @@ impl ServiceContext<'_> {
         Ok(Reply::Done)
     }
 
-    /// The reason stored for a migration that an operator has declared failed. It is replicated state, so its wording
-    /// must not change.
+    /// The reason stored for a migration that an operator has declared failed. It is replicated
+    /// state, so its wording must not change.
     pub(in crate::fleet) fn verdict_reason(&self, by: &Operator) -> String {
         let name = if self.level >= LEVEL_3 { by.attribution() } else { by.name.clone() };
         format!("{name} said so")

@@ -3,14 +3,15 @@
 use crate::{
     ReleaseId, RolloutId,
     fleet::{
-        LEVEL_4, MigrationState, Operator, PushOptions, Refusal, Rejection, Reply, Rollout, RolloutKind,
-        Service, Verdict, View, context::ServiceContext, rollout::push::Push,
+        LEVEL_4, MigrationState, Operator, PushOptions, Refusal, Rejection, Reply, Rollout,
+        RolloutKind, Service, Verdict, View, context::ServiceContext, rollout::push::Push,
     },
 };
 
 impl Service {
     pub(in crate::fleet) fn has_failed_migration(&self, release: &ReleaseId) -> bool {
-        let mut states = self.migrations.get(release).into_iter().flat_map(|migrations| migrations.states());
+        let mut states =
+            self.migrations.get(release).into_iter().flat_map(|migrations| migrations.states());
         states.any(|(_, state)| matches!(state, MigrationState::Failed { .. }))
     }
 }
@@ -24,8 +25,8 @@ impl View<'_> {
 }
 
 impl ServiceContext<'_> {
-    /// Runs a failed migration again, and resumes or repeats the rollouts that it stopped. On a refusal, the caller must
-    /// undo any partial changes.
+    /// Runs a failed migration again, and resumes or repeats the rollouts that it stopped. On a
+    /// refusal, the caller must undo any partial changes.
     pub(in crate::fleet) fn retry_migration(
         &mut self,
         release: &ReleaseId,
@@ -45,13 +46,16 @@ impl ServiceContext<'_> {
         match self.rollout_with(release) {
             Some(id) => Ok(Reply::Joined(id)),
             None if self.is_last_completed(release) => Ok(Reply::Done),
-            None => {
-                Err(Rejection::NotLatestPush { service: self.name.clone(), release: release.clone() }.into())
+            None => Err(Rejection::NotLatestPush {
+                service: self.name.clone(),
+                release: release.clone(),
             }
+            .into()),
         }
     }
 
-    /// Lifts the quarantines that a failed migration has caused, and resumes the rollouts that it has halted.
+    /// Lifts the quarantines that a failed migration has caused, and resumes the rollouts that it
+    /// has halted.
     pub(super) fn resume_after_migration(
         &mut self,
         release: &ReleaseId,
@@ -66,7 +70,8 @@ impl ServiceContext<'_> {
 
     /// Pushes the release again, if it is the service's latest push and that has failed.
     fn repeat_push(&mut self, release: &ReleaseId, by: &Operator) -> Result<(), Refusal> {
-        let Some(failed) = self.latest_request().and_then(|id| self.service.rollouts.get(&id)).cloned()
+        let Some(failed) =
+            self.latest_request().and_then(|id| self.service.rollouts.get(&id)).cloned()
         else {
             return Ok(());
         };
@@ -74,36 +79,52 @@ impl ServiceContext<'_> {
             return Ok(());
         }
         let is_open = self.rollout_with(release).is_some();
-        let has_failed =
-            failed.kind == RolloutKind::Push && failed.outcome().is_none_or(|it| it.exit_code() != 0);
-        let Some(target) = failed.target.as_ref().filter(|it| it.id == *release && has_failed && !is_open)
+        let has_failed = failed.kind == RolloutKind::Push
+            && failed.outcome().is_none_or(|it| it.exit_code() != 0);
+        let Some(target) =
+            failed.target.as_ref().filter(|it| it.id == *release && has_failed && !is_open)
         else {
             return Ok(());
         };
         let mut names = Vec::new();
         for name in &failed.joint {
-            // Skip a service whose rollout is still open: it halted instead of rolling back, and was just resumed.
-            if self.switch_to(name, |it| it.rollout_with(release).is_some() || it.service.is_removed)? {
+            // Skip a service whose rollout is still open: it halted instead of rolling back, and
+            // was just resumed.
+            if self
+                .switch_to(name, |it| it.rollout_with(release).is_some() || it.service.is_removed)?
+            {
                 continue;
             }
             names.push(name.clone());
             if self.switch_to(name, |context| context.latest_request())? != Some(failed.id) {
-                return Err(
-                    Rejection::NotLatestPush { service: name.clone(), release: release.clone() }.into()
-                );
+                return Err(Rejection::NotLatestPush {
+                    service: name.clone(),
+                    release: release.clone(),
+                }
+                .into());
             }
         }
         let (first, also) = names.split_first().unwrap_or((&failed.service, &[]));
-        let options =
-            PushOptions { also: also.to_vec(), downtime: failed.downtime.forced, rename_from: None };
-        let push =
-            Push { release: target, policy: None, provenance: &failed.provenance, options: &options, by };
+        let options = PushOptions {
+            also: also.to_vec(),
+            downtime: failed.downtime.forced,
+            rename_from: None,
+        };
+        let push = Push {
+            release: target,
+            policy: None,
+            provenance: &failed.provenance,
+            options: &options,
+            by,
+        };
         self.switch_to(first, |context| context.push(&push))?.map(drop)
     }
 
     /// The newest push or requested rollback.
     fn latest_request(&self) -> Option<RolloutId> {
         let mut rollouts = self.service.rollouts.values();
-        rollouts.rfind(|it| matches!(it.kind, RolloutKind::Push | RolloutKind::Rollback)).map(|it| it.id)
+        rollouts
+            .rfind(|it| matches!(it.kind, RolloutKind::Push | RolloutKind::Rollback))
+            .map(|it| it.id)
     }
 }

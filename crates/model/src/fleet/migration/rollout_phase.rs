@@ -3,13 +3,14 @@
 use crate::{
     Release, ReleaseId, RolloutId,
     fleet::{
-        Availability, Halt, HaltedPhase, LEVEL_3, MigrationState, PartState, Refusal, Rollout, RolloutPhase,
-        context::ServiceContext,
+        Availability, Halt, HaltedPhase, LEVEL_3, MigrationState, PartState, Refusal, Rollout,
+        RolloutPhase, context::ServiceContext,
     },
 };
 
 impl ServiceContext<'_> {
-    /// Whether the rollout needs the *migrating* phase. Entering it needlessly would suggest a schema change.
+    /// Whether the rollout needs the *migrating* phase. Entering it needlessly would suggest a
+    /// schema change.
     pub(in crate::fleet) fn has_to_migrate(&self, id: RolloutId, target: &Release) -> bool {
         let Some(rollout) = self.rollout(id).ok().filter(|_| self.level >= LEVEL_3) else {
             return target.migrates;
@@ -21,25 +22,35 @@ impl ServiceContext<'_> {
     /// Halts the rollout if an earlier attempt left its migration's result unknown.
     pub(in crate::fleet) fn halt_on_unknown_migration(&mut self, id: RolloutId) {
         let Ok(rollout) = self.rollout(id) else { return };
-        let Some(target) = rollout.target.as_ref().filter(|_| rollout.phase == RolloutPhase::Migrating)
+        let Some(target) =
+            rollout.target.as_ref().filter(|_| rollout.phase == RolloutPhase::Migrating)
         else {
             return;
         };
         let pending = rollout.parts.iter().filter(|(_, part)| part.state == PartState::Pending);
         let unknown =
-            pending.map(|(host, _)| self.service.migration(target, host)).find_map(|state| match state {
-                MigrationState::Unknown { host, .. } => Some(host),
-                _ => None,
+            pending.map(|(host, _)| self.service.migration(target, host)).find_map(|state| {
+                match state {
+                    MigrationState::Unknown { host, .. } => Some(host),
+                    _ => None,
+                }
             });
         if let Some(host) = unknown {
             self.halt(id, HaltedPhase::Migrating, Halt::MigrationUnknown { host });
         }
     }
 
-    /// Resumes a rollout that waits for a verdict, once all migration results of this release are known.
+    /// Resumes a rollout that waits for a verdict, once all migration results of this release are
+    /// known.
     pub(in crate::fleet) fn resume_if_resolved(&mut self, release: &ReleaseId) {
-        let unknown = |(_, state): (_, &MigrationState)| matches!(state, MigrationState::Unknown { .. });
-        if self.service.migrations.get(release).is_some_and(|migrations| migrations.states().any(unknown)) {
+        let unknown =
+            |(_, state): (_, &MigrationState)| matches!(state, MigrationState::Unknown { .. });
+        if self
+            .service
+            .migrations
+            .get(release)
+            .is_some_and(|migrations| migrations.states().any(unknown))
+        {
             return;
         }
         if let Some(rollout) = self.rollout_to(release).filter(|it| !it.downtime.stopped) {
@@ -61,7 +72,9 @@ impl ServiceContext<'_> {
         }
         if let Some(target) = &rollout.target {
             self.view().check_contracted(target)?;
-            for (host, _) in rollout.parts.iter().filter(|(_, part)| part.state == PartState::Pending) {
+            for (host, _) in
+                rollout.parts.iter().filter(|(_, part)| part.state == PartState::Pending)
+            {
                 let state = self.service.migration(target, host);
                 let silent = self.host(host)?.availability == Availability::Unknown;
                 if !state.allows_start() && !silent {

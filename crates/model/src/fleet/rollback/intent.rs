@@ -27,7 +27,8 @@ impl From<RolloutKind> for Intent {
 }
 
 impl Operator {
-    /// Clients without the call `Revert` send some rollbacks as pushes, whose reason is this prefix and the release's id.
+    /// Clients without the call `Revert` send some rollbacks as pushes, whose reason is this prefix
+    /// and the release's id.
     pub const LEGACY_ROLLBACK_PREFIX: &str = "roll back to ";
 
     pub(in crate::fleet) fn marks_legacy_rollback(&self, target: &Release) -> bool {
@@ -47,8 +48,8 @@ impl Rollout {
         }
     }
 
-    /// Whether this is a rollback that pushes and aborts must not interrupt. Below fleet level 4, only the rollback of
-    /// a failed or aborted rollout is protected.
+    /// Whether this is a rollback that pushes and aborts must not interrupt. Below fleet level 4,
+    /// only the rollback of a failed or aborted rollout is protected.
     #[must_use]
     pub fn is_protected(&self) -> bool {
         self.is_undo() || self.intent == Some(Intent::RollBack)

@@ -1,5 +1,5 @@
-//! Tracks the releases that a service has rolled back from. Deploying such a release again counts as a new deployment,
-//! and not as a rollback.
+//! Tracks the releases that a service has rolled back from. Deploying such a release again counts
+//! as a new deployment, and not as a rollback.
 
 use std::sync::Arc;
 
@@ -15,8 +15,9 @@ use crate::{
 pub struct Retreat {
     /// The rollout that went back.
     pub rollout: RolloutId,
-    /// True if a requested rollback replaced the release; later rollbacks then skip it. False if a push of an earlier
-    /// release replaced it. That push may have come from an outdated CI job, so `rollback` can still revert it.
+    /// True if a requested rollback replaced the release; later rollbacks then skip it. False if a
+    /// push of an earlier release replaced it. That push may have come from an outdated CI
+    /// job, so `rollback` can still revert it.
     pub is_rejected: bool,
 }
 
@@ -24,7 +25,8 @@ impl Service {
     /// All known completed releases, ordered by their last completion.
     pub(super) fn lineage(&self) -> Vec<&Release> {
         let mut releases = Vec::new();
-        for release in self.completions().filter_map(|rollout| rollout.target.as_ref()).chain(&self.completed)
+        for release in
+            self.completions().filter_map(|rollout| rollout.target.as_ref()).chain(&self.completed)
         {
             releases.retain(|known: &&Release| known.id != release.id);
             releases.push(release);
@@ -52,21 +54,30 @@ impl Service {
     /// The release that a plain rollback from the last completed one returns to.
     #[must_use]
     pub fn rollback_target(&self) -> Option<&Release> {
-        // If the loss of the cluster's log interrupted a push, roll back that push: return to the completed release.
+        // If the loss of the cluster's log interrupted a push, roll back that push: return to the
+        // completed release.
         let is_new = |target: &Release| self.completed.iter().all(|known| known.id != target.id);
         if self.awaits_choice()
             && self.adoption.iter().flat_map(|it| &it.checkpoint.summary.targets).any(is_new)
         {
             return self.last_completed();
         }
-        let mut earlier = self.lineage().into_iter().rev().skip(1).filter(|release| !self.is_ahead(release));
-        earlier.find(|release| !self.is_rejected(&release.id) && !self.quarantine.contains_key(&release.id))
+        let mut earlier =
+            self.lineage().into_iter().rev().skip(1).filter(|release| !self.is_ahead(release));
+        earlier.find(|release| {
+            !self.is_rejected(&release.id) && !self.quarantine.contains_key(&release.id)
+        })
     }
 
-    /// The target of the older request `Rollback`. Right after a rollback, this is the release that was rolled back.
+    /// The target of the older request `Rollback`. Right after a rollback, this is the release that
+    /// was rolled back.
     #[must_use]
     pub fn legacy_rollback_target(&self) -> Option<&Release> {
-        self.completed.iter().rev().skip(1).find(|release| !self.quarantine.contains_key(&release.id))
+        self.completed
+            .iter()
+            .rev()
+            .skip(1)
+            .find(|release| !self.quarantine.contains_key(&release.id))
     }
 
     /// Records that `rollback` takes the hosts off the release of the unfinished rollout `push`.
@@ -79,7 +90,8 @@ impl Service {
             let target = self.rollouts.get(&rollback).and_then(|rollback| rollback.target.as_ref());
             target.into_iter().chain(self.last_completed()).any(|kept| kept.id == release.id)
         };
-        if let Some(release) = push.and_then(|push| push.target.as_ref()).filter(|release| !is_kept(release))
+        if let Some(release) =
+            push.and_then(|push| push.target.as_ref()).filter(|release| !is_kept(release))
         {
             // A second rollback from the same release shows that the first was intended.
             let is_rejected = self.retreats.contains_key(&release.id);
@@ -91,7 +103,8 @@ impl Service {
         if !self.is_rejected(&release) {
             self.retreats.insert(release, retreat);
         }
-        // Forget releases that have left the history. A push of such a release counts as new, so gates apply anyway.
+        // Forget releases that have left the history. A push of such a release counts as new, so
+        // gates apply anyway.
         let mut retreats = std::mem::take(&mut self.retreats);
         retreats.retain(|release, _| self.release(release).is_some());
         self.retreats = retreats;
@@ -99,46 +112,57 @@ impl Service {
 
     /// Updates the retreats for a rollout that is about to complete.
     pub(in crate::fleet) fn update_retreats(&mut self, id: RolloutId) {
-        let lineage: Vec<ReleaseId> = self.lineage().into_iter().map(|release| release.id.clone()).collect();
+        let lineage: Vec<ReleaseId> =
+            self.lineage().into_iter().map(|release| release.id.clone()).collect();
         if let Some(rollout) = self.rollouts.get(&id).cloned() {
             self.record_retreats_of(&rollout, &lineage);
         }
     }
 
-    /// If `rollout` returned to an earlier release, records a retreat for each newer release. `lineage` is the order of
-    /// releases before the rollout completed.
+    /// If `rollout` returned to an earlier release, records a retreat for each newer release.
+    /// `lineage` is the order of releases before the rollout completed.
     fn record_retreats_of(&mut self, rollout: &Rollout, lineage: &[ReleaseId]) {
-        let (Some(target), RolloutKind::Push | RolloutKind::Rollback) = (&rollout.target, rollout.kind)
+        let (Some(target), RolloutKind::Push | RolloutKind::Rollback) =
+            (&rollout.target, rollout.kind)
         else {
             return;
         };
         let is_rollback = rollout.is_rollback();
-        let goes_forward =
-            self.retreats.remove(&target.id).is_some_and(|retreat| retreat.is_rejected || !is_rollback);
+        let goes_forward = self
+            .retreats
+            .remove(&target.id)
+            .is_some_and(|retreat| retreat.is_rejected || !is_rollback);
         if goes_forward {
             return;
         }
-        let predates_history =
-            is_rollback && (rollout.kind == RolloutKind::Rollback || self.rollouts.len() >= ROLLOUTS_KEPT);
+        let predates_history = is_rollback
+            && (rollout.kind == RolloutKind::Rollback || self.rollouts.len() >= ROLLOUTS_KEPT);
         let passed = match lineage.iter().position(|release| *release == target.id) {
             Some(position) => &lineage[position + 1..],
             None if predates_history => lineage,
             None => &[],
         };
         for release in passed {
-            self.record_retreat(release.clone(), Retreat { rollout: rollout.id, is_rejected: is_rollback });
+            self.record_retreat(
+                release.clone(),
+                Retreat { rollout: rollout.id, is_rejected: is_rollback },
+            );
         }
     }
 
-    /// Marks the current release as rejected as soon as its rollback is accepted, so that a push of that release during
-    /// the rollback cannot bypass the gates.
+    /// Marks the current release as rejected as soon as its rollback is accepted, so that a push of
+    /// that release during the rollback cannot bypass the gates.
     pub(in crate::fleet) fn reject_current(&mut self, rollback: RolloutId, target: &Release) {
         if let Some(current) = self.last_completed().filter(|current| current.id != target.id) {
-            self.record_retreat(current.id.clone(), Retreat { rollout: rollback, is_rejected: true });
+            self.record_retreat(
+                current.id.clone(),
+                Retreat { rollout: rollback, is_rejected: true },
+            );
         }
     }
 
-    /// Derives the retreats, and the intents of open rollouts, from a history that was recorded below fleet level 4.
+    /// Derives the retreats, and the intents of open rollouts, from a history that was recorded
+    /// below fleet level 4.
     pub fn derive_lineage(&mut self) {
         let mut lineage = Vec::new();
         for rollout in self.completions().cloned().collect::<Vec<_>>() {

@@ -1,4 +1,5 @@
-//! Rollbacks. A *revert* is a requested rollback. An *undo* is the rollback of a failed or aborted rollout.
+//! Rollbacks. A *revert* is a requested rollback. An *undo* is the rollback of a failed or aborted
+//! rollout.
 
 pub(super) mod intent;
 pub(super) mod lineage;

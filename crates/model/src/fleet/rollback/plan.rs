@@ -1,4 +1,5 @@
-//! Decides what a rollback request does. Used by the fleet machine, by previews, and by the CLI for older fleets.
+//! Decides what a rollback request does. Used by the fleet machine, by previews, and by the CLI for
+//! older fleets.
 
 use std::collections::BTreeSet;
 
@@ -37,7 +38,8 @@ pub struct RevertInput<'a> {
     pub running: BTreeSet<ReleaseId>,
     /// Gates, alarms or a freeze apply to the active rollout.
     pub is_gated: bool,
-    /// A gate, an alarm or a freeze is blocking the active rollout, and that rollout has not changed any host.
+    /// A gate, an alarm or a freeze is blocking the active rollout, and that rollout has not
+    /// changed any host.
     pub is_held: bool,
 }
 
@@ -50,7 +52,8 @@ pub enum RevertAction<'a> {
     /// Abort this rollout, and undo its changes.
     Abort(&'a Rollout),
     RollBack(&'a Release),
-    /// Moving to the named target does not count as a rollback, so it is pushed and must pass all gates.
+    /// Moving to the named target does not count as a rollback, so it is pushed and must pass all
+    /// gates.
     Deploy(&'a Release),
 }
 
@@ -70,7 +73,9 @@ pub struct RevertPlan<'a> {
 pub enum Ambiguity {
     #[error("the service is already rolling back")]
     RollingBack,
-    #[error("a rollout has not reached any host yet, so its release or the running one could be meant")]
+    #[error(
+        "a rollout has not reached any host yet, so its release or the running one could be meant"
+    )]
     NotStarted,
     #[error("the last push did not complete, so this would quarantine the release before it")]
     LastPushFailed,
@@ -97,7 +102,8 @@ impl<'a> RevertPlan<'a> {
     pub fn skipped(&self) -> Vec<&'a Release> {
         let service = self.input.service;
         let RevertAction::RollBack(target) = self.action else { return Vec::new() };
-        let passed = service.lineage().into_iter().rev().take_while(|release| release.id != target.id);
+        let passed =
+            service.lineage().into_iter().rev().take_while(|release| release.id != target.id);
         passed.filter(|release| service.quarantine.contains_key(&release.id)).collect()
     }
 
@@ -123,22 +129,31 @@ impl Revert {
     /// # Errors
     /// A service cannot roll back, or one rollout cannot carry out all plans.
     pub fn plan<'a>(&self, inputs: &'a [RevertInput<'a>]) -> Result<Vec<RevertPlan<'a>>, Refusal> {
-        // After a failed joint push, some services are rolling back, and the unchanged ones already run the target.
-        let undo = inputs.iter().filter_map(|input| input.service.active()).find(|active| active.is_undo());
+        // After a failed joint push, some services are rolling back, and the unchanged ones already
+        // run the target.
+        let undo = inputs
+            .iter()
+            .filter_map(|input| input.service.active())
+            .find(|active| active.is_undo());
         let destination = undo.filter(|_| self.is_plain()).and_then(|undo| undo.target.as_ref());
-        // In an unchanged service, a later joint push may already be active, but waiting for the others to roll back.
+        // In an unchanged service, a later joint push may already be active, but waiting for the
+        // others to roll back.
         let awaits_undo = |active: &Rollout| {
             let mut others = inputs.iter().filter_map(|input| input.service.next);
             active.has_changed_no_host() && others.any(|queued| queued == active.id)
         };
         let is_on_target = |service: &Service| {
             service.active().is_none_or(awaits_undo)
-                && service.last_completed().zip(destination).is_some_and(|(own, to)| own.has_same_code(to))
+                && service
+                    .last_completed()
+                    .zip(destination)
+                    .is_some_and(|(own, to)| own.has_same_code(to))
         };
         let moving = inputs.iter().filter(|input| !is_on_target(input.service));
         let mut plans = moving.map(|input| input.plan(self)).collect::<Result<Vec<_>, _>>()?;
         if plans.iter().any(|plan| matches!(plan.action, RevertAction::Deploy(_))) {
-            // Gates block a joint rollout as a whole, so if one service needs a gated push, all services get one.
+            // Gates block a joint rollout as a whole, so if one service needs a gated push, all
+            // services get one.
             for plan in &mut plans {
                 if let RevertAction::RollBack(target) = plan.action {
                     plan.action = RevertAction::Deploy(target);
@@ -178,14 +193,19 @@ fn check_joint(plans: &[RevertPlan<'_>]) -> Result<(), Rejection> {
                 plan.action.target().map_or("no release", |to| to.id.as_str())
             )
         };
-        return Err(Rejection::RollbacksDiffer { services, plans: plans.iter().map(describe).collect() });
+        return Err(Rejection::RollbacksDiffer {
+            services,
+            plans: plans.iter().map(describe).collect(),
+        });
     }
-    // A joint rollout with a migration or schema needs a shared database. A rollback must not make services share one
-    // as a side effect, so they must do so already.
+    // A joint rollout with a migration or schema needs a shared database. A rollback must not make
+    // services share one as a side effect, so they must do so already.
     let has_database =
         matches!(first.action, RollBack(to) | Deploy(to) if to.migrates || 0 < to.generation());
     if has_database
-        && others.iter().any(|other| !first.input.service.database.partners.contains(other.input.name))
+        && others
+            .iter()
+            .any(|other| !first.input.service.database.partners.contains(other.input.name))
     {
         return Err(Rejection::SeparateDatabases { services });
     }
@@ -193,15 +213,20 @@ fn check_joint(plans: &[RevertPlan<'_>]) -> Result<(), Rejection> {
 }
 
 impl<'a> RevertInput<'a> {
-    /// The active rollout, if gates block it and no host runs its release. Aborting it would roll nothing back, so a
-    /// rollback drops that rollout, and rolls back the last completed release instead.
+    /// The active rollout, if gates block it and no host runs its release. Aborting it would roll
+    /// nothing back, so a rollback drops that rollout, and rolls back the last completed
+    /// release instead.
     #[must_use]
     pub fn dropped(&self) -> Option<&'a Rollout> {
         let lineage = self.service.lineage();
-        let has_no_canary = self.running.iter().all(|id| lineage.iter().any(|release| release.id == *id));
-        let active =
-            self.service.active().filter(|active| active.paused.is_none() && active.reboot.is_none())?;
-        (self.is_held && has_no_canary && !lineage.is_empty() && !active.is_rollback()).then_some(active)
+        let has_no_canary =
+            self.running.iter().all(|id| lineage.iter().any(|release| release.id == *id));
+        let active = self
+            .service
+            .active()
+            .filter(|active| active.paused.is_none() && active.reboot.is_none())?;
+        (self.is_held && has_no_canary && !lineage.is_empty() && !active.is_rollback())
+            .then_some(active)
     }
 
     /// The rollout that determines where the service is going.
@@ -216,15 +241,20 @@ impl<'a> RevertInput<'a> {
         self.rollout().map_or(self.service.last_completed(), |rollout| rollout.target.as_ref())
     }
 
-    /// The last push, if it was already undone. A plain rollback then goes further back than the caller may expect.
+    /// The last push, if it was already undone. A plain rollback then goes further back than the
+    /// caller may expect.
     #[must_use]
     pub fn failed_push(&self) -> Option<&'a Rollout> {
         let service = self.service;
         let dropped = self.dropped().map(|rollout| rollout.id);
-        let last =
-            service.rollouts.values().rfind(|rollout| !rollout.is_undo() && Some(rollout.id) != dropped)?;
-        let is_settled = self.rollout().is_none() && !service.mixed && service.last_completed().is_some();
-        (is_settled && last.kind == RolloutKind::Push && last.outcome()?.exit_code() == 1).then_some(last)
+        let last = service
+            .rollouts
+            .values()
+            .rfind(|rollout| !rollout.is_undo() && Some(rollout.id) != dropped)?;
+        let is_settled =
+            self.rollout().is_none() && !service.mixed && service.last_completed().is_some();
+        (is_settled && last.kind == RolloutKind::Push && last.outcome()?.exit_code() == 1)
+            .then_some(last)
     }
 
     fn plan(&'a self, request: &Revert) -> Result<RevertPlan<'a>, Refusal> {
@@ -243,21 +273,36 @@ impl<'a> RevertInput<'a> {
         self.check_database(action)?;
         let from = request.from.clone().or_else(|| Some(self.current()?.id.clone()));
         if request.quarantine {
-            self.check_quarantine(request, from.as_ref(), action).map_err(Rejection::AmbiguousQuarantine)?;
+            self.check_quarantine(request, from.as_ref(), action)
+                .map_err(Rejection::AmbiguousQuarantine)?;
         }
-        Ok(RevertPlan { input: self, action, quarantine: from.clone().filter(|_| request.quarantine), from })
+        Ok(RevertPlan {
+            input: self,
+            action,
+            quarantine: from.clone().filter(|_| request.quarantine),
+            from,
+        })
     }
 
-    /// Whether this rollback has halted because its own target failed. Another request then goes further back.
+    /// Whether this rollback has halted because its own target failed. Another request then goes
+    /// further back.
     fn is_failed_revert(&self, rollout: &Rollout) -> bool {
         rollout.kind == RolloutKind::Rollback
-            && rollout.target.as_ref().is_some_and(|to| self.service.quarantine.contains_key(&to.id))
+            && rollout
+                .target
+                .as_ref()
+                .is_some_and(|to| self.service.quarantine.contains_key(&to.id))
     }
 
-    fn revert_from(&self, from: &ReleaseId, to: Option<&'a Release>) -> Result<RevertAction<'a>, Refusal> {
+    fn revert_from(
+        &self,
+        from: &ReleaseId,
+        to: Option<&'a Release>,
+    ) -> Result<RevertAction<'a>, Refusal> {
         let service = self.service;
         let release = from.clone();
-        let is_from = |release: Option<&Release>| release.is_some_and(|release| release.id == *from);
+        let is_from =
+            |release: Option<&Release>| release.is_some_and(|release| release.id == *from);
         let still_runs = self.running.contains(from);
         let is_completed = is_from(service.last_completed());
         if !still_runs
@@ -266,9 +311,11 @@ impl<'a> RevertInput<'a> {
         {
             return Err(self.unknown(from));
         }
-        let is_leaving =
-            is_completed && self.rollout().is_some_and(|rollout| rollout.kind == RolloutKind::Rollback);
-        if let Some(next) = service.next().filter(|next| is_from(next.target.as_ref()) && !is_leaving) {
+        let is_leaving = is_completed
+            && self.rollout().is_some_and(|rollout| rollout.kind == RolloutKind::Rollback);
+        if let Some(next) =
+            service.next().filter(|next| is_from(next.target.as_ref()) && !is_leaving)
+        {
             return Err(Rejection::ReleaseQueued { release, rollout: next.id }.into());
         }
         match self.rollout().or(self.dropped().filter(|_| !is_completed)) {
@@ -297,19 +344,26 @@ impl<'a> RevertInput<'a> {
         }
     }
 
-    /// Aborts `rollout`, unless that would return to an unusable release: one whose unfinished rollback `rollout` has
-    /// replaced, or one that is ahead of a restored database. Then rolls back to an earlier release instead.
+    /// Aborts `rollout`, unless that would return to an unusable release: one whose unfinished
+    /// rollback `rollout` has replaced, or one that is ahead of a restored database. Then rolls
+    /// back to an earlier release instead.
     fn abort(&self, rollout: &'a Rollout) -> RevertAction<'a> {
-        let is_fix = rollout.before.as_ref().is_some_and(|before| self.service.is_rejected(&before.id));
-        let is_restored = rollout.before.as_ref().is_some_and(|before| self.service.is_ahead(before));
-        let target =
-            self.service.rollback_target().filter(|_| is_restored || (is_fix && self.runs_earlier_release()));
+        let is_fix =
+            rollout.before.as_ref().is_some_and(|before| self.service.is_rejected(&before.id));
+        let is_restored =
+            rollout.before.as_ref().is_some_and(|before| self.service.is_ahead(before));
+        let target = self
+            .service
+            .rollback_target()
+            .filter(|_| is_restored || (is_fix && self.runs_earlier_release()));
         target.map_or(RevertAction::Abort(rollout), RevertAction::RollBack)
     }
 
     fn runs_earlier_release(&self) -> bool {
         let mut earlier = self.service.lineage().into_iter().rev().skip(1);
-        earlier.any(|release| self.running.contains(&release.id) && !self.service.is_rejected(&release.id))
+        earlier.any(|release| {
+            self.running.contains(&release.id) && !self.service.is_rejected(&release.id)
+        })
     }
 
     /// Whether this release is still the current one, because its rollback ended without effect.
@@ -341,7 +395,9 @@ impl<'a> RevertInput<'a> {
                 if service.will_migrate(target)
                     && (service.policy.downtime || !service.database.partners.is_empty())
                 {
-                    return Err(Rejection::RollbackNeedsDowntime { release: target.id.clone() }.into());
+                    return Err(
+                        Rejection::RollbackNeedsDowntime { release: target.id.clone() }.into()
+                    );
                 }
                 Ok(())
             }
@@ -383,13 +439,16 @@ impl Service {
         self.rollback_target().ok_or_else(|| {
             let mut ids = self.lineage().into_iter().rev().map(|release| release.id.clone());
             let current = ids.next();
-            let releases: Vec<_> =
-                ids.filter(|id| !self.quarantine.contains_key(id) && !self.ahead.contains(id)).collect();
+            let releases: Vec<_> = ids
+                .filter(|id| !self.quarantine.contains_key(id) && !self.ahead.contains(id))
+                .collect();
             match current {
                 Some(current) if !releases.is_empty() => {
                     Rejection::AllRolledBack { current, releases }.into()
                 }
-                Some(release) if self.ahead.contains(&release) => Obstacle::Restored { release }.into(),
+                Some(release) if self.ahead.contains(&release) => {
+                    Obstacle::Restored { release }.into()
+                }
                 _ => Refusal::NothingBefore,
             }
         })

@@ -3,8 +3,9 @@
 use crate::{
     Release, ReleaseId, RolloutId, ServiceName,
     fleet::{
-        Fleet, LEVEL_3, LEVEL_4, Operator, Outcome, PhaseKind, Provenance, PushOptions, Refusal, Rejection,
-        Reply, Retreat, Revert, RevertAction, RevertInput, RevertPlan, RolloutKind, View,
+        Fleet, LEVEL_3, LEVEL_4, Operator, Outcome, PhaseKind, Provenance, PushOptions, Refusal,
+        Rejection, Reply, Retreat, Revert, RevertAction, RevertInput, RevertPlan, RolloutKind,
+        View,
         context::ServiceContext,
         rollout::{
             admission::{Admission, Claim},
@@ -35,24 +36,26 @@ impl<'a> View<'a> {
     fn revert_inputs(&self, request: &Revert) -> Result<Vec<RevertInput<'a>>, Refusal> {
         let mut inputs: Vec<RevertInput<'a>> = Vec::new();
         for name in [self.name].into_iter().chain(&request.also) {
-            let (name, service) = self.find_service(name).ok_or_else(|| Refusal::UnknownService {
-                service: name.clone(),
-                declared: self.all.iter().map(|(name, _)| (*name).clone()).collect(),
-            })?;
+            let (name, service) =
+                self.find_service(name).ok_or_else(|| Refusal::UnknownService {
+                    service: name.clone(),
+                    declared: self.all.iter().map(|(name, _)| (*name).clone()).collect(),
+                })?;
             if inputs.iter().any(|input| input.name == name) {
                 return Err(Rejection::DuplicateService { service: name.clone() }.into());
             }
             let running = self.included_hosts(name).flat_map(|(_, host_service)| {
-                let started = host_service.change.iter().filter(|change| change.phase != PhaseKind::Granted);
+                let started =
+                    host_service.change.iter().filter(|change| change.phase != PhaseKind::Granted);
                 host_service.current.iter().chain(started.flat_map(|change| &change.to))
             });
             inputs.push(RevertInput {
                 name,
                 service,
                 running: running.map(|release| release.id.clone()).collect(),
-                is_gated: service
-                    .active()
-                    .is_some_and(|active| self.companions(active).iter().any(|member| self.is_gated(member))),
+                is_gated: service.active().is_some_and(|active| {
+                    self.companions(active).iter().any(|member| self.is_gated(member))
+                }),
                 is_held: service.active().is_some_and(|active| self.is_held_at_start(active)),
             });
         }
@@ -62,7 +65,11 @@ impl<'a> View<'a> {
 
 impl ServiceContext<'_> {
     /// On a refusal, the caller must undo any partial changes.
-    pub(in crate::fleet) fn revert(&mut self, request: &Revert, by: &Operator) -> Result<Reply, Refusal> {
+    pub(in crate::fleet) fn revert(
+        &mut self,
+        request: &Revert,
+        by: &Operator,
+    ) -> Result<Reply, Refusal> {
         let inputs = self.view().revert_inputs(request)?;
         let plans = request.plan(&inputs)?;
         let quarantines: Vec<(ServiceName, ReleaseId)> = plans
@@ -78,13 +85,17 @@ impl ServiceContext<'_> {
             RevertAction::Nothing => Reply::Done,
             RevertAction::Join(rollout) => {
                 let id = rollout.id;
-                for (name, from) in names.iter().filter_map(|name| Some((name, request.from.clone()?))) {
+                for (name, from) in
+                    names.iter().filter_map(|name| Some((name, request.from.clone()?)))
+                {
                     self.switch_to(name, |context| {
                         // A queued retry would bring the release back as soon as the rollout ends.
                         if context.rollout_with(&from).is_some() {
                             context.abort_queued();
                         }
-                        context.service.record_retreat(from, Retreat { rollout: id, is_rejected: true });
+                        context
+                            .service
+                            .record_retreat(from, Retreat { rollout: id, is_rejected: true });
                         context.touch();
                     })?;
                 }
@@ -103,12 +114,15 @@ impl ServiceContext<'_> {
                 let target = target.clone();
                 let explicit_target = request.to.as_ref().map(|_| &target);
                 for name in &names {
-                    self.switch_to(name, |context| context.start_if_restored(explicit_target, by))??;
+                    self.switch_to(name, |context| {
+                        context.start_if_restored(explicit_target, by)
+                    })??;
                 }
                 self.start_rollback(&names, &target, by)?
             }
             RevertAction::Deploy(target) => {
-                let options = PushOptions { also: names[1..].to_vec(), downtime: false, rename_from: None };
+                let options =
+                    PushOptions { also: names[1..].to_vec(), downtime: false, rename_from: None };
                 let push = Push {
                     release: &target.clone(),
                     policy: None,
@@ -125,8 +139,9 @@ impl ServiceContext<'_> {
         if let (Reply::Accepted(id) | Reply::Joined(id), true) = (&reply, request.urgent) {
             for name in &names {
                 // After an abort, a service whose hosts had not changed has no such rollout.
-                let _ =
-                    self.switch_to(name, |context| context.for_joint(*id, |member| member.make_urgent(*id)))?;
+                let _ = self.switch_to(name, |context| {
+                    context.for_joint(*id, |member| member.make_urgent(*id))
+                })?;
             }
         }
         for (name, release) in &quarantines {
@@ -135,7 +150,8 @@ impl ServiceContext<'_> {
         Ok(reply)
     }
 
-    /// Aborts the services' common rollout and their queued pushes. Returns the undo, or `id` if none is needed.
+    /// Aborts the services' common rollout and their queued pushes. Returns the undo, or `id` if
+    /// none is needed.
     fn abort_all(
         &mut self,
         names: &[ServiceName],
@@ -150,7 +166,8 @@ impl ServiceContext<'_> {
         Ok(names.iter().find_map(|name| view.find_service(name)?.1.active).unwrap_or(id))
     }
 
-    /// Aborts the queued push. Otherwise it would start after the rollback, although it is the older request.
+    /// Aborts the queued push. Otherwise it would start after the rollback, although it is the
+    /// older request.
     fn abort_queued(&mut self) {
         if let Some(next) = self.service.next {
             self.finish(next, &Outcome::Aborted);
@@ -164,10 +181,12 @@ impl ServiceContext<'_> {
         target: &Release,
         by: &Operator,
     ) -> Result<Reply, Refusal> {
-        let existing =
-            names.iter().map(|name| self.switch_to(name, |context| context.check_rollback_target(target))?);
+        let existing = names
+            .iter()
+            .map(|name| self.switch_to(name, |context| context.check_rollback_target(target))?);
         let existing = existing.collect::<Result<Vec<_>, _>>()?;
-        if let Some(id) = existing[0].filter(|id| existing.iter().all(|other| *other == Some(*id))) {
+        if let Some(id) = existing[0].filter(|id| existing.iter().all(|other| *other == Some(*id)))
+        {
             return Ok(Reply::Joined(id));
         }
         let joint = if names.len() == 1 { &[] } else { names };
@@ -195,8 +214,11 @@ impl ServiceContext<'_> {
         by: &Operator,
     ) -> Result<(), Refusal> {
         let displaced = match self.service.active() {
-            Some(active) if self.view().admit(active, Claim::Revert) == Admission::Now => Some(active.id),
-            // A joint rollback does not queue, because it would hold up the services that are free to go back.
+            Some(active) if self.view().admit(active, Claim::Revert) == Admission::Now => {
+                Some(active.id)
+            }
+            // A joint rollback does not queue, because it would hold up the services that are free
+            // to go back.
             _ if !joint.is_empty() => self.check_idle().map(|()| None)?,
             _ => None,
         };
@@ -211,10 +233,12 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
-    /// The request `Rollback`, which predates [`Revert`]. It aborts any active push, even one that is held.
+    /// The request `Rollback`, which predates [`Revert`]. It aborts any active push, even one that
+    /// is held.
     pub(in crate::fleet) fn request_rollback(&mut self, by: &Operator) -> Result<Reply, Refusal> {
         let names = [self.name.clone()];
-        if let Some(active) = self.service.next().filter(|next| next.is_protected()).or(self.service.active())
+        if let Some(active) =
+            self.service.next().filter(|next| next.is_protected()).or(self.service.active())
         {
             let id = active.id;
             // Aborting a manual rollback would roll forward again.
@@ -223,10 +247,11 @@ impl ServiceContext<'_> {
             }
             return self.abort_all(&names, id, by).map(Reply::Accepted);
         }
-        let release = self.service.legacy_rollback_target().cloned().ok_or(Refusal::NothingBefore)?;
+        let release =
+            self.service.legacy_rollback_target().cloned().ok_or(Refusal::NothingBefore)?;
         if self.level >= LEVEL_4 {
-            // Older CLIs compute this target themselves, and use this request for `--to` too. So the target must not
-            // change, even if it is a release that was rolled back.
+            // Older CLIs compute this target themselves, and use this request for `--to` too. So
+            // the target must not change, even if it is a release that was rolled back.
             let to = self.service.is_rejected(&release.id).then_some(release.id);
             return self.revert(&Revert { to, ..Revert::default() }, by);
         }
@@ -235,13 +260,15 @@ impl ServiceContext<'_> {
     }
 }
 
-/// Refuses a rollback with staged secrets if it would skip a quarantined release. The secrets may be meant for that
-/// release, which may have failed only because an earlier rollback started it without them.
+/// Refuses a rollback with staged secrets if it would skip a quarantined release. The secrets may
+/// be meant for that release, which may have failed only because an earlier rollback started it
+/// without them.
 fn check_none_skipped(plan: &RevertPlan<'_>) -> Result<(), Rejection> {
     match plan.skipped().first() {
-        Some(release) => {
-            Err(Rejection::SkipsQuarantined { service: plan.input.name.clone(), release: release.id.clone() })
-        }
+        Some(release) => Err(Rejection::SkipsQuarantined {
+            service: plan.input.name.clone(),
+            release: release.id.clone(),
+        }),
         None => Ok(()),
     }
 }

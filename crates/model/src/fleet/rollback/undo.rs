@@ -5,12 +5,14 @@ use std::sync::Arc;
 use crate::{
     HostId, RolloutId,
     fleet::{
-        Host, LEVEL_3, Operator, PartState, PhaseKind, RolloutKind, RolloutPhase, context::ServiceContext,
+        Host, LEVEL_3, Operator, PartState, PhaseKind, RolloutKind, RolloutPhase,
+        context::ServiceContext,
     },
 };
 
 impl ServiceContext<'_> {
-    /// Starts the rollback of a failed or aborted rollout. It skips staging, because the previous release is pinned.
+    /// Starts the rollback of a failed or aborted rollout. It skips staging, because the previous
+    /// release is pinned.
     pub(in crate::fleet) fn roll_back(&mut self, id: RolloutId, aborted: bool, by: &Operator) {
         self.revoke_unstarted(id);
         let Ok(rollout) = self.rollout(id) else { return };
@@ -39,7 +41,8 @@ impl ServiceContext<'_> {
     fn request_reverts(&mut self, id: RolloutId) {
         let name = self.name;
         let busy = |record: &&mut Arc<Host>| {
-            let change = record.services.get(name).and_then(|host_service| host_service.change.as_ref());
+            let change =
+                record.services.get(name).and_then(|host_service| host_service.change.as_ref());
             change.is_some_and(|change| change.purpose.rollout() == Some(id))
         };
         for record in self.hosts.values_mut().filter(busy) {
@@ -48,18 +51,22 @@ impl ServiceContext<'_> {
                 .get_mut(name)
                 .and_then(|host_service| host_service.change.as_mut());
             if let Some(change) = change {
-                change.revert =
-                    !matches!(change.phase, PhaseKind::Reverting | PhaseKind::Stuck | PhaseKind::Aborting);
+                change.revert = !matches!(
+                    change.phase,
+                    PhaseKind::Reverting | PhaseKind::Stuck | PhaseKind::Aborting
+                );
             }
         }
     }
 
-    /// Adds a host to the active rollback if it runs the bad release, or has a change in progress. Otherwise the rollback
-    /// would report success while that release still serves (P12). This covers hosts that are admitted or included, and
-    /// hosts that finished a change after their slot was broken.
+    /// Adds a host to the active rollback if it runs the bad release, or has a change in progress.
+    /// Otherwise the rollback would report success while that release still serves (P12). This
+    /// covers hosts that are admitted or included, and hosts that finished a change after their
+    /// slot was broken.
     pub(in crate::fleet) fn add_to_rollback(&mut self, host: &HostId) {
         let Some(rollout) = self.service.active() else { return };
-        let takes_part = rollout.parts.get(host).is_some_and(|part| part.state != PartState::Dropped);
+        let takes_part =
+            rollout.parts.get(host).is_some_and(|part| part.state != PartState::Dropped);
         if takes_part || !matches!(rollout.kind, RolloutKind::RollbackOf { .. }) {
             return;
         }

@@ -3,7 +3,10 @@
 use super::admission::Claim;
 use crate::{
     RolloutId,
-    fleet::{EventKind, Operator, Outcome, Refusal, Rejection, Reply, RolloutKind, context::ServiceContext},
+    fleet::{
+        EventKind, Operator, Outcome, Refusal, Rejection, Reply, RolloutKind,
+        context::ServiceContext,
+    },
 };
 
 impl ServiceContext<'_> {
@@ -19,12 +22,15 @@ impl ServiceContext<'_> {
         self.for_joint(id, |context| context.abort_one(id, leave, by)).map(|()| Reply::Done)
     }
 
-    /// Checks that `abort --leave` may end this rollout. If a migration has run without raising the schema floor, only
-    /// the open rollout prevents new hosts from starting the old release.
+    /// Checks that `abort --leave` may end this rollout. If a migration has run without raising the
+    /// schema floor, only the open rollout prevents new hosts from starting the old release.
     fn check_may_leave(&self, id: RolloutId) -> Result<(), Refusal> {
         let rollout = self.rollout(id)?;
         let has_revert_path = rollout.is_protected() || self.check_may_roll_back(id).is_ok();
-        if rollout.downtime.irreversible && rollout.before.is_some() && has_revert_path && !rollout.is_undo()
+        if rollout.downtime.irreversible
+            && rollout.before.is_some()
+            && has_revert_path
+            && !rollout.is_undo()
         {
             return Err(Rejection::LeaveAfterMigration.into());
         }
@@ -34,7 +40,8 @@ impl ServiceContext<'_> {
     /// Whether an operator may roll this rollout back.
     fn check_may_roll_back(&self, id: RolloutId) -> Result<(), Refusal> {
         self.check_claim(self.rollout(id)?, Claim::Abort)?;
-        let Some(before) = self.rollout(id)?.before.as_ref().filter(|_| self.needs_rollback(id)) else {
+        let Some(before) = self.rollout(id)?.before.as_ref().filter(|_| self.needs_rollback(id))
+        else {
             return Ok(());
         };
         self.check_floor(before)?;
@@ -57,7 +64,8 @@ impl ServiceContext<'_> {
         let Some(active) = self.service.active() else { return Ok(()) };
         let ended = match self.check_claim(active, Claim::Stop) {
             Ok(()) => self.service.active,
-            // The rollout stays open until the restore is recorded, because it keeps the old release from starting.
+            // The rollout stays open until the restore is recorded, because it keeps the old
+            // release from starting.
             Err(_) if self.view().may_need_restore() => None,
             Err(refusal) => return Err(refusal),
         };
@@ -70,9 +78,14 @@ impl ServiceContext<'_> {
     fn abort_one(&mut self, id: RolloutId, leave: bool, by: &Operator) -> Result<(), Refusal> {
         let restarts = self.rollout(id)?.kind == RolloutKind::Restart;
         let touched = self.needs_rollback(id) && self.rollout(id)?.reboot.is_none();
-        self.emit(Some(id), None, EventKind::OperatorAction { action: "abort".into(), by: by.clone() });
+        self.emit(
+            Some(id),
+            None,
+            EventKind::OperatorAction { action: "abort".into(), by: by.clone() },
+        );
         if self.service.next == Some(id) {
-            // The joint push is still queued for this service, so it has changed none of the service's hosts.
+            // The joint push is still queued for this service, so it has changed none of the
+            // service's hosts.
             self.finish(id, &Outcome::Aborted);
         } else if touched && !leave {
             self.roll_back(id, true, by);
@@ -84,13 +97,16 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
-    /// Whether an unfinished rollback has already moved some hosts. They must not be returned to the bad release.
+    /// Whether an unfinished rollback has already moved some hosts. They must not be returned to
+    /// the bad release.
     fn is_partly_rolled_back(&self) -> bool {
-        let Some(bad) = self.service.last_completed().filter(|current| self.service.is_rejected(&current.id))
+        let Some(bad) =
+            self.service.last_completed().filter(|current| self.service.is_rejected(&current.id))
         else {
             return false;
         };
-        let mut running = self.members().filter_map(|(_, host_service)| host_service.current.as_ref());
+        let mut running =
+            self.members().filter_map(|(_, host_service)| host_service.current.as_ref());
         running.any(|release| release.id != bad.id && self.service.is_behind(release))
     }
 }

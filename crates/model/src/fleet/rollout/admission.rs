@@ -4,8 +4,8 @@ use super::progress::{Impact, MigrationStage};
 use crate::{
     Release, ServiceName,
     fleet::{
-        Fleet, LEVEL_4, LEVEL_5, MigrationState, MissingSecrets, PartState, Refusal, Rejection, Rollout,
-        RolloutKind, RolloutPhase, View, context::ServiceContext,
+        Fleet, LEVEL_4, LEVEL_5, MigrationState, MissingSecrets, PartState, Refusal, Rejection,
+        Rollout, RolloutKind, RolloutPhase, View, context::ServiceContext,
     },
 };
 
@@ -41,20 +41,20 @@ pub(in crate::fleet) enum Admission {
 }
 
 impl View<'_> {
-    /// Decides whether and when a claim may replace or end `active`. The first matching row applies.
+    /// Decides whether and when a claim may replace or end `active`. The first matching row
+    /// applies.
     pub(in crate::fleet) fn admit(&self, active: &Rollout, claim: Claim) -> Admission {
         use Admission::{AfterStaging, Now, Queue};
         use Claim::{Abort, JointPush, Push, Queued, QueuedRollback, Revert, Staged, Stop};
 
         let progress = self.progress(active);
         let is_stalled = self.is_stalled_rollback(active);
-        // A push of a release that was already deployed, as from a retried CI job, fixes nothing. So it may replace a
-        // blocked rollback only if that rollback has halted.
-        let is_retry = self
-            .service
-            .next()
-            .and_then(|next| next.target.as_ref())
-            .is_some_and(|to| self.service.retreats.contains_key(&to.id) || self.service.is_behind(to));
+        // A push of a release that was already deployed, as from a retried CI job, fixes nothing.
+        // So it may replace a blocked rollback only if that rollback has halted.
+        let is_retry =
+            self.service.next().and_then(|next| next.target.as_ref()).is_some_and(|to| {
+                self.service.retreats.contains_key(&to.id) || self.service.is_behind(to)
+            });
         let is_paused = active.paused.is_some();
         let is_joint = !active.joint.is_empty();
         let is_unstarted = progress.is_preparing
@@ -66,29 +66,44 @@ impl View<'_> {
                 .push_members(active)
                 .all(|member| self.progress(member).is_preparing && member.paused.is_none());
         let is_interruptible = self.is_interruptible(active);
-        // Only another rollout can take over a stuck host, so a rollout that has one may never end by itself.
+        // Only another rollout can take over a stuck host, so a rollout that has one may never end
+        // by itself.
         let is_stuck = self.level >= LEVEL_4
             && !active.is_protected()
             && self.push_members(active).any(|member| self.has_stuck_host(member));
         // Replacing only one rollout of a joint push rolls the others back.
         let is_whole = !is_joint || (claim != Push && self.is_replaced_whole(active));
         let yields = is_interruptible
-            && (is_whole || active.is_halted() || is_stalled || is_stuck || self.must_yield_in_part(active));
-        let has_gated_companion = || self.companions(active).into_iter().any(|other| self.is_gated(other));
+            && (is_whole
+                || active.is_halted()
+                || is_stalled
+                || is_stuck
+                || self.must_yield_in_part(active));
+        let has_gated_companion =
+            || self.companions(active).into_iter().any(|other| self.is_gated(other));
         let is_migration_frozen = || {
             progress.migration == MigrationStage::Due
                 && !progress.is_down_for_migration
-                && self.companions(active).into_iter().any(|member| self.migration_freeze(member).is_some())
+                && self
+                    .companions(active)
+                    .into_iter()
+                    .any(|member| self.migration_freeze(member).is_some())
         };
-        // Pushes wait for a change of secrets. The exception is a queued push of an earlier good release, if a window
-        // or an alarm could delay that change.
+        // Pushes wait for a change of secrets. The exception is a queued push of an earlier good
+        // release, if a window or an alarm could delay that change.
         let awaits_secrets = self.is_testing_secrets(active)
-            && (claim == Push || claim == JointPush || !(self.is_next_exempt() && self.is_gated(active)));
-        let busy =
-            |phase: &str| Admission::Refuse(Refusal::Busy { rollout: active.id, phase: phase.to_owned() });
+            && (claim == Push
+                || claim == JointPush
+                || !(self.is_next_exempt() && self.is_gated(active)));
+        let busy = |phase: &str| {
+            Admission::Refuse(Refusal::Busy { rollout: active.id, phase: phase.to_owned() })
+        };
 
         match claim {
-            Revert if progress.is_down_for_migration || (active.is_undo() && !is_stalled && !is_paused) => {
+            Revert
+                if progress.is_down_for_migration
+                    || (active.is_undo() && !is_stalled && !is_paused) =>
+            {
                 Queue
             }
             Revert if self.is_restarting_partners(active) => Queue,
@@ -99,9 +114,11 @@ impl View<'_> {
             Staged if awaits_secrets => busy(active.phase.label()),
 
             Queued | QueuedRollback if is_stalled && is_retry && !active.is_halted() => Queue,
-            // Replacing the active rollout at once would restart the monitoring of its armed alarms, which guard hosts
-            // that are already updated.
-            Push if self.level >= LEVEL_4 && !active.gating.armed.is_empty() && yields => AfterStaging,
+            // Replacing the active rollout at once would restart the monitoring of its armed
+            // alarms, which guard hosts that are already updated.
+            Push if self.level >= LEVEL_4 && !active.gating.armed.is_empty() && yields => {
+                AfterStaging
+            }
             // Otherwise both pushes would run when the gates open.
             Push if is_before_gates && !is_joint => Now,
             Push | Queued | QueuedRollback if yields => AfterStaging,
@@ -127,7 +144,8 @@ impl View<'_> {
             {
                 Now
             }
-            // Replace a blocked rollback only without gates: it may recover, while gates could hold the push for days.
+            // Replace a blocked rollback only without gates: it may recover, while gates could hold
+            // the push for days.
             JointPush
                 if is_interruptible
                     && !is_paused
@@ -149,12 +167,17 @@ impl View<'_> {
             Abort => Now,
 
             // A gate must not delay maintenance.
-            Stop if is_before_gates && (progress.impact == Impact::None || active.gating.awaits_start) => Now,
+            Stop if is_before_gates
+                && (progress.impact == Impact::None || active.gating.awaits_start) =>
+            {
+                Now
+            }
             Stop => busy(active.phase.label()),
         }
     }
 
-    /// Whether the rollout pushes `release` to one service, and has neither stopped a host nor started its migration.
+    /// Whether the rollout pushes `release` to one service, and has neither stopped a host nor
+    /// started its migration.
     pub(super) fn is_unstarted_push_of(&self, rollout: &Rollout, release: &Release) -> bool {
         let progress = self.progress(rollout);
         rollout.kind == RolloutKind::Push
@@ -174,18 +197,22 @@ impl View<'_> {
                 MigrationStage::Due => self.is_blocked(rollout),
                 MigrationStage::Locked | MigrationStage::Unknown => false,
             }
-            && !matches!(rollout.phase, RolloutPhase::RollingBack { .. } | RolloutPhase::Ended { .. })
+            && !matches!(
+                rollout.phase,
+                RolloutPhase::RollingBack { .. } | RolloutPhase::Ended { .. }
+            )
     }
 
-    /// P22: whether the push's migration waits for other releases to be replaced. Only a newer push can replace them,
-    /// so queueing that push behind this one would deadlock.
+    /// P22: whether the push's migration waits for other releases to be replaced. Only a newer push
+    /// can replace them, so queueing that push behind this one would deadlock.
     fn is_blocked(&self, rollout: &Rollout) -> bool {
         self.level >= LEVEL_5 && self.awaits_other_release(rollout)
     }
 
-    /// Whether a blocked joint push must yield to a push that covers only some of its services. It must if the new push
-    /// is joint too, because that push may already be active in the service that the blocked one waits for. It also
-    /// must if it cannot be rolled back, because an operator then cannot abort it.
+    /// Whether a blocked joint push must yield to a push that covers only some of its services. It
+    /// must if the new push is joint too, because that push may already be active in the
+    /// service that the blocked one waits for. It also must if it cannot be rolled back,
+    /// because an operator then cannot abort it.
     fn must_yield_in_part(&self, active: &Rollout) -> bool {
         let is_next_joint = self.service.next().is_some_and(|next| !next.joint.is_empty());
         self.is_blocked(active) && (is_next_joint || self.lacks_revert_path(active))
@@ -199,16 +226,18 @@ impl View<'_> {
         self.service.next.is_some() && self.push_members(active).all(is_replaced)
     }
 
-    /// Whether a joint push is starting the hosts that it stopped. Ending it now could leave the other services down.
+    /// Whether a joint push is starting the hosts that it stopped. Ending it now could leave the
+    /// other services down.
     fn is_restarting_partners(&self, push: &Rollout) -> bool {
-        let is_running =
-            |member: &Rollout| member.gating.started && member.paused.is_none() && !member.is_halted();
+        let is_running = |member: &Rollout| {
+            member.gating.started && member.paused.is_none() && !member.is_halted()
+        };
         let is_stranded = |member: &Rollout| {
             member.service != push.service
                 && !self.service_of(member).may_undo(member)
-                && self
-                    .included_hosts(&member.service)
-                    .any(|(host, host_service)| member.has_host(host) && host_service.current.is_none())
+                && self.included_hosts(&member.service).any(|(host, host_service)| {
+                    member.has_host(host) && host_service.current.is_none()
+                })
         };
         !push.is_rollback()
             && self.has_outage(push)
@@ -236,13 +265,17 @@ impl View<'_> {
             && self.push_members(rollout).any(|member| self.is_stalled(member))
     }
 
-    /// Whether this rollout has halted, has a stuck host, or cannot change a host because of its target. Lack of
-    /// capacity does not count, because a fix would have to wait too.
+    /// Whether this rollout has halted, has a stuck host, or cannot change a host because of its
+    /// target. Lack of capacity does not count, because a fix would have to wait too.
     fn is_stalled(&self, member: &Rollout) -> bool {
-        let (service, Some(target)) = (self.service_of(member), &member.target) else { return false };
-        let has_state = |host, state| member.parts.get(host).is_some_and(|part| part.state == state);
+        let (service, Some(target)) = (self.service_of(member), &member.target) else {
+            return false;
+        };
+        let has_state =
+            |host, state| member.parts.get(host).is_some_and(|part| part.state == state);
         let is_changing = member.parts.values().any(|part| part.state == PartState::Changing);
-        let pending = self.members(&member.service).filter(|(host, _)| has_state(*host, PartState::Pending));
+        let pending =
+            self.members(&member.service).filter(|(host, _)| has_state(*host, PartState::Pending));
         let blocked: Vec<bool> = pending
             .map(|(host, host_service)| {
                 !service.fits(target)
@@ -259,14 +292,15 @@ impl View<'_> {
             })
             .collect();
         // Before the rolling phase, one blocked host blocks the whole rollout.
-        let can_continue = member.phase == RolloutPhase::Rolling && (is_changing || blocked.contains(&false));
+        let can_continue =
+            member.phase == RolloutPhase::Rolling && (is_changing || blocked.contains(&false));
         member.is_halted()
             || (!member.is_undo() && self.has_stuck_host(member))
             || (blocked.contains(&true) && !can_continue)
     }
 
-    /// Turns `Busy` into `RollingBack` if the conflict is with a rollback. The advice for `Busy` is to abort the
-    /// rollout, which is wrong for a rollback.
+    /// Turns `Busy` into `RollingBack` if the conflict is with a rollback. The advice for `Busy` is
+    /// to abort the rollout, which is wrong for a rollback.
     pub(in crate::fleet) fn refine_busy_refusal(&self, refusal: Refusal) -> Refusal {
         let mut active = self.all.iter().filter_map(|(_, service)| service.active());
         match refusal {

@@ -1,7 +1,7 @@
 //! Turns the content of a release channel into a push.
 //!
-//! Guarantees: each change of a channel is handled once, across polls and leader changes, so it never overrides a
-//! later request.
+//! Guarantees: each change of a channel is handled once, across polls and leader changes, so it
+//! never overrides a later request.
 //! Out of scope: polling the channel.
 
 use serde::{Deserialize, Serialize};
@@ -9,12 +9,13 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Release, ReleaseId, Revision, ServiceName,
     fleet::{
-        EventKind, LEVEL_3, Obstacle, Operator, Provenance, PushOptions, Refusal, Rejection, Reply, Rollout,
-        RolloutKind, Service, context::ServiceContext, rollout::push::Push,
+        EventKind, LEVEL_3, Obstacle, Operator, Provenance, PushOptions, Refusal, Rejection, Reply,
+        Rollout, RolloutKind, Service, context::ServiceContext, rollout::push::Push,
     },
 };
 
-/// The number of channels tracked per service. Hosts can disagree on the channel during a configuration change.
+/// The number of channels tracked per service. Hosts can disagree on the channel during a
+/// configuration change.
 pub const CHANNELS_KEPT: usize = 4;
 
 /// A channel's last content, and the result of handling it.
@@ -57,7 +58,8 @@ pub enum ResolvedContent {
 pub struct ChannelReading {
     /// The channel's address.
     pub channel: String,
-    /// The stored fingerprint at the time of the poll. If that has changed since, this reading is stale.
+    /// The stored fingerprint at the time of the poll. If that has changed since, this reading is
+    /// stale.
     pub before: Option<String>,
     /// A fingerprint of the channel's content.
     #[serde(rename = "mark")]
@@ -69,8 +71,9 @@ pub struct ChannelReading {
 impl Service {
     /// Whether a rollout was requested after revision `at`. Automatic rollbacks do not count.
     fn has_request_since(&self, at: Revision) -> bool {
-        let is_requested =
-            |rollout: &Rollout| !matches!(rollout.kind, RolloutKind::RollbackOf { aborted: false, .. });
+        let is_requested = |rollout: &Rollout| {
+            !matches!(rollout.kind, RolloutKind::RollbackOf { aborted: false, .. })
+        };
         self.rollouts.iter().any(|(id, rollout)| at.0 < id.0 && is_requested(rollout))
     }
 }
@@ -95,8 +98,9 @@ impl ServiceContext<'_> {
                 return Ok(Reply::Done);
             }
         } else if stored.map(|state| &state.fingerprint) != reading.before.as_ref() {
-            let text =
-                |fingerprint: Option<&String>| fingerprint.cloned().unwrap_or_else(|| "nothing".to_owned());
+            let text = |fingerprint: Option<&String>| {
+                fingerprint.cloned().unwrap_or_else(|| "nothing".to_owned())
+            };
             return Err(Refusal::Outdated {
                 assumed: format!("{} said {}", reading.channel, text(reading.before.as_ref())),
                 actual: text(stored.map(|state| &state.fingerprint)),
@@ -106,7 +110,8 @@ impl ServiceContext<'_> {
         let is_unchanged =
             stored.is_some_and(|state| state.last_handled.as_ref() == Some(&reading.fingerprint));
         match &reading.content {
-            // The previous content is back, for example after an error page. Pushing it again could undo a rollback.
+            // The previous content is back, for example after an error page. Pushing it again could
+            // undo a rollback.
             _ if is_unchanged => {
                 self.record_reading(reading, None, false);
                 self.touch();
@@ -115,14 +120,19 @@ impl ServiceContext<'_> {
             ResolvedContent::Release { release, .. }
                 if release.definition.is_some() && release.service(self.name).is_none() =>
             {
-                self.refuse(reading, format!("its deployinator.toml does not define {}", self.name), false);
+                self.refuse(
+                    reading,
+                    format!("its deployinator.toml does not define {}", self.name),
+                    false,
+                );
                 Ok(Reply::Done)
             }
             ResolvedContent::Release { release, .. }
                 if let Some(other) = self.service_with_newer_request(reading, release) =>
             {
-                let reason =
-                    format!("{other} has since moved to another release; push that one to all services");
+                let reason = format!(
+                    "{other} has since moved to another release; push that one to all services"
+                );
                 self.refuse(reading, reason, false);
                 Ok(Reply::Done)
             }
@@ -138,7 +148,8 @@ impl ServiceContext<'_> {
                                 | Refusal::Rejected(
                                     Rejection::RollingBack { .. }
                                         | Rejection::Blocked(
-                                            Obstacle::ContractDue { .. } | Obstacle::Restored { .. }
+                                            Obstacle::ContractDue { .. }
+                                                | Obstacle::Restored { .. }
                                         )
                                 )
                         );
@@ -156,14 +167,21 @@ impl ServiceContext<'_> {
         }
     }
 
-    /// Finds another service of the release that has read this content, and has since had a newer request, such as a
-    /// rollback. When this service begins to follow the channel, its joint push must not override that request.
-    fn service_with_newer_request(&self, reading: &ChannelReading, release: &Release) -> Option<ServiceName> {
+    /// Finds another service of the release that has read this content, and has since had a newer
+    /// request, such as a rollback. When this service begins to follow the channel, its joint
+    /// push must not override that request.
+    fn service_with_newer_request(
+        &self,
+        reading: &ChannelReading,
+        release: &Release,
+    ) -> Option<ServiceName> {
         let view = self.view();
         let mut others = release.services().filter_map(|it| view.find_service(&it.name));
         let found = others.find(|(name, other)| {
-            let state =
-                other.channels.get(&reading.channel).filter(|state| state.fingerprint == reading.fingerprint);
+            let state = other
+                .channels
+                .get(&reading.channel)
+                .filter(|state| state.fingerprint == reading.fingerprint);
             *name != self.name
                 && state.is_some_and(|state| other.has_request_since(state.at))
                 && other.wanted_releases().first().is_none_or(|intended| intended.id != release.id)
@@ -171,7 +189,8 @@ impl ServiceContext<'_> {
         found.map(|(name, _)| name.clone())
     }
 
-    /// Pushes a channel's release. The services that it defines, and that follow the same channel, get one joint push.
+    /// Pushes a channel's release. The services that it defines, and that follow the same channel,
+    /// get one joint push.
     fn push_reading(
         &mut self,
         reading: &ChannelReading,
@@ -181,8 +200,9 @@ impl ServiceContext<'_> {
     ) -> Result<Reply, Refusal> {
         let view = self.view();
         let follows = |name: &ServiceName| {
-            view.members(name)
-                .any(|(_, host_service)| host_service.declaration.channel.as_ref() == Some(&reading.channel))
+            view.members(name).any(|(_, host_service)| {
+                host_service.declaration.channel.as_ref() == Some(&reading.channel)
+            })
         };
         let mut names: Vec<ServiceName> =
             release.services().map(|it| it.name.clone()).filter(follows).collect();
@@ -210,15 +230,21 @@ impl ServiceContext<'_> {
     }
 
     /// Stores a reading, and evicts the least recently updated channels above the limit.
-    fn record_reading(&mut self, reading: &ChannelReading, refused: Option<String>, retryable: bool) {
+    fn record_reading(
+        &mut self,
+        reading: &ChannelReading,
+        refused: Option<String>,
+        retryable: bool,
+    ) {
         let release = match &reading.content {
             ResolvedContent::Release { release, .. } => Some(release.id.clone()),
             ResolvedContent::Unusable { .. } => None,
         };
         let channels = &mut self.service.channels;
         let before = channels.get(&reading.channel).filter(|_| retryable && self.level >= LEVEL_3);
-        let last_handled = before
-            .and_then(|it| if it.retryable { it.last_handled.clone() } else { Some(it.fingerprint.clone()) });
+        let last_handled = before.and_then(|it| {
+            if it.retryable { it.last_handled.clone() } else { Some(it.fingerprint.clone()) }
+        });
         let state = ChannelState {
             fingerprint: reading.fingerprint.clone(),
             at: self.writer.revision,
@@ -229,8 +255,10 @@ impl ServiceContext<'_> {
         };
         channels.insert(reading.channel.clone(), state);
         while channels.len() > CHANNELS_KEPT {
-            let oldest =
-                channels.iter().min_by_key(|(_, state)| state.at).map(|(channel, _)| channel.clone());
+            let oldest = channels
+                .iter()
+                .min_by_key(|(_, state)| state.at)
+                .map(|(channel, _)| channel.clone());
             oldest.and_then(|oldest| channels.remove(&oldest));
         }
     }

@@ -12,13 +12,19 @@ use crate::{
 };
 
 impl ServiceContext<'_> {
-    /// Records that the release failed on a host. Fails the rollout if that exceeds `failure_tolerance`, or if no other
-    /// host can still succeed.
-    pub(in crate::fleet) fn count_failure(&mut self, id: RolloutId, host: &HostId, failure: &Failure) {
+    /// Records that the release failed on a host. Fails the rollout if that exceeds
+    /// `failure_tolerance`, or if no other host can still succeed.
+    pub(in crate::fleet) fn count_failure(
+        &mut self,
+        id: RolloutId,
+        host: &HostId,
+        failure: &Failure,
+    ) {
         self.set_part(id, host, PartState::Failed);
         let tolerance = self.service.policy.failure_tolerance as usize;
         let viable_states = [PartState::Pending, PartState::Changing, PartState::Changed];
-        let cannot_succeed = !self.peer_states(id, host).iter().any(|state| viable_states.contains(state));
+        let cannot_succeed =
+            !self.peer_states(id, host).iter().any(|state| viable_states.contains(state));
         let Some(rollout) = self.service.rollouts.get_mut(&id).map(Arc::make_mut) else { return };
         rollout.failures.push((host.clone(), failure.clone()));
         if tolerance < rollout.failures.len() || cannot_succeed {
@@ -32,9 +38,11 @@ impl ServiceContext<'_> {
         let kind = rollout.kind;
         let target = rollout.target.clone();
         let phase = rollout.phase.clone();
-        // Quarantine even if the push was superseded. Automatic rollbacks and restarts deploy a known good release.
+        // Quarantine even if the push was superseded. Automatic rollbacks and restarts deploy a
+        // known good release.
         let bad_release = target.filter(|target| {
-            matches!(kind, RolloutKind::Push | RolloutKind::Rollback) && !self.is_last_completed(&target.id)
+            matches!(kind, RolloutKind::Push | RolloutKind::Rollback)
+                && !self.is_last_completed(&target.id)
         });
         let Some(bad_release) = bad_release else {
             let open = matches!(
@@ -74,12 +82,18 @@ impl ServiceContext<'_> {
                     Halt::NoRevertPath { cause: format!("failed on {host}") },
                 );
             }
-            _ if self.rollout(id).is_ok_and(|rollout| self.view().lacks_previous_apply(rollout)) => {
-                let reason = "no release has completed, so there is no bin/apply to roll back to".into();
+            _ if self
+                .rollout(id)
+                .is_ok_and(|rollout| self.view().lacks_previous_apply(rollout)) =>
+            {
+                let reason =
+                    "no release has completed, so there is no bin/apply to roll back to".into();
                 self.halt(id, HaltedPhase::Rolling, Halt::Trial { host: host.clone(), reason });
             }
             OnFailure::Rollback => self.roll_back(id, false, &Operator::default()),
-            OnFailure::Pause => self.halt(id, HaltedPhase::Rolling, Halt::Failed { host: host.clone() }),
+            OnFailure::Pause => {
+                self.halt(id, HaltedPhase::Rolling, Halt::Failed { host: host.clone() })
+            }
         }
     }
 

@@ -37,7 +37,9 @@ pub enum Halt {
     #[error("before_migrate failed on {host}: {reason}")]
     BackupFailed { host: HostId, reason: String },
     /// The rollout failed after a migration that may have broken the previous release.
-    #[error("{cause}; the previous release was not started, because the migration may have broken it")]
+    #[error(
+        "{cause}; the previous release was not started, because the migration may have broken it"
+    )]
     #[serde(rename = "no_way_back")]
     NoRevertPath { cause: String },
     /// Staging timed out.
@@ -51,7 +53,8 @@ pub enum Halt {
     /// A host failed, and `on_failure` is `pause`.
     #[error("failed on {host}, and on_failure is pause")]
     Failed { host: HostId },
-    /// A host reverted repeatedly because of infrastructure failures, or once in a trial of its second port.
+    /// A host reverted repeatedly because of infrastructure failures, or once in a trial of its
+    /// second port.
     #[error("{host} rolled back{}: {reason}", repeat_suffix(*times))]
     #[serde(rename = "set_back")]
     Setback {

@@ -1,14 +1,15 @@
-//! One push to several services. Each service gets a rollout with the same id. The rollouts run in order and complete
-//! in the same log entry, so that all can still be rolled back if one fails.
+//! One push to several services. Each service gets a rollout with the same id. The rollouts run in
+//! order and complete in the same log entry, so that all can still be rolled back if one fails.
 //!
-//! From fleet level 4 each rollout can wait in its service's queue. One that becomes active early waits for the others.
+//! From fleet level 4 each rollout can wait in its service's queue. One that becomes active early
+//! waits for the others.
 
 use super::admission::{Admission, Claim};
 use crate::{
     RolloutId, ServiceName,
     fleet::{
-        Availability, Fleet, Halt, HaltedPhase, LEVEL_4, Obstacle, Operator, Outcome, PartState, Refusal,
-        Rollout, RolloutPhase, Service, View,
+        Availability, Fleet, Halt, HaltedPhase, LEVEL_4, Obstacle, Operator, Outcome, PartState,
+        Refusal, Rollout, RolloutPhase, Service, View,
         context::{EventWriter, ServiceContext},
     },
 };
@@ -17,32 +18,48 @@ impl Rollout {
     /// Whether all hosts have finished, and at least one runs the release.
     fn is_rolled_out(&self) -> bool {
         self.is_proven()
-            && !self.parts.values().any(|part| matches!(part.state, PartState::Pending | PartState::Changing))
+            && !self
+                .parts
+                .values()
+                .any(|part| matches!(part.state, PartState::Pending | PartState::Changing))
     }
 }
 
 impl<'a> View<'a> {
     /// The rollouts of a joint push, in order. Empty for a push to a single service.
     pub(crate) fn joint_members(&self, rollout: &Rollout) -> impl Iterator<Item = &'a Rollout> {
-        rollout.joint.iter().filter_map(|name| Some(&**self.find_service(name)?.1.rollouts.get(&rollout.id)?))
+        rollout
+            .joint
+            .iter()
+            .filter_map(|name| Some(&**self.find_service(name)?.1.rollouts.get(&rollout.id)?))
     }
 
     /// The rollout itself, and the other rollouts of its joint push.
-    pub(in crate::fleet) fn push_members(&self, rollout: &'a Rollout) -> impl Iterator<Item = &'a Rollout> {
-        self.joint_members(rollout).filter(|other| other.service != rollout.service).chain([rollout])
+    pub(in crate::fleet) fn push_members(
+        &self,
+        rollout: &'a Rollout,
+    ) -> impl Iterator<Item = &'a Rollout> {
+        self.joint_members(rollout)
+            .filter(|other| other.service != rollout.service)
+            .chain([rollout])
     }
 
     /// The rollouts of the joint push that wait in the queues of other services.
-    pub(in crate::fleet) fn queued_members(&self, rollout: &Rollout) -> impl Iterator<Item = &'a Rollout> {
+    pub(in crate::fleet) fn queued_members(
+        &self,
+        rollout: &Rollout,
+    ) -> impl Iterator<Item = &'a Rollout> {
         self.joint_members(rollout).filter(|member| {
             member.service != rollout.service && self.service_of(member).next == Some(member.id)
         })
     }
 
-    /// Checks that the other services of a queued joint push have staged it, and that their active rollouts yield.
+    /// Checks that the other services of a queued joint push have staged it, and that their active
+    /// rollouts yield.
     pub(crate) fn check_joint_takeover(&self, rollout: &Rollout) -> Result<(), Obstacle> {
         let is_ready = |member: &Rollout| {
-            let (Some((name, service)), Some(target)) = (self.find_service(&member.service), &member.target)
+            let (Some((name, service)), Some(target)) =
+                (self.find_service(&member.service), &member.target)
             else {
                 return false;
             };
@@ -53,13 +70,15 @@ impl<'a> View<'a> {
             });
             let may_replace = |active| {
                 member.phase == RolloutPhase::Staging
-                    && View { name, service, ..self.clone() }.admit(active, Claim::Staged) == Admission::Now
+                    && View { name, service, ..self.clone() }.admit(active, Claim::Staged)
+                        == Admission::Now
             };
             is_staged
                 && !member.is_halted()
                 && service.active().filter(|it| it.id != member.id).is_none_or(may_replace)
         };
-        let waiting = self.joint_members(rollout).find(|it| it.service != rollout.service && !is_ready(it));
+        let waiting =
+            self.joint_members(rollout).find(|it| it.service != rollout.service && !is_ready(it));
         waiting.map_or(Ok(()), |it| Err(Obstacle::OtherService { service: it.service.clone() }))
     }
 
@@ -75,34 +94,40 @@ impl<'a> View<'a> {
         self.check_members(rollout, !rollout.is_urgent())
     }
 
-    /// Checks that all rollouts of the joint push are rolling and not paused. With `in_order`, the earlier ones must have
-    /// updated their hosts.
+    /// Checks that all rollouts of the joint push are rolling and not paused. With `in_order`, the
+    /// earlier ones must have updated their hosts.
     fn check_members(&self, rollout: &Rollout, in_order: bool) -> Result<(), Obstacle> {
-        let mut earlier = self.joint_members(rollout).take_while(|it| it.service != rollout.service);
-        let blocked =
-            self.joint_members(rollout).find(|it| it.phase != RolloutPhase::Rolling || it.paused.is_some());
+        let mut earlier =
+            self.joint_members(rollout).take_while(|it| it.service != rollout.service);
+        let blocked = self
+            .joint_members(rollout)
+            .find(|it| it.phase != RolloutPhase::Rolling || it.paused.is_some());
         let first = blocked.or_else(|| earlier.find(|it| in_order && !it.is_rolled_out()));
         first.map_or(Ok(()), |it| Err(Obstacle::OtherService { service: it.service.clone() }))
     }
 
-    /// Checks that this rollout may complete the push. In a joint push, only the last service's rollout may.
+    /// Checks that this rollout may complete the push. In a joint push, only the last service's
+    /// rollout may.
     pub(crate) fn check_completes(&self, rollout: &Rollout) -> Result<(), Obstacle> {
         match rollout.joint.last() {
-            Some(last) if *last != rollout.service => Err(Obstacle::OtherService { service: last.clone() }),
+            Some(last) if *last != rollout.service => {
+                Err(Obstacle::OtherService { service: last.clone() })
+            }
             _ => self.check_members(rollout, true),
         }
     }
 }
 
 impl Fleet {
-    /// Rolls back the rest of a joint push when one of its rollouts fails. Runs after every command, because many kinds
-    /// of command can fail a rollout.
+    /// Rolls back the rest of a joint push when one of its rollouts fails. Runs after every
+    /// command, because many kinds of command can fail a rollout.
     pub(in crate::fleet) fn propagate_joint_failures(&mut self, writer: &mut EventWriter) {
         self.end_incomplete_queued_pushes(writer);
         let failed = |(name, service): (&ServiceName, &Service)| {
             let active = service.active().filter(|active| !active.joint.is_empty())?;
             let cause = self.view(name, service).ended_member(active)?;
-            let replaced = cause.outcome().filter(|it| matches!(it, Outcome::Superseded { .. })).cloned();
+            let replaced =
+                cause.outcome().filter(|it| matches!(it, Outcome::Superseded { .. })).cloned();
             Some((
                 name.clone(),
                 active.id,
@@ -110,14 +135,17 @@ impl Fleet {
                 format!("the rollout of {} is {}", cause.service, cause.phase.label()),
             ))
         };
-        for (name, id, replaced, cause) in self.services.iter().filter_map(failed).collect::<Vec<_>>() {
+        for (name, id, replaced, cause) in
+            self.services.iter().filter_map(failed).collect::<Vec<_>>()
+        {
             if let Ok(mut context) = self.context(&name, writer) {
                 context.fail_joint_member(id, replaced, cause);
             }
         }
     }
 
-    /// Ends each queued rollout whose joint push has ended in another service, with the same outcome.
+    /// Ends each queued rollout whose joint push has ended in another service, with the same
+    /// outcome.
     fn end_incomplete_queued_pushes(&mut self, writer: &mut EventWriter) {
         let incomplete = |(name, service): (&ServiceName, &Service)| {
             let next = service.next().filter(|next| !next.joint.is_empty())?;
@@ -157,20 +185,26 @@ impl ServiceContext<'_> {
             self.touch();
         } else if !self.needs_rollback(id) {
             let view = self.view();
-            let is_untouched =
-                self.rollout(id).is_ok_and(|it| view.push_members(it).all(Rollout::has_changed_no_host));
+            let is_untouched = self
+                .rollout(id)
+                .is_ok_and(|it| view.push_members(it).all(Rollout::has_changed_no_host));
             self.finish(
                 id,
-                &replaced.filter(|_| self.level >= LEVEL_4 && is_untouched).unwrap_or(Outcome::Failed),
+                &replaced
+                    .filter(|_| self.level >= LEVEL_4 && is_untouched)
+                    .unwrap_or(Outcome::Failed),
             );
-        } else if self.level >= LEVEL_4 && self.service.rollouts.contains_key(&self.new_rollout_id()) {
-            // A rollout's id is its log revision, and this entry has already begun a rollout. So the rollback must wait
-            // for another entry, which the planner proposes.
+        } else if self.level >= LEVEL_4
+            && self.service.rollouts.contains_key(&self.new_rollout_id())
+        {
+            // A rollout's id is its log revision, and this entry has already begun a rollout. So
+            // the rollback must wait for another entry, which the planner proposes.
             self.touch();
         } else if self.rollout(id).is_ok_and(|it| self.service.may_undo(it)) {
             self.roll_back(id, false, &Operator::default());
         } else if let Ok(rollout) = self.rollout_mut(id) {
-            // Detach the rollout from the joint push, so that the operator's decision affects only this service.
+            // Detach the rollout from the joint push, so that the operator's decision affects only
+            // this service.
             rollout.joint.clear();
             if !matches!(rollout.phase, RolloutPhase::Halted { .. }) {
                 self.halt(id, HaltedPhase::Rolling, Halt::NoRevertPath { cause });

@@ -5,14 +5,15 @@ use std::sync::Arc;
 use crate::{
     Release, RolloutId,
     fleet::{
-        Advance, COMPLETED_KEPT, Downtime, EventKind, Gating, Halt, HaltedPhase, Host, LEVEL_4, Operator,
-        Outcome, OverlapTest, PartState, Provenance, ROLLOUTS_KEPT, Refusal, Rejection, Rollout, RolloutKind,
-        RolloutPhase, RolloutSecrets, Timer, context::ServiceContext,
+        Advance, COMPLETED_KEPT, Downtime, EventKind, Gating, Halt, HaltedPhase, Host, LEVEL_4,
+        Operator, Outcome, OverlapTest, PartState, Provenance, ROLLOUTS_KEPT, Refusal, Rejection,
+        Rollout, RolloutKind, RolloutPhase, RolloutSecrets, Timer, context::ServiceContext,
     },
 };
 
 impl ServiceContext<'_> {
-    /// A rollout's id is the revision of its log entry, so one entry can begin only one rollout per service.
+    /// A rollout's id is the revision of its log entry, so one entry can begin only one rollout per
+    /// service.
     pub(in crate::fleet) fn new_rollout_id(&self) -> RolloutId {
         RolloutId(self.writer.revision.0)
     }
@@ -27,7 +28,8 @@ impl ServiceContext<'_> {
     ) -> RolloutId {
         let id = self.new_rollout_id();
         self.service.adoption = None;
-        let target = target.map(|release| Release { secrets: self.secrets_for(&release, kind), ..release });
+        let target =
+            target.map(|release| Release { secrets: self.secrets_for(&release, kind), ..release });
         let rollout = Rollout {
             id,
             service: self.name.clone(),
@@ -67,12 +69,17 @@ impl ServiceContext<'_> {
         while self.service.rollouts.len() > ROLLOUTS_KEPT {
             let ended = self.service.rollouts.values().find(|rollout| rollout.outcome().is_some());
             let Some(oldest) = ended.map(|rollout| rollout.id) else { return };
-            let pruned = self.service.rollouts.remove(&oldest).and_then(|rollout| rollout.target.clone());
+            let pruned =
+                self.service.rollouts.remove(&oldest).and_then(|rollout| rollout.target.clone());
             let Some(pruned) = pruned else { continue };
-            // Migration results are kept permanently, so drop their output (up to 16 KiB each) to limit growth.
-            let mut targets = self.service.rollouts.values().filter_map(|rollout| rollout.target.as_ref());
+            // Migration results are kept permanently, so drop their output (up to 16 KiB each) to
+            // limit growth.
+            let mut targets =
+                self.service.rollouts.values().filter_map(|rollout| rollout.target.as_ref());
             let is_referenced = targets.any(|target| target.has_same_code(&pruned));
-            if let Some(migrations) = self.service.migrations.get_mut(&pruned.id).filter(|_| !is_referenced) {
+            if let Some(migrations) =
+                self.service.migrations.get_mut(&pruned.id).filter(|_| !is_referenced)
+            {
                 Arc::make_mut(migrations).discard_output();
             }
         }
@@ -101,8 +108,9 @@ impl ServiceContext<'_> {
             Halt::Trial { host, reason } if self.rollout(id)?.is_undo() => {
                 self.skip_in_rollback(id, host, reason)?;
             }
-            // Fail the rollback instead of halting it, because no alarm monitors the canary hosts while it is open.
-            // Once it has ended, those hosts return to the completed release.
+            // Fail the rollback instead of halting it, because no alarm monitors the canary hosts
+            // while it is open. Once it has ended, those hosts return to the completed
+            // release.
             _ if during == HaltedPhase::Staging
                 && self.view().leaves_canaries_unguarded(self.rollout(id)?) =>
             {
@@ -134,7 +142,10 @@ impl ServiceContext<'_> {
             .iter()
             .find(|(_, part)| matches!(part.state, PartState::Pending | PartState::Changing));
         if let Some((host, part)) = open {
-            return Err(Refusal::HostNotFree { host: host.clone(), state: part.state.label().into() });
+            return Err(Refusal::HostNotFree {
+                host: host.clone(),
+                state: part.state.label().into(),
+            });
         }
         let failed = rollout.parts.values().any(|part| part.state == PartState::Failed);
         if failed && rollout.is_undo() {
@@ -152,7 +163,8 @@ impl ServiceContext<'_> {
         })
     }
 
-    /// Ends a rollout, and promotes the queued one. Ending a rollback also ends the rollout that it undid.
+    /// Ends a rollout, and promotes the queued one. Ending a rollback also ends the rollout that it
+    /// undid.
     pub(in crate::fleet) fn finish(&mut self, id: RolloutId, outcome: &Outcome) {
         self.revoke_unstarted(id);
         if self.level >= LEVEL_4 && *outcome == Outcome::Completed {
@@ -184,7 +196,8 @@ impl ServiceContext<'_> {
         self.prune_secrets();
     }
 
-    /// Resets the setback counters. They belong to the active rollout, so replacing the queued one must not reset them.
+    /// Resets the setback counters. They belong to the active rollout, so replacing the queued one
+    /// must not reset them.
     pub(super) fn reset_setbacks(&mut self) {
         let name = self.name;
         let has_setbacks = |record: &Arc<Host>| {

@@ -7,9 +7,9 @@ use crate::{
 
 impl ServiceContext<'_> {
     pub(in crate::fleet) fn check_idle(&self) -> Result<(), Refusal> {
-        self.service
-            .active()
-            .map_or(Ok(()), |it| Err(Refusal::Busy { rollout: it.id, phase: it.phase.label().into() }))
+        self.service.active().map_or(Ok(()), |it| {
+            Err(Refusal::Busy { rollout: it.id, phase: it.phase.label().into() })
+        })
     }
 
     pub(super) fn active_id(&self) -> Result<RolloutId, Refusal> {
@@ -20,7 +20,11 @@ impl ServiceContext<'_> {
             .ok_or(Refusal::NoRollout)
     }
 
-    pub(in crate::fleet) fn check_phase(&self, id: RolloutId, phase: &RolloutPhase) -> Result<(), Refusal> {
+    pub(in crate::fleet) fn check_phase(
+        &self,
+        id: RolloutId,
+        phase: &RolloutPhase,
+    ) -> Result<(), Refusal> {
         let actual = &self.rollout(id)?.phase;
         if actual == phase {
             return Ok(());

@@ -125,11 +125,13 @@ impl Rollout {
         matches!(self.kind, RolloutKind::Push | RolloutKind::Restart)
     }
 
-    /// The maximum number of concurrent slots. Rollbacks have their own limit, but P1's budget applies to all rollouts.
+    /// The maximum number of concurrent slots. Rollbacks have their own limit, but P1's budget
+    /// applies to all rollouts.
     #[must_use]
     pub fn slots(&self, policy: &Policy, max_unavailable: u32) -> u32 {
         match self.kind {
-            // Stopped hosts start together. `max_unavailable` still applies to hosts that are in service.
+            // Stopped hosts start together. `max_unavailable` still applies to hosts that are in
+            // service.
             _ if self.downtime.stopped => u32::MAX,
             RolloutKind::RollbackOf { .. } | RolloutKind::Rollback => {
                 policy.rollback_parallel.get().max(max_unavailable)
@@ -140,7 +142,8 @@ impl Rollout {
 
     /// The size of each wave after the canary, or `None` for all remaining hosts.
     pub(crate) fn wave_size(&self, policy: &Policy) -> Option<u32> {
-        policy.wave_size(self.parts.values().filter(|part| part.state != PartState::Dropped).count())
+        policy
+            .wave_size(self.parts.values().filter(|part| part.state != PartState::Dropped).count())
     }
 
     /// Whether the target has passed its soak on at least one host.
@@ -155,13 +158,16 @@ impl Rollout {
         self.parts.values().all(|part| part.state == PartState::Dropped)
     }
 
-    /// P7: whether a new host may join the rollout. It may once the canary wave has soaked, or if all original hosts
-    /// have been dropped, because an acknowledged push must not be lost (P11).
+    /// P7: whether a new host may join the rollout. It may once the canary wave has soaked, or if
+    /// all original hosts have been dropped, because an acknowledged push must not be lost
+    /// (P11).
     #[must_use]
     pub fn accepts_joiners(&self) -> bool {
         let soaked = self.is_proven() && (self.waves > 1 || (self.waves == 1 && self.wave_soaked));
         match self.phase {
-            RolloutPhase::Rolling if self.kind == RolloutKind::Push => soaked || self.has_no_hosts(),
+            RolloutPhase::Rolling if self.kind == RolloutKind::Push => {
+                soaked || self.has_no_hosts()
+            }
             // Otherwise the new host would get the release that is being rolled back.
             RolloutPhase::Rolling if self.is_protected() && !self.is_undo() => true,
             RolloutPhase::Rolling | RolloutPhase::Staging => !self.is_undo() && self.has_no_hosts(),
@@ -169,15 +175,18 @@ impl Rollout {
         }
     }
 
-    /// Clears the cause of a halt. If `parts` is given, the rollout starts over and must pass its start gates again.
+    /// Clears the cause of a halt. If `parts` is given, the rollout starts over and must pass its
+    /// start gates again.
     fn reset_after_halt(&mut self, parts: Option<BTreeMap<HostId, Part>>) {
         self.elapsed.clear();
         self.failures.clear();
         self.gating.fired = None;
         if let Some(parts) = parts {
             (self.parts, self.waves, self.wave_soaked) = (parts, 0, true);
-            (self.gating.started, self.gating.awaits_start, self.gating.awaits_wave) = (false, false, false);
-            // From fleet level 4, where `intent` is set, alarms stay armed for hosts that an earlier push has updated.
+            (self.gating.started, self.gating.awaits_start, self.gating.awaits_wave) =
+                (false, false, false);
+            // From fleet level 4, where `intent` is set, alarms stay armed for hosts that an
+            // earlier push has updated.
             if self.intent.is_none() || self.downtime.stopped {
                 self.gating.armed.clear();
             }
@@ -267,7 +276,8 @@ pub enum Outcome {
     Completed,
     /// `bin/migrate` failed before any host was changed.
     FailedInMigration,
-    /// Failed without a rollback: a first rollout, a restart, or a release that was quarantined elsewhere.
+    /// Failed without a rollback: a first rollout, a restart, or a release that was quarantined
+    /// elsewhere.
     Failed,
     /// Failed, and all hosts were rolled back.
     RolledBack,

@@ -1,7 +1,7 @@
 //! Keeps one application from replacing another.
 //!
-//! The application that owns a service is derived from the service's releases, so a rollback also undoes a rename.
-//! Releases have application names only from fleet level 5 on.
+//! The application that owns a service is derived from the service's releases, so a rollback also
+//! undoes a rename. Releases have application names only from fleet level 5 on.
 
 use super::push::Push;
 use crate::{
@@ -10,8 +10,9 @@ use crate::{
 };
 
 impl Service {
-    /// The application that owns the service: the first name found in the queued, active or last completed release. A
-    /// removed service belongs to the application whose data remains on the hosts.
+    /// The application that owns the service: the first name found in the queued, active or last
+    /// completed release. A removed service belongs to the application whose data remains on
+    /// the hosts.
     pub(in crate::fleet) fn owner(&self) -> Option<&ApplicationName> {
         let open = [self.next(), self.active()].into_iter().flatten();
         let targets = open.filter_map(|rollout| rollout.target.as_ref());
@@ -19,7 +20,8 @@ impl Service {
         targets.chain(self.last_completed()).find_map(Release::application).or(data_owner)
     }
 
-    /// Warns if only one of `release` and the current release names its application, so ownership cannot be checked.
+    /// Warns if only one of `release` and the current release names its application, so ownership
+    /// cannot be checked.
     pub(super) fn name_warning(&self, name: &ServiceName, release: &Release) -> Option<Warning> {
         let current = self.last_completed().or_else(|| self.active()?.target.as_ref())?;
         let service = name.clone();
@@ -32,8 +34,8 @@ impl Service {
 }
 
 impl ServiceContext<'_> {
-    /// Checks that the release's application owns the services, and pushes it. Rollbacks and retries skip the check,
-    /// because their release comes from the service's own history.
+    /// Checks that the release's application owns the services, and pushes it. Rollbacks and
+    /// retries skip the check, because their release comes from the service's own history.
     pub(in crate::fleet) fn push_as_owner(&mut self, push: &Push<'_>) -> Result<Reply, Refusal> {
         self.check_owner(push)?;
         self.push(push)
@@ -41,7 +43,8 @@ impl ServiceContext<'_> {
 
     fn check_owner(&self, push: &Push<'_>) -> Result<(), Rejection> {
         let Some(application) = push.release.application() else { return Ok(()) };
-        let names: Vec<ServiceName> = [self.name].into_iter().chain(&push.options.also).cloned().collect();
+        let names: Vec<ServiceName> =
+            [self.name].into_iter().chain(&push.options.also).cloned().collect();
         if self.is_legacy_rollback(push, &names) {
             return Ok(());
         }

@@ -17,15 +17,18 @@ impl ServiceContext<'_> {
         target: Option<&Release>,
         kind: RolloutKind,
     ) -> BTreeMap<HostId, Part> {
-        let members = self
-            .members()
-            .filter(|(_, host_service)| host_service.excluded.is_none() && host_service.parked.is_none());
+        let members = self.members().filter(|(_, host_service)| {
+            host_service.excluded.is_none() && host_service.parked.is_none()
+        });
         let is_undo = matches!(kind, RolloutKind::RollbackOf { .. });
-        let was_stopped = |cause| self.service.rollouts.get(&cause).is_some_and(|it| it.downtime.stopped);
-        let restarts_all = matches!(kind, RolloutKind::RollbackOf { rollout, .. } if was_stopped(rollout));
-        // If a restore has undone the release's migration, hosts that already run the release must be updated too.
-        let is_undone =
-            kind == RolloutKind::Push && target.is_some_and(|it| self.service.is_migration_undone(it));
+        let was_stopped =
+            |cause| self.service.rollouts.get(&cause).is_some_and(|it| it.downtime.stopped);
+        let restarts_all =
+            matches!(kind, RolloutKind::RollbackOf { rollout, .. } if was_stopped(rollout));
+        // If a restore has undone the release's migration, hosts that already run the release must
+        // be updated too.
+        let is_undone = kind == RolloutKind::Push
+            && target.is_some_and(|it| self.service.is_migration_undone(it));
         let restarts = kind == RolloutKind::Restart || is_undone;
         let state = |host_service: &HostService| {
             let is_on_target = host_service.change.is_none()
@@ -35,10 +38,15 @@ impl ServiceContext<'_> {
             let serves = target.is_none() || host_service.availability == Availability::In;
             match &host_service.change {
                 _ if is_on_target && serves => Some(PartState::Changed),
-                Some(change) if is_undo && change.phase == PhaseKind::Stuck => Some(PartState::Failed),
+                Some(change) if is_undo && change.phase == PhaseKind::Stuck => {
+                    Some(PartState::Failed)
+                }
                 None if host_service.needs_repair(is_undo) => Some(PartState::Pending),
-                // A rollback skips hosts that the failed rollout did not change, even if they are unhealthy or new.
-                None if is_undo && (is_on_target || (host_service.current.is_none() && !restarts_all)) => {
+                // A rollback skips hosts that the failed rollout did not change, even if they are
+                // unhealthy or new.
+                None if is_undo
+                    && (is_on_target || (host_service.current.is_none() && !restarts_all)) =>
+                {
                     None
                 }
                 _ => Some(PartState::Pending),
@@ -56,8 +64,14 @@ impl ServiceContext<'_> {
         Some(self.rollout(rollout).ok()?.parts.get(host)?.state)
     }
 
-    /// Sets the host's state in an open rollout. Does nothing if the host has no part, or the rollout has ended.
-    pub(in crate::fleet) fn set_part(&mut self, rollout: RolloutId, host: &HostId, state: PartState) {
+    /// Sets the host's state in an open rollout. Does nothing if the host has no part, or the
+    /// rollout has ended.
+    pub(in crate::fleet) fn set_part(
+        &mut self,
+        rollout: RolloutId,
+        host: &HostId,
+        state: PartState,
+    ) {
         if let Ok(rollout) = self.rollout_mut(rollout)
             && let Some(part) = rollout.parts.get_mut(host)
         {
@@ -68,13 +82,19 @@ impl ServiceContext<'_> {
     /// Returns a changing host to pending, or drops it if it has since been excluded or drained.
     pub(in crate::fleet) fn requeue_host(&mut self, rollout: RolloutId, host: &HostId) {
         if self.part(rollout, host) == Some(PartState::Changing) {
-            let is_dropped = self
-                .host(host)
-                .is_ok_and(|host_service| host_service.excluded.is_some() || host_service.parked.is_some());
-            self.set_part(rollout, host, if is_dropped { PartState::Dropped } else { PartState::Pending });
+            let is_dropped = self.host(host).is_ok_and(|host_service| {
+                host_service.excluded.is_some() || host_service.parked.is_some()
+            });
+            self.set_part(
+                rollout,
+                host,
+                if is_dropped { PartState::Dropped } else { PartState::Pending },
+            );
             if let Ok(rollout) = self.rollout_mut(rollout) {
                 let current_wave = rollout.waves.checked_sub(1).filter(|_| !rollout.wave_soaked);
-                if let Some(part) = rollout.parts.get_mut(host).filter(|part| part.wave != current_wave) {
+                if let Some(part) =
+                    rollout.parts.get_mut(host).filter(|part| part.wave != current_wave)
+                {
                     part.wave = None;
                 }
             }
@@ -84,7 +104,10 @@ impl ServiceContext<'_> {
     /// P7: a host that joined late takes part once the canary wave has soaked.
     pub(in crate::fleet) fn adopt(&mut self, id: RolloutId, host: &HostId) -> Result<(), Refusal> {
         let host_service = self.host(host)?;
-        if host_service.excluded.is_some() || host_service.parked.is_some() || host_service.change.is_some() {
+        if host_service.excluded.is_some()
+            || host_service.parked.is_some()
+            || host_service.change.is_some()
+        {
             return Err(Refusal::HostNotFree {
                 host: host.clone(),
                 state: "excluded, drained or changing".into(),
@@ -137,8 +160,9 @@ impl ServiceContext<'_> {
                 _ => false,
             };
             let is_on_target = rollout.target == current && (serves || current.is_none());
-            let is_intact =
-                self.host(host).is_ok_and(|host_service| !host_service.needs_repair(rollout.is_undo()));
+            let is_intact = self
+                .host(host)
+                .is_ok_and(|host_service| !host_service.needs_repair(rollout.is_undo()));
             if open && is_on_target && is_intact && rollout.kind != RolloutKind::Restart {
                 self.set_part(id, host, PartState::Changed);
             }

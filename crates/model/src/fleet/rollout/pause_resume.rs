@@ -3,8 +3,8 @@
 use crate::{
     HostId, RolloutId,
     fleet::{
-        Change, EventKind, Halt, HaltedPhase, Operator, PartState, Refusal, Rejection, Reply, Rollout,
-        RolloutPhase, context::ServiceContext,
+        Change, EventKind, Halt, HaltedPhase, Operator, PartState, Refusal, Rejection, Reply,
+        Rollout, RolloutPhase, context::ServiceContext,
     },
 };
 
@@ -35,7 +35,11 @@ impl ServiceContext<'_> {
             return self.resume(id, by);
         }
         let resume = |context: &mut Self| {
-            if is_suspended(context.rollout(id)?) { context.resume(id, by).map(drop) } else { Ok(()) }
+            if is_suspended(context.rollout(id)?) {
+                context.resume(id, by).map(drop)
+            } else {
+                Ok(())
+            }
         };
         self.atomically(|context| context.for_joint(id, resume)).map(|()| Reply::Done)
     }
@@ -48,7 +52,8 @@ impl ServiceContext<'_> {
                 Some(if rollout.waves == 0 { RolloutPhase::Staging } else { RolloutPhase::Rolling })
             }
             RolloutPhase::Halted { during: HaltedPhase::Migrating, .. } => {
-                let release = rollout.target.as_ref().map_or("RELEASE", |target| target.id.as_str());
+                let release =
+                    rollout.target.as_ref().map_or("RELEASE", |target| target.id.as_str());
                 let service = self.name;
                 return Err(Rejection::MigrationResultUnknown {
                     target: release.into(),
@@ -61,7 +66,9 @@ impl ServiceContext<'_> {
                 if let Some(target) = target.filter(|_| rollout.is_protected()) {
                     self.check_not_quarantined(target)?;
                 }
-                if let Some(release) = target.filter(|target| self.service.quarantine.contains_key(*target)) {
+                if let Some(release) =
+                    target.filter(|target| self.service.quarantine.contains_key(*target))
+                {
                     let service = self.name;
                     return Err(Rejection::TargetQuarantined {
                         release: release.clone(),
@@ -69,7 +76,8 @@ impl ServiceContext<'_> {
                     }
                     .into());
                 }
-                // After a downtime, a failed or undone migration must run again with all hosts stopped.
+                // After a downtime, a failed or undone migration must run again with all hosts
+                // stopped.
                 let starts_over = rollout.waves == 0
                     || rollout.target.as_ref().is_some_and(|it| self.service.will_migrate(it));
                 Some(if rollout.downtime.stopped && starts_over {
@@ -78,7 +86,9 @@ impl ServiceContext<'_> {
                     RolloutPhase::Rolling
                 })
             }
-            RolloutPhase::Halted { during: HaltedPhase::Staging, .. } => Some(RolloutPhase::Staging),
+            RolloutPhase::Halted { during: HaltedPhase::Staging, .. } => {
+                Some(RolloutPhase::Staging)
+            }
             _ if rollout.paused.is_none() => {
                 return Err(Rejection::NothingToResume.into());
             }
@@ -86,10 +96,14 @@ impl ServiceContext<'_> {
         };
         let is_ours = |change: &Change| change.purpose.rollout() == Some(id);
         if next_phase == Some(RolloutPhase::Staging)
-            && let Some((host, _)) =
-                self.members().find(|(_, host_service)| host_service.change.as_ref().is_some_and(is_ours))
+            && let Some((host, _)) = self
+                .members()
+                .find(|(_, host_service)| host_service.change.as_ref().is_some_and(is_ours))
         {
-            return Err(Refusal::HostNotFree { host: host.clone(), state: "still changing".into() });
+            return Err(Refusal::HostNotFree {
+                host: host.clone(),
+                state: "still changing".into(),
+            });
         }
         // The rollout starts over, so recompute its hosts.
         let new_parts = (next_phase == Some(RolloutPhase::Staging))
@@ -104,7 +118,10 @@ impl ServiceContext<'_> {
         for host in failed.iter().filter(|_| next_phase.is_some()) {
             self.set_part(id, host, PartState::Changing);
             // A host that is still reverting is requeued when it finishes.
-            if !self.host(host).is_ok_and(|host_service| host_service.change.as_ref().is_some_and(is_ours)) {
+            if !self
+                .host(host)
+                .is_ok_and(|host_service| host_service.change.as_ref().is_some_and(is_ours))
+            {
                 self.requeue_host(id, host);
             }
         }

@@ -3,22 +3,25 @@
 use crate::{
     RolloutId,
     fleet::{
-        Advance, Halt, HaltedPhase, HostService, LEVEL_4, PartState, Rollout, RolloutPhase, Service, Task,
-        View, context::ServiceContext,
+        Advance, Halt, HaltedPhase, HostService, LEVEL_4, PartState, Rollout, RolloutPhase,
+        Service, Task, View, context::ServiceContext,
     },
 };
 
-/// How far one service's rollout has come. The fields are independent: a rollout that is still staging can inherit
-/// stopped hosts, and a migration lock can outlast the rollout that it was granted for.
+/// How far one service's rollout has come. The fields are independent: a rollout that is still
+/// staging can inherit stopped hosts, and a migration lock can outlast the rollout that it was
+/// granted for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Progress {
     /// The next step that a gate can hold.
     pub(crate) next: Advance,
-    /// The rollout is on its way to its first migration or host, and has not passed its start gates.
+    /// The rollout is on its way to its first migration or host, and has not passed its start
+    /// gates.
     pub(super) is_preparing: bool,
     pub(super) impact: Impact,
     pub(super) migration: MigrationStage,
-    /// The hosts are stopped while this service or a partner migrates. Ending the rollout would restart them.
+    /// The hosts are stopped while this service or a partner migrates. Ending the rollout would
+    /// restart them.
     pub(super) is_down_for_migration: bool,
 }
 
@@ -26,7 +29,8 @@ pub(crate) struct Progress {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Impact {
     None,
-    /// No release has completed, and hosts still run the release of an earlier rollout. Only a rollback stops it.
+    /// No release has completed, and hosts still run the release of an earlier rollout. Only a
+    /// rollback stops it.
     Leftovers,
     /// A wave has begun, or hosts were stopped for a downtime.
     HostsChanged,
@@ -53,7 +57,8 @@ impl View<'_> {
         let is_migrating = |service: &Service| {
             service.migration_lock.as_ref().is_some_and(|lock| lock.task == Task::Migrate)
         };
-        let partners = service.database.partners.iter().filter_map(|name| Some(self.find_service(name)?.1));
+        let partners =
+            service.database.partners.iter().filter_map(|name| Some(self.find_service(name)?.1));
         let next = next_advance(rollout);
         Progress {
             next,
@@ -64,7 +69,8 @@ impl View<'_> {
             },
             impact: self.impact(service, rollout),
             migration: self.migration_stage(service, rollout),
-            is_down_for_migration: rollout.downtime.stopped && partners.chain([service]).any(is_migrating),
+            is_down_for_migration: rollout.downtime.stopped
+                && partners.chain([service]).any(is_migrating),
         }
     }
 
@@ -76,9 +82,10 @@ impl View<'_> {
                 && rollout.target.as_ref().is_some_and(|to| self.skipped_contract(to).is_some()));
         match rollout.phase {
             _ if service.migration_lock.is_some() => MigrationStage::Locked,
-            RolloutPhase::Halted { during: HaltedPhase::Migrating, why: Halt::MigrationUnknown { .. } } => {
-                MigrationStage::Unknown
-            }
+            RolloutPhase::Halted {
+                during: HaltedPhase::Migrating,
+                why: Halt::MigrationUnknown { .. },
+            } => MigrationStage::Unknown,
             RolloutPhase::Migrating if awaits_contract => MigrationStage::AwaitsContract,
             RolloutPhase::Migrating => MigrationStage::Due,
             _ => MigrationStage::Idle,
@@ -88,7 +95,10 @@ impl View<'_> {
     fn impact(&self, service: &Service, rollout: &Rollout) -> Impact {
         let has_release = |host_service: &HostService| {
             host_service.current.is_some()
-                || host_service.change.as_ref().is_some_and(|change| change.purpose.rollout().is_some())
+                || host_service
+                    .change
+                    .as_ref()
+                    .is_some_and(|change| change.purpose.rollout().is_some())
         };
         let is_first_release = rollout.before.is_none() && !service.mixed;
         if rollout.waves > 0 || rollout.downtime.stopped {
@@ -114,8 +124,12 @@ fn next_advance(rollout: &Rollout) -> Advance {
     let has_no_wave_left = rollout.phase == RolloutPhase::Rolling
         && rollout.is_proven()
         && rollout.parts.values().all(|part| part.state != PartState::Pending);
-    let has_work =
-        || rollout.parts.values().any(|part| matches!(part.state, PartState::Pending | PartState::Changing));
+    let has_work = || {
+        rollout
+            .parts
+            .values()
+            .any(|part| matches!(part.state, PartState::Pending | PartState::Changing))
+    };
     match rollout.waves {
         _ if rollout.gating.awaits_start && has_work() => Advance::Start,
         _ if !rollout.wave_soaked => Advance::Turn,

@@ -13,7 +13,8 @@ use crate::{
 const FULL_HASH_DIGITS: usize = 40;
 const SHORT_HASH_DIGITS: usize = 12;
 
-/// The origin of a release, as stated by the pusher. For display only. Fields that were not provided are empty.
+/// The origin of a release, as stated by the pusher. For display only. Fields that were not
+/// provided are empty.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Provenance {
     /// The Git revision that the release was built from.
@@ -27,7 +28,8 @@ pub struct Provenance {
 }
 
 impl Provenance {
-    /// The suffix of a revision whose checkout had uncommitted changes, as in `git describe --dirty`.
+    /// The suffix of a revision whose checkout had uncommitted changes, as in `git describe
+    /// --dirty`.
     pub const DIRTY: &str = "-dirty";
 
     /// Abbreviates a full hash, and spells out [`Self::DIRTY`].
@@ -37,7 +39,8 @@ impl Provenance {
             Some(commit) => (commit, " with uncommitted changes"),
             None => (git_rev, ""),
         };
-        let is_hash = commit.len() >= FULL_HASH_DIGITS && commit.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let is_hash =
+            commit.len() >= FULL_HASH_DIGITS && commit.bytes().all(|byte| byte.is_ascii_hexdigit());
         let commit = if is_hash { &commit[..SHORT_HASH_DIGITS] } else { commit };
         format!("{commit}{changes}")
     }
@@ -64,11 +67,14 @@ impl Service {
     /// The git revision that a release was built from, if a push has stated it.
     #[must_use]
     pub fn git_rev(&self, release: &ReleaseId) -> Option<&str> {
-        // Pushes from before fleet level 5 are not in `git_revs`, so fall back to the rollout history.
+        // Pushes from before fleet level 5 are not in `git_revs`, so fall back to the rollout
+        // history.
         let in_history = || {
             self.rollouts
                 .values()
-                .filter(|rollout| rollout.target.as_ref().is_some_and(|target| target.id == *release))
+                .filter(|rollout| {
+                    rollout.target.as_ref().is_some_and(|target| target.id == *release)
+                })
                 .map(|rollout| &rollout.provenance.git_rev)
                 .rfind(|git_rev| !git_rev.is_empty())
         };
@@ -77,15 +83,16 @@ impl Service {
 }
 
 impl ServiceContext<'_> {
-    /// Records a release's git revision, even if the push deploys nothing. That happens when a user commits changes
-    /// that are already deployed, and pushes again.
+    /// Records a release's git revision, even if the push deploys nothing. That happens when a user
+    /// commits changes that are already deployed, and pushes again.
     pub(super) fn record_git_rev(&mut self, release: &ReleaseId, git_rev: &str) {
         if self.level < LEVEL_5 || git_rev.is_empty() {
             return;
         }
         let is_dirty = |git_rev: &str| git_rev.ends_with(Provenance::DIRTY);
         let known = self.service.git_revs.get(release);
-        // Never replace a clean revision with a dirty one. The release's files are the same, so the clean one is exact.
+        // Never replace a clean revision with a dirty one. The release's files are the same, so the
+        // clean one is exact.
         if known.is_some_and(|known| known == git_rev || (is_dirty(git_rev) && !is_dirty(known))) {
             return;
         }
@@ -106,7 +113,8 @@ mod tests {
     #[test]
     fn display_omits_empty_fields() {
         let display = |git_rev: &str, ci_run: &str, author: &str| {
-            Provenance { git_rev: git_rev.into(), ci_run: ci_run.into(), author: author.into() }.to_string()
+            Provenance { git_rev: git_rev.into(), ci_run: ci_run.into(), author: author.into() }
+                .to_string()
         };
         assert_eq!(display("1a2b", "https://ci/1", "ann"), "git 1a2b by ann, https://ci/1");
         assert_eq!(display("1a2b", "", ""), "git 1a2b");

@@ -34,7 +34,8 @@ pub(in crate::fleet) struct Push<'a> {
 }
 
 impl ServiceContext<'_> {
-    /// Runs atomically, because the new policy is applied before the database checks, and a refusal must undo it.
+    /// Runs atomically, because the new policy is applied before the database checks, and a refusal
+    /// must undo it.
     pub(in crate::fleet) fn push(&mut self, push: &Push<'_>) -> Result<Reply, Refusal> {
         self.atomically(|context| {
             let names: Vec<ServiceName> =
@@ -44,12 +45,16 @@ impl ServiceContext<'_> {
                     return Err(Rejection::DuplicateService { service: name.clone() }.into());
                 }
                 context.switch_to(name, |context| context.prepare_push(push))??;
-                context
-                    .switch_to(name, |it| it.record_git_rev(&push.release.id, &push.provenance.git_rev))?;
+                context.switch_to(name, |it| {
+                    it.record_git_rev(&push.release.id, &push.provenance.git_rev)
+                })?;
             }
             // Services that are pushed with the same migration must share a database.
-            for name in
-                push.options.also.iter().filter(|_| push.release.migrates || push.release.generation() > 0)
+            for name in push
+                .options
+                .also
+                .iter()
+                .filter(|_| push.release.migrates || push.release.generation() > 0)
             {
                 context.share_with(name)?;
             }
@@ -64,8 +69,8 @@ impl ServiceContext<'_> {
         })
     }
 
-    /// Whether this push is really a rollback from an older client. Any caller can write the reason that marks such a
-    /// push, so the release must also be a valid rollback target.
+    /// Whether this push is really a rollback from an older client. Any caller can write the reason
+    /// that marks such a push, so the release must also be a valid rollback target.
     pub(super) fn is_legacy_rollback(
         &self,
         Push { release, options, by, .. }: &Push<'_>,
@@ -73,8 +78,9 @@ impl ServiceContext<'_> {
     ) -> bool {
         let view = self.view();
         let is_behind = |name| {
-            view.find_service(name)
-                .is_some_and(|(_, service)| service.is_behind(release) && !service.will_migrate(release))
+            view.find_service(name).is_some_and(|(_, service)| {
+                service.is_behind(release) && !service.will_migrate(release)
+            })
         };
         self.level >= LEVEL_4
             && by.marks_legacy_rollback(release)
@@ -84,12 +90,18 @@ impl ServiceContext<'_> {
 
     pub(in crate::fleet) fn check_deployable(&self, release: &Release) -> Result<(), Refusal> {
         if self.members().next().is_none() {
-            return Err(Refusal::UnknownService { service: self.name.clone(), declared: Vec::new() });
+            return Err(Refusal::UnknownService {
+                service: self.name.clone(),
+                declared: Vec::new(),
+            });
         }
         self.check_not_quarantined(&release.id)
     }
 
-    fn prepare_push(&mut self, Push { release, policy, options, by, .. }: &Push<'_>) -> Result<(), Refusal> {
+    fn prepare_push(
+        &mut self,
+        Push { release, policy, options, by, .. }: &Push<'_>,
+    ) -> Result<(), Refusal> {
         self.start_if_restored(Some(release), by)?;
         self.check_deployable(release)?;
         if by.marks_legacy_rollback(release) {
@@ -106,10 +118,11 @@ impl ServiceContext<'_> {
         if let Some(policy) = policy {
             self.set_policy(policy, by)?;
         }
-        let needs_one_migration =
-            release.generation() > 0 || (release.migrates && (options.downtime || !options.also.is_empty()));
+        let needs_one_migration = release.generation() > 0
+            || (release.migrates && (options.downtime || !options.also.is_empty()));
         if needs_one_migration
-            && [self.service.policy.migrate, self.service.migrates_per(release)].contains(&MigratePer::Host)
+            && [self.service.policy.migrate, self.service.migrates_per(release)]
+                .contains(&MigratePer::Host)
         {
             return Err(per_host_refusal(self.name));
         }
@@ -125,11 +138,14 @@ impl ServiceContext<'_> {
         let mut existing = Vec::new();
         for name in names {
             let find_existing = |context: &mut Self| {
-                context.check_floor(push.release).map(|()| context.existing_rollout_to(push.release))
+                context
+                    .check_floor(push.release)
+                    .map(|()| context.existing_rollout_to(push.release))
             };
             existing.push(self.switch_to(name, find_existing)??);
         }
-        let Some(id) = existing[0].filter(|_| existing.iter().all(|other| *other == existing[0])) else {
+        let Some(id) = existing[0].filter(|_| existing.iter().all(|other| *other == existing[0]))
+        else {
             return Ok(None);
         };
         let target = self.service.rollouts.get(&id).and_then(|it| it.target.as_ref());
@@ -153,27 +169,34 @@ impl ServiceContext<'_> {
         let view = self.view();
         let release = push.release;
         let forced = push.options.downtime;
-        let will_migrate =
-            self.service.will_migrate(release) && self.service.migrates_per(release) == MigratePer::Fleet;
-        // A partner's policy counts too, or the first of two separate pushes would migrate while that partner serves.
-        let by_policy = view.database_services().any(|(_, it)| it.policy.downtime && !it.is_removed);
-        let downtime =
-            Downtime { requested: forced || (by_policy && will_migrate), forced, ..Downtime::default() };
+        let will_migrate = self.service.will_migrate(release)
+            && self.service.migrates_per(release) == MigratePer::Fleet;
+        // A partner's policy counts too, or the first of two separate pushes would migrate while
+        // that partner serves.
+        let by_policy =
+            view.database_services().any(|(_, it)| it.policy.downtime && !it.is_removed);
+        let downtime = Downtime {
+            requested: forced || (by_policy && will_migrate),
+            forced,
+            ..Downtime::default()
+        };
         self.check_no_contract_skipped(release)?;
         if will_migrate || !release.migrates {
             self.check_tolerated(release, if downtime.requested { names } else { &[] })?;
         }
         let (joint, claim) =
             if names.len() == 1 { (&[][..], Claim::Push) } else { (names, Claim::JointPush) };
-        // Check admission for all services first, because replacing one rollout of a joint push changes the result for
-        // the others.
-        let displaced =
-            names.iter().map(|name| self.switch_to(name, |context| context.displaced_by(claim, release))?);
+        // Check admission for all services first, because replacing one rollout of a joint push
+        // changes the result for the others.
+        let displaced = names
+            .iter()
+            .map(|name| self.switch_to(name, |context| context.displaced_by(claim, release))?);
         let displaced: Vec<Option<RolloutId>> = displaced.collect::<Result<_, _>>()?;
         let displaced = self.keep_pushes_whole(names, &displaced);
         let begin = |context: &mut Self, displaced| {
             let mut stored = release.clone();
-            // Voters below fleet level 4 do not know the digest, so clear it to keep all replicas equal.
+            // Voters below fleet level 4 do not know the digest, so clear it to keep all replicas
+            // equal.
             if let Some(schema) = stored.schema.as_mut().filter(|_| context.level < LEVEL_4) {
                 schema.contract_digest = ContractDigest::default();
             }
@@ -195,7 +218,8 @@ impl ServiceContext<'_> {
         Ok(id)
     }
 
-    /// Filters `displaced`, so that an active joint push is replaced either in all of the services `names` or in none.
+    /// Filters `displaced`, so that an active joint push is replaced either in all of the services
+    /// `names` or in none.
     fn keep_pushes_whole(
         &self,
         names: &[ServiceName],
@@ -215,7 +239,8 @@ impl ServiceContext<'_> {
         if let Some(rollback) = self.service.next().filter(|next| next.is_protected()) {
             return Err(Rejection::RollingBack { rollout: rollback.id }.into());
         }
-        // A joint push can replace a stalled rollback without passing any gate, so refuse a rolled-back release.
+        // A joint push can replace a stalled rollback without passing any gate, so refuse a
+        // rolled-back release.
         if claim == Claim::JointPush
             && active.is_protected()
             && self.service.retreats.contains_key(&release.id)
@@ -224,9 +249,11 @@ impl ServiceContext<'_> {
         }
         match self.view().admit(active, claim) {
             Admission::Now => Ok(Some(active.id)),
-            // Replace an unstarted push of the same release to one service: it may be waiting for this joint push.
+            // Replace an unstarted push of the same release to one service: it may be waiting for
+            // this joint push.
             Admission::Queue
-                if claim == Claim::JointPush && self.view().is_unstarted_push_of(active, release) =>
+                if claim == Claim::JointPush
+                    && self.view().is_unstarted_push_of(active, release) =>
             {
                 Ok(Some(active.id))
             }

@@ -1,6 +1,7 @@
 //! P6: quarantines releases, after a failure or on request, and lifts quarantines.
 //!
-//! The last completed release is never quarantined, because new hosts and failed changes depend on it.
+//! The last completed release is never quarantined, because new hosts and failed changes depend on
+//! it.
 
 use std::sync::Arc;
 
@@ -38,14 +39,18 @@ impl ServiceContext<'_> {
         if self.service.quarantine.contains_key(release) {
             return;
         }
-        self.service.quarantine.insert(release.clone(), Quarantine { rollout, reason: reason.to_owned() });
+        self.service
+            .quarantine
+            .insert(release.clone(), Quarantine { rollout, reason: reason.to_owned() });
         self.emit(
             rollout,
             None,
             EventKind::Quarantined { release: release.clone(), reason: reason.to_owned() },
         );
-        let queued =
-            self.service.next().filter(|next| next.target.as_ref().is_some_and(|it| it.id == *release));
+        let queued = self
+            .service
+            .next()
+            .filter(|next| next.target.as_ref().is_some_and(|it| it.id == *release));
         if let Some(next) = queued.map(|next| next.id) {
             self.finish(next, &Outcome::Failed);
         }
@@ -66,7 +71,8 @@ impl ServiceContext<'_> {
             return Err(Rejection::NotQuarantined { release: release.clone() }.into());
         }
         if let Some(migrations) = self.service.migrations.get_mut(release).map(Arc::make_mut) {
-            let states = std::iter::once(&mut migrations.fleet).chain(migrations.hosts.values_mut());
+            let states =
+                std::iter::once(&mut migrations.fleet).chain(migrations.hosts.values_mut());
             for state in states.filter(|state| matches!(state, MigrationState::Failed { .. })) {
                 *state = MigrationState::Never;
             }
@@ -76,27 +82,38 @@ impl ServiceContext<'_> {
             let host_service = self.host_mut(&host)?;
             host_service.failed.take_if(|(failed, _)| failed == release);
         }
-        self.emit(None, None, EventKind::QuarantineReleased { release: release.clone(), by: by.clone() });
+        self.emit(
+            None,
+            None,
+            EventKind::QuarantineReleased { release: release.clone(), by: by.clone() },
+        );
         Ok(Reply::Done)
     }
 
-    /// Lifts the quarantine of a failed rollback's target, if the release that the host reverted to fails there too.
-    /// The cause is then probably in neither release, but in something like a database that is down.
+    /// Lifts the quarantine of a failed rollback's target, if the release that the host reverted to
+    /// fails there too. The cause is then probably in neither release, but in something like a
+    /// database that is down.
     pub(in crate::fleet) fn unquarantine_rollback_target(
         &mut self,
         id: RolloutId,
         host: &HostId,
     ) -> Result<(), Refusal> {
         let host_service = self.host(host)?;
-        let Some(Change { to: Some(to), from: Some(from), .. }) = &host_service.change else { return Ok(()) };
+        let Some(Change { to: Some(to), from: Some(from), .. }) = &host_service.change else {
+            return Ok(());
+        };
         let service = &*self.service;
-        let is_rollback = service.rollouts.get(&id).is_some_and(|it| it.kind == RolloutKind::Rollback);
+        let is_rollback =
+            service.rollouts.get(&id).is_some_and(|it| it.kind == RolloutKind::Rollback);
         let both_failed = host_service.failed.as_ref().is_some_and(|(failed, _)| *failed == to.id)
             && !service.quarantine.contains_key(&from.id)
             && service.fits(from);
         let is_blamed = service.quarantine.get(&to.id).is_some_and(|it| it.rollout == Some(id));
         if self.level >= LEVEL_5 && is_rollback && both_failed && is_blamed {
-            let by = Operator { reason: format!("{} fails on {host} too", from.id), ..Operator::default() };
+            let by = Operator {
+                reason: format!("{} fails on {host} too", from.id),
+                ..Operator::default()
+            };
             self.lift_quarantine(&to.id.clone(), &by)?;
         }
         Ok(())
@@ -110,15 +127,22 @@ impl ServiceContext<'_> {
         if self.service.quarantine.contains_key(release) {
             return Ok(Reply::Done);
         }
-        let active =
-            self.service.active().filter(|it| it.target.as_ref().is_some_and(|target| target.id == *release));
+        let active = self
+            .service
+            .active()
+            .filter(|it| it.target.as_ref().is_some_and(|target| target.id == *release));
         if let Some(active) = active.filter(|it| it.kind != RolloutKind::Push) {
-            return Err(Refusal::Busy { rollout: active.id, phase: format!("deploying {release}") });
+            return Err(Refusal::Busy {
+                rollout: active.id,
+                phase: format!("deploying {release}"),
+            });
         }
         if active.is_some() || self.is_last_completed(release) {
-            return Err(
-                Rejection::ReleaseInUse { release: release.clone(), service: self.name.clone() }.into()
-            );
+            return Err(Rejection::ReleaseInUse {
+                release: release.clone(),
+                service: self.name.clone(),
+            }
+            .into());
         }
         self.emit(
             None,
@@ -130,8 +154,12 @@ impl ServiceContext<'_> {
         Ok(Reply::Done)
     }
 
-    /// Rolls back, and quarantines the rolled-back release. On a refusal, the caller must undo any partial changes.
-    pub(in crate::fleet) fn roll_back_and_quarantine(&mut self, by: &Operator) -> Result<Reply, Refusal> {
+    /// Rolls back, and quarantines the rolled-back release. On a refusal, the caller must undo any
+    /// partial changes.
+    pub(in crate::fleet) fn roll_back_and_quarantine(
+        &mut self,
+        by: &Operator,
+    ) -> Result<Reply, Refusal> {
         let in_progress = self
             .service
             .active
@@ -140,7 +168,8 @@ impl ServiceContext<'_> {
             .cloned();
         let leaves_completed =
             self.service.active().is_none_or(|active| active.kind == RolloutKind::Rollback);
-        // A gated push can wait for days without reaching a host, so the caller may mean the serving release instead.
+        // A gated push can wait for days without reaching a host, so the caller may mean the
+        // serving release instead.
         let is_waiting = in_progress.as_ref().is_some_and(|rollout| {
             let view = self.view();
             view.push_members(rollout).any(|member| view.is_gated(member))
@@ -155,18 +184,26 @@ impl ServiceContext<'_> {
             return Err(Rejection::RollingBack { rollout: queued.id }.into());
         }
         if let Some(rollout) = in_progress.filter(|_| !leaves_completed) {
-            let Some(target) =
-                rollout.target.as_ref().filter(|target| !self.is_last_completed(&target.id) && !is_exempt)
+            let Some(target) = rollout
+                .target
+                .as_ref()
+                .filter(|target| !self.is_last_completed(&target.id) && !is_exempt)
             else {
                 return Err(Rejection::NoNewRelease { rollout: rollout.id }.into());
             };
             if is_waiting {
-                return Err(Rejection::NotDeployed { rollout: rollout.id, release: target.id.clone() }.into());
+                return Err(Rejection::NotDeployed {
+                    rollout: rollout.id,
+                    release: target.id.clone(),
+                }
+                .into());
             }
             self.quarantine(&target.id, Some(rollout.id), &reason(by));
         } else if let Some(id) = self.service.active {
             let target = self.rollout(id)?.target.as_ref();
-            if self.level >= LEVEL_4 && target.is_some_and(|target| self.is_last_completed(&target.id)) {
+            if self.level >= LEVEL_4
+                && target.is_some_and(|target| self.is_last_completed(&target.id))
+            {
                 return Err(Rejection::AmbiguousQuarantine(Ambiguity::NothingLeft).into());
             }
             self.rollout_mut(id)?.quarantines = Some(reason(by));
@@ -175,23 +212,28 @@ impl ServiceContext<'_> {
         Ok(reply)
     }
 
-    /// Quarantines the previous release if the rollout asked for that. Called on completion, when hosts no longer need
-    /// that release.
+    /// Quarantines the previous release if the rollout asked for that. Called on completion, when
+    /// hosts no longer need that release.
     pub(super) fn quarantine_predecessor(&mut self, id: RolloutId) {
         let Some(rollout) = self.service.rollouts.get(&id) else { return };
-        let (own_reason, Some(before)) = (rollout.quarantines.clone(), rollout.before.clone()) else {
+        let (own_reason, Some(before)) = (rollout.quarantines.clone(), rollout.before.clone())
+        else {
             return;
         };
-        // Apply the queued rollout's pending quarantine now too. It refers to the same release, but that rollout's
-        // `before` is about to change.
-        let next = self.service.next.filter(|_| self.level >= LEVEL_4 && !self.is_last_completed(&before.id));
+        // Apply the queued rollout's pending quarantine now too. It refers to the same release, but
+        // that rollout's `before` is about to change.
+        let next = self
+            .service
+            .next
+            .filter(|_| self.level >= LEVEL_4 && !self.is_last_completed(&before.id));
         let queued = next.and_then(|next| self.rollout_mut(next).ok()?.quarantines.take());
         if let Some(reason) = own_reason.or(queued) {
             self.quarantine(&before.id, Some(id), &reason);
         }
     }
 
-    /// Quarantines the rolled-back release. The last completed release is quarantined only when the rollback completes.
+    /// Quarantines the rolled-back release. The last completed release is quarantined only when the
+    /// rollback completes.
     pub(in crate::fleet) fn quarantine_rolled_back(
         &mut self,
         release: &ReleaseId,
@@ -202,7 +244,9 @@ impl ServiceContext<'_> {
             Reply::Accepted(id) | Reply::Joined(id) if self.is_last_completed(release) => {
                 self.rollout_mut(*id)?.quarantines = Some(reason(by));
                 self.touch();
-                if let Some(retry) = self.rollout_with(release).filter(|id| self.service.next == Some(*id)) {
+                if let Some(retry) =
+                    self.rollout_with(release).filter(|id| self.service.next == Some(*id))
+                {
                     self.finish(retry, &Outcome::Failed);
                 }
                 Ok(())
@@ -231,8 +275,11 @@ impl ServiceContext<'_> {
         let pending = open
             .find_map(|rollout| rollout.quarantines.as_ref())
             .filter(|_| self.level >= LEVEL_4 && self.is_last_completed(release));
-        match self.service.quarantine.get(release).map(|quarantine| &quarantine.reason).or(pending) {
-            Some(reason) => Err(Refusal::Quarantined { release: release.clone(), reason: reason.clone() }),
+        match self.service.quarantine.get(release).map(|quarantine| &quarantine.reason).or(pending)
+        {
+            Some(reason) => {
+                Err(Refusal::Quarantined { release: release.clone(), reason: reason.clone() })
+            }
             None => Ok(()),
         }
     }

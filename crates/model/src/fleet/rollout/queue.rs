@@ -1,17 +1,19 @@
-//! The queue behind the active rollout. It holds one rollout, which waits for the active one or supersedes it.
+//! The queue behind the active rollout. It holds one rollout, which waits for the active one or
+//! supersedes it.
 
 use super::admission::{Admission, Claim};
 use crate::{
     Release, RolloutId,
     fleet::{
-        EventKind, Fleet, LEVEL_3, LEVEL_4, Operator, Outcome, PartState, PhaseKind, Refusal, RolloutKind,
-        RolloutPhase,
+        EventKind, Fleet, LEVEL_3, LEVEL_4, Operator, Outcome, PartState, PhaseKind, Refusal,
+        RolloutKind, RolloutPhase,
         context::{EventWriter, ServiceContext},
     },
 };
 
 impl ServiceContext<'_> {
-    /// The rollout that already targets this release: queued, active, or completed with no host left to update.
+    /// The rollout that already targets this release: queued, active, or completed with no host
+    /// left to update.
     pub(in crate::fleet) fn existing_rollout_to(&self, release: &Release) -> Option<RolloutId> {
         let same = |other: Option<&Release>| other.is_some_and(|other| other.id == release.id);
         let waiting = self.service.next().filter(|next| same(next.target.as_ref()));
@@ -24,7 +26,9 @@ impl ServiceContext<'_> {
                     && host_service.change.as_ref().is_some_and(|change| {
                         matches!(change.phase, PhaseKind::Reverting | PhaseKind::Stuck)
                     });
-                (same(host_service.current.as_ref()) && !host_service.needs_repair(false) && !has_failed)
+                (same(host_service.current.as_ref())
+                    && !host_service.needs_repair(false)
+                    && !has_failed)
                     || host_service.excluded.is_some()
             });
             let mut completed = self.service.rollouts.values().rev();
@@ -38,8 +42,8 @@ impl ServiceContext<'_> {
         (moving && same(active.target.as_ref())).then_some(active.id)
     }
 
-    /// Creates a rollout, which becomes active or is queued. A queued rollout replaces any older one in the queue, and
-    /// starts staging if it may supersede the active one.
+    /// Creates a rollout, which becomes active or is queued. A queued rollout replaces any older
+    /// one in the queue, and starts staging if it may supersede the active one.
     pub(in crate::fleet) fn enqueue(
         &mut self,
         release: Release,
@@ -62,15 +66,22 @@ impl ServiceContext<'_> {
 
     /// Lets the queued rollout start staging once it may supersede the active one.
     pub(in crate::fleet) fn start_staging_next(&mut self) {
-        let queued =
-            self.service.next().filter(|next| next.phase == RolloutPhase::Queued).map(|next| next.id);
+        let queued = self
+            .service
+            .next()
+            .filter(|next| next.phase == RolloutPhase::Queued)
+            .map(|next| next.id);
         if let Some(next) = queued.filter(|_| self.view().may_stage_next())
             && let Ok(rollout) = self.rollout_mut(next)
         {
             rollout.phase = RolloutPhase::Staging;
             // Restart the staging timeout. Time spent before the rollout was queued does not count.
             rollout.elapsed.clear();
-            self.emit(Some(next), None, EventKind::RolloutPhaseChanged { phase: RolloutPhase::Staging });
+            self.emit(
+                Some(next),
+                None,
+                EventKind::RolloutPhaseChanged { phase: RolloutPhase::Staging },
+            );
         }
     }
 
@@ -98,7 +109,8 @@ impl ServiceContext<'_> {
         self.touch();
     }
 
-    /// Ends the rollout `old`, and passes its stopped hosts, armed alarms and pending quarantine on to `new`.
+    /// Ends the rollout `old`, and passes its stopped hosts, armed alarms and pending quarantine on
+    /// to `new`.
     pub(in crate::fleet) fn supersede(&mut self, old: RolloutId, new: RolloutId) {
         self.inherit_downtime(old, new);
         self.inherit_secrets(old, new);
@@ -112,8 +124,8 @@ impl ServiceContext<'_> {
         self.finish(old, &Outcome::Superseded { by: new });
     }
 
-    /// Replaces the active rollout with a newer, fully staged push. Changes in progress finish, and no others start.
-    /// A joint push does so in all its services at once.
+    /// Replaces the active rollout with a newer, fully staged push. Changes in progress finish, and
+    /// no others start. A joint push does so in all its services at once.
     pub(super) fn take_over(&mut self, id: RolloutId) -> Result<(), Refusal> {
         let active = self.service.active.ok_or(Refusal::NoRollout)?;
         let current = self.rollout(active)?;
@@ -126,9 +138,11 @@ impl ServiceContext<'_> {
     }
 
     fn replace_active(&mut self, id: RolloutId) -> Result<(), Refusal> {
-        let Some(active) = self.service.active.filter(|active| *active != id) else { return Ok(()) };
-        // Add no hosts, because staging was checked only for the current ones. Recompute their states, since the old
-        // rollout may have changed them after the push.
+        let Some(active) = self.service.active.filter(|active| *active != id) else {
+            return Ok(());
+        };
+        // Add no hosts, because staging was checked only for the current ones. Recompute their
+        // states, since the old rollout may have changed them after the push.
         self.service.next = None;
         self.service.active = Some(id);
         self.supersede(active, id);
@@ -138,10 +152,13 @@ impl ServiceContext<'_> {
         let mut fresh_parts = self.initial_parts(rollout.target.as_ref(), rollout.kind);
         let drops_absent = self.level >= LEVEL_3;
         for (host, part) in &mut self.rollout_mut(id)?.parts {
-            if let Some(fresh) = fresh_parts.remove(host).filter(|_| part.state != PartState::Dropped) {
+            if let Some(fresh) =
+                fresh_parts.remove(host).filter(|_| part.state != PartState::Dropped)
+            {
                 *part = fresh;
             } else if drops_absent {
-                // An excluded or drained host may no longer run the release that it had at the push.
+                // An excluded or drained host may no longer run the release that it had at the
+                // push.
                 part.state = PartState::Dropped;
             }
         }
@@ -150,8 +167,9 @@ impl ServiceContext<'_> {
 }
 
 impl Fleet {
-    /// Lets a queued rollback supersede the active rollout, and lets a queued push start staging if the active rollback
-    /// has stalled. Runs after each command, because many kinds of command can make them eligible.
+    /// Lets a queued rollback supersede the active rollout, and lets a queued push start staging if
+    /// the active rollback has stalled. Runs after each command, because many kinds of command
+    /// can make them eligible.
     pub(in crate::fleet) fn review_queues(&mut self, writer: &mut EventWriter) {
         let blocked = self.services.iter().filter_map(|(name, service)| {
             let active = service.active()?;
@@ -165,8 +183,10 @@ impl Fleet {
                 context.supersede(active, rollback);
             }
         }
-        let queued =
-            self.services.iter().filter(|(_, service)| self.level >= LEVEL_4 && service.next.is_some());
+        let queued = self
+            .services
+            .iter()
+            .filter(|(_, service)| self.level >= LEVEL_4 && service.next.is_some());
         for name in queued.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
             if let Ok(mut context) = self.context(&name, writer) {
                 context.start_staging_next();

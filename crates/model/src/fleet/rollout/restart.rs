@@ -3,7 +3,8 @@
 use crate::{
     Fence, RolloutId,
     fleet::{
-        LEVEL_4, Operator, Refusal, Rejection, Reply, Rollout, RolloutKind, View, context::ServiceContext,
+        LEVEL_4, Operator, Refusal, Rejection, Reply, Rollout, RolloutKind, View,
+        context::ServiceContext,
     },
 };
 
@@ -37,7 +38,8 @@ impl ServiceContext<'_> {
             let text = "hosts run different releases, and a restart would change some: push the release that all should run";
             return Err(Refusal::NotNow(text.into()));
         }
-        // An active restart would wait forever for its own stuck host, so a new restart may replace it.
+        // An active restart would wait forever for its own stuck host, so a new restart may replace
+        // it.
         let stalled = self
             .service
             .active()

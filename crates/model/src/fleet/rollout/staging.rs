@@ -13,7 +13,11 @@ use crate::{
 const STAGING_ERRORS_KEPT: usize = 16;
 
 impl ServiceContext<'_> {
-    pub(in crate::fleet) fn on_staged(&mut self, host: &HostId, release: &ReleaseId) -> Result<(), Refusal> {
+    pub(in crate::fleet) fn on_staged(
+        &mut self,
+        host: &HostId,
+        release: &ReleaseId,
+    ) -> Result<(), Refusal> {
         let host_service = self.host_mut(host)?;
         host_service.staging_errors.remove(release);
         if host_service.staged.insert(release.clone()) {
@@ -44,8 +48,13 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
-    /// P9: ends staging if every participating host has the release. Only hosts recorded as silent may be dropped.
-    pub(in crate::fleet) fn end_staging(&mut self, id: RolloutId, dropped: &[HostId]) -> Result<(), Refusal> {
+    /// P9: ends staging if every participating host has the release. Only hosts recorded as silent
+    /// may be dropped.
+    pub(in crate::fleet) fn end_staging(
+        &mut self,
+        id: RolloutId,
+        dropped: &[HostId],
+    ) -> Result<(), Refusal> {
         self.check_phase(id, &RolloutPhase::Staging)?;
         self.check_gates(id, Advance::Start)?;
         let rollout = self.rollout(id)?;
@@ -58,7 +67,10 @@ impl ServiceContext<'_> {
             let host_service = self.host(host)?;
             if dropped.contains(host) {
                 if host_service.availability != Availability::Unknown {
-                    return Err(Refusal::HostNotFree { host: host.clone(), state: "not silent".into() });
+                    return Err(Refusal::HostNotFree {
+                        host: host.clone(),
+                        state: "not silent".into(),
+                    });
                 }
                 continue;
             }
@@ -96,16 +108,19 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
-    /// P9: clears the staged flag of releases that hosts need not keep, as those can be garbage-collected at any time.
+    /// P9: clears the staged flag of releases that hosts need not keep, as those can be
+    /// garbage-collected at any time.
     pub(in crate::fleet) fn prune_staged(&mut self) {
         let wanted: Vec<ReleaseId> =
             self.service.wanted_releases().into_iter().map(|release| release.id.clone()).collect();
         for record in self.hosts.values_mut() {
             let Some(host_service) = record.services.get(self.name) else { continue };
-            let changing = host_service.change.iter().flat_map(|change| [&change.to, &change.from]).flatten();
+            let changing =
+                host_service.change.iter().flat_map(|change| [&change.to, &change.from]).flatten();
             let in_use: Vec<&ReleaseId> =
                 changing.chain(&host_service.current).map(|release| &release.id).collect();
-            let is_needed = |release: &&ReleaseId| wanted.contains(release) || in_use.contains(release);
+            let is_needed =
+                |release: &&ReleaseId| wanted.contains(release) || in_use.contains(release);
             if host_service.staged.iter().all(|release| is_needed(&release)) {
                 continue;
             }

@@ -12,7 +12,8 @@ use crate::{
     secrets,
 };
 
-/// Large applications need about this long to boot, so a shorter soak can miss a failure at startup.
+/// Large applications need about this long to boot, so a shorter soak can miss a failure at
+/// startup.
 const SHORT_SOAK: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -22,7 +23,13 @@ pub enum Warning {
         "{service} was rolled back from {release} in {rollback}{}; this deploys it again",
         details(by, reason)
     )]
-    RolledBack { service: ServiceName, release: ReleaseId, rollback: RolloutId, by: String, reason: String },
+    RolledBack {
+        service: ServiceName,
+        release: ReleaseId,
+        rollback: RolloutId,
+        by: String,
+        reason: String,
+    },
     #[error(
         "bin/contract of schema version {generation} is cancelled for now. Later schema versions are refused until a release of that schema version has completed again"
     )]
@@ -39,7 +46,9 @@ pub enum Warning {
         "bin/contract has changed since {release}, but will not run, because schema version {generation} is already contracted. If two branches chose that schema version, raise it in deployinator.toml"
     )]
     ContractIgnored { release: ReleaseId, generation: u32 },
-    #[error("the last host with before_migrate is gone, so migrations of {service} now run without a backup")]
+    #[error(
+        "the last host with before_migrate is gone, so migrations of {service} now run without a backup"
+    )]
     NoBackup { service: ServiceName },
     #[error("the database was restored, and this runs bin/migrate of {release} on it again")]
     MigratesAgain { release: ReleaseId },
@@ -91,10 +100,17 @@ fn details(by: &str, reason: &str) -> String {
 impl Service {
     /// The effect of a push of `release`, or a rollback to it, on a contract.
     #[must_use]
-    pub fn contract_warning(&self, name: &ServiceName, release: &Release, is_push: bool) -> Option<Warning> {
+    pub fn contract_warning(
+        &self,
+        name: &ServiceName,
+        release: &Release,
+        is_push: bool,
+    ) -> Option<Warning> {
         let generation = release.generation();
-        if let Some(scheduled) = self.contract.as_ref().map(|contract| contract.release.generation())
-            && (generation < scheduled || (generation == scheduled && !release.has_contract() && !is_push))
+        if let Some(scheduled) =
+            self.contract.as_ref().map(|contract| contract.release.generation())
+            && (generation < scheduled
+                || (generation == scheduled && !release.has_contract() && !is_push))
         {
             return Some(Warning::ContractPostponed { generation: scheduled });
         }
@@ -106,7 +122,8 @@ impl Service {
             let due = due.find(|due| due.generation == generation && due.service == *name)?;
             return Some(Warning::ContractWithdrawn { release: due.release.clone(), generation });
         }
-        let earlier = self.completed.iter().rfind(|it| it.generation() == generation && it.has_contract())?;
+        let earlier =
+            self.completed.iter().rfind(|it| it.generation() == generation && it.has_contract())?;
         let release = Some(earlier.id.clone()).filter(|_| release.has_other_contract(earlier))?;
         Some(match generation <= self.database.contracted {
             true => Warning::ContractIgnored { release, generation },
@@ -118,7 +135,12 @@ impl Service {
 impl View<'_> {
     fn rolled_back_warning(&self, release: &Release) -> Option<Warning> {
         let rollback = self.service.retreats.get(&release.id)?.rollout;
-        let by = self.service.rollouts.get(&rollback).map(|rollback| rollback.by.clone()).unwrap_or_default();
+        let by = self
+            .service
+            .rollouts
+            .get(&rollback)
+            .map(|rollback| rollback.by.clone())
+            .unwrap_or_default();
         Some(Warning::RolledBack {
             service: self.name.clone(),
             release: release.id.clone(),
@@ -128,8 +150,9 @@ impl View<'_> {
         })
     }
 
-    /// Warns of services outside the push that run the same code, and so probably use the same database. There is no
-    /// warning if either policy sets `schema_of`, which states whether they share one.
+    /// Warns of services outside the push that run the same code, and so probably use the same
+    /// database. There is no warning if either policy sets `schema_of`, which states whether
+    /// they share one.
     fn not_joint_warning(&self, release: &Release, pushed: &[ServiceName]) -> Option<Warning> {
         let own = self.service;
         let is_partner = |name| own.database.partners.contains(name);
@@ -162,12 +185,15 @@ impl View<'_> {
             service.keys.contains_key("probe")
                 || service.keys.get("ready").is_some_and(|it| it.contains("notify"))
         });
-        let is_checked = |it: &Declaration| it.probe.is_some() || it.balancer.is_some() || it.notifies;
+        let is_checked =
+            |it: &Declaration| it.probe.is_some() || it.balancer.is_some() || it.notifies;
         let is_short = !self.name.is_system()
             && !defines_check
             && soak < SHORT_SOAK
             && policy.alarms.is_empty()
-            && !self.members(self.name).any(|(_, host_service)| is_checked(&host_service.declaration));
+            && !self
+                .members(self.name)
+                .any(|(_, host_service)| is_checked(&host_service.declaration));
         is_short.then(|| Warning::ShortSoak { service: self.name.clone(), soak })
     }
 }
@@ -216,15 +242,24 @@ impl ServiceContext<'_> {
                     names: secrets::list(service.secrets.staged.keys()),
                 }
             }),
-            service.active().filter(|it| self.level >= LEVEL_5 && it.changes_secrets()).map(|change| {
-                let edits = service.secrets.edits_of(change.target.as_ref().and_then(|it| it.secrets));
-                let names = secrets::list(edits.keys());
-                Warning::PendingSecrets { service: self.name.clone(), rollout: change.id, names }
-            }),
+            service.active().filter(|it| self.level >= LEVEL_5 && it.changes_secrets()).map(
+                |change| {
+                    let edits =
+                        service.secrets.edits_of(change.target.as_ref().and_then(|it| it.secrets));
+                    let names = secrets::list(edits.keys());
+                    Warning::PendingSecrets {
+                        service: self.name.clone(),
+                        rollout: change.id,
+                        names,
+                    }
+                },
+            ),
         ];
         let without_hosts = release
             .services()
-            .filter(|it| pushed.first() == Some(self.name) && view.members(&it.name).next().is_none())
+            .filter(|it| {
+                pushed.first() == Some(self.name) && view.members(&it.name).next().is_none()
+            })
             .map(|it| Warning::NoHosts { service: it.name.clone() });
         let is_orphaned = |name: &ServiceName| {
             release.definition.is_some()
@@ -234,7 +269,8 @@ impl ServiceContext<'_> {
                 && view.members(name).any(|(_, host_service)| host_service.current.is_some())
         };
         let earlier = service.last_completed().filter(|_| pushed.first() == Some(self.name));
-        let undefined = earlier.into_iter().flat_map(Release::services).filter(|it| is_orphaned(&it.name));
+        let undefined =
+            earlier.into_iter().flat_map(Release::services).filter(|it| is_orphaned(&it.name));
         let undefined = undefined.map(|it| Warning::Undefined { service: it.name.clone() });
         warnings.into_iter().flatten().chain(without_hosts).chain(undefined).collect()
     }

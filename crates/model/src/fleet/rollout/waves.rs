@@ -9,7 +9,11 @@ use crate::{
 };
 
 impl ServiceContext<'_> {
-    pub(in crate::fleet) fn start_wave(&mut self, id: RolloutId, hosts: &[HostId]) -> Result<(), Refusal> {
+    pub(in crate::fleet) fn start_wave(
+        &mut self,
+        id: RolloutId,
+        hosts: &[HostId],
+    ) -> Result<(), Refusal> {
         self.check_phase(id, &RolloutPhase::Rolling)?;
         self.check_wave_gates(id, hosts)?;
         let view = self.view();
@@ -19,8 +23,11 @@ impl ServiceContext<'_> {
         let awaits_wave = rechecks && view.wave_advance(rollout, hosts) == Advance::Wave;
         let is_proven = rollout.is_proven();
         let rollout = self.rollout_mut(id)?;
-        let free = |part: Option<&Part>| part == Some(&Part { wave: None, state: PartState::Pending });
-        if !rollout.wave_soaked || hosts.is_empty() || !hosts.iter().all(|host| free(rollout.parts.get(host)))
+        let free =
+            |part: Option<&Part>| part == Some(&Part { wave: None, state: PartState::Pending });
+        if !rollout.wave_soaked
+            || hosts.is_empty()
+            || !hosts.iter().all(|host| free(rollout.parts.get(host)))
         {
             let assumed = "the last wave has soaked, and these hosts wait".into();
             let actual = "not so".into();
@@ -76,13 +83,14 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
-    /// Starts the next wave when a finished host hands off its slot. If conditions have changed since the handoff was
-    /// planned, does nothing, and leaves the decision to the planner.
+    /// Starts the next wave when a finished host hands off its slot. If conditions have changed
+    /// since the handoff was planned, does nothing, and leaves the decision to the planner.
     pub(in crate::fleet) fn advance_wave(&mut self, id: RolloutId, wave: &[HostId]) {
         let policy = &self.service.policy;
         let may_advance = !wave.is_empty()
             && wave.iter().all(|host| {
-                self.host(host).is_ok_and(|host_service| host_service.availability != Availability::Unknown)
+                self.host(host)
+                    .is_ok_and(|host_service| host_service.availability != Availability::Unknown)
             })
             && policy.wave_soak.is_zero()
             && self.rollout(id).is_ok_and(|rollout| {

@@ -18,7 +18,8 @@ use crate::{
 pub struct SecretsChange {
     /// Further services that get the change after the first, in this order.
     pub also: Vec<ServiceName>,
-    /// The secrets to set: the id of the batch of values that hosts have already stored, and the secrets' names.
+    /// The secrets to set: the id of the batch of values that hosts have already stored, and the
+    /// secrets' names.
     pub set: Option<(BatchId, BTreeSet<String>)>,
     pub unset: BTreeSet<String>,
     /// Keep the change for the next push.
@@ -36,25 +37,32 @@ impl SecretsChange {
         let apply = self.apply_staged.then(|| "apply the staged changes".to_owned());
         let discard = self.discard_staged.then(|| "discard the staged changes".to_owned());
         let parts: Vec<String> = [set, unset, apply, discard].into_iter().flatten().collect();
-        format!("secrets: {}{}", parts.join("; "), if self.stage { ", with the next push" } else { "" })
+        format!(
+            "secrets: {}{}",
+            parts.join("; "),
+            if self.stage { ", with the next push" } else { "" }
+        )
     }
 }
 
 impl Rollout {
-    /// Whether the rollout still accepts staged changes of secrets: it has not started, or has halted and may need them.
+    /// Whether the rollout still accepts staged changes of secrets: it has not started, or has
+    /// halted and may need them.
     fn awaits_secrets(&self) -> bool {
         self.is_halted() || matches!(self.phase, RolloutPhase::Queued | RolloutPhase::Staging)
     }
 }
 
 impl ServiceContext<'_> {
-    /// Applies the change to all its services. On a refusal, the caller must undo any partial changes.
+    /// Applies the change to all its services. On a refusal, the caller must undo any partial
+    /// changes.
     pub(in crate::fleet) fn change_secrets(
         &mut self,
         change: &SecretsChange,
         by: &Operator,
     ) -> Result<Reply, Refusal> {
-        let names: Vec<ServiceName> = [self.name].into_iter().chain(&change.also).cloned().collect();
+        let names: Vec<ServiceName> =
+            [self.name].into_iter().chain(&change.also).cloned().collect();
         self.check_change(change, &names)?;
         let mut restarts = Vec::new();
         for name in &names {
@@ -65,23 +73,32 @@ impl ServiceContext<'_> {
             restarts.iter().filter(|_| restarts.len() > 1).map(|(name, _)| name.clone()).collect();
         let mut reply = Reply::Done;
         for (name, version) in &restarts {
-            reply = self.switch_to(name, |context| context.restart_with(*version, &joint, by))??;
+            reply =
+                self.switch_to(name, |context| context.restart_with(*version, &joint, by))??;
         }
         Ok(reply)
     }
 
     fn check_change(&self, change: &SecretsChange, names: &[ServiceName]) -> Result<(), Rejection> {
-        if let Some((_, name)) = names.iter().enumerate().find(|(at, name)| names[..*at].contains(name)) {
+        if let Some((_, name)) =
+            names.iter().enumerate().find(|(at, name)| names[..*at].contains(name))
+        {
             return Err(Rejection::DuplicateService { service: name.clone() });
         }
         let view = self.view();
-        let all =
-            || names.iter().filter_map(|name| view.find_service(name)).map(|(_, service)| &service.secrets);
+        let all = || {
+            names
+                .iter()
+                .filter_map(|name| view.find_service(name))
+                .map(|(_, service)| &service.secrets)
+        };
         if (change.apply_staged || change.discard_staged) && all().all(|it| it.staged.is_empty()) {
             return Err(Rejection::NoStagedSecrets);
         }
-        let is_known =
-            |name| all().any(|it| it.staged.contains_key(name) || it.entries(it.current).contains_key(name));
+        let is_known = |name| {
+            all()
+                .any(|it| it.staged.contains_key(name) || it.entries(it.current).contains_key(name))
+        };
         match change.unset.iter().find(|name| !is_known(*name)) {
             Some(name) => Err(Rejection::UnknownSecret { name: name.clone() }),
             None => Ok(()),
@@ -89,22 +106,36 @@ impl ServiceContext<'_> {
     }
 
     /// Edits this service's secrets. Returns the version to roll out, if that is needed.
-    fn edit_secrets(&mut self, change: &SecretsChange, by: &Operator) -> Result<Option<Fence>, Refusal> {
-        let entry =
-            |batch: &BatchId| Entry { batch: batch.clone(), by: by.attribution(), at: self.writer.at };
+    fn edit_secrets(
+        &mut self,
+        change: &SecretsChange,
+        by: &Operator,
+    ) -> Result<Option<Fence>, Refusal> {
+        let entry = |batch: &BatchId| Entry {
+            batch: batch.clone(),
+            by: by.attribution(),
+            at: self.writer.at,
+        };
         let set = change
             .set
             .iter()
             .flat_map(|(batch, names)| names.iter().map(|name| (name.clone(), Some(entry(batch)))));
-        let mut edits: Edits = change.unset.iter().map(|name| (name.clone(), None)).chain(set).collect();
-        self.emit(None, None, EventKind::OperatorAction { action: change.describe(), by: by.clone() });
+        let mut edits: Edits =
+            change.unset.iter().map(|name| (name.clone(), None)).chain(set).collect();
+        self.emit(
+            None,
+            None,
+            EventKind::OperatorAction { action: change.describe(), by: by.clone() },
+        );
 
         let in_flight = self.in_flight_edits();
         if let Some(rollout) = self.service.active.filter(|_| !in_flight.is_empty())
             && (change.discard_staged
                 || (!change.stage && edits.keys().any(|name| in_flight.contains_key(name))))
         {
-            return Err(Rejection::SecretsDuringRollout { service: self.name.clone(), rollout }.into());
+            return Err(
+                Rejection::SecretsDuringRollout { service: self.name.clone(), rollout }.into()
+            );
         }
         let secrets = &mut self.service.secrets;
         let current = secrets.entries(secrets.current);
@@ -120,7 +151,11 @@ impl ServiceContext<'_> {
         let all: Edits = secrets.staged.clone().into_iter().chain(edits.clone()).collect();
         let entries = secrets.edited(if change.apply_staged { &all } else { &edits });
         if entries.len().max(secrets.edited(&all).len()) > MAX_SECRETS {
-            return Err(Rejection::TooManySecrets { service: self.name.clone(), limit: MAX_SECRETS }.into());
+            return Err(Rejection::TooManySecrets {
+                service: self.name.clone(),
+                limit: MAX_SECRETS,
+            }
+            .into());
         }
         if entries == current {
             self.update_rollouts(Rollout::awaits_secrets);
@@ -136,8 +171,11 @@ impl ServiceContext<'_> {
             return Ok(None);
         }
         match replaced.into_iter().next() {
-            // Refuse to overwrite a staged value, because it could not be restored if the restart failed.
-            Some(name) => Err(Rejection::SecretIsStaged { service: self.name.clone(), name }.into()),
+            // Refuse to overwrite a staged value, because it could not be restored if the restart
+            // failed.
+            Some(name) => {
+                Err(Rejection::SecretIsStaged { service: self.name.clone(), name }.into())
+            }
             None if self.service.mixed => {
                 Err(Rejection::SecretsWhileMixed { service: self.name.clone() }.into())
             }
@@ -147,19 +185,23 @@ impl ServiceContext<'_> {
 
     /// The changes that the active rollout is applying, if it is too late to alter them.
     fn in_flight_edits(&self) -> Edits {
-        let active =
-            self.service.active().filter(|it| !it.awaits_secrets() || it.kind == RolloutKind::Restart);
+        let active = self
+            .service
+            .active()
+            .filter(|it| !it.awaits_secrets() || it.kind == RolloutKind::Restart);
         let target = active.and_then(|active| active.target.as_ref());
         target.map(|target| self.service.secrets.edits_of(target.secrets)).unwrap_or_default()
     }
 
-    /// Whether a change takes effect without a rolling restart: nothing is running, or the secrets were lost, so that
-    /// the service cannot finish a rollout until they are set again.
+    /// Whether a change takes effect without a rolling restart: nothing is running, or the secrets
+    /// were lost, so that the service cannot finish a rollout until they are set again.
     fn needs_no_restart(&self) -> bool {
         let service = &*self.service;
         let is_lost = self.are_secrets_lost();
         match service.active() {
-            Some(active) => active.kind != RolloutKind::Restart && (service.stopped.is_some() || is_lost),
+            Some(active) => {
+                active.kind != RolloutKind::Restart && (service.stopped.is_some() || is_lost)
+            }
             None if service.mixed => is_lost,
             None => service.stopped.is_some() || service.last_completed().is_none(),
         }
@@ -170,14 +212,20 @@ impl ServiceContext<'_> {
         for id in open.filter(|it| applies(it)).map(|it| it.id).collect::<Vec<_>>() {
             self.update_secrets(id);
         }
-        let running: Vec<_> =
-            self.members().map(|(host, host_service)| (host.clone(), host_service.current.clone())).collect();
+        let running: Vec<_> = self
+            .members()
+            .map(|(host, host_service)| (host.clone(), host_service.current.clone()))
+            .collect();
         running.iter().for_each(|(host, release)| self.reopen_for_secrets(host, release.as_ref()));
         self.prune_secrets();
     }
 
     /// Updates a host again if it has the active rollout's release with other secrets.
-    pub(in crate::fleet) fn reopen_for_secrets(&mut self, host: &HostId, running: Option<&Release>) {
+    pub(in crate::fleet) fn reopen_for_secrets(
+        &mut self,
+        host: &HostId,
+        running: Option<&Release>,
+    ) {
         let target = self.service.active().and_then(|active| active.target.as_ref());
         if target.zip(running).is_some_and(|(target, running)| target.secrets != running.secrets) {
             self.reopen_part(host, running);

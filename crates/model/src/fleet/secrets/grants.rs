@@ -1,4 +1,5 @@
-//! Decides which hosts may have a service's secrets. Declaring the service is not enough, because any host can do that.
+//! Decides which hosts may have a service's secrets. Declaring the service is not enough, because
+//! any host can do that.
 
 use std::collections::BTreeSet;
 
@@ -40,7 +41,8 @@ impl ServiceContext<'_> {
         }
         let future = grant.future_hosts.then_some("all future hosts");
         let hosts = list(grant.hosts.iter().map(HostId::as_str).chain(future));
-        let action = format!("secrets: {} {hosts}", if grant.revoke { "revoke from" } else { "grant to" });
+        let action =
+            format!("secrets: {} {hosts}", if grant.revoke { "revoke from" } else { "grant to" });
         self.emit(None, None, EventKind::OperatorAction { action, by: by.clone() });
         Ok(Reply::Done)
     }

@@ -1,7 +1,8 @@
 //! A service's secrets (fleet level 4): their versions, and the hosts that may have them.
 //!
-//! Each [`Release`] in a rollout names the version of the secrets that it runs with. A host's revert, its ledger and a
-//! rollback therefore cover the secrets too, and a host that runs the right code with another version needs an update.
+//! Each [`Release`] in a rollout names the version of the secrets that it runs with. A host's
+//! revert, its ledger and a rollback therefore cover the secrets too, and a host that runs the
+//! right code with another version needs an update.
 
 mod change;
 mod grants;
@@ -38,14 +39,16 @@ pub struct Secrets {
     pub granted: BTreeSet<HostId>,
     /// Every host that declares the service may have the secrets, even if it is not in `granted`.
     pub all_hosts: bool,
-    /// The newest version that a host runs with, but that was lost when the cluster was recovered. Versions older than
-    /// this one may lack secrets.
+    /// The newest version that a host runs with, but that was lost when the cluster was recovered.
+    /// Versions older than this one may lack secrets.
     #[serde(rename = "forgotten")]
     pub lost_version: Option<Fence>,
 }
 
 /// Why a host cannot start a release with its secrets.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, thiserror::Error)]
+#[derive(
+    Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, thiserror::Error,
+)]
 #[serde(rename_all = "snake_case")]
 pub enum MissingSecrets {
     #[error("waits for a grant of the secrets")]
@@ -55,7 +58,9 @@ pub enum MissingSecrets {
     #[error("cannot get the secrets: {0}")]
     #[serde(rename = "trouble")]
     FetchFailed(String),
-    #[error("would get outdated secrets, because the cluster was recovered without their last changes")]
+    #[error(
+        "would get outdated secrets, because the cluster was recovered without their last changes"
+    )]
     Outdated,
 }
 
@@ -94,7 +99,8 @@ impl Secrets {
 
     #[must_use]
     pub fn assigned(&self, host: &HostId, host_service: &HostService) -> AssignedSecrets {
-        let staged = self.staged.iter().filter_map(|(name, entry)| Some((name.clone(), entry.clone()?)));
+        let staged =
+            self.staged.iter().filter_map(|(name, entry)| Some((name.clone(), entry.clone()?)));
         AssignedSecrets {
             is_granted: self.is_granted(host),
             current: self.current,
@@ -104,12 +110,20 @@ impl Secrets {
         }
     }
 
-    /// Whether the host has a grant, and has reported that it stores every version in use and every staged value.
+    /// Whether the host has a grant, and has reported that it stores every version in use and every
+    /// staged value.
     #[must_use]
     pub fn is_complete_on(&self, host: &HostId, host_service: &HostService) -> bool {
         self.is_granted(host)
-            && self.versions.iter().all(|version| host_service.secrets.versions.contains(&version.id))
-            && self.staged.values().flatten().all(|entry| host_service.secrets.staged.contains(&entry.batch))
+            && self
+                .versions
+                .iter()
+                .all(|version| host_service.secrets.versions.contains(&version.id))
+            && self
+                .staged
+                .values()
+                .flatten()
+                .all(|entry| host_service.secrets.staged.contains(&entry.batch))
     }
 
     /// P23: fails unless the host has all secrets that the release runs with.
@@ -134,7 +148,8 @@ impl Secrets {
 }
 
 impl Rollout {
-    /// Whether this rollout restarts the service with different secrets. Unlike a plain restart, it can be rolled back.
+    /// Whether this rollout restarts the service with different secrets. Unlike a plain restart, it
+    /// can be rolled back.
     #[must_use]
     pub fn changes_secrets(&self) -> bool {
         self.kind == RolloutKind::Restart

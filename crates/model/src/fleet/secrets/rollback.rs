@@ -24,18 +24,23 @@ pub struct RolloutSecrets {
 }
 
 impl Rollout {
-    /// The names of the secrets that this rollout changed. Below fleet level 5 they were recorded only in a warning, so
-    /// they are parsed from its text.
+    /// The names of the secrets that this rollout changed. Below fleet level 5 they were recorded
+    /// only in a warning, so they are parsed from its text.
     fn changed_secrets(&self) -> Vec<&str> {
         let versions = self.target.as_ref().zip(self.before.as_ref());
-        if !self.secrets.changed.is_empty() || versions.is_none_or(|(new, old)| new.secrets == old.secrets) {
+        if !self.secrets.changed.is_empty()
+            || versions.is_none_or(|(new, old)| new.secrets == old.secrets)
+        {
             return self.secrets.changed.iter().map(String::as_str).collect();
         }
         let lists = self.warnings.iter().filter_map(|warning| match warning {
             Warning::StagedSecrets { names, .. } => Some(names),
             _ => None,
         });
-        lists.flat_map(|names| names.split(", ")).filter_map(|name| name.split(' ').next()).collect()
+        lists
+            .flat_map(|names| names.split(", "))
+            .filter_map(|name| name.split(' ').next())
+            .collect()
     }
 }
 
@@ -48,16 +53,24 @@ impl Service {
                 && matches!(rollout.kind, RolloutKind::Push | RolloutKind::Rollback)
         });
         deployments
-            .take_while(|rollout| rollout.target.as_ref().is_none_or(|target| target.id != release.id))
+            .take_while(|rollout| {
+                rollout.target.as_ref().is_none_or(|target| target.id != release.id)
+            })
             .flat_map(|rollout| rollout.changed_secrets())
             .collect()
     }
 }
 
 impl ServiceContext<'_> {
-    /// Records in rollout `id` which secrets `version` changes. Call this before `version` becomes the current version.
-    pub(in crate::fleet) fn record_changed_secrets(&mut self, id: RolloutId, version: Option<Fence>) {
-        let changed: BTreeSet<String> = self.service.secrets.edits_of(version).into_keys().collect();
+    /// Records in rollout `id` which secrets `version` changes. Call this before `version` becomes
+    /// the current version.
+    pub(in crate::fleet) fn record_changed_secrets(
+        &mut self,
+        id: RolloutId,
+        version: Option<Fence>,
+    ) {
+        let changed: BTreeSet<String> =
+            self.service.secrets.edits_of(version).into_keys().collect();
         if self.level >= LEVEL_5
             && !changed.is_empty()
             && let Some(rollout) = self.service.rollouts.get_mut(&id)
@@ -73,8 +86,8 @@ impl ServiceContext<'_> {
         reply: &Reply,
     ) -> Result<(), Refusal> {
         let (Reply::Accepted(id) | Reply::Joined(id)) = *reply else {
-            // No rollback was started. Values that are still staged were meant for the old release, but the next push
-            // would apply them, so the request is refused.
+            // No rollback was started. Values that are still staged were meant for the old release,
+            // but the next push would apply them, so the request is refused.
             let is_applied = self.service.secrets.staged.is_empty();
             return if is_applied { Ok(()) } else { Err(Rejection::NoRollbackForSecrets.into()) };
         };

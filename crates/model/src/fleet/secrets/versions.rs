@@ -1,4 +1,5 @@
-//! Chooses the version of the secrets for each rollout, and drops versions that are no longer in use.
+//! Chooses the version of the secrets for each rollout, and drops versions that are no longer in
+//! use.
 
 use std::sync::Arc;
 
@@ -17,7 +18,8 @@ impl Secrets {
     pub(super) fn edited(&self, edits: &Edits) -> Entries {
         let mut entries = self.entries(self.current);
         entries.retain(|name, _| !edits.contains_key(name));
-        entries.extend(edits.iter().filter_map(|(name, entry)| Some((name.clone(), entry.clone()?))));
+        entries
+            .extend(edits.iter().filter_map(|(name, entry)| Some((name.clone(), entry.clone()?))));
         entries
     }
 
@@ -42,7 +44,8 @@ impl Secrets {
 
     /// The version with these entries, which is created as `id` unless it exists.
     pub(super) fn version_of(&mut self, entries: Entries, id: Fence) -> Fence {
-        let is_same = |known: &&Arc<Version>| known.entries == entries && self.lost_version <= Some(known.id);
+        let is_same =
+            |known: &&Arc<Version>| known.entries == entries && self.lost_version <= Some(known.id);
         if let Some(known) = self.versions.iter().find(is_same) {
             return known.id;
         }
@@ -55,19 +58,24 @@ impl Secrets {
 }
 
 impl ServiceContext<'_> {
-    /// The version for a rollout to `release`. Only a push of a new release applies the staged changes by default,
-    /// because they may not fit the old code.
-    pub(in crate::fleet) fn secrets_for(&mut self, release: &Release, kind: RolloutKind) -> Option<Fence> {
+    /// The version for a rollout to `release`. Only a push of a new release applies the staged
+    /// changes by default, because they may not fit the old code.
+    pub(in crate::fleet) fn secrets_for(
+        &mut self,
+        release: &Release,
+        kind: RolloutKind,
+    ) -> Option<Fence> {
         if kind != RolloutKind::Push || !self.service.is_unapproved(release) {
             return self.service.secrets.current;
         }
-        // The push may supersede an active change of secrets, so its version must already include those values.
+        // The push may supersede an active change of secrets, so its version must already include
+        // those values.
         let inherited = self.service.active().map(|active| self.inheritable_edits(active));
         self.version_with_staged(inherited.unwrap_or_default())
     }
 
-    /// The changes of secrets that a push takes over if it supersedes `old`. From fleet level 5 on, there are none
-    /// unless a host has run with the new values and no host has failed.
+    /// The changes of secrets that a push takes over if it supersedes `old`. From fleet level 5 on,
+    /// there are none unless a host has run with the new values and no host has failed.
     fn inheritable_edits(&self, old: &Rollout) -> Edits {
         let is_proven = self.level < LEVEL_5 || (old.is_proven() && old.failures.is_empty());
         let target = old.target.as_ref().filter(|_| old.changes_secrets() && is_proven);
@@ -85,11 +93,14 @@ impl ServiceContext<'_> {
         Some(secrets.version_of(secrets.edited(&edits), self.writer.fence()))
     }
 
-    /// Chooses an open rollout's versions again, because the secrets may have changed since it was accepted.
+    /// Chooses an open rollout's versions again, because the secrets may have changed since it was
+    /// accepted.
     pub(in crate::fleet) fn update_secrets(&mut self, id: RolloutId) {
         let rollout = self.rollout(id).ok().filter(|it| it.kind != RolloutKind::Restart);
         let takes_staged = rollout.is_some_and(|it| it.secrets.takes_staged);
-        let Some((Some(target), kind)) = rollout.map(|it| (it.target.clone(), it.kind)) else { return };
+        let Some((Some(target), kind)) = rollout.map(|it| (it.target.clone(), it.kind)) else {
+            return;
+        };
         let version = if takes_staged {
             self.version_with_staged(Edits::new())
         } else {
@@ -106,16 +117,21 @@ impl ServiceContext<'_> {
     pub(in crate::fleet) fn are_secrets_lost(&self) -> bool {
         let secrets = &self.service.secrets;
         let is_missing = |version| {
-            self.members().all(|(_, host_service)| !host_service.secrets.versions.contains(&version))
-                && self.members().any(|(_, host_service)| host_service.secrets.fetch_error.is_some())
+            self.members()
+                .all(|(_, host_service)| !host_service.secrets.versions.contains(&version))
+                && self
+                    .members()
+                    .any(|(_, host_service)| host_service.secrets.fetch_error.is_some())
         };
         secrets.is_outdated() || secrets.current.is_some_and(is_missing)
     }
 
-    /// If the push `new` supersedes `old`, stages the changes of secrets that it inherits, so that they are not lost.
+    /// If the push `new` supersedes `old`, stages the changes of secrets that it inherits, so that
+    /// they are not lost.
     pub(in crate::fleet) fn inherit_secrets(&mut self, old: RolloutId, new: RolloutId) {
         let is_push = self.rollout(new).is_ok_and(|new| new.kind == RolloutKind::Push);
-        let edits = self.rollout(old).ok().filter(|_| is_push).map(|old| self.inheritable_edits(old));
+        let edits =
+            self.rollout(old).ok().filter(|_| is_push).map(|old| self.inheritable_edits(old));
         for (name, edit) in edits.unwrap_or_default() {
             self.service.secrets.staged.entry(name).or_insert(edit);
         }
@@ -134,11 +150,12 @@ impl ServiceContext<'_> {
         for release in service.completed.last_mut().into_iter().chain(contract) {
             release.secrets = version;
         }
-        // Let hosts retry the completed release, which may have failed there because of the old values.
+        // Let hosts retry the completed release, which may have failed there because of the old
+        // values.
         let completed = service.last_completed().map(|release| release.id.clone());
-        let failed = self
-            .members()
-            .filter(|(_, host_service)| host_service.failed.as_ref().map(|(id, _)| id) == completed.as_ref());
+        let failed = self.members().filter(|(_, host_service)| {
+            host_service.failed.as_ref().map(|(id, _)| id) == completed.as_ref()
+        });
         for host in failed.map(|(host, _)| host.clone()).collect::<Vec<_>>() {
             if let Ok(host_service) = self.host_mut(&host) {
                 host_service.failed = None;
@@ -157,7 +174,9 @@ impl ServiceContext<'_> {
     pub(in crate::fleet) fn detect_lost_secrets(&mut self, running: &Release) {
         let is_earlier = |version: &Fence| version.incarnation < self.writer.fence().incarnation;
         let secrets = &mut self.service.secrets;
-        let lost = running.secrets.filter(|version| is_earlier(version) && secrets.latest < Some(*version));
+        let lost = running
+            .secrets
+            .filter(|version| is_earlier(version) && secrets.latest < Some(*version));
         secrets.lost_version = secrets.lost_version.max(lost);
     }
 

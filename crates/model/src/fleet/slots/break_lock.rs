@@ -3,13 +3,14 @@
 use crate::{
     Fence, HostId,
     fleet::{
-        EventKind, HostService, Lock, MigrationState, Operator, PartState, PhaseKind, Refusal, Rejection,
-        Reply, context::ServiceContext,
+        EventKind, HostService, Lock, MigrationState, Operator, PartState, PhaseKind, Refusal,
+        Rejection, Reply, context::ServiceContext,
     },
 };
 
 impl ServiceContext<'_> {
-    /// P5: breaks the lock only if it still has the fence that the operator saw. A newer grant may have a live holder.
+    /// P5: breaks the lock only if it still has the fence that the operator saw. A newer grant may
+    /// have a live holder.
     pub(in crate::fleet) fn break_grant(
         &mut self,
         lock: &Lock,
@@ -46,10 +47,15 @@ impl ServiceContext<'_> {
                 };
                 self.members().filter_map(describe_holder).collect()
             }
-            Lock::Job(job) => self.job_lock(job).iter().map(|run| describe(&run.host, run.fence)).collect(),
-            Lock::Migration => {
-                self.service.migration_lock.iter().map(|lock| describe(&lock.host, lock.fence)).collect()
+            Lock::Job(job) => {
+                self.job_lock(job).iter().map(|run| describe(&run.host, run.fence)).collect()
             }
+            Lock::Migration => self
+                .service
+                .migration_lock
+                .iter()
+                .map(|lock| describe(&lock.host, lock.fence))
+                .collect(),
         };
         if holders.is_empty() {
             "held by nobody now".into()
@@ -58,29 +64,39 @@ impl ServiceContext<'_> {
         }
     }
 
-    pub(in crate::fleet) fn break_slot(&mut self, host: &HostId, by: &Operator) -> Result<Reply, Refusal> {
+    pub(in crate::fleet) fn break_slot(
+        &mut self,
+        host: &HostId,
+        by: &Operator,
+    ) -> Result<Reply, Refusal> {
         let host_service = self.host(host)?;
         if !self.name.is_system() && self.check_no_system_change(host).is_err() {
             return Err(Rejection::SlotHeldBySystem { host: host.clone() }.into());
         }
         let must_not_restart = |old| {
-            !self.service.fits(old) || host_service.change.as_ref().is_some_and(|change| change.to.is_none())
+            !self.service.fits(old)
+                || host_service.change.as_ref().is_some_and(|change| change.to.is_none())
         };
         if host_service.is_parked() && host_service.current.as_ref().is_some_and(must_not_restart) {
             return Err(Rejection::DrainedBelowFloor { host: host.clone() }.into());
         }
-        // A host that was re-admitted after a drain, but is still stopped, would restart its old release without a slot.
-        let is_stopped = host_service.change.as_ref().is_some_and(|change| change.phase == PhaseKind::Parked);
+        // A host that was re-admitted after a drain, but is still stopped, would restart its old
+        // release without a slot.
+        let is_stopped =
+            host_service.change.as_ref().is_some_and(|change| change.phase == PhaseKind::Parked);
         let is_too_old = |old| !self.service.fits(old) || self.service.keeps_down(old);
-        if is_stopped && !host_service.is_parked() && host_service.current.as_ref().is_some_and(is_too_old) {
+        if is_stopped
+            && !host_service.is_parked()
+            && host_service.current.as_ref().is_some_and(is_too_old)
+        {
             return Err(Rejection::AdmittedBelowFloor { host: host.clone() }.into());
         }
         let change = self.host_mut(host)?.change.take();
         let change = change.ok_or_else(|| Rejection::NoSlot { host: host.clone() })?;
         self.free_services(host, &Default::default());
         let rollout = change.purpose.rollout();
-        // The host must still be updated. It is already out of service, so its next slot uses none of the budget.
-        // A failed host is retried only in a rollback.
+        // The host must still be updated. It is already out of service, so its next slot uses none
+        // of the budget. A failed host is retried only in a rollback.
         for id in [rollout, self.service.active].into_iter().flatten() {
             let is_undo = self.rollout(id).is_ok_and(|rollout| rollout.is_undo());
             if is_undo && self.part(id, host) == Some(PartState::Failed) {
@@ -93,7 +109,10 @@ impl ServiceContext<'_> {
         Ok(Reply::Done)
     }
 
-    pub(in crate::fleet) fn break_migration_lock(&mut self, by: &Operator) -> Result<Reply, Refusal> {
+    pub(in crate::fleet) fn break_migration_lock(
+        &mut self,
+        by: &Operator,
+    ) -> Result<Reply, Refusal> {
         let lock = self.service.migration_lock.take();
         let lock = lock.ok_or(Rejection::NoMigrationLock)?;
         let name = format!("migration lock of {} (fence {})", lock.host, lock.fence);

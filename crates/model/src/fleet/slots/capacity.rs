@@ -9,8 +9,9 @@ use crate::{
 };
 
 impl ServiceContext<'_> {
-    /// P1: checks the slot limit and the budget. A host that is already out needs a slot but no budget, so that an
-    /// unhealthy fleet can be repaired. A silent host may still be serving, so it does need budget.
+    /// P1: checks the slot limit and the budget. A host that is already out needs a slot but no
+    /// budget, so that an unhealthy fleet can be repaired. A silent host may still be serving,
+    /// so it does need budget.
     pub(in crate::fleet) fn check_budget(&self, host: &HostId, slots: u32) -> Result<(), Refusal> {
         let host_service = self.host(host)?;
         if !host_service.counts_toward_capacity() {
@@ -38,12 +39,14 @@ impl ServiceContext<'_> {
             return policy.max_unavailable.get();
         }
         policy.unavailable_limit(
-            self.members().filter(|(_, host_service)| host_service.counts_toward_capacity()).count(),
+            self.members()
+                .filter(|(_, host_service)| host_service.counts_toward_capacity())
+                .count(),
         )
     }
 
-    /// Revokes grants that exceed the budget after a host has stopped counting toward capacity, which can lower a
-    /// percentage limit.
+    /// Revokes grants that exceed the budget after a host has stopped counting toward capacity,
+    /// which can lower a percentage limit.
     pub(in crate::fleet) fn revoke_after_shrinking(&mut self) {
         if self.service.policy.max_unavailable_percent.is_some() {
             self.revoke_over_budget();
@@ -52,30 +55,33 @@ impl ServiceContext<'_> {
 
     /// P1: the number of counted hosts that are out of service, silent, or hold a slot.
     fn unavailable_count(&self) -> u32 {
-        count(
-            self.members()
-                .filter(|(_, host_service)| host_service.counts_toward_capacity() && host_service.is_out()),
-        )
+        count(self.members().filter(|(_, host_service)| {
+            host_service.counts_toward_capacity() && host_service.is_out()
+        }))
     }
 
-    /// The number of slots held by hosts that count toward capacity. A host that was never in service does not count.
+    /// The number of slots held by hosts that count toward capacity. A host that was never in
+    /// service does not count.
     fn slots_taken(&self) -> u32 {
         count(self.members().filter(|(_, host_service)| {
             host_service.counts_toward_capacity() && host_service.change.is_some()
         }))
     }
 
-    /// Revokes unstarted grants, newest first, until the service is within its budget. P1 must still hold when a change
-    /// starts, and other hosts may have failed since the grant. A host that is already out of service keeps its grant.
+    /// Revokes unstarted grants, newest first, until the service is within its budget. P1 must
+    /// still hold when a change starts, and other hosts may have failed since the grant. A host
+    /// that is already out of service keeps its grant.
     pub(in crate::fleet) fn revoke_over_budget(&mut self) {
         while self.service.stopped.is_none() && self.max_unavailable() < self.unavailable_count() {
             let granted = self.members().filter(|(_, host_service)| {
-                host_service.counts_toward_capacity() && host_service.availability != Availability::Out
+                host_service.counts_toward_capacity()
+                    && host_service.availability != Availability::Out
             });
-            let unstarted =
-                granted.filter_map(|(host, host_service)| Some((host, host_service.change.as_ref()?)));
+            let unstarted = granted
+                .filter_map(|(host, host_service)| Some((host, host_service.change.as_ref()?)));
             let unstarted = unstarted.filter(|(_, change)| change.phase == PhaseKind::Granted);
-            let unstarted = unstarted.filter(|(_, change)| !(change.is_stop() && self.service.is_stopping()));
+            let unstarted =
+                unstarted.filter(|(_, change)| !(change.is_stop() && self.service.is_stopping()));
             let unstarted = unstarted.filter(|(_, change)| !change.pace.together);
             let newest = unstarted.max_by_key(|(host, change)| (change.fence, *host));
             let Some(host) = newest.map(|(host, _)| host.clone()) else { return };

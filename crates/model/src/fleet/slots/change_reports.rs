@@ -3,9 +3,9 @@
 use crate::{
     Fence, HostId, RolloutId,
     fleet::{
-        Availability, Cause, Change, ChangeOutcome, EventKind, Failure, Halt, HaltedPhase, HostService,
-        LEVEL_3, LEVEL_4, Order, OverlapTest, PartState, PhaseKind, Purpose, Refusal, RolloutPhase,
-        context::ServiceContext,
+        Availability, Cause, Change, ChangeOutcome, EventKind, Failure, Halt, HaltedPhase,
+        HostService, LEVEL_3, LEVEL_4, Order, OverlapTest, PartState, PhaseKind, Purpose, Refusal,
+        RolloutPhase, context::ServiceContext,
     },
 };
 
@@ -35,7 +35,8 @@ impl ServiceContext<'_> {
         to: PhaseKind,
         reason: Option<&String>,
     ) -> Result<(), Refusal> {
-        let is_restart = self.level >= LEVEL_4 && (from, to) == (PhaseKind::Parked, PhaseKind::Starting);
+        let is_restart =
+            self.level >= LEVEL_4 && (from, to) == (PhaseKind::Parked, PhaseKind::Starting);
         let change = self.change_of(host, fence)?;
         if change.phase != from
             || (change.pace.together && to == PhaseKind::Draining)
@@ -47,7 +48,8 @@ impl ServiceContext<'_> {
         }
         change.phase = to;
         if is_restart && change.to.is_none() {
-            // The grant's target was cleared, but the host had already begun to restart its old release.
+            // The grant's target was cleared, but the host had already begun to restart its old
+            // release.
             change.to.clone_from(&change.from);
         }
         if to == PhaseKind::Draining {
@@ -61,7 +63,11 @@ impl ServiceContext<'_> {
         host_service.out_reason = Some(to.as_str().into());
         // A retried report needs no second event.
         if from != to {
-            self.emit(rollout, Some(host), EventKind::HostPhaseChanged { from, to, reason: reason.cloned() });
+            self.emit(
+                rollout,
+                Some(host),
+                EventKind::HostPhaseChanged { from, to, reason: reason.cloned() },
+            );
         }
         Ok(())
     }
@@ -73,7 +79,8 @@ impl ServiceContext<'_> {
         failure: &Failure,
     ) -> Result<(), Refusal> {
         let change = self.change_of(host, fence)?;
-        // An agent that was restarted may report the same failure again, which must not count twice.
+        // An agent that was restarted may report the same failure again, which must not count
+        // twice.
         if matches!(change.phase, PhaseKind::Granted | PhaseKind::Reverting | PhaseKind::Stuck) {
             let assumed = "the change is going on".into();
             let actual = change.phase.as_str().into();
@@ -94,12 +101,20 @@ impl ServiceContext<'_> {
         host_service.availability = Availability::Out;
         host_service.out_reason = Some(failure.reason.clone());
         match (failure.cause, &to) {
-            (Cause::Release, Some(to)) => host_service.failed = Some((to.id.clone(), failure.clone())),
+            (Cause::Release, Some(to)) => {
+                host_service.failed = Some((to.id.clone(), failure.clone()))
+            }
             (Cause::Release, None) => (),
-            (Cause::Infrastructure, _) => host_service.abandoned_reason = Some(failure.reason.clone()),
+            (Cause::Infrastructure, _) => {
+                host_service.abandoned_reason = Some(failure.reason.clone())
+            }
         }
         let release = to.as_ref().map(|release| release.id.clone());
-        self.emit(purpose.rollout(), Some(host), EventKind::HostFailed { release, failure: failure.clone() });
+        self.emit(
+            purpose.rollout(),
+            Some(host),
+            EventKind::HostFailed { release, failure: failure.clone() },
+        );
         if let Purpose::Rollout(rollout) = purpose
             && failure.cause == Cause::Release
         {
@@ -109,13 +124,21 @@ impl ServiceContext<'_> {
     }
 
     /// Ends the change and frees the slot.
-    pub(in crate::fleet) fn end_change(&mut self, host: &HostId, fence: Fence) -> Result<Change, Refusal> {
+    pub(in crate::fleet) fn end_change(
+        &mut self,
+        host: &HostId,
+        fence: Fence,
+    ) -> Result<Change, Refusal> {
         self.change_of(host, fence)?;
         let host_service = self.host_mut(host)?;
         host_service.change.take().ok_or(Refusal::NoRollout)
     }
 
-    pub(in crate::fleet) fn on_changed(&mut self, host: &HostId, fence: Fence) -> Result<(), Refusal> {
+    pub(in crate::fleet) fn on_changed(
+        &mut self,
+        host: &HostId,
+        fence: Fence,
+    ) -> Result<(), Refusal> {
         let change = self.end_change(host, fence)?;
         self.on_host_begun(change.purpose.rollout().filter(|_| change.phase == PhaseKind::Granted));
         self.mark_port_proven(host, &change);
@@ -125,13 +148,14 @@ impl ServiceContext<'_> {
         host_service.current.clone_from(&change.to);
         (host_service.abandoned, host_service.setbacks) = (0, 0);
         host_service.failed = None;
-        // A host that a rollout leaves without a release stops counting toward capacity. Otherwise a failed first
-        // rollout could not be rolled back on all hosts. The host still counts after maintenance, or if a release has
-        // since completed.
+        // A host that a rollout leaves without a release stops counting toward capacity. Otherwise
+        // a failed first rollout could not be rolled back on all hosts. The host still
+        // counts after maintenance, or if a release has since completed.
         host_service.counted &=
             host_service.current.is_some() || change.purpose.rollout().is_none() || has_completed;
         if self.level >= LEVEL_3 && change.purpose == Purpose::Converge {
-            // A drained host that is re-admitted while its release is quarantined ends up without a release.
+            // A drained host that is re-admitted while its release is quarantined ends up without a
+            // release.
             self.reopen_part(host, change.to.as_ref());
         }
         let release = change.to.as_ref().map(|release| release.id.clone());
@@ -150,7 +174,11 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
-    pub(in crate::fleet) fn on_reverted(&mut self, host: &HostId, fence: Fence) -> Result<(), Refusal> {
+    pub(in crate::fleet) fn on_reverted(
+        &mut self,
+        host: &HostId,
+        fence: Fence,
+    ) -> Result<(), Refusal> {
         let change = self.end_change(host, fence)?;
         let host_service = self.host_mut(host)?;
         host_service.current.clone_from(&change.from);
@@ -164,7 +192,8 @@ impl ServiceContext<'_> {
         );
         let increment = u32::from(!change.revert);
         match change.purpose {
-            // The release was not at fault, so retry the host. Back off first, unless the revert was requested.
+            // The release was not at fault, so retry the host. Back off first, unless the revert
+            // was requested.
             Purpose::Rollout(rollout) if self.part(rollout, host) == Some(PartState::Changing) => {
                 self.requeue_host(rollout, host);
                 let is_trial = change.order == Order::Trial || change.compares_ports;
@@ -172,7 +201,11 @@ impl ServiceContext<'_> {
                     let host_service = self.host_mut(host)?;
                     host_service.abandoned = host_service.abandoned.saturating_add(increment);
                     host_service.setbacks = host_service.setbacks.saturating_add(increment);
-                    self.halt_after_setbacks(rollout, host, if is_trial { 1 } else { MAX_SETBACKS })?;
+                    self.halt_after_setbacks(
+                        rollout,
+                        host,
+                        if is_trial { 1 } else { MAX_SETBACKS },
+                    )?;
                 }
             }
             Purpose::Converge => {
@@ -185,8 +218,14 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
-    /// Halts after `limit` setbacks, because each one takes the host out of service. A rollback keeps retrying instead.
-    fn halt_after_setbacks(&mut self, id: RolloutId, host: &HostId, limit: u32) -> Result<(), Refusal> {
+    /// Halts after `limit` setbacks, because each one takes the host out of service. A rollback
+    /// keeps retrying instead.
+    fn halt_after_setbacks(
+        &mut self,
+        id: RolloutId,
+        host: &HostId,
+        limit: u32,
+    ) -> Result<(), Refusal> {
         let is_rolling = self.service.active == Some(id)
             && self.rollout(id)?.phase == RolloutPhase::Rolling
             && !self.rollout(id)?.is_undo();
@@ -228,8 +267,9 @@ impl ServiceContext<'_> {
         if let Some(rollout) = purpose.rollout().filter(|_| failure.cause == Cause::Release) {
             self.unquarantine_rollback_target(rollout, host)?;
         }
-        // A rollback continues without the host. Any other rollout is left as it is: a failure of its release has already
-        // been counted, and a failed revert is not that release's fault.
+        // A rollback continues without the host. Any other rollout is left as it is: a failure of
+        // its release has already been counted, and a failed revert is not that release's
+        // fault.
         for id in [purpose.rollout(), self.service.active].into_iter().flatten() {
             if self.rollout(id).is_ok_and(|rollout| rollout.is_undo()) {
                 self.set_part(id, host, PartState::Failed);
@@ -249,10 +289,12 @@ impl ServiceContext<'_> {
         host_service.abandoned = host_service.abandoned.saturating_add(1);
         host_service.abandoned_reason = Some(reason.to_owned());
         let release = change.from.map(|release| release.id);
-        // A host that started the change has rejoined, and one that declined it is unaffected. After a silence or a
-        // recovery this report may be stale, so wait for the host's next availability report.
+        // A host that started the change has rejoined, and one that declined it is unaffected.
+        // After a silence or a recovery this report may be stale, so wait for the host's
+        // next availability report.
         let is_known = host_service.availability != Availability::Unknown;
-        // A stuck host may report the start of a change that replaces the stuck one, and then still decline it.
+        // A stuck host may report the start of a change that replaces the stuck one, and then still
+        // decline it.
         let is_still_stuck = host_service.was_stuck && change.phase != PhaseKind::Aborting;
         if release.is_some() && change.phase != PhaseKind::Granted && is_known && !is_still_stuck {
             self.set_availability(host, Availability::In);
@@ -270,7 +312,11 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
-    pub(in crate::fleet) fn on_parked(&mut self, host: &HostId, fence: Fence) -> Result<(), Refusal> {
+    pub(in crate::fleet) fn on_parked(
+        &mut self,
+        host: &HostId,
+        fence: Fence,
+    ) -> Result<(), Refusal> {
         let change = self.change_of(host, fence)?;
         if change.purpose.rollout().is_some()
             || matches!(change.phase, PhaseKind::Granted | PhaseKind::Parked)
@@ -292,7 +338,8 @@ impl ServiceContext<'_> {
 /// Whether `to` may follow `from`. A host may skip phases that have no work.
 fn is_valid_transition(from: PhaseKind, to: PhaseKind) -> bool {
     use PhaseKind::{
-        Aborting, Draining, Granted, Joining, Parked, Probing, Reverting, Soaking, Starting, Stopping, Stuck,
+        Aborting, Draining, Granted, Joining, Parked, Probing, Reverting, Soaking, Starting,
+        Stopping, Stuck,
     };
     matches!(
         (from, to),
@@ -303,6 +350,9 @@ fn is_valid_transition(from: PhaseKind, to: PhaseKind) -> bool {
             | (Probing, Joining | Soaking)
             | (Joining, Soaking)
             | (Parked, Starting)
-            | (Draining | Stopping | Starting | Probing | Joining | Soaking | Aborting | Stuck, Reverting)
+            | (
+                Draining | Stopping | Starting | Probing | Joining | Soaking | Aborting | Stuck,
+                Reverting
+            )
     )
 }

@@ -1,15 +1,16 @@
-//! With `beside_fallback`, a service that cannot run two copies on one host stops its old release first.
+//! With `beside_fallback`, a service that cannot run two copies on one host stops its old release
+//! first.
 //!
-//! The failure of a second copy looks like that of a bad release. The canary therefore tries again, stopping the old
-//! release first, and only this second attempt can quarantine the release.
+//! The failure of a second copy looks like that of a bad release. The canary therefore tries again,
+//! stopping the old release first, and only this second attempt can quarantine the release.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
     HostId, RolloutId, ServiceName,
     fleet::{
-        Change, EventKind, Failure, Fleet, HostService, PhaseKind, Rollout, RolloutKind, RolloutPhase, View,
-        context::ServiceContext,
+        Change, EventKind, Failure, Fleet, HostService, PhaseKind, Rollout, RolloutKind,
+        RolloutPhase, View, context::ServiceContext,
     },
 };
 
@@ -27,8 +28,8 @@ pub enum OverlapTest {
 }
 
 impl Rollout {
-    /// Whether the release has yet to show that it can run beside the old one. A canary that stopped its old release
-    /// first has not shown that.
+    /// Whether the release has yet to show that it can run beside the old one. A canary that
+    /// stopped its old release first has not shown that.
     pub(super) fn tests_overlap(&self) -> bool {
         self.has_canary() && self.overlap_test == OverlapTest::Pending
     }
@@ -37,13 +38,15 @@ impl Rollout {
         matches!(self.overlap_test, OverlapTest::Failed | OverlapTest::Declined)
     }
 
-    /// Whether this is a plain `restart`, with which an operator tests again whether two copies can run on one host.
+    /// Whether this is a plain `restart`, with which an operator tests again whether two copies can
+    /// run on one host.
     fn retests_overlap(&self) -> bool {
         self.kind == RolloutKind::Restart && !self.changes_secrets()
     }
 }
 
-/// Whether at least two hosts count toward capacity, so that one can stop without taking the service down.
+/// Whether at least two hosts count toward capacity, so that one can stop without taking the
+/// service down.
 fn has_several_counted<'a>(hosts: impl Iterator<Item = (&'a HostId, &'a HostService)>) -> bool {
     hosts.filter(|(_, host_service)| host_service.counts_toward_capacity()).nth(1).is_some()
 }
@@ -75,18 +78,21 @@ impl View<'_> {
     ) -> bool {
         let service_stops_first =
             self.service.stops_first.is_some() && !rollout.is_some_and(Rollout::retests_overlap);
-        (service_stops_first || rollout.is_some_and(Rollout::stops_first)) && self.may_fall_back(host_service)
+        (service_stops_first || rollout.is_some_and(Rollout::stops_first))
+            && self.may_fall_back(host_service)
     }
 }
 
 impl ServiceContext<'_> {
-    /// Makes the rollout's remaining changes stop the old release first, if `host` may fall back and the rollout is
-    /// rolling. Returns whether both conditions hold.
+    /// Makes the rollout's remaining changes stop the old release first, if `host` may fall back
+    /// and the rollout is rolling. Returns whether both conditions hold.
     pub(super) fn fall_back(&mut self, id: RolloutId, host: &HostId, result: OverlapTest) -> bool {
         if !self.host(host).is_ok_and(|host_service| self.view().may_fall_back(host_service)) {
             return false;
         }
-        let Some(rollout) = self.rollout_mut(id).ok().filter(|it| it.phase == RolloutPhase::Rolling) else {
+        let Some(rollout) =
+            self.rollout_mut(id).ok().filter(|it| it.phase == RolloutPhase::Rolling)
+        else {
             return false;
         };
         if !rollout.stops_first() {
@@ -96,17 +102,18 @@ impl ServiceContext<'_> {
         true
     }
 
-    /// Gives a rollback's target a second attempt if it has failed to start beside the running release. Returns whether
-    /// there will be a second attempt.
+    /// Gives a rollback's target a second attempt if it has failed to start beside the running
+    /// release. Returns whether there will be a second attempt.
     pub(super) fn retries_rollback(&mut self, host: &HostId, failure: &Failure) -> bool {
-        let Some(change) = self.host(host).ok().and_then(|host_service| host_service.change.as_ref()) else {
+        let Some(change) =
+            self.host(host).ok().and_then(|host_service| host_service.change.as_ref())
+        else {
             return false;
         };
         let Some(id) = change.purpose.rollout() else { return false };
-        let can_revert = change
-            .from
-            .as_ref()
-            .is_some_and(|from| !self.service.quarantine.contains_key(&from.id) && self.service.fits(from));
+        let can_revert = change.from.as_ref().is_some_and(|from| {
+            !self.service.quarantine.contains_key(&from.id) && self.service.fits(from)
+        });
         can_revert
             && !change.order.replaces()
             && failure.phase < PhaseKind::Soaking
@@ -114,16 +121,18 @@ impl ServiceContext<'_> {
             && self.fall_back(id, host, OverlapTest::Failed)
     }
 
-    /// Gives a release a second attempt if it has failed in the service's first overlap. This includes the soak,
-    /// because a component that cannot run twice may fail after the probe has passed. In later overlaps a failed soak
-    /// is not retried, so that users are exposed to a crashing release only once.
+    /// Gives a release a second attempt if it has failed in the service's first overlap. This
+    /// includes the soak, because a component that cannot run twice may fail after the probe
+    /// has passed. In later overlaps a failed soak is not retried, so that users are exposed to
+    /// a crashing release only once.
     pub(super) fn retries_first_overlap(&mut self, host: &HostId) -> bool {
         let change = self.host(host).ok().and_then(|host_service| host_service.change.as_ref());
         let rollout = change.filter(|it| it.first_overlap).and_then(|it| it.purpose.rollout());
         rollout.is_some_and(|id| self.fall_back(id, host, OverlapTest::Failed))
     }
 
-    /// Records whether a successful change has shown that two copies of the service can run on one host.
+    /// Records whether a successful change has shown that two copies of the service can run on one
+    /// host.
     pub(super) fn record_overlap_test(&mut self, host: &HostId, change: &Change) {
         let Some(id) = change.purpose.rollout() else { return };
         let (Ok(host_service), Ok(rollout)) = (self.host(host), self.rollout(id)) else { return };
@@ -144,7 +153,8 @@ impl ServiceContext<'_> {
             }
             (OverlapTest::Failed, true) if has_canary => {
                 self.service.overlapped.clear();
-                // Two copies of one release share their writable folders, so they can fail where two releases do not.
+                // Two copies of one release share their writable folders, so they can fail where
+                // two releases do not.
                 if !is_restart {
                     self.service.stops_first = Some(id);
                 }

@@ -3,8 +3,8 @@
 use crate::{
     HostId, Release, RolloutId,
     fleet::{
-        Advance, Availability, Change, EventKind, HostService, LEVEL_5, MigrationState, Order, Pace,
-        PartState, PhaseKind, Purpose, Refusal, Rejection, Rollout, RolloutPhase, Soak, View,
+        Advance, Availability, Change, EventKind, HostService, LEVEL_5, MigrationState, Order,
+        Pace, PartState, PhaseKind, Purpose, Refusal, Rejection, Rollout, RolloutPhase, Soak, View,
         context::ServiceContext,
     },
 };
@@ -15,14 +15,20 @@ pub(crate) const HANDOFF_LEVEL: u32 = 2;
 impl Rollout {
     /// Whether the host has had its turn, and so gets no further grant.
     pub(crate) fn is_done_with(&self, host: &HostId) -> bool {
-        self.parts.get(host).is_some_and(|part| matches!(part.state, PartState::Changed | PartState::Failed))
+        self.parts
+            .get(host)
+            .is_some_and(|part| matches!(part.state, PartState::Changed | PartState::Failed))
     }
 
-    /// Whether this rollout may replace the change that the host is stuck in. The host keeps its slot, so P1 holds.
+    /// Whether this rollout may replace the change that the host is stuck in. The host keeps its
+    /// slot, so P1 holds.
     pub(crate) fn takes_over(&self, host_service: &HostService) -> bool {
-        let is_other_change =
-            host_service.change.as_ref().is_some_and(|change| change.purpose.rollout() != Some(self.id));
-        // `intent` is recorded from fleet level 4 on, so this excludes rollouts from before that level.
+        let is_other_change = host_service
+            .change
+            .as_ref()
+            .is_some_and(|change| change.purpose.rollout() != Some(self.id));
+        // `intent` is recorded from fleet level 4 on, so this excludes rollouts from before that
+        // level.
         self.intent.is_some()
             && !self.is_undo()
             && !self.service.is_system()
@@ -34,11 +40,13 @@ impl Rollout {
 }
 
 impl View<'_> {
-    /// Whether any host is stuck, either in a change of this rollout or after the rollout has finished with that host.
+    /// Whether any host is stuck, either in a change of this rollout or after the rollout has
+    /// finished with that host.
     pub(in crate::fleet) fn has_stuck_host(&self, rollout: &Rollout) -> bool {
         !rollout.service.is_system()
             && self.included_hosts(&rollout.service).any(|(host, host_service)| {
-                let change = host_service.change.as_ref().filter(|change| change.phase == PhaseKind::Stuck);
+                let change =
+                    host_service.change.as_ref().filter(|change| change.phase == PhaseKind::Stuck);
                 change.is_some_and(|change| {
                     change.purpose.rollout() == Some(rollout.id) || rollout.is_done_with(host)
                 })
@@ -74,19 +82,23 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
-    /// Grants a slot to the first eligible host in `next`. The list may be stale; if none is eligible, the planner decides.
+    /// Grants a slot to the first eligible host in `next`. The list may be stale; if none is
+    /// eligible, the planner decides.
     pub(in crate::fleet) fn hand_off(&mut self, id: RolloutId, next: &[HostId]) {
         // Only the planner knows whether the alarms are still quiet, and the windows still open.
-        let awaits_gates =
-            self.rollout(id).is_ok_and(|rollout| rollout.gating.awaits_start || rollout.gating.awaits_wave);
-        if (!self.service.policy.alarms.is_empty() || (awaits_gates && self.service.policy.is_gated()))
+        let awaits_gates = self
+            .rollout(id)
+            .is_ok_and(|rollout| rollout.gating.awaits_start || rollout.gating.awaits_wave);
+        if (!self.service.policy.alarms.is_empty()
+            || (awaits_gates && self.service.policy.is_gated()))
             && self.rollout(id).is_ok_and(|it| !self.service.is_exempt(it))
         {
             return;
         }
         for host in next {
-            let is_reachable =
-                self.host(host).is_ok_and(|host_service| host_service.availability != Availability::Unknown);
+            let is_reachable = self
+                .host(host)
+                .is_ok_and(|host_service| host_service.availability != Availability::Unknown);
             if is_reachable && self.grant(id, host).is_ok() {
                 return;
             }
@@ -127,9 +139,11 @@ impl ServiceContext<'_> {
     /// Grants a slot to leave service for a drain or a stop.
     pub(in crate::fleet) fn park(&mut self, host: &HostId) -> Result<(), Refusal> {
         self.check_park(host)?;
-        // A stop replaces the grant of a stuck host. A suspended rollout would wait forever for that change to end.
+        // A stop replaces the grant of a stuck host. A suspended rollout would wait forever for
+        // that change to end.
         if self.level >= LEVEL_5
-            && let Some(id) = self.host(host)?.change.as_ref().and_then(|stuck| stuck.purpose.rollout())
+            && let Some(id) =
+                self.host(host)?.change.as_ref().and_then(|stuck| stuck.purpose.rollout())
             && self.service.active == Some(id)
         {
             self.requeue_host(id, host);
@@ -176,8 +190,8 @@ impl ServiceContext<'_> {
             return self.give_host_slot(host, purpose, to);
         }
         if takes_over {
-            // If the stuck host has been silent, its availability is unknown. Mark it as out of service, or the new
-            // grant would be revoked for lack of budget.
+            // If the stuck host has been silent, its availability is unknown. Mark it as out of
+            // service, or the new grant would be revoked for lack of budget.
             self.set_availability(host, Availability::Out);
         }
         self.record_slot(host, purpose, to)
@@ -203,7 +217,9 @@ impl ServiceContext<'_> {
         let rollout = purpose.rollout().and_then(|id| self.rollout(id).ok());
         let order = match purpose {
             Purpose::Park | Purpose::System => Order::Replace,
-            Purpose::Rollout(_) | Purpose::Converge => self.view().order(host_service, rollout, to.as_ref()),
+            Purpose::Rollout(_) | Purpose::Converge => {
+                self.view().order(host_service, rollout, to.as_ref())
+            }
         };
         let first_overlap = self.is_first_overlap(host_service, order);
         let pace = self.pace(host_service, purpose);

@@ -32,7 +32,8 @@ pub struct Change {
     pub revert: bool,
     #[serde(default, skip_serializing_if = "Order::replaces")]
     pub order: Order,
-    /// This is the service's first overlap on this port. The change completes only after the old process has exited.
+    /// This is the service's first overlap on this port. The change completes only after the old
+    /// process has exited.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub first_overlap: bool,
     /// The old release ran until the new one was in service.
@@ -40,8 +41,8 @@ pub struct Change {
     pub ran_twice: bool,
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub pace: Pace,
-    /// The new process must listen on as many ports as the old process. With fewer, it could be relying on a port that
-    /// the old process still owns.
+    /// The new process must listen on as many ports as the old process. With fewer, it could be
+    /// relying on a port that the old process still owns.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub compares_ports: bool,
 }

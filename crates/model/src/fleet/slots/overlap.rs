@@ -1,14 +1,15 @@
 //! Decides when a new release starts beside the old one, and tracks the old one while it drains.
 //!
-//! The host counts as unavailable, as in any other change, so P1 (`max_unavailable`) holds even if both releases fail.
+//! The host counts as unavailable, as in any other change, so P1 (`max_unavailable`) holds even if
+//! both releases fail.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
     HostId, Release, ReleaseId,
     fleet::{
-        Availability, Change, EventKind, HostService, LEVEL_3, OverlapTest, PhaseKind, Refusal, Rollout,
-        Service, View, context::ServiceContext,
+        Availability, Change, EventKind, HostService, LEVEL_3, OverlapTest, PhaseKind, Refusal,
+        Rollout, Service, View, context::ServiceContext,
     },
 };
 
@@ -24,8 +25,8 @@ pub enum Order {
     Replace,
     /// The new release is in service before the old one leaves.
     Beside,
-    /// Like `Beside`, for a service that may be unable to run twice. A failure before the soak halts the rollout
-    /// without a quarantine.
+    /// Like `Beside`, for a service that may be unable to run twice. A failure before the soak
+    /// halts the rollout without a quarantine.
     Trial,
 }
 
@@ -42,8 +43,9 @@ impl Order {
         if self.replaces() { PhaseKind::Draining } else { PhaseKind::Starting }
     }
 
-    /// Whether this order allows a transition in addition to the standard ones. `Draining` is included because a host
-    /// with nothing in service drains instead, and because a recovery marks unstarted grants as draining.
+    /// Whether this order allows a transition in addition to the standard ones. `Draining` is
+    /// included because a host with nothing in service drains instead, and because a recovery
+    /// marks unstarted grants as draining.
     pub(super) fn allows_extra_transition(self, from: PhaseKind, to: PhaseKind) -> bool {
         use PhaseKind::{Aborting, Draining, Granted, Starting};
         !self.replaces()
@@ -61,7 +63,8 @@ pub struct Overlap {
     pub port: Option<u16>,
     /// The release that drains beside the one in service.
     pub retiring: Option<ReleaseId>,
-    /// The retiring release has soaked here and is still running, so it can rejoin without a restart.
+    /// The retiring release has soaked here and is still running, so it can rejoin without a
+    /// restart.
     pub warm: bool,
 }
 
@@ -77,11 +80,20 @@ impl HostService {
         drains && self.overlap.warm && self.current_id() != Some(&release.id)
     }
 
-    /// The release that must finish draining before a change to `to`. A host that is out of service does not wait.
-    pub(crate) fn drains_before(&self, service: &Service, to: Option<&Release>) -> Option<&ReleaseId> {
-        let rejoins =
-            service.policy.beside && self.overlap.port.is_some() && to.is_some_and(|to| self.is_warm(to));
-        self.overlap.retiring.as_ref().filter(|_| !rejoins && self.availability != Availability::Out)
+    /// The release that must finish draining before a change to `to`. A host that is out of service
+    /// does not wait.
+    pub(crate) fn drains_before(
+        &self,
+        service: &Service,
+        to: Option<&Release>,
+    ) -> Option<&ReleaseId> {
+        let rejoins = service.policy.beside
+            && self.overlap.port.is_some()
+            && to.is_some_and(|to| self.is_warm(to));
+        self.overlap
+            .retiring
+            .as_ref()
+            .filter(|_| !rejoins && self.availability != Availability::Out)
     }
 }
 
@@ -93,15 +105,18 @@ impl View<'_> {
         rollout: Option<&Rollout>,
         to: Option<&Release>,
     ) -> Order {
-        let (Some(port), Some(from), Some(to)) = (host_service.overlap.port, &host_service.current, to)
+        let (Some(port), Some(from), Some(to)) =
+            (host_service.overlap.port, &host_service.current, to)
         else {
             return Order::Replace;
         };
         let is_useful = host_service.availability != Availability::Out || host_service.is_warm(to);
-        if !is_useful || !self.service.policy.beside || self.has_fallen_back(host_service, rollout) {
+        if !is_useful || !self.service.policy.beside || self.has_fallen_back(host_service, rollout)
+        {
             return Order::Replace;
         }
-        // A failed trial reverts and halts, so it needs a requested rollout and a release to revert to.
+        // A failed trial reverts and halts, so it needs a requested rollout and a release to revert
+        // to.
         let is_requested = rollout.is_some_and(|it| !it.is_undo());
         let can_halt = is_requested && !self.service.quarantine.contains_key(&from.id);
         let proven = self.service.overlapped.contains(&port);
@@ -133,37 +148,53 @@ impl ServiceContext<'_> {
         self.level >= LEVEL_3 && order == Order::Trial && is_unproven
     }
 
-    /// Records that the service can run twice with the host's second port, if the finished change overlapped.
+    /// Records that the service can run twice with the host's second port, if the finished change
+    /// overlapped.
     pub(super) fn mark_port_proven(&mut self, host: &HostId, change: &Change) {
         let port = self.host(host).ok().and_then(|host_service| host_service.overlap.port);
         self.service.overlapped.extend(port.filter(|_| change.ran_twice));
     }
 
-    /// A trial that fails before its soak makes the host's second port unproven: the service may be unable to run twice.
-    pub(super) fn mark_port_unproven(&mut self, host: &HostId, phase: PhaseKind) -> Result<(), Refusal> {
+    /// A trial that fails before its soak makes the host's second port unproven: the service may be
+    /// unable to run twice.
+    pub(super) fn mark_port_unproven(
+        &mut self,
+        host: &HostId,
+        phase: PhaseKind,
+    ) -> Result<(), Refusal> {
         if self.view().may_fall_back(self.host(host)?) {
-            // Decided later, by the outcome of the second attempt, which stops the old release first.
+            // Decided later, by the outcome of the second attempt, which stops the old release
+            // first.
             return Ok(());
         }
         let host_service = self.host_mut(host)?;
-        let is_trial = host_service.change.as_ref().is_some_and(|change| change.order == Order::Trial);
-        if let Some(port) = host_service.overlap.port.filter(|_| is_trial && phase < PhaseKind::Soaking) {
+        let is_trial =
+            host_service.change.as_ref().is_some_and(|change| change.order == Order::Trial);
+        if let Some(port) =
+            host_service.overlap.port.filter(|_| is_trial && phase < PhaseKind::Soaking)
+        {
             self.service.overlapped.remove(&port);
         }
         Ok(())
     }
 
-    pub(in crate::fleet) fn on_overlap(&mut self, host: &HostId, reported: &Overlap) -> Result<(), Refusal> {
+    pub(in crate::fleet) fn on_overlap(
+        &mut self,
+        host: &HostId,
+        reported: &Overlap,
+    ) -> Result<(), Refusal> {
         let host_service = self.host_mut(host)?;
         let before = std::mem::replace(&mut host_service.overlap, reported.clone());
         let rollout = host_service.change.as_ref().and_then(|change| change.purpose.rollout());
         let wanted = host_service.change.as_ref().and_then(|change| {
-            let release = if change.phase < PhaseKind::Reverting { &change.to } else { &change.from };
+            let release =
+                if change.phase < PhaseKind::Reverting { &change.to } else { &change.from };
             Some(release.as_ref()?.id.clone())
         });
         self.touch();
         if self.level < LEVEL_3 {
-            // A warm release kept running until the new one was in service, which shows that overlaps work on this port.
+            // A warm release kept running until the new one was in service, which shows that
+            // overlaps work on this port.
             self.service.overlapped.extend(reported.port.filter(|_| reported.warm));
         } else if let Some(change) = &mut self.host_mut(host)?.change {
             change.ran_twice |= reported.warm && !change.order.replaces();
@@ -175,7 +206,8 @@ impl ServiceContext<'_> {
         if before.retiring != reported.retiring {
             let kind = match (before.retiring, reported.retiring.clone()) {
                 (_, Some(release)) => Some(EventKind::Retiring { release }),
-                // If this release is the change's target, it may have rejoined the balancer rather than stopped.
+                // If this release is the change's target, it may have rejoined the balancer rather
+                // than stopped.
                 (retired, None) => retired
                     .filter(|retired| wanted.as_ref() != Some(retired))
                     .map(|release| EventKind::Retired { release }),

@@ -1,7 +1,8 @@
 //! Decides which changes skip the wait for a slot, and which skip their soak.
 //!
-//! A host that changes *together* with others stays in service (P13), so it may exceed `max_unavailable`. It still
-//! counts as unavailable when another host asks to leave service, so P1 holds even if both of its releases fail.
+//! A host that changes *together* with others stays in service (P13), so it may exceed
+//! `max_unavailable`. It still counts as unavailable when another host asks to leave service, so P1
+//! holds even if both of its releases fail.
 
 use std::time::Duration;
 
@@ -10,7 +11,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     HostId, RolloutId,
     fleet::{
-        Availability, Failure, HostService, Order, PhaseKind, Refusal, Rollout, View, context::ServiceContext,
+        Availability, Failure, HostService, Order, PhaseKind, Refusal, Rollout, View,
+        context::ServiceContext,
     },
     policy::AfterCanary,
 };
@@ -19,7 +21,8 @@ use crate::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Pace {
-    /// The grant ignored `max_unavailable`. The host must decline it rather than stop its old release first.
+    /// The grant ignored `max_unavailable`. The host must decline it rather than stop its old
+    /// release first.
     pub together: bool,
     pub soak: Soak,
 }
@@ -36,7 +39,11 @@ pub enum Soak {
 }
 
 impl Soak {
-    pub(in crate::fleet) fn length(self, policy_soak: Duration, release_soak: Duration) -> Duration {
+    pub(in crate::fleet) fn length(
+        self,
+        policy_soak: Duration,
+        release_soak: Duration,
+    ) -> Duration {
         match self {
             Self::Full => policy_soak.max(release_soak),
             Self::Policy => policy_soak,
@@ -44,8 +51,8 @@ impl Soak {
         }
     }
 
-    /// The shortest safe soak. With a target group it cannot be skipped: the load balancer's nodes learn of a new
-    /// target later than its API reports, and only the soak covers that delay.
+    /// The shortest safe soak. With a target group it cannot be skipped: the load balancer's nodes
+    /// learn of a new target later than its API reports, and only the soak covers that delay.
     fn shortest(host_service: &HostService) -> Self {
         if host_service.declaration.has_target_group() { Self::Policy } else { Self::Skipped }
     }
@@ -91,21 +98,27 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
-    /// Shortens the soak of the revert after a second copy has failed to start. The old process has served throughout,
-    /// so soaking it again would only delay the second attempt.
-    pub(super) fn shorten_revert(&mut self, host: &HostId, failure: &Failure) -> Result<(), Refusal> {
+    /// Shortens the soak of the revert after a second copy has failed to start. The old process has
+    /// served throughout, so soaking it again would only delay the second attempt.
+    pub(super) fn shorten_revert(
+        &mut self,
+        host: &HostId,
+        failure: &Failure,
+    ) -> Result<(), Refusal> {
         let host_service = self.host(host)?;
         let soak = Soak::shortest(host_service);
         if self.view().may_fall_back(host_service)
             && failure.phase <= PhaseKind::Probing
-            && let Some(change) = self.host_mut(host)?.change.as_mut().filter(|it| it.order == Order::Trial)
+            && let Some(change) =
+                self.host_mut(host)?.change.as_mut().filter(|it| it.order == Order::Trial)
         {
             change.pace.soak = soak;
         }
         Ok(())
     }
 
-    /// If the active rollout is an urgent rollback, shortens the soaks of the changes that are already in progress.
+    /// If the active rollout is an urgent rollback, shortens the soaks of the changes that are
+    /// already in progress.
     pub(in crate::fleet) fn shorten_soaks(&mut self) {
         if !self.service.active().is_some_and(Rollout::is_urgent) {
             return;

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use crate::{
     HostId, Release, RolloutId, ServiceName,
-    fleet::{Change, ChangeOutcome, EventKind, LEVEL_4, PhaseKind, Purpose, context::ServiceContext},
+    fleet::{
+        Change, ChangeOutcome, EventKind, LEVEL_4, PhaseKind, Purpose, context::ServiceContext,
+    },
 };
 
 impl ServiceContext<'_> {
@@ -41,8 +43,8 @@ impl ServiceContext<'_> {
         });
         for host in hosts.map(|(host, _)| host.clone()).collect::<Vec<_>>() {
             self.revoke(&host);
-            // A host that was re-admitted after a drain keeps its slot. Clear its outdated target; a later grant gives
-            // it the new release.
+            // A host that was re-admitted after a drain keeps its slot. Clear its outdated target;
+            // a later grant gives it the new release.
             let change = self
                 .host_mut(&host)
                 .ok()
@@ -57,7 +59,8 @@ impl ServiceContext<'_> {
     /// Revokes the host's grant, unless its change has started.
     pub(in crate::fleet) fn revoke(&mut self, host: &HostId) {
         let Ok(host_service) = self.host_mut(host) else { return };
-        let Some(change) = host_service.change.take_if(|change| change.phase == PhaseKind::Granted) else {
+        let Some(change) = host_service.change.take_if(|change| change.phase == PhaseKind::Granted)
+        else {
             return;
         };
         if change.purpose == Purpose::System {

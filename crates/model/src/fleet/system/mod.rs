@@ -1,4 +1,5 @@
-//! The fleet's rules for `@system`, where they differ from those of a service. They need fleet level 3.
+//! The fleet's rules for `@system`, where they differ from those of a service. They need fleet
+//! level 3.
 
 mod canaries;
 mod reports;
@@ -65,7 +66,9 @@ impl Service {
     fn releases_after(&self, release: &Release) -> BTreeSet<ReleaseId> {
         let pushes = self.rollouts.values().rev().filter(|it| !it.is_rollback());
         pushes
-            .take_while(|it| (it.target.as_ref(), it.outcome()) != (Some(release), Some(&Outcome::Completed)))
+            .take_while(|it| {
+                (it.target.as_ref(), it.outcome()) != (Some(release), Some(&Outcome::Completed))
+            })
             .filter_map(|it| Some(it.target.as_ref()?.id.clone()))
             .collect()
     }

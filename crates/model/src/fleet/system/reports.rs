@@ -6,12 +6,14 @@ use crate::{
     Fence, HostId, RolloutId, ServiceName,
     fleet::{
         Availability, Cause, Change, ChangeOutcome, EventKind, Failure, Halt, HaltedPhase, Outcome,
-        PartState, PhaseKind, Refusal, Rejection, Rollout, RolloutPhase, View, context::ServiceContext,
+        PartState, PhaseKind, Refusal, Rejection, Rollout, RolloutPhase, View,
+        context::ServiceContext,
     },
     system::{End, Kind, SystemReport, SystemState},
 };
 
-/// A rollout halts after this many consecutive abandoned changes on a host. Each attempt may drain the host.
+/// A rollout halts after this many consecutive abandoned changes on a host. Each attempt may drain
+/// the host.
 const MAX_ATTEMPTS: u32 = 3;
 
 impl ServiceContext<'_> {
@@ -29,7 +31,11 @@ impl ServiceContext<'_> {
                         state: change.phase.as_str().into(),
                     });
                 }
-                if self.host(host)?.system_state().is_some_and(|known| state.last_grant < known.last_grant) {
+                if self
+                    .host(host)?
+                    .system_state()
+                    .is_some_and(|known| state.last_grant < known.last_grant)
+                {
                     return Err(Rejection::StaleReport.into());
                 }
                 self.record_state(host, state)?;
@@ -57,7 +63,8 @@ impl ServiceContext<'_> {
         host_service.system.get_or_insert_default().state = state.clone();
         host_service.current.clone_from(&state.current);
         (host_service.availability, host_service.out_reason) = (Availability::In, None);
-        // A new host does not count toward capacity yet, so several can install the last completed system at once.
+        // A new host does not count toward capacity yet, so several can install the last completed
+        // system at once.
         host_service.counted |= is_first || host_service.current.is_some();
         state.verdicts.iter().try_for_each(|(release, verdict)| match verdict.problem() {
             Some(reason) => self.on_not_staged(host, release, reason),
@@ -87,7 +94,11 @@ impl ServiceContext<'_> {
         (host_service.availability, host_service.out_reason) = (Availability::Out, reason.cloned());
         self.set_service_phases(host, to)?;
         if from != to {
-            self.emit(rollout, Some(host), EventKind::HostPhaseChanged { from, to, reason: reason.cloned() });
+            self.emit(
+                rollout,
+                Some(host),
+                EventKind::HostPhaseChanged { from, to, reason: reason.cloned() },
+            );
         }
         if from != to && to == PhaseKind::Stuck {
             self.halt_for_host(host, rollout, reason.map_or("", String::as_str));
@@ -104,7 +115,8 @@ impl ServiceContext<'_> {
         serving: &BTreeSet<ServiceName>,
     ) -> Result<(), Refusal> {
         let change = self.end_change(host, fence)?;
-        let has_applied = change.phase == PhaseKind::Granted && matches!(end, End::Changed | End::Failed(_));
+        let has_applied =
+            change.phase == PhaseKind::Granted && matches!(end, End::Changed | End::Failed(_));
         self.on_host_begun(change.purpose.rollout().filter(|_| has_applied));
         self.free_services(host, serving);
         self.record_state(host, state)?;
@@ -126,7 +138,11 @@ impl ServiceContext<'_> {
             End::Failed(failure) => {
                 let release = change.to.as_ref().map(|release| release.id.clone());
                 host_service.failed = release.clone().map(|id| (id, failure.clone()));
-                self.emit(rollout, Some(host), EventKind::HostFailed { release, failure: failure.clone() });
+                self.emit(
+                    rollout,
+                    Some(host),
+                    EventKind::HostFailed { release, failure: failure.clone() },
+                );
                 (!state.damaged).then_some(ChangeOutcome::Reverted)
             }
         };
@@ -164,7 +180,13 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
-    fn trial_failed(&mut self, host: &HostId, change: &Change, failure: &Failure, is_damaged: bool) {
+    fn trial_failed(
+        &mut self,
+        host: &HostId,
+        change: &Change,
+        failure: &Failure,
+        is_damaged: bool,
+    ) {
         let Some(id) = change.purpose.rollout() else { return };
         if failure.cause == Cause::Release && !is_damaged {
             return self.count_failure(id, host, failure);
@@ -172,15 +194,22 @@ impl ServiceContext<'_> {
         if let Ok(rollout) = self.rollout_mut(id) {
             rollout.failures.push((host.clone(), failure.clone()));
         }
-        if let Some(release) =
-            change.to.as_ref().filter(|it| failure.cause == Cause::Release && !self.is_last_completed(&it.id))
+        if let Some(release) = change
+            .to
+            .as_ref()
+            .filter(|it| failure.cause == Cause::Release && !self.is_last_completed(&it.id))
         {
-            self.quarantine(&release.id, Some(id), &format!("failed on {host}: {}", failure.reason));
+            self.quarantine(
+                &release.id,
+                Some(id),
+                &format!("failed on {host}: {}", failure.reason),
+            );
         }
         self.halt_for_host(host, Some(id), &failure.reason);
     }
 
-    /// Halts the active rollout for a host that needs an operator. A rollback continues without the host.
+    /// Halts the active rollout for a host that needs an operator. A rollback continues without the
+    /// host.
     fn halt_for_host(&mut self, host: &HostId, granted_by: Option<RolloutId>, reason: &str) {
         let Some(active) = self.service.active() else { return };
         let id = active.id;
@@ -202,7 +231,8 @@ impl ServiceContext<'_> {
         }
     }
 
-    /// Lets a rollback continue without a host that cannot revert. The rollback then ends as failed.
+    /// Lets a rollback continue without a host that cannot revert. The rollback then ends as
+    /// failed.
     pub(in crate::fleet) fn skip_in_rollback(
         &mut self,
         id: RolloutId,
@@ -220,7 +250,8 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
-    /// P18: stops the rollout after a host was lost on trial, because the system might make every other host unreachable too.
+    /// P18: stops the rollout after a host was lost on trial, because the system might make every
+    /// other host unreachable too.
     pub(in crate::fleet) fn on_host_lost_in_trial(&mut self, host: &HostId, rollout: RolloutId) {
         if self.rollout(rollout).is_ok_and(|it| it.is_undo()) {
             // Prevent the remaining hosts from converging on the suspect system.
@@ -237,7 +268,8 @@ impl ServiceContext<'_> {
 }
 
 impl View<'_> {
-    /// Whether this is the first rollout with `bin/apply`, so that there is no previous script to roll back with.
+    /// Whether this is the first rollout with `bin/apply`, so that there is no previous script to
+    /// roll back with.
     pub(in crate::fleet) fn lacks_previous_apply(&self, rollout: &Rollout) -> bool {
         rollout.before.is_none()
             && self.members(&rollout.service).any(|(_, host_service)| {

@@ -28,13 +28,17 @@ impl ServiceContext<'_> {
             {
                 "a system is pushed by itself, and without --downtime"
             }
-            Request::Revert(revert) if revert.also.iter().any(|other| is_system || other.is_system()) => {
+            Request::Revert(revert)
+                if revert.also.iter().any(|other| is_system || other.is_system()) =>
+            {
                 "a system is rolled back by itself"
             }
             Request::ChangeSecrets(change) if change.also.iter().any(ServiceName::is_system) => {
                 "@system has no secrets"
             }
-            Request::Reboot(_) | Request::AllowLevel if !is_system => "this applies only to @system",
+            Request::Reboot(_) | Request::AllowLevel if !is_system => {
+                "this applies only to @system"
+            }
             _ if !is_system => return Ok(()),
             Request::Push { release, .. } if release.migrates || release.schema.is_some() => {
                 "a system release cannot have a migration or a schema"
@@ -57,10 +61,17 @@ impl ServiceContext<'_> {
     }
 
     /// Begins a rolling reboot: a restart without a release.
-    pub(in crate::fleet) fn reboot(&mut self, reboot: Reboot, by: &Operator) -> Result<Reply, Refusal> {
+    pub(in crate::fleet) fn reboot(
+        &mut self,
+        reboot: Reboot,
+        by: &Operator,
+    ) -> Result<Reply, Refusal> {
         self.check_idle()?;
         if self.members().next().is_none() {
-            return Err(Refusal::UnknownService { service: self.name.clone(), declared: Vec::new() });
+            return Err(Refusal::UnknownService {
+                service: self.name.clone(),
+                declared: Vec::new(),
+            });
         }
         let id = self.begin(None, RolloutKind::Restart, by, RolloutPhase::Rolling);
         self.service.active = Some(id);
@@ -68,10 +79,12 @@ impl ServiceContext<'_> {
         Ok(Reply::Accepted(id))
     }
 
-    /// Lets the fleet level rise to the highest that all running agents support, even if previous systems have older agents.
+    /// Lets the fleet level rise to the highest that all running agents support, even if previous
+    /// systems have older agents.
     pub(in crate::fleet) fn allow_level(&mut self, by: &Operator) -> Result<Reply, Refusal> {
         self.check_idle()?;
-        let level = self.hosts.values().filter(|host| host.departed.is_none()).map(|host| host.level).min();
+        let level =
+            self.hosts.values().filter(|host| host.departed.is_none()).map(|host| host.level).min();
         self.service.allowed_level = level.unwrap_or_default();
         let action = format!("allow fleet level {}", self.service.allowed_level);
         self.emit(None, None, EventKind::OperatorAction { action, by: by.clone() });

@@ -32,12 +32,16 @@ impl ServiceContext<'_> {
     /// Refuses a slot or a migration lock while the host's system changes.
     pub(in crate::fleet) fn check_no_system_change(&self, host: &HostId) -> Result<(), Refusal> {
         match self.hosts.get(host).and_then(|record| record.system_change()) {
-            Some(_) => Err(Refusal::HostNotFree { host: host.clone(), state: "changing its system".into() }),
+            Some(_) => Err(Refusal::HostNotFree {
+                host: host.clone(),
+                state: "changing its system".into(),
+            }),
             None => Ok(()),
         }
     }
 
-    /// Grants the host a slot of `@system`. If the system will change, also grants a slot of each of the host's services.
+    /// Grants the host a slot of `@system`. If the system will change, also grants a slot of each
+    /// of the host's services.
     pub(in crate::fleet) fn give_host_slot(
         &mut self,
         host: &HostId,
@@ -53,13 +57,16 @@ impl ServiceContext<'_> {
             self.for_services(host, |service| service.join_host_slot(host))?;
         }
         let host_service = self.host(host)?;
-        let unnamed_target =
-            to.as_ref().filter(|to| rolls_back && host_service.verdict(to) == Some(&Verdict::Unnamed));
-        let undone = unnamed_target.map(|target| self.service.releases_after(target)).unwrap_or_default();
+        let unnamed_target = to
+            .as_ref()
+            .filter(|to| rolls_back && host_service.verdict(to) == Some(&Verdict::Unnamed));
+        let undone =
+            unnamed_target.map(|target| self.service.releases_after(target)).unwrap_or_default();
         let host_service = self.host_mut(host)?;
         let system = host_service.system.get_or_insert_default();
         system.undone = undone;
-        (system.has_services, system.reboot, system.rolls_back) = (needs_service_slots, reboot, rolls_back);
+        (system.has_services, system.reboot, system.rolls_back) =
+            (needs_service_slots, reboot, rolls_back);
         let to = if reboot.is_some() { host_service.current.clone() } else { to };
         self.record_slot(host, purpose, to)
     }
@@ -73,7 +80,11 @@ impl ServiceContext<'_> {
             });
         }
         // A drained service has its slot already.
-        if host_service.change.is_some() { Ok(()) } else { self.check_budget(host, self.max_unavailable()) }
+        if host_service.change.is_some() {
+            Ok(())
+        } else {
+            self.check_budget(host, self.max_unavailable())
+        }
     }
 
     fn join_host_slot(&mut self, host: &HostId) -> Result<(), Refusal> {
@@ -87,7 +98,11 @@ impl ServiceContext<'_> {
     }
 
     /// Updates the phase of the host's service slots to follow its system change.
-    pub(super) fn set_service_phases(&mut self, host: &HostId, phase: PhaseKind) -> Result<(), Refusal> {
+    pub(super) fn set_service_phases(
+        &mut self,
+        host: &HostId,
+        phase: PhaseKind,
+    ) -> Result<(), Refusal> {
         self.for_services(host, |service| {
             service.touch();
             let host_service = service.host_mut(host)?;
@@ -103,14 +118,20 @@ impl ServiceContext<'_> {
         })
     }
 
-    /// Releases the host's service slots once its `@system` slot is free. Does nothing unless called for `@system`.
-    pub(in crate::fleet) fn free_services(&mut self, host: &HostId, serving: &BTreeSet<ServiceName>) {
+    /// Releases the host's service slots once its `@system` slot is free. Does nothing unless
+    /// called for `@system`.
+    pub(in crate::fleet) fn free_services(
+        &mut self,
+        host: &HostId,
+        serving: &BTreeSet<ServiceName>,
+    ) {
         if !self.name.is_system() {
             return;
         }
         let _ = self.for_services(host, |service| {
             service.touch();
-            let freed = service.host_mut(host)?.change.take_if(|change| change.purpose == Purpose::System);
+            let freed =
+                service.host_mut(host)?.change.take_if(|change| change.purpose == Purpose::System);
             if freed.is_some_and(|change| change.phase != PhaseKind::Granted)
                 && serving.contains(service.name)
             {
@@ -123,7 +144,8 @@ impl ServiceContext<'_> {
         });
     }
 
-    /// Lets services that never started on the host try again, because the previous system may have been the cause.
+    /// Lets services that never started on the host try again, because the previous system may have
+    /// been the cause.
     pub(super) fn retry_services(&mut self, host: &HostId) -> Result<(), Refusal> {
         self.for_services(host, |service| {
             let host_service = service.host_mut(host)?;

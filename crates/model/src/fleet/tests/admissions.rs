@@ -58,7 +58,8 @@ fn readmitted_host_joins_the_rollback() {
 
 #[test]
 fn admit_does_not_start_a_quarantined_release() {
-    let mut fixture = Fixture::serving_with(2, Policy { on_failure: OnFailure::Pause, ..policy(2) });
+    let mut fixture =
+        Fixture::serving_with(2, Policy { on_failure: OnFailure::Pause, ..policy(2) });
     fixture.push_and_stage("b");
     fixture.start_wave(&[1]);
     fixture.grant(1).unwrap();
@@ -107,12 +108,20 @@ fn host_included_mid_change_joins_the_rollback() {
             fixture.submit(Request::Exclude { host: h(1) });
         }
         fixture.submit(Request::Include { host: h(1) });
-        assert_eq!(fixture.part(rollback, 1), PartState::Pending, "excluded during: {excluded_during}");
+        assert_eq!(
+            fixture.part(rollback, 1),
+            PartState::Pending,
+            "excluded during: {excluded_during}"
+        );
         // The host finished its change before it received the request to revert.
         fixture.finish_change(1);
         assert_step_refused(&fixture.step(Step::Complete { rollout: rollback }), "host not free");
         fixture.finish_rollout();
-        assert_eq!(fixture.host_service(1).current_id(), Some(&id("a")), "the rollback should cover h1");
+        assert_eq!(
+            fixture.host_service(1).current_id(),
+            Some(&id("a")),
+            "the rollback should cover h1"
+        );
     }
 }
 
@@ -131,9 +140,10 @@ fn repeated_include_keeps_the_rollback_turn() {
 
 #[test]
 fn exclude_then_include_continues_the_rollback_turn() {
-    for (mut fixture, expected) in
-        [(Fixture::serving(2), PartState::Pending), (Fixture::at_newest_level(2), PartState::Changing)]
-    {
+    for (mut fixture, expected) in [
+        (Fixture::serving(2), PartState::Pending),
+        (Fixture::at_newest_level(2), PartState::Changing),
+    ] {
         fixture.push_and_stage("b");
         fixture.start_wave(&[1]);
         fixture.grant(1).unwrap();
@@ -165,7 +175,8 @@ fn admitted_host_does_not_rejoin_a_push() {
 
 #[test]
 fn host_admitted_without_a_release_gets_another_turn() {
-    let mut fixture = Fixture::serving_with(2, Policy { on_failure: OnFailure::Pause, ..policy(2) });
+    let mut fixture =
+        Fixture::serving_with(2, Policy { on_failure: OnFailure::Pause, ..policy(2) });
     fixture.apply(Mutation::RaiseLevel { level: SUPPORTED_LEVEL });
     let rollout = fixture.push_and_stage("b");
     fixture.start_wave(&[1, 2]);
@@ -177,10 +188,14 @@ fn host_admitted_without_a_release_gets_another_turn() {
     fixture.report_failed(2);
     fixture.submit(Request::Admit { host: h(1) });
     fixture.finish_change(1);
-    assert_eq!((fixture.host_service(1).current_id(), fixture.part(rollout, 1)), (None, PartState::Pending));
+    assert_eq!(
+        (fixture.host_service(1).current_id(), fixture.part(rollout, 1)),
+        (None, PartState::Pending)
+    );
 }
 
-/// `h1` was drained while it ran `a`, and was then admitted. Before it reports its restart, `b` completes on `h2`.
+/// `h1` was drained while it ran `a`, and was then admitted. Before it reports its restart, `b`
+/// completes on `h2`.
 fn admitted_and_overtaken() -> Fixture {
     let mut fixture = Fixture::at_newest_level(2);
     fixture.submit(Request::SetPolicy { policy: policy(2) });

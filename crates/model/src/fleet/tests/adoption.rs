@@ -1,4 +1,5 @@
-//! After a cluster is lost, a new cluster rebuilds its state from what each host has on disk (the host's holdings).
+//! After a cluster is lost, a new cluster rebuilds its state from what each host has on disk (the
+//! host's holdings).
 
 use super::*;
 use crate::{
@@ -14,7 +15,8 @@ fn fence(revision: u64) -> Fence {
 /// The holdings of a host that has saved its current assignment.
 pub(super) fn holdings_of(old: &Fixture, host: u32) -> Holdings {
     let ledger = Ledger { serving: old.host_service(host).current.clone(), ..Ledger::default() };
-    let saved = old.fleet.assignment(&h(host)).checkpoints().next().map(|(_, checkpoint)| checkpoint);
+    let saved =
+        old.fleet.assignment(&h(host)).checkpoints().next().map(|(_, checkpoint)| checkpoint);
     Holdings::of_service(&ledger, saved)
 }
 
@@ -112,7 +114,11 @@ fn migration_is_unknown_until_a_host_proves_it() {
 #[test]
 fn migration_undone_by_a_restore_is_unknown() {
     let old = Fixture::at_newest_level(2);
-    let stale = Holdings { running: Some(release("m1")), started: [id("m1")].into(), ..holdings_of(&old, 1) };
+    let stale = Holdings {
+        running: Some(release("m1")),
+        started: [id("m1")].into(),
+        ..holdings_of(&old, 1)
+    };
     let mut newer = stale.clone();
     newer.checkpoint.revision.0 += 1;
     newer.checkpoint.summary.undone = [id("m1")].into();
@@ -132,7 +138,11 @@ fn takes_the_highest_floor() {
     let schema = Some(Schema { generation: 5, tolerates: 4, ..Schema::default() });
     let migrations = vec![(fence(1000), Release { schema, ..release("m5") })];
     join(&mut new, 3, Holdings { migrations, ..holdings_of(&old, 3) });
-    assert_eq!(new.service().database.floor.generation, 4, "a migration began after the checkpoint");
+    assert_eq!(
+        new.service().database.floor.generation,
+        4,
+        "a migration began after the checkpoint"
+    );
 }
 
 #[test]
@@ -186,7 +196,10 @@ fn newer_backup_keeps_staged_secrets_and_drains() {
 #[test]
 fn half_applied_secret_is_staged() {
     let old = Fixture::at_newest_level(2);
-    let new = adopted([(1, with_secret(holdings_of(&old, 1), 7)), (2, with_secret(holdings_of(&old, 2), 9))]);
+    let new = adopted([
+        (1, with_secret(holdings_of(&old, 1), 7)),
+        (2, with_secret(holdings_of(&old, 2), 9)),
+    ]);
     assert!(new.service().mixed);
     assert_eq!(new.service().secrets.staged["KEY"].as_ref().unwrap().batch, 9.into());
 }

@@ -15,7 +15,8 @@ pub(super) fn sample_mutations() -> Vec<Mutation> {
 
 fn apply(fleet: &mut Fleet, mutation: Mutation) -> Reply {
     let revision = Revision(fleet.revision.0 + 1);
-    let command = Command { proposer: "h1/run".into(), sequence: revision.0, at: WallTime(5), mutation };
+    let command =
+        Command { proposer: "h1/run".into(), sequence: revision.0, at: WallTime(5), mutation };
     crate::test_log::save(revision, &command);
     fleet.apply(revision, &command)
 }
@@ -27,7 +28,8 @@ fn bans_need_level_3_and_survive_key_loss() {
         assert!(matches!(apply(&mut fleet, mutation), Reply::Refused(Refusal::NotNow(_))));
     }
     fleet.level = LEVEL_3;
-    for mutation in sample_mutations().into_iter().flat_map(|mutation| [mutation.clone(), mutation]) {
+    for mutation in sample_mutations().into_iter().flat_map(|mutation| [mutation.clone(), mutation])
+    {
         assert_eq!(apply(&mut fleet, mutation), Reply::Done);
     }
     assert_eq!(fleet.events.len(), 4, "a repeated request adds no event");
@@ -57,7 +59,8 @@ fn attribution_prefers_the_verified_caller() {
         (None, "ann", "ann"),
     ] {
         assert_eq!(
-            Operator { caller: caller.map(Box::new), ..Operator::new(claimed_name, "") }.attribution(),
+            Operator { caller: caller.map(Box::new), ..Operator::new(claimed_name, "") }
+                .attribution(),
             expected
         );
     }

@@ -26,7 +26,11 @@ fn second_rollback_with_the_same_basis_is_refused() {
     };
     assert_refused(&fixture.submit_with_basis(basis, Request::Rollback), "outdated");
     assert_refused(&fixture.submit_with_basis(basis, Request::Abort { leave: false }), "outdated");
-    assert_eq!(fixture.submit(Request::Rollback), Reply::Joined(first), "a caller without a basis joins it");
+    assert_eq!(
+        fixture.submit(Request::Rollback),
+        Reply::Joined(first),
+        "a caller without a basis joins it"
+    );
     assert_eq!(fixture.rollout(first).by.basis, None);
 }
 

@@ -20,7 +20,10 @@ fn recorded_caller(level: u32) -> (Option<Caller>, String) {
 #[test]
 fn caller_is_recorded_from_level_2() {
     assert_eq!(recorded_caller(1), (None, "paused, by ann: too fast".into()));
-    assert_eq!(recorded_caller(2), (Some(caller()), "paused, by 10.0.0.9 (as ann): too fast".into()));
+    assert_eq!(
+        recorded_caller(2),
+        (Some(caller()), "paused, by 10.0.0.9 (as ann): too fast".into())
+    );
 }
 
 #[test]
@@ -48,7 +51,10 @@ fn follower_proposes_only_for_itself_or_named_callers() {
         ),
         (Mutation::Depart { host: h(2), evidence: Evidence::Terminated }, false),
         (Mutation::MarkSilent { host: h(2) }, false),
-        (Mutation::Plan { service: service.clone(), planned_at: Revision(1), steps: Vec::new() }, false),
+        (
+            Mutation::Plan { service: service.clone(), planned_at: Revision(1), steps: Vec::new() },
+            false,
+        ),
     ];
     for level in [1, 2] {
         fixture.apply(Mutation::RaiseLevel { level });

@@ -30,13 +30,21 @@ fn unavailable_hosts_count_against_the_budget() {
     type Prepare = fn(&mut Fixture);
     let table: &[(&str, Prepare, Option<&str>)] = &[
         ("all serve", |_| (), None),
-        ("one is out", |fixture| drop(fixture.report_out(2, Cause::Infrastructure)), Some("budget")),
+        (
+            "one is out",
+            |fixture| drop(fixture.report_out(2, Cause::Infrastructure)),
+            Some("budget"),
+        ),
         ("one is silent", |fixture| drop(fixture.mark_silent(2)), Some("budget")),
         ("one is granted", |fixture| fixture.grant(2).unwrap(), Some("no free slot")),
         ("one is excluded while out", exclude_unhealthy_host, None),
         ("one was never in service", |fixture| drop(fixture.enrol(4)), None),
         ("one is gone", |fixture| drop(fixture.terminate(2)), None),
-        ("the host is out itself", |fixture| drop(fixture.report_out(1, Cause::Infrastructure)), None),
+        (
+            "the host is out itself",
+            |fixture| drop(fixture.report_out(1, Cause::Infrastructure)),
+            None,
+        ),
         ("the host is silent itself", |fixture| drop(fixture.mark_silent(1)), None),
         ("both are out", both_out, None),
         ("both are silent", both_silent, Some("budget")),

@@ -2,7 +2,8 @@
 
 use super::*;
 use PhaseKind::{
-    Aborting, Draining, Granted, Joining, Parked, Probing, Reverting, Soaking, Starting, Stopping, Stuck,
+    Aborting, Draining, Granted, Joining, Parked, Probing, Reverting, Soaking, Starting, Stopping,
+    Stuck,
 };
 
 /// `h1` has a slot for `b`.
@@ -79,7 +80,10 @@ fn infrastructure_failure_gives_the_host_another_turn() {
         (host_service.abandoned, host_service.abandoned_reason.as_deref()),
         (1, Some("probe answered 503"))
     );
-    assert_eq!((host_service.current_id(), host_service.availability), (Some(&id("a")), Availability::In));
+    assert_eq!(
+        (host_service.current_id(), host_service.availability),
+        (Some(&id("a")), Availability::In)
+    );
     assert!(fixture.service().quarantine.is_empty());
     fixture.grant(1).unwrap();
     fixture.finish_change(1);
@@ -106,8 +110,15 @@ fn declined_grant_keeps_the_availability() {
     let mut fixture = granted();
     fixture.report_out(1, Cause::Infrastructure);
     let fence = fixture.fence(1);
-    assert_eq!(fixture.report(1, Report::Abandoned { fence, reason: "not staged".into() }), Reply::Done);
-    assert_eq!(fixture.host_service(1).availability, Availability::Out, "declining does not restore service");
+    assert_eq!(
+        fixture.report(1, Report::Abandoned { fence, reason: "not staged".into() }),
+        Reply::Done
+    );
+    assert_eq!(
+        fixture.host_service(1).availability,
+        Availability::Out,
+        "declining does not restore service"
+    );
 }
 
 #[test]
@@ -133,7 +144,10 @@ fn failure_of_an_unstarted_change_is_refused() {
         &fixture.report(1, Report::Failed { fence, failure: failure(Cause::Release) }),
         "outdated",
     );
-    assert_refused(&fixture.report(1, Report::Stuck { fence, failure: failure(Cause::Release) }), "outdated");
+    assert_refused(
+        &fixture.report(1, Report::Stuck { fence, failure: failure(Cause::Release) }),
+        "outdated",
+    );
 }
 
 #[test]
@@ -143,7 +157,9 @@ fn stuck_host_keeps_its_slot_until_it_recovers() {
     fixture.begin_change(1);
     fixture.report_failed(1);
     fixture.report_stuck(1, Cause::Release);
-    let RolloutPhase::RollingBack { by } = fixture.rollout(rollout).phase else { panic!("not rolled back") };
+    let RolloutPhase::RollingBack { by } = fixture.rollout(rollout).phase else {
+        panic!("not rolled back")
+    };
     assert_eq!(fixture.part(by, 1), PartState::Failed);
     assert_eq!(fixture.host_service(1).change.as_ref().unwrap().phase, Stuck);
     fixture.report_reverted(1);
@@ -208,7 +224,10 @@ fn emptied_host_counts_once_a_release_has_completed() {
     fixture.deploy("b");
     assert!(fixture.host_service(1).counted, "it was in service");
     fixture.finish_change(1);
-    assert_eq!((fixture.host_service(1).current_id(), fixture.host_service(1).counted), (None, true));
+    assert_eq!(
+        (fixture.host_service(1).current_id(), fixture.host_service(1).counted),
+        (None, true)
+    );
 }
 
 #[test]

@@ -80,7 +80,8 @@ fn pointer_to_a_pushed_release_joins_its_rollout() {
 fn stale_reading_is_refused() {
     let mut fixture = Fixture::serving(2);
     let reading = |before: Option<&str>, name: &str| {
-        let content = ResolvedContent::Release { release: release(name), provenance: Provenance::default() };
+        let content =
+            ResolvedContent::Release { release: release(name), provenance: Provenance::default() };
         ChannelReading {
             channel: CHANNEL.into(),
             before: before.map(str::to_owned),
@@ -109,7 +110,8 @@ fn quarantined_release_is_refused_with_one_event() {
         (Reply::Done, 0),
         "an unchanged pointer to a failed release should be ignored"
     );
-    let same_release = ResolvedContent::Release { release: release("b"), provenance: Provenance::default() };
+    let same_release =
+        ResolvedContent::Release { release: release("b"), provenance: Provenance::default() };
     let rollouts = fixture.service().rollouts.len();
     for _ in 0..2 {
         assert_eq!(fixture.follow("b, of another run", same_release.clone()), Reply::Done);
@@ -140,7 +142,11 @@ fn unusable_release_is_dropped_after_a_newer_push() {
     let mut fixture = Fixture::serving(2);
     fixture.follow("b", unusable());
     fixture.deploy("c");
-    assert_eq!((fixture.point_to("b"), fixture.refusals()), (Reply::Done, 2), "the refusal is recorded");
+    assert_eq!(
+        (fixture.point_to("b"), fixture.refusals()),
+        (Reply::Done, 2),
+        "the refusal is recorded"
+    );
     assert_eq!(fixture.service().last_completed(), Some(&release("c")));
     assert!(!fixture.service().channels[CHANNEL].retryable);
 }

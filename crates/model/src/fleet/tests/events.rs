@@ -39,8 +39,12 @@ fn events_are_recorded_in_order() {
         "rolled back".into(),
     ];
     assert_eq!(texts(&fixture, from), expected);
-    let failed = fixture.fleet.events.iter().find(|event| event.kind.name() == "host_failed").unwrap();
-    assert_eq!((failed.kind.tail(), failed.rollout, &failed.service), ("oops", Some(rollout), &Some(web())));
+    let failed =
+        fixture.fleet.events.iter().find(|event| event.kind.name() == "host_failed").unwrap();
+    assert_eq!(
+        (failed.kind.tail(), failed.rollout, &failed.service),
+        ("oops", Some(rollout), &Some(web()))
+    );
 }
 
 #[test]
@@ -95,8 +99,10 @@ fn events_include_the_output_tail() {
     let availability = Availability::Out;
     let cause = Cause::Infrastructure;
     let reason = "exit code 1".to_owned();
-    fixture
-        .report(2, Report::Availability { availability, cause, reason, tail: "oops".into(), release: None });
+    fixture.report(
+        2,
+        Report::Availability { availability, cause, reason, tail: "oops".into(), release: None },
+    );
     assert_eq!(fixture.fleet.events.back().unwrap().kind.tail(), "oops");
 }
 
@@ -105,8 +111,10 @@ fn event_texts_omit_misleading_details() {
     use crate::fleet::{Availability, EventKind, Operator};
 
     let reason = "it is healthy and in service".into();
-    let recovered = EventKind::Availability { availability: Availability::In, reason, tail: "".into() };
+    let recovered =
+        EventKind::Availability { availability: Availability::In, reason, tail: "".into() };
     assert_eq!(recovered.to_string(), "in service");
-    let broken = EventKind::LockBroken { lock: "slot of h1 (fence 1.44)".into(), by: Operator::default() };
+    let broken =
+        EventKind::LockBroken { lock: "slot of h1 (fence 1.44)".into(), by: Operator::default() };
     assert_eq!(broken.to_string(), "slot of h1 force-released");
 }

@@ -33,10 +33,16 @@ fn failure_rolls_the_fleet_back() {
     let rollback = assert_rolling_back(&fixture, rollout);
     assert_eq!(fixture.active(), rollback);
     assert_eq!(fixture.host_service(4).change, None, "an unstarted grant is revoked");
-    assert!(fixture.host_service(3).change.as_ref().unwrap().revert, "a started change is reverted");
+    assert!(
+        fixture.host_service(3).change.as_ref().unwrap().revert,
+        "a started change is reverted"
+    );
     assert!(!fixture.host_service(2).change.as_ref().unwrap().revert, "h2 is already reverting");
     let parts: Vec<_> = (1..=4).map(|host| fixture.part(rollback, host)).collect();
-    assert_eq!(parts, [PartState::Pending, PartState::Pending, PartState::Pending, PartState::Changed]);
+    assert_eq!(
+        parts,
+        [PartState::Pending, PartState::Pending, PartState::Pending, PartState::Changed]
+    );
     fixture.report_reverted(2);
     fixture.report_phases(3, &[PhaseKind::Reverting]);
     fixture.report_reverted(3);
@@ -85,7 +91,11 @@ fn outage_reattributed_to_the_release_counts_once() {
         fixture.report_out(1, Cause::Release);
         assert_eq!(fixture.part(rollout, 1), PartState::Failed);
         assert_eq!(fixture.rollout(rollout).failures.len(), 1);
-        assert_eq!(fixture.rollout(rollout).phase, RolloutPhase::Rolling, "one failure is tolerated");
+        assert_eq!(
+            fixture.rollout(rollout).phase,
+            RolloutPhase::Rolling,
+            "one failure is tolerated"
+        );
     }
     let (mut fixture, rollout) = mid_rollout(policy(1));
     fixture.report_out(1, Cause::Infrastructure);
@@ -169,7 +179,10 @@ fn on_failure_pause_waits_for_an_operator() {
     fixture.grant(3).unwrap();
     fixture.report_failed(2);
     let why = Halt::Failed { host: h(2) };
-    assert_eq!(fixture.rollout(rollout).phase, RolloutPhase::Halted { during: HaltedPhase::Rolling, why });
+    assert_eq!(
+        fixture.rollout(rollout).phase,
+        RolloutPhase::Halted { during: HaltedPhase::Rolling, why }
+    );
     assert_eq!(fixture.host_service(3).change, None);
     assert_refused(&fixture.push("b"), "quarantined");
     fixture.report_reverted(2);
@@ -303,14 +316,18 @@ fn breaking_a_slot_retries_the_rollback() {
 
 #[test]
 fn host_reporting_the_failed_release_joins_rollback() {
-    // The slot of `h2` is broken mid-change. The fleet still records the old release, but the host finishes the change.
+    // The slot of `h2` is broken mid-change. The fleet still records the old release, but the host
+    // finishes the change.
     let (mut fixture, rollout) = mid_rollout(policy(2));
     fixture.submit(Request::BreakSlot { host: h(2) });
     fixture.grant(3).unwrap();
     fixture.begin_change(3);
     fixture.report_failed(3);
     let rollback = assert_rolling_back(&fixture, rollout);
-    assert!(!fixture.rollout(rollback).parts.contains_key(&h(2)), "h2 is recorded on the old release");
+    assert!(
+        !fixture.rollout(rollback).parts.contains_key(&h(2)),
+        "h2 is recorded on the old release"
+    );
     fixture.report(2, Report::CurrentRelease { release: Some(release("b")) });
     assert_eq!(fixture.part(rollback, 2), PartState::Pending);
     assert_step_refused(&fixture.step(Step::Complete { rollout: rollback }), "host not free");
@@ -388,7 +405,10 @@ fn halt_keeps_naming_the_first_failed_host() {
     fixture.submit(Request::SetPolicy { policy: policy(2) });
     fixture.report_failed(3);
     let why = Halt::Failed { host: h(2) };
-    assert_eq!(fixture.rollout(rollout).phase, RolloutPhase::Halted { during: HaltedPhase::Rolling, why });
+    assert_eq!(
+        fixture.rollout(rollout).phase,
+        RolloutPhase::Halted { during: HaltedPhase::Rolling, why }
+    );
     assert_eq!(fixture.part(rollout, 3), PartState::Failed);
 }
 

@@ -6,8 +6,8 @@ use super::*;
 use crate::{
     Schema,
     policy::{
-        AfterCanary, Alarm, AlarmAction, AlarmSource, ContractAfter, DEFAULT_LASTING, Gate, GatePoint,
-        HostOrder, Window,
+        AfterCanary, Alarm, AlarmAction, AlarmSource, ContractAfter, DEFAULT_LASTING, Gate,
+        GatePoint, HostOrder, Window,
     },
 };
 
@@ -130,7 +130,11 @@ pub(super) fn sample_mutations() -> Vec<Mutation> {
         },
         web_request(Request::RecordRestore { backup: Revision(41) }),
         web_request(Request::RetryMigration { release: id("b") }),
-        web_request(Request::Revert(Revert { with_staged_secrets: true, urgent: true, ..Revert::default() })),
+        web_request(Request::Revert(Revert {
+            with_staged_secrets: true,
+            urgent: true,
+            ..Revert::default()
+        })),
         web_request(Request::SetPolicy {
             policy: Policy { after_canary: AfterCanary::Together, ..Policy::default() },
         }),
@@ -203,10 +207,17 @@ fn gate_mutations() -> Vec<Mutation> {
 }
 
 fn database_mutations() -> Vec<Mutation> {
-    let schema = Some(Schema { generation: 7, tolerates: 6, contracts: true, ..Default::default() });
-    let options = PushOptions { also: vec!["worker".parse().unwrap()], downtime: true, rename_from: None };
+    let schema =
+        Some(Schema { generation: 7, tolerates: 6, contracts: true, ..Default::default() });
+    let options =
+        PushOptions { also: vec!["worker".parse().unwrap()], downtime: true, rename_from: None };
     let policy = |contract_after| Request::SetPolicy {
-        policy: Policy { downtime: true, contract_after, schema_of: Some(web()), ..Policy::default() },
+        policy: Policy {
+            downtime: true,
+            contract_after,
+            schema_of: Some(web()),
+            ..Policy::default()
+        },
     };
     let requests = [
         Request::Push {
@@ -228,8 +239,9 @@ fn database_mutations() -> Vec<Mutation> {
         Step::Elapsed { rollout, timer: Timer::Contract, elapsed_ms: 60_000 },
     ];
     let declares = [(web(), Declaration { backs_up: true, ..declaration() })].into();
-    let mut mutations =
-        requests.map(|request| Mutation::Request { service: web(), by: by("because"), request }).to_vec();
+    let mut mutations = requests
+        .map(|request| Mutation::Request { service: web(), by: by("because"), request })
+        .to_vec();
     mutations.push(Mutation::Plan { service: web(), planned_at: Revision(39), steps });
     mutations.push(Mutation::Enrol(Enrolment { level: LEVEL_3, declares, ..enrolment(1, "0d4c") }));
     mutations
@@ -330,7 +342,12 @@ fn every_report(fence: Fence) -> Vec<Report> {
         Report::Parked { fence },
         Report::MigrationStarted { fence },
         Report::Overlap(Overlap { port: Some(180), retiring: Some(id("a")), warm: true }),
-        Report::HandedOff { fence, rollout: RolloutId(30), next: vec![h(2)], wave: vec![h(2), h(3)] },
+        Report::HandedOff {
+            fence,
+            rollout: RolloutId(30),
+            next: vec![h(2)],
+            wave: vec![h(2), h(3)],
+        },
     ];
     for to in PhaseKind::ALL {
         reports.push(Report::PhaseChanged { fence, from: PhaseKind::Granted, to, reason: None });

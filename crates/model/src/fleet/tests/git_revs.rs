@@ -15,7 +15,9 @@ pub(super) fn push_from(fixture: &mut Fixture, name: &str, git_rev: &str) -> Rep
 #[test]
 fn clean_commit_replaces_a_dirty_one() {
     let mut fixture = Fixture::at_newest_level(1);
-    for (pushed, expected) in [("1-dirty", "1-dirty"), ("2", "2"), ("2-dirty", "2"), ("", "2"), ("3", "3")] {
+    for (pushed, expected) in
+        [("1-dirty", "1-dirty"), ("2", "2"), ("2-dirty", "2"), ("", "2"), ("3", "3")]
+    {
         assert!(matches!(push_from(&mut fixture, "a", pushed), Reply::Joined(_)));
         assert_eq!(fixture.service().git_rev(&id("a")), Some(expected));
     }
@@ -26,7 +28,10 @@ fn only_completed_revisions_outlast_the_history() {
     let mut fixture = Fixture::at_newest_level(1);
     push_from(&mut fixture, "a", "live");
     for number in 0..ROLLOUTS_KEPT + 5 {
-        assert!(matches!(push_from(&mut fixture, &format!("b{number}"), "other"), Reply::Accepted(_)));
+        assert!(matches!(
+            push_from(&mut fixture, &format!("b{number}"), "other"),
+            Reply::Accepted(_)
+        ));
     }
     assert_eq!(fixture.service().git_rev(&id("a")), Some("live"));
     assert_eq!(fixture.service().git_rev(&id("b1")), None);

@@ -8,8 +8,8 @@ use crate::{
     policy::{Gate, GatePoint},
 };
 
-/// `h1` is changing while three hosts wait. Also returns `h1`'s final report, to which the leader has added the hosts
-/// that come next.
+/// `h1` is changing while three hosts wait. Also returns `h1`'s final report, to which the leader
+/// has added the hosts that come next.
 fn changing(level: u32, wave: &[u32]) -> (Fixture, Mutation) {
     let mut fixture = Fixture::serving(4);
     fixture.apply(Mutation::RaiseLevel { level });
@@ -19,8 +19,11 @@ fn changing(level: u32, wave: &[u32]) -> (Fixture, Mutation) {
     fixture.begin_change(1);
     let mut sightings = planner::Sightings::new(Duration::from_secs(5), Timestamp(0));
     (1..=4).for_each(|host| sightings.record_report(&h(host), Timestamp(0)));
-    let mut mutation =
-        Mutation::Report { host: h(1), service: web(), report: Report::Changed { fence: fixture.fence(1) } };
+    let mut mutation = Mutation::Report {
+        host: h(1),
+        service: web(),
+        report: Report::Changed { fence: fixture.fence(1) },
+    };
     planner::plan(&fixture.fleet, &sightings, Timestamp(0)).successors.add_to(&mut mutation);
     (fixture, mutation)
 }
@@ -61,7 +64,8 @@ fn host_does_not_choose_its_successor() {
 
 #[test]
 fn canary_starts_next_wave_unless_plan_is_stale() {
-    let web_request = |request| Some(Mutation::Request { service: web(), by: by("because"), request });
+    let web_request =
+        |request| Some(Mutation::Request { service: web(), by: by("because"), request });
     let set = |policy| web_request(Request::SetPolicy { policy });
     for (intervening, waves) in [
         (None, 2),
@@ -91,7 +95,9 @@ fn newer_gate_or_freeze_stops_a_handoff() {
     };
     let request = Request::SetPolicy { policy: Policy { gates: vec![gate], ..Policy::default() } };
     let gates = Mutation::Request { service: web(), by: by("because"), request };
-    for (wave, intervening) in [(&[1][..], gates), (&[1, 2], Mutation::Freeze { by: by("because") })] {
+    for (wave, intervening) in
+        [(&[1][..], gates), (&[1, 2], Mutation::Freeze { by: by("because") })]
+    {
         let (mut fixture, mutation) = changing(3, wave);
         assert!(matches!(mutation, Mutation::Report { report: Report::HandedOff { .. }, .. }));
         assert_eq!(fixture.apply(intervening), Reply::Done);

@@ -1,8 +1,9 @@
 //! Replays short logs of each fleet level. The simulator's recorded logs cover level 3 in depth.
 //!
-//! `history.golden` is from level 1, and `history_N.golden` from level N. Each line has an entry and its reply; the
-//! last has the final state. If this test fails, replicas of two releases would diverge: see *Changing what apply does*
-//! in ARCHITECTURE. To record an unreleased level, run `cargo test -p model fresh_log_replays -- --nocapture`.
+//! `history.golden` is from level 1, and `history_N.golden` from level N. Each line has an entry
+//! and its reply; the last has the final state. If this test fails, replicas of two releases would
+//! diverge: see *Changing what apply does* in ARCHITECTURE. To record an unreleased level, run
+//! `cargo test -p model fresh_log_replays -- --nocapture`.
 
 use std::cell::RefCell;
 
@@ -62,8 +63,9 @@ fn record_log(level: u32) -> (String, Fleet) {
         fixture.apply(super::outbox::subscribe("early"));
     }
     // Departures go last, or later commands for those hosts would be refused.
-    let (departures, others): (Vec<Mutation>, Vec<Mutation>) =
-        sample_mutations().into_iter().partition(|mutation| matches!(mutation, Mutation::Depart { .. }));
+    let (departures, others): (Vec<Mutation>, Vec<Mutation>) = sample_mutations()
+        .into_iter()
+        .partition(|mutation| matches!(mutation, Mutation::Depart { .. }));
     for mutation in others
         .into_iter()
         .chain(departures)
@@ -75,8 +77,8 @@ fn record_log(level: u32) -> (String, Fleet) {
             mutation.with_default_caller(|| Caller::loopback(&h(1)))
         });
     }
-    let history =
-        RECORD.with_borrow(|record| record.iter().map(|entry| to_json(entry) + "\n").collect::<String>());
+    let history = RECORD
+        .with_borrow(|record| record.iter().map(|entry| to_json(entry) + "\n").collect::<String>());
     (history + &to_json(&fixture.fleet), fixture.fleet)
 }
 

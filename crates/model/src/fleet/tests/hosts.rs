@@ -44,8 +44,14 @@ fn late_enrolment_of_an_earlier_run_is_detected() {
     let assignment = enrol("h1/second", 80);
     let since = assignment.revision;
     assert!(!assignment.needs_enrolment("h1/second", since));
-    assert!(!Assignment::default().needs_enrolment("h1/second", since), "an older assignment is ignored");
-    assert!(enrol("h1/first", 81).needs_enrolment("h1/second", since), "the fleet has the old port");
+    assert!(
+        !Assignment::default().needs_enrolment("h1/second", since),
+        "an older assignment is ignored"
+    );
+    assert!(
+        enrol("h1/first", 81).needs_enrolment("h1/second", since),
+        "the fleet has the old port"
+    );
     assert!(!enrol("h1/third", 80).needs_enrolment("h1/third", since));
 }
 
@@ -76,7 +82,10 @@ fn terminated_host_cannot_reenrol() {
     // An operator may remove a live host by mistake. It then enrols as a new host.
     fixture.apply(Mutation::Depart { host: h(1), evidence: Evidence::Removed(by("it burns")) });
     assert_eq!(fixture.apply(Mutation::Enrol(enrolment(1, "state-1"))), Reply::Done);
-    assert_eq!((fixture.host_service(1).current_id(), fixture.host_service(1).counted), (None, false));
+    assert_eq!(
+        (fixture.host_service(1).current_id(), fixture.host_service(1).counted),
+        (None, false)
+    );
 }
 
 #[test]
@@ -169,14 +178,21 @@ fn level_is_raised_only_if_all_hosts_support_it() {
 fn agent_below_the_fleet_level_is_refused() {
     let mut fixture = Fixture::undeployed(2);
     for (host, level) in [(1, NEXT_LEVEL), (2, NEXT_LEVEL + 1)] {
-        fixture.apply(Mutation::Enrol(Enrolment { level, ..enrolment(host, &format!("state-{host}")) }));
+        fixture.apply(Mutation::Enrol(Enrolment {
+            level,
+            ..enrolment(host, &format!("state-{host}"))
+        }));
     }
     assert_eq!(fixture.fleet.check_supported(), Ok(()));
     assert_eq!(fixture.apply(Mutation::RaiseLevel { level: NEXT_LEVEL }), Reply::Done);
     let before = fixture.fleet.clone();
     for old in [enrolment(1, "state-1"), enrolment(3, "state-3")] {
-        let refusal = Refusal::AgentTooOld { host: old.host.clone(), supported: 1, current: NEXT_LEVEL };
-        assert_eq!(fixture.apply(Mutation::Enrol(Enrolment { level: 1, ..old })), Reply::Refused(refusal));
+        let refusal =
+            Refusal::AgentTooOld { host: old.host.clone(), supported: 1, current: NEXT_LEVEL };
+        assert_eq!(
+            fixture.apply(Mutation::Enrol(Enrolment { level: 1, ..old })),
+            Reply::Refused(refusal)
+        );
     }
     assert_eq!(fixture.fleet.hosts, before.hosts);
     assert_eq!(fixture.fleet.events, before.events);
@@ -246,7 +262,10 @@ fn collectable_release_no_longer_counts_as_staged() {
     fixture.deploy("c");
     assert_eq!(fixture.host_service(1).staged, [id("c")].into());
     let Reply::Accepted(rollout) = fixture.submit(Request::Rollback) else { panic!("refused") };
-    assert_step_refused(&fixture.step(Step::EndStaging { rollout, dropped: Vec::new() }), "not staged");
+    assert_step_refused(
+        &fixture.step(Step::EndStaging { rollout, dropped: Vec::new() }),
+        "not staged",
+    );
     fixture.report_staged("b");
     assert_eq!(fixture.step(Step::EndStaging { rollout, dropped: Vec::new() }), Ok(()));
 }

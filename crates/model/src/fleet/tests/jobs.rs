@@ -65,11 +65,17 @@ pub(super) fn sample_mutations() -> Vec<Mutation> {
     ];
     let reports = [
         JobReport::Start { job: mail(), fence },
-        JobReport::Ended { job: mail(), fence, end: JobEnd::TimedOut, duration: Duration::from_secs(1) },
+        JobReport::Ended {
+            job: mail(),
+            fence,
+            end: JobEnd::TimedOut,
+            duration: Duration::from_secs(1),
+        },
         JobReport::Running(vec![run]),
     ];
     let requests = [run_now(), Request::BreakGrant { lock: Lock::Job(mail()), fence }];
-    let mut mutations = Vec::from(steps.map(|step| Mutation::Job { service: web(), job: mail(), step }));
+    let mut mutations =
+        Vec::from(steps.map(|step| Mutation::Job { service: web(), job: mail(), step }));
     mutations.extend(reports.map(|report| Mutation::Report {
         host: h(1),
         service: web(),
@@ -90,7 +96,12 @@ fn run_now() -> Request {
 fn stage(fixture: &mut Fixture, release: Release, downtime: bool) -> RolloutId {
     let name = release.id.to_string();
     let options = PushOptions { downtime, ..PushOptions::default() };
-    fixture.submit(Request::Push { release, policy: None, provenance: Provenance::default(), options });
+    fixture.submit(Request::Push {
+        release,
+        policy: None,
+        provenance: Provenance::default(),
+        options,
+    });
     fixture.report_staged(&name);
     let rollout = fixture.active();
     fixture.step(Step::EndStaging { rollout, dropped: Vec::new() }).unwrap();
@@ -133,7 +144,8 @@ fn plan_jobs(fixture: &Fixture, leader_clock: u64, voter_clock: u64) -> JobPlan 
     planner.plan()
 }
 
-/// Applies the leader's steps at minute `at`. Returns the run that is granted but not yet started, if any.
+/// Applies the leader's steps at minute `at`. Returns the run that is granted but not yet started,
+/// if any.
 fn tick(fixture: &mut Fixture, at: u64) -> Option<JobRun> {
     while let Some(mutation) = plan_jobs(fixture, at, at).mutations.pop() {
         let reply = fixture.apply(mutation);
@@ -147,7 +159,11 @@ fn wait_reason(fixture: &Fixture, at: u64) -> Option<JobWait> {
 }
 
 fn report(fixture: &mut Fixture, host: &HostId, report: JobReport) -> Reply {
-    fixture.apply(Mutation::Report { host: host.clone(), service: web(), report: Report::Job(report) })
+    fixture.apply(Mutation::Report {
+        host: host.clone(),
+        service: web(),
+        report: Report::Job(report),
+    })
 }
 
 fn start(fixture: &mut Fixture, run: &JobRun) -> Reply {
@@ -156,7 +172,8 @@ fn start(fixture: &mut Fixture, run: &JobRun) -> Reply {
 
 fn succeed(fixture: &mut Fixture, run: &JobRun, minutes: u64) {
     let duration = Duration::from_secs(minutes * 60);
-    let ended = JobReport::Ended { job: mail(), fence: run.fence, end: JobEnd::Succeeded, duration };
+    let ended =
+        JobReport::Ended { job: mail(), fence: run.fence, end: JobEnd::Succeeded, duration };
     assert_eq!(report(fixture, &run.host, ended), Reply::Done);
 }
 
@@ -265,7 +282,11 @@ fn downtime_waits_for_a_running_job() {
     let rollout = stage(&mut fixture, with_job("m", 10), true);
     let stop = Step::StopHost { rollout, host: h(2) };
     assert!(
-        fixture.step(stop.clone()).unwrap_err().to_string().contains("the job mail of web is running on h1")
+        fixture
+            .step(stop.clone())
+            .unwrap_err()
+            .to_string()
+            .contains("the job mail of web is running on h1")
     );
     succeed(&mut fixture, &run, 1);
     fixture.step(stop).unwrap();
@@ -274,7 +295,8 @@ fn downtime_waits_for_a_running_job() {
 
 #[test]
 fn rise_of_the_floor_waits_for_a_running_job() {
-    let schema = |generation, tolerates| Some(Schema { generation, tolerates, ..Schema::default() });
+    let schema =
+        |generation, tolerates| Some(Schema { generation, tolerates, ..Schema::default() });
     let (mut fixture, run) = running();
     stage(&mut fixture, Release { schema: schema(1, 0), ..with_job("c", 10) }, false);
     fixture.finish_rollout();
@@ -301,7 +323,12 @@ fn rollback_removes_the_job_without_waiting() {
 fn recovery_starts_from_now_and_restores_lost_grants() {
     let (_, lost) = running();
     let mut fixture = scheduled();
-    let from = Predecessor { cluster: "c1".parse().unwrap(), last: Revision(1), host: h(2), by: by("fire") };
+    let from = Predecessor {
+        cluster: "c1".parse().unwrap(),
+        last: Revision(1),
+        host: h(2),
+        by: by("fire"),
+    };
     fixture.fleet.rebuild(RebuildParams {
         from,
         newest: Incarnation(0),
@@ -341,6 +368,13 @@ fn restore_over_an_adoption_keeps_job_history() {
 fn job_commands_need_level_5() {
     let fixture = Fixture::serving(1);
     for mutation in sample_mutations() {
-        assert!(fixture.fleet.check_readable(&mutation).unwrap_err().to_string().contains("fleet level 5"));
+        assert!(
+            fixture
+                .fleet
+                .check_readable(&mutation)
+                .unwrap_err()
+                .to_string()
+                .contains("fleet level 5")
+        );
     }
 }

@@ -83,7 +83,11 @@ fn joiner_is_adopted_once_all_original_hosts_are_gone() {
     fixture.enrol(2);
     assert_step_refused(&fixture.step(Step::Adopt { rollout, host: h(2) }), "not now");
     fixture.terminate(1);
-    assert_eq!(fixture.step(Step::Adopt { rollout, host: h(2) }), Ok(()), "an acknowledged push is not lost");
+    assert_eq!(
+        fixture.step(Step::Adopt { rollout, host: h(2) }),
+        Ok(()),
+        "an acknowledged push is not lost"
+    );
     fixture.report_staged("b");
     assert_eq!(fixture.step(Step::EndStaging { rollout, dropped: Vec::new() }), Ok(()));
     fixture.finish_rollout();

@@ -33,7 +33,12 @@ pub(super) fn sample_mutations() -> Vec<Mutation> {
     vec![
         trust_host(1, 1),
         trust(2, token_owner("ci"), 1, ticket()),
-        trust(3, Owner::Aws { partition, account, is_role: true, name, session, is_local: true }, 1, None),
+        trust(
+            3,
+            Owner::Aws { partition, account, is_role: true, name, session, is_local: true },
+            1,
+            None,
+        ),
         Mutation::Key(KeyChange::Renew { old: key(1), new: key(4) }),
         Mutation::Key(KeyChange::Contest { host: h(1), key: key(5) }),
         Mutation::RequireTls { required: true, by: by("") }
@@ -106,7 +111,8 @@ fn eviction_is_per_owner_and_spares_host_keys() {
 fn tickets_are_single_use_across_snapshots() {
     let mut fixture = with_host_keys();
     let restart = Mutation::Request { service: web(), by: by(""), request: Request::Restart };
-    let restart = restart.with_default_caller(|| Caller { ticket: ticket(), ..Caller::new("aws", "ann") });
+    let restart =
+        restart.with_default_caller(|| Caller { ticket: ticket(), ..Caller::new("aws", "ann") });
     assert_eq!(fixture.apply(trust(3, token_owner("ci"), 1, ticket())), Reply::Done);
     assert!(matches!(fixture.apply(restart.clone()), Reply::Accepted(_)));
     fixture.fleet = serde_json::from_str(&serde_json::to_string(&fixture.fleet).unwrap()).unwrap();
@@ -115,7 +121,8 @@ fn tickets_are_single_use_across_snapshots() {
 
     let mut fixture = with_host_keys();
     let pause = Mutation::Request { service: web(), by: by(""), request: Request::Pause };
-    let pause = pause.with_default_caller(|| Caller { ticket: ticket(), ..Caller::new("aws", "ann") });
+    let pause =
+        pause.with_default_caller(|| Caller { ticket: ticket(), ..Caller::new("aws", "ann") });
     assert_eq!(fixture.apply(pause.clone()), Reply::Refused(Refusal::NoRollout));
     fixture.push("b");
     assert_refused(&fixture.apply(pause), "not allowed");

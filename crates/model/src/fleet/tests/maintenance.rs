@@ -19,7 +19,8 @@ fn stop_drains_all_hosts_and_blocks_rollouts() {
     assert_refused(&fixture.submit(Request::Restart), "stopped");
     fixture.submit(Request::Drain { host: h(1) });
     fixture.submit(Request::Admit { host: h(2) });
-    let is_out = |fixture: &Fixture, host| fixture.fleet.assignment(&h(host)).services[&web()].parked;
+    let is_out =
+        |fixture: &Fixture, host| fixture.fleet.assignment(&h(host)).services[&web()].parked;
     assert!(is_out(&fixture, 2), "an admit does not end a stop");
     assert_eq!(fixture.submit(Request::Start), Reply::Done);
     assert_eq!([1, 2, 3].map(|host| is_out(&fixture, host)), [true, false, false]);

@@ -1,5 +1,5 @@
-//! Promises P2 (migrate once) and P3 (migrated first): a migration starts once, and must succeed before any host
-//! starts its release.
+//! Promises P2 (migrate once) and P3 (migrated first): a migration starts once, and must succeed
+//! before any host starts its release.
 
 use super::*;
 use crate::policy::MigratePer;
@@ -77,10 +77,17 @@ fn replaced_host_does_not_inherit_an_unknown_result() {
     fixture.terminate(2);
     assert!(matches!(state(&fixture, "m1", 2), MigrationState::Unknown { .. }));
     let phase = fixture.rollout(rollout).phase.clone();
-    assert!(matches!(phase, RolloutPhase::Halted { why: Halt::MigrationUnknown { .. }, .. }), "{phase}");
+    assert!(
+        matches!(phase, RolloutPhase::Halted { why: Halt::MigrationUnknown { .. }, .. }),
+        "{phase}"
+    );
     fixture.apply(Mutation::Enrol(enrolment(2, "another state")));
     assert_eq!(state(&fixture, "m1", 2), MigrationState::Never);
-    assert_eq!(fixture.rollout(rollout).phase, RolloutPhase::Migrating, "no verdict is needed any more");
+    assert_eq!(
+        fixture.rollout(rollout).phase,
+        RolloutPhase::Migrating,
+        "no verdict is needed any more"
+    );
     assert_refused(&fixture.submit(resolve(Verdict::Succeeded)), "not now");
 }
 
@@ -89,7 +96,8 @@ fn first_grant_fixes_the_migration_scope() {
     let mut fixture = Fixture::serving(2);
     fixture.push_and_stage("m1");
     fixture.grant_migration(1, "m1").unwrap();
-    fixture.submit(Request::SetPolicy { policy: Policy { migrate: MigratePer::Host, ..policy(1) } });
+    fixture
+        .submit(Request::SetPolicy { policy: Policy { migrate: MigratePer::Host, ..policy(1) } });
     fixture.end_migration(1, MigrationEnd::Succeeded);
     assert_eq!(state(&fixture, "m1", 2), MigrationState::Succeeded);
 }
@@ -170,7 +178,10 @@ fn report_with_a_stale_fence_is_refused() {
     );
     assert_refused(&fixture.report(1, Report::MigrationStarted { fence }), "outdated");
     let fence = fixture.service().migration_lock.as_ref().unwrap().fence;
-    assert_refused(&fixture.report(2, Report::MigrationEnded { fence, end, tail: "".into() }), "outdated");
+    assert_refused(
+        &fixture.report(2, Report::MigrationEnded { fence, end, tail: "".into() }),
+        "outdated",
+    );
 }
 
 #[test]
@@ -203,7 +214,10 @@ fn unknown_result_also_halts_a_repeated_push() {
     fixture.submit(Request::Abort { leave: false });
     let rollout = fixture.push_and_stage("m1");
     let why = Halt::MigrationUnknown { host: h(1) };
-    assert_eq!(fixture.rollout(rollout).phase, RolloutPhase::Halted { during: HaltedPhase::Migrating, why });
+    assert_eq!(
+        fixture.rollout(rollout).phase,
+        RolloutPhase::Halted { during: HaltedPhase::Migrating, why }
+    );
     fixture.submit(resolve(Verdict::Failed));
     assert_eq!(fixture.outcome(rollout), Some(&Outcome::FailedInMigration));
 }
@@ -263,7 +277,9 @@ fn failure_rolls_changed_hosts_back() {
     fixture.finish_change(1);
     fixture.run_migration(2, "m1", unknown());
     assert_eq!(fixture.submit(resolve(Verdict::Failed)), Reply::Done);
-    let RolloutPhase::RollingBack { by } = fixture.rollout(rollout).phase else { panic!("not rolled back") };
+    let RolloutPhase::RollingBack { by } = fixture.rollout(rollout).phase else {
+        panic!("not rolled back")
+    };
     assert_eq!(fixture.part(by, 1), PartState::Pending, "h1 was changed, and is not forgotten");
 }
 

@@ -84,7 +84,12 @@ pub(super) fn policy(max_unavailable: u32) -> Policy {
 }
 
 pub(super) fn failure(cause: Cause) -> Failure {
-    Failure { phase: PhaseKind::Probing, cause, reason: "probe answered 503".into(), tail: "oops".into() }
+    Failure {
+        phase: PhaseKind::Probing,
+        cause,
+        reason: "probe answered 503".into(),
+        tail: "oops".into(),
+    }
 }
 
 pub(super) fn declaration() -> Declaration {
@@ -147,8 +152,12 @@ impl Fixture {
 
     pub(super) fn apply(&mut self, mutation: Mutation) -> Reply {
         self.sequence += 1;
-        let command =
-            Command { proposer: "lab".into(), sequence: self.sequence, at: WallTime(1000), mutation };
+        let command = Command {
+            proposer: "lab".into(),
+            sequence: self.sequence,
+            at: WallTime(1000),
+            mutation,
+        };
         self.send(&command)
     }
 
@@ -158,11 +167,18 @@ impl Fixture {
         let before = self.fleet.clone();
         let reply = self.fleet.apply(revision, command);
         let reassigned = self.fleet.reassigned_since(&before);
-        for host in
-            before.hosts.keys().chain(self.fleet.hosts.keys()).filter(|host| !reassigned.contains(host))
+        for host in before
+            .hosts
+            .keys()
+            .chain(self.fleet.hosts.keys())
+            .filter(|host| !reassigned.contains(host))
         {
             let expected = Assignment { revision, ..before.assignment(host) };
-            assert_eq!(self.fleet.assignment(host), expected, "{host} was not reassigned after {command:?}");
+            assert_eq!(
+                self.fleet.assignment(host),
+                expected,
+                "{host} was not reassigned after {command:?}"
+            );
         }
         crate::test_log::save(revision, command);
         history::record(command, &reply);
@@ -174,9 +190,17 @@ impl Fixture {
     fn assert_invariants(&self) {
         for service in self.fleet.services.values() {
             for rollout in [service.active(), service.next()].into_iter().flatten() {
-                assert_eq!(rollout.outcome(), None, "{} has ended but is active or queued", rollout.id);
+                assert_eq!(
+                    rollout.outcome(),
+                    None,
+                    "{} has ended but is active or queued",
+                    rollout.id
+                );
             }
-            assert!(service.active.is_some() || service.next.is_none(), "queued without an active rollout");
+            assert!(
+                service.active.is_some() || service.next.is_none(),
+                "queued without an active rollout"
+            );
         }
     }
 
@@ -251,7 +275,11 @@ impl Fixture {
     }
 
     pub(super) fn fence(&self, host: u32) -> Fence {
-        self.host_service(host).change.as_ref().unwrap_or_else(|| panic!("h{host} has no change")).fence
+        self.host_service(host)
+            .change
+            .as_ref()
+            .unwrap_or_else(|| panic!("h{host} has no change"))
+            .fence
     }
 
     pub(super) fn rollout(&self, id: RolloutId) -> &Rollout {
@@ -284,7 +312,11 @@ impl Fixture {
     pub(super) fn push_and_stage(&mut self, name: &str) -> RolloutId {
         let rollout = self.push_accepted(name);
         self.report_staged(name);
-        assert_eq!(self.step(Step::EndStaging { rollout, dropped: Vec::new() }), Ok(()), "end of staging");
+        assert_eq!(
+            self.step(Step::EndStaging { rollout, dropped: Vec::new() }),
+            Ok(()),
+            "end of staging"
+        );
         rollout
     }
 
@@ -330,11 +362,20 @@ impl Fixture {
 
     /// Completes the change of a host that has a slot.
     pub(super) fn finish_change(&mut self, host: u32) {
-        if self.host_service(host).change.as_ref().is_some_and(|change| change.phase == PhaseKind::Granted) {
+        if self
+            .host_service(host)
+            .change
+            .as_ref()
+            .is_some_and(|change| change.phase == PhaseKind::Granted)
+        {
             self.begin_change(host);
         }
         let fence = self.fence(host);
-        assert_eq!(self.report(host, Report::Changed { fence }), Reply::Done, "Changed report of h{host}");
+        assert_eq!(
+            self.report(host, Report::Changed { fence }),
+            Reply::Done,
+            "Changed report of h{host}"
+        );
     }
 
     pub(super) fn report_failed(&mut self, host: u32) {
@@ -345,7 +386,11 @@ impl Fixture {
 
     pub(super) fn report_reverted(&mut self, host: u32) {
         let fence = self.fence(host);
-        assert_eq!(self.report(host, Report::Reverted { fence }), Reply::Done, "Reverted report of h{host}");
+        assert_eq!(
+            self.report(host, Report::Reverted { fence }),
+            Reply::Done,
+            "Reverted report of h{host}"
+        );
     }
 
     pub(super) fn report_stuck(&mut self, host: u32, cause: Cause) {

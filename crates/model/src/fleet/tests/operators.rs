@@ -157,7 +157,10 @@ fn restart_takes_every_host_through_a_change() {
     fixture.begin_change(1);
     fixture.report_failed(1);
     assert_eq!(fixture.outcome(rollout), Some(&Outcome::Failed));
-    assert!(fixture.service().quarantine.is_empty(), "a completed release should not be quarantined");
+    assert!(
+        fixture.service().quarantine.is_empty(),
+        "a completed release should not be quarantined"
+    );
     fixture.report_reverted(1);
 }
 
@@ -170,7 +173,10 @@ fn aborted_restart_does_not_mark_the_fleet_mixed() {
     fixture.grant(1).unwrap();
     fixture.finish_change(1);
     assert_eq!(fixture.submit(Request::Abort { leave: true }), Reply::Done);
-    assert_eq!((fixture.outcome(rollout), fixture.service().mixed), (Some(&Outcome::Aborted), false));
+    assert_eq!(
+        (fixture.outcome(rollout), fixture.service().mixed),
+        (Some(&Outcome::Aborted), false)
+    );
 }
 
 #[test]
@@ -193,8 +199,9 @@ fn break_grant_requires_the_current_fence() {
     let Reply::Refused(refusal) = fixture.submit(break_grant(slot(3), fence)) else {
         panic!("expected a refusal")
     };
-    let held_message =
-        format!("assumed the slot of h3 with fence {fence}, but it is held by h2 with fence {fence} now");
+    let held_message = format!(
+        "assumed the slot of h3 with fence {fence}, but it is held by h2 with fence {fence} now"
+    );
     assert_eq!(refusal.to_string(), held_message);
     // The slot is broken and granted again before the operator confirms.
     assert_eq!(fixture.submit(break_grant(slot(2), fence)), Reply::Done);
@@ -204,7 +211,10 @@ fn break_grant_requires_the_current_fence() {
     let Reply::Refused(refusal) = fixture.submit(break_grant(slot(2), fence)) else {
         panic!("expected a refusal")
     };
-    assert!(refusal.to_string().ends_with(&format!("held by h2 with fence {new_fence} now")), "{refusal}");
+    assert!(
+        refusal.to_string().ends_with(&format!("held by h2 with fence {new_fence} now")),
+        "{refusal}"
+    );
     assert_eq!(fixture.fence(2), new_fence, "the newer grant must survive");
     assert_eq!(fixture.submit(break_grant(slot(2), new_fence)), Reply::Done);
     let Reply::Refused(refusal) = fixture.submit(break_grant(Lock::Migration, new_fence)) else {
@@ -251,7 +261,8 @@ fn exclude_revokes_an_unstarted_grant() {
 
 #[test]
 fn reverting_host_gets_another_turn_after_resume() {
-    let mut fixture = Fixture::serving_with(2, Policy { on_failure: OnFailure::Pause, ..policy(1) });
+    let mut fixture =
+        Fixture::serving_with(2, Policy { on_failure: OnFailure::Pause, ..policy(1) });
     let rollout = fixture.push_and_stage("b");
     fixture.start_wave(&[1, 2]);
     fixture.grant(1).unwrap();
@@ -271,5 +282,8 @@ fn pause_keeps_maintenance_grants() {
     fixture.submit(Request::Drain { host: h(3) });
     fixture.step(Step::Park { host: h(3) }).unwrap();
     fixture.submit(Request::Pause);
-    assert!(fixture.host_service(3).change.is_some(), "a pause should not revoke the grant for a drain");
+    assert!(
+        fixture.host_service(3).change.is_some(),
+        "a pause should not revoke the grant for a drain"
+    );
 }

@@ -52,7 +52,10 @@ pub(super) fn sample_mutations() -> Vec<Mutation> {
         OutboxChange::DropsReported("a".into(), 2),
         OutboxChange::Unsubscribe("b".into()),
     ];
-    [subscribe("a"), open(halted(30)), close()].into_iter().chain(others.map(Mutation::Outbox)).collect()
+    [subscribe("a"), open(halted(30)), close()]
+        .into_iter()
+        .chain(others.map(Mutation::Outbox))
+        .collect()
 }
 
 #[test]
@@ -63,7 +66,8 @@ fn changes_need_level_3_and_the_leader() {
     for mutation in sample_mutations() {
         assert_refused(&old.apply(mutation.clone()), "not now");
         assert_eq!(new.apply(mutation.clone()), Reply::Done);
-        let forwarded = Command { proposer: "h2/run".into(), sequence: 1, at: WallTime(1), mutation };
+        let forwarded =
+            Command { proposer: "h2/run".into(), sequence: 1, at: WallTime(1), mutation };
         assert!(new.fleet.check_proposer(&forwarded).is_err());
     }
     assert_eq!((&new.fleet.services, &new.fleet.events), (&before.services, &before.events));

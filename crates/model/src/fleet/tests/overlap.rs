@@ -6,7 +6,8 @@ fn port_report(port: u16) -> Report {
     Report::Overlap(Overlap { port: Some(port), ..Overlap::default() })
 }
 
-/// Runs `prepare`, grants `h1` a change, and returns whether it replaces the old release or starts beside it.
+/// Runs `prepare`, grants `h1` a change, and returns whether it replaces the old release or starts
+/// beside it.
 fn order_after(prepare: impl FnOnce(&mut Fixture) -> Reply) -> Order {
     let mut fixture = Fixture::serving(1);
     fixture.apply(Mutation::RaiseLevel { level: 2 });
@@ -24,8 +25,10 @@ fn order_after(prepare: impl FnOnce(&mut Fixture) -> Reply) -> Order {
 #[test]
 fn order_depends_on_host_policy_and_proven_port() {
     let report_retiring = |fixture: &mut Fixture, release| {
-        fixture
-            .report(1, Report::Overlap(Overlap { port: Some(180), retiring: Some(id(release)), warm: true }))
+        fixture.report(
+            1,
+            Report::Overlap(Overlap { port: Some(180), retiring: Some(id(release)), warm: true }),
+        )
     };
     let replace = Request::SetPolicy { policy: Policy { beside: false, ..policy(1) } };
     assert_eq!(
@@ -68,9 +71,13 @@ fn order_of_first_host(fixture: &mut Fixture) -> Order {
 
 #[test]
 fn failed_overlapping_restart_requires_a_new_trial() {
-    for (phase, order) in [(PhaseKind::Probing, Order::Trial), (PhaseKind::Soaking, Order::Beside)] {
+    for (phase, order) in [(PhaseKind::Probing, Order::Trial), (PhaseKind::Soaking, Order::Beside)]
+    {
         let mut fixture = with_ports(1, policy(1));
-        fixture.report(1, Report::Overlap(Overlap { port: Some(180), retiring: Some(id("z")), warm: true }));
+        fixture.report(
+            1,
+            Report::Overlap(Overlap { port: Some(180), retiring: Some(id("z")), warm: true }),
+        );
         fixture.report(1, port_report(180));
         fixture.submit(Request::Restart);
         fixture.report_staged("a");
@@ -123,9 +130,15 @@ fn only_a_completed_warm_overlap_proves_a_port() {
         let fence = fixture.fence(1);
         fixture.report(
             1,
-            Report::PhaseChanged { fence, from: PhaseKind::Granted, to: PhaseKind::Starting, reason: None },
+            Report::PhaseChanged {
+                fence,
+                from: PhaseKind::Granted,
+                to: PhaseKind::Starting,
+                reason: None,
+            },
         );
-        fixture.report(1, Report::Overlap(Overlap { port: Some(180), retiring: Some(id("a")), warm }));
+        fixture
+            .report(1, Report::Overlap(Overlap { port: Some(180), retiring: Some(id("a")), warm }));
         assert!(fixture.service().overlapped.is_empty());
         assert_eq!(fixture.report(1, Report::Changed { fence }), Reply::Done);
         assert_eq!(fixture.service().overlapped.contains(&180), warm);

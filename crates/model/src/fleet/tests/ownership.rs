@@ -4,8 +4,12 @@ use super::*;
 use crate::definition::{Definition, ServiceDefinition};
 
 fn app_release(id: &str, application: &str) -> Release {
-    let service =
-        ServiceDefinition { name: web(), line: 1, keys: BTreeMap::new(), soak: std::time::Duration::ZERO };
+    let service = ServiceDefinition {
+        name: web(),
+        line: 1,
+        keys: BTreeMap::new(),
+        soak: std::time::Duration::ZERO,
+    };
     let name = Some(application.parse().unwrap());
     let definition = Definition { name, services: vec![service], ..Definition::default() };
     Release { definition: Some(Arc::new(definition)), ..release(id) }
@@ -14,7 +18,12 @@ fn app_release(id: &str, application: &str) -> Release {
 fn push(fixture: &mut Fixture, release: Release, rename_from: Option<&str>) -> Reply {
     let rename_from = rename_from.map(|name| name.parse().unwrap());
     let options = PushOptions { rename_from, ..PushOptions::default() };
-    fixture.submit(Request::Push { release, policy: None, provenance: Provenance::default(), options })
+    fixture.submit(Request::Push {
+        release,
+        policy: None,
+        provenance: Provenance::default(),
+        options,
+    })
 }
 
 fn deploy(fixture: &mut Fixture, release: &Release, rename_from: Option<&str>) -> RolloutId {
@@ -54,8 +63,10 @@ fn first_of_two_racing_pushes_wins() {
 #[test]
 fn channel_records_the_refusal() {
     let mut fixture = shop();
-    let content =
-        ResolvedContent::Release { release: app_release("c", "wiki"), provenance: Provenance::default() };
+    let content = ResolvedContent::Release {
+        release: app_release("c", "wiki"),
+        provenance: Provenance::default(),
+    };
     fixture.submit(Request::Follow(ChannelReading {
         channel: "s3://a/b".into(),
         before: None,
@@ -63,7 +74,13 @@ fn channel_records_the_refusal() {
         content,
     }));
     assert_eq!(fixture.service().active, None);
-    assert!(fixture.service().channels["s3://a/b"].refused.as_ref().unwrap().contains("application shop"));
+    assert!(
+        fixture.service().channels["s3://a/b"]
+            .refused
+            .as_ref()
+            .unwrap()
+            .contains("application shop")
+    );
 }
 
 #[test]

@@ -65,7 +65,10 @@ fn duplicate_with_an_evicted_reply_is_refused() {
     for sequence in 1..=200 {
         fixture.send(&command("ci", sequence, Mutation::MarkSilent { host: h(1) }));
     }
-    assert_refused(&fixture.send(&command("ci", 3, Mutation::MarkSilent { host: h(1) })), "outdated");
+    assert_refused(
+        &fixture.send(&command("ci", 3, Mutation::MarkSilent { host: h(1) })),
+        "outdated",
+    );
     assert_eq!(fixture.send(&command("ci", 200, Mutation::MarkSilent { host: h(1) })), Reply::Done);
 }
 
@@ -80,5 +83,9 @@ fn proposers_are_forgotten_oldest_first() {
         assert_eq!(fixture.send(&proposal(n)), Reply::Joined(rollout));
     }
     assert_eq!(fixture.send(&proposal(512)), Reply::Joined(rollout));
-    assert_eq!(fixture.send(&proposal(0)), Reply::Joined(rollout), "an evicted proposer counts as new");
+    assert_eq!(
+        fixture.send(&proposal(0)),
+        Reply::Joined(rollout),
+        "an evicted proposer counts as new"
+    );
 }

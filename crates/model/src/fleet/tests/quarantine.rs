@@ -40,7 +40,8 @@ fn lifting_a_quarantine_requires_a_reason() {
 
 #[test]
 fn quarantined_release_gets_no_slot() {
-    let mut fixture = Fixture::serving_with(3, Policy { on_failure: OnFailure::Pause, ..policy(2) });
+    let mut fixture =
+        Fixture::serving_with(3, Policy { on_failure: OnFailure::Pause, ..policy(2) });
     fixture.push_and_stage("b");
     fixture.start_wave(&[1, 2, 3]);
     fixture.grant(1).unwrap();
@@ -141,7 +142,8 @@ fn repeated_push_fails_with_the_original() {
             fixture.step(Step::EndStaging { rollout: repeated, dropped: Vec::new() }).unwrap();
         }
         fixture.report_failed(1);
-        let rolls_back = matches!(fixture.rollout(repeated).phase, RolloutPhase::RollingBack { .. });
+        let rolls_back =
+            matches!(fixture.rollout(repeated).phase, RolloutPhase::RollingBack { .. });
         assert_eq!(
             (rolls_back, fixture.outcome(repeated).cloned()),
             (staged, (!staged).then_some(Outcome::Failed))

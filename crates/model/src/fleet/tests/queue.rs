@@ -9,8 +9,11 @@ fn push_to_an_unknown_service_is_refused() {
     fixture.enrol(1);
     fixture.terminate(1);
     assert_refused(&fixture.push("a"), "unknown service");
-    let pause =
-        Mutation::Request { service: "wbe".parse().unwrap(), by: by("because"), request: Request::Pause };
+    let pause = Mutation::Request {
+        service: "wbe".parse().unwrap(),
+        by: by("because"),
+        request: Request::Pause,
+    };
     let Reply::Refused(refusal) = fixture.apply(pause) else { panic!("expected a refusal") };
     assert_eq!(refusal.to_string(), "no host declares service wbe; declared are: web");
 }
@@ -57,7 +60,11 @@ fn rollout_keeps_the_provenance_of_its_first_push() {
     let Reply::Accepted(active) = fixture.submit(push("1a2b")) else { panic!("not accepted") };
     assert_eq!(fixture.rollout(active).provenance, provenance_of("1a2b"));
     assert_eq!(fixture.submit(push("3c4d")), Reply::Joined(active));
-    assert_eq!(fixture.rollout(active).provenance, provenance_of("1a2b"), "unchanged by the second push");
+    assert_eq!(
+        fixture.rollout(active).provenance,
+        provenance_of("1a2b"),
+        "unchanged by the second push"
+    );
 }
 
 #[test]
@@ -74,9 +81,10 @@ fn completed_release_is_pushed_to_lagging_hosts() {
 #[test]
 fn successor_drops_excluded_and_drained_hosts() {
     for take_out in [Request::Exclude { host: h(1) }, Request::Drain { host: h(1) }] {
-        for (mut fixture, expected) in
-            [(Fixture::serving(2), PartState::Changed), (Fixture::at_newest_level(2), PartState::Dropped)]
-        {
+        for (mut fixture, expected) in [
+            (Fixture::serving(2), PartState::Changed),
+            (Fixture::at_newest_level(2), PartState::Dropped),
+        ] {
             fixture.push_and_stage("b");
             let rollout = fixture.push_accepted("a");
             fixture.start_wave(&[1]);
@@ -85,7 +93,12 @@ fn successor_drops_excluded_and_drained_hosts() {
             fixture.submit(take_out.clone());
             fixture.report_staged("a");
             fixture.step(Step::EndStaging { rollout, dropped: Vec::new() }).unwrap();
-            assert_eq!(fixture.part(rollout, 1), expected, "{take_out:?} at level {}", fixture.fleet.level);
+            assert_eq!(
+                fixture.part(rollout, 1),
+                expected,
+                "{take_out:?} at level {}",
+                fixture.fleet.level
+            );
         }
     }
 }
@@ -98,7 +111,10 @@ fn pause_holds_the_successor_too() {
     assert_eq!(fixture.submit(Request::Pause), Reply::Done);
     let new = fixture.push_accepted("c");
     fixture.report_staged("c");
-    assert_step_refused(&fixture.step(Step::EndStaging { rollout: new, dropped: Vec::new() }), "busy");
+    assert_step_refused(
+        &fixture.step(Step::EndStaging { rollout: new, dropped: Vec::new() }),
+        "busy",
+    );
     assert_eq!(fixture.active(), old);
     assert_eq!(fixture.submit(Request::Resume), Reply::Done);
     assert_eq!(fixture.step(Step::EndStaging { rollout: new, dropped: Vec::new() }), Ok(()));
@@ -116,7 +132,10 @@ fn newer_push_supersedes_once_fully_staged() {
     fixture.begin_change(2);
     let new = fixture.push_accepted("c");
     assert_eq!(fixture.rollout(new).phase, RolloutPhase::Staging);
-    assert_step_refused(&fixture.step(Step::EndStaging { rollout: new, dropped: Vec::new() }), "not staged");
+    assert_step_refused(
+        &fixture.step(Step::EndStaging { rollout: new, dropped: Vec::new() }),
+        "not staged",
+    );
     assert_eq!(fixture.active(), old, "the old rollout should continue while the new one stages");
     fixture.report_staged("c");
     assert_eq!(fixture.step(Step::EndStaging { rollout: new, dropped: Vec::new() }), Ok(()));
@@ -248,7 +267,11 @@ fn restaging_resets_the_deadline() {
         let timer = Timer::Staging;
         fixture.step(Step::Elapsed { rollout: next, timer, elapsed_ms: 600_000 }).unwrap();
         fixture.run_migration(1, "m1", MigrationEnd::Succeeded);
-        assert_eq!(fixture.rollout(next).phase, RolloutPhase::Queued, "it waited for the migration");
+        assert_eq!(
+            fixture.rollout(next).phase,
+            RolloutPhase::Queued,
+            "it waited for the migration"
+        );
         if promoted {
             fixture.submit(Request::Abort { leave: true });
         } else {
@@ -283,7 +306,10 @@ fn abort_reverts_a_superseded_first_rollout() {
     fixture.finish_change(1);
     let rollout = fixture.push_and_stage("b");
     fixture.submit(Request::Abort { leave: false });
-    assert!(matches!(fixture.rollout(rollout).phase, RolloutPhase::RollingBack { .. }), "h1 still runs a");
+    assert!(
+        matches!(fixture.rollout(rollout).phase, RolloutPhase::RollingBack { .. }),
+        "h1 still runs a"
+    );
     fixture.finish_rollout();
     assert_eq!(
         (fixture.outcome(rollout), fixture.host_service(1).current_id()),
@@ -300,9 +326,15 @@ fn staged_push_does_not_supersede_a_migration() {
     fixture.report_staged("c");
     fixture.step(Step::EndStaging { rollout: migrating, dropped: Vec::new() }).unwrap();
     assert_eq!(fixture.rollout(next).phase, RolloutPhase::Staging);
-    assert_step_refused(&fixture.step(Step::EndStaging { rollout: next, dropped: Vec::new() }), "busy");
+    assert_step_refused(
+        &fixture.step(Step::EndStaging { rollout: next, dropped: Vec::new() }),
+        "busy",
+    );
     fixture.grant_migration(1, "m1").unwrap();
-    assert_step_refused(&fixture.step(Step::EndStaging { rollout: next, dropped: Vec::new() }), "busy");
+    assert_step_refused(
+        &fixture.step(Step::EndStaging { rollout: next, dropped: Vec::new() }),
+        "busy",
+    );
     assert_eq!(fixture.active(), migrating);
 }
 

@@ -1,5 +1,5 @@
-//! Rebuilding a cluster from one host's copy of the state. Later log entries may be lost, so the rebuilt cluster
-//! must not assume that pending changes and migrations never started.
+//! Rebuilding a cluster from one host's copy of the state. Later log entries may be lost, so the
+//! rebuilt cluster must not assume that pending changes and migrations never started.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,8 @@ use super::*;
 /// Rebuilds the cluster from the fixture's current state.
 pub(super) fn rebuild_cluster(fixture: &mut Fixture) {
     let last = fixture.fleet.revision;
-    let from = Predecessor { cluster: "c1-x".parse().unwrap(), last, host: h(4), by: by("a zone burned") };
+    let from =
+        Predecessor { cluster: "c1-x".parse().unwrap(), last, host: h(4), by: by("a zone burned") };
     fixture.fleet.rebuild(RebuildParams {
         from,
         newest: Incarnation(1),
@@ -35,16 +36,25 @@ fn revisions_and_fences_exceed_the_lost_clusters() {
     let revision = fixture.fleet.revision;
     let old = fixture.fence(1);
     rebuild_cluster(&mut fixture);
-    assert!(revision.0 + 100_000 <= fixture.fleet.revision.0, "{revision} {}", fixture.fleet.revision);
+    assert!(
+        revision.0 + 100_000 <= fixture.fleet.revision.0,
+        "{revision} {}",
+        fixture.fleet.revision
+    );
     assert_eq!(fixture.fleet.incarnation, Incarnation(1).next(5));
-    assert_eq!(fixture.fence(1), old, "a change that is under way keeps the fence that its host knows");
+    assert_eq!(
+        fixture.fence(1),
+        old,
+        "a change that is under way keeps the fence that its host knows"
+    );
     assert_eq!(fixture.fleet.predecessors.len(), 1);
 
     let rebuilt_revision = fixture.fleet.revision;
     rebuild_cluster(&mut fixture);
     assert!(rebuilt_revision < fixture.fleet.revision);
     assert_eq!(fixture.fleet.incarnation.counter(), 3);
-    let clusters: Vec<_> = fixture.fleet.predecessors.iter().map(|predecessor| predecessor.last).collect();
+    let clusters: Vec<_> =
+        fixture.fleet.predecessors.iter().map(|predecessor| predecessor.last).collect();
     assert_eq!(clusters, [revision, rebuilt_revision]);
 
     fixture.submit(Request::Resume);
@@ -57,14 +67,22 @@ fn revisions_and_fences_exceed_the_lost_clusters() {
     fixture.end_wave();
     fixture.start_wave(&[3]);
     fixture.grant(3).unwrap();
-    assert!(old < fixture.fence(3) && fixture.fence(3).incarnation.counter() == 3, "{}", fixture.fence(3));
+    assert!(
+        old < fixture.fence(3) && fixture.fence(3).incarnation.counter() == 3,
+        "{}",
+        fixture.fence(3)
+    );
 }
 
 #[test]
 fn known_incarnation_is_not_reused() {
     let mut fixture = Fixture::serving(3);
-    let from =
-        Predecessor { cluster: "c1-x".parse().unwrap(), last: Revision(9), host: h(1), by: by("again") };
+    let from = Predecessor {
+        cluster: "c1-x".parse().unwrap(),
+        last: Revision(9),
+        host: h(1),
+        by: by("again"),
+    };
     fixture.fleet.rebuild(RebuildParams {
         from,
         newest: Incarnation(7),
@@ -80,10 +98,17 @@ fn rival_rebuilds_issue_distinct_fences() {
     let rivals = [9, 7].map(|nonce| {
         let mut fixture = Fixture::serving(3);
         let last = fixture.fleet.revision;
-        let from = Predecessor { cluster: "c1-x".parse().unwrap(), last, host: h(1), by: by("a half") };
+        let from =
+            Predecessor { cluster: "c1-x".parse().unwrap(), last, host: h(1), by: by("a half") };
         let newest = Incarnation(1);
         let lost_hosts = BTreeSet::new();
-        fixture.fleet.rebuild(RebuildParams { from, newest, nonce, lost_hosts, at: WallTime(2000) });
+        fixture.fleet.rebuild(RebuildParams {
+            from,
+            newest,
+            nonce,
+            lost_hosts,
+            at: WallTime(2000),
+        });
         for host in 1..=3 {
             fixture.report_availability(host, Availability::In, Cause::Infrastructure);
         }
@@ -146,7 +171,10 @@ fn availability_resets_and_slots_stay_held() {
     fixture.finish_change(1);
     assert_eq!(fixture.host_service(1).availability, Availability::In);
     fixture.terminate(2);
-    assert_eq!(fixture.service().rollouts[&fixture.active()].parts[&h(2)].state, PartState::Dropped);
+    assert_eq!(
+        fixture.service().rollouts[&fixture.active()].parts[&h(2)].state,
+        PartState::Dropped
+    );
 }
 
 #[test]
@@ -155,7 +183,10 @@ fn active_rollout_is_paused() {
     let rollout = fixture.active();
     rebuild_cluster(&mut fixture);
     let paused = fixture.rollout(rollout).paused.clone().unwrap();
-    assert!(paused.reason.contains("rebuilt") && paused.reason.contains("a zone burned"), "{paused:?}");
+    assert!(
+        paused.reason.contains("rebuilt") && paused.reason.contains("a zone burned"),
+        "{paused:?}"
+    );
     fixture.submit(Request::Resume);
     assert_eq!(fixture.rollout(rollout).paused, None);
 
@@ -185,7 +216,10 @@ fn possibly_started_migration_needs_a_verdict() {
         fixture.rollout(rollout).phase,
         RolloutPhase::Halted { during: HaltedPhase::Migrating, .. }
     ));
-    assert!(fixture.grant_migration(1, "m2").is_err(), "the migration should not restart without a verdict");
+    assert!(
+        fixture.grant_migration(1, "m2").is_err(),
+        "the migration should not restart without a verdict"
+    );
     fixture.submit(Request::ResolveMigration { release: id("m2"), verdict: Verdict::Retry });
     fixture.submit(Request::Resume);
     assert_eq!(fixture.grant_migration(1, "m2"), Ok(()));
@@ -199,7 +233,10 @@ fn finished_and_running_migrations_keep_their_state() {
     fixture.grant_migration(2, "m2").unwrap();
     rebuild_cluster(&mut fixture);
     assert_eq!(fixture.service().migration(&release("m1"), &h(1)), MigrationState::Succeeded);
-    assert!(matches!(fixture.service().migration(&release("m2"), &h(1)), MigrationState::Running { .. }));
+    assert!(matches!(
+        fixture.service().migration(&release("m2"), &h(1)),
+        MigrationState::Running { .. }
+    ));
     assert_eq!(fixture.end_migration(2, MigrationEnd::Succeeded), Reply::Done);
     assert_eq!(fixture.service().migration(&release("m2"), &h(1)), MigrationState::Succeeded);
 }
@@ -258,7 +295,12 @@ fn predecessors_are_serialized_only_after_a_rebuild() {
 fn host_with_a_lost_disk_departs() {
     let mut fixture = mid_rollout();
     let last = fixture.fleet.revision;
-    let from = Predecessor { cluster: "c1-x".parse().unwrap(), last, host: h(4), by: by("all disks burned") };
+    let from = Predecessor {
+        cluster: "c1-x".parse().unwrap(),
+        last,
+        host: h(4),
+        by: by("all disks burned"),
+    };
     let lost_hosts = BTreeSet::from([h(1), h(9)]);
     fixture.fleet.rebuild(RebuildParams {
         from,
@@ -271,14 +313,18 @@ fn host_with_a_lost_disk_departs() {
     let present: Vec<_> = fixture.fleet.present().map(|(host, _)| host.clone()).collect();
     assert_eq!(present, [h(2), h(3), h(4), h(5)]);
     assert!(
-        fixture.fleet.hosts[&h(2)].services.values().all(|host_service| host_service.change.is_some()),
+        fixture.fleet.hosts[&h(2)]
+            .services
+            .values()
+            .all(|host_service| host_service.change.is_some()),
         "h2 should keep its slot"
     );
 }
 
 #[test]
 fn only_an_unused_cluster_can_be_replaced() {
-    let mark_replaced = |why: &str| Mutation::MarkReplaced { to: "c1-x".parse().unwrap(), by: by(why) };
+    let mark_replaced =
+        |why: &str| Mutation::MarkReplaced { to: "c1-x".parse().unwrap(), by: by(why) };
     let push = |fixture: &mut Fixture| {
         fixture.submit(Request::Push {
             release: release("b"),
@@ -289,7 +335,8 @@ fn only_an_unused_cluster_can_be_replaced() {
     };
     let mut first = Fixture::undeployed(3);
     assert_refused(&first.apply(mark_replaced(" ")), "reason missing");
-    // If a push precedes `MarkReplaced` in the log, the mark is refused. If it follows, the push is refused.
+    // If a push precedes `MarkReplaced` in the log, the mark is refused. If it follows, the push is
+    // refused.
     assert!(matches!(push(&mut first), Reply::Accepted(_)));
     assert_refused(&first.apply(mark_replaced("all disks burned")), "not now");
 
@@ -312,7 +359,10 @@ fn only_an_unused_cluster_can_be_replaced() {
 fn rebuild_clears_the_replaced_mark() {
     let mut fixture = Fixture::undeployed(3);
     assert_eq!(
-        fixture.apply(Mutation::MarkReplaced { to: "c1-x".parse().unwrap(), by: by("all disks burned") }),
+        fixture.apply(Mutation::MarkReplaced {
+            to: "c1-x".parse().unwrap(),
+            by: by("all disks burned")
+        }),
         Reply::Done
     );
     rebuild_cluster(&mut fixture);
@@ -332,7 +382,10 @@ fn migration_of_an_aborted_push_becomes_unknown() {
     fixture.submit(Request::Abort { leave: false });
     assert_eq!(fixture.service().migration(&release("m2"), &h(1)), MigrationState::Never);
     rebuild_cluster(&mut fixture);
-    assert!(matches!(fixture.service().migration(&release("m2"), &h(1)), MigrationState::Unknown { .. }));
+    assert!(matches!(
+        fixture.service().migration(&release("m2"), &h(1)),
+        MigrationState::Unknown { .. }
+    ));
 }
 
 #[test]
@@ -355,7 +408,8 @@ fn migration_reported_at_enrolment_needs_a_verdict() {
         ..enrolment(2, "state-2")
     };
     let state = |fixture: &Fixture| fixture.service().migration(&release("m7"), &h(1));
-    // Before a rebuild the cluster has a record of every grant, so it ignores the reported migration.
+    // Before a rebuild the cluster has a record of every grant, so it ignores the reported
+    // migration.
     fixture.apply(Mutation::Enrol(with_migration(old)));
     assert_eq!(state(&fixture), MigrationState::Never);
     rebuild_cluster(&mut fixture);

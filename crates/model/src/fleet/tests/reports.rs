@@ -29,7 +29,11 @@ fn host_admitted_without_a_release_counts_as_out() {
     fixture.drain(1);
     fixture.submit(Request::Abort { leave: false });
     fixture.submit(Request::Admit { host: h(1) });
-    assert_eq!(fixture.host_service(1).change.as_ref().unwrap().to, None, "the first release is rolled back");
+    assert_eq!(
+        fixture.host_service(1).change.as_ref().unwrap().to,
+        None,
+        "the first release is rolled back"
+    );
     fixture.finish_change(1);
     assert_eq!(
         (fixture.host_service(1).current_id(), fixture.host_service(1).availability),
@@ -47,7 +51,10 @@ fn unchanged_availability_records_no_event() {
     fixture.finish_change(1);
     fixture.report_out(2, Cause::Release);
     let before = fixture.fleet.events.len();
-    assert_eq!(fixture.report_availability(1, Availability::In, Cause::Infrastructure), Reply::Done);
+    assert_eq!(
+        fixture.report_availability(1, Availability::In, Cause::Infrastructure),
+        Reply::Done
+    );
     assert_eq!(fixture.report_out(2, Cause::Release), Reply::Done);
     assert_eq!(fixture.fleet.events.len(), before);
 }
@@ -60,7 +67,8 @@ fn staging_errors_are_bounded() {
         let reason = "no space".to_owned();
         fixture.report(1, Report::NotStaged { release, reason });
     }
-    let kept: Vec<_> = fixture.host_service(1).staging_errors.keys().map(ToString::to_string).collect();
+    let kept: Vec<_> =
+        fixture.host_service(1).staging_errors.keys().map(ToString::to_string).collect();
     assert_eq!((kept.len(), kept[0].as_str()), (16, "r14"));
 }
 
@@ -80,7 +88,11 @@ fn repeated_setbacks_do_not_halt_a_rollback() {
         let fence = fixture.fence(1);
         fixture.report(1, Report::Failed { fence, failure: failure(Cause::Infrastructure) });
         fixture.report_reverted(1);
-        assert_eq!(fixture.rollout(rollback).phase, RolloutPhase::Rolling, "the rollback keeps retrying");
+        assert_eq!(
+            fixture.rollout(rollback).phase,
+            RolloutPhase::Rolling,
+            "the rollback keeps retrying"
+        );
     }
 }
 
@@ -95,10 +107,15 @@ fn release_failure_is_final_and_not_a_setback() {
     fixture.report_reverted(1);
     assert_eq!((fixture.host_service(1).abandoned, fixture.host_service(1).setbacks), (0, 0));
     fixture.report(1, Report::CurrentRelease { release: Some(release("b")) });
-    assert_eq!(fixture.part(rollout, 1), PartState::Failed, "a manual start does not clear the failure");
+    assert_eq!(
+        fixture.part(rollout, 1),
+        PartState::Failed,
+        "a manual start does not clear the failure"
+    );
 }
 
-/// `h3` joined during the rollout of `m2`, and must roll back to `m1`, whose migration it never ran.
+/// `h3` joined during the rollout of `m2`, and must roll back to `m1`, whose migration it never
+/// ran.
 fn rollback_with_unmigrated_joiner() -> (Fixture, RolloutId) {
     let mut fixture = Fixture::serving_with(2, Policy { migrate: MigratePer::Host, ..policy(3) });
     for name in ["m1", "m2"] {

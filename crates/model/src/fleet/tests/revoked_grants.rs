@@ -1,4 +1,5 @@
-//! Promise P1 (capacity) holds when a change starts: unstarted grants are revoked if capacity drops.
+//! Promise P1 (capacity) holds when a change starts: unstarted grants are revoked if capacity
+//! drops.
 
 use super::*;
 
@@ -17,7 +18,9 @@ fn grant_is_revoked_when_capacity_drops() {
     let table: &[(&str, ReduceCapacity)] = &[
         ("out", |fixture| drop(fixture.report_out(4, Cause::Infrastructure))),
         ("silent", |fixture| drop(fixture.mark_silent(4))),
-        ("lower max_unavailable", |fixture| drop(fixture.submit(Request::SetPolicy { policy: policy(1) }))),
+        ("lower max_unavailable", |fixture| {
+            drop(fixture.submit(Request::SetPolicy { policy: policy(1) }))
+        }),
     ];
     for (case, reduce_capacity) in table {
         let mut fixture = granted();

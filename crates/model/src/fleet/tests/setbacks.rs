@@ -24,7 +24,10 @@ fn repeated_setbacks_halt_without_quarantine() {
     let why = Halt::Setback { host: h(1), times: 5, reason: "probe answered 503".into() };
     let text = "h1 rolled back 5 times in a row because of infrastructure failures, most recently: probe answered 503";
     assert_eq!(why.to_string(), text);
-    assert_eq!(fixture.rollout(rollout).phase, RolloutPhase::Halted { during: HaltedPhase::Rolling, why });
+    assert_eq!(
+        fixture.rollout(rollout).phase,
+        RolloutPhase::Halted { during: HaltedPhase::Rolling, why }
+    );
     assert!(fixture.service().quarantine.is_empty());
     assert!(fixture.grant(1).is_err(), "a halted rollout grants nothing");
     // An operator has fixed the host.
@@ -60,7 +63,10 @@ fn replacing_a_queued_push_keeps_the_setback_count() {
         cause_setback(&mut fixture, 1);
         fixture.push_accepted(next);
     }
-    assert!(matches!(fixture.rollout(rollout).phase, RolloutPhase::Halted { why: Halt::Setback { .. }, .. }));
+    assert!(matches!(
+        fixture.rollout(rollout).phase,
+        RolloutPhase::Halted { why: Halt::Setback { .. }, .. }
+    ));
 }
 
 #[test]
@@ -75,7 +81,10 @@ fn release_failure_ends_a_halted_restart() {
     for _ in 0..5 {
         cause_setback(&mut fixture, 1);
     }
-    assert!(matches!(fixture.rollout(restart).phase, RolloutPhase::Halted { why: Halt::Setback { .. }, .. }));
+    assert!(matches!(
+        fixture.rollout(restart).phase,
+        RolloutPhase::Halted { why: Halt::Setback { .. }, .. }
+    ));
     fixture.report_failed(2);
     assert_eq!(fixture.outcome(restart), Some(&Outcome::Failed));
 }

@@ -12,7 +12,10 @@ use crate::{
 
 pub(super) fn sign(release: &str, text: &str) -> Request {
     let armored = format!("-----BEGIN SSH SIGNATURE-----{text}").into();
-    Request::Sign { release: id(release), signature: Signature { content: release.into(), armored } }
+    Request::Sign {
+        release: id(release),
+        signature: Signature { content: release.into(), armored },
+    }
 }
 
 fn pushed() -> Fixture {
@@ -56,7 +59,8 @@ fn signatures_are_kept_once_and_only_for_releases_in_use() {
 
 #[test]
 fn signature_flood_evicts_only_its_sender() {
-    // Each function maps a request's number to its (agent, caller): both fixed, varying agents, varying callers.
+    // Each function maps a request's number to its (agent, caller): both fixed, varying agents,
+    // varying callers.
     let floods: [fn(u32) -> (u32, u32); 3] = [|_| (1, 9), |n| (n, 9), |n| (9, n)];
     for sender_of in floods {
         let mut fixture = pushed();
@@ -79,7 +83,10 @@ fn signature_wait_has_no_staging_deadline() {
     for (reason, name, halts) in [(unsigned, "unsigned", false), ("no space", "staging", true)] {
         let mut fixture = pushed();
         for n in 0..20 {
-            fixture.report(1, Report::NotStaged { release: id(&format!("z{n}")), reason: unsigned.into() });
+            fixture.report(
+                1,
+                Report::NotStaged { release: id(&format!("z{n}")), reason: unsigned.into() },
+            );
         }
         fixture.report(1, Report::NotStaged { release: id("b"), reason: reason.into() });
         let mut sightings = Sightings::new(Duration::from_secs(5), Timestamp(0));

@@ -64,7 +64,10 @@ fn resume_resets_the_deadline_and_host_list() {
     let timer = Timer::Staging;
     fixture.step(Step::Elapsed { rollout, timer, elapsed_ms: 600_000 }).unwrap();
     assert_eq!(fixture.step(Step::Halt { rollout, why: why.clone() }), Ok(()));
-    assert_eq!(fixture.rollout(rollout).phase, RolloutPhase::Halted { during: HaltedPhase::Staging, why });
+    assert_eq!(
+        fixture.rollout(rollout).phase,
+        RolloutPhase::Halted { during: HaltedPhase::Staging, why }
+    );
     fixture.terminate(2);
     fixture.enrol(3);
     assert_eq!(fixture.submit(Request::Resume), Reply::Done);
@@ -82,7 +85,10 @@ fn plan_for_another_revision_is_refused() {
     let planned_at = fixture.service().changed;
     fixture.report(1, Report::Staged { release: id("b") });
     let steps = vec![end_staging(rollout, &[])];
-    assert_refused(&fixture.apply(Mutation::Plan { service: web(), planned_at, steps }), "outdated");
+    assert_refused(
+        &fixture.apply(Mutation::Plan { service: web(), planned_at, steps }),
+        "outdated",
+    );
 }
 
 #[test]
@@ -91,10 +97,14 @@ fn refused_step_does_not_stop_those_after_it() {
     let rollout = fixture.push_accepted("b");
     fixture.report_staged("b");
     let planned_at = fixture.service().changed;
-    let steps = vec![Step::Complete { rollout }, end_staging(rollout, &[]), Step::Converge { host: h(9) }];
-    let Reply::Planned(results) = fixture.apply(Mutation::Plan { service: web(), planned_at, steps }) else {
+    let steps =
+        vec![Step::Complete { rollout }, end_staging(rollout, &[]), Step::Converge { host: h(9) }];
+    let Reply::Planned(results) =
+        fixture.apply(Mutation::Plan { service: web(), planned_at, steps })
+    else {
         panic!("refused")
     };
-    let refusals: Vec<_> = results.iter().map(|result| result.as_ref().err().map(Refusal::label)).collect();
+    let refusals: Vec<_> =
+        results.iter().map(|result| result.as_ref().err().map(Refusal::label)).collect();
     assert_eq!(refusals, [Some("outdated"), None, Some("unknown host")]);
 }

@@ -1,5 +1,6 @@
-//! Pins the texts that `Fleet::apply` stores in the replicated state. If a text changed, voters that run different
-//! agent versions would store different states. Add cases to these tests, but never edit an existing one.
+//! Pins the texts that `Fleet::apply` stores in the replicated state. If a text changed, voters
+//! that run different agent versions would store different states. Add cases to these tests, but
+//! never edit an existing one.
 
 use std::time::Duration;
 
@@ -54,7 +55,10 @@ fn every_rejection_is_pinned() {
     ] {
         let pinned = REFUSALS.replace('{', "");
         for name in names {
-            assert!(pinned.contains(&format!("\"{parent}\":\"{name}\"")), "add {name} to stored_text.golden");
+            assert!(
+                pinned.contains(&format!("\"{parent}\":\"{name}\"")),
+                "add {name} to stored_text.golden"
+            );
         }
     }
 }
@@ -75,7 +79,10 @@ fn states_keep_their_labels() {
     assert_eq!(Outcome::Superseded { by: RolloutId(1) }.label(), "superseded");
     assert_eq!(MigrationState::Running { host: host.clone(), started: true }.label(), "running");
     assert_eq!(MigrationState::Failed { reason: String::new(), tail: "".into() }.label(), "failed");
-    assert_eq!(MigrationState::Unknown { host, reason: String::new(), tail: "".into() }.label(), "unknown");
+    assert_eq!(
+        MigrationState::Unknown { host, reason: String::new(), tail: "".into() }.label(),
+        "unknown"
+    );
 
     // These `Debug` names appear in the stored refusal of an out-of-turn grant.
     let parts: Vec<PartState> = unit_variants().collect();
@@ -86,7 +93,10 @@ fn states_keep_their_labels() {
 fn reasons_and_names_keep_their_wording() {
     let host: HostId = "h1".parse().unwrap();
     assert_eq!(HostService::SILENT_REASON, "silent");
-    assert_eq!(backup_failure_text(&host, "exit code 1"), "before_migrate failed on h1: exit code 1");
+    assert_eq!(
+        backup_failure_text(&host, "exit code 1"),
+        "before_migrate failed on h1: exit code 1"
+    );
     assert_eq!(ban_text(&Ban::Person("ann".into())), "person ann");
     assert_eq!(ban_text(&Ban::Host(host.clone())), "host h1");
     assert_eq!(ban_text(&Ban::Key(KeyId([0xab; 32]))), format!("key {}", "ab".repeat(32)));

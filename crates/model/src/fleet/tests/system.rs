@@ -1,5 +1,5 @@
-//! The rules of `@system`, the pseudo-service that updates the hosts' operating system. The simulator tests the
-//! trial of a new system from start to end.
+//! The rules of `@system`, the pseudo-service that updates the hosts' operating system. The
+//! simulator tests the trial of a new system from start to end.
 
 use std::time::Duration;
 
@@ -59,23 +59,44 @@ pub(super) fn sample_mutations(fence: Fence) -> Vec<Mutation> {
         system_request(Request::Reboot(Reboot::Always)),
         system_request(Request::Reboot(Reboot::IfNeeded)),
         Mutation::Plan { service: ServiceName::system(), planned_at: Revision(39), steps },
-        report(1, SystemReport::State(SystemState { verdicts: verdicts.into(), ..SystemState::default() })),
+        report(
+            1,
+            SystemReport::State(SystemState {
+                verdicts: verdicts.into(),
+                ..SystemState::default()
+            }),
+        ),
         report(1, SystemReport::Begin { fence, silence_limit: Duration::from_secs(60) }),
-        report(1, SystemReport::Moved { fence, to: PhaseKind::Reverting, reason: Some("no route".into()) }),
+        report(
+            1,
+            SystemReport::Moved {
+                fence,
+                to: PhaseKind::Reverting,
+                reason: Some("no route".into()),
+            },
+        ),
     ];
-    for end in
-        [End::Changed, End::Reverted, End::Abandoned("busy".into()), End::Failed(failure(Cause::Release))]
-    {
+    for end in [
+        End::Changed,
+        End::Reverted,
+        End::Abandoned("busy".into()),
+        End::Failed(failure(Cause::Release)),
+    ] {
         mutations.push(report(
             1,
-            SystemReport::Ended { fence, end, state: SystemState::default(), serving: [web()].into() },
+            SystemReport::Ended {
+                fence,
+                end,
+                state: SystemState::default(),
+                serving: [web()].into(),
+            },
         ));
     }
     mutations
 }
 
-/// Creates one host per entry of `systems`. Each serves `web`, and has staged the `@system` release `s`, which gives
-/// it the system that its entry names. The agents support the next fleet level.
+/// Creates one host per entry of `systems`. Each serves `web`, and has staged the `@system` release
+/// `s`, which gives it the system that its entry names. The agents support the next fleet level.
 fn staged(systems: &[&str]) -> Fixture {
     let mut fixture = Fixture::at_newest_level(systems.len().try_into().unwrap());
     for (host, _) in (1..).zip(systems) {
@@ -84,7 +105,8 @@ fn staged(systems: &[&str]) -> Fixture {
     fixture.apply(system_request(push("s")));
     for (host, system) in (1..).zip(systems) {
         let verdicts = [(id("s"), Verdict::Ready { system: (*system).into() })].into();
-        let state = SystemState { installed: Some("old".into()), verdicts, ..SystemState::default() };
+        let state =
+            SystemState { installed: Some("old".into()), verdicts, ..SystemState::default() };
         fixture.apply(report(host, SystemReport::State(state)));
     }
     fixture
@@ -126,11 +148,15 @@ fn finish_trial(fixture: &mut Fixture, host: u32) {
 fn service_and_system_requests_are_not_interchangeable() {
     let mut fixture = staged(&["x"]);
     let downtime = Request::SetPolicy { policy: Policy { downtime: true, ..policy(1) } };
-    for request in [Request::Restart, Request::Stop, Request::Drain { host: h(1) }, push("m1"), downtime] {
+    for request in
+        [Request::Restart, Request::Stop, Request::Drain { host: h(1) }, push("m1"), downtime]
+    {
         assert_refused(&fixture.apply(system_request(request)), "not now");
     }
     assert_eq!(plan_grants(&mut fixture), [1]);
-    for request in [Request::Reboot(Reboot::Always), Request::AllowLevel, Request::BreakSlot { host: h(1) }] {
+    for request in
+        [Request::Reboot(Reboot::Always), Request::AllowLevel, Request::BreakSlot { host: h(1) }]
+    {
         assert_refused(&fixture.submit(request), "not now");
     }
     assert_eq!(fixture.apply(system_request(Request::BreakSlot { host: h(1) })), Reply::Done);
@@ -195,9 +221,17 @@ fn host_with_an_unhealthy_service_goes_first() {
 fn preview_simulates_a_system_change() {
     let mut fixture = staged(&["x", "x", "x"]);
     assert_eq!(plan_grants(&mut fixture), [1]);
-    for (service, name) in [(web(), "m1"), (ServiceName::system(), "s"), (ServiceName::system(), "t")] {
-        let preview =
-            planner::preview(&fixture.fleet, &sightings(&fixture), NOW, &service, &release(name), None);
+    for (service, name) in
+        [(web(), "m1"), (ServiceName::system(), "s"), (ServiceName::system(), "t")]
+    {
+        let preview = planner::preview(
+            &fixture.fleet,
+            &sightings(&fixture),
+            NOW,
+            &service,
+            &release(name),
+            None,
+        );
         let forecast = preview.unwrap().forecast;
         assert_eq!(forecast.end, planner::preview::End::Finished(Outcome::Completed), "{name}");
         assert_eq!(forecast.waves.iter().flat_map(|wave| &wave.turns).count(), 3, "{name}");
@@ -211,7 +245,9 @@ fn voter_waits_until_the_others_are_a_majority() {
         let mut sightings = sightings(&fixture);
         sightings.set_voters(h(2), [h(1), h(2), h(9)].into());
         let holds = planner::plan(&fixture.fleet, &sightings, NOW).holds;
-        assert!(holds.iter().all(|(hold, _)| hold.needs_person == (hold.why.name() == "voter_needed")));
+        assert!(
+            holds.iter().all(|(hold, _)| hold.needs_person == (hold.why.name() == "voter_needed"))
+        );
         for mutation in planner::plan(&fixture.fleet, &sightings, NOW).mutations {
             fixture.apply(mutation);
         }
@@ -248,8 +284,9 @@ fn canary_failure_after_its_trial_halts_the_rollout() {
 #[test]
 fn failure_on_all_hosts_ignores_the_tolerance() {
     let mut fixture = staged(&["x", "old"]);
-    fixture
-        .apply(system_request(Request::SetPolicy { policy: Policy { failure_tolerance: 1, ..policy(1) } }));
+    fixture.apply(system_request(Request::SetPolicy {
+        policy: Policy { failure_tolerance: 1, ..policy(1) },
+    }));
     assert_eq!(plan_grants(&mut fixture), [1]);
     let state = fixture.fleet.hosts[&h(1)].system().unwrap().system_state().unwrap().clone();
     let fence = fixture.fence(1);
@@ -263,7 +300,10 @@ fn delayed_report_does_not_undo_a_change() {
     let mut fixture = staged(&["x"]);
     assert_eq!(plan_grants(&mut fixture), [1]);
     finish_trial(&mut fixture, 1);
-    assert_refused(&fixture.apply(report(1, SystemReport::State(SystemState::default()))), "not now");
+    assert_refused(
+        &fixture.apply(report(1, SystemReport::State(SystemState::default()))),
+        "not now",
+    );
 }
 
 #[test]
@@ -271,7 +311,8 @@ fn refusal_after_staging_halts_the_rollout() {
     let mut fixture = staged(&["x", "x"]);
     assert_eq!(plan_grants(&mut fixture), [1]);
     let verdicts = [(id("s"), Verdict::Refused("another processor".into()))].into();
-    fixture.apply(report(2, SystemReport::State(SystemState { verdicts, ..SystemState::default() })));
+    fixture
+        .apply(report(2, SystemReport::State(SystemState { verdicts, ..SystemState::default() })));
     plan_grants(&mut fixture);
     assert_halted(&fixture);
 }
@@ -293,16 +334,24 @@ fn service_that_never_started_is_retried_on_new_system() {
 #[track_caller]
 fn assert_halted(fixture: &Fixture) {
     let phase = &fixture.fleet.services[&ServiceName::system()].active().unwrap().phase;
-    assert!(matches!(phase, crate::fleet::RolloutPhase::Halted { why: Halt::Trial { .. }, .. }), "{phase}");
+    assert!(
+        matches!(phase, crate::fleet::RolloutPhase::Halted { why: Halt::Trial { .. }, .. }),
+        "{phase}"
+    );
 }
 
-/// Rolls out an index (a release that lists a system per host). It lists h1, and also h2 if `name` is "full".
-/// Returns h2's assignment during its turn.
+/// Rolls out an index (a release that lists a system per host). It lists h1, and also h2 if `name`
+/// is "full". Returns h2's assignment during its turn.
 fn roll_index(fixture: &mut Fixture, name: &str, reason: &str) -> SystemAssignment {
-    fixture.apply(Mutation::Request { service: ServiceName::system(), by: by(reason), request: push(name) });
+    fixture.apply(Mutation::Request {
+        service: ServiceName::system(),
+        by: by(reason),
+        request: push(name),
+    });
     for host in [1, 2] {
         let is_named = host == 1 || name == "full";
-        let verdict = if is_named { Verdict::Ready { system: name.into() } } else { Verdict::Unnamed };
+        let verdict =
+            if is_named { Verdict::Ready { system: name.into() } } else { Verdict::Unnamed };
         let mut state = fixture.fleet.assignment(&h(host)).system.unwrap().state;
         state.verdicts.insert(id(name), verdict);
         fixture.apply(report(host, SystemReport::State(state)));
@@ -325,7 +374,11 @@ fn only_rollback_undoes_releases_on_omitted_hosts() {
             roll_index(&mut fixture, name, "");
         }
         let assigned = roll_index(&mut fixture, "partial", reason);
-        assert_eq!([assigned.rolls_back, assigned.has_services], [!undone.is_empty(); 2], "{reason}");
+        assert_eq!(
+            [assigned.rolls_back, assigned.has_services],
+            [!undone.is_empty(); 2],
+            "{reason}"
+        );
         assert_eq!(Vec::from_iter(assigned.undone), undone);
     }
 }

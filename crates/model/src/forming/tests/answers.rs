@@ -10,14 +10,17 @@ fn withdrawn(round: u64, names: &str) -> Record {
     stored_state(round, FormingState::Withdrawn(roster(round, names)))
 }
 
-/// Sends `request` to a host that expects a fleet of two and knows no peers. Returns its response and new record.
+/// Sends `request` to a host that expects a fleet of two and knows no peers. Returns its response
+/// and new record.
 #[track_caller]
 fn respond(record: Record, request: RequestBody) -> (ResponseBody, Record) {
     let mut machine = machine_with("h2", 2, record);
     machine.due = at(1_000_000);
     let effects = machine.handle(request_from("h1", request), at(0));
     let replies: Vec<_> = effects.iter().filter(|e| matches!(e, Effect::Reply(_))).collect();
-    let [Effect::Reply(response)] = replies[..] else { panic!("expected exactly one reply in {effects:?}") };
+    let [Effect::Reply(response)] = replies[..] else {
+        panic!("expected exactly one reply in {effects:?}")
+    };
     (response.body.clone(), machine.record().clone())
 }
 
@@ -76,7 +79,10 @@ fn refusal_names_the_omitted_host() {
     let effects = h2.handle(request_from("h1", RequestBody::Agree(offered.clone())), at(2));
     let why = Refusal::LeavesOut(vec![listing("h3")]);
     let body = ResponseBody::Refused { cluster: offered.cluster, why };
-    assert!(matches!(&effects[..], [Effect::Reply(response)] if response.body == body), "{effects:?}");
+    assert!(
+        matches!(&effects[..], [Effect::Reply(response)] if response.body == body),
+        "{effects:?}"
+    );
 }
 
 #[test]
@@ -88,7 +94,10 @@ fn roster_is_refused_by_a_host_that_knows_a_cluster() {
     let effects = h2.handle(request_from("h1", RequestBody::Agree(offered.clone())), at(2));
     let why = Refusal::KnowsGroup { host: id("h3"), cluster: cluster("c9") };
     let body = ResponseBody::Refused { cluster: offered.cluster, why };
-    assert!(matches!(&effects[..], [Effect::Reply(response)] if response.body == body), "{effects:?}");
+    assert!(
+        matches!(&effects[..], [Effect::Reply(response)] if response.body == body),
+        "{effects:?}"
+    );
 }
 
 #[test]
@@ -111,7 +120,11 @@ fn non_member_persists_its_withdrawal() {
     let body = ResponseBody::Withdrawn { cluster: offered.cluster.clone() };
     let table = [
         ("free", Record::default(), stored_state(3, FormingState::Free)),
-        ("free, and later", stored_state(5, FormingState::Free), stored_state(5, FormingState::Free)),
+        (
+            "free, and later",
+            stored_state(5, FormingState::Free),
+            stored_state(5, FormingState::Free),
+        ),
         ("agreed", agreed(3, "h1 h2"), withdrawn(3, "h1 h2")),
         ("agreed to another", agreed(2, "h1 h2"), Record { round: 3, ..agreed(2, "h1 h2") }),
         ("withdrawing", withdrawn(3, "h1 h2"), withdrawn(3, "h1 h2")),
@@ -163,8 +176,11 @@ fn raft_message_initialises_an_agreed_or_withdrawn_host() {
 fn raft_message_from_a_terminated_host_is_ignored() {
     let offered = roster(3, "h1 h2 h3");
     let mut h2 = machine_with("h2", 3, agreed(3, "h1 h2 h3"));
-    let request =
-        RequestMessage { from: identity("h3"), gone: terminated("h1"), question: withdraw(&offered) };
+    let request = RequestMessage {
+        from: identity("h3"),
+        gone: terminated("h1"),
+        question: withdraw(&offered),
+    };
     let withdrawn = summarize(&h2.handle(Event::Request(request), at(0)));
     assert!(withdrawn.starts_with("persist(withdrawn 3) reply(withdrawn)"), "{withdrawn}");
     let mut h2 = machine_with("h2", 3, h2.record().clone());

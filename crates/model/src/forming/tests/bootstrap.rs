@@ -27,8 +27,14 @@ fn excluded_host_is_not_awaited() {
     let mut h2 = machine("h2", 3);
     let _ = h2.handle(list("h1 h2 h3"), at(0));
     let gone = h1.record().gone.clone();
-    let request = RequestMessage { from: identity("h1"), gone, question: RequestBody::Agree(roster.clone()) };
-    assert_effects(&mut h2, 1, Event::Request(request), "persist(agreed 1) reply(agreed) ask(h1 agree?)");
+    let request =
+        RequestMessage { from: identity("h1"), gone, question: RequestBody::Agree(roster.clone()) };
+    assert_effects(
+        &mut h2,
+        1,
+        Event::Request(request),
+        "persist(agreed 1) reply(agreed) ask(h1 agree?)",
+    );
     assert_eq!(h2.record().gone.keys().collect::<BTreeSet<_>>(), BTreeSet::from([&id("h3")]));
 }
 
@@ -36,14 +42,20 @@ fn excluded_host_is_not_awaited() {
 fn exclusion_withdraws_the_pending_roster() {
     let all = roster(1, "h1 h2 h3");
     let mut h1 = machine_with("h1", 3, stored_state(1, FormingState::Agreed(all)));
-    assert_effects(&mut h1, 0, bootstrap_without("h3", "gone"), "persist(withdrawn 1) ask(h2 withdraw?)");
+    assert_effects(
+        &mut h1,
+        0,
+        bootstrap_without("h3", "gone"),
+        "persist(withdrawn 1) ask(h2 withdraw?)",
+    );
 }
 
 #[test]
 fn excluded_host_joins_without_proposing() {
     let mut h3 = machine("h3", 1);
     let excluded = BTreeMap::from([(id("h3"), Gone::Excluded { reason: "slow".into() })]);
-    let request = RequestMessage { from: identity("h1"), gone: excluded, question: RequestBody::Group };
+    let request =
+        RequestMessage { from: identity("h1"), gone: excluded, question: RequestBody::Group };
     let _ = h3.handle(Event::Request(request), at(0));
     assert_effects(&mut h3, 1, list("h1 h3"), "ask(h1 group?)");
     assert_effects(&mut h3, 2, response_from("h1", no_group()), "");
@@ -54,7 +66,8 @@ fn excluded_host_joins_without_proposing() {
 
 #[test]
 fn invalid_bootstrap_requests_are_refused() {
-    let mut member = machine_with("h1", 3, stored_state(1, FormingState::Member { cluster: cluster("c9") }));
+    let mut member =
+        machine_with("h1", 3, stored_state(1, FormingState::Member { cluster: cluster("c9") }));
     assert_effects(
         &mut member,
         0,

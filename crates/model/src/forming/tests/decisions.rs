@@ -2,7 +2,8 @@
 
 use super::*;
 
-const AGREED: fn(&Roster) -> ResponseBody = |roster| ResponseBody::Agreed { cluster: roster.cluster.clone() };
+const AGREED: fn(&Roster) -> ResponseBody =
+    |roster| ResponseBody::Agreed { cluster: roster.cluster.clone() };
 const WITHDRAWN: fn(&Roster) -> ResponseBody =
     |roster| ResponseBody::Withdrawn { cluster: roster.cluster.clone() };
 
@@ -48,9 +49,19 @@ fn younger_host_waits_before_proposing() {
     let mut h3 = machine("h3", 3);
     let _ = h3.handle(list("h1 h2 h3"), at(0));
     let _ = h3.handle(response_from("h1", no_group()), at(1));
-    assert_effects(&mut h3, 2, response_from("h2", ResponseBody::NoGroup { round: 4, agreed: None }), "");
+    assert_effects(
+        &mut h3,
+        2,
+        response_from("h2", ResponseBody::NoGroup { round: 4, agreed: None }),
+        "",
+    );
     assert_effects(&mut h3, 2001, Event::DeadlinePassed, "ask(h1 group?) ask(h2 group?)");
-    assert_effects(&mut h3, 2002, Event::DeadlinePassed, "persist(agreed 5) ask(h1 agree?) ask(h2 agree?)");
+    assert_effects(
+        &mut h3,
+        2002,
+        Event::DeadlinePassed,
+        "persist(agreed 5) ask(h1 agree?) ask(h2 agree?)",
+    );
 }
 
 /// The recipients of the requests in `effects`.
@@ -153,27 +164,38 @@ fn restart_resumes_from_the_stored_state() {
 #[test]
 fn failed_initialisation_is_retried() {
     let full_roster = roster(1, "h1 h2 h3");
-    let mut h1 = machine_with("h1", 3, stored_state(1, FormingState::Initialising(full_roster.clone())));
+    let mut h1 =
+        machine_with("h1", 3, stored_state(1, FormingState::Initialising(full_roster.clone())));
     let failed = || Event::InitialiseFailed { problem: "disk is full".into() };
     assert_effects(&mut h1, 0, Event::DeadlinePassed, "initialise(1)");
     assert_effects(&mut h1, 50, failed(), "");
-    assert_eq!(h1.holds()[0].to_string(), format!("starting cluster {}: disk is full", full_roster.cluster));
+    assert_eq!(
+        h1.holds()[0].to_string(),
+        format!("starting cluster {}: disk is full", full_roster.cluster)
+    );
     assert_eq!(h1.deadline(), Some(at(150)));
     assert_effects(&mut h1, 150, Event::DeadlinePassed, "initialise(1)");
-    assert_effects(&mut machine("h1", 3), 0, failed(), "refuse(this host was not initialising a cluster)");
+    assert_effects(
+        &mut machine("h1", 3),
+        0,
+        failed(),
+        "refuse(this host was not initialising a cluster)",
+    );
 }
 
 #[test]
 fn next_roster_includes_the_omitted_host() {
     let partial_roster = roster(1, "h1 h2");
-    let mut h1 = machine_with("h1", 2, stored_state(1, FormingState::Agreed(partial_roster.clone())));
+    let mut h1 =
+        machine_with("h1", 2, stored_state(1, FormingState::Agreed(partial_roster.clone())));
     let why = Refusal::LeavesOut(vec![listing("h3")]);
     let refused = ResponseBody::Refused { cluster: partial_roster.cluster.clone(), why };
     let expected = "persist(withdrawn 1) ask(h2 withdraw?) ask(h3 group?)";
     assert_effects(&mut h1, 0, response_from("h2", refused), expected);
     assert_effects(&mut h1, 1, response_from("h2", WITHDRAWN(&partial_roster)), "persist(free)");
     assert_effects(&mut h1, 101, Event::DeadlinePassed, "ask(h2 group?) ask(h3 group?)");
-    let _ = h1.handle(response_from("h2", ResponseBody::NoGroup { round: 1, agreed: None }), at(102));
+    let _ =
+        h1.handle(response_from("h2", ResponseBody::NoGroup { round: 1, agreed: None }), at(102));
     let proposed = "persist(agreed 2) ask(h2 agree?) ask(h3 agree?)";
     assert_effects(&mut h1, 103, response_from("h3", no_group()), proposed);
 }
@@ -181,7 +203,8 @@ fn next_roster_includes_the_omitted_host() {
 #[test]
 fn agreement_ends_when_all_live_hosts_withdraw() {
     let full_roster = roster(1, "h1 h2 h3");
-    let mut h1 = machine_with("h1", 3, stored_state(1, FormingState::Withdrawn(full_roster.clone())));
+    let mut h1 =
+        machine_with("h1", 3, stored_state(1, FormingState::Withdrawn(full_roster.clone())));
     let _ = h1.handle(response_from("h2", WITHDRAWN(&full_roster)), at(0));
     assert_eq!(h1.record().state, FormingState::Withdrawn(full_roster.clone()));
     assert_effects(
@@ -195,15 +218,19 @@ fn agreement_ends_when_all_live_hosts_withdraw() {
 #[test]
 fn withdrawal_counts_only_if_peer_knows_all_departures() {
     let full_roster = roster(1, "h1 h2 h3");
-    let mut h1 = machine_with("h1", 3, stored_state(1, FormingState::Withdrawn(full_roster.clone())));
-    // h2 withdraws both before and after h1 learns that h3 is terminated. Neither withdrawal counts, because h2's
-    // responses do not show that it knows of the termination.
+    let mut h1 =
+        machine_with("h1", 3, stored_state(1, FormingState::Withdrawn(full_roster.clone())));
+    // h2 withdraws both before and after h1 learns that h3 is terminated. Neither withdrawal
+    // counts, because h2's responses do not show that it knows of the termination.
     let _ = h1.handle(response_from("h2", WITHDRAWN(&full_roster)), at(0));
     let _ = h1.handle(list("h1 h2 -h3"), at(1));
     let _ = h1.handle(response_from("h2", WITHDRAWN(&full_roster)), at(2));
     assert_eq!(h1.record().state, FormingState::Withdrawn(full_roster.clone()));
-    let response =
-        ResponseMessage { from: identity("h2"), gone: terminated("h3"), body: WITHDRAWN(&full_roster) };
+    let response = ResponseMessage {
+        from: identity("h2"),
+        gone: terminated("h3"),
+        body: WITHDRAWN(&full_roster),
+    };
     let _ = h1.handle(Event::Response { to: id("h2"), response }, at(3));
     assert_eq!(h1.record().state, FormingState::Free);
 }
@@ -234,8 +261,10 @@ fn late_and_foreign_answers_change_nothing() {
     let other = roster(1, "h1 h2 h3");
     let mut h1 = machine_with("h1", 3, stored_state(2, FormingState::Agreed(full_roster.clone())));
     let _ = h1.handle(Event::DeadlinePassed, at(0));
-    let refused =
-        ResponseBody::Refused { cluster: other.cluster.clone(), why: Refusal::Outdated { round: 1 } };
+    let refused = ResponseBody::Refused {
+        cluster: other.cluster.clone(),
+        why: Refusal::Outdated { round: 1 },
+    };
     for body in [no_group(), AGREED(&other), refused, WITHDRAWN(&other), WITHDRAWN(&full_roster)] {
         for host in ["h2", "h3"] {
             assert_effects(&mut h1, 1, response_from(host, body.clone()), "");
@@ -259,7 +288,8 @@ fn initialised_event_for_another_cluster_is_refused() {
         let mut h1 = machine_with("h1", 3, record);
         let effects = summarize(&h1.handle(Event::Initialised { cluster: other.clone() }, at(1)));
         assert!(effects.starts_with(&refused), "{effects}");
-        let own_effects = summarize(&h1.handle(Event::Initialised { cluster: own_cluster.clone() }, at(2)));
+        let own_effects =
+            summarize(&h1.handle(Event::Initialised { cluster: own_cluster.clone() }, at(2)));
         assert_eq!(own_effects.contains("refuse("), !has_started, "{own_effects}");
     }
 }

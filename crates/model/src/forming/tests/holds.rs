@@ -43,13 +43,21 @@ fn duplicate_host_name_is_reported() {
     let _ = h1.handle(response_from("h3", no_group()), at(3));
     assert_eq!(
         h1.holds(),
-        [FormingHold::DuplicateHost { host: id("h2"), previous: StateUuid(2), current: StateUuid(99) }]
+        [FormingHold::DuplicateHost {
+            host: id("h2"),
+            previous: StateUuid(2),
+            current: StateUuid(99)
+        }]
     );
     // A changed state directory is also detected in requests.
     let _ = h1.handle(request_from("h2", RequestBody::Group), at(4));
     assert_eq!(
         h1.holds(),
-        [FormingHold::DuplicateHost { host: id("h2"), previous: StateUuid(99), current: StateUuid(2) }]
+        [FormingHold::DuplicateHost {
+            host: id("h2"),
+            previous: StateUuid(99),
+            current: StateUuid(2)
+        }]
     );
     // The hold clears once two consecutive messages from h2 carry the same state directory UUID.
     let _ = h1.handle(response_from("h2", no_group()), at(5));
@@ -71,7 +79,8 @@ fn agreement_of_another_state_directory_does_not_count() {
 fn wrong_host_at_an_address_is_reported() {
     let mut h1 = machine("h1", 2);
     let _ = h1.handle(list("h1 h2"), at(0));
-    let response = ResponseMessage { from: identity("h3"), gone: BTreeMap::new(), body: no_group() };
+    let response =
+        ResponseMessage { from: identity("h3"), gone: BTreeMap::new(), body: no_group() };
     let _ = h1.handle(Event::Response { to: id("h2"), response }, at(1));
     assert_holds(&h1, &["h3 answers at the address of h2"]);
 }
@@ -103,8 +112,9 @@ fn two_clusters_are_reported_and_neither_is_joined() {
     let mut h1 = machine("h1", 2);
     let _ = h1.handle(list("h1 h2 h3"), at(0));
     let _ = h1.handle(response_from("h2", ResponseBody::Group { cluster: cluster("c8") }), at(1));
-    let effects =
-        summarize(&h1.handle(response_from("h3", ResponseBody::Group { cluster: cluster("c9") }), at(2)));
+    let effects = summarize(
+        &h1.handle(response_from("h3", ResponseBody::Group { cluster: cluster("c9") }), at(2)),
+    );
     assert!(!effects.contains("join"), "{effects}");
     assert_eq!(h1.holds()[0].to_string(), "h2 is in cluster c8, but h3 is in c9");
 }
@@ -113,14 +123,18 @@ fn two_clusters_are_reported_and_neither_is_joined() {
 fn other_agreements_and_refusals_are_reported() {
     let mut h1 = machine("h1", 2);
     let _ = h1.handle(list("h1 h2"), at(0));
-    let _ = h1
-        .handle(response_from("h2", ResponseBody::NoGroup { round: 1, agreed: Some(cluster("c7")) }), at(1));
+    let _ = h1.handle(
+        response_from("h2", ResponseBody::NoGroup { round: 1, agreed: Some(cluster("c7")) }),
+        at(1),
+    );
     assert_holds(&h1, &["h2 has agreed to the member list of c7"]);
 
     let two = roster(1, "h1 h2");
     let mut h1 = machine_with("h1", 2, stored_state(1, FormingState::Agreed(two.clone())));
-    let refused =
-        ResponseBody::Refused { cluster: two.cluster.clone(), why: Refusal::TooFew { expected: 4 } };
+    let refused = ResponseBody::Refused {
+        cluster: two.cluster.clone(),
+        why: Refusal::TooFew { expected: 4 },
+    };
     let _ = h1.handle(response_from("h2", refused), at(0));
     assert_holds(
         &h1,
@@ -136,7 +150,9 @@ fn other_agreements_and_refusals_are_reported() {
 fn state_uuid_parses_and_displays() {
     let text = "0123abcd-4567-89ef-0123-456789abcdef";
     assert_eq!(text.parse::<StateUuid>().unwrap().to_string(), text);
-    for bad in ["", "0123abcd", "0123abcd-4567-89ef-0123-456789abcdeg", "+123abcd456789ef0123456789abcdef"] {
+    for bad in
+        ["", "0123abcd", "0123abcd-4567-89ef-0123-456789abcdeg", "+123abcd456789ef0123456789abcdef"]
+    {
         assert!(bad.parse::<StateUuid>().is_err(), "{bad:?} should not parse");
     }
 }

@@ -16,7 +16,8 @@ struct FormingCost {
 fn form(hosts: u8, absent: &[u8]) -> Option<FormingCost> {
     let names: Vec<String> = (1..=hosts).map(|number| format!("h{number}")).collect();
     let expected = usize::from(hosts) / 2 + 1;
-    let mut machines: Vec<FormingMachine> = names.iter().map(|name| machine(name, expected)).collect();
+    let mut machines: Vec<FormingMachine> =
+        names.iter().map(|name| machine(name, expected)).collect();
     let present: Vec<usize> =
         (0..usize::from(hosts)).filter(|host| !absent.contains(&host_number(*host))).collect();
     let mut queue: Vec<(usize, Event, Option<usize>)> =
@@ -41,12 +42,18 @@ fn form(hosts: u8, absent: &[u8]) -> Option<FormingCost> {
                         }
                     }
                     Effect::Reply(response) => {
-                        queue.push((requester.unwrap(), Event::Response { to: responder, response }, None));
+                        queue.push((
+                            requester.unwrap(),
+                            Event::Response { to: responder, response },
+                            None,
+                        ));
                     }
                     Effect::Initialise(Roster { cluster, .. }) => {
                         queue.push((host, Event::Initialised { cluster }, None));
                     }
-                    Effect::Join { cluster, .. } => queue.push((host, Event::Joined { cluster }, None)),
+                    Effect::Join { cluster, .. } => {
+                        queue.push((host, Event::Joined { cluster }, None))
+                    }
                     Effect::Persist(_) | Effect::Refuse(_) => {}
                 }
             }
@@ -72,7 +79,8 @@ fn large_fleet_forms_with_few_requests_per_host() {
 #[test]
 fn absent_hosts_are_omitted_except_the_oldest() {
     for absent in [&[2][..], &[60], &[2, 3, 4, 60]] {
-        let cost = form(60, absent).unwrap_or_else(|| panic!("59 hosts do not form without {absent:?}"));
+        let cost =
+            form(60, absent).unwrap_or_else(|| panic!("59 hosts do not form without {absent:?}"));
         assert!(cost.millis < 60_000, "without {absent:?}: {cost:?}");
     }
     assert!(form(5, &[3]).is_some());
@@ -82,13 +90,16 @@ fn absent_hosts_are_omitted_except_the_oldest() {
 
 #[test]
 fn agree_requests_share_one_roster_allocation() {
-    let mut h1 = machine_with("h1", 3, stored_state(1, FormingState::Agreed(roster(1, "h1 h2 h3"))));
-    let own_members = h1.record().bound_roster().expect("h1 should be bound to a roster").members.clone();
+    let mut h1 =
+        machine_with("h1", 3, stored_state(1, FormingState::Agreed(roster(1, "h1 h2 h3"))));
+    let own_members =
+        h1.record().bound_roster().expect("h1 should be bound to a roster").members.clone();
     let effects = h1.handle(Event::DeadlinePassed, at(0));
     let sent = effects.iter().filter_map(|effect| match effect {
-        Effect::Send { request: RequestMessage { question: RequestBody::Agree(roster), .. }, .. } => {
-            Some(&roster.members)
-        }
+        Effect::Send {
+            request: RequestMessage { question: RequestBody::Agree(roster), .. },
+            ..
+        } => Some(&roster.members),
         _ => None,
     });
     assert_eq!(sent.filter(|members| Arc::ptr_eq(members, &own_members)).count(), 2);

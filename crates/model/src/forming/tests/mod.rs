@@ -23,8 +23,8 @@ pub(super) fn id(name: &str) -> HostId {
     name.parse().unwrap()
 }
 
-/// The number in a host's name, which determines its other properties: `h3` has state UUID 3, the address
-/// 10.0.0.3:7000, and was launched third.
+/// The number in a host's name, which determines its other properties: `h3` has state UUID 3, the
+/// address 10.0.0.3:7000, and was launched third.
 pub(super) fn number(name: &str) -> u8 {
     name.trim_start_matches('h').parse().unwrap()
 }
@@ -35,7 +35,13 @@ pub(super) fn identity(name: &str) -> Identity {
 
 pub(super) fn listing(name: &str) -> Listing {
     let address = ([10, 0, 0, number(name)], 7000).into();
-    Listing { host: id(name), address, zone: None, launched: number(name).into(), terminated: false }
+    Listing {
+        host: id(name),
+        address,
+        zone: None,
+        launched: number(name).into(),
+        terminated: false,
+    }
 }
 
 /// Builds an inventory listing. In `"h1 h2 -h3"`, h1 and h2 are running and h3 is terminated.
@@ -93,7 +99,11 @@ pub(super) fn no_group() -> ResponseBody {
 }
 
 pub(super) fn request_from(name: &str, request: RequestBody) -> Event {
-    Event::Request(RequestMessage { from: identity(name), gone: BTreeMap::new(), question: request })
+    Event::Request(RequestMessage {
+        from: identity(name),
+        gone: BTreeMap::new(),
+        question: request,
+    })
 }
 
 pub(super) fn withdraw(roster: &Roster) -> RequestBody {
@@ -109,7 +119,9 @@ pub(super) fn summarize(effects: &[Effect]) -> String {
     let summaries = effects.iter().map(|effect| match effect {
         Effect::Persist(record) => format!("persist({})", summarize_state(&record.state)),
         Effect::Reply(response) => format!("reply({})", summarize_response(&response.body)),
-        Effect::Send { to, request, .. } => format!("ask({to} {})", summarize_request(&request.question)),
+        Effect::Send { to, request, .. } => {
+            format!("ask({to} {})", summarize_request(&request.question))
+        }
         Effect::Initialise(roster) => format!("initialise({})", roster.round),
         Effect::Join { cluster, .. } => format!("join({cluster})"),
         Effect::Refuse(refused) => format!("refuse({refused})"),

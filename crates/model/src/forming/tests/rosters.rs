@@ -9,8 +9,16 @@ fn malformed_rosters_are_rejected() {
         ("empty", |members| members.clear(), Malformed::Empty),
         ("not in launch order", |members| members.swap(1, 2), Malformed::Order),
         ("duplicate host", |members| members[2] = members[1].clone(), Malformed::Order),
-        ("duplicate host, out of order", |members| members[2] = members[0].clone(), Malformed::Order),
-        ("one state directory", |members| members[2].identity.state = StateUuid(1), Malformed::SharedState),
+        (
+            "duplicate host, out of order",
+            |members| members[2] = members[0].clone(),
+            Malformed::Order,
+        ),
+        (
+            "one state directory",
+            |members| members[2].identity.state = StateUuid(1),
+            Malformed::SharedState,
+        ),
         ("missing voter", |members| members[1].voter = false, Malformed::Voters),
     ];
     let valid = roster(1, "h1 h2 h3");
@@ -26,7 +34,8 @@ fn malformed_rosters_are_rejected() {
 #[test]
 fn not_named_refusal_shows_the_identity() {
     let why = Refusal::NotNamed { identity: identity("h2") };
-    let text = "it is h2 (state 00000000-0000-0000-0000-000000000002), which is not on the member list";
+    let text =
+        "it is h2 (state 00000000-0000-0000-0000-000000000002), which is not on the member list";
     assert_eq!(why.to_string(), text);
 }
 
@@ -48,7 +57,8 @@ fn younger_voters_wait_one_head_start() {
 #[test]
 fn withdrawn_peer_is_not_asked_again() {
     let full_roster = roster(1, "h1 h2 h3");
-    let mut h1 = machine_with("h1", 3, stored_state(1, FormingState::Withdrawn(full_roster.clone())));
+    let mut h1 =
+        machine_with("h1", 3, stored_state(1, FormingState::Withdrawn(full_roster.clone())));
     let withdrawn = ResponseBody::Withdrawn { cluster: full_roster.cluster };
     assert_effects(&mut h1, 0, response_from("h2", withdrawn), "ask(h3 withdraw?)");
     assert_effects(&mut h1, 100, Event::DeadlinePassed, "ask(h3 withdraw?)");
@@ -56,12 +66,18 @@ fn withdrawn_peer_is_not_asked_again() {
 
 #[test]
 fn member_ignores_forming_events() {
-    let mut h1 = machine_with("h1", 3, stored_state(1, FormingState::Member { cluster: cluster("c1") }));
+    let mut h1 =
+        machine_with("h1", 3, stored_state(1, FormingState::Member { cluster: cluster("c1") }));
     let before = h1.clone();
     for now in [0, 100, 10_000] {
         assert_effects(&mut h1, now, Event::DeadlinePassed, "");
         assert_effects(&mut h1, now, list("h1 h2 h3"), "");
-        assert_effects(&mut h1, now, response_from("h2", ResponseBody::Group { cluster: cluster("c9") }), "");
+        assert_effects(
+            &mut h1,
+            now,
+            response_from("h2", ResponseBody::Group { cluster: cluster("c9") }),
+            "",
+        );
     }
     assert_eq!(h1, before);
 }
@@ -75,6 +91,11 @@ fn without_timestamps_resets_timers_and_keeps_responses() {
     assert!(h2.ready_at.is_some(), "it waits for the head start of h1");
     let reset = h2.clone().without_timestamps();
     assert_eq!((reset.due, reset.ready_at), (at(100), Some(at(0))));
-    assert!(reset.last_request.is_empty() && reset.silent.is_empty() && reset.last_refusal.is_none());
-    assert_eq!((reset.peer_states, reset.known, reset.record), (h2.peer_states, h2.known, h2.record));
+    assert!(
+        reset.last_request.is_empty() && reset.silent.is_empty() && reset.last_refusal.is_none()
+    );
+    assert_eq!(
+        (reset.peer_states, reset.known, reset.record),
+        (h2.peer_states, h2.known, h2.record)
+    );
 }

@@ -6,7 +6,8 @@ use super::*;
 fn waiting_host(name: &str, expected: usize, listed: &str, silent: &str) -> FormingMachine {
     let mut machine = machine(name, expected);
     let _ = machine.handle(list(listed), at(0));
-    for other in listed.split_whitespace().filter(|other| *other != name && !silent.contains(other)) {
+    for other in listed.split_whitespace().filter(|other| *other != name && !silent.contains(other))
+    {
         let _ = machine.handle(response_from(other, no_group()), at(1));
     }
     machine
@@ -34,7 +35,8 @@ fn silent_hosts_are_not_omitted_when_unsafe() {
         let mut machine = waiting_host(name, expected, listed, silent);
         for now in (500..100_000).step_by(500) {
             let _ = machine.handle(Event::DeadlinePassed, at(now));
-            for other in listed.split(' ').filter(|other| *other != name && !silent.contains(other)) {
+            for other in listed.split(' ').filter(|other| *other != name && !silent.contains(other))
+            {
                 let _ = machine.handle(response_from(other, no_group()), at(now));
             }
         }
@@ -58,8 +60,13 @@ fn oldest_is_omitted_only_if_launched_together() {
     }
 }
 
-/// Offers h2 a roster of h1 to h3 that omits h4, and returns its response. `listed` is h2's own inventory list.
-fn response_to_partial_roster(expected: usize, listed: &str, peer_timeout: Option<Duration>) -> ResponseBody {
+/// Offers h2 a roster of h1 to h3 that omits h4, and returns its response. `listed` is h2's own
+/// inventory list.
+fn response_to_partial_roster(
+    expected: usize,
+    listed: &str,
+    peer_timeout: Option<Duration>,
+) -> ResponseBody {
     let mut h2 = machine("h2", expected);
     h2.options.peer_timeout = peer_timeout;
     let _ = h2.handle(list(listed), at(0));
@@ -90,7 +97,8 @@ fn recipient_validates_omitted_hosts() {
         ("it expects fewer than half", 2, "h1 h2 h3 h4", Some(SILENCE_TIMEOUT), "h4"),
         ("it has no timeout for silent hosts", 3, "h1 h2 h3 h4", None, "h4"),
     ] {
-        let ResponseBody::Refused { why, .. } = response_to_partial_roster(expected, listed, peer_timeout)
+        let ResponseBody::Refused { why, .. } =
+            response_to_partial_roster(expected, listed, peer_timeout)
         else {
             panic!("expected a refusal: {case}")
         };
@@ -105,17 +113,23 @@ fn refused_omission_restarts_the_timeout() {
     let offered = h1.record().bound_roster().expect("h1 should propose").clone();
     let why = Refusal::LeavesOut(vec![listing("h4")]);
     let cluster = offered.cluster.clone();
-    let _ =
-        h1.handle(response_from("h2", ResponseBody::Refused { cluster: cluster.clone(), why }), at(20_001));
+    let _ = h1.handle(
+        response_from("h2", ResponseBody::Refused { cluster: cluster.clone(), why }),
+        at(20_001),
+    );
     for other in ["h2", "h3"] {
-        let _ =
-            h1.handle(response_from(other, ResponseBody::Withdrawn { cluster: cluster.clone() }), at(20_002));
+        let _ = h1.handle(
+            response_from(other, ResponseBody::Withdrawn { cluster: cluster.clone() }),
+            at(20_002),
+        );
     }
     for (now, is_bound) in [(21_000, false), (39_999, false), (40_600, true)] {
         let _ = h1.handle(Event::DeadlinePassed, at(now));
         for other in ["h2", "h3"] {
-            let _ =
-                h1.handle(response_from(other, ResponseBody::NoGroup { round: 1, agreed: None }), at(now));
+            let _ = h1.handle(
+                response_from(other, ResponseBody::NoGroup { round: 1, agreed: None }),
+                at(now),
+            );
         }
         assert_eq!(h1.record().bound_roster().is_some(), is_bound, "at {now}");
     }
@@ -131,6 +145,7 @@ fn host_that_stops_responding_is_omitted() {
         }
     }
     let roster = h1.record().bound_roster().expect("h1 should propose");
-    let members: Vec<&str> = roster.members.iter().map(|member| member.identity.host.as_str()).collect();
+    let members: Vec<&str> =
+        roster.members.iter().map(|member| member.identity.host.as_str()).collect();
     assert_eq!(members, ["h1", "h2", "h5"], "h3 should be omitted although it answered once");
 }

@@ -1,5 +1,5 @@
-//! A seeded simulation of several hosts, with lost, delayed and duplicated messages, crashes between any two effects,
-//! and partial inventory lists.
+//! A seeded simulation of several hosts, with lost, delayed and duplicated messages, crashes
+//! between any two effects, and partial inventory lists.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,14 +31,16 @@ struct Message {
     body: Body,
 }
 
-/// Event weights and fault rates. They are randomised per run, so that runs stress different faults.
+/// Event weights and fault rates. They are randomised per run, so that runs stress different
+/// faults.
 #[derive(Debug, Default)]
 struct FaultRates {
     deliver: usize,
     list: usize,
     wake: usize,
     crash: usize,
-    /// For each pair of hosts, the probability in tenths that the first host's inventory list omits the second.
+    /// For each pair of hosts, the probability in tenths that the first host's inventory list
+    /// omits the second.
     unlisted: Vec<usize>,
     /// The probability in percent of a crash before an effect.
     interrupted: usize,
@@ -119,7 +121,10 @@ impl World {
     }
 
     fn random_below(&mut self, limit: usize) -> usize {
-        self.rng = self.rng.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        self.rng = self
+            .rng
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1_442_695_040_888_963_407);
         usize::try_from((self.rng >> 33) % limit as u64).unwrap()
     }
 
@@ -202,7 +207,9 @@ impl World {
         let event = match message.body {
             Body::Request(request) => Event::Request(request),
             Body::Response(response) => Event::Response { to: id(&name(message.from)), response },
-            Body::RaftMessage(cluster) => Event::RaftMessage { cluster, from: id(&name(message.from)) },
+            Body::RaftMessage(cluster) => {
+                Event::RaftMessage { cluster, from: id(&name(message.from)) }
+            }
             Body::Joined(cluster) => Event::Joined { cluster },
         };
         self.handle(message.to, event, Some(message.from));
@@ -216,7 +223,10 @@ impl World {
             .collect();
         let listings = present
             .into_iter()
-            .map(|other| Listing { terminated: self.nodes[other].terminated, ..listing(&name(other)) })
+            .map(|other| Listing {
+                terminated: self.nodes[other].terminated,
+                ..listing(&name(other))
+            })
             .collect();
         self.handle(node, Event::Listed(listings), None);
     }
@@ -233,16 +243,21 @@ impl World {
 
     /// Sends Raft vote requests to the other voters, if the host has started a cluster.
     fn send_vote_requests(&mut self, node: usize) {
-        let Some(roster) = self.nodes[node].machine.cluster().and_then(|c| self.rosters.get(c)) else {
+        let Some(roster) = self.nodes[node].machine.cluster().and_then(|c| self.rosters.get(c))
+        else {
             return;
         };
         if self.nodes[node].terminated {
             return;
         }
-        let voters = roster.voters().map(|member| number(member.identity.host.as_str()) as usize - 1);
+        let voters =
+            roster.voters().map(|member| number(member.identity.host.as_str()) as usize - 1);
         let body = Body::RaftMessage(roster.cluster.clone());
-        let messages =
-            voters.filter(|to| *to != node).map(|to| Message { from: node, to, body: body.clone() });
+        let messages = voters.filter(|to| *to != node).map(|to| Message {
+            from: node,
+            to,
+            body: body.clone(),
+        });
         self.messages.extend(messages.collect::<Vec<_>>());
     }
 
@@ -282,7 +297,8 @@ impl World {
                 self.handle(node, event, None);
             }
             Effect::Join { cluster, via } if self.is_alive(&cluster) => {
-                let member = via.keys().map(|host| number(host.as_str()) as usize - 1).next().unwrap();
+                let member =
+                    via.keys().map(|host| number(host.as_str()) as usize - 1).next().unwrap();
                 self.messages.push(Message { from: member, to: node, body: Body::Joined(cluster) });
             }
             Effect::Join { .. } | Effect::Refuse(_) => {}
@@ -296,7 +312,8 @@ impl World {
     /// Whether a majority of the cluster's voters is running.
     fn is_alive(&self, cluster: &ClusterId) -> bool {
         let Some(roster) = self.rosters.get(cluster) else { return false };
-        let voter = |member: &RosterMember| &self.nodes[number(member.identity.host.as_str()) as usize - 1];
+        let voter =
+            |member: &RosterMember| &self.nodes[number(member.identity.host.as_str()) as usize - 1];
         let present = roster.voters().filter(|member| self.serves(voter(member), cluster)).count();
         present > roster.voters().count() / 2
     }
@@ -304,7 +321,8 @@ impl World {
     /// Checks the invariant that live hosts never belong to two different clusters.
     fn check(&self) -> Result<(), String> {
         let alive = self.nodes.iter().filter(|node| !node.terminated);
-        let groups: BTreeSet<_> = alive.flat_map(|n| n.started.iter().chain(n.machine.cluster())).collect();
+        let groups: BTreeSet<_> =
+            alive.flat_map(|n| n.started.iter().chain(n.machine.cluster())).collect();
         if groups.len() > 1 {
             return Err(format!("two groups: {groups:?}"));
         }
@@ -315,8 +333,9 @@ impl World {
         let mut alive = self.nodes.iter().filter(|node| !node.terminated);
         let first = alive.clone().find_map(|node| node.machine.cluster().cloned())?;
         if self.rosters.get(&first).is_some_and(|roster| {
-            let gone =
-                |s: &&RosterMember| self.nodes[number(s.identity.host.as_str()) as usize - 1].terminated;
+            let gone = |s: &&RosterMember| {
+                self.nodes[number(s.identity.host.as_str()) as usize - 1].terminated
+            };
             roster.voters().filter(gone).count() * 2 >= roster.voters().count()
         }) {
             return Some(Outcome::Lost);

@@ -1,9 +1,9 @@
-//! Drains and stops the release on the *other* side: the old release, or a new release that failed. The *front* side
-//! is the side that serves, or is about to.
+//! Drains and stops the release on the *other* side: the old release, or a new release that failed.
+//! The *front* side is the side that serves, or is about to.
 //!
 //! Guarantees:
-//! - The other side stays registered until the front side is in service. The exception is a failed release whose
-//!   process may be preventing the old release from starting again.
+//! - The other side stays registered until the front side is in service. The exception is a failed
+//!   release whose process may be preventing the old release from starting again.
 //! - The other side is not stopped before it has drained.
 //! - The old release is not stopped before the new release has soaked.
 //!
@@ -25,11 +25,11 @@ use crate::{
     },
 };
 
-/// Both sides serve for half of the soak, up to this limit. Each node of a balancer runs its own health checks, so
-/// some nodes may lag behind the first in-service reading.
+/// Both sides serve for half of the soak, up to this limit. Each node of a balancer runs its own
+/// health checks, so some nodes may lag behind the first in-service reading.
 const MAX_BOTH_SERVING: Duration = Duration::from_secs(5);
-/// In a service's first overlap, how long the new release must run after the old process has ended. This reveals a
-/// dependency on that process.
+/// In a service's first overlap, how long the new release must run after the old process has ended.
+/// This reveals a dependency on that process.
 const MIN_TIME_ALONE: Duration = Duration::from_secs(2);
 
 /// The release that remains on the other side.
@@ -40,7 +40,8 @@ pub struct OtherSideRelease {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secrets: Option<crate::Fence>,
     pub step: Retirement,
-    /// The release has soaked here and was running when it left the balancer, so it can rejoin without a restart.
+    /// The release has soaked here and was running when it left the balancer, so it can rejoin
+    /// without a restart.
     pub warm: bool,
 }
 
@@ -78,14 +79,18 @@ impl Host {
         self.ledger.other().map(|other| other.step)
     }
 
-    /// Whether the other side may still receive new requests, which prevents the change from completing (P12).
+    /// Whether the other side may still receive new requests, which prevents the change from
+    /// completing (P12).
     pub(crate) fn other_is_registered(&self) -> bool {
         self.retirement().is_some_and(|step| step < Retirement::Draining)
     }
 
     /// Whether the old release on the other side keeps the host in service.
     pub(crate) fn other_serves(&self) -> bool {
-        let stays = self.ledger.other().is_some_and(|other| other.warm && other.step == Retirement::Serving);
+        let stays = self
+            .ledger
+            .other()
+            .is_some_and(|other| other.warm && other.step == Retirement::Serving);
         stays && !self.other_is_dead() && self.watch.availability != Some(Availability::Out)
     }
 
@@ -95,7 +100,8 @@ impl Host {
 
     fn retire_to(&mut self, step: Retirement) {
         let has_exited = step == Retirement::Leaving && self.other_is_dead();
-        if let Some(other) = self.ledger_mut().sides.as_mut().and_then(|sides| sides.other.as_mut()) {
+        if let Some(other) = self.ledger_mut().sides.as_mut().and_then(|sides| sides.other.as_mut())
+        {
             (other.step, other.warm) = (step, other.warm && !has_exited);
         }
     }
@@ -116,7 +122,8 @@ impl Host {
     /// Retires a side that a stuck change left in service. Called when a stop-first change begins.
     pub(crate) fn retire_leftover_side(&mut self, now: Timestamp) {
         if self.retirement() == Some(Retirement::Serving)
-            && let Some(other) = self.ledger_mut().sides.as_mut().and_then(|sides| sides.other.as_mut())
+            && let Some(other) =
+                self.ledger_mut().sides.as_mut().and_then(|sides| sides.other.as_mut())
         {
             (other.step, other.warm) = (Retirement::Leaving, false);
             self.enter_retirement(now);
@@ -135,8 +142,8 @@ impl Host {
             && self.is_healthy()
     }
 
-    /// Whether the failed release may be blocking the rollback: the old release does not come up beside it, and the
-    /// service may be unable to run two copies.
+    /// Whether the failed release may be blocking the rollback: the old release does not come up
+    /// beside it, and the service may be unable to run two copies.
     fn other_may_block_revert(&self, now: Timestamp) -> bool {
         self.ledger.change.as_ref().is_some_and(|change| {
             change.order == Order::Trial && change.is_stuck() && self.revert_path(change).restores()
@@ -144,12 +151,14 @@ impl Host {
             && self.front_is_failing(now)
     }
 
-    /// Whether the front side's process has exited, or fails its checks past their deadline. A refused start or a probe
-    /// that cannot run does not count, because stopping the other side would not fix those.
+    /// Whether the front side's process has exited, or fails its checks past their deadline. A
+    /// refused start or a probe that cannot run does not count, because stopping the other side
+    /// would not fix those.
     fn front_is_failing(&self, now: Timestamp) -> bool {
         let Some((release, fence)) = self.expected_process() else { return false };
         let deadlines = &self.policy().deadlines;
-        let is_unhealthy = matches!(self.latest.target_health, Some(TargetHealth::Unhealthy { .. }));
+        let is_unhealthy =
+            matches!(self.latest.target_health, Some(TargetHealth::Unhealthy { .. }));
         matches!(self.liveness(&release, fence), Liveness::Exited(_))
             || (self.wait.probe_failures > 0 && self.has_elapsed(deadlines.healthy, now))
             || (is_unhealthy && self.has_elapsed(deadlines.join, now))
@@ -165,18 +174,24 @@ impl Host {
 
     /// Whether the current change is a first overlap that is not rolling back.
     pub(crate) fn is_first_overlap(&self) -> bool {
-        self.ledger.change.as_ref().is_some_and(|change| change.first_overlap && change.phase.is_updating())
+        self.ledger
+            .change
+            .as_ref()
+            .is_some_and(|change| change.first_overlap && change.phase.is_updating())
     }
 
-    /// Whether a first overlap has soaked, but has not yet shown that the new release works without the old process.
+    /// Whether a first overlap has soaked, but has not yet shown that the new release works without
+    /// the old process.
     pub(crate) fn awaits_old_exit(&self, now: Timestamp) -> bool {
         self.is_first_overlap() && self.front_serves() && self.has_soaked(now)
     }
 
-    /// Whether the new release of a first overlap has run without the old process for long enough, and was probed after that.
+    /// Whether the new release of a first overlap has run without the old process for long enough,
+    /// and was probed after that.
     pub(crate) fn has_outlived_other(&self, now: Timestamp) -> bool {
         let checked = if self.setup.probe { self.wait.probed_at } else { Some(now) };
-        let is_proven = |alone_since| checked.is_some_and(|checked| alone_since + MIN_TIME_ALONE <= checked);
+        let is_proven =
+            |alone_since| checked.is_some_and(|checked| alone_since + MIN_TIME_ALONE <= checked);
         self.ledger.other().is_none() && self.wait.alone_since.is_none_or(is_proven)
     }
 
@@ -191,8 +206,12 @@ impl Host {
             }
             Retirement::Serving if self.other_may_block_revert(now) => Some(Retirement::Leaving),
             // The balancer has been removed from the configuration.
-            Retirement::Leaving | Retirement::Draining if !self.setup.has_balancer => Some(Retirement::Idle),
-            Retirement::Idle if settled && (!self.may_reverse_overlap() || self.awaits_old_exit(now)) => {
+            Retirement::Leaving | Retirement::Draining if !self.setup.has_balancer => {
+                Some(Retirement::Idle)
+            }
+            Retirement::Idle
+                if settled && (!self.may_reverse_overlap() || self.awaits_old_exit(now)) =>
+            {
                 Some(Retirement::Stopping)
             }
             _ => None,
@@ -200,8 +219,8 @@ impl Host {
         if let Some(next) = next {
             self.retire_to(next);
             if next == Retirement::Leaving && self.is_first_overlap() && self.overlap().warm {
-                // The report shows that the new port works. Queue it durably: a correction would be lost if the agent
-                // restarted and the drain ended meanwhile.
+                // The report shows that the new port works. Queue it durably: a correction would be
+                // lost if the agent restarted and the drain ended meanwhile.
                 self.push_report(Report::Overlap(self.overlap()), None, now);
             }
             self.enter_retirement(now);
@@ -232,10 +251,15 @@ impl Host {
 
     /// The end of the other side's `settle` time.
     pub(crate) fn retirement_deadline(&self) -> Option<Timestamp> {
-        (self.retirement()? == Retirement::Idle).then(|| self.other_wait.deadline_after(self.policy().settle))
+        (self.retirement()? == Retirement::Idle)
+            .then(|| self.other_wait.deadline_after(self.policy().settle))
     }
 
-    pub(crate) fn on_other_left(&mut self, result: Result<Option<Duration>, ObservedFault>, now: Timestamp) {
+    pub(crate) fn on_other_left(
+        &mut self,
+        result: Result<Option<Duration>, ObservedFault>,
+        now: Timestamp,
+    ) {
         match result {
             Ok(drain) => {
                 self.calls.other_action.succeeded();
@@ -282,18 +306,24 @@ impl Host {
             self.retire_to(Retirement::Draining);
         }
         if !draining
-            && self.other_wait.acted_at.take_if(|acted_at| now.since(*acted_at) >= REPEAT_AFTER).is_some()
+            && self
+                .other_wait
+                .acted_at
+                .take_if(|acted_at| now.since(*acted_at) >= REPEAT_AFTER)
+                .is_some()
         {
             self.calls.other_action.schedule(now);
         }
         self.calls.other_target_health.schedule(now + self.other_poll_interval(draining, now));
     }
 
-    /// Polls rarely while the end of the drain is far off, because many hosts drain at once and share the balancer's API.
+    /// Polls rarely while the end of the drain is far off, because many hosts drain at once and
+    /// share the balancer's API.
     fn other_poll_interval(&self, draining: bool, now: Timestamp) -> Duration {
         let wait = &self.other_wait;
         let elapsed = wait.elapsed(now);
-        let left = wait.drain_limit.filter(|_| draining).unwrap_or_default().saturating_sub(elapsed);
+        let left =
+            wait.drain_limit.filter(|_| draining).unwrap_or_default().saturating_sub(elapsed);
         wait.poll_interval(wait.query_sent_at, now).max(left.min(elapsed))
     }
 
@@ -302,7 +332,8 @@ impl Host {
             Ok(observed) => {
                 self.calls.other_action.succeeded();
                 self.record_observation(observed, now);
-                // Keep `sides` during a first overlap: its change has not ended, and a rollback would swap them.
+                // Keep `sides` during a first overlap: its change has not ended, and a rollback
+                // would swap them.
                 let is_first = self.is_first_overlap();
                 self.ledger_mut().sides.take_if(|sides| {
                     sides.other = None;
@@ -323,7 +354,8 @@ impl Host {
         self.calls.other_action.failed(error, now, KEEPER_BACKOFF, self.setup.seed);
     }
 
-    /// Describes an overdue drain. The drain is not cut short, because the process may still receive requests.
+    /// Describes an overdue drain. The drain is not cut short, because the process may still
+    /// receive requests.
     pub(crate) fn overdue_drain(&self, now: Timestamp) -> Option<String> {
         let other = self.ledger.other()?;
         let expected = self.other_wait.drain_limit.unwrap_or_default().saturating_add(DRAIN_MARGIN);

@@ -1,7 +1,8 @@
 //! A service with two sides, each with its own ports, keepers and targets.
 //!
-//! A change's steps and steady-state monitoring always apply to the *front* side. An overlap makes the empty side the
-//! front and runs the usual steps there. A rollback swaps the sides again. `retirement` handles the other side.
+//! A change's steps and steady-state monitoring always apply to the *front* side. An overlap makes
+//! the empty side the front and runs the usual steps there. A rollback swaps the sides again.
+//! `retirement` handles the other side.
 
 use serde::{Deserialize, Serialize};
 
@@ -61,13 +62,17 @@ impl Ledger {
 }
 
 impl Change {
-    /// If a still-running process fails its probe while it rejoins the balancer, returns the phase that restarts it.
-    /// A restart can help, because the newer release may have removed a file that the process needs.
+    /// If a still-running process fails its probe while it rejoins the balancer, returns the phase
+    /// that restarts it. A restart can help, because the newer release may have removed a file
+    /// that the process needs.
     pub(crate) fn restart_after(&self, outcome: &Outcome) -> Option<Phase> {
-        self.rejoins
-            .filter(|_| matches!(outcome, Outcome::Failed(failure) if failure.cause == Cause::Release))?;
+        self.rejoins.filter(
+            |_| matches!(outcome, Outcome::Failed(failure) if failure.cause == Cause::Release),
+        )?;
         match &self.phase {
-            Phase::Updating { step: Step::Probing } => Some(Phase::Updating { step: Step::Leaving }),
+            Phase::Updating { step: Step::Probing } => {
+                Some(Phase::Updating { step: Step::Leaving })
+            }
             Phase::Reverting { step: Step::Probing, why } => {
                 Some(Phase::Reverting { step: Step::Leaving, why: why.clone() })
             }
@@ -75,8 +80,8 @@ impl Change {
         }
     }
 
-    /// Builds the current step's failure. A service that cannot run twice fails like a bad release, so a trial does not
-    /// blame the release before the soak.
+    /// Builds the current step's failure. A service that cannot run twice fails like a bad release,
+    /// so a trial does not blame the release before the soak.
     pub(crate) fn failed(&self, cause: Cause, reason: String) -> Outcome {
         let phase = self.kind_of(&self.phase);
         let hint = match phase {
@@ -99,12 +104,11 @@ impl Change {
 }
 
 impl Host {
-    /// Like [`Change::failed`], but does not blame a release that fails when the old process of a first overlap ends.
-    /// The release may have depended on a resource of that process.
+    /// Like [`Change::failed`], but does not blame a release that fails when the old process of a
+    /// first overlap ends. The release may have depended on a resource of that process.
     pub(crate) fn failed(&self, change: &Change, cause: Cause, reason: String) -> Outcome {
         if self.is_first_overlap() && self.is_other_ending() && cause == Cause::Release {
-            let hint =
-                "it failed when the old process ended, and may depend on something that the first copy owns";
+            let hint = "it failed when the old process ended, and may depend on something that the first copy owns";
             let reason = format!("{reason}; {hint} (a policy with beside = false stops it first)");
             return change.failed(Cause::Infrastructure, reason);
         }
@@ -126,7 +130,8 @@ impl Host {
         Some(self.latest.observed.as_ref()?.side(self.ledger.front().other()))
     }
 
-    /// Emits an effect for the processes that the current step applies to: the current batch, or the front side.
+    /// Emits an effect for the processes that the current step applies to: the current batch, or
+    /// the front side.
     pub(crate) fn emit_front(&mut self, effect: Effect) {
         let effect = match self.batch() {
             Some(batch) => effect.only(batch.clone()),
@@ -141,8 +146,8 @@ impl Host {
         let reported = self.reported_overlap().and_then(|it| it.retiring.as_ref());
         let retiring = self.ledger.other().filter(|other| match other.step {
             Retirement::Serving => false,
-            // A failed release may never have been registered. If it still runs after its change, report it so that it
-            // blocks migrations (P14).
+            // A failed release may never have been registered. If it still runs after its change,
+            // report it so that it blocks migrations (P14).
             Retirement::Stopping => other.warm || !overlaps || reported == Some(&other.release),
             _ => true,
         });
@@ -160,12 +165,14 @@ impl Host {
 
     /// Whether the other side is empty, and the next change is likely to start a release there.
     pub(crate) fn expects_overlap(&self) -> bool {
-        let is_allowed =
-            self.setup.beside.is_some() && self.policy().beside && self.reported_overlap().is_some();
+        let is_allowed = self.setup.beside.is_some()
+            && self.policy().beside
+            && self.reported_overlap().is_some();
         is_allowed && self.ledger.serving.is_some() && self.ledger.other().is_none()
     }
 
-    /// The order that this host uses for a grant. A stuck or parked host has nothing to keep in service, so it never overlaps.
+    /// The order that this host uses for a grant. A stuck or parked host has nothing to keep in
+    /// service, so it never overlaps.
     pub(crate) fn order_of(&self, grant: &ChangeGrant) -> Order {
         let serves = self.ledger.change.is_none() && self.ledger.serving.is_some();
         if serves && self.setup.beside.is_some() && self.policy().beside {
@@ -182,11 +189,13 @@ impl Host {
             && self.reusable_fence(grant).is_none()
     }
 
-    /// If the grant's target release still runs on the other side and can rejoin the balancer, the fence of that
-    /// process. Always `None` for a restart, which must start a new process.
+    /// If the grant's target release still runs on the other side and can rejoin the balancer, the
+    /// fence of that process. Always `None` for a restart, which must start a new process.
     pub(crate) fn reusable_fence(&self, grant: &ChangeGrant) -> Option<Fence> {
-        let other = self.ledger.other().filter(|other| other.warm && other.step < Retirement::Stopping)?;
-        let to = grant.to.as_ref().filter(|to| to.secrets == other.secrets && grant.to != grant.from)?;
+        let other =
+            self.ledger.other().filter(|other| other.warm && other.step < Retirement::Stopping)?;
+        let to =
+            grant.to.as_ref().filter(|to| to.secrets == other.secrets && grant.to != grant.from)?;
         self.fence_on_other_side(to)
     }
 
@@ -211,8 +220,14 @@ impl Host {
         self.swap(old, now);
     }
 
-    /// Swaps the old side back to the front if `next` reverses an overlap. Returns the phase in which that side continues.
-    pub(crate) fn reverse_overlap(&mut self, change: &Change, next: Phase, now: Timestamp) -> Phase {
+    /// Swaps the old side back to the front if `next` reverses an overlap. Returns the phase in
+    /// which that side continues.
+    pub(crate) fn reverse_overlap(
+        &mut self,
+        change: &Change,
+        next: Phase,
+        now: Timestamp,
+    ) -> Phase {
         let (Phase::Updating { step }, Some(goal)) = (&change.phase, &change.goal) else {
             return next;
         };
@@ -228,13 +243,16 @@ impl Host {
             RevertPath::Unlisted | RevertPath::Empty => return next,
         };
         let next = match (next, survivor) {
-            (Phase::Reverting { why, .. }, Some(_)) => Phase::Reverting { step: Step::Probing, why },
+            (Phase::Reverting { why, .. }, Some(_)) => {
+                Phase::Reverting { step: Step::Probing, why }
+            }
             (Phase::Reverting { why, .. }, None) => Phase::Reverting { step: Step::Leaving, why },
             (Phase::Aborting { reason }, None) if revert_path.restores() => {
                 Phase::Reverting { step: Step::Leaving, why: RevertReason::Abandoned { reason } }
             }
             (next @ Phase::Aborting { .. }, _) => next,
-            // The old release is out of service and must not return, so only the failed one can answer requests.
+            // The old release is out of service and must not return, so only the failed one can
+            // answer requests.
             (Phase::Stuck { failure, .. }, _) if *step == Step::Soaking && !old_serves => {
                 Phase::Stuck { step: Step::Leaving, failure }
             }
@@ -269,15 +287,20 @@ impl Host {
         self.enter_retirement(now);
     }
 
-    /// Whether a stop-first change must also wait for the other side to stop. If the releases may run side by side, a host
-    /// that is out of service does not wait for the old release's drain.
+    /// Whether a stop-first change must also wait for the other side to stop. If the releases may
+    /// run side by side, a host that is out of service does not wait for the old release's
+    /// drain.
     pub(crate) fn awaits_other(&self, change: &Change) -> bool {
-        let may_coexist =
-            self.setup.beside.is_some() && self.policy().beside && change.goal.is_some() && !change.park;
-        change.order.replaces() && self.ledger.other().is_some_and(|other| !(may_coexist && other.warm))
+        let may_coexist = self.setup.beside.is_some()
+            && self.policy().beside
+            && change.goal.is_some()
+            && !change.park;
+        change.order.replaces()
+            && self.ledger.other().is_some_and(|other| !(may_coexist && other.warm))
     }
 
-    /// Moves the service back to `port` once `beside` is no longer configured and both sides are empty.
+    /// Moves the service back to `port` once `beside` is no longer configured and both sides are
+    /// empty.
     pub(crate) fn return_to_side_a(&mut self, change: &Change) {
         if change.order.replaces()
             && self.setup.beside.is_none()

@@ -13,7 +13,8 @@ const SOAK_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum interval between balancer readings during a soak.
 const MAX_SOAK_POLL_INTERVAL: Duration = Duration::from_secs(2);
 const MIN_SOAK_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The target number of balancer readings per soak. A single one might be stale, from before the host deregistered.
+/// The target number of balancer readings per soak. A single one might be stale, from before the
+/// host deregistered.
 const POLLS_PER_SOAK: u32 = 4;
 /// Interval between balancer readings while a soaking host is recovering.
 const RECOVERY_POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -24,7 +25,8 @@ impl Host {
         if self.checkpoint_due().is_some_and(|due| due <= now) {
             self.wait.checkpoint = now;
             let soaks = self.setup.has_balancer && self.step() == Some(Step::Soaking);
-            // Persist only the soak time that a reading has confirmed, because it cannot be subtracted later.
+            // Persist only the soak time that a reading has confirmed, because it cannot be
+            // subtracted later.
             let until = if soaks { self.wait.last_in_service() } else { now };
             let elapsed = self.wait.elapsed(until);
             if let Some(change) = &mut self.ledger_mut().change {
@@ -36,10 +38,12 @@ impl Host {
     fn checkpoint_due(&self) -> Option<Timestamp> {
         let change = self.ledger.change.as_ref()?;
         let timed = !matches!(change.phase, Phase::Parked | Phase::Stuck { .. });
-        (timed && !self.waits_for_registration()).then(|| self.wait.checkpoint + CHECKPOINT_INTERVAL)
+        (timed && !self.waits_for_registration())
+            .then(|| self.wait.checkpoint + CHECKPOINT_INTERVAL)
     }
 
-    /// The timeout of a stop: `stop_grace` plus the health deadline, the only setting that says how slow the service is.
+    /// The timeout of a stop: `stop_grace` plus the health deadline, the only setting that says how
+    /// slow the service is.
     pub(crate) fn stop_limit(&self) -> Duration {
         self.policy().stop_grace + self.policy().deadlines.healthy
     }
@@ -84,7 +88,8 @@ impl Host {
             }
             Some(_) if self.has_soaked(self.last_event_at) => Some(MAX_SOAK_POLL_INTERVAL),
             Some(_) => Some(
-                (self.policy().soak / POLLS_PER_SOAK).clamp(MIN_SOAK_POLL_INTERVAL, MAX_SOAK_POLL_INTERVAL),
+                (self.policy().soak / POLLS_PER_SOAK)
+                    .clamp(MIN_SOAK_POLL_INTERVAL, MAX_SOAK_POLL_INTERVAL),
             ),
         }
     }

@@ -20,7 +20,8 @@ pub enum Phase {
     Aborting { reason: String },
     /// Out of service for maintenance.
     Parked,
-    /// The rollback has failed or is not allowed. If the old release may run, the host keeps trying to restore it.
+    /// The rollback has failed or is not allowed. If the old release may run, the host keeps trying
+    /// to restore it.
     Stuck { step: Step, failure: Failure },
 }
 
@@ -120,7 +121,8 @@ pub(crate) struct InvalidTransition {
 }
 
 impl Step {
-    /// The first step of a rollback from this step. A host that has tried to join deregisters without checking first.
+    /// The first step of a rollback from this step. A host that has tried to join deregisters
+    /// without checking first.
     pub(crate) fn first_undo_step(self) -> Self {
         if matches!(self, Self::Joining | Self::Soaking) { Self::Leaving } else { Self::Checking }
     }
@@ -149,7 +151,11 @@ impl Phase {
     }
 
     /// The transition table.
-    pub(crate) fn after(&self, outcome: Outcome, conditions: Conditions) -> Result<Next, InvalidTransition> {
+    pub(crate) fn after(
+        &self,
+        outcome: Outcome,
+        conditions: Conditions,
+    ) -> Result<Next, InvalidTransition> {
         use Outcome::{Admitted, Done, Failed, GaveUp, Gone, Occupied, Registered, TurnBack};
         let restores = conditions.revert_path.restores();
         let barred = conditions.revert_path.is_barred();
@@ -175,24 +181,39 @@ impl Phase {
                     }
                 }
             }
-            (Self::Stuck { step: Step::Soaking, failure }, Done) if conditions.has_pending_batch => {
+            (Self::Stuck { step: Step::Soaking, failure }, Done)
+                if conditions.has_pending_batch =>
+            {
                 stuck(Step::Leaving, failure)
             }
-            (Self::Stuck { step: Step::Soaking, .. }, Done) => return Ok(Next::End(Ending::Reverted)),
+            (Self::Stuck { step: Step::Soaking, .. }, Done) => {
+                return Ok(Next::End(Ending::Reverted));
+            }
             (Self::Stuck { step, failure }, Done) => {
                 stuck(step.next(conditions.has_balancer, restores).unwrap_or(Step::Idle), failure)
             }
-            (Self::Aborting { reason }, Done) => return Ok(Next::End(Ending::Abandoned(reason.clone()))),
+            (Self::Aborting { reason }, Done) => {
+                return Ok(Next::End(Ending::Abandoned(reason.clone())));
+            }
 
             (Self::Updating { step: Step::Checking }, Registered) => updating(Step::Leaving),
-            (Self::Reverting { step: Step::Checking, why }, Registered) => reverting(Step::Leaving, why),
-            (Self::Stuck { step: Step::Checking, failure }, Registered) => stuck(Step::Leaving, failure),
+            (Self::Reverting { step: Step::Checking, why }, Registered) => {
+                reverting(Step::Leaving, why)
+            }
+            (Self::Stuck { step: Step::Checking, failure }, Registered) => {
+                stuck(Step::Leaving, failure)
+            }
 
-            (Self::Updating { step }, GaveUp(reason)) if step.is_before_stop() => Self::Aborting { reason },
-            (Self::Updating { step }, TurnBack) if step.is_before_stop() && !conditions.has_stopped_batch => {
+            (Self::Updating { step }, GaveUp(reason)) if step.is_before_stop() => {
+                Self::Aborting { reason }
+            }
+            (Self::Updating { step }, TurnBack)
+                if step.is_before_stop() && !conditions.has_stopped_batch =>
+            {
                 Self::Aborting { reason: "asked to go back before anything was stopped".to_owned() }
             }
-            // If the old release may not be started again, the update continues, and the fleet decides what follows.
+            // If the old release may not be started again, the update continues, and the fleet
+            // decides what follows.
             (Self::Updating { step }, TurnBack) if !barred => {
                 reverting(step.first_undo_step(), &RevertReason::Requested)
             }
@@ -205,13 +226,21 @@ impl Phase {
                 stuck((*step).min(Step::Probing), &failure)
             }
 
-            // Deregister first if the host may be registered, because a new process must pass its probe before it
-            // receives requests.
+            // Deregister first if the host may be registered, because a new process must pass its
+            // probe before it receives requests.
             (Self::Updating { step }, Gone) => {
-                updating(if step.first_undo_step() == Step::Leaving { Step::Leaving } else { Step::Starting })
+                updating(if step.first_undo_step() == Step::Leaving {
+                    Step::Leaving
+                } else {
+                    Step::Starting
+                })
             }
             (Self::Reverting { step, why }, Gone) => reverting(
-                if step.first_undo_step() == Step::Leaving { Step::Leaving } else { Step::Starting },
+                if step.first_undo_step() == Step::Leaving {
+                    Step::Leaving
+                } else {
+                    Step::Starting
+                },
                 why,
             ),
             (Self::Stuck { failure, .. }, Gone) => stuck(Step::Starting, failure),
@@ -226,11 +255,16 @@ impl Phase {
 
             (Self::Parked, Admitted) if conditions.has_goal => updating(Step::Starting),
             (Self::Parked, Admitted) => return Ok(Next::End(Ending::Changed)),
-            (Self::Parked, TurnBack) if restores => reverting(Step::Starting, &RevertReason::Requested),
+            (Self::Parked, TurnBack) if restores => {
+                reverting(Step::Starting, &RevertReason::Requested)
+            }
             (Self::Parked, TurnBack) if !barred => return Ok(Next::End(Ending::Reverted)),
 
             (phase, outcome) => {
-                return Err(InvalidTransition { phase: phase.to_string(), outcome: format!("{outcome:?}") });
+                return Err(InvalidTransition {
+                    phase: phase.to_string(),
+                    outcome: format!("{outcome:?}"),
+                });
             }
         };
         Ok(Next::Phase(next))
@@ -240,14 +274,18 @@ impl Phase {
     #[must_use]
     pub fn step(&self) -> Option<Step> {
         match self {
-            Self::Updating { step } | Self::Reverting { step, .. } | Self::Stuck { step, .. } => Some(*step),
+            Self::Updating { step } | Self::Reverting { step, .. } | Self::Stuck { step, .. } => {
+                Some(*step)
+            }
             Self::Aborting { .. } | Self::Parked => None,
         }
     }
 
     /// The same phase at another step, if it has steps.
     pub(crate) fn with_step(mut self, other: Option<Step>) -> Self {
-        if let Self::Updating { step } | Self::Reverting { step, .. } | Self::Stuck { step, .. } = &mut self {
+        if let Self::Updating { step } | Self::Reverting { step, .. } | Self::Stuck { step, .. } =
+            &mut self
+        {
             *step = other.unwrap_or(*step);
         }
         self

@@ -1,7 +1,8 @@
 //! Checks that a release can start before the running one is stopped.
 //!
-//! Guarantees: only an obstacle that is certain to fail the start blocks a change, and it counts against the host,
-//! never the release. A host that is already out of service attempts the start regardless.
+//! Guarantees: only an obstacle that is certain to fail the start blocks a change, and it counts
+//! against the host, never the release. A host that is already out of service attempts the start
+//! regardless.
 //!
 //! Out of scope: the individual checks, which the driver performs.
 
@@ -70,13 +71,18 @@ pub(crate) enum Clearance {
 }
 
 impl Host {
-    /// Starts a check when it is due, or immediately if a grant or a report needs the result. Does nothing during a change.
+    /// Starts a check when it is due, or immediately if a grant or a report needs the result. Does
+    /// nothing during a change.
     pub(crate) fn run_prestart_check(&mut self, now: Timestamp) {
-        if self.latest.observed.is_none() || self.latest.staged.is_none() || self.ledger.change.is_some() {
+        if self.latest.observed.is_none()
+            || self.latest.staged.is_none()
+            || self.ledger.change.is_some()
+        {
             return;
         }
-        let blocks_grant =
-            self.grant_to_confirm(now).is_some_and(|grant| self.clearance(&grant, now) == Clearance::Unknown);
+        let blocks_grant = self
+            .grant_to_confirm(now)
+            .is_some_and(|grant| self.clearance(&grant, now) == Clearance::Unknown);
         let urgent = blocks_grant || self.has_unchecked_release();
         if urgent {
             self.calls.prestart.schedule_by(now);
@@ -89,18 +95,24 @@ impl Host {
         let ticket = self.ticket();
         self.calls.prestart.sent(ticket);
         let first = self.ledger.serving.is_none() && self.nothing_runs();
-        let beside = self.expects_overlap().then_some(if urgent { Duration::ZERO } else { MAX_SETTINGS_AGE });
+        let beside = self.expects_overlap().then_some(if urgent {
+            Duration::ZERO
+        } else {
+            MAX_SETTINGS_AGE
+        });
         self.emit_front(Effect::PrestartCheck { ticket, releases, first, beside });
     }
 
-    /// Discards the last result and checks again. Needed when the order changes or the other side becomes empty.
+    /// Discards the last result and checks again. Needed when the order changes or the other side
+    /// becomes empty.
     pub(crate) fn invalidate_prestart_check(&mut self, now: Timestamp) {
         self.prestart.last_check = None;
         self.calls.prestart.supersede(now);
         self.calls.prestart.schedule(now);
     }
 
-    /// The staged releases that might be started: the current one, those in the grant, and those assigned for staging.
+    /// The staged releases that might be started: the current one, those in the grant, and those
+    /// assigned for staging.
     fn releases_to_check(&self) -> Vec<Release> {
         let grant = self.grant_to_begin();
         let granted = grant.iter().flat_map(|grant| [&grant.to, &grant.from]).flatten();
@@ -118,11 +130,17 @@ impl Host {
     fn has_unchecked_release(&self) -> bool {
         let Some((_, assigned)) = &self.assigned else { return false };
         let mut assigned_ids = assigned.stage.iter().map(|release| &release.id);
-        assigned_ids
-            .any(|id| !assigned.staged.contains(id) && self.is_staged(id) && !self.prestart.has_checked(id))
+        assigned_ids.any(|id| {
+            !assigned.staged.contains(id) && self.is_staged(id) && !self.prestart.has_checked(id)
+        })
     }
 
-    pub(crate) fn on_prestart_checked(&mut self, ticket: Ticket, obstacles: PrestartResult, now: Timestamp) {
+    pub(crate) fn on_prestart_checked(
+        &mut self,
+        ticket: Ticket,
+        obstacles: PrestartResult,
+        now: Timestamp,
+    ) {
         if !self.calls.prestart.answered(ticket) {
             return;
         }
@@ -158,7 +176,8 @@ impl Host {
             .map(|check| &check.obstacles)
     }
 
-    /// An obstacle to starting any release, or the current one. Obstacles specific to other releases are ignored.
+    /// An obstacle to starting any release, or the current one. Obstacles specific to other
+    /// releases are ignored.
     pub(crate) fn obstacle(&self) -> Option<String> {
         let obstacles = self.prestart_result()?;
         let serving = self.ledger.serving.as_ref();
@@ -175,13 +194,16 @@ impl Host {
             .or(obstacles.beside.as_ref())
             .or_else(|| obstacles.releases.values().next());
         obstacle
-            .filter(|why| !wanted.any(|release| self.prestart.reported.get(&release.id) == Some(why)))
+            .filter(|why| {
+                !wanted.any(|release| self.prestart.reported.get(&release.id) == Some(why))
+            })
             .cloned()
     }
 
     /// Whether obstacles block this host: it is in service, or is waiting for its first release.
     fn is_blockable(&self) -> bool {
-        let serves = self.ledger.serving.is_none() || self.watch.availability != Some(Availability::Out);
+        let serves =
+            self.ledger.serving.is_none() || self.watch.availability != Some(Availability::Out);
         serves && self.ledger.change.is_none() && !self.ledger.returning
     }
 
@@ -191,13 +213,15 @@ impl Host {
             || (self.prestart.has_checked(release) && self.staging_obstacle(release).is_none())
     }
 
-    /// Returns a staged release that an obstacle blocks, with the reason. Each reason is returned once.
+    /// Returns a staged release that an obstacle blocks, with the reason. Each reason is returned
+    /// once.
     pub(crate) fn next_blocked_release(&mut self) -> Option<(ReleaseId, String)> {
         let (_, assigned) = self.assigned.as_ref().filter(|_| self.is_blockable())?;
         let ServiceAssignment { stage, staged, .. } = assigned;
         let (release, why) = stage.iter().map(|release| &release.id).find_map(|id| {
-            let why =
-                self.staging_obstacle(id).filter(|_| self.prestart.has_checked(id) && self.is_staged(id))?;
+            let why = self
+                .staging_obstacle(id)
+                .filter(|_| self.prestart.has_checked(id) && self.is_staged(id))?;
             let is_unreported = !staged.contains(id) && self.prestart.reported.get(id) != Some(why);
             is_unreported.then(|| (id.clone(), why.clone()))
         })?;
@@ -212,8 +236,11 @@ impl Host {
         // A rollback never restarts the release that it replaces, so that release needs no check.
         let fallback = grant.from.as_ref().filter(|_| !self.is_rollback(grant));
         let fallback = fallback.filter(|from| *from != to && self.is_staged(&from.id));
-        let fresh =
-            self.prestart.last_check.as_ref().is_some_and(|check| now.since(check.at) <= MAX_RESULT_AGE);
+        let fresh = self
+            .prestart
+            .last_check
+            .as_ref()
+            .is_some_and(|check| now.since(check.at) <= MAX_RESULT_AGE);
         if !fresh
             || !self.prestart.has_checked(&to.id)
             || fallback.is_some_and(|fallback| !self.prestart.has_checked(&fallback.id))
@@ -224,11 +251,13 @@ impl Host {
         if let Some(why) = self.prestart.obstacle_in(order, &to.id) {
             return Clearance::Blocked(why.clone());
         }
-        match fallback.and_then(|fallback| Some((fallback, self.prestart.obstacle_in(order, &fallback.id)?)))
+        match fallback
+            .and_then(|fallback| Some((fallback, self.prestart.obstacle_in(order, &fallback.id)?)))
         {
-            Some((fallback, why)) => {
-                Clearance::Blocked(format!("{} runs, and could not be started again: {why}", fallback.id))
-            }
+            Some((fallback, why)) => Clearance::Blocked(format!(
+                "{} runs, and could not be started again: {why}",
+                fallback.id
+            )),
             None => Clearance::Clear,
         }
     }
@@ -238,7 +267,8 @@ impl Host {
         self.ledger.serving.is_some() && self.is_blockable() && !grant.park
     }
 
-    /// Whether the grant replaces a release that may not be started again, or is no longer assigned to this host.
+    /// Whether the grant replaces a release that may not be started again, or is no longer assigned
+    /// to this host.
     fn is_rollback(&self, grant: &ChangeGrant) -> bool {
         let wanted = |from: &Release| {
             self.assigned

@@ -1,4 +1,5 @@
-//! Registration with the load balancer: handles the results of leave and join calls, and repeats those without effect.
+//! Registration with the load balancer: handles the results of leave and join calls, and repeats
+//! those without effect.
 
 use std::time::Duration;
 
@@ -11,7 +12,8 @@ use crate::{
     },
 };
 
-/// A leave or join call without effect is repeated after this long, because another agent may have undone it.
+/// A leave or join call without effect is repeated after this long, because another agent may have
+/// undone it.
 pub(crate) const REPEAT_AFTER: Duration = Duration::from_secs(10);
 /// Extra time after a drain's expected end, for the balancer to report it.
 pub(crate) const DRAIN_MARGIN: Duration = Duration::from_secs(30);
@@ -19,7 +21,8 @@ pub(crate) const DRAIN_MARGIN: Duration = Duration::from_secs(30);
 impl Host {
     /// Repeats the leave or join call if the target's health still does not reflect it.
     pub(crate) fn repeat_if_ineffective(&mut self, now: Timestamp) {
-        let Some(acted_at) = self.wait.acted_at.filter(|acted_at| now.since(*acted_at) >= REPEAT_AFTER)
+        let Some(acted_at) =
+            self.wait.acted_at.filter(|acted_at| now.since(*acted_at) >= REPEAT_AFTER)
         else {
             return;
         };
@@ -51,7 +54,8 @@ impl Host {
         if !self.calls.action.answered(ticket) {
             return;
         }
-        // Keep the first limit, so that the drain times out even if something keeps registering the target.
+        // Keep the first limit, so that the drain times out even if something keeps registering the
+        // target.
         if let (Ok(Some(drain)), None) = (&result, self.wait.drain_limit) {
             let limit = Some(self.wait.elapsed(now).saturating_add(*drain));
             self.wait.drain_limit = limit;
@@ -62,7 +66,12 @@ impl Host {
         self.on_registration_result(result.map(drop), now);
     }
 
-    pub(crate) fn on_joined(&mut self, ticket: Ticket, result: Result<(), ObservedFault>, now: Timestamp) {
+    pub(crate) fn on_joined(
+        &mut self,
+        ticket: Ticket,
+        result: Result<(), ObservedFault>,
+        now: Timestamp,
+    ) {
         if self.calls.action.answered(ticket) {
             self.on_registration_result(result, now);
         }
@@ -81,7 +90,8 @@ impl Host {
             }
             Err(fault) => {
                 if fault.kind == FaultKind::Permanent {
-                    self.wait.denied = Some(Denial { caused_by_release: false, reason: fault.text.clone() });
+                    self.wait.denied =
+                        Some(Denial { caused_by_release: false, reason: fault.text.clone() });
                 }
                 self.calls.action.failed(fault.text, now, BALANCER_BACKOFF, self.setup.seed);
                 // The call may have succeeded even though its response was lost.
@@ -96,8 +106,9 @@ impl Host {
         step == Some(Step::Joining) && self.wait.acted_at.is_none()
     }
 
-    /// Whether the balancer reports the target as unused, or last did so less than `deadlines.join` ago. The host then
-    /// waits instead of rolling back: the release is not at fault, and the old release would get no requests either.
+    /// Whether the balancer reports the target as unused, or last did so less than `deadlines.join`
+    /// ago. The host then waits instead of rolling back: the release is not at fault, and the
+    /// old release would get no requests either.
     pub(crate) fn is_unused(&self, now: Timestamp) -> bool {
         let is_unused_now = matches!(self.latest.target_health, Some(TargetHealth::Unused { .. }));
         self.wait
@@ -105,8 +116,8 @@ impl Host {
             .is_some_and(|last| is_unused_now || now.since(last) < self.policy().deadlines.join)
     }
 
-    /// The policy's drain deadline, extended to cover the drain time that the balancer reported. There is no extension
-    /// if no process is running.
+    /// The policy's drain deadline, extended to cover the drain time that the balancer reported.
+    /// There is no extension if no process is running.
     pub(crate) fn drain_limit(&self) -> Duration {
         let expected = self
             .wait

@@ -1,6 +1,7 @@
 //! Decides which release or process a host can restore if its change fails or is cancelled.
 //!
-//! [`Host::revert_path`] derives the answer from the grant, the ledger and the observed processes. It is never stored.
+//! [`Host::revert_path`] derives the answer from the grant, the ledger and the observed processes.
+//! It is never stored.
 
 use crate::{
     Fence, Release,
@@ -12,20 +13,24 @@ use crate::{
 pub(crate) enum RevertPath {
     /// The old process runs on the other side under this fence, and still serves requests.
     StillServing(Fence),
-    /// The old process runs on the other side under this fence. It is out of service, but can rejoin without a restart.
+    /// The old process runs on the other side under this fence. It is out of service, but can
+    /// rejoin without a restart.
     Rejoin(Fence),
-    /// The other side has no old process to reuse. If the old release was stopped, a rollback starts it again.
+    /// The other side has no old process to reuse. If the old release was stopped, a rollback
+    /// starts it again.
     Restart,
-    /// The old release must not be started again, because it is quarantined (P6) or below the floor.
-    /// A failure leaves the host stuck.
+    /// The old release must not be started again, because it is quarantined (P6) or below the
+    /// floor. A failure leaves the host stuck.
     Barred {
-        /// The fence of the old process, if it still runs on the other side. An abort returns to that process.
+        /// The fence of the old process, if it still runs on the other side. An abort returns to
+        /// that process.
         survivor: Option<Fence>,
         /// That process still serves requests.
         serving: bool,
     },
-    /// The grant names no old release, but the release in the ledger still runs. This happens after `locks break`.
-    /// An abort puts that process back in service; a rollback stops it and starts nothing.
+    /// The grant names no old release, but the release in the ledger still runs. This happens after
+    /// `locks break`. An abort puts that process back in service; a rollback stops it and
+    /// starts nothing.
     Unlisted,
     /// There is no old release. A rollback leaves the service stopped.
     Empty,
@@ -48,7 +53,8 @@ impl RevertPath {
 impl Host {
     pub(crate) fn revert_path(&self, change: &Change) -> RevertPath {
         let Some(from) = &change.from else {
-            let is_running = |release: &Release| self.liveness(&release.id, None) == Liveness::Running;
+            let is_running =
+                |release: &Release| self.liveness(&release.id, None) == Liveness::Running;
             let has_process = self.ledger.serving.as_ref().is_some_and(is_running);
             return if has_process { RevertPath::Unlisted } else { RevertPath::Empty };
         };
@@ -66,7 +72,8 @@ impl Host {
         }
     }
 
-    /// The release that should run at the end of the current phase: the new one, or the old one in a rollback.
+    /// The release that should run at the end of the current phase: the new one, or the old one in
+    /// a rollback.
     pub(crate) fn target<'a>(&self, change: &'a Change) -> Option<&'a Release> {
         if change.phase.is_updating() {
             change.goal.as_ref()

@@ -6,7 +6,8 @@ use crate::{
     Timestamp,
     fleet::{ChangeGrant, PhaseKind, Report},
     host::{
-        Change, Denied, Effect, Exit, FaultKind, Host, Observation, Phase, Side, Stalls, Step, Ticket,
+        Change, Denied, Effect, Exit, FaultKind, Host, Observation, Phase, Side, Stalls, Step,
+        Ticket,
         change::{Conditions, Ending, Next, Outcome},
         observation::{Denial, Liveness, StallState},
         retries::{KEEPER_BACKOFF, STAGE_BACKOFF},
@@ -14,17 +15,22 @@ use crate::{
 };
 
 impl Host {
-    /// Begins a change whose grant was just confirmed. From here on, the change does not depend on the fleet.
+    /// Begins a change whose grant was just confirmed. From here on, the change does not depend on
+    /// the fleet.
     pub(crate) fn begin(&mut self, grant: ChangeGrant, for_system: bool, now: Timestamp) {
-        // A registration can take effect late, so a host that has tried to join counts as registered regardless of what
-        // the balancer reports. A stuck host may have joined earlier.
+        // A registration can take effect late, so a host that has tried to join counts as
+        // registered regardless of what the balancer reports. A stuck host may have joined
+        // earlier.
         let has_joined = match &self.ledger.change {
             Some(Change { phase: Phase::Stuck { step, .. }, .. }) => Step::Starting <= *step,
             Some(Change { phase: Phase::Aborting { .. }, .. }) => true,
-            Some(change) => change.phase.step().is_some_and(|step| step.first_undo_step() == Step::Leaving),
+            Some(change) => {
+                change.phase.step().is_some_and(|step| step.first_undo_step() == Step::Leaving)
+            }
             None => grant.from.is_some(),
         };
-        let registered = self.setup.has_balancer && (has_joined || self.calls.action.is_outstanding());
+        let registered =
+            self.setup.has_balancer && (has_joined || self.calls.action.is_outstanding());
         let order = self.order_of(&grant);
         let rejoins = self.reusable_fence(&grant).filter(|_| !order.replaces());
         if order.replaces() {
@@ -77,7 +83,8 @@ impl Host {
             _ => self.target(change).map(|release| (release, change.required_fence())),
         };
         let liveness = wanted.map(|(release, fence)| self.liveness(&release.id, fence));
-        let exit_observed = matches!(liveness, Some(Liveness::Exited(Exit::Code(_) | Exit::Signal(_))));
+        let exit_observed =
+            matches!(liveness, Some(Liveness::Exited(Exit::Code(_) | Exit::Signal(_))));
         let stuck = matches!(change.phase, Phase::Stuck { .. });
         match (change.phase.step(), liveness) {
             (Some(Step::Starting), Some(Liveness::Running)) => self.wait.acted_at = Some(now),
@@ -91,7 +98,8 @@ impl Host {
                 self.proceed(Outcome::Gone, now);
             }
             (None, Some(Liveness::Missing | Liveness::Exited(_)))
-                if self.revert_path(change).restores() && change.phase.kind() == PhaseKind::Aborting =>
+                if self.revert_path(change).restores()
+                    && change.phase.kind() == PhaseKind::Aborting =>
             {
                 self.proceed(self.missing_outcome(), now);
             }
@@ -192,16 +200,19 @@ impl Host {
                 Report::Reverted { fence }
             }
             Ending::Abandoned(reason) => {
-                // The host restarted the grant's old release, which may differ from `ledger.serving` after
-                // `locks break`.
+                // The host restarted the grant's old release, which may differ from
+                // `ledger.serving` after `locks break`.
                 if matches!(change.phase, Phase::Reverting { .. }) && revert_path.restores() {
                     ledger.serving = change.from;
                 }
                 Report::Abandoned { fence, reason }
             }
         };
-        let is_queued = self.ledger.reports.iter().any(|it| matches!(it.report, Report::Overlap(_)));
-        if !change.order.replaces() && (is_queued || self.reported_overlap() != Some(&self.overlap())) {
+        let is_queued =
+            self.ledger.reports.iter().any(|it| matches!(it.report, Report::Overlap(_)));
+        if !change.order.replaces()
+            && (is_queued || self.reported_overlap() != Some(&self.overlap()))
+        {
             // Report this before the slot is released, so that the planner knows about the drain.
             self.push_report(Report::Overlap(self.overlap()), None, now);
         }
@@ -238,9 +249,13 @@ impl Host {
 
     /// Sends the current step's leave, stop, start or join call when it is due.
     pub(crate) fn send_action(&mut self, now: Timestamp) {
-        let starts =
-            self.ledger.change.as_ref().is_some_and(|change| change.phase.step() == Some(Step::Starting));
-        // Read the previous process's output first, because the next process logs under the same fence.
+        let starts = self
+            .ledger
+            .change
+            .as_ref()
+            .is_some_and(|change| change.phase.step() == Some(Step::Starting));
+        // Read the previous process's output first, because the next process logs under the same
+        // fence.
         if !self.calls.action.is_due(now) || (starts && self.reads_tail(now)) {
             return;
         }
@@ -257,17 +272,21 @@ impl Host {
         let has_balancer = self.setup.has_balancer;
         match change.phase.step() {
             Some(Step::Leaving) => {
-                // A host can stay parked for a long time, so its release is verified when it is admitted.
-                let next = self.target(change).filter(|_| !change.park).map(|release| release.id.clone());
+                // A host can stay parked for a long time, so its release is verified when it is
+                // admitted.
+                let next =
+                    self.target(change).filter(|_| !change.park).map(|release| release.id.clone());
                 has_balancer.then_some(Effect::Leave { ticket, next })
             }
             Some(Step::Stopping) => {
                 let close_socket = change.park || self.target(change).is_none();
                 Some(Effect::Stop { ticket, fence, grace: self.policy().stop_grace, close_socket })
             }
-            Some(Step::Starting) => {
-                Some(Effect::VerifyAndStart { ticket, fence, release: self.target(change)?.clone() })
-            }
+            Some(Step::Starting) => Some(Effect::VerifyAndStart {
+                ticket,
+                fence,
+                release: self.target(change)?.clone(),
+            }),
             Some(Step::Joining) => has_balancer.then_some(Effect::Join { ticket }),
             None if matches!(change.phase, Phase::Aborting { .. }) => {
                 has_balancer.then_some(Effect::Join { ticket })
@@ -276,7 +295,12 @@ impl Host {
         }
     }
 
-    pub(crate) fn on_stopped(&mut self, ticket: Ticket, result: Result<Observation, Denied>, now: Timestamp) {
+    pub(crate) fn on_stopped(
+        &mut self,
+        ticket: Ticket,
+        result: Result<Observation, Denied>,
+        now: Timestamp,
+    ) {
         if !self.calls.action.answered(ticket) {
             return;
         }
@@ -290,7 +314,12 @@ impl Host {
         }
     }
 
-    pub(crate) fn on_started(&mut self, ticket: Ticket, result: Result<Observation, Denied>, now: Timestamp) {
+    pub(crate) fn on_started(
+        &mut self,
+        ticket: Ticket,
+        result: Result<Observation, Denied>,
+        now: Timestamp,
+    ) {
         if !self.calls.action.answered(ticket) {
             return;
         }
@@ -308,12 +337,15 @@ impl Host {
         }
     }
 
-    /// Handles an error from the supervisor or the store. A permanent error fails the step; others are retried until its deadline.
+    /// Handles an error from the supervisor or the store. A permanent error fails the step; others
+    /// are retried until its deadline.
     fn on_denied(&mut self, operation: &str, denied: Denied, now: Timestamp) {
         let (caused_by_release, is_permanent, reason) = match denied {
-            Denied::Stale { newest } => {
-                (false, true, format!("{operation}: the supervisor has seen fence {newest}, which is newer"))
-            }
+            Denied::Stale { newest } => (
+                false,
+                true,
+                format!("{operation}: the supervisor has seen fence {newest}, which is newer"),
+            ),
             Denied::Occupied { text } => (false, true, format!("{operation}: {text}")),
             Denied::Exec { text } => (true, true, text),
             Denied::Fault(fault) => (false, fault.kind == FaultKind::Permanent, fault.text),
@@ -328,7 +360,8 @@ impl Host {
     }
 }
 
-/// Whether to report a phase. Steps repeated after a reboot are not reported, because the fleet's phases only advance.
+/// Whether to report a phase. Steps repeated after a reboot are not reported, because the fleet's
+/// phases only advance.
 fn should_report(reported_phase: PhaseKind, kind: PhaseKind) -> bool {
     match (reported_phase, kind) {
         (_, PhaseKind::Stuck | PhaseKind::Parked) => false,

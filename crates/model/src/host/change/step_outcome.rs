@@ -1,4 +1,5 @@
-//! Decides from the observations whether the current step has succeeded, has failed, or must keep waiting.
+//! Decides from the observations whether the current step has succeeded, has failed, or must keep
+//! waiting.
 
 use crate::{
     Fence, ReleaseId, Timestamp,
@@ -14,10 +15,11 @@ use crate::{
 
 /// The number of consecutive probe failures that fail a soak.
 pub(crate) const SOAK_PROBE_FAILURES: u32 = 2;
-/// The number of consecutive out-of-service readings that fail a soak, about five seconds' worth. This gives the
-/// balancer time to see the host recover from a stall that was too short to detect.
+/// The number of consecutive out-of-service readings that fail a soak, about five seconds' worth.
+/// This gives the balancer time to see the host recover from a stall that was too short to detect.
 const SOAK_BAD_READINGS: u32 = 10;
-/// The total number of out-of-service readings that fail a soak. Each pauses the timer, so a flapping host needs a limit.
+/// The total number of out-of-service readings that fail a soak. Each pauses the timer, so a
+/// flapping host needs a limit.
 const SOAK_BAD_READINGS_TOTAL: u32 = 60;
 const PROBE_NOT_RUN: &str = "the probe could not be made";
 
@@ -28,8 +30,12 @@ impl Host {
             return self.ledger.serving.as_ref().map(|release| (release.id.clone(), None));
         };
         match &change.phase {
-            Phase::Aborting { .. } => change.from.as_ref().map(|release| (release.id.clone(), None)),
-            phase if matches!(phase.step(), Some(Step::Probing | Step::Joining | Step::Soaking)) => {
+            Phase::Aborting { .. } => {
+                change.from.as_ref().map(|release| (release.id.clone(), None))
+            }
+            phase
+                if matches!(phase.step(), Some(Step::Probing | Step::Joining | Step::Soaking)) =>
+            {
                 self.target(change).map(|release| (release.id.clone(), change.required_fence()))
             }
             _ => None,
@@ -56,27 +62,27 @@ impl Host {
         match &change.phase {
             Phase::Parked => (!change.park).then_some(Outcome::Admitted),
             Phase::Aborting { .. } => self.evaluate_aborting(change, now),
-            Phase::Updating { step } | Phase::Reverting { step, .. } | Phase::Stuck { step, .. } => {
-                match step {
-                    Step::Checking => self.evaluate_checking(change, now),
-                    Step::Leaving => self.evaluate_leaving(change, now),
-                    Step::Settling => {
-                        (self.policy().settle <= self.wait.elapsed(now)).then_some(Outcome::Done)
-                    }
-                    Step::Stopping => self.evaluate_stopping(change, now),
-                    Step::Starting => self.evaluate_starting(change, now),
-                    Step::Probing => {
-                        self.check_liveness(change, now).unwrap_or_else(|| self.evaluate_probing(change, now))
-                    }
-                    Step::Joining => {
-                        self.check_liveness(change, now).unwrap_or_else(|| self.evaluate_joining(change, now))
-                    }
-                    Step::Soaking => {
-                        self.check_liveness(change, now).unwrap_or_else(|| self.evaluate_soaking(change, now))
-                    }
-                    Step::Idle => None,
+            Phase::Updating { step }
+            | Phase::Reverting { step, .. }
+            | Phase::Stuck { step, .. } => match step {
+                Step::Checking => self.evaluate_checking(change, now),
+                Step::Leaving => self.evaluate_leaving(change, now),
+                Step::Settling => {
+                    (self.policy().settle <= self.wait.elapsed(now)).then_some(Outcome::Done)
                 }
-            }
+                Step::Stopping => self.evaluate_stopping(change, now),
+                Step::Starting => self.evaluate_starting(change, now),
+                Step::Probing => self
+                    .check_liveness(change, now)
+                    .unwrap_or_else(|| self.evaluate_probing(change, now)),
+                Step::Joining => self
+                    .check_liveness(change, now)
+                    .unwrap_or_else(|| self.evaluate_joining(change, now)),
+                Step::Soaking => self
+                    .check_liveness(change, now)
+                    .unwrap_or_else(|| self.evaluate_soaking(change, now)),
+                Step::Idle => None,
+            },
         }
     }
 
@@ -86,33 +92,43 @@ impl Host {
         if change.must_finish_drain(revert_path) {
             return false;
         }
-        let requested = change.phase.is_updating() && self.grant_of(change).is_some_and(|grant| grant.revert);
+        let requested =
+            change.phase.is_updating() && self.grant_of(change).is_some_and(|grant| grant.revert);
         let is_before_stop = change.phase.step().is_some_and(|step| step < Step::Stopping);
         let can_abort = is_before_stop && !change.has_stopped_batch();
         requested && (can_abort || !revert_path.is_barred())
     }
 
-    /// Whether the step's deadline has passed, but the last result predates it and so cannot decide the step.
-    /// A failing balancer API is not waited for. A probe that cannot run has its own timeout.
+    /// Whether the step's deadline has passed, but the last result predates it and so cannot decide
+    /// the step. A failing balancer API is not waited for. A probe that cannot run has its own
+    /// timeout.
     fn needs_final_check(&self, change: &Change, now: Timestamp) -> bool {
-        let Some(limit) = self.limit().filter(|limit| self.has_elapsed(*limit, now)) else { return false };
+        let Some(limit) = self.limit().filter(|limit| self.has_elapsed(*limit, now)) else {
+            return false;
+        };
         match change.phase.step() {
-            // The call has its own timeout. Verifying a large release is slow, and the response may already be queued.
+            // The call has its own timeout. Verifying a large release is slow, and the response may
+            // already be queued.
             Some(Step::Starting | Step::Stopping) => self.calls.action.is_in_flight(),
             Some(Step::Probing) => !self.wait.checked_after(self.wait.probed_at, limit),
             Some(Step::Checking | Step::Leaving | Step::Joining) => {
                 self.calls.target_health.fault().is_none()
                     && !self.wait.checked_after(self.wait.read_at, limit)
             }
-            // Out-of-service readings keep their normal interval: they add up to a failure, so they must be spread over time.
-            Some(Step::Soaking) => self.is_in_service() && !self.wait.checked_after(self.wait.read_at, limit),
+            // Out-of-service readings keep their normal interval: they add up to a failure, so they
+            // must be spread over time.
+            Some(Step::Soaking) => {
+                self.is_in_service() && !self.wait.checked_after(self.wait.read_at, limit)
+            }
             _ => false,
         }
     }
 
     /// Moves the next check forward if the step's outcome depends on it.
     pub(crate) fn request_final_check(&mut self, now: Timestamp) {
-        let Some(change) = self.ledger.change.as_ref().filter(|change| !change.is_stuck()) else { return };
+        let Some(change) = self.ledger.change.as_ref().filter(|change| !change.is_stuck()) else {
+            return;
+        };
         if self.needs_final_check(change, now) {
             let probing = change.phase.step() == Some(Step::Probing);
             let check = if probing { &mut self.calls.probe } else { &mut self.calls.target_health };
@@ -144,7 +160,8 @@ impl Host {
             Some(TargetHealth::Draining) => self.nothing_runs(),
             _ => false,
         };
-        // Polling begins only after the attempt to deregister, so a reading in this step implies that attempt.
+        // Polling begins only after the attempt to deregister, so a reading in this step implies
+        // that attempt.
         if self.wait.health_query_ok && drained {
             return Some(Outcome::Done);
         }
@@ -154,24 +171,27 @@ impl Host {
         self.check_drain_deadline(change, now)
     }
 
-    /// Handles a drain timeout. An update aborts, because the old release can rejoin. A rollback keeps waiting,
-    /// unless no process is left to drain.
+    /// Handles a drain timeout. An update aborts, because the old release can rejoin. A rollback
+    /// keeps waiting, unless no process is left to drain.
     fn check_drain_deadline(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
         let limit = self.drain_limit();
         if !self.has_elapsed(limit, now) || self.needs_final_check(change, now) {
             return None;
         }
         if matches!(change.phase, Phase::Updating { .. }) {
-            let state = match self.latest.target_health.as_ref().filter(|_| self.wait.health_query_ok) {
-                Some(target_health) => format!("the balancer says {}", describe_target_health(target_health)),
-                None => self
-                    .calls
-                    .target_health
-                    .fault()
-                    .or(self.calls.action.fault())
-                    .unwrap_or("no answer from the balancer")
-                    .to_owned(),
-            };
+            let state =
+                match self.latest.target_health.as_ref().filter(|_| self.wait.health_query_ok) {
+                    Some(target_health) => {
+                        format!("the balancer says {}", describe_target_health(target_health))
+                    }
+                    None => self
+                        .calls
+                        .target_health
+                        .fault()
+                        .or(self.calls.action.fault())
+                        .unwrap_or("no answer from the balancer")
+                        .to_owned(),
+                };
             return Some(Outcome::GaveUp(format!(
                 "the drain was not over at its deadline of {}: {state}",
                 format_duration(limit)
@@ -185,7 +205,10 @@ impl Host {
             return (!self.awaits_other(change)).then_some(Outcome::Done);
         }
         let limit = self.stop_limit();
-        if self.has_elapsed(limit, now) && !change.is_stuck() && !self.needs_final_check(change, now) {
+        if self.has_elapsed(limit, now)
+            && !change.is_stuck()
+            && !self.needs_final_check(change, now)
+        {
             let why = self.calls.action.fault().unwrap_or("no answer from the supervisor");
             let reason = format!("not stopped within {}: {why}", format_duration(limit));
             return Some(change.failed(Cause::Infrastructure, reason));
@@ -212,7 +235,10 @@ impl Host {
             };
         }
         let limit = self.policy().deadlines.healthy;
-        if self.has_elapsed(limit, now) && !change.is_stuck() && !self.needs_final_check(change, now) {
+        if self.has_elapsed(limit, now)
+            && !change.is_stuck()
+            && !self.needs_final_check(change, now)
+        {
             let why = self.calls.action.fault().unwrap_or("no answer from the supervisor");
             return Some(change.failed(
                 Cause::Infrastructure,
@@ -222,7 +248,8 @@ impl Host {
         self.check_denial(change)
     }
 
-    /// Returns `None` if the process is running, `Some(None)` to keep waiting, and otherwise the step's outcome.
+    /// Returns `None` if the process is running, `Some(None)` to keep waiting, and otherwise the
+    /// step's outcome.
     fn check_liveness(&self, change: &Change, now: Timestamp) -> Option<Option<Outcome>> {
         let wanted = self.target(change)?;
         let probing = change.phase.step() == Some(Step::Probing);
@@ -237,8 +264,8 @@ impl Host {
         }
     }
 
-    /// Builds the failure for a process exit. The release is not blamed if the host has just stalled, because a stall
-    /// can break a connection and so cause the exit.
+    /// Builds the failure for a process exit. The release is not blamed if the host has just
+    /// stalled, because a stall can break a connection and so cause the exit.
     fn exited(&self, change: &Change, exit: Exit, now: Timestamp) -> Outcome {
         let stalls = &self.wait.stalls;
         let limit = self.policy().deadlines.healthy;
@@ -246,7 +273,8 @@ impl Host {
         self.failed(change, stalls.attribute(exit.cause(), limit, now), reason)
     }
 
-    /// Reports an infrastructure failure once `call` has been failing for the length of the health deadline.
+    /// Reports an infrastructure failure once `call` has been failing for the length of the health
+    /// deadline.
     fn check_failing_call(
         &self,
         change: &Change,
@@ -260,11 +288,13 @@ impl Host {
             return None;
         }
         let why = call.fault().unwrap_or("no answer");
-        let reason = format!("{problem} for {}: {why}{}", format_duration(limit), self.wait.stalls.suffix());
+        let reason =
+            format!("{problem} for {}: {why}{}", format_duration(limit), self.wait.stalls.suffix());
         Some(change.failed(Cause::Infrastructure, reason))
     }
 
-    /// The time at which the step fails because its probe cannot run. `None` if the probe runs or is not needed.
+    /// The time at which the step fails because its probe cannot run. `None` if the probe runs or
+    /// is not needed.
     pub(crate) fn probe_error_deadline(&self) -> Option<Timestamp> {
         let change = self.ledger.change.as_ref().filter(|change| !change.is_stuck())?;
         let probes = matches!(change.phase.step(), Some(Step::Probing | Step::Soaking));
@@ -276,33 +306,44 @@ impl Host {
     }
 
     fn check_unconfirmed(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
-        self.check_failing_call(change, &self.calls.observe, "the supervisor did not say what runs", now)
+        self.check_failing_call(
+            change,
+            &self.calls.observe,
+            "the supervisor did not say what runs",
+            now,
+        )
     }
 
     fn evaluate_probing(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
         if !self.setup.probe || self.wait.probe_passes > 0 {
             return Some(Outcome::Done);
         }
-        if let Some(outcome) = self.check_failing_call(change, &self.calls.probe, PROBE_NOT_RUN, now) {
+        if let Some(outcome) =
+            self.check_failing_call(change, &self.calls.probe, PROBE_NOT_RUN, now)
+        {
             return Some(outcome);
         }
         let limit = self.policy().deadlines.healthy;
-        if !self.has_elapsed(limit, now) || change.is_stuck() || self.needs_final_check(change, now) {
+        if !self.has_elapsed(limit, now) || change.is_stuck() || self.needs_final_check(change, now)
+        {
             return None;
         }
         let why = self.wait.probe_error.as_deref().unwrap_or("no answer yet");
         let stalls = &self.wait.stalls;
         let deadline = format_duration(limit);
         let stall_suffix = stalls.suffix();
-        let reason = format!("the probe did not pass until its deadline of {deadline}: {why}{stall_suffix}");
+        let reason =
+            format!("the probe did not pass until its deadline of {deadline}: {why}{stall_suffix}");
         Some(change.failed(stalls.attribute(Cause::Release, limit, now), reason))
     }
 
     fn evaluate_joining(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
         if !(self.wait.health_query_ok && self.wait.acted_at.is_some()) {
-            // Balancer API errors do not count against the release. If the new port is rejected permanently, fail the
-            // step while the old side still serves.
-            return self.check_denial(change).filter(|_| self.other_serves() && change.rejoins.is_none());
+            // Balancer API errors do not count against the release. If the new port is rejected
+            // permanently, fail the step while the old side still serves.
+            return self
+                .check_denial(change)
+                .filter(|_| self.other_serves() && change.rejoins.is_none());
         }
         let target_health = self.latest.target_health.as_ref()?;
         if *target_health == TargetHealth::InService {
@@ -326,17 +367,20 @@ impl Host {
     fn evaluate_soaking(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
         let stalls = &self.wait.stalls;
         let deadlines = &self.policy().deadlines;
-        if self.wait.probe_failures >= SOAK_PROBE_FAILURES && !stalls.in_grace_period(deadlines.healthy, now)
+        if self.wait.probe_failures >= SOAK_PROBE_FAILURES
+            && !stalls.in_grace_period(deadlines.healthy, now)
         {
             let why = self.wait.probe_error.as_deref().unwrap_or("no answer");
-            let reason = format!("the probe failed again after it had passed: {why}{}", stalls.suffix());
+            let reason =
+                format!("the probe failed again after it had passed: {why}{}", stalls.suffix());
             return Some(self.failed(
                 change,
                 stalls.attribute(Cause::Release, deadlines.healthy, now),
                 reason,
             ));
         }
-        let flaps = self.wait.total_not_in_service >= SOAK_BAD_READINGS_TOTAL && !self.is_in_service();
+        let flaps =
+            self.wait.total_not_in_service >= SOAK_BAD_READINGS_TOTAL && !self.is_in_service();
         if (flaps || self.wait.not_in_service >= SOAK_BAD_READINGS)
             && !stalls.in_grace_period(deadlines.join, now)
             && !self.is_unused(now)
@@ -344,13 +388,19 @@ impl Host {
         {
             let health_text = describe_target_health(target_health);
             let stall_suffix = stalls.suffix();
-            let reason = format!("left service while soaking: the balancer says {health_text}{stall_suffix}");
-            return Some(change.failed(stalls.attribute(target_health.cause(), deadlines.join, now), reason));
+            let reason = format!(
+                "left service while soaking: the balancer says {health_text}{stall_suffix}"
+            );
+            return Some(
+                change.failed(stalls.attribute(target_health.cause(), deadlines.join, now), reason),
+            );
         }
-        let healthy = !self.setup.probe || (self.wait.probe_passes > 0 && self.calls.probe.fault().is_none());
-        // Require a reading from the end of the soak. Earlier ones may be stale, even from before the host deregistered.
-        let has_final_reading =
-            !self.setup.has_balancer || self.wait.checked_after(self.wait.read_at, self.policy().soak);
+        let healthy =
+            !self.setup.probe || (self.wait.probe_passes > 0 && self.calls.probe.fault().is_none());
+        // Require a reading from the end of the soak. Earlier ones may be stale, even from before
+        // the host deregistered.
+        let has_final_reading = !self.setup.has_balancer
+            || self.wait.checked_after(self.wait.read_at, self.policy().soak);
         if self.has_soaked(now) && healthy && has_final_reading && self.is_in_service() {
             let is_proven = !self.is_first_overlap() || self.has_outlived_other(now);
             return (!self.other_is_registered() && is_proven).then_some(Outcome::Done);
@@ -383,7 +433,10 @@ impl Host {
             // The host rejoins the balancer, but starts no process.
             RevertPath::Unlisted | RevertPath::Barred { .. } => {}
             RevertPath::StillServing(_) | RevertPath::Rejoin(_) | RevertPath::Restart => {
-                if change.from.as_ref().is_some_and(|from| self.liveness(&from.id, None) == Liveness::Missing)
+                if change
+                    .from
+                    .as_ref()
+                    .is_some_and(|from| self.liveness(&from.id, None) == Liveness::Missing)
                 {
                     return Some(self.missing_outcome());
                 }
@@ -392,11 +445,13 @@ impl Host {
         if !self.setup.has_balancer {
             return Some(Outcome::Done);
         }
-        // A host that was already out of service need not recover now. Its availability is reported afterwards.
-        // It must be registered, however long that takes, because a steady host does not register itself.
+        // A host that was already out of service need not recover now. Its availability is reported
+        // afterwards. It must be registered, however long that takes, because a steady host
+        // does not register itself.
         let is_registered = self.wait.acted_at.is_some();
-        let waited =
-            self.has_elapsed(self.policy().deadlines.join, now) && self.wait.health_query_ok && is_registered;
+        let waited = self.has_elapsed(self.policy().deadlines.join, now)
+            && self.wait.health_query_ok
+            && is_registered;
         // Polling begins only after the attempt to register.
         (waited || self.is_in_service()).then_some(Outcome::Done)
     }

@@ -1,6 +1,7 @@
 //! Stops the service for a change of the host's system, and restarts it afterwards.
 //!
-//! The system machine holds the service's slot and reports for it, so these changes need no answer from the fleet.
+//! The system machine holds the service's slot and reports for it, so these changes need no answer
+//! from the fleet.
 
 use crate::{
     Fence, Timestamp,
@@ -11,7 +12,8 @@ use crate::{
 /// The system machine's last request.
 #[derive(Debug, Default)]
 pub(crate) struct Suspension {
-    /// `None` until the first request since the agent started. The inner value is the fence of the suspension, if there is one.
+    /// `None` until the first request since the agent started. The inner value is the fence of the
+    /// suspension, if there is one.
     request: Option<Option<Fence>>,
     /// The first failure since the request.
     failure: Option<String>,
@@ -63,9 +65,15 @@ impl Host {
         let failure = match self.ledger.change.as_ref().map(|change| &change.phase) {
             _ if suspension.is_some() => None,
             Some(Phase::Stuck { failure, .. }) => Some(&failure.reason),
-            _ => self.watch.why.as_ref().map(|(_, why)| why).filter(|_| presence == Presence::Unhealthy),
+            _ => self
+                .watch
+                .why
+                .as_ref()
+                .map(|(_, why)| why)
+                .filter(|_| presence == Presence::Unhealthy),
         };
-        // Drop the failure once the service has recovered, or it would fail the trial of the next system.
+        // Drop the failure once the service has recovered, or it would fail the trial of the next
+        // system.
         let recent = self
             .suspension
             .failure
@@ -89,7 +97,9 @@ impl Host {
         let parks = change.is_some_and(|change| change.park && change.phase.is_updating());
         match request.filter(|fence| self.ledger.fence <= Some(*fence)) {
             Some(fence) if !parks && self.suspension.failure.is_none() => self.suspend(fence, now),
-            None if parks => self.ledger_mut().change.iter_mut().for_each(|change| change.park = false),
+            None if parks => {
+                self.ledger_mut().change.iter_mut().for_each(|change| change.park = false)
+            }
             _ => (),
         }
     }

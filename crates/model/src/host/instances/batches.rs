@@ -1,8 +1,9 @@
 //! Changes the instances of a service a few at a time (`instances_at_once`).
 //!
-//! The steps of a change apply to the *current batch*. Once a batch is in service, the next one deregisters, both in an
-//! update and in a rollback. The soak comes last and covers all instances. `monitors` watches the instances outside the
-//! batch. Once a rollback is stuck, each batch also soaks before the next one deregisters.
+//! The steps of a change apply to the *current batch*. Once a batch is in service, the next one
+//! deregisters, both in an update and in a rollback. The soak comes last and covers all instances.
+//! `monitors` watches the instances outside the batch. Once a rollback is stuck, each batch also
+//! soaks before the next one deregisters.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +26,8 @@ pub type Instances = BTreeSet<u32>;
 pub struct Batches {
     /// The number of instances.
     pub count: u32,
-    /// The maximum batch size. Fixed when the change begins; later configuration changes do not affect it.
+    /// The maximum batch size. Fixed when the change begins; later configuration changes do not
+    /// affect it.
     pub size: u32,
     /// The instances that the current step applies to.
     pub current: Instances,
@@ -46,12 +48,17 @@ impl Batches {
 
     /// The instances that have finished updating to the new release.
     pub(crate) fn changed(&self) -> impl Iterator<Item = u32> {
-        self.touched.difference(&self.pending).copied().filter(|number| !self.current.contains(number))
+        self.touched
+            .difference(&self.pending)
+            .copied()
+            .filter(|number| !self.current.contains(number))
     }
 
-    /// Makes the next batch current. Unhealthy instances go first, so that healthy ones keep serving in the meantime.
+    /// Makes the next batch current. Unhealthy instances go first, so that healthy ones keep
+    /// serving in the meantime.
     fn advance(&mut self, unhealthy: &Instances) {
-        let ordered = self.pending.intersection(unhealthy).chain(self.pending.difference(unhealthy));
+        let ordered =
+            self.pending.intersection(unhealthy).chain(self.pending.difference(unhealthy));
         self.current = ordered.take(self.size as usize).copied().collect();
         self.pending = &self.pending - &self.current;
     }
@@ -63,7 +70,8 @@ impl Batches {
 }
 
 impl Change {
-    /// Whether an earlier batch was stopped, so that rejoining the balancer does not undo the change.
+    /// Whether an earlier batch was stopped, so that rejoining the balancer does not undo the
+    /// change.
     pub(crate) fn has_stopped_batch(&self) -> bool {
         self.batches.as_ref().is_some_and(|batches| !batches.touched.is_empty())
     }
@@ -73,10 +81,13 @@ impl Change {
         self.batches.as_ref().is_some_and(|batches| !batches.pending.is_empty())
     }
 
-    /// Turns an abandoned drain into a failure if the new release was already started, because that needs a rollback.
+    /// Turns an abandoned drain into a failure if the new release was already started, because that
+    /// needs a rollback.
     pub(crate) fn escalate(&self, outcome: Outcome, revert_path: RevertPath) -> Outcome {
         match outcome {
-            Outcome::GaveUp(reason) if self.has_stopped_batch() || self.must_finish_drain(revert_path) => {
+            Outcome::GaveUp(reason)
+                if self.has_stopped_batch() || self.must_finish_drain(revert_path) =>
+            {
                 self.failed(Cause::Infrastructure, reason)
             }
             outcome => outcome,
@@ -85,7 +96,8 @@ impl Change {
 
     /// The current batch and its position, for `status`: `instance 1 (2 of 3)`.
     pub(crate) fn describe_batch(&self) -> Option<String> {
-        let batches = self.batches.as_ref().filter(|it| !it.covers_all() && !it.current.is_empty())?;
+        let batches =
+            self.batches.as_ref().filter(|it| !it.covers_all() && !it.current.is_empty())?;
         let numbers = batches.current.iter().map(u32::to_string).collect::<Vec<_>>().join(", ");
         let noun = if batches.current.len() == 1 { "instance" } else { "instances" };
         let count = batches.count as usize;
@@ -125,18 +137,27 @@ impl Host {
         }
         if count != self.setup.instances {
             let wanted = self.setup.instances;
-            self.log(format!("the instances change together: their number goes from {count} to {wanted}"));
+            self.log(format!(
+                "the instances change together: their number goes from {count} to {wanted}"
+            ));
             return None;
         }
         // A rollback that failed leaves instances on another release.
-        let touched = self.instances_where(|process| process.release().is_some_and(|id| *id != from.id));
-        let mut batches =
-            Batches { count, size, current: Instances::new(), pending: (0..count).collect(), touched };
+        let touched =
+            self.instances_where(|process| process.release().is_some_and(|id| *id != from.id));
+        let mut batches = Batches {
+            count,
+            size,
+            current: Instances::new(),
+            pending: (0..count).collect(),
+            touched,
+        };
         batches.advance(&self.unhealthy_at_start());
         Some(batches)
     }
 
-    /// The instances known to be unhealthy when a change begins, including the batch on which a previous change got stuck.
+    /// The instances known to be unhealthy when a change begins, including the batch on which a
+    /// previous change got stuck.
     fn unhealthy_at_start(&self) -> Instances {
         self.unhealthy().into_iter().chain(self.batch().into_iter().flatten().copied()).collect()
     }
@@ -153,16 +174,19 @@ impl Host {
         let before = change.phase.step();
         let after = next.step();
         let restores = self.revert_path(change).restores();
-        let is_batch_done =
-            *outcome == Outcome::Done && (Some(Step::Soaking) <= after || before == Some(Step::Soaking));
+        let is_batch_done = *outcome == Outcome::Done
+            && (Some(Step::Soaking) <= after || before == Some(Step::Soaking));
         let step = match after {
             _ if change.phase.is_updating() && !next.is_updating() => {
                 self.plan_rollback(change, &mut batches, after, now)
             }
-            // Soak each batch, because a crash-looping old release passes its probe after each restart.
+            // Soak each batch, because a crash-looping old release passes its probe after each
+            // restart.
             Some(Step::Soaking) if change.is_stuck() && restores && change.has_pending() => after,
             // The batch that `plan_rollback` left running has failed too.
-            Some(Step::Probing) if self.target(change).is_none() && matches!(outcome, Outcome::Failed(_)) => {
+            Some(Step::Probing)
+                if self.target(change).is_none() && matches!(outcome, Outcome::Failed(_)) =>
+            {
                 Some(Step::Checking)
             }
             _ if change.has_pending() && is_batch_done => {
@@ -176,7 +200,8 @@ impl Host {
                 after
             }
             _ if before == Some(Step::Soaking) && batches.covers_all() && !self.is_all_down() => {
-                // A rollback has failed its soak, or a process was lost. The healthy instances stay in service.
+                // A rollback has failed its soak, or a process was lost. The healthy instances stay
+                // in service.
                 let unhealthy = self.unhealthy();
                 batches.pending = if unhealthy.is_empty() { [0].into() } else { unhealthy.clone() };
                 batches.advance(&unhealthy);
@@ -184,10 +209,12 @@ impl Host {
             }
             _ => after,
         };
-        let was_stopped = before == Some(Step::Stopping) && step.is_none_or(|step| Step::Stopping < step);
+        let was_stopped =
+            before == Some(Step::Stopping) && step.is_none_or(|step| Step::Stopping < step);
         // All instances of the batch must be stopped before it can start.
-        let is_occupied =
-            step == Some(Step::Starting) && !was_stopped && !batches.current.is_subset(&self.down());
+        let is_occupied = step == Some(Step::Starting)
+            && !was_stopped
+            && !batches.current.is_subset(&self.down());
         if next.is_updating() && step == Some(Step::Stopping) {
             batches.touched.extend(&batches.current);
         }
@@ -198,7 +225,8 @@ impl Host {
         next
     }
 
-    /// Plans the rollback. The batch that is out of service goes first, so that the other instances keep serving.
+    /// Plans the rollback. The batch that is out of service goes first, so that the other instances
+    /// keep serving.
     fn plan_rollback(
         &self,
         change: &Change,
@@ -214,14 +242,16 @@ impl Host {
         let broken = self.broken();
         let restores = self.revert_path(change).restores();
         // Without a release to go back to, only the instances that failed are stopped.
-        batches.pending = if restores { &batches.touched | &broken } else { &batches.touched & &unhealthy };
+        batches.pending =
+            if restores { &batches.touched | &broken } else { &batches.touched & &unhealthy };
         if change.phase.step() == Some(Step::Soaking) {
             batches.advance(&unhealthy);
             return if batches.current.is_empty() { Some(Step::Idle) } else { step };
         }
         batches.pending = &batches.pending - &batches.current;
         let only_deregistered = batches.current.is_disjoint(&batches.touched);
-        // Without a fallback, leave the updated batch running if the failed instance is in another batch.
+        // Without a fallback, leave the updated batch running if the failed instance is in another
+        // batch.
         let keeps_running = !restores
             && Some(Step::Stopping) < change.phase.step()
             && self.check_updated_instances(change, now).is_some();
@@ -232,26 +262,36 @@ impl Host {
         }
     }
 
-    /// Sets a deadline for a batch that `plan_rollback` left running, and fails the batch if it is not in service by
-    /// then. A stuck change has no other deadline, so the pending instances would otherwise wait forever.
+    /// Sets a deadline for a batch that `plan_rollback` left running, and fails the batch if it is
+    /// not in service by then. A stuck change has no other deadline, so the pending instances
+    /// would otherwise wait forever.
     pub(crate) fn check_surviving_batch(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
-        let batch = self.batch().filter(|_| change.is_stuck() && !self.revert_path(change).restores())?;
+        let batch =
+            self.batch().filter(|_| change.is_stuck() && !self.revert_path(change).restores())?;
         let deadlines = &self.policy().deadlines;
-        let is_unhealthy = matches!(self.latest.target_health, Some(TargetHealth::Unhealthy { .. }));
+        let is_unhealthy =
+            matches!(self.latest.target_health, Some(TargetHealth::Unhealthy { .. }));
         let is_overdue = match change.phase.step()? {
-            Step::Probing => self.wait.probe_failures > 0 && self.has_elapsed(deadlines.healthy, now),
+            Step::Probing => {
+                self.wait.probe_failures > 0 && self.has_elapsed(deadlines.healthy, now)
+            }
             Step::Joining => is_unhealthy && self.has_elapsed(deadlines.join, now),
             _ => return None,
         };
         let has_failed = is_overdue || !batch.is_disjoint(&self.down());
-        has_failed.then(|| change.failed(Cause::Release, "the batch did not come into service".to_owned()))
+        has_failed.then(|| {
+            change.failed(Cause::Release, "the batch did not come into service".to_owned())
+        })
     }
 
-    /// Checks the restored instances before a rollback's next batch. If one has failed, makes it current again and
-    /// returns its failure.
+    /// Checks the restored instances before a rollback's next batch. If one has failed, makes it
+    /// current again and returns its failure.
     pub(crate) fn pause_rollback(&mut self, outcome: &Outcome, now: Timestamp) -> Option<Outcome> {
-        let change =
-            self.ledger.change.as_ref().filter(|it| self.revert_path(it).restores() && it.has_pending())?;
+        let change = self
+            .ledger
+            .change
+            .as_ref()
+            .filter(|it| self.revert_path(it).restores() && it.has_pending())?;
         let ends_batch = match change.phase {
             Phase::Reverting { step, .. } => {
                 step == if self.setup.has_balancer { Step::Joining } else { Step::Probing }
@@ -259,17 +299,21 @@ impl Host {
             Phase::Stuck { step, .. } => step == Step::Soaking,
             _ => false,
         };
-        let mut batches = change.batches.clone().filter(|_| ends_batch && *outcome == Outcome::Done)?;
+        let mut batches =
+            change.batches.clone().filter(|_| ends_batch && *outcome == Outcome::Done)?;
         let restored = &(&batches.all() - &batches.pending) - &batches.current;
-        let (number, (cause, reason)) =
-            restored.into_iter().find_map(|number| Some((number, self.failure_of(number, now)?)))?;
-        let failed = change.failed(cause, format!("instance {number} failed during the rollback: {reason}"));
+        let (number, (cause, reason)) = restored
+            .into_iter()
+            .find_map(|number| Some((number, self.failure_of(number, now)?)))?;
+        let failed =
+            change.failed(cause, format!("instance {number} failed during the rollback: {reason}"));
         batches.current = [number].into();
         self.set_batches(Some(batches));
         Some(failed)
     }
 
-    /// Merges the batches after a reboot, when no instance serves anyway, or if the number of instances has changed.
+    /// Merges the batches after a reboot, when no instance serves anyway, or if the number of
+    /// instances has changed.
     pub(crate) fn resume_batches(&mut self) {
         let (Some(change), Some(batches)) = (&self.ledger.change, self.batches()) else { return };
         let crashed = |process: &Process| matches!(process, Process::Exited { fence, exit, .. } if *fence == change.fence && *exit != Exit::Unknown);
@@ -283,8 +327,9 @@ impl Host {
 
     /// Maintenance that is requested in the middle of a change stops all instances together.
     pub(crate) fn merge_for_maintenance(&mut self, now: Timestamp) {
-        let stops_all =
-            |change: &Change| change.phase.is_before_start() && (change.park || change.goal.is_none());
+        let stops_all = |change: &Change| {
+            change.phase.is_before_start() && (change.park || change.goal.is_none())
+        };
         if self.batch().is_some() && self.ledger.change.as_ref().is_some_and(stops_all) {
             self.merge_batches();
             self.enter_step(now);

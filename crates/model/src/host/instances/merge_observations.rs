@@ -1,21 +1,23 @@
 //! Merges the observations of several instances into one.
 //!
-//! The merged process is *running* if all instances run, *ready* if all are ready, and *exited* if any has exited. If
-//! only some run, and all of those under the newest fence, a start is incomplete and the process counts as *stopped*.
+//! The merged process is *running* if all instances run, *ready* if all are ready, and *exited* if
+//! any has exited. If only some run, and all of those under the newest fence, a start is incomplete
+//! and the process counts as *stopped*.
 
 use crate::{
     Fence,
     host::{Observation, Process},
 };
 
-/// Merges the observations of a service's keepers, one per instance. Only the first `in_use` belong to instances that
-/// are expected to exist.
+/// Merges the observations of a service's keepers, one per instance. Only the first `in_use` belong
+/// to instances that are expected to exist.
 #[must_use]
 pub fn merge_observations(observations: &[Observation], in_use: usize) -> Observation {
     let fence = observations.iter().filter_map(|instance| instance.fence).max();
     // Include an unexpected instance beyond `in_use`, unless it is stopped.
-    let is_included =
-        |(number, instance): &(usize, &Observation)| *number < in_use || instance.process != Process::Stopped;
+    let is_included = |(number, instance): &(usize, &Observation)| {
+        *number < in_use || instance.process != Process::Stopped
+    };
     let parts: Vec<Process> = observations
         .iter()
         .enumerate()
@@ -50,7 +52,9 @@ fn merge_processes(parts: &[Process], newest: Option<Fence>) -> Process {
     }
     let running: Vec<&Process> = parts.iter().filter(|part| part.is_running()).collect();
     let oldest = running.iter().min_by_key(|part| part.started()).copied();
-    let Some(Process::Running { release, fence, pid, .. }) = oldest else { return Process::Stopped };
+    let Some(Process::Running { release, fence, pid, .. }) = oldest else {
+        return Process::Stopped;
+    };
     let is_starting = running.len() < parts.len()
         && running.iter().all(|part| part.started() == Some((*fence, release)))
         && newest == Some(*fence);
@@ -69,7 +73,10 @@ fn merge_processes(parts: &[Process], newest: Option<Fence>) -> Process {
         pid: *pid,
         restarts: restarted,
         ready: unready.is_none(),
-        readiness_unknown: matches!(unready, Some(Process::Running { readiness_unknown: true, .. })),
+        readiness_unknown: matches!(
+            unready,
+            Some(Process::Running { readiness_unknown: true, .. })
+        ),
         status,
     }
 }

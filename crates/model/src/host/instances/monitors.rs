@@ -1,7 +1,8 @@
-//! Watches each instance outside the current batch, and each instance during the soak or while the host is unhealthy.
+//! Watches each instance outside the current batch, and each instance during the soak or while the
+//! host is unhealthy.
 //!
-//! If an updated instance fails during a later batch, the change fails. The results also determine the order of the
-//! batches, and can pause a rollback.
+//! If an updated instance fails during a later batch, the change fails. The results also determine
+//! the order of the batches, and can pause a rollback.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -18,7 +19,8 @@ use crate::{
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const HEALTH_INTERVAL: Duration = Duration::from_secs(2);
-/// The number of consecutive out-of-service readings that fail an instance. A balancer needs time to notice a recovery.
+/// The number of consecutive out-of-service readings that fail an instance. A balancer needs time
+/// to notice a recovery.
 const BAD_READINGS: u32 = 5;
 
 /// The monitors, by instance.
@@ -49,19 +51,25 @@ fn extend_streak<T>(before: Option<(u32, T)>, last: T) -> (u32, T) {
 impl Host {
     fn watched(&self) -> Instances {
         match (self.batches(), &self.ledger.change) {
-            (Some(batches), _) if self.step() == Some(Step::Soaking) || self.is_batch_draining() => {
+            (Some(batches), _)
+                if self.step() == Some(Step::Soaking) || self.is_batch_draining() =>
+            {
                 batches.all()
             }
             (Some(batches), _) => &batches.all() - &batches.current,
             // Find the unhealthy instance, so that the next change can begin with it.
-            (None, None) if self.would_batch() && self.wait.probe_failures + self.wait.not_in_service > 0 => {
+            (None, None)
+                if self.would_batch()
+                    && self.wait.probe_failures + self.wait.not_in_service > 0 =>
+            {
                 self.instances_where(|_| true)
             }
             (None, _) => Instances::new(),
         }
     }
 
-    /// Whether the current batch is draining. Its last results are kept, so that a rollback knows whether to restart it.
+    /// Whether the current batch is draining. Its last results are kept, so that a rollback knows
+    /// whether to restart it.
     fn is_batch_draining(&self) -> bool {
         let drains = |change: &Change| {
             change.phase.is_updating() && self.step().is_some_and(|step| step < Step::Stopping)
@@ -69,14 +77,17 @@ impl Host {
         self.ledger.change.as_ref().is_some_and(drains)
     }
 
-    /// Adds and removes monitors as the current batch changes, and sends their probes and balancer queries.
+    /// Adds and removes monitors as the current batch changes, and sends their probes and balancer
+    /// queries.
     pub(crate) fn monitor(&mut self, now: Timestamp) {
         let watched = self.watched();
         let mut monitors = std::mem::take(&mut self.monitors);
         monitors.retain(|number, _| watched.contains(number));
         for number in watched {
             let monitor = monitors.entry(number).or_default();
-            if self.is_batch_draining() && self.batches().is_some_and(|it| it.current.contains(&number)) {
+            if self.is_batch_draining()
+                && self.batches().is_some_and(|it| it.current.contains(&number))
+            {
                 (monitor.probe, monitor.health) = (Call::default(), Call::default());
                 continue;
             }
@@ -91,15 +102,19 @@ impl Host {
                 let ticket = self.ticket();
                 monitor.health.sent(ticket);
                 // A cached response must still be newer than the previous reading.
-                let age =
-                    if monitor.bad_readings.is_some() { Duration::ZERO } else { self.max_cached_age(now) };
+                let age = if monitor.bad_readings.is_some() {
+                    Duration::ZERO
+                } else {
+                    self.max_cached_age(now)
+                };
                 self.emit(Effect::QueryTargetHealth { ticket, age }.only([number].into()));
             }
         }
         self.monitors = monitors;
     }
 
-    /// The maximum age of a cached balancer response. It must not predate the previous batch's join.
+    /// The maximum age of a cached balancer response. It must not predate the previous batch's
+    /// join.
     fn max_cached_age(&self, now: Timestamp) -> Duration {
         now.since(self.wait.began).min(HEALTH_INTERVAL / 2)
     }
@@ -132,11 +147,16 @@ impl Host {
             Event::TargetHealthRead { ticket, result, .. } if monitor.health.answered(*ticket) => {
                 match result {
                     // An unused target says nothing about its process.
-                    Ok(TargetHealth::InService | TargetHealth::Unused { .. }) => monitor.bad_readings = None,
-                    Ok(bad) => {
-                        monitor.bad_readings = Some(extend_streak(monitor.bad_readings.take(), bad.clone()));
+                    Ok(TargetHealth::InService | TargetHealth::Unused { .. }) => {
+                        monitor.bad_readings = None
                     }
-                    Err(fault) => monitor.health.failed(fault.text.clone(), now, BALANCER_BACKOFF, seed),
+                    Ok(bad) => {
+                        monitor.bad_readings =
+                            Some(extend_streak(monitor.bad_readings.take(), bad.clone()));
+                    }
+                    Err(fault) => {
+                        monitor.health.failed(fault.text.clone(), now, BALANCER_BACKOFF, seed)
+                    }
                 }
                 monitor.health.schedule(now + HEALTH_INTERVAL);
                 true
@@ -147,12 +167,15 @@ impl Host {
 
     /// The instances that are down, or whose last probe or balancer reading was unhealthy.
     pub(crate) fn unhealthy(&self) -> Instances {
-        let bad =
-            self.monitors.iter().filter(|(_, it)| it.probe_failures.is_some() || it.bad_readings.is_some());
+        let bad = self
+            .monitors
+            .iter()
+            .filter(|(_, it)| it.probe_failures.is_some() || it.bad_readings.is_some());
         bad.map(|(number, _)| *number).chain(self.down()).collect()
     }
 
-    /// The instances that need a restart: they are down, or their last probe failed. A balancer reading alone is not enough.
+    /// The instances that need a restart: they are down, or their last probe failed. A balancer
+    /// reading alone is not enough.
     pub(crate) fn broken(&self) -> Instances {
         let failing = self.monitors.iter().filter(|(_, it)| it.probe_failures.is_some());
         failing.map(|(number, _)| *number).chain(self.down()).collect()
@@ -162,10 +185,14 @@ impl Host {
     pub(crate) fn failure_of(&self, number: u32, now: Timestamp) -> Option<(Cause, String)> {
         let (cause, limit, reason) = match self.processes().nth(number as usize)?.1 {
             Process::Running { .. } => self.failed_checks(self.monitors.get(&number)?, now)?,
-            Process::Exited { exit, .. } => {
-                (exit.cause(), self.policy().deadlines.healthy, self.describe_instance_exit(number, *exit))
+            Process::Exited { exit, .. } => (
+                exit.cause(),
+                self.policy().deadlines.healthy,
+                self.describe_instance_exit(number, *exit),
+            ),
+            Process::Stopped => {
+                return Some((Cause::Infrastructure, "its process is gone".to_owned()));
             }
-            Process::Stopped => return Some((Cause::Infrastructure, "its process is gone".to_owned())),
         };
         Some((self.wait.stalls.attribute(cause, limit, now), reason))
     }
@@ -175,13 +202,20 @@ impl Host {
         let Some(change) = self.ledger.change.as_ref().filter(|it| it.phase.is_updating()) else {
             return Vec::new();
         };
-        let (Some(batches), Some(goal)) = (&change.batches, &change.goal) else { return Vec::new() };
-        let liveness = |number| self.liveness_of(Some(&[number].into()), &goal.id, Some(change.fence));
+        let (Some(batches), Some(goal)) = (&change.batches, &change.goal) else {
+            return Vec::new();
+        };
+        let liveness =
+            |number| self.liveness_of(Some(&[number].into()), &goal.id, Some(change.fence));
         batches.changed().map(|number| (number, liveness(number))).collect()
     }
 
     /// Fails the change if an already updated instance has failed.
-    pub(crate) fn check_updated_instances(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
+    pub(crate) fn check_updated_instances(
+        &self,
+        change: &Change,
+        now: Timestamp,
+    ) -> Option<Outcome> {
         let stalls = &self.wait.stalls;
         let deadlines = &self.policy().deadlines;
         self.updated_liveness().into_iter().find_map(|(number, liveness)| {
@@ -195,18 +229,25 @@ impl Host {
                 }
                 Liveness::Unconfirmed => return None,
             };
-            let reason = format!("instance {number} failed after its update: {reason}{}", stalls.suffix());
+            let reason =
+                format!("instance {number} failed after its update: {reason}{}", stalls.suffix());
             Some(change.failed(stalls.attribute(cause, limit, now), reason))
         })
     }
 
-    /// If the instance has failed its checks, returns the cause, the grace period after a host stall, and the reason.
-    fn failed_checks(&self, monitor: &Monitor, now: Timestamp) -> Option<(Cause, Duration, String)> {
+    /// If the instance has failed its checks, returns the cause, the grace period after a host
+    /// stall, and the reason.
+    fn failed_checks(
+        &self,
+        monitor: &Monitor,
+        now: Timestamp,
+    ) -> Option<(Cause, Duration, String)> {
         let stalls = &self.wait.stalls;
         let deadlines = &self.policy().deadlines;
         match (&monitor.probe_failures, &monitor.bad_readings) {
             (Some((count, why)), _)
-                if *count >= SOAK_PROBE_FAILURES && !stalls.in_grace_period(deadlines.healthy, now) =>
+                if *count >= SOAK_PROBE_FAILURES
+                    && !stalls.in_grace_period(deadlines.healthy, now) =>
             {
                 Some((Cause::Release, deadlines.healthy, format!("the probe failed: {why}")))
             }

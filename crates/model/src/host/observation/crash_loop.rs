@@ -13,7 +13,8 @@ const STABLE_AFTER: Duration = Duration::from_secs(60);
 /// The times of the keeper's latest restarts of the service.
 #[derive(Debug, Default)]
 pub(crate) struct Restarts {
-    /// The keeper's restart count. The first reading is only a baseline, because the times of earlier restarts are unknown.
+    /// The keeper's restart count. The first reading is only a baseline, because the times of
+    /// earlier restarts are unknown.
     count: Option<u32>,
     times: VecDeque<Timestamp>,
 }
@@ -32,8 +33,12 @@ impl Restarts {
     }
 
     pub(crate) fn is_loop(&self, now: Timestamp) -> bool {
-        let (Some(first), Some(last)) = (self.times.front(), self.times.back()) else { return false };
-        self.times.len() == LOOP_RESTARTS && last.since(*first) < WINDOW && now.since(*last) < STABLE_AFTER
+        let (Some(first), Some(last)) = (self.times.front(), self.times.back()) else {
+            return false;
+        };
+        self.times.len() == LOOP_RESTARTS
+            && last.since(*first) < WINDOW
+            && now.since(*last) < STABLE_AFTER
     }
 }
 

@@ -29,7 +29,8 @@ impl Host {
 
     /// The processes of the given instances, or of all if `None`.
     fn processes_of(&self, instances: Option<&Instances>) -> impl Iterator<Item = (u32, &Process)> {
-        self.processes().filter(move |(number, _)| instances.is_none_or(|only| only.contains(number)))
+        self.processes()
+            .filter(move |(number, _)| instances.is_none_or(|only| only.contains(number)))
     }
 
     /// The processes in an observation that the current step applies to.
@@ -38,7 +39,8 @@ impl Host {
         observed: Option<&'a Observation>,
     ) -> impl Iterator<Item = &'a Process> {
         let all = (0..).zip(observed.map_or(&[][..], Observation::processes));
-        all.filter(|(number, _)| self.batch().is_none_or(|batch| batch.contains(number))).map(|(_, it)| it)
+        all.filter(|(number, _)| self.batch().is_none_or(|batch| batch.contains(number)))
+            .map(|(_, it)| it)
     }
 
     pub(crate) fn instances_where(&self, matches: impl Fn(&Process) -> bool) -> Instances {
@@ -60,12 +62,14 @@ impl Host {
         self.front().is_some() && !self.in_batch(self.front()).any(Process::is_running)
     }
 
-    /// The state of `release` in the current batch. If `fence` is given, only processes started under it count.
+    /// The state of `release` in the current batch. If `fence` is given, only processes started
+    /// under it count.
     pub(crate) fn liveness(&self, release: &ReleaseId, fence: Option<Fence>) -> Liveness {
         self.liveness_of(self.batch(), release, fence)
     }
 
-    /// The state of `release` on the given instances, or on all: running if all are running, exited if any has exited.
+    /// The state of `release` on the given instances, or on all: running if all are running, exited
+    /// if any has exited.
     pub(crate) fn liveness_of(
         &self,
         instances: Option<&Instances>,
@@ -83,12 +87,18 @@ impl Host {
             match process {
                 Process::Running { release: process_release, fence: process_fence, .. }
                     if is_expected(process_release, process_fence) => {}
-                Process::Exited { release: process_release, fence: process_fence, exit, .. }
-                    if is_expected(process_release, process_fence) =>
-                {
+                Process::Exited {
+                    release: process_release, fence: process_fence, exit, ..
+                } if is_expected(process_release, process_fence) => {
                     return Liveness::Exited(*exit);
                 }
-                _ => liveness = if self.latest.confirmed { Liveness::Missing } else { Liveness::Unconfirmed },
+                _ => {
+                    liveness = if self.latest.confirmed {
+                        Liveness::Missing
+                    } else {
+                        Liveness::Unconfirmed
+                    }
+                }
             }
         }
         liveness
@@ -96,7 +106,8 @@ impl Host {
 
     /// Describes the exit. In a batched change, the text names the instance.
     pub(crate) fn describe_process_exit(&self, exit: Exit) -> String {
-        let ended = self.processes_of(self.batch()).find(|(_, it)| matches!(it, Process::Exited { .. }));
+        let ended =
+            self.processes_of(self.batch()).find(|(_, it)| matches!(it, Process::Exited { .. }));
         match ended {
             Some((number, _)) if self.batches().is_some() => {
                 format!("instance {number}: {}", self.describe_instance_exit(number, exit))
@@ -109,7 +120,9 @@ impl Host {
     /// Describes one instance's exit, including the supervisor's note.
     pub(crate) fn describe_instance_exit(&self, instance: u32, exit: Exit) -> String {
         match self.processes().nth(instance as usize) {
-            Some((_, Process::Exited { note: Some(note), .. })) => format!("{}; {note}", describe_exit(exit)),
+            Some((_, Process::Exited { note: Some(note), .. })) => {
+                format!("{}; {note}", describe_exit(exit))
+            }
             _ => describe_exit(exit),
         }
     }

@@ -10,6 +10,8 @@ pub use self::types::{Exit, FaultKind, MigrationRun, Observation, Process, Targe
 pub(super) use self::{
     crash_loop::Restarts,
     liveness::Liveness,
-    polling::{Denial, MIN_POLL_INTERVAL, Observations, Wait, describe_exit, describe_target_health},
+    polling::{
+        Denial, MIN_POLL_INTERVAL, Observations, Wait, describe_exit, describe_target_health,
+    },
     stall_detection::StallState,
 };

@@ -1,4 +1,5 @@
-//! Records responses from the supervisor, the balancer and the probe, and schedules the next polls. Nothing here is persisted.
+//! Records responses from the supervisor, the balancer and the probe, and schedules the next polls.
+//! Nothing here is persisted.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -59,7 +60,8 @@ pub(crate) struct Wait {
     pub(crate) probe_error: Option<String>,
     /// When the old process of a first overlap ended.
     pub(crate) alone_since: Option<Timestamp>,
-    /// The request time of the last successful reading. For a cached response, this is the time of the original request.
+    /// The request time of the last successful reading. For a cached response, this is the time of
+    /// the original request.
     pub(crate) read_at: Option<Timestamp>,
     /// The start time of the last completed probe.
     pub(crate) probed_at: Option<Timestamp>,
@@ -79,21 +81,26 @@ pub(crate) struct Denial {
     pub(crate) reason: String,
 }
 
-/// A poll that returns within this time is cheap, so it runs twice as often. Also the minimum interval for such polls.
+/// A poll that returns within this time is cheap, so it runs twice as often. Also the minimum
+/// interval for such polls.
 const FAST_POLL_LATENCY: Duration = Duration::from_millis(1);
 /// Minimum interval for all other probes and balancer queries.
 pub(crate) const MIN_POLL_INTERVAL: Duration = Duration::from_millis(3);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// The interval is at least this multiple of the last poll's latency, to limit the load on a slow balancer or service.
+/// The interval is at least this multiple of the last poll's latency, to limit the load on a slow
+/// balancer or service.
 const LATENCY_FACTOR: u32 = 4;
-/// The interval is the elapsed time divided by this, which bounds the relative delay in noticing that a step is done.
+/// The interval is the elapsed time divided by this, which bounds the relative delay in noticing
+/// that a step is done.
 const ELAPSED_DIVISOR: u32 = 25;
-/// If a drain's end is known, the interval is the distance to its start or end, whichever is nearer, divided by this.
-/// Infrequent polls in the middle still detect an early end, and save the balancer's rate limit for the expected end.
+/// If a drain's end is known, the interval is the distance to its start or end, whichever is
+/// nearer, divided by this. Infrequent polls in the middle still detect an early end, and save the
+/// balancer's rate limit for the expected end.
 const DRAIN_DIVISOR: u32 = 4;
 
 impl Exit {
-    /// The cause of an unexpected exit. An unobserved exit, such as a power loss, does not count against the release.
+    /// The cause of an unexpected exit. An unobserved exit, such as a power loss, does not count
+    /// against the release.
     pub(crate) fn cause(self) -> Cause {
         match self {
             Self::Code(_) | Self::Signal(_) => Cause::Release,
@@ -135,13 +142,14 @@ impl Wait {
         self.began + length.saturating_sub(self.prior_elapsed)
     }
 
-    /// Whether a check at `at` was made at least `length` into the wait. Only such a check can prove a timeout; an agent
-    /// that was stalled past the deadline has not made one yet.
+    /// Whether a check at `at` was made at least `length` into the wait. Only such a check can
+    /// prove a timeout; an agent that was stalled past the deadline has not made one yet.
     pub(crate) fn checked_after(&self, at: Option<Timestamp>, length: Duration) -> bool {
         at.is_some_and(|at| length <= self.elapsed(at))
     }
 
-    /// The delay before the next poll. It grows with the elapsed time, and shrinks near the known end of a drain.
+    /// The delay before the next poll. It grows with the elapsed time, and shrinks near the known
+    /// end of a drain.
     pub(crate) fn poll_interval(&self, sent_at: Timestamp, now: Timestamp) -> Duration {
         let latency = now.since(sent_at);
         let elapsed = self.elapsed(now);
@@ -175,14 +183,20 @@ impl Host {
                     self.resume(now);
                 }
             }
-            Err(fault) => self.calls.observe.failed(fault.text, now, KEEPER_BACKOFF, self.setup.seed),
+            Err(fault) => {
+                self.calls.observe.failed(fault.text, now, KEEPER_BACKOFF, self.setup.seed)
+            }
         }
     }
 
-    /// Records an observation. If a newer one has already arrived, queries the supervisor again instead.
+    /// Records an observation. If a newer one has already arrived, queries the supervisor again
+    /// instead.
     pub(crate) fn record_observation(&mut self, observed: Observation, now: Timestamp) {
-        let older =
-            self.latest.observed.as_ref().is_some_and(|last| observed.change_count < last.change_count);
+        let older = self
+            .latest
+            .observed
+            .as_ref()
+            .is_some_and(|last| observed.change_count < last.change_count);
         self.latest.discarded_stale = older && !self.latest.discarded_stale;
         if self.latest.discarded_stale {
             self.latest.confirmed = false;
@@ -195,7 +209,8 @@ impl Host {
         let ready = |observation: Option<&Observation>| self.in_batch(observation).all(is_ready);
         if ids(Some(front)) != ids(self.front()) {
             // The process has changed, so earlier probe results no longer apply.
-            (self.wait.probe_passes, self.wait.probe_failures, self.wait.probe_error) = (0, 0, None);
+            (self.wait.probe_passes, self.wait.probe_failures, self.wait.probe_error) =
+                (0, 0, None);
             self.latest.probe = None;
             // A probe in flight also refers to the previous process.
             if self.calls.probe.is_in_flight() {
@@ -206,8 +221,9 @@ impl Host {
             // Readiness has changed, so probe immediately.
             self.calls.probe.advance(now);
         }
-        // A second outdated response in a row is accepted, but it too may merely have been delayed. If it disagrees
-        // about the migration, query again, so that a running migration does not appear lost.
+        // A second outdated response in a row is accepted, but it too may merely have been delayed.
+        // If it disagrees about the migration, query again, so that a running migration
+        // does not appear lost.
         let is_overtaken = self.latest.observed.as_ref().is_some_and(|last| {
             observed.change_count < last.change_count && observed.migration != last.migration
         });
@@ -218,7 +234,8 @@ impl Host {
         self.latest.confirmed = !is_overtaken;
     }
 
-    /// Handles a supervisor notification. It is dropped if it is outdated or precedes the first observation.
+    /// Handles a supervisor notification. It is dropped if it is outdated or precedes the first
+    /// observation.
     pub(crate) fn on_process_changed(&mut self, observed: Observation, now: Timestamp) {
         let Some(last) = &self.latest.observed else { return };
         if observed.change_count < last.change_count {
@@ -231,11 +248,15 @@ impl Host {
         }
     }
 
-    /// Whether a notification shows an unexpected process state. It may be stale, so a direct query must confirm it.
+    /// Whether a notification shows an unexpected process state. It may be stale, so a direct query
+    /// must confirm it.
     fn needs_confirmation(&self) -> bool {
         self.expected_process()
             .is_some_and(|(release, fence)| self.liveness(&release, fence) == Liveness::Unconfirmed)
-            || self.updated_liveness().iter().any(|(_, liveness)| *liveness == Liveness::Unconfirmed)
+            || self
+                .updated_liveness()
+                .iter()
+                .any(|(_, liveness)| *liveness == Liveness::Unconfirmed)
     }
 
     pub(crate) fn on_target_health_read(
@@ -258,12 +279,12 @@ impl Host {
                 if in_service {
                     self.wait.in_service_at = self.wait.read_at;
                 }
-                self.wait.not_in_service = if in_service { 0 } else { self.wait.not_in_service + 1 };
+                self.wait.not_in_service =
+                    if in_service { 0 } else { self.wait.not_in_service + 1 };
                 // Some balancers accept a target again only after its drain has ended.
-                let rejoins =
-                    self.ledger.change.as_ref().is_some_and(|change| {
-                        change.may_rejoin() && change.phase.step() == Some(Step::Joining)
-                    });
+                let rejoins = self.ledger.change.as_ref().is_some_and(|change| {
+                    change.may_rejoin() && change.phase.step() == Some(Step::Joining)
+                });
                 if matches!(target_health, TargetHealth::Unused { .. })
                     || (rejoins && target_health == TargetHealth::Draining)
                 {
@@ -286,7 +307,12 @@ impl Host {
         }
     }
 
-    pub(crate) fn on_probed(&mut self, ticket: Ticket, result: Result<(), ProbeError>, now: Timestamp) {
+    pub(crate) fn on_probed(
+        &mut self,
+        ticket: Ticket,
+        result: Result<(), ProbeError>,
+        now: Timestamp,
+    ) {
         if !self.calls.probe.answered(ticket) {
             return;
         }
@@ -316,7 +342,8 @@ impl Host {
         self.calls.probe.schedule(now + interval);
     }
 
-    /// Starts a new wait, discarding the previous one's results and calls. An earlier notification may now need confirmation.
+    /// Starts a new wait, discarding the previous one's results and calls. An earlier notification
+    /// may now need confirmation.
     pub(crate) fn begin_wait(&mut self, now: Timestamp) {
         self.wait = Wait { stalls: self.wait.stalls.carry_over(), ..Wait::new(now) };
         self.calls.action.supersede(now);

@@ -1,10 +1,10 @@
-//! Detects that the agent was stalled, for example by the hypervisor, SIGSTOP or a hung disk. Messages call this
-//! "frozen"; it is unrelated to an operator's freeze of the fleet.
+//! Detects that the agent was stalled, for example by the hypervisor, SIGSTOP or a hung disk.
+//! Messages call this "frozen"; it is unrelated to an operator's freeze of the fleet.
 //!
-//! Guarantees: stalled time does not count towards deadlines. The service may have stalled too, so earlier results
-//! are discarded, the probe and join deadlines restart, and the service gets a grace period to recover (P6).
-//! A host that stalls repeatedly is *unstable*: its deadlines are no longer extended, so every wait ends (P10), and
-//! its failures count as infrastructure failures.
+//! Guarantees: stalled time does not count towards deadlines. The service may have stalled too, so
+//! earlier results are discarded, the probe and join deadlines restart, and the service gets a
+//! grace period to recover (P6). A host that stalls repeatedly is *unstable*: its deadlines are no
+//! longer extended, so every wait ends (P10), and its failures count as infrastructure failures.
 //!
 //! Out of scope: distinguishing a stalled agent from a stalled host.
 
@@ -18,7 +18,8 @@ use crate::{
 
 /// An agent that misses a deadline by more than this counts as stalled.
 const STALL_THRESHOLD: Duration = Duration::from_secs(3);
-/// Interval of the timer that detects stalls. Without a timer, an agent that waits for a response would miss a stall.
+/// Interval of the timer that detects stalls. Without a timer, an agent that waits for a response
+/// would miss a stall.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 /// The number of stalls in one step that extend its deadline. With more, the host is unstable.
 const MAX_EXTENSIONS: u32 = 5;
@@ -98,7 +99,8 @@ impl StallState {
         self.grace_since.is_some_and(|since| now.since(since) < limit)
     }
 
-    /// Whether a failure does not count against the release: the grace period is running, or the host is unstable.
+    /// Whether a failure does not count against the release: the grace period is running, or the
+    /// host is unstable.
     pub(crate) fn exempts_release(&self, limit: Duration, now: Timestamp) -> bool {
         self.unstable_since.is_some() || self.in_grace_period(limit, now)
     }
@@ -121,20 +123,23 @@ impl Host {
     /// The next wake-up for stall detection.
     pub(crate) fn heartbeat(&self) -> Option<Timestamp> {
         let is_monitoring = self.ledger.change.is_some() || self.ledger.serving.is_some();
-        (is_monitoring && self.latest.observed.is_some()).then(|| self.last_event_at + HEARTBEAT_INTERVAL)
+        (is_monitoring && self.latest.observed.is_some())
+            .then(|| self.last_event_at + HEARTBEAT_INTERVAL)
     }
 
     /// Whether the agent has missed its deadline by more than [`STALL_THRESHOLD`].
     pub(crate) fn has_stalled(&self, now: Timestamp) -> bool {
         let is_missed = |due| now.since(due) > STALL_THRESHOLD;
-        // Every deadline is later than the last event, so checking that event first usually avoids `deadline()`.
+        // Every deadline is later than the last event, so checking that event first usually avoids
+        // `deadline()`.
         self.latest.observed.is_some()
             && is_missed(self.last_event_at)
             && self.deadline().is_some_and(is_missed)
     }
 
-    /// Discounts the time since the last event, and discards earlier results. Must run before the next event is handled,
-    /// because that may be a stale response. An unstable host keeps its deadlines and results.
+    /// Discounts the time since the last event, and discards earlier results. Must run before the
+    /// next event is handled, because that may be a stale response. An unstable host keeps its
+    /// deadlines and results.
     pub(crate) fn on_stall(&mut self, now: Timestamp) {
         let gap = now.since(self.last_event_at);
         self.extend_migration_deadline(gap);
@@ -147,8 +152,8 @@ impl Host {
             state.unstable_since.get_or_insert(now);
             let soaks = step == Some(Step::Soaking) && state.soak_paused_at.is_none();
             if soaks || step == Some(Step::Settling) {
-                // Even an unstable host must soak and settle in full. During the stall, the service was not observed and
-                // its in-flight work made no progress.
+                // Even an unstable host must soak and settle in full. During the stall, the service
+                // was not observed and its in-flight work made no progress.
                 self.wait.skip(gap);
             }
             self.log(format!(
@@ -190,7 +195,8 @@ impl Host {
 
     /// Restarts the step's deadline, in memory and in the ledger.
     fn restart_deadline(&mut self, now: Timestamp) {
-        (self.wait.began, self.wait.prior_elapsed, self.wait.checkpoint) = (now, Duration::ZERO, now);
+        (self.wait.began, self.wait.prior_elapsed, self.wait.checkpoint) =
+            (now, Duration::ZERO, now);
         if let Some(change) = &mut self.ledger_mut().change {
             change.elapsed = Duration::ZERO;
         }
@@ -213,7 +219,8 @@ impl Host {
         self.calls.observe.restart_failure_timer(now);
     }
 
-    /// Pauses the soak timer while the host is recovering from a stall or is out of service, and resumes it afterwards.
+    /// Pauses the soak timer while the host is recovering from a stall or is out of service, and
+    /// resumes it afterwards.
     pub(crate) fn update_soak_timer(&mut self, now: Timestamp) {
         if self.step() != Some(Step::Soaking) {
             return;
@@ -273,7 +280,9 @@ mod tests {
         assert!(!once.is_unstable_for(Duration::ZERO, at_limit) && !once.needs_fast_polling());
         assert!(!too_often.in_grace_period(LIMIT, now), "no grace period is left");
         assert_eq!(too_often.attribute(Cause::Release, LIMIT, at_limit), Cause::Infrastructure);
-        assert!(too_often.is_unstable_for(LIMIT, at_limit) && !too_often.is_unstable_for(LIMIT, now));
+        assert!(
+            too_often.is_unstable_for(LIMIT, at_limit) && !too_often.is_unstable_for(LIMIT, now)
+        );
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! The observed state of processes, migrations and balancer targets. Ports return these types, keepers persist them,
-//! and agents exchange them as JSON.
+//! The observed state of processes, migrations and balancer targets. Ports return these types,
+//! keepers persist them, and agents exchange them as JSON.
 
 use serde::{Deserialize, Serialize};
 
@@ -28,7 +28,8 @@ pub enum TargetHealth {
     InService,
     /// Registered, and failing health checks.
     Unhealthy { reason: String },
-    /// Registered, but receiving no requests regardless of health, for example without a listener or in a disabled zone.
+    /// Registered, but receiving no requests regardless of health, for example without a listener
+    /// or in a disabled zone.
     Unused { reason: String },
     /// Receiving no new requests while those in flight finish.
     Draining,
@@ -60,8 +61,9 @@ pub enum Process {
         pid: u32,
         /// The number of automatic restarts under this fence.
         restarts: u32,
-        /// If the service uses readiness notifications, it has signalled readiness and not yet shutdown; otherwise true.
-        /// Defaults to true for records of keepers without readiness support.
+        /// If the service uses readiness notifications, it has signalled readiness and not yet
+        /// shutdown; otherwise true. Defaults to true for records of keepers without
+        /// readiness support.
         #[serde(default = "yes")]
         ready: bool,
         /// The service's last `STATUS=` message, at most a few hundred bytes.
@@ -72,7 +74,8 @@ pub enum Process {
         #[serde(rename = "unheard")]
         readiness_unknown: bool,
     },
-    /// Exited unexpectedly. The keeper restarts the process after a delay if automatic restarts are enabled.
+    /// Exited unexpectedly. The keeper restarts the process after a delay if automatic restarts are
+    /// enabled.
     Exited {
         release: ReleaseId,
         fence: Fence,
@@ -109,7 +112,8 @@ impl Process {
     }
 }
 
-/// The state of a release's `bin/migrate` on this host, according to the supervisor's record on disk.
+/// The state of a release's `bin/migrate` on this host, according to the supervisor's record on
+/// disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MigrationRun {
@@ -136,7 +140,8 @@ pub struct Observation {
     pub process: Process,
     /// The last migration, with its release.
     pub migration: Option<(ReleaseId, MigrationRun)>,
-    /// The newest fence seen for the service. Migrations use a separate lock, so their fence is tracked separately.
+    /// The newest fence seen for the service. Migrations use a separate lock, so their fence is
+    /// tracked separately.
     pub fence: Option<Fence>,
     /// The process of each instance, in order. Empty if the service has only one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -150,7 +155,11 @@ impl Observation {
     /// Attaches the observation of side B.
     #[must_use]
     pub fn with_side_b(self, beside: Self) -> Self {
-        Self { change_count: self.change_count + beside.change_count, beside: Some(Box::new(beside)), ..self }
+        Self {
+            change_count: self.change_count + beside.change_count,
+            beside: Some(Box::new(beside)),
+            ..self
+        }
     }
 
     /// The observation of one side.
@@ -162,7 +171,11 @@ impl Observation {
     /// The process of each instance of this side.
     #[must_use]
     pub fn processes(&self) -> &[Process] {
-        if self.instances.is_empty() { std::slice::from_ref(&self.process) } else { &self.instances }
+        if self.instances.is_empty() {
+            std::slice::from_ref(&self.process)
+        } else {
+            &self.instances
+        }
     }
 
     /// Whether no instance of this side runs.

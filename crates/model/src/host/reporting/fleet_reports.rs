@@ -1,4 +1,5 @@
-//! Sends reports to the fleet in order, one at a time. Unacknowledged reports are sent again after a restart.
+//! Sends reports to the fleet in order, one at a time. Unacknowledged reports are sent again after
+//! a restart.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -6,7 +7,10 @@ use super::output_tails::Tail;
 use crate::{
     Fence, ReleaseId, Timestamp,
     fleet::{Availability, Cause, ChangeGrant, Overlap, PhaseKind, Report, ServiceAssignment},
-    host::{Answer, Effect, Host, MAX_GRANT_AGE, PendingReport, Phase, ReportId, Side, change::Clearance},
+    host::{
+        Answer, Effect, Host, MAX_GRANT_AGE, PendingReport, Phase, ReportId, Side,
+        change::Clearance,
+    },
 };
 
 /// A report is sent without the program's output if reading that takes longer than this.
@@ -16,7 +20,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Maximum number of queued availability reports. The oldest are dropped.
 const MAX_QUEUED_AVAILABILITY: usize = 2;
 
-/// In-memory reporting state. Durable reports are queued in the ledger; the others are derived from the assignment.
+/// In-memory reporting state. Durable reports are queued in the ledger; the others are derived from
+/// the assignment.
 #[derive(Debug, Default)]
 pub(crate) struct Reports {
     in_flight: Option<(ReportId, Kind)>,
@@ -24,7 +29,8 @@ pub(crate) struct Reports {
     /// The time at which each correction was last acknowledged.
     reported: BTreeMap<Topic, Timestamp>,
     next_request_at: Timestamp,
-    /// The last confirmation from the fleet. If it came too late, the next request continues from its phase.
+    /// The last confirmation from the fleet. If it came too late, the next request continues from
+    /// its phase.
     confirmed: Option<(Fence, PhaseKind)>,
     refused: Option<String>,
 }
@@ -53,8 +59,8 @@ enum Topic {
 }
 
 impl Topic {
-    /// Whether the assignment reflects the correction, or no longer needs it. The topic can then be reported again
-    /// without delay, for example if a release is assigned a second time.
+    /// Whether the assignment reflects the correction, or no longer needs it. The topic can then be
+    /// reported again without delay, for example if a release is assigned a second time.
     fn is_resolved(&self, assigned: Option<&ServiceAssignment>) -> bool {
         if let Self::Overlap(reported) = self {
             return assigned.and_then(|assigned| assigned.overlap.as_ref()) == Some(reported);
@@ -74,7 +80,8 @@ impl Reports {
         tails.chain(retries).chain([self.next_request_at])
     }
 
-    /// Suppresses corrections until the assignment has had time to reflect the final report of a change or migration.
+    /// Suppresses corrections until the assignment has had time to reflect the final report of a
+    /// change or migration.
     pub(crate) fn suppress_end_corrections(&mut self, now: Timestamp) {
         self.reported.insert(Topic::Ended, now);
         self.reported.insert(Topic::MigrationEnded, now);
@@ -87,8 +94,14 @@ impl Reports {
 }
 
 impl Host {
-    /// Queues a report. `tail` selects output to attach: its fence, and whether it is a migration's.
-    pub(crate) fn push_report(&mut self, report: Report, tail: Option<(Fence, bool)>, now: Timestamp) {
+    /// Queues a report. `tail` selects output to attach: its fence, and whether it is a
+    /// migration's.
+    pub(crate) fn push_report(
+        &mut self,
+        report: Report,
+        tail: Option<(Fence, bool)>,
+        now: Timestamp,
+    ) {
         if self.is_for_system(&report) {
             return;
         }
@@ -100,7 +113,11 @@ impl Host {
             let waiting: Vec<_> = (first_unsent..ledger.reports.len())
                 .filter(|at| is_availability(&ledger.reports[*at]))
                 .collect();
-            for at in waiting.iter().take((waiting.len() + 1).saturating_sub(MAX_QUEUED_AVAILABILITY)).rev() {
+            for at in waiting
+                .iter()
+                .take((waiting.len() + 1).saturating_sub(MAX_QUEUED_AVAILABILITY))
+                .rev()
+            {
                 ledger.reports.remove(*at);
             }
         }
@@ -110,17 +127,25 @@ impl Host {
         if let Some((fence, migration)) = tail {
             let until = now + TAIL_TIMEOUT;
             let side = if migration { Side::A } else { self.ledger.front() };
-            self.reports.tails.push(Tail { report: id, fence, migration, side, ticket: None, until });
+            self.reports.tails.push(Tail {
+                report: id,
+                fence,
+                migration,
+                side,
+                ticket: None,
+                until,
+            });
         }
     }
 
-    /// Proposes the next report if none is in flight: queued reports first, then a request to begin, then corrections.
+    /// Proposes the next report if none is in flight: queued reports first, then a request to
+    /// begin, then corrections.
     pub(crate) fn report(&mut self, now: Timestamp) {
         self.reports.tails.retain(|tail| now < tail.until);
         let assigned = self.assigned.as_ref().map(|(_, assigned)| assigned);
-        self.reports
-            .reported
-            .retain(|topic, reported| now < *reported + RETRY_DELAY && !topic.is_resolved(assigned));
+        self.reports.reported.retain(|topic, reported| {
+            now < *reported + RETRY_DELAY && !topic.is_resolved(assigned)
+        });
         self.read_tails();
         if self.reports.in_flight.is_some() {
             return;
@@ -197,7 +222,8 @@ impl Host {
         self.grant_to_begin().filter(|grant| free && !grant.revert && !self.awaits_free_side(grant))
     }
 
-    /// Whether the grant's release is staged or not needed. Also true until the store has responded, so that the host waits.
+    /// Whether the grant's release is staged or not needed. Also true until the store has
+    /// responded, so that the host waits.
     fn may_have_release(&self, grant: &ChangeGrant) -> bool {
         let needed = grant.to.as_ref().filter(|_| !grant.park);
         self.latest.staged.is_none() || needed.is_none_or(|release| self.is_staged(&release.id))
@@ -226,29 +252,41 @@ impl Host {
         )
     }
 
-    /// The next correction of the fleet's view of this host. A mismatch that persists is reported again after a delay.
+    /// The next correction of the fleet's view of this host. A mismatch that persists is reported
+    /// again after a delay.
     fn next_correction(&mut self) -> Option<(Report, Kind)> {
         let (_, assigned) = self.assigned.as_ref()?;
         let unreported = |topic: &Topic| !self.reports.reported.contains_key(topic);
-        if let Some(report) = self.lost_change_report(assigned).filter(|_| unreported(&Topic::Ended)) {
+        if let Some(report) =
+            self.lost_change_report(assigned).filter(|_| unreported(&Topic::Ended))
+        {
             return Some((report, Kind::Correction(Topic::Ended)));
         }
-        if let Some(report) = self.lost_migration_report().filter(|_| unreported(&Topic::MigrationEnded)) {
+        if let Some(report) =
+            self.lost_migration_report().filter(|_| unreported(&Topic::MigrationEnded))
+        {
             return Some((report, Kind::Correction(Topic::MigrationEnded)));
         }
-        let steady = self.ledger.change.is_none() && assigned.change.is_none() && !assigned.held_by_system;
+        let steady =
+            self.ledger.change.is_none() && assigned.change.is_none() && !assigned.held_by_system;
         if steady && assigned.current != self.ledger.serving && unreported(&Topic::Runs) {
             let report = Report::CurrentRelease { release: self.ledger.serving.clone() };
             return Some((report, Kind::Correction(Topic::Runs)));
         }
-        if let Some(availability) =
-            self.watch.availability.filter(|availability| steady && *availability != assigned.availability)
+        if let Some(availability) = self
+            .watch
+            .availability
+            .filter(|availability| steady && *availability != assigned.availability)
             && unreported(&Topic::Availability)
         {
-            return Some((self.availability_report(availability), Kind::Correction(Topic::Availability)));
+            return Some((
+                self.availability_report(availability),
+                Kind::Correction(Topic::Availability),
+            ));
         }
         // A stuck host that has lost its slot would otherwise stay recorded as silent.
-        if let Some(Phase::Stuck { failure, .. }) = self.ledger.change.as_ref().map(|change| &change.phase)
+        if let Some(Phase::Stuck { failure, .. }) =
+            self.ledger.change.as_ref().map(|change| &change.phase)
             && assigned.change.is_none()
             && !assigned.held_by_system
             && assigned.availability == Availability::Unknown
@@ -288,20 +326,23 @@ impl Host {
         let (_, assigned) = self.assigned.as_ref()?;
         let wanted = |id: &ReleaseId| assigned.stage.iter().any(|release| release.id == *id);
         let mut failed = self.staging.failed.iter_mut();
-        let (release, failure) = failed.find(|(release, failure)| !failure.reported && wanted(release))?;
+        let (release, failure) =
+            failed.find(|(release, failure)| !failure.reported && wanted(release))?;
         failure.reported = true;
         let report = Report::NotStaged { release: release.clone(), reason: failure.reason.clone() };
         Some((report, Kind::Correction(Topic::NotStaged(release.clone()))))
     }
 
-    /// Rebuilds the final report of a change whose end the fleet has lost, for example in a cluster rebuild.
+    /// Rebuilds the final report of a change whose end the fleet has lost, for example in a cluster
+    /// rebuild.
     fn lost_change_report(&self, assigned: &ServiceAssignment) -> Option<Report> {
         let grant = assigned.change.as_ref()?;
         let fence = grant.fence;
         if self.ledger.change.is_some() || self.ledger.fence.is_none_or(|begun| begun < fence) {
             return None;
         }
-        // `Changed` implies that the host is in service, so its current availability must be known first.
+        // `Changed` implies that the host is in service, so its current availability must be known
+        // first.
         let serves = match self.watch.availability {
             Some(availability) => availability == Availability::In,
             None if self.ledger.serving.is_some() => return None,
@@ -328,20 +369,27 @@ impl Host {
         took: Duration,
         now: Timestamp,
     ) {
-        let Some((_, kind)) = self.reports.in_flight.take_if(|(in_flight, _)| *in_flight == id) else {
+        let Some((_, kind)) = self.reports.in_flight.take_if(|(in_flight, _)| *in_flight == id)
+        else {
             return self.log(format!("ignored an unexpected response to report {}", id.0));
         };
         match (kind, answer) {
-            (Kind::Begin(fence, first), answer) => self.on_begin_answered((fence, first), answer, took, now),
+            (Kind::Begin(fence, first), answer) => {
+                self.on_begin_answered((fence, first), answer, took, now)
+            }
             (Kind::Queued, answer) => {
-                // During a change, the next step persists the ledger anyway, so avoid a write that would delay it. A crash before
-                // then only causes a duplicate report.
+                // During a change, the next step persists the ledger anyway, so avoid a write that
+                // would delay it. A crash before then only causes a duplicate
+                // report.
                 let is_changing = self.ledger.change.is_some();
                 let ledger = if is_changing { &mut self.ledger } else { self.ledger_mut() };
                 if let Some(reported) = ledger.reports.pop_front()
                     && let Answer::Refused(why) = answer
                 {
-                    self.log(format!("the fleet refused the report {}: {why}", reported.report.subject()));
+                    self.log(format!(
+                        "the fleet refused the report {}: {why}",
+                        reported.report.subject()
+                    ));
                 }
             }
             (Kind::Correction(topic), answer) => {
@@ -362,17 +410,22 @@ impl Host {
     ) {
         if let Answer::Refused(why) = answer {
             self.reports.next_request_at = now + RETRY_DELAY;
-            self.reports.refused = Some(format!("the fleet refused to start change {fence}: {why}"));
+            self.reports.refused =
+                Some(format!("the fleet refused to start change {fence}: {why}"));
             self.reports.confirmed = None;
             return;
         }
         self.reports.refused = None;
         self.reports.confirmed = Some((fence, first));
         let grant = self.grant_to_begin().filter(|grant| grant.fence == fence && !grant.revert);
-        match grant.filter(|grant| self.order_of(grant).first() == first && !self.awaits_free_side(grant)) {
+        match grant
+            .filter(|grant| self.order_of(grant).first() == first && !self.awaits_free_side(grant))
+        {
             Some(grant) if took <= MAX_GRANT_AGE => self.begin(grant, false, now),
             Some(_) => {
-                self.log(format!("permission to start change {fence} took {took:?}: requesting it again"));
+                self.log(format!(
+                    "permission to start change {fence} took {took:?}: requesting it again"
+                ));
             }
             None => {}
         }

@@ -1,4 +1,5 @@
-//! The service's health, as shown in status reports. The levels are, in rising order: up, ready, healthy, in service.
+//! The service's health, as shown in status reports. The levels are, in rising order: up, ready,
+//! healthy, in service.
 
 use std::time::Duration;
 
@@ -15,17 +16,20 @@ use crate::{
 /// The health of a service on one host.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Health {
-    /// One entry for each instance that the service was started with. Empty until the supervisor has responded.
+    /// One entry for each instance that the service was started with. Empty until the supervisor
+    /// has responded.
     pub instances: Vec<Instance>,
     /// The number of instances from the next start on, if it differs from the current number.
     pub instances_wanted: Option<u32>,
-    /// Whether the service has signalled readiness. `None` if it need not do so, or is not running.
+    /// Whether the service has signalled readiness. `None` if it need not do so, or is not
+    /// running.
     pub ready: Option<bool>,
     /// The service's last `STATUS=` message.
     pub status: Option<String>,
     /// The last probe of the current processes, if any.
     pub probe: Option<Probe>,
-    /// The last target health from the balancer. `None` before its first response, and for a headless service.
+    /// The last target health from the balancer. `None` before its first response, and for a
+    /// headless service.
     #[serde(rename = "standing")]
     pub target_health: Option<String>,
     /// The first port of these processes, if they are on side B.
@@ -37,7 +41,8 @@ pub struct Health {
     /// The service keeps exiting, though it may be up at the moment.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub crash_loop: bool,
-    /// The number of instances that serve, even if the host as a whole is out of service. The driver fills this in.
+    /// The number of instances that serve, even if the host as a whole is out of service. The
+    /// driver fills this in.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub serving: Option<u32>,
     /// The memory of all instances and their child processes. The agent fills this in.
@@ -78,9 +83,12 @@ impl Host {
     /// The instances that are up and ready, and not in a crash loop.
     #[must_use]
     pub fn stable_instances(&self, now: Timestamp) -> Instances {
-        // A loop is detected for the whole service. It is attributed to the instances with the most restarts.
-        let max_restarts = self.processes().map(|(_, process)| instance(process).restarts).max().unwrap_or(0);
-        let is_looping = |restarts| self.watch.restarts.is_loop(now) && max_restarts.div_ceil(2) <= restarts;
+        // A loop is detected for the whole service. It is attributed to the instances with the most
+        // restarts.
+        let max_restarts =
+            self.processes().map(|(_, process)| instance(process).restarts).max().unwrap_or(0);
+        let is_looping =
+            |restarts| self.watch.restarts.is_loop(now) && max_restarts.div_ceil(2) <= restarts;
         self.instances_where(|process| match process {
             Process::Running { ready, restarts, .. } => {
                 (*ready || !self.setup.notifies_ready) && !is_looping(*restarts)
@@ -111,7 +119,12 @@ impl Host {
                 reason: result.clone().err().unwrap_or_default(),
             }),
             target_health: self.latest.target_health.as_ref().map(describe_target_health),
-            beside: self.ledger.sides.as_ref().filter(|sides| sides.front == Side::B).map(|sides| sides.port),
+            beside: self
+                .ledger
+                .sides
+                .as_ref()
+                .filter(|sides| sides.front == Side::B)
+                .map(|sides| sides.port),
             other: self.ledger.other().cloned(),
         }
     }

@@ -40,7 +40,10 @@ impl Host {
     }
 
     pub(crate) fn on_tail_read(&mut self, ticket: Ticket, result: Result<String, ObservedFault>) {
-        let Some(at) = self.reports.tails.iter().position(|tail| tail.ticket == Some(ticket)) else { return };
+        let Some(at) = self.reports.tails.iter().position(|tail| tail.ticket == Some(ticket))
+        else {
+            return;
+        };
         let id = self.reports.tails.swap_remove(at).report;
         let text = match result {
             Ok(text) => Arc::from(output_tail(&text)),
@@ -48,8 +51,12 @@ impl Host {
         };
         let queued = self.ledger_mut().reports.iter_mut().find(|queued| queued.id == id);
         match queued.map(|queued| &mut queued.report) {
-            Some(Report::Failed { failure, .. } | Report::Stuck { failure, .. }) => failure.tail = text,
-            Some(Report::Availability { tail, .. } | Report::MigrationEnded { tail, .. }) => *tail = text,
+            Some(Report::Failed { failure, .. } | Report::Stuck { failure, .. }) => {
+                failure.tail = text
+            }
+            Some(Report::Availability { tail, .. } | Report::MigrationEnded { tail, .. }) => {
+                *tail = text
+            }
             _ => {}
         }
     }

@@ -68,7 +68,8 @@ impl Host {
         let change = self.ledger.change.as_ref();
         let pending_grant = self.grant_to_begin();
         let phase = match (change, &pending_grant) {
-            // Each batch repeats the steps, but the phase reported to the fleet never moves backwards.
+            // Each batch repeats the steps, but the phase reported to the fleet never moves
+            // backwards.
             (Some(change), _) if change.batches.is_some() => change.reported_phase,
             (Some(change), _) => change.kind_of(&change.phase),
             (None, Some(_)) => PhaseKind::Granted,
@@ -86,7 +87,9 @@ impl Host {
             release: release.cloned(),
             since: self.wait.elapsed(now),
             availability: match (change, self.watch.availability) {
-                (Some(change), _) if !change.order.replaces() && self.is_either_side_serving(change) => {
+                (Some(change), _)
+                    if !change.order.replaces() && self.is_either_side_serving(change) =>
+                {
                     Availability::In
                 }
                 (Some(_), _) => Availability::Out,
@@ -128,13 +131,14 @@ impl Host {
         // A refusal matters only while a grant is pending.
         let pending_grant = self.grant_to_begin().is_some();
         let probe_error = || {
-            self.wait
-                .probe_error
-                .as_ref()
-                .map(|probe_error| format!("the probe is failing{}: {probe_error}", self.batch_suffix()))
+            self.wait.probe_error.as_ref().map(|probe_error| {
+                format!("the probe is failing{}: {probe_error}", self.batch_suffix())
+            })
         };
         let stuck = || match self.ledger.change.as_ref().map(|change| &change.phase) {
-            Some(Phase::Stuck { failure, .. }) => Some(format!("rollback failed: {}", failure.reason)),
+            Some(Phase::Stuck { failure, .. }) => {
+                Some(format!("rollback failed: {}", failure.reason))
+            }
             _ => None,
         };
         let unused = || match (&self.ledger.change, &self.latest.target_health) {
@@ -181,11 +185,15 @@ impl Host {
         };
         let condition = match (&change.phase, change.phase.step()) {
             (Phase::Parked, _) => "an operator to end the maintenance",
-            (Phase::Aborting { .. }, _) | (_, Some(Step::Joining)) => "the balancer to report it in service",
+            (Phase::Aborting { .. }, _) | (_, Some(Step::Joining)) => {
+                "the balancer to report it in service"
+            }
             (_, Some(Step::Checking)) => "its registration state from the balancer",
             (_, Some(Step::Leaving)) => "connections to drain",
             (_, Some(Step::Settling)) => "in-flight work to settle",
-            (_, Some(Step::Stopping)) if self.wait.acted_at.is_some() => return Some(OTHER_DRAIN.to_owned()),
+            (_, Some(Step::Stopping)) if self.wait.acted_at.is_some() => {
+                return Some(OTHER_DRAIN.to_owned());
+            }
             (_, Some(Step::Stopping)) => "the process to stop",
             (_, Some(Step::Starting)) => "the process to start",
             (_, Some(Step::Probing | Step::Soaking)) if self.probe_error_deadline().is_some() => {
@@ -193,7 +201,8 @@ impl Host {
             }
             (_, Some(Step::Probing)) => "the probe to pass",
             (_, Some(Step::Soaking))
-                if !self.is_in_service() && (self.has_soaked(now) || self.wait.not_in_service > 0) =>
+                if !self.is_in_service()
+                    && (self.has_soaked(now) || self.wait.not_in_service > 0) =>
             {
                 "the balancer to report it in service"
             }
@@ -202,7 +211,9 @@ impl Host {
             {
                 "the other port to leave the balancer"
             }
-            (_, Some(Step::Soaking)) if self.awaits_old_exit(now) && self.ledger.other().is_some() => {
+            (_, Some(Step::Soaking))
+                if self.awaits_old_exit(now) && self.ledger.other().is_some() =>
+            {
                 "the old release to drain and exit (first blue-green update)"
             }
             (_, Some(Step::Soaking)) if self.has_soaked(now) => "the probe to pass",
@@ -220,7 +231,8 @@ impl Host {
         Some(match left.filter(|left| !left.is_zero()) {
             Some(left) => {
                 // Round up, because this is an upper bound.
-                let left = Duration::from_secs(left.as_secs() + u64::from(left.subsec_nanos() != 0));
+                let left =
+                    Duration::from_secs(left.as_secs() + u64::from(left.subsec_nanos() != 0));
                 format!("{condition}, up to {} left{stall_suffix}", format_duration(left))
             }
             None => format!("{condition}{stall_suffix}"),

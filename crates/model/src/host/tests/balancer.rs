@@ -30,7 +30,9 @@ impl World {
                 TargetHealth::Unhealthy { reason: "timeout".into() }
             }
             Registration::Joined(at) => match delay {
-                Some(delay) if at.max(self.unused_until) + delay <= self.now => TargetHealth::InService,
+                Some(delay) if at.max(self.unused_until) + delay <= self.now => {
+                    TargetHealth::InService
+                }
                 Some(_) => TargetHealth::Initial,
                 None => TargetHealth::Unhealthy { reason: "status 500".into() },
             },

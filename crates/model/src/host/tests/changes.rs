@@ -19,7 +19,11 @@ fn change_runs_its_steps_in_order() {
         world.host.sighting(world.now)
     );
     assert_eq!(world.actions, ["leave", "stop", "start b", "join"]);
-    assert_eq!(world.next_release, Some("b".parse().unwrap()), "b should be verified during the drain");
+    assert_eq!(
+        world.next_release,
+        Some("b".parse().unwrap()),
+        "b should be verified during the drain"
+    );
     assert_eq!(
         world.report_names(),
         [
@@ -106,7 +110,10 @@ fn headless_service_neither_leaves_nor_joins() {
 #[test]
 fn exit_during_soak_fails_without_a_probe() {
     let mut world = serving(NO_CHECKS, Some("a"));
-    world.set_behaviour("b", process::Behaviour { exits_after: Some((secs(4), 3)), ..process::HEALTHY });
+    world.set_behaviour(
+        "b",
+        process::Behaviour { exits_after: Some((secs(4), 3)), ..process::HEALTHY },
+    );
     assert!(world.change(Some("a"), Some("b")).run_until(secs(60), is_settled));
     assert_eq!(world.actions, ["stop", "start b", "start a"]);
     assert_eq!(world.report_count("reverted"), 1);
@@ -160,7 +167,8 @@ fn stale_assignment_does_not_end_maintenance() {
     world.grant(parked);
     world.run(secs(60));
     world.clear_history();
-    // A restarted agent receives an assignment from before the grant, which must not end the maintenance.
+    // A restarted agent receives an assignment from before the grant, which must not end the
+    // maintenance.
     world.assignment.change = None;
     world.revision = 50;
     world.crash();
@@ -184,7 +192,10 @@ fn change_needs_a_timely_reply_to_start() {
     world.fleet_latency = secs(4);
     world.change(Some("a"), Some("b")).run(secs(11));
     assert_eq!(world.actions, [""; 0]);
-    assert_eq!(world.report_names(), ["granted > draining", "draining > draining", "draining > draining"]);
+    assert_eq!(
+        world.report_names(),
+        ["granted > draining", "draining > draining", "draining > draining"]
+    );
     world.fleet_latency = secs(1);
     assert!(world.run_until(secs(90), is_settled));
     assert_eq!(world.actions, ["leave", "stop", "start b", "join"]);
@@ -196,10 +207,16 @@ fn refused_start_is_retried_later() {
     world.refuses_start = true;
     world.change(Some("a"), Some("b")).run(secs(4));
     assert_eq!(world.actions, [""; 0]);
-    assert_eq!(world.report_names(), ["granted > draining"], "the host should wait before it retries");
+    assert_eq!(
+        world.report_names(),
+        ["granted > draining"],
+        "the host should wait before it retries"
+    );
     let sighting = world.host.sighting(world.now);
     assert_eq!(sighting.phase, PhaseKind::Granted);
-    assert!(sighting.problem.is_some_and(|trouble| trouble.contains("refused to start change 1.5: no")));
+    assert!(
+        sighting.problem.is_some_and(|trouble| trouble.contains("refused to start change 1.5: no"))
+    );
     world.refuses_start = false;
     assert!(world.run_until(secs(60), is_settled));
 }
@@ -216,7 +233,11 @@ fn grant_for_an_unstaged_release_is_abandoned() {
 fn ready_notification_triggers_a_probe() {
     let mut world = serving(WITH_BALANCER, Some("a"));
     world.set_behaviour("b", Behaviour { healthy_after: None, ..HEALTHY });
-    assert!(world.change(Some("a"), Some("b")).run_until(secs(60), |world| world.running() == Some("b")));
+    assert!(
+        world
+            .change(Some("a"), Some("b"))
+            .run_until(secs(60), |world| world.running() == Some("b"))
+    );
     let set_ready = |world: &mut World, is_ready: bool| {
         let Process::Running { ready, .. } = &mut world.process else { panic!("not running") };
         *ready = is_ready;
@@ -271,7 +292,8 @@ fn verification_does_not_use_the_health_deadline() {
     );
 }
 
-/// The balancer's "in service" reading that starts the soak may be stale, from before the host deregistered.
+/// The balancer's "in service" reading that starts the soak may be stale, from before the host
+/// deregistered.
 #[test]
 fn soak_counts_only_time_in_service() {
     for soak in [secs(1), secs(2), secs(20)] {
@@ -284,7 +306,10 @@ fn soak_counts_only_time_in_service() {
         world.unhealthy_until = world.now + soak / 2;
         assert!(world.run_until(secs(120), is_settled), "{:?}", world.host.sighting(world.now));
         let served = world.now.since(world.unhealthy_until);
-        assert!(soak <= served + Duration::from_millis(30), "in service for {served:?} of {soak:?}");
+        assert!(
+            soak <= served + Duration::from_millis(30),
+            "in service for {served:?} of {soak:?}"
+        );
         assert!(served < soak + soak / 4 + secs(1), "in service for {served:?} of {soak:?}");
     }
 }
@@ -296,7 +321,8 @@ fn unobserved_soak_time_is_not_persisted() {
     world.assignment.policy.soak = secs(20);
     assert!(world.change(Some("a"), Some("b")).run_until(secs(60), is_soaking));
     world.run(Duration::from_millis(30));
-    // The balancer API goes down and the agent restarts. The next reading shows that the host is not in service yet.
+    // The balancer API goes down and the agent restarts. The next reading shows that the host is
+    // not in service yet.
     world.api_down_until = world.now + secs(17);
     world.run(secs(16));
     world.crash();
@@ -307,7 +333,8 @@ fn unobserved_soak_time_is_not_persisted() {
     assert_eq!(world.running(), Some("b"));
 }
 
-/// A host stall has already paused the soak timer when the balancer reports that the host is not in service.
+/// A host stall has already paused the soak timer when the balancer reports that the host is not in
+/// service.
 #[test]
 fn soak_keeps_its_length_after_a_stall() {
     let mut world = serving(WITH_BALANCER, Some("a"));

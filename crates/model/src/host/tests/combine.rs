@@ -3,8 +3,8 @@
 use super::fence;
 use crate::host::{Exit, Observation, Process, merge_observations};
 
-/// Parses one keeper's state: `-` is stopped, `a2` is release a running under fence 2, and `!a2` has exited. A number
-/// after `/` is the keeper's newest fence, if that differs.
+/// Parses one keeper's state: `-` is stopped, `a2` is release a running under fence 2, and `!a2`
+/// has exited. A number after `/` is the keeper's newest fence, if that differs.
 fn keeper(text: &str) -> Observation {
     let (process, newest) = text.split_once('/').unwrap_or((text, ""));
     let parse_process = |text: &str| {
@@ -15,7 +15,10 @@ fn keeper(text: &str) -> Observation {
         _ if process == "-" => (Process::Stopped, None),
         Some(text) => {
             let (release, fence) = parse_process(text);
-            (Process::Exited { release, fence, exit: Exit::Code(3), restarts: 1, note: None }, Some(fence))
+            (
+                Process::Exited { release, fence, exit: Exit::Code(3), restarts: 1, note: None },
+                Some(fence),
+            )
         }
         None => {
             let (release, fence) = parse_process(process);

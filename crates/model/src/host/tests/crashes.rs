@@ -13,7 +13,8 @@ fn action_count(world: &World, action: &str) -> usize {
     world.actions.iter().filter(|done| *done == action).count()
 }
 
-/// Runs a change from a to b with a crash before each effect in turn, and passes each final state to `check`.
+/// Runs a change from a to b with a crash before each effect in turn, and passes each final state
+/// to `check`.
 fn crash_before_each_effect(setup: Setup, behaviour: Behaviour, check: impl Fn(&World, usize)) {
     let run = |crash_at: Option<usize>| {
         let mut world = serving(setup, Some("a"));
@@ -38,8 +39,11 @@ fn good_change_survives_any_agent_crash() {
         crash_before_each_effect(setup, HEALTHY, |world, at| {
             assert_eq!(world.running(), Some("b"), "{setup:?}, crash before effect {at}");
             assert_eq!(world.host.ledger().serving, Some(release("b")), "crash before effect {at}");
-            let starts =
-                (action_count(world, "start a"), action_count(world, "start b"), action_count(world, "stop"));
+            let starts = (
+                action_count(world, "start a"),
+                action_count(world, "start b"),
+                action_count(world, "stop"),
+            );
             assert_eq!(starts, (0, 1, 1), "crash before effect {at}: {:?}", world.actions);
             assert_eq!(
                 world.report_count("failed") + world.report_count("stuck"),
@@ -96,12 +100,19 @@ fn reboot_resumes_the_change() {
         let mut world = serving(WITH_BALANCER, Some("a"));
         world.change(Some("a"), Some("b"));
         assert!(
-            world.run_until(secs(60), |world| world.actions.last().is_some_and(|last| last == action)),
+            world.run_until(secs(60), |world| world
+                .actions
+                .last()
+                .is_some_and(|last| last == action)),
             "{action}"
         );
         world.run(Duration::from_millis(50));
         world.reboot();
-        assert!(world.run_until(secs(120), is_settled), "{action}: {:?}", world.host.sighting(world.now));
+        assert!(
+            world.run_until(secs(120), is_settled),
+            "{action}: {:?}",
+            world.host.sighting(world.now)
+        );
         assert_eq!(world.running(), Some("b"), "{action}: {:?}", world.actions);
         assert_eq!(world.report_count("failed"), 0, "{action}: a reboot is not a failure");
     }
@@ -143,7 +154,9 @@ fn reboot_during_abort_restores_the_old_release() {
     let mut world = serving(WITH_BALANCER, Some("a"));
     world.drain = secs(3_600);
     world.change(Some("a"), Some("b"));
-    assert!(world.run_until(secs(600), |world| world.actions.last().is_some_and(|last| last == "join")));
+    assert!(
+        world.run_until(secs(600), |world| world.actions.last().is_some_and(|last| last == "join"))
+    );
     world.reboot();
     assert!(world.run_until(secs(120), is_settled), "{:?}", world.host.sighting(world.now));
     assert_eq!(world.running(), Some("a"));
@@ -155,9 +168,9 @@ fn deadline_survives_agent_restarts() {
     let mut world = serving(WITH_BALANCER, Some("a"));
     world.set_behaviour("b", Behaviour { healthy_after: None, ..HEALTHY });
     world.change(Some("a"), Some("b"));
-    assert!(
-        world.run_until(secs(30), |world| world.actions.last().is_some_and(|action| action == "start b"))
-    );
+    assert!(world.run_until(secs(30), |world| {
+        world.actions.last().is_some_and(|action| action == "start b")
+    }));
     let started = world.now;
     for _ in 0..6 {
         world.run(secs(9));
@@ -170,7 +183,9 @@ fn deadline_survives_agent_restarts() {
 
 #[test]
 fn change_ends_despite_repeated_agent_crashes() {
-    for (behaviour, running) in [(HEALTHY, "b"), (Behaviour { in_service_after: None, ..HEALTHY }, "a")] {
+    for (behaviour, running) in
+        [(HEALTHY, "b"), (Behaviour { in_service_after: None, ..HEALTHY }, "a")]
+    {
         for every in 12..60 {
             let mut world = serving(WITH_BALANCER, Some("a"));
             world.set_behaviour("b", behaviour);
@@ -213,7 +228,10 @@ fn first_release_and_removal_survive_any_agent_crash() {
 fn stuck_host_recovers_despite_any_agent_crash() {
     let run = |crash_at: Option<usize>| {
         let mut world = serving(WITH_BALANCER, Some("a"));
-        world.set_behaviour("b", Behaviour { exits_after: Some((Duration::from_millis(100), 7)), ..HEALTHY });
+        world.set_behaviour(
+            "b",
+            Behaviour { exits_after: Some((Duration::from_millis(100), 7)), ..HEALTHY },
+        );
         world.set_behaviour("a", Behaviour { healthy_after: None, ..HEALTHY });
         world.crash_at = crash_at;
         world.change(Some("a"), Some("b")).run(secs(200));
@@ -246,7 +264,10 @@ fn restarted_agent_does_not_repeat_a_start() {
 
     // The process exits while the agent is down.
     let mut world = serving(WITH_BALANCER, Some("a"));
-    world.set_behaviour("b", Behaviour { exits_after: Some((Duration::from_millis(100), 7)), ..HEALTHY });
+    world.set_behaviour(
+        "b",
+        Behaviour { exits_after: Some((Duration::from_millis(100), 7)), ..HEALTHY },
+    );
     world.verify_ms = 2_000;
     world.change(Some("a"), Some("b"));
     assert!(world.run_until(secs(60), |world| world.running() == Some("b")));

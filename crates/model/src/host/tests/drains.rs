@@ -17,7 +17,8 @@ fn reported_drain_time_extends_the_deadline() {
     assert!(world.change(Some("a"), Some("b")).run_until(secs(900), is_settled));
     assert_eq!(world.actions, ["leave", "stop", "start b", "join"]);
 
-    // The drain outlasts the reported time. Test one reported time above the policy's deadline, and one below.
+    // The drain outlasts the reported time. Test one reported time above the policy's deadline, and
+    // one below.
     for (reported, limit) in [(long, long + secs(30)), (secs(5), deadline)] {
         let mut world = serving(WITH_BALANCER, Some("a"));
         world.drain = secs(36_000);
@@ -26,7 +27,10 @@ fn reported_drain_time_extends_the_deadline() {
         let is_aborting = |world: &World| world.report_count("draining > aborting") == 1;
         assert!(world.change(Some("a"), Some("b")).run_until(secs(900), is_aborting));
         let took = world.now.since(started_at);
-        assert!(limit <= took && took < limit + secs(5), "it drained for {took:?} instead of {limit:?}");
+        assert!(
+            limit <= took && took < limit + secs(5),
+            "it drained for {took:?} instead of {limit:?}"
+        );
         assert!(world.run_until(secs(600), is_settled));
         assert_eq!(world.actions, ["leave", "join"]);
     }
@@ -40,7 +44,11 @@ fn abandoned_drain_rejoins_without_a_known_release() {
     change_grant.fallback = false;
     world.drain = secs(36_000);
     world.grant(change_grant);
-    assert!(world.run_until(secs(1800), |world| world.actions == ["leave", "join"]), "{:?}", world.actions);
+    assert!(
+        world.run_until(secs(1800), |world| world.actions == ["leave", "join"]),
+        "{:?}",
+        world.actions
+    );
     assert_eq!(world.running(), Some("a"));
 }
 
@@ -99,7 +107,8 @@ fn drain_end_is_detected_with_few_polls() {
 
 #[test]
 fn abort_ends_only_when_the_host_is_registered_again() {
-    // Depending on when the outage ends, a health query succeeds before the next attempt to register.
+    // Depending on when the outage ends, a health query succeeds before the next attempt to
+    // register.
     for outage in 0..40 {
         let mut world = serving(WITH_BALANCER, Some("a"));
         world.drain = secs(60);

@@ -7,8 +7,8 @@ use crate::{
     Fence, Release, ReleaseId,
     fleet::{Availability, PhaseKind, Report},
     host::{
-        Answer, Denied, Effect, Event, Exit, FaultKind, MigrationRun, Observation, ObservedFault, Process,
-        ReportId, Stored, TargetHealth,
+        Answer, Denied, Effect, Event, Exit, FaultKind, MigrationRun, Observation, ObservedFault,
+        Process, ReportId, Stored, TargetHealth,
     },
 };
 
@@ -44,8 +44,11 @@ impl World {
                 self.send_after(5, Event::StagedRead { ticket, result });
             }
             Effect::Stage { ticket, release, preflight } => {
-                let usable =
-                    if preflight && self.setup.has_balancer { self.check_balancer_api() } else { Ok(()) };
+                let usable = if preflight && self.setup.has_balancer {
+                    self.check_balancer_api()
+                } else {
+                    Ok(())
+                };
                 let result = usable.and_then(|()| self.stage(release));
                 self.send_after(400, Event::StageEnded { ticket, result });
             }
@@ -56,7 +59,10 @@ impl World {
             }
             Effect::PrestartCheck { ticket, .. } => {
                 let obstacles = self.obstacles.clone();
-                self.send_after(self.prestart_check_ms, Event::PrestartChecked { ticket, obstacles });
+                self.send_after(
+                    self.prestart_check_ms,
+                    Event::PrestartChecked { ticket, obstacles },
+                );
             }
             Effect::Leave { ticket, next } => {
                 self.next_release = next;
@@ -147,13 +153,19 @@ impl World {
     }
 
     fn join(&mut self) -> Result<(), ObservedFault> {
-        assert!(self.is_healthy() || self.setup.probe, "promise P4 (order): joined without a process");
+        assert!(
+            self.is_healthy() || self.setup.probe,
+            "promise P4 (order): joined without a process"
+        );
         self.check_balancer_api()?;
         self.actions.push("join".into());
         if !matches!(self.registration, Registration::Joined(_)) {
             let is_aborting = self.host.sighting(self.now).phase == PhaseKind::Aborting;
             // An abort rejoins with a process that was never stopped, so it needs no probe.
-            assert!(is_aborting || self.is_healthy(), "promise P4 (order): joined before the probe passed");
+            assert!(
+                is_aborting || self.is_healthy(),
+                "promise P4 (order): joined before the probe passed"
+            );
             self.registration = Registration::Joined(self.now);
         }
         Ok(())
@@ -242,7 +254,8 @@ impl World {
     }
 
     fn propose(&mut self, id: ReportId, report: Report) {
-        let is_start_request = matches!(&report, Report::PhaseChanged { to: PhaseKind::Draining, .. });
+        let is_start_request =
+            matches!(&report, Report::PhaseChanged { to: PhaseKind::Draining, .. });
         if self.partitioned {
             return;
         }

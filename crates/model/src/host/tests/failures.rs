@@ -38,8 +38,10 @@ fn run_failing_change(behaviour: Behaviour) -> World {
 
 #[test]
 fn release_that_exits_at_start_fails_at_once() {
-    let world =
-        run_failing_change(Behaviour { exits_after: Some((Duration::from_millis(100), 3)), ..HEALTHY });
+    let world = run_failing_change(Behaviour {
+        exits_after: Some((Duration::from_millis(100), 3)),
+        ..HEALTHY
+    });
     assert_eq!(world.actions, ["leave", "stop", "start b", "start a", "join"]);
     let failure = failure(&world);
     assert_eq!((failure.phase, failure.cause), (PhaseKind::Probing, Cause::Release));
@@ -52,7 +54,10 @@ fn release_that_exits_at_start_fails_at_once() {
 fn failure_reason_includes_the_supervisors_note() {
     let mut world = serving(WITH_BALANCER, Some("a"));
     world.note = Some("it left 2 processes behind".to_owned());
-    world.set_behaviour("b", Behaviour { exits_after: Some((Duration::from_millis(100), 0)), ..HEALTHY });
+    world.set_behaviour(
+        "b",
+        Behaviour { exits_after: Some((Duration::from_millis(100), 0)), ..HEALTHY },
+    );
     assert!(world.change(Some("a"), Some("b")).run_until(secs(600), is_settled));
     assert_eq!(failure(&world).reason, "exited with code 0; it left 2 processes behind");
 }
@@ -77,9 +82,15 @@ fn unknown_exit_does_not_blame_the_release() {
     // A process started by a previous keeper exits during a change.
     let mut world = serving(WITH_BALANCER, Some("a"));
     world.change(Some("a"), Some("b"));
-    assert!(world.run_until(secs(60), |world| world.host.sighting(world.now).phase == PhaseKind::Joining));
-    let Process::Running { release, fence, .. } = world.process.clone() else { panic!("b does not run") };
-    world.process = Process::Exited { release, fence, exit: Exit::Unknown, restarts: 0, note: None };
+    assert!(
+        world.run_until(secs(60), |world| world.host.sighting(world.now).phase
+            == PhaseKind::Joining)
+    );
+    let Process::Running { release, fence, .. } = world.process.clone() else {
+        panic!("b does not run")
+    };
+    world.process =
+        Process::Exited { release, fence, exit: Exit::Unknown, restarts: 0, note: None };
     world.notify();
     assert!(world.run_until(secs(600), is_settled));
     assert_eq!(failure_cause(&world), Some(Cause::Infrastructure), "{:?}", world.report_names());
@@ -92,13 +103,19 @@ fn release_that_is_never_healthy_fails_at_deadline() {
     assert_eq!(world.actions, ["leave", "stop", "start b", "stop", "start a", "join"]);
     let failure = failure(&world);
     assert_eq!((failure.phase, failure.cause), (PhaseKind::Probing, Cause::Release));
-    assert_eq!(failure.reason, "the probe did not pass until its deadline of 1m: connection refused");
+    assert_eq!(
+        failure.reason,
+        "the probe did not pass until its deadline of 1m: connection refused"
+    );
 }
 
 #[test]
 fn unhealthy_target_fails_and_drains_before_stop() {
     let world = run_failing_change(Behaviour { in_service_after: None, ..HEALTHY });
-    assert_eq!(world.actions, ["leave", "stop", "start b", "join", "leave", "stop", "start a", "join"]);
+    assert_eq!(
+        world.actions,
+        ["leave", "stop", "start b", "join", "leave", "stop", "start a", "join"]
+    );
     let failure = failure(&world);
     assert_eq!((failure.phase, failure.cause), (PhaseKind::Joining, Cause::Release));
 }
@@ -130,15 +147,17 @@ fn first_release_that_fails_leaves_nothing_running() {
 fn throttled_balancer_only_delays_a_change() {
     let mut world = serving(WITH_BALANCER, Some("a"));
     world.change(Some("a"), Some("b"));
-    assert!(
-        world.run_until(secs(30), |world| world.actions.last().is_some_and(|action| action == "start b"))
-    );
+    assert!(world.run_until(secs(30), |world| {
+        world.actions.last().is_some_and(|action| action == "start b")
+    }));
     world.api_down_until = world.now + secs(400);
     world.run(secs(390));
     let sighting = world.host.sighting(world.now);
     assert_eq!(sighting.phase, PhaseKind::Joining);
     assert!(
-        sighting.problem.is_some_and(|status_error| status_error.contains("slow down; retrying in")),
+        sighting
+            .problem
+            .is_some_and(|status_error| status_error.contains("slow down; retrying in")),
         "the status shows the error"
     );
     assert!(world.run_until(secs(60), is_settled));
@@ -180,7 +199,8 @@ fn drain_timeout_restarts_a_lost_process_promptly() {
 
 #[test]
 fn revert_stops_an_unexpected_release_first() {
-    // The host finished a change after an operator broke its slot, so the grant names the wrong old release.
+    // The host finished a change after an operator broke its slot, so the grant names the wrong old
+    // release.
     let mut world = serving(WITH_BALANCER, Some("b"));
     let wrong_grant = grant(5, Some("a"), Some("c"));
     world.grant(wrong_grant.clone());
@@ -192,7 +212,12 @@ fn revert_stops_an_unexpected_release_first() {
     world.run(Duration::from_millis(100));
     world.grant(ChangeGrant { revert: true, ..wrong_grant });
     assert!(world.run_until(secs(120), is_settled), "{:?}", world.host.sighting(world.now));
-    assert_eq!((world.running(), world.report_count("stuck")), (Some("a"), 0), "{:?}", world.report_names());
+    assert_eq!(
+        (world.running(), world.report_count("stuck")),
+        (Some("a"), 0),
+        "{:?}",
+        world.report_names()
+    );
     assert!(
         world.actions.ends_with(&["stop".into(), "start a".into(), "join".into()]),
         "{:?}",
@@ -222,7 +247,10 @@ fn denied_deregistration_abandons_the_change() {
 fn host_is_stuck_until_the_old_release_recovers() {
     let mut world = serving(WITH_BALANCER, Some("a"));
     world.set_behaviour("b", Behaviour { healthy_after: None, ..HEALTHY });
-    world.set_behaviour("a", Behaviour { exits_after: Some((secs(2), 1)), healthy_after: None, ..HEALTHY });
+    world.set_behaviour(
+        "a",
+        Behaviour { exits_after: Some((secs(2), 1)), healthy_after: None, ..HEALTHY },
+    );
     world.change(Some("a"), Some("b")).run(secs(600));
     assert_eq!(
         (world.report_count("failed"), world.report_count("stuck"), world.report_count("reverted")),
@@ -243,7 +271,10 @@ fn host_is_stuck_until_the_old_release_recovers() {
 #[test]
 fn stuck_host_takes_a_newer_grant() {
     let mut world = serving(WITH_BALANCER, Some("a"));
-    world.set_behaviour("b", Behaviour { exits_after: Some((secs(1), 1)), healthy_after: None, ..HEALTHY });
+    world.set_behaviour(
+        "b",
+        Behaviour { exits_after: Some((secs(1), 1)), healthy_after: None, ..HEALTHY },
+    );
     world.set_behaviour("a", Behaviour { healthy_after: None, ..HEALTHY });
     world.change(Some("a"), Some("b")).run(secs(200));
     assert_eq!(world.report_count("stuck"), 1);
@@ -271,12 +302,19 @@ fn revert_works_from_every_step() {
     for (action, actions, last) in [
         ("leave", vec!["leave", "join"], "abandoned"),
         ("start b", vec!["leave", "stop", "start b", "stop", "start a", "join"], "reverted"),
-        ("join", vec!["leave", "stop", "start b", "join", "leave", "stop", "start a", "join"], "reverted"),
+        (
+            "join",
+            vec!["leave", "stop", "start b", "join", "leave", "stop", "start a", "join"],
+            "reverted",
+        ),
     ] {
         let mut world = serving(WITH_BALANCER, Some("a"));
         world.change(Some("a"), Some("b"));
         assert!(
-            world.run_until(secs(60), |world| world.actions.last().is_some_and(|last| last == action)),
+            world.run_until(secs(60), |world| world
+                .actions
+                .last()
+                .is_some_and(|last| last == action)),
             "{action}"
         );
         let mut change_grant = world.assignment.change.clone().unwrap();
@@ -343,7 +381,10 @@ fn unresponsive_keeper_does_not_blame_the_release() {
     // During the soak: the host waits until the keeper responds again.
     let mut world = serving(WITH_BALANCER, Some("a"));
     world.change(Some("a"), Some("b"));
-    assert!(world.run_until(secs(60), |world| world.host.sighting(world.now).phase == PhaseKind::Soaking));
+    assert!(
+        world.run_until(secs(60), |world| world.host.sighting(world.now).phase
+            == PhaseKind::Soaking)
+    );
     hang_keeper(&mut world);
     world.run(secs(50));
     assert_eq!(
@@ -355,7 +396,8 @@ fn unresponsive_keeper_does_not_blame_the_release() {
     let sighting = world.host.sighting(world.now);
     let waits_for = sighting.waits_for.unwrap_or_default();
     assert!(
-        waits_for.starts_with("the probe to become runnable, up to ") && waits_for.ends_with(" left"),
+        waits_for.starts_with("the probe to become runnable, up to ")
+            && waits_for.ends_with(" left"),
         "{waits_for}"
     );
     assert!(status_error(&world).contains("no answer"), "{}", status_error(&world));
@@ -368,7 +410,10 @@ fn unresponsive_keeper_does_not_blame_the_release() {
     // Before the first passed probe: the step times out without blaming the release.
     let mut world = serving(WITH_BALANCER, Some("a"));
     world.change(Some("a"), Some("b"));
-    assert!(world.run_until(secs(60), |world| world.host.sighting(world.now).phase == PhaseKind::Starting));
+    assert!(
+        world.run_until(secs(60), |world| world.host.sighting(world.now).phase
+            == PhaseKind::Starting)
+    );
     hang_keeper(&mut world);
     assert!(
         world.run_until(secs(90), |world| world.report_count("failed") == 1),

@@ -19,12 +19,17 @@ fn health_reports_each_signal_separately() {
     let mut world = serving(WITH_BALANCER, Some("a"));
     let reported = health(&world);
     assert_eq!(reported.instances, [Instance { pid: Some(world.pid), restarts: 0, ended: None }]);
-    assert_eq!((reported.ready, reported.instances_wanted), (None, None), "readiness is not configured");
+    assert_eq!(
+        (reported.ready, reported.instances_wanted),
+        (None, None),
+        "readiness is not configured"
+    );
     assert_eq!(reported.target_health.as_deref(), Some("in service"));
     assert!(probe(&world).passed && probe(&world).ago <= secs(2), "{reported:?}");
 
     // The new release is up immediately, healthy after 5 s, and in service 4 s later.
-    let slow = Behaviour { healthy_after: Some(secs(5)), in_service_after: Some(secs(4)), ..HEALTHY };
+    let slow =
+        Behaviour { healthy_after: Some(secs(5)), in_service_after: Some(secs(4)), ..HEALTHY };
     world.set_behaviour("b", slow);
     world.change(Some("a"), Some("b"));
     let started = |world: &World| world.running() == Some("b");
@@ -36,8 +41,13 @@ fn health_reports_each_signal_separately() {
     assert_eq!(probe(&world).reason, "connection refused");
     assert!(world.run_until(secs(6), |world| probe(world).passed));
     assert_eq!(probe(&world).reason, "");
-    assert!(world.run_until(secs(2), |world| health(world).target_health.as_deref() == Some("initial")));
-    assert!(world.run_until(secs(10), |world| health(world).target_health.as_deref() == Some("in service")));
+    assert!(
+        world.run_until(secs(2), |world| health(world).target_health.as_deref() == Some("initial"))
+    );
+    assert!(
+        world.run_until(secs(10), |world| health(world).target_health.as_deref()
+            == Some("in service"))
+    );
 }
 
 #[test]
@@ -76,7 +86,8 @@ fn exited_process_reports_its_exit_status() {
 
 #[test]
 fn health_includes_readiness_and_all_instances() {
-    let mut world = serving(Setup { notifies_ready: true, instances: 3, ..WITH_BALANCER }, Some("a"));
+    let mut world =
+        serving(Setup { notifies_ready: true, instances: 3, ..WITH_BALANCER }, Some("a"));
     let first = world.process.clone();
     let mut second = world.process.clone();
     if let Process::Running { pid, ready, status, .. } = &mut second {
@@ -93,6 +104,9 @@ fn health_includes_readiness_and_all_instances() {
     world.run(secs(1));
     let reported = health(&world);
     assert_eq!((reported.ready, reported.status.as_deref()), (Some(false), Some("warming up")));
-    assert_eq!((reported.up(), reported.instances.len(), reported.instances_wanted), (2, 2, Some(3)));
+    assert_eq!(
+        (reported.up(), reported.instances.len(), reported.instances_wanted),
+        (2, 2, Some(3))
+    );
     assert_eq!(reported.instances[1].pid, Some(77));
 }

@@ -70,7 +70,11 @@ fn unknown_exit_is_reported_and_not_retried() {
     world.end_migration(Exit::Unknown);
     world.reboot();
     world.run(secs(30));
-    assert!(matches!(migration_end(&world), Some(MigrationEnd::Unknown { .. })), "{:?}", world.reports);
+    assert!(
+        matches!(migration_end(&world), Some(MigrationEnd::Unknown { .. })),
+        "{:?}",
+        world.reports
+    );
     assert_eq!(world.actions.iter().filter(|action| *action == "migrate b").count(), 1);
 }
 
@@ -83,8 +87,8 @@ fn started_grant_without_a_record_is_unknown() {
     }
     world.assign();
     world.run(secs(5));
-    // `world` may really have started the migration, so use a fresh host. Its grant says that the migration has
-    // started, but the host has no record of it.
+    // `world` may really have started the migration, so use a fresh host. Its grant says that the
+    // migration has started, but the host has no record of it.
     let mut fresh_world = serving(WITH_BALANCER, Some("a"));
     fresh_world.assignment.migrate = world.assignment.migrate.clone();
     fresh_world.migrate("b", 5);
@@ -109,7 +113,10 @@ fn migration_waits_for_one_already_running_on_the_host() {
     world.migrate("b", 5);
     world.run(secs(60));
     assert_eq!(world.actions, [""; 0]);
-    assert_eq!(world.host.sighting(world.now).problem.as_deref(), Some("another migration still runs here"));
+    assert_eq!(
+        world.host.sighting(world.now).problem.as_deref(),
+        Some("another migration still runs here")
+    );
     world.end_migration(Exit::Code(1));
     world.run(secs(5));
     assert_eq!(world.actions, ["migrate b"], "a newer grant is an operator's retry");
@@ -120,7 +127,11 @@ fn unstaged_migration_ends_as_not_started() {
     let mut world = serving(WITH_BALANCER, Some("a"));
     world.migrate("zz", 5);
     world.run(secs(700));
-    assert!(matches!(migration_end(&world), Some(MigrationEnd::NotStarted { .. })), "{:?}", world.reports);
+    assert!(
+        matches!(migration_end(&world), Some(MigrationEnd::NotStarted { .. })),
+        "{:?}",
+        world.reports
+    );
     let tails = world.reports.iter().filter_map(|report| match report {
         Report::MigrationEnded { tail, .. } => Some(&**tail),
         _ => None,
@@ -151,10 +162,12 @@ fn stale_assignment_does_not_revoke_the_lock() {
         world.revision = 149;
         world.migrate("zz", 150);
         world.run(secs(5));
-        // The agent died before starting the migration. Its replica lags at first, and shows no lock or an older one.
+        // The agent died before starting the migration. Its replica lags at first, and shows no
+        // lock or an older one.
         let grant = world.assignment.migrate.take();
         let older_grant = grant.clone().filter(|_| older);
-        world.assignment.migrate = older_grant.map(|grant| MigrationGrant { fence: fence(110), ..grant });
+        world.assignment.migrate =
+            older_grant.map(|grant| MigrationGrant { fence: fence(110), ..grant });
         world.revision = 120;
         world.crash();
         world.run(secs(5));
@@ -213,7 +226,8 @@ fn ledger_keeps_the_last_64_migrated_releases() {
     assert!(!serde_json::to_string(world.host.ledger()).unwrap().contains("migrated_before"));
     let migrated = |world: &World| {
         let ledger = world.host.ledger();
-        let before = ledger.migrated_before.iter().map(|(fence, release)| (*fence, release.clone()));
+        let before =
+            ledger.migrated_before.iter().map(|(fence, release)| (*fence, release.clone()));
         let all = before.chain(ledger.migrated());
         all.map(|(fence, release)| (fence.revision.0, release.id)).collect::<Vec<_>>()
     };
@@ -264,6 +278,10 @@ fn started_grant_does_not_run_after_late_staging() {
     world.assign();
     world.crash();
     world.run(secs(30));
-    assert!(matches!(migration_end(&world), Some(MigrationEnd::Unknown { .. })), "{:?}", world.reports);
+    assert!(
+        matches!(migration_end(&world), Some(MigrationEnd::Unknown { .. })),
+        "{:?}",
+        world.reports
+    );
     assert_eq!(world.actions, [""; 0]);
 }

@@ -1,4 +1,5 @@
-//! Tests of the host machine against fakes in virtual time, and of its transition table in isolation.
+//! Tests of the host machine against fakes in virtual time, and of its transition table in
+//! isolation.
 
 mod balancer;
 mod batches;
@@ -113,8 +114,11 @@ fn grant(revision: u64, from: Option<&str>, to: Option<&str>) -> ChangeGrant {
 
 /// A steady, registered host that runs the release `current` under fence 1.
 fn serving(setup: Setup, current: Option<&str>) -> World {
-    let ledger =
-        Ledger { serving: current.map(release), fence: current.map(|_| fence(1)), ..Ledger::default() };
+    let ledger = Ledger {
+        serving: current.map(release),
+        fence: current.map(|_| fence(1)),
+        ..Ledger::default()
+    };
     let mut world = World::new(setup, ledger, idle_assignment(current));
     if let Some(id) = current {
         world.set_running(id, fence(1));

@@ -31,7 +31,12 @@ const CONDITIONS: Conditions = Conditions {
 const BARRED: RevertPath = RevertPath::Barred { survivor: None, serving: false };
 
 fn failure() -> Failure {
-    Failure { phase: PhaseKind::Probing, cause: Cause::Release, reason: "no".into(), tail: "".into() }
+    Failure {
+        phase: PhaseKind::Probing,
+        cause: Cause::Release,
+        reason: "no".into(),
+        tail: "".into(),
+    }
 }
 
 /// Completes each step from `phase` on. Returns the phases visited, and how the change ends.
@@ -50,7 +55,10 @@ fn walk(mut phase: Phase, conditions: Conditions) -> (Vec<String>, Ending) {
 fn each_path_runs_its_steps_in_order() {
     let first = || Phase::first(true);
     let (visited, ending) = walk(first(), CONDITIONS);
-    assert_eq!(visited, ["leaving", "settling", "stopping", "starting", "probing", "joining", "soaking"]);
+    assert_eq!(
+        visited,
+        ["leaving", "settling", "stopping", "starting", "probing", "joining", "soaking"]
+    );
     assert_eq!(ending, Ending::Changed);
     let (visited, _) = walk(first(), Conditions { has_balancer: false, ..CONDITIONS });
     assert_eq!(visited.last().map(String::as_str), Some("soaking"));
@@ -59,7 +67,8 @@ fn each_path_runs_its_steps_in_order() {
     assert_eq!((visited.last().map(String::as_str), ending), (Some("stopping"), Ending::Changed));
     let reverting = Phase::Reverting { step: Step::Leaving, why: RevertReason::Failed };
     assert_eq!(walk(reverting.clone(), CONDITIONS).1, Ending::Reverted);
-    let (visited, ending) = walk(reverting, Conditions { revert_path: RevertPath::Empty, ..CONDITIONS });
+    let (visited, ending) =
+        walk(reverting, Conditions { revert_path: RevertPath::Empty, ..CONDITIONS });
     assert_eq!(
         (visited.last().map(String::as_str), ending),
         (Some("reverting (stopping)"), Ending::Reverted)
@@ -70,8 +79,11 @@ fn each_path_runs_its_steps_in_order() {
 fn failure_reverts_from_every_step() {
     for step in STEPS {
         let next = Phase::Updating { step }.after(Outcome::Failed(failure()), CONDITIONS);
-        let expected =
-            if matches!(step, Step::Joining | Step::Soaking) { Step::Leaving } else { Step::Checking };
+        let expected = if matches!(step, Step::Joining | Step::Soaking) {
+            Step::Leaving
+        } else {
+            Step::Checking
+        };
         assert_eq!(
             next,
             Ok(Next::Phase(Phase::Reverting { step: expected, why: RevertReason::Failed })),
@@ -79,7 +91,11 @@ fn failure_reverts_from_every_step() {
         );
         let no_fallback = Conditions { revert_path: BARRED, ..CONDITIONS };
         let next = Phase::Updating { step }.after(Outcome::Failed(failure()), no_fallback);
-        assert_eq!(next, Ok(Next::Phase(Phase::Stuck { step: expected, failure: failure() })), "{step}");
+        assert_eq!(
+            next,
+            Ok(Next::Phase(Phase::Stuck { step: expected, failure: failure() })),
+            "{step}"
+        );
     }
 }
 
@@ -95,8 +111,9 @@ fn giving_up_is_valid_only_before_stopping() {
 
 #[test]
 fn invalid_transition_is_refused() {
-    let refusal =
-        Phase::Parked.after(Outcome::Done, CONDITIONS).expect_err("a parked host waits for an operator");
+    let refusal = Phase::Parked
+        .after(Outcome::Done, CONDITIONS)
+        .expect_err("a parked host waits for an operator");
     assert_eq!(refusal.to_string(), "Done is out of turn while parked");
     for phase in [Phase::Parked, Phase::Aborting { reason: "x".into() }] {
         assert!(phase.after(Outcome::Failed(failure()), CONDITIONS).is_err(), "{phase}");
@@ -110,7 +127,11 @@ fn abort_that_finds_another_release_reverts_only_with_a_fallback() {
     let why = RevertReason::Abandoned { reason: "x".into() };
     let expected = Next::Phase(Phase::Reverting { step: Step::Leaving, why });
     assert_eq!(aborting.after(Outcome::Occupied, CONDITIONS), Ok(expected));
-    assert!(aborting.after(Outcome::Occupied, Conditions { revert_path: BARRED, ..CONDITIONS }).is_err());
+    assert!(
+        aborting
+            .after(Outcome::Occupied, Conditions { revert_path: BARRED, ..CONDITIONS })
+            .is_err()
+    );
 }
 
 #[test]
@@ -128,32 +149,46 @@ fn barred_release_is_never_restored() {
     let first = Conditions { revert_path: RevertPath::Empty, ..CONDITIONS };
     for step in [Step::Stopping, Step::Starting, Step::Probing, Step::Joining, Step::Soaking] {
         let revert = |conditions| Phase::Updating { step }.after(Outcome::TurnBack, conditions);
-        let expected =
-            if matches!(step, Step::Joining | Step::Soaking) { Step::Leaving } else { Step::Checking };
-        let reverting = Ok(Next::Phase(Phase::Reverting { step: expected, why: RevertReason::Requested }));
+        let expected = if matches!(step, Step::Joining | Step::Soaking) {
+            Step::Leaving
+        } else {
+            Step::Checking
+        };
+        let reverting =
+            Ok(Next::Phase(Phase::Reverting { step: expected, why: RevertReason::Requested }));
         assert_eq!((revert(CONDITIONS), revert(first)), (reverting.clone(), reverting), "{step}");
-        assert!(revert(quarantined).is_err(), "{step}: the change should continue without a revert");
+        assert!(
+            revert(quarantined).is_err(),
+            "{step}: the change should continue without a revert"
+        );
     }
     let parked = |conditions| Phase::Parked.after(Outcome::TurnBack, conditions);
     let starting = Phase::Reverting { step: Step::Starting, why: RevertReason::Requested };
     assert_eq!(parked(CONDITIONS), Ok(Next::Phase(starting)));
     assert!(parked(quarantined).is_err());
     let aborting = Phase::Aborting { reason: "slow".into() };
-    let starting =
-        Phase::Reverting { step: Step::Starting, why: RevertReason::Abandoned { reason: "slow".into() } };
+    let starting = Phase::Reverting {
+        step: Step::Starting,
+        why: RevertReason::Abandoned { reason: "slow".into() },
+    };
     assert_eq!(aborting.after(Outcome::Gone, CONDITIONS), Ok(Next::Phase(starting)));
     assert!(aborting.after(Outcome::Gone, quarantined).is_err());
 }
 
-/// A replacement process must pass its probe before it receives requests, even if the host was already registered.
+/// A replacement process must pass its probe before it receives requests, even if the host was
+/// already registered.
 #[test]
 fn lost_process_deregisters_before_restart() {
     for step in STEPS {
-        let expected =
-            if matches!(step, Step::Joining | Step::Soaking) { Step::Leaving } else { Step::Starting };
+        let expected = if matches!(step, Step::Joining | Step::Soaking) {
+            Step::Leaving
+        } else {
+            Step::Starting
+        };
         let updating = Phase::Updating { step }.after(Outcome::Gone, CONDITIONS);
         assert_eq!(updating, Ok(Next::Phase(Phase::Updating { step: expected })), "{step}");
-        let reverting = Phase::Reverting { step, why: RevertReason::Failed }.after(Outcome::Gone, CONDITIONS);
+        let reverting =
+            Phase::Reverting { step, why: RevertReason::Failed }.after(Outcome::Gone, CONDITIONS);
         assert_eq!(
             reverting,
             Ok(Next::Phase(Phase::Reverting { step: expected, why: RevertReason::Failed })),
@@ -166,7 +201,10 @@ fn lost_process_deregisters_before_restart() {
 fn is_before_start_holds_through_stopping() {
     for step in STEPS {
         assert_eq!(Phase::Updating { step }.is_before_start(), step <= Step::Stopping, "{step}");
-        assert!(!Phase::Reverting { step, why: RevertReason::Requested }.is_before_start(), "{step}");
+        assert!(
+            !Phase::Reverting { step, why: RevertReason::Requested }.is_before_start(),
+            "{step}"
+        );
     }
     assert!(Phase::Parked.is_before_start());
     assert!(!Phase::Aborting { reason: "slow".into() }.is_before_start());

@@ -1,4 +1,5 @@
-//! Prestart checks: an obstacle blocks a change before it begins, unless the host is already out of service.
+//! Prestart checks: an obstacle blocks a change before it begins, unless the host is already out of
+//! service.
 
 use super::{
     process::{Behaviour, HEALTHY},
@@ -18,7 +19,9 @@ fn release_obstacle(id: &str, why: &str) -> PrestartResult {
 fn reasons(world: &World) -> Vec<&str> {
     let reports = world.reports.iter();
     let reasons = reports.filter_map(|report| match report {
-        Report::NotStaged { reason, .. } | Report::Abandoned { reason, .. } => Some(reason.as_str()),
+        Report::NotStaged { reason, .. } | Report::Abandoned { reason, .. } => {
+            Some(reason.as_str())
+        }
         _ => None,
     });
     reasons.collect()
@@ -32,13 +35,20 @@ fn request_staging(world: &mut World, ids: &[&str]) {
 #[test]
 fn obstacle_delays_the_staged_report() {
     let host_case = (host_obstacle("no environment file"), Some("no environment file"));
-    for (obstacles, expected_obstacle) in [host_case, (release_obstacle("b", "no environment file"), None)] {
+    for (obstacles, expected_obstacle) in
+        [host_case, (release_obstacle("b", "no environment file"), None)]
+    {
         let mut world = serving(WITH_BALANCER, Some("a"));
         world.obstacles = obstacles;
         request_staging(&mut world, &["b"]);
         world.run(secs(60));
         assert_eq!(reasons(&world), ["no environment file"], "reported once");
-        assert_eq!((world.report_count("staged b"), world.actions.len()), (0, 0), "{:?}", world.actions);
+        assert_eq!(
+            (world.report_count("staged b"), world.actions.len()),
+            (0, 0),
+            "{:?}",
+            world.actions
+        );
         let sighting = world.host.sighting(world.now);
         assert_eq!(
             (sighting.obstacle.as_deref(), sighting.problem),
@@ -93,7 +103,10 @@ fn obstacle_after_staging_abandons_the_change() {
         world.clear_history();
         world.obstacles = obstacles;
         world.change(Some("a"), Some("b")).run(secs(30));
-        assert_eq!((world.report_names(), reasons(&world)), (vec!["abandoned".to_owned()], vec![why]));
+        assert_eq!(
+            (world.report_names(), reasons(&world)),
+            (vec!["abandoned".to_owned()], vec![why])
+        );
         assert_eq!(world.actions, [""; 0], "nothing was touched");
         world.clear_history();
         world.obstacles = PrestartResult::default();
@@ -108,9 +121,10 @@ fn rollback_proceeds_unless_its_target_cannot_start() {
     let without_fallback = |grant: &mut ChangeGrant| grant.fallback = false;
     let in_rollout = |grant: &mut ChangeGrant| grant.rollout = Some(crate::RolloutId(9));
     for edit_grant in [without_fallback, in_rollout] {
-        for (obstacles, proceeds) in
-            [(release_obstacle("b", "no interpreter"), true), (host_obstacle("no environment file"), false)]
-        {
+        for (obstacles, proceeds) in [
+            (release_obstacle("b", "no interpreter"), true),
+            (host_obstacle("no environment file"), false),
+        ] {
             let mut world = serving(WITH_BALANCER, Some("b"));
             request_staging(&mut world, &["a"]);
             world.run(secs(5));
@@ -121,7 +135,11 @@ fn rollback_proceeds_unless_its_target_cannot_start() {
             world.grant(change_grant);
             world.run(secs(120));
             assert_eq!(world.report_count("changed") == 1, proceeds, "{:?}", world.report_names());
-            assert_eq!(world.actions.is_empty(), !proceeds, "the host acts only if the target can start");
+            assert_eq!(
+                world.actions.is_empty(),
+                !proceeds,
+                "the host acts only if the target can start"
+            );
         }
     }
 }

@@ -28,7 +28,15 @@ pub(super) const HEALTHY: Behaviour = Behaviour {
 
 /// A process that runs and is ready.
 pub(super) fn running(release: ReleaseId, fence: Fence, pid: u32, restarts: u32) -> Process {
-    Process::Running { release, fence, pid, restarts, ready: true, status: None, readiness_unknown: false }
+    Process::Running {
+        release,
+        fence,
+        pid,
+        restarts,
+        ready: true,
+        status: None,
+        readiness_unknown: false,
+    }
 }
 
 impl World {
@@ -38,21 +46,26 @@ impl World {
         self.keep_running = true;
         self.newest_fence = Some(fence);
         self.started = Timestamp(0);
-        self.registration =
-            if self.setup.has_balancer { Registration::Joined(Timestamp(0)) } else { Registration::Absent };
+        self.registration = if self.setup.has_balancer {
+            Registration::Joined(Timestamp(0))
+        } else {
+            Registration::Absent
+        };
     }
 
     /// Reboots the host. The process is gone, with an unknown exit status.
     pub(super) fn reboot(&mut self) {
         if let Process::Running { release, fence, .. } = self.process.clone() {
-            self.process = Process::Exited { release, fence, exit: Exit::Unknown, restarts: 0, note: None };
+            self.process =
+                Process::Exited { release, fence, exit: Exit::Unknown, restarts: 0, note: None };
         }
         self.change_count += 1;
         self.keep_running = false;
         self.crash();
     }
 
-    /// Stalls the host and its service for `length`. The balancer then reports the host unhealthy for `unhealthy_for`.
+    /// Stalls the host and its service for `length`. The balancer then reports the host unhealthy
+    /// for `unhealthy_for`.
     pub(super) fn stall(&mut self, length: Duration, unhealthy_for: Duration) {
         self.now = self.now + length;
         self.started = self.started + length;
@@ -64,8 +77,13 @@ impl World {
             && pid == target_pid
         {
             let code = self.behaviour(&release).exits_after.map_or(1, |(_, code)| code);
-            self.process =
-                Process::Exited { release, fence, exit: Exit::Code(code), restarts, note: self.note.clone() };
+            self.process = Process::Exited {
+                release,
+                fence,
+                exit: Exit::Code(code),
+                restarts,
+                note: self.note.clone(),
+            };
             self.schedule_auto_restart();
             self.notify();
         }
@@ -138,16 +156,19 @@ impl World {
 
     pub(super) fn is_healthy(&self) -> bool {
         match &self.process {
-            Process::Running { release, .. } => {
-                self.behaviour(release).healthy_after.is_some_and(|after| self.started + after <= self.now)
-            }
+            Process::Running { release, .. } => self
+                .behaviour(release)
+                .healthy_after
+                .is_some_and(|after| self.started + after <= self.now),
             _ => false,
         }
     }
 
     pub(super) fn probe(&self) -> Result<(), ProbeError> {
         match self.keeper_is_unresponsive {
-            true => Err(ProbeError::NotRun("observe through the keeper of web: no answer".to_owned())),
+            true => {
+                Err(ProbeError::NotRun("observe through the keeper of web: no answer".to_owned()))
+            }
             false if self.is_healthy() => Ok(()),
             false => Err(ProbeError::Service("connection refused".to_owned())),
         }

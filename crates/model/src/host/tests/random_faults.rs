@@ -11,7 +11,8 @@ struct Rng(u64);
 
 impl Rng {
     fn below(&mut self, limit: u64) -> u64 {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        self.0 =
+            self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.0 >> 33) % limit
     }
 
@@ -19,7 +20,10 @@ impl Rng {
         match self.below(5) {
             0 => Behaviour { healthy_after: None, ..HEALTHY },
             1 => Behaviour { in_service_after: None, ..HEALTHY },
-            2 => Behaviour { exits_after: Some((Duration::from_millis(self.below(9_000)), 1)), ..HEALTHY },
+            2 => Behaviour {
+                exits_after: Some((Duration::from_millis(self.below(9_000)), 1)),
+                ..HEALTHY
+            },
             _ => HEALTHY,
         }
     }
@@ -78,8 +82,15 @@ fn run_seed(seed: u64) {
         assert!(is_settled, "never settled; {context}");
         world.run(secs(120));
         let serving = world.host.ledger().serving.clone();
-        assert_eq!(world.running(), serving.as_ref().map(|release| release.id.as_str()), "{context}");
-        assert_eq!(world.assignment.current, serving, "the fleet records another release; {context}");
+        assert_eq!(
+            world.running(),
+            serving.as_ref().map(|release| release.id.as_str()),
+            "{context}"
+        );
+        assert_eq!(
+            world.assignment.current, serving,
+            "the fleet records another release; {context}"
+        );
         assert_eq!(world.assignment.availability, Availability::In, "{context}");
     }
 }

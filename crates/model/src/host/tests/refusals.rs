@@ -45,7 +45,12 @@ fn transient_keeper_errors_are_retried() {
         ("start", fault(FaultKind::Throttled)),
     ];
     assert!(world.change(Some("a"), Some("b")).run_until(secs(60), is_settled));
-    assert_eq!((world.report_count("failed"), world.running()), (0, Some("b")), "{:?}", world.reports);
+    assert_eq!(
+        (world.report_count("failed"), world.running()),
+        (0, Some("b")),
+        "{:?}",
+        world.reports
+    );
 }
 
 #[test]
@@ -62,7 +67,11 @@ fn only_exec_errors_blame_the_release() {
         world.injected_errors = vec![("start", denied)];
         world.change(Some("a"), Some("b"));
         let failed = |world: &World| failure(world).is_some();
-        assert!(world.run_until(secs(20), failed), "{reason}: {:?}", world.host.sighting(world.now));
+        assert!(
+            world.run_until(secs(20), failed),
+            "{reason}: {:?}",
+            world.host.sighting(world.now)
+        );
         let failure = failure(&world).unwrap();
         assert_eq!((failure.phase, failure.cause), (PhaseKind::Starting, cause));
         assert_eq!(failure.reason, reason);
@@ -79,7 +88,11 @@ fn vanished_process_does_not_blame_the_release() {
     assert!(world.run_until(secs(60), |world| world.running() == Some("b")));
     world.process = Process::Stopped;
     world.notify();
-    assert!(world.run_until(secs(10), |world| failure(world).is_some()), "{}", status_error(&world));
+    assert!(
+        world.run_until(secs(10), |world| failure(world).is_some()),
+        "{}",
+        status_error(&world)
+    );
     let failure = failure(&world).unwrap();
     assert_eq!((failure.phase, failure.cause), (PhaseKind::Starting, Cause::Infrastructure));
     assert_eq!(failure.reason, "the supervisor no longer runs it");
@@ -102,14 +115,21 @@ fn failed_release_is_not_kept_running() {
     world.grant(ChangeGrant { fallback: false, ..grant(5, Some("a"), Some("b")) });
     assert!(world.run_until(secs(300), |world| world.report_count("stuck") == 1));
     world.run(secs(1));
-    assert_eq!((world.running(), world.keep_running), (Some("b"), false), "b should still be draining");
+    assert_eq!(
+        (world.running(), world.keep_running),
+        (Some("b"), false),
+        "b should still be draining"
+    );
 }
 
 #[test]
 fn keeper_restarts_a_crashing_old_release() {
     let mut world = serving(WITH_BALANCER, Some("a"));
-    let exits =
-        Behaviour { exits_after: Some((Duration::from_millis(5), 1)), healthy_after: None, ..HEALTHY };
+    let exits = Behaviour {
+        exits_after: Some((Duration::from_millis(5), 1)),
+        healthy_after: None,
+        ..HEALTHY
+    };
     world.behaviours = [("a".into(), exits), ("b".into(), exits)].into();
     world.verify_ms = 30;
     world.change(Some("a"), Some("b"));
@@ -126,16 +146,21 @@ fn keeper_restarts_a_crashing_old_release() {
 
 #[test]
 fn failed_migrate_call_is_retried() {
-    for denied in [fault(FaultKind::Transient), Denied::Occupied { text: "ask the keeper: no".to_owned() }] {
+    for denied in
+        [fault(FaultKind::Transient), Denied::Occupied { text: "ask the keeper: no".to_owned() }]
+    {
         let mut world = serving(WITH_BALANCER, Some("a"));
         world.injected_errors = vec![("migrate", denied)];
         world.migrate("b", 5);
-        assert!(
-            world.run_until(secs(2), |world| status_error(world).starts_with("ask the keeper: no; retrying"))
-        );
+        assert!(world.run_until(secs(2), |world| {
+            status_error(world).starts_with("ask the keeper: no; retrying")
+        }));
         assert_eq!((world.actions.len(), migration_end(&world)), (0, None));
         world.run(secs(10));
-        assert_eq!((world.actions.clone(), migration_end(&world)), (vec!["migrate b".to_owned()], None));
+        assert_eq!(
+            (world.actions.clone(), migration_end(&world)),
+            (vec!["migrate b".to_owned()], None)
+        );
         world.end_migration(crate::host::Exit::Code(0));
         world.run(secs(5));
         assert_eq!(migration_end(&world), Some(&MigrationEnd::Succeeded));
@@ -154,16 +179,25 @@ fn unrecorded_migrate_call_is_retried() {
         status_error(&world)
     );
     world.run(secs(10));
-    assert_eq!((world.actions.clone(), status_error(&world)), (vec!["migrate b".to_owned()], String::new()));
+    assert_eq!(
+        (world.actions.clone(), status_error(&world)),
+        (vec!["migrate b".to_owned()], String::new())
+    );
 }
 
 #[test]
 fn permanent_migrate_errors_are_not_retried() {
     let stale = "the supervisor has seen fence 1.9, which is newer".to_owned();
     for (denied, expected) in [
-        (fault(FaultKind::Permanent), MigrationEnd::NotStarted { reason: "ask the keeper: no".to_owned() }),
+        (
+            fault(FaultKind::Permanent),
+            MigrationEnd::NotStarted { reason: "ask the keeper: no".to_owned() },
+        ),
         (Denied::Stale { newest: fence(9) }, MigrationEnd::NotStarted { reason: stale }),
-        (Denied::Exec { text: "no shell".into() }, MigrationEnd::Failed { reason: "no shell".into() }),
+        (
+            Denied::Exec { text: "no shell".into() },
+            MigrationEnd::Failed { reason: "no shell".into() },
+        ),
     ] {
         let mut world = serving(WITH_BALANCER, Some("a"));
         world.injected_errors = vec![("migrate", denied)];

@@ -63,14 +63,19 @@ fn api_outage_extends_join_but_not_drain_deadline() {
     let took = world.now.since(started_at);
     assert!(took < limit + secs(20), "it drained for {took:?}");
 
-    // The target needs 100 s of the 120 s join deadline to enter service. Before that, registration fails for 100 s,
-    // during which the agent crashes.
+    // The target needs 100 s of the 120 s join deadline to enter service. Before that, registration
+    // fails for 100 s, during which the agent crashes.
     let mut world = run_to("start b", Behaviour { in_service_after: Some(secs(100)), ..HEALTHY });
     world.api_down_until = world.now + secs(100);
     world.run(secs(90));
     world.crash();
     assert!(world.run_until(secs(300), is_settled), "{:?}", world.host.sighting(world.now));
-    assert_eq!((world.report_count("failed"), world.running()), (0, Some("b")), "{:?}", world.report_names());
+    assert_eq!(
+        (world.report_count("failed"), world.running()),
+        (0, Some("b")),
+        "{:?}",
+        world.report_names()
+    );
 }
 
 #[test]
@@ -80,12 +85,20 @@ fn agent_crash_during_rejoin_keeps_the_old_process() {
     world.drain = secs(3_600);
     world.set_behaviour("a", Behaviour { in_service_after: Some(secs(30)), ..HEALTHY });
     world.change(Some("a"), Some("b"));
-    assert!(world.run_until(secs(600), |world| world.actions == ["leave", "join"]), "{:?}", world.actions);
+    assert!(
+        world.run_until(secs(600), |world| world.actions == ["leave", "join"]),
+        "{:?}",
+        world.actions
+    );
     world.run(secs(5));
     world.crash();
     assert!(world.run_until(secs(120), is_settled), "{:?}", world.host.sighting(world.now));
     assert_eq!(world.report_names().last().map(String::as_str), Some("abandoned"));
-    assert!(world.actions.iter().all(|action| action == "leave" || action == "join"), "{:?}", world.actions);
+    assert!(
+        world.actions.iter().all(|action| action == "leave" || action == "join"),
+        "{:?}",
+        world.actions
+    );
     assert_eq!(world.process, before);
 }
 
@@ -124,7 +137,10 @@ fn success_just_before_a_deadline_is_detected() {
         let before = Duration::from_millis(ms);
         let mut world = serving(WITH_BALANCER, Some("a"));
         world.drain = deadlines.drain - before;
-        world.set_behaviour("b", Behaviour { in_service_after: Some(deadlines.join - before), ..HEALTHY });
+        world.set_behaviour(
+            "b",
+            Behaviour { in_service_after: Some(deadlines.join - before), ..HEALTHY },
+        );
         assert!(world.change(Some("a"), Some("b")).run_until(secs(900), is_settled));
         assert_eq!(world.actions, ["leave", "stop", "start b", "join"], "{ms} ms before");
     }
@@ -162,7 +178,10 @@ fn revert_without_fallback_works_only_before_stop() {
     assert!(world.run_until(secs(10), |world| world.actions == ["leave"]));
     request_revert(&mut world);
     assert!(world.run_until(secs(60), is_settled));
-    assert_eq!((world.actions.clone(), world.running()), (vec!["leave".into(), "join".into()], Some("a")));
+    assert_eq!(
+        (world.actions.clone(), world.running()),
+        (vec!["leave".into(), "join".into()], Some("a"))
+    );
 
     let mut world = serving(WITH_BALANCER, Some("a"));
     world.supervisor_is_down = true;

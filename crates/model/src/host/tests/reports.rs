@@ -49,7 +49,8 @@ fn lost_change_is_abandoned_unless_in_service() {
 
     let ledger = Ledger { fence: Some(fence(5)), ..Ledger::default() };
     let change = Some(ChangeGrant { phase: PhaseKind::Soaking, ..grant(5, None, Some("b")) });
-    let mut world = World::new(WITH_BALANCER, ledger, ServiceAssignment { change, ..idle_assignment(None) });
+    let mut world =
+        World::new(WITH_BALANCER, ledger, ServiceAssignment { change, ..idle_assignment(None) });
     world.boot();
     assert!(
         world.run_until(secs(10), |world| world.report_count("abandoned") == 1),

@@ -4,7 +4,8 @@ use super::{process::running, *};
 use crate::{
     fleet::Order,
     host::{
-        Change, Observation, OtherSideRelease, Phase, Process, Retirement, RevertReason, Side, Sides, Step,
+        Change, Observation, OtherSideRelease, Phase, Process, Retirement, RevertReason, Side,
+        Sides, Step,
         change::RevertPath::{self, Barred, Empty, Rejoin, Restart, StillServing, Unlisted},
     },
 };
@@ -28,8 +29,12 @@ fn revert_path(order: Order, conditions: &[Condition]) -> RevertPath {
     let host = &mut world.host;
     host.begin(grant(5, Some("a"), Some("b")), false, world.now);
     let mut change = Change { order, ..host.ledger.change.clone().unwrap() };
-    let mut old =
-        OtherSideRelease { release: release("a").id, secrets: None, step: Retirement::Serving, warm: true };
+    let mut old = OtherSideRelease {
+        release: release("a").id,
+        secrets: None,
+        step: Retirement::Serving,
+        warm: true,
+    };
     for condition in conditions {
         match condition {
             Condition::OldSideIs(step) => old.step = *step,
@@ -45,7 +50,8 @@ fn revert_path(order: Order, conditions: &[Condition]) -> RevertPath {
         }
     }
     if !order.replaces() {
-        let new = Observation { process: running(release("b").id, fence(5), 20, 0), ..observed.clone() };
+        let new =
+            Observation { process: running(release("b").id, fence(5), 20, 0), ..observed.clone() };
         observed = observed.with_side_b(new);
         host.ledger.sides = Some(Sides { port: 81, front: Side::B, other: Some(old) });
     }
@@ -57,7 +63,8 @@ fn revert_path(order: Order, conditions: &[Condition]) -> RevertPath {
 fn rollback_target_depends_on_state_and_order() {
     let old = fence(1);
     let barred = |survivor, serving| Barred { survivor, serving };
-    // Columns: the state, the expected result with `Replace`, and the expected result with `Beside` and `Trial`.
+    // Columns: the state, the expected result with `Replace`, and the expected result with `Beside`
+    // and `Trial`.
     let table: &[(&[Condition], RevertPath, RevertPath)] = &[
         (&[], Restart, StillServing(old)),
         (&[Condition::WasOutOfService], Restart, Rejoin(old)),
@@ -73,7 +80,11 @@ fn rollback_target_depends_on_state_and_order() {
             barred(None, false),
             barred(Some(old), false),
         ),
-        (&[Condition::Quarantined, Condition::OldProcessDied], barred(None, false), barred(None, false)),
+        (
+            &[Condition::Quarantined, Condition::OldProcessDied],
+            barred(None, false),
+            barred(None, false),
+        ),
         (&[Condition::GrantLacksOld], Unlisted, Empty),
         (&[Condition::GrantLacksOld, Condition::OldProcessDied], Empty, Empty),
         (&[Condition::GrantLacksOld, Condition::NeverServed], Empty, Empty),

@@ -65,10 +65,15 @@ fn collect_ticket(effects: &[Effect]) -> Option<Ticket> {
 fn assert_listed_again(host: &mut Host, query: Ticket, stale: &[&str], current: &[&str]) {
     let read = Event::StagedRead { ticket: query, result: Ok(ids(stale)) };
     let effects = host.handle(read, Timestamp(9));
-    assert_eq!((list_ticket(&effects).is_some(), stage_ticket(&effects)), (true, None), "{effects:?}");
+    assert_eq!(
+        (list_ticket(&effects).is_some(), stage_ticket(&effects)),
+        (true, None),
+        "{effects:?}"
+    );
     assert_eq!(host.sighting(Timestamp(9)).staged, ids(current));
     let ticket = list_ticket(&effects).unwrap();
-    let effects = host.handle(Event::StagedRead { ticket, result: Ok(ids(current)) }, Timestamp(10));
+    let effects =
+        host.handle(Event::StagedRead { ticket, result: Ok(ids(current)) }, Timestamp(10));
     assert_eq!((list_ticket(&effects), host.sighting(Timestamp(10)).staged), (None, ids(current)));
 }
 
@@ -90,7 +95,8 @@ fn staging_invalidates_a_pending_listing() {
 fn collection_invalidates_a_pending_listing() {
     for removed in [&["x"][..], &["x", "y"][..]] {
         let mut host = host_with_staged(&["a", "x", "y"]);
-        let query = list_ticket(&request_staging(&mut host, &[])).expect("the host should list the store");
+        let query =
+            list_ticket(&request_staging(&mut host, &[])).expect("the host should list the store");
         for id in removed {
             host.calls.collect.schedule(Timestamp(3));
             let effects = host.handle(Event::DeadlinePassed, Timestamp(3));
@@ -98,7 +104,8 @@ fn collection_invalidates_a_pending_listing() {
             let result = Ok(vec![release(id).id]);
             let _ = host.handle(Event::Collected { ticket, result }, Timestamp(4));
         }
-        let remaining: Vec<&str> = ["a", "x", "y"].into_iter().filter(|id| !removed.contains(id)).collect();
+        let remaining: Vec<&str> =
+            ["a", "x", "y"].into_iter().filter(|id| !removed.contains(id)).collect();
         assert_listed_again(&mut host, query, &["a", "x", "y"], &remaining);
     }
 }
@@ -112,9 +119,14 @@ fn new_signature_skips_the_backoff() {
     let assign_signatures = |host: &mut Host, count| {
         let signature = Signature { content: "x".into(), armored: "".into() };
         let signatures = [(release("x").id, vec![signature; count])].into();
-        let assignment =
-            Box::new(ServiceAssignment { stage: vec![release("x")], signatures, ..idle_assignment(None) });
-        stage_ticket(&host.handle(Event::Assigned { revision: Revision(1), assignment }, Timestamp(2)))
+        let assignment = Box::new(ServiceAssignment {
+            stage: vec![release("x")],
+            signatures,
+            ..idle_assignment(None)
+        });
+        stage_ticket(
+            &host.handle(Event::Assigned { revision: Revision(1), assignment }, Timestamp(2)),
+        )
     };
     let fail_staging = |host: &mut Host, ticket| {
         let result = Err(ObservedFault { kind: FaultKind::Permanent, text: "too few".into() });

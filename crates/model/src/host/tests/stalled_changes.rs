@@ -32,7 +32,12 @@ pub(super) fn run_to_end(world: &mut World) {
 }
 
 pub(super) fn assert_changed(world: &World, case: &str) {
-    assert_eq!(world.actions, ["leave", "stop", "start b", "join"], "{case}: {:?}", world.report_names());
+    assert_eq!(
+        world.actions,
+        ["leave", "stop", "start b", "join"],
+        "{case}: {:?}",
+        world.report_names()
+    );
     assert_eq!(world.report_count("changed"), 1, "{case}: {:?}", world.report_names());
 }
 
@@ -84,19 +89,25 @@ fn stall_renews_the_health_deadline() {
 fn balancer_lag_after_a_stall_is_tolerated() {
     // In the `Joining` case, the stall comes 100 s into the join deadline of 120 s.
     let slow = Behaviour { in_service_after: Some(secs(110)), ..HEALTHY };
-    for (phase, behaviour, delay_secs) in
-        [(PhaseKind::Joining, slow, 100), (PhaseKind::Soaking, HEALTHY, 3), (PhaseKind::Soaking, HEALTHY, 0)]
-    {
+    for (phase, behaviour, delay_secs) in [
+        (PhaseKind::Joining, slow, 100),
+        (PhaseKind::Soaking, HEALTHY, 3),
+        (PhaseKind::Soaking, HEALTHY, 0),
+    ] {
         for length in [10, 3_600] {
             for unhealthy_secs in [10, 60, 110] {
                 let mut world = run_to(phase, behaviour);
                 world.run(secs(delay_secs));
                 world.stall(secs(length), secs(unhealthy_secs));
                 run_to_end(&mut world);
-                let case = format!("{phase:?} for {length} s, unhealthy for {unhealthy_secs} s more");
+                let case =
+                    format!("{phase:?} for {length} s, unhealthy for {unhealthy_secs} s more");
                 assert_changed(&world, &case);
                 let healthy_at = world.unhealthy_until;
-                assert!(healthy_at + secs(2) <= world.now, "{case}: unhealthy time counted as soak");
+                assert!(
+                    healthy_at + secs(2) <= world.now,
+                    "{case}: unhealthy time counted as soak"
+                );
             }
         }
     }
@@ -141,7 +152,8 @@ fn soak_resumes_after_every_stall() {
     let mut awake = secs(0);
     let mut status = String::new();
     while world.host.ledger().change.is_some() {
-        // The host runs for 1.5 s at a time and is unhealthy for the first 0.1 s. It polls the balancer twice a second.
+        // The host runs for 1.5 s at a time and is unhealthy for the first 0.1 s. It polls the
+        // balancer twice a second.
         assert!(awake < secs(15), "the soak did not end: {status}");
         world.stall(secs(30), Duration::from_millis(100));
         world.run(Duration::from_millis(1_500));
@@ -156,7 +168,8 @@ fn soak_resumes_after_every_stall() {
 
 #[test]
 fn repeated_stalls_time_out_as_infrastructure_failure() {
-    // The host runs for 50 s of every 80 s, so it never reaches the 60 s deadline between two stalls.
+    // The host runs for 50 s of every 80 s, so it never reaches the 60 s deadline between two
+    // stalls.
     let never_healthy = Behaviour { healthy_after: Some(secs(100_000)), ..HEALTHY };
     let mut world = run_to(PhaseKind::Probing, never_healthy);
     for round in 0.. {
@@ -187,7 +200,11 @@ fn every_wait_ends_despite_constant_stalls() {
             let mut round = 0_u32;
             while world.host.sighting(world.now).phase == phase {
                 round += 1;
-                assert!(round < 60, "{phase:?}: the wait did not end: {:?}", world.host.sighting(world.now));
+                assert!(
+                    round < 60,
+                    "{phase:?}: the wait did not end: {:?}",
+                    world.host.sighting(world.now)
+                );
                 world.stall(secs(10), secs(5));
                 world.run(secs(1));
                 if restarts && round.is_multiple_of(3) {
@@ -256,9 +273,11 @@ fn exit_in_grace_period_does_not_blame_the_release() {
     let slow = Behaviour { healthy_after: Some(secs(50)), ..HEALTHY };
     let slow_to_join = Behaviour { in_service_after: Some(secs(100)), ..HEALTHY };
     let has_failed = |world: &World| world.report_count("failed") == 1;
-    for (phase, behaviour) in
-        [(PhaseKind::Probing, slow), (PhaseKind::Joining, slow_to_join), (PhaseKind::Soaking, HEALTHY)]
-    {
+    for (phase, behaviour) in [
+        (PhaseKind::Probing, slow),
+        (PhaseKind::Joining, slow_to_join),
+        (PhaseKind::Soaking, HEALTHY),
+    ] {
         let mut world = run_to(phase, behaviour);
         world.stall(secs(30), secs(0));
         world.run(secs(1));
@@ -299,7 +318,8 @@ fn stall_adjustments_survive_an_agent_restart() {
     run_to_end(&mut world);
     assert!(started_at + secs(2) <= world.now, "stalled time counted as soak");
     assert_changed(&world, "soaking");
-    // The renewed probe deadline survives a restart, although 58 s of 60 s had elapsed before the stall.
+    // The renewed probe deadline survives a restart, although 58 s of 60 s had elapsed before the
+    // stall.
     let slow = Behaviour { healthy_after: Some(secs(75)), ..HEALTHY };
     let mut world = run_to(PhaseKind::Probing, slow);
     world.run(secs(58));
@@ -319,8 +339,12 @@ fn stall_extends_the_migration_deadline() {
     world.stall(secs(3_600), secs(0));
     world.run(secs(60));
     assert_eq!(world.actions, ["migrate b"], "stalled time counted toward the deadline");
-    assert!(!world.run_until(secs(470), |world| world.actions.contains(&"stop migration".to_owned())));
-    assert!(world.run_until(secs(20), |world| world.actions.contains(&"stop migration".to_owned())));
+    assert!(
+        !world.run_until(secs(470), |world| world.actions.contains(&"stop migration".to_owned()))
+    );
+    assert!(
+        world.run_until(secs(20), |world| world.actions.contains(&"stop migration".to_owned()))
+    );
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! Host stalls, such as a paused VM: in the steady state, during the first start, and during the recovery from an
-//! earlier stall.
+//! Host stalls, such as a paused VM: in the steady state, during the first start, and during the
+//! recovery from an earlier stall.
 
 use super::{
     process::{Behaviour, HEALTHY},
@@ -30,7 +30,11 @@ fn occasional_stalls_do_not_accumulate() {
     }
     world.stall(secs(20), secs(0));
     world.set_behaviour("a", Behaviour { healthy_after: None, ..HEALTHY });
-    assert!(world.run_until(secs(10), |world| world.report_count("out") == 1), "{:?}", world.report_names());
+    assert!(
+        world.run_until(secs(10), |world| world.report_count("out") == 1),
+        "{:?}",
+        world.report_names()
+    );
     assert_eq!(outage_causes(&world), [Cause::Infrastructure]);
 }
 
@@ -48,7 +52,12 @@ fn repeated_stalls_do_not_blame_the_release() {
     assert_eq!(outage_causes(&world), [Cause::Infrastructure], "{:?}", world.report_names());
     // After a long time without a stall, failures count against the release again.
     world.run(secs(600));
-    assert_eq!(outage_causes(&world), [Cause::Infrastructure, Cause::Release], "{:?}", world.report_names());
+    assert_eq!(
+        outage_causes(&world),
+        [Cause::Infrastructure, Cause::Release],
+        "{:?}",
+        world.report_names()
+    );
 }
 
 #[test]
@@ -83,7 +92,11 @@ fn slow_recovery_does_not_blame_the_release() {
     let mut world = serving(PROBE_ONLY, Some("a"));
     world.stall(secs(600), secs(0));
     world.set_behaviour("a", Behaviour { healthy_after: None, ..HEALTHY });
-    assert!(world.run_until(secs(10), |world| world.report_count("out") == 1), "{:?}", world.report_names());
+    assert!(
+        world.run_until(secs(10), |world| world.report_count("out") == 1),
+        "{:?}",
+        world.report_names()
+    );
     let cause = world.reports.iter().find_map(|report| match report {
         Report::Availability { cause, .. } => Some(*cause),
         _ => None,
@@ -134,7 +147,9 @@ fn stall_between_changes_is_not_persisted() {
     world.stall(secs(60), secs(0));
     let effects = world.host.handle(Event::DeadlinePassed, world.now);
     assert!(
-        effects.iter().any(|effect| matches!(effect, Effect::Log(text) if text.starts_with("frozen for ")))
+        effects
+            .iter()
+            .any(|effect| matches!(effect, Effect::Log(text) if text.starts_with("frozen for ")))
     );
     assert!(!effects.iter().any(|effect| matches!(effect, Effect::Persist(_))), "{effects:?}");
 }
@@ -161,7 +176,10 @@ fn paused_soak_survives_a_second_stall() {
     run_to_end(&mut world);
     assert_changed(&world, "stalled again before recovery");
     let lasted = world.now.since(resumed_at);
-    assert!(lasted >= secs(50) && lasted < secs(58), "unhealthy for 3 s, with 50 s of soak left: {lasted:?}");
+    assert!(
+        lasted >= secs(50) && lasted < secs(58),
+        "unhealthy for 3 s, with 50 s of soak left: {lasted:?}"
+    );
 }
 
 #[test]

@@ -20,13 +20,20 @@ fn waits_for(world: &World) -> String {
 
 #[test]
 fn failing_and_unrunnable_probes_differ_in_status() {
-    let mut world =
-        run_to(PROBE_ONLY, PhaseKind::Probing, Behaviour { healthy_after: Some(secs(50)), ..HEALTHY });
+    let mut world = run_to(
+        PROBE_ONLY,
+        PhaseKind::Probing,
+        Behaviour { healthy_after: Some(secs(50)), ..HEALTHY },
+    );
     world.run(secs(10));
     assert_eq!(waits_for(&world), "the probe to pass, up to 50s left");
     world.keeper_is_unresponsive = true;
     world.run(secs(5));
-    assert!(waits_for(&world).starts_with("the probe to become runnable, up to "), "{}", waits_for(&world));
+    assert!(
+        waits_for(&world).starts_with("the probe to become runnable, up to "),
+        "{}",
+        waits_for(&world)
+    );
 }
 
 #[test]
@@ -45,7 +52,11 @@ fn elapsed_soak_waits_for_the_probe() {
     // The next probe is due shortly after the end of the soak.
     world.run(Duration::from_millis(3_900));
     world.set_behaviour("b", Behaviour { healthy_after: None, ..HEALTHY });
-    assert!(world.run_until(secs(2), |world| world.host.has_soaked(world.now)), "{}", waits_for(&world));
+    assert!(
+        world.run_until(secs(2), |world| world.host.has_soaked(world.now)),
+        "{}",
+        waits_for(&world)
+    );
     assert_eq!(waits_for(&world), "the probe to pass");
 }
 
@@ -56,7 +67,14 @@ fn status_shows_an_error_for_outages_but_not_idle_hosts() {
     assert_eq!(world.host.sighting(world.now).problem, None);
     let mut world = serving(WITH_BALANCER, Some("a"));
     world.unhealthy_until = world.now + secs(100);
-    assert!(world.run_until(secs(30), |world| world.report_names() == ["out"]), "{:?}", world.report_names());
+    assert!(
+        world.run_until(secs(30), |world| world.report_names() == ["out"]),
+        "{:?}",
+        world.report_names()
+    );
     let status_error = world.host.sighting(world.now).problem;
-    assert_eq!(status_error.as_deref(), Some("the probe passes, but the balancer says unhealthy (timeout)"));
+    assert_eq!(
+        status_error.as_deref(),
+        Some("the probe passes, but the balancer says unhealthy (timeout)")
+    );
 }

@@ -103,7 +103,8 @@ fn slow_restart_after_a_stall_is_not_blamed() {
     let mut world = serving(WITH_BALANCER, Some("a"));
     world.set_behaviour("a", Behaviour { healthy_after: Some(secs(100)), ..HEALTHY });
     world.stall(secs(30), secs(0));
-    // The process did not survive the stall, and its replacement becomes healthy only after the grace period.
+    // The process did not survive the stall, and its replacement becomes healthy only after the
+    // grace period.
     world.process = Process::Stopped;
     world.notify();
     world.run(secs(90));
@@ -125,7 +126,11 @@ fn probe_of_the_previous_process_is_ignored() {
         world.run(Duration::from_millis(after));
         world.process = Process::Stopped;
         world.notify();
-        assert!(world.run_until(secs(10), |world| world.actions == ["start a"]), "{:?}", world.actions);
+        assert!(
+            world.run_until(secs(10), |world| world.actions == ["start a"]),
+            "{:?}",
+            world.actions
+        );
         world.run(Duration::from_millis(270));
         let probe = world.host.sighting(world.now).health.probe;
         assert!(!world.is_healthy() && probe.is_none_or(|probe| !probe.passed), "{after} ms");
@@ -140,7 +145,9 @@ fn external_deregistration_is_reported_not_undone() {
     world.run(secs(60));
     assert_eq!(world.report_names(), ["out"]);
     assert_eq!(world.actions, [""; 0]);
-    let Report::Availability { cause, .. } = &world.reports[0] else { panic!("{:?}", world.reports) };
+    let Report::Availability { cause, .. } = &world.reports[0] else {
+        panic!("{:?}", world.reports)
+    };
     assert_eq!(*cause, Cause::Infrastructure);
 }
 
@@ -252,7 +259,10 @@ fn staged_release_is_reported_without_a_fetch() {
     world.assignment.stage = vec![release("c")];
     world.assign();
     world.run(secs(5));
-    assert_eq!((world.report_names(), world.actions.clone()), (vec!["staged c".to_owned()], vec![]));
+    assert_eq!(
+        (world.report_names(), world.actions.clone()),
+        (vec!["staged c".to_owned()], vec![])
+    );
 }
 
 #[test]
@@ -273,9 +283,12 @@ fn release_wanted_again_is_reported_at_once() {
 
 #[test]
 fn change_result_is_resent_after_a_recovery() {
-    for (number, to, expected) in [(1, "a", "changed"), (1, "b", "abandoned"), (0, "b", "abandoned")] {
+    for (number, to, expected) in
+        [(1, "a", "changed"), (1, "b", "abandoned"), (0, "b", "abandoned")]
+    {
         let mut world = serving(WITH_BALANCER, Some("a"));
-        world.grant(ChangeGrant { phase: PhaseKind::Soaking, ..grant(number, Some("z"), Some(to)) });
+        world
+            .grant(ChangeGrant { phase: PhaseKind::Soaking, ..grant(number, Some("z"), Some(to)) });
         world.run(secs(8));
         assert_eq!(
             world.report_names().first().map(String::as_str),
@@ -307,7 +320,10 @@ fn lost_release_is_reported_and_refetched() {
         "{:?}",
         world.report_names()
     );
-    assert!(world.run_until(secs(2), |world| world.actions == ["stage b"]), "b should be fetched again");
+    assert!(
+        world.run_until(secs(2), |world| world.actions == ["stage b"]),
+        "b should be fetched again"
+    );
 }
 
 #[test]

@@ -20,13 +20,18 @@ fn stuck_with_errors(setup: Setup, behaviour: Behaviour, later_errors: Vec<Denie
     world.set_behaviour("a", behaviour);
     world.set_behaviour(
         "b",
-        Behaviour { exits_after: Some((Duration::from_millis(100), 7)), healthy_after: None, ..HEALTHY },
+        Behaviour {
+            exits_after: Some((Duration::from_millis(100), 7)),
+            healthy_after: None,
+            ..HEALTHY
+        },
     );
     world.change(Some("a"), Some("b"));
     let started = |world: &World| world.actions.iter().any(|action| action == "start b");
     assert!(world.run_until(secs(60), started), "{:?}", world.actions);
     let first = Denied::Exec { text: STUCK_REASON.into() };
-    world.injected_errors = [first].into_iter().chain(later_errors).map(|error| ("start", error)).collect();
+    world.injected_errors =
+        [first].into_iter().chain(later_errors).map(|error| ("start", error)).collect();
     assert!(
         world.run_until(secs(60), |world| world.report_count("stuck") == 1),
         "{:?}",
@@ -87,7 +92,10 @@ fn stuck_host_waits_for_an_unrunnable_probe() {
     let mut world = stuck(WITH_BALANCER, HEALTHY);
     world.keeper_is_unresponsive = true;
     world.run(secs(300));
-    assert_eq!((stuck_reason(&world), waits_for(&world).as_str()), (Some(STUCK_REASON), "the probe to pass"));
+    assert_eq!(
+        (stuck_reason(&world), waits_for(&world).as_str()),
+        (Some(STUCK_REASON), "the probe to pass")
+    );
     assert!(world.host.sighting(world.now).since >= secs(290));
     world.keeper_is_unresponsive = false;
     assert_reverts(&mut world, "the probe can run again");
@@ -182,10 +190,12 @@ fn stuck_host_keeps_soaking_through_stalls() {
 
 #[test]
 fn new_grant_during_a_join_deregisters_first() {
-    // The registration was requested but has not taken effect, so the balancer still reports the target as absent.
+    // The registration was requested but has not taken effect, so the balancer still reports the
+    // target as absent.
     for delay_ms in [0, 200] {
         let mut world = stuck(WITH_BALANCER, HEALTHY);
-        let has_joined = |world: &World| world.actions.last().is_some_and(|action| action == "join");
+        let has_joined =
+            |world: &World| world.actions.last().is_some_and(|action| action == "join");
         assert!(world.run_until(secs(60), has_joined), "{:?}", world.actions);
         world.run(Duration::from_millis(delay_ms));
         world.registration = super::balancer::Registration::Absent;
@@ -202,7 +212,11 @@ fn lost_fallback_release_is_refetched() {
     let mut world = serving(WITH_BALANCER, Some("a"));
     world.set_behaviour(
         "b",
-        Behaviour { exits_after: Some((Duration::from_millis(100), 7)), healthy_after: None, ..HEALTHY },
+        Behaviour {
+            exits_after: Some((Duration::from_millis(100), 7)),
+            healthy_after: None,
+            ..HEALTHY
+        },
     );
     world.change(Some("a"), Some("b"));
     world.assignment.stage.clear();
@@ -221,7 +235,8 @@ fn lost_fallback_release_is_refetched() {
     let first = world.host.required_releases().next().map(|release| release.id.as_str());
     assert_eq!(first, Some("a"), "the fallback is fetched first");
     assert_reverts(&mut world, "in the middle of a change");
-    // After a reboot, with the fleet and the balancer unreachable (promise P8: the service outlives the agent).
+    // After a reboot, with the fleet and the balancer unreachable (promise P8: the service outlives
+    // the agent).
     let mut world = serving(WITH_BALANCER, Some("a"));
     world.partitioned = true;
     world.api_down_until = world.now + secs(600);

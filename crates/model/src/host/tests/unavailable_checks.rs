@@ -89,12 +89,17 @@ fn stale_probe_failures_do_not_blame_the_release() {
     world.keeper_is_unresponsive = true;
     let before = world.effects;
     assert_infrastructure_failure(&mut world, secs(70), "the probe could not be made for 1m");
-    assert!(world.effects - before < 100, "{} effects: retries must back off", world.effects - before);
+    assert!(
+        world.effects - before < 100,
+        "{} effects: retries must back off",
+        world.effects - before
+    );
 }
 
 #[test]
 fn passed_probe_after_the_deadline_is_accepted() {
-    let mut world = run_to(PhaseKind::Probing, Behaviour { healthy_after: Some(secs(59)), ..HEALTHY });
+    let mut world =
+        run_to(PhaseKind::Probing, Behaviour { healthy_after: Some(secs(59)), ..HEALTHY });
     world.run(secs(50));
     world.keeper_is_unresponsive = true;
     world.run(secs(15));
@@ -109,7 +114,8 @@ fn passed_probe_after_the_deadline_is_accepted() {
 #[test]
 fn failing_observe_call_times_out() {
     for phase in [PhaseKind::Probing, PhaseKind::Joining, PhaseKind::Soaking] {
-        let slow = Behaviour { healthy_after: Some(secs(5)), in_service_after: Some(secs(5)), ..HEALTHY };
+        let slow =
+            Behaviour { healthy_after: Some(secs(5)), in_service_after: Some(secs(5)), ..HEALTHY };
         let mut world = run_to(phase, slow);
         world.supervisor_is_down = true;
         // The notification may be stale, and the query to confirm it fails.

@@ -1,4 +1,5 @@
-//! Targets that receive no requests regardless of health, because a listener was replaced or a zone disabled.
+//! Targets that receive no requests regardless of health, because a listener was replaced or a zone
+//! disabled.
 
 use super::{
     process::{Behaviour, HEALTHY},
@@ -30,9 +31,18 @@ fn unused_target_waits_without_a_deadline() {
         assert_eq!(sighting.phase, phase, "{:?}", world.report_names());
         let expected_text = "the balancer says it gets no requests (no listener)";
         assert_eq!(sighting.problem.as_deref(), Some(expected_text), "{phase:?}");
-        assert_eq!(sighting.waits_for.as_deref(), Some("the balancer to report it in service"), "{phase:?}");
-        // Once the target is used again, its health checks take 20 s. That time does not count toward the soak either.
-        assert!(world.run_until(secs(60), is_settled), "{phase:?}: {:?}", world.host.sighting(world.now));
+        assert_eq!(
+            sighting.waits_for.as_deref(),
+            Some("the balancer to report it in service"),
+            "{phase:?}"
+        );
+        // Once the target is used again, its health checks take 20 s. That time does not count
+        // toward the soak either.
+        assert!(
+            world.run_until(secs(60), is_settled),
+            "{phase:?}: {:?}",
+            world.host.sighting(world.now)
+        );
         assert_eq!((world.report_count("failed"), world.running()), (0, Some("b")), "{phase:?}");
         assert!(world.unused_until + secs(20) + Policy::default().soak <= world.now, "{phase:?}");
     }
@@ -48,7 +58,11 @@ fn join_deadline_restarts_once_the_target_is_used() {
         let join = Policy::default().deadlines.join;
         let failed = |world: &World| world.report_count("failed") == 1;
         assert!(!world.run_until(join - secs(3), failed), "{phase:?}: {:?}", world.reports);
-        assert!(world.run_until(secs(10), failed), "{phase:?}: {:?}", world.host.sighting(world.now));
+        assert!(
+            world.run_until(secs(10), failed),
+            "{phase:?}: {:?}",
+            world.host.sighting(world.now)
+        );
         let blamed = world.reports.iter().any(
             |report| matches!(report, Report::Failed { failure, .. } if failure.cause == Cause::Release),
         );

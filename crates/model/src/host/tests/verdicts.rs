@@ -43,8 +43,15 @@ fn probe_failure_during_soak_fails_the_release() {
         world.set_behaviour("b", UNHEALTHY);
         assert!(world.run_until(secs(60), is_settled), "{}", waits_for(&world));
         let failure = failure(&world).expect("a failure should be reported");
-        assert_eq!((failure.phase, failure.cause), (PhaseKind::Soaking, Cause::Release), "{after_ms}");
-        assert_eq!(failure.reason, "the probe failed again after it had passed: connection refused");
+        assert_eq!(
+            (failure.phase, failure.cause),
+            (PhaseKind::Soaking, Cause::Release),
+            "{after_ms}"
+        );
+        assert_eq!(
+            failure.reason,
+            "the probe failed again after it had passed: connection refused"
+        );
         assert_eq!(world.running(), Some("a"));
     }
 }
@@ -71,7 +78,11 @@ fn foreign_process_does_not_blame_the_release() {
         world.process = other;
         world.keep_running = false;
         world.notify();
-        assert!(world.run_until(secs(5), |world| failure(world).is_some()), "{at}: {}", waits_for(&world));
+        assert!(
+            world.run_until(secs(5), |world| failure(world).is_some()),
+            "{at}: {}",
+            waits_for(&world)
+        );
         let failure = failure(&world).unwrap();
         assert_eq!(
             (failure.cause, failure.reason.as_str()),
@@ -84,7 +95,10 @@ fn foreign_process_does_not_blame_the_release() {
 fn exit_before_the_start_reply_fails_in_starting() {
     let mut world = serving(WITH_BALANCER, Some("a"));
     world.verify_ms = 30;
-    world.set_behaviour("b", Behaviour { exits_after: Some((Duration::from_millis(5), 7)), ..UNHEALTHY });
+    world.set_behaviour(
+        "b",
+        Behaviour { exits_after: Some((Duration::from_millis(5), 7)), ..UNHEALTHY },
+    );
     world.change(Some("a"), Some("b"));
     assert!(world.run_until(secs(60), |world| failure(world).is_some()), "{}", waits_for(&world));
     let failed = failure(&world).unwrap();
@@ -95,8 +109,12 @@ fn exit_before_the_start_reply_fails_in_starting() {
 #[test]
 fn failing_start_call_times_out() {
     let mut world = serving(WITH_BALANCER, Some("a"));
-    let error =
-        || Denied::Fault(ObservedFault { kind: FaultKind::Transient, text: "ask the keeper: no".into() });
+    let error = || {
+        Denied::Fault(ObservedFault {
+            kind: FaultKind::Transient,
+            text: "ask the keeper: no".into(),
+        })
+    };
     world.injected_errors = (0..200).map(|_| ("start", error())).collect();
     world.change(Some("a"), Some("b"));
     assert!(world.run_until(secs(90), |world| failure(world).is_some()), "{}", waits_for(&world));
@@ -123,7 +141,10 @@ fn stuck_without_its_process() -> World {
 fn stuck_host_restarts_a_lost_process() {
     let mut world = stuck_without_its_process();
     assert!(world.run_until(secs(30), is_settled), "{}", waits_for(&world));
-    assert_eq!((world.actions.clone(), world.running()), (vec!["start a".into(), "join".into()], Some("a")));
+    assert_eq!(
+        (world.actions.clone(), world.running()),
+        (vec!["start a".into(), "join".into()], Some("a"))
+    );
 }
 
 #[test]
@@ -143,7 +164,10 @@ fn stuck_host_restarts_a_process_lost_twice() {
 fn status_shows_why_the_rollback_failed() {
     let mut world = serving(WITH_BALANCER, Some("a"));
     let change_grant = ChangeGrant { fallback: false, ..grant(5, Some("a"), Some("b")) };
-    world.set_behaviour("b", Behaviour { exits_after: Some((Duration::from_millis(100), 7)), ..HEALTHY });
+    world.set_behaviour(
+        "b",
+        Behaviour { exits_after: Some((Duration::from_millis(100), 7)), ..HEALTHY },
+    );
     world.grant(change_grant);
     assert!(world.run_until(secs(60), |world| world.report_count("stuck") == 1));
     world.run(secs(5));
@@ -170,7 +194,11 @@ fn rebooted_host_is_out_until_healthy() {
         let mut world = serving(setup, Some("a"));
         world.set_behaviour(
             "a",
-            Behaviour { healthy_after: Some(secs(30)), in_service_after: Some(secs(30)), ..HEALTHY },
+            Behaviour {
+                healthy_after: Some(secs(30)),
+                in_service_after: Some(secs(30)),
+                ..HEALTHY
+            },
         );
         world.run(secs(5));
         world.registration = super::balancer::Registration::Absent;
@@ -193,7 +221,10 @@ fn stall_resets_health_readings() {
     world.stall(secs(60), secs(0));
     world.feed(crate::host::Event::DeadlinePassed);
     let wait = &world.host.wait;
-    assert_eq!((wait.probe_passes, wait.probe_failures, wait.readings, wait.not_in_service), (0, 0, 0, 0));
+    assert_eq!(
+        (wait.probe_passes, wait.probe_failures, wait.readings, wait.not_in_service),
+        (0, 0, 0, 0)
+    );
     assert!(!wait.health_query_ok && wait.read_at.is_none() && wait.probed_at.is_none());
 }
 
@@ -208,7 +239,8 @@ fn probe_sent_before_a_stall_is_ignored() {
     assert_ne!(world.host.wait.probed_at, None, "a new probe ran");
 }
 
-/// The balancer reports the host as unhealthy some time after a stall. That pauses the soak, but does not fail it.
+/// The balancer reports the host as unhealthy some time after a stall. That pauses the soak, but
+/// does not fail it.
 #[test]
 fn soak_pauses_while_unhealthy_after_a_stall() {
     let mut world = serving(WITH_BALANCER, Some("a"));
@@ -259,7 +291,11 @@ fn idle_host_wakes_for_retries() {
     world.refuses_start = true;
     world.change(None, Some("b")).run(secs(1));
     world.refuses_start = false;
-    assert!(world.run_until(secs(10), |world| !world.actions.is_empty()), "{:?}", world.report_names());
+    assert!(
+        world.run_until(secs(10), |world| !world.actions.is_empty()),
+        "{:?}",
+        world.report_names()
+    );
 }
 
 #[test]
@@ -293,7 +329,8 @@ fn change_collects_only_unneeded_releases() {
 
 #[test]
 fn ledger_returns_the_newest_incarnation() {
-    let fence_in = |incarnation| Fence { incarnation: Incarnation(incarnation), revision: Revision(1) };
+    let fence_in =
+        |incarnation| Fence { incarnation: Incarnation(incarnation), revision: Revision(1) };
     let mut ledger = Ledger::default();
     assert_eq!(ledger.newest_incarnation(), None);
     ledger.fence = Some(fence_in(2));
@@ -313,19 +350,28 @@ fn two_unhealthy_readings_put_a_host_out() {
     let mut world = serving(WITH_BALANCER, Some("a"));
     world.run(secs(5));
     world.unhealthy_until = world.now + secs(100);
-    assert!(world.run_until(secs(13), |world| world.report_names() == ["out"]), "{:?}", world.report_names());
+    assert!(
+        world.run_until(secs(13), |world| world.report_names() == ["out"]),
+        "{:?}",
+        world.report_names()
+    );
 }
 
 #[test]
 fn only_a_lasting_outage_fails_the_soak() {
-    // The outage is too short to be detected as a stall, and the balancer is slow to report the recovery.
+    // The outage is too short to be detected as a stall, and the balancer is slow to report the
+    // recovery.
     for outage_ms in [1_000, 2_500, 4_500] {
         let mut world = run_to(WITH_BALANCER, PhaseKind::Soaking);
         world.run(secs(1));
         world.unhealthy_until = world.now + Duration::from_millis(outage_ms);
         let recovered_at = world.unhealthy_until;
         assert!(world.run_until(secs(60), is_settled), "{outage_ms} ms: {}", waits_for(&world));
-        assert_eq!((world.report_count("changed"), world.report_count("failed")), (1, 0), "{outage_ms} ms");
+        assert_eq!(
+            (world.report_count("changed"), world.report_count("failed")),
+            (1, 0),
+            "{outage_ms} ms"
+        );
         assert!(recovered_at + secs(2) <= world.now, "{outage_ms} ms: the outage counted as soak");
     }
     let mut world = run_to(WITH_BALANCER, PhaseKind::Soaking);
@@ -333,7 +379,11 @@ fn only_a_lasting_outage_fails_the_soak() {
     assert!(world.run_until(secs(10), |world| failure(world).is_some()), "{}", waits_for(&world));
     let failed = failure(&world).unwrap();
     assert_eq!(failed.cause, Cause::Release);
-    assert!(failed.reason.starts_with("left service while soaking: the balancer says"), "{}", failed.reason);
+    assert!(
+        failed.reason.starts_with("left service while soaking: the balancer says"),
+        "{}",
+        failed.reason
+    );
 }
 
 #[test]

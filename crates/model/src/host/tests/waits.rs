@@ -26,21 +26,23 @@ fn v1_ledger_stays_readable() {
 
 #[test]
 fn boot_waits_for_the_first_observation() {
-    let mut host = Host::new(WITH_BALANCER, Ledger { serving: Some(release("a")), ..Ledger::default() });
+    let mut host =
+        Host::new(WITH_BALANCER, Ledger { serving: Some(release("a")), ..Ledger::default() });
     let first = host.handle(Event::Booted, Timestamp(0));
     assert_eq!(first.len(), 2, "only the supervisor and the store are asked: {first:?}");
     let change = Some(grant(5, Some("a"), Some("b")));
     let assignment = Box::new(ServiceAssignment { change, ..idle_assignment(Some("a")) });
     let effects = host.handle(Event::Assigned { revision: Revision(1), assignment }, Timestamp(1));
     assert_eq!(effects, []);
-    let fault = ObservedFault { kind: FaultKind::Transient, text: "reach the keeper: refused".into() };
-    let effects = host.handle(Event::Observed { ticket: Ticket(1), result: Err(fault) }, Timestamp(2));
+    let fault =
+        ObservedFault { kind: FaultKind::Transient, text: "reach the keeper: refused".into() };
+    let effects =
+        host.handle(Event::Observed { ticket: Ticket(1), result: Err(fault) }, Timestamp(2));
     assert_eq!(effects, []);
     let status_error = host.sighting(Timestamp(2)).problem;
-    assert!(
-        status_error
-            .is_some_and(|status_error| status_error.starts_with("reach the keeper: refused; retrying in"))
-    );
+    assert!(status_error.is_some_and(|status_error| {
+        status_error.starts_with("reach the keeper: refused; retrying in")
+    }));
     assert!(host.deadline().is_some_and(|due| due < Timestamp(1_000)), "it is tried again soon");
 }
 

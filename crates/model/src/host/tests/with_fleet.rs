@@ -1,4 +1,5 @@
-//! The host machine with the real fleet machine and planner. In a normal run, the fleet refuses no report.
+//! The host machine with the real fleet machine and planner. In a normal run, the fleet refuses no
+//! report.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +34,8 @@ fn web() -> ServiceName {
 impl RealFleet {
     fn apply(&mut self, mutation: Mutation) -> Reply {
         self.sequence += 1;
-        let command = Command { proposer: "h1.x".into(), sequence: self.sequence, at: WallTime(0), mutation };
+        let command =
+            Command { proposer: "h1.x".into(), sequence: self.sequence, at: WallTime(0), mutation };
         self.fleet.apply(Revision(self.sequence), &command)
     }
 }
@@ -41,7 +43,8 @@ impl RealFleet {
 impl World {
     pub(super) fn propose_to_real_fleet(&mut self, id: ReportId, report: Report) {
         let Some(real) = &mut self.fleet else { return };
-        let reply = real.apply(Mutation::Report { host: h1(), service: web(), report: report.clone() });
+        let reply =
+            real.apply(Mutation::Report { host: h1(), service: web(), report: report.clone() });
         let answer = match reply {
             Reply::Refused(refusal) => {
                 real.refusals.push(format!("{report:?}: {refusal}"));
@@ -95,14 +98,19 @@ impl World {
         });
         assert!(matches!(reply, Reply::Accepted(_)), "{reply:?}");
         let migrate = format!("migrate {id}");
-        assert!(self.run_until(secs(10), |world| world.actions.contains(&migrate)), "{:?}", self.actions);
+        assert!(
+            self.run_until(secs(10), |world| world.actions.contains(&migrate)),
+            "{:?}",
+            self.actions
+        );
         self.run(secs(2));
         self.end_migration(Exit::Code(0));
         for _ in 0..200 {
             self.run(secs(1));
             self.plan();
         }
-        let active = self.fleet.as_ref().and_then(|real| real.fleet.services[&web()].active().cloned());
+        let active =
+            self.fleet.as_ref().and_then(|real| real.fleet.services[&web()].active().cloned());
         assert_eq!(active, None, "{:?}", self.host.sighting(self.now));
     }
 

@@ -1,4 +1,5 @@
-//! A test environment for one host in virtual time, with a fake supervisor, balancer, store and fleet.
+//! A test environment for one host in virtual time, with a fake supervisor, balancer, store and
+//! fleet.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,7 +11,8 @@ use crate::{
     Fence, ReleaseId, Revision, Timestamp,
     fleet::{ChangeGrant, MigrationGrant, Report, ServiceAssignment},
     host::{
-        Denied, Event, FaultKind, Host, Ledger, MigrationRun, PrestartResult, Process, Setup, TargetHealth,
+        Denied, Event, FaultKind, Host, Ledger, MigrationRun, PrestartResult, Process, Setup,
+        TargetHealth,
     },
 };
 
@@ -94,7 +96,8 @@ pub(super) struct World {
     pub(super) logs: Vec<String>,
     pub(super) effects: usize,
     pub(super) crash_at: Option<usize>,
-    /// Crash again after this many effects. Polls do not count, because their number depends on the length of a wait.
+    /// Crash again after this many effects. Polls do not count, because their number depends on
+    /// the length of a wait.
     pub(super) crash_every: Option<usize>,
     /// The real fleet machine. If `None`, a stub responds to reports.
     pub(super) fleet: Option<Box<super::with_fleet::RealFleet>>,
@@ -241,7 +244,9 @@ impl World {
         let mut events_left = 200_000;
         while condition(self) {
             let next = self.queue.first_key_value().map(|((at, _), _)| *at);
-            let Some(at) = next.into_iter().chain(self.host.deadline()).min().filter(|at| *at <= end) else {
+            let Some(at) =
+                next.into_iter().chain(self.host.deadline()).min().filter(|at| *at <= end)
+            else {
                 break;
             };
             events_left -= 1;

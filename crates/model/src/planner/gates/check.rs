@@ -1,9 +1,11 @@
-//! Evaluates a step's gates against the leader's readings. A missing or stale reading holds the rollout.
+//! Evaluates a step's gates against the leader's readings. A missing or stale reading holds the
+//! rollout.
 
 use std::time::Duration;
 
 use super::readings::{
-    AlarmQuery, AlarmReading, Readings, Streak, WINDOW_READING_TTL, WindowReading, reads_other_release,
+    AlarmQuery, AlarmReading, Readings, Streak, WINDOW_READING_TTL, WindowReading,
+    reads_other_release,
 };
 use crate::{
     Timestamp,
@@ -59,22 +61,34 @@ impl<'a> GateCheck<'a> {
             .chain(approvals)
             .map(|wait| (wait, None))
             .collect();
-        waits.extend(conditions.windows.iter().filter_map(|gate| self.readings.window_wait(gate, self.now)));
+        waits.extend(
+            conditions.windows.iter().filter_map(|gate| self.readings.window_wait(gate, self.now)),
+        );
         if conditions.needs_quiet {
             waits.extend(
-                self.service.policy.alarms.iter().filter_map(|alarm| self.alarm_wait(alarm, advance)),
+                self.service
+                    .policy
+                    .alarms
+                    .iter()
+                    .filter_map(|alarm| self.alarm_wait(alarm, advance)),
             );
         }
         waits
     }
 
-    /// The reasons why this rollout, or another that stops and migrates together with it, cannot take its next step.
+    /// The reasons why this rollout, or another that stops and migrates together with it, cannot
+    /// take its next step.
     pub(in crate::planner) fn current_waits(&self) -> Vec<GateWait> {
-        if self.fleet.freeze.is_none() && !self.fleet.services.values().any(|it| it.policy.is_gated()) {
+        if self.fleet.freeze.is_none()
+            && !self.fleet.services.values().any(|it| it.policy.is_gated())
+        {
             return Vec::new();
         }
-        let others =
-            self.view().companions(self.rollout).into_iter().filter(|it| it.service != self.rollout.service);
+        let others = self
+            .view()
+            .companions(self.rollout)
+            .into_iter()
+            .filter(|it| it.service != self.rollout.service);
         let waits = others.chain([self.rollout]).flat_map(|rollout| {
             Self { service: &self.fleet.services[&rollout.service], rollout, ..*self }
                 .waits(self.view().progress(rollout).next)
@@ -107,20 +121,27 @@ impl<'a> GateCheck<'a> {
         };
         let is_lasting = definition.lasting <= streak.last.since(streak.first);
         let wait = match &streak.reading {
-            _ if streak.expires <= self.now => {
-                GateWait::Unknown { alarm, reason: "its last reading is too old".into(), is_lasting: true }
-            }
-            // The queried hosts still run an earlier release, which may not export the metric, so do not wait.
+            _ if streak.expires <= self.now => GateWait::Unknown {
+                alarm,
+                reason: "its last reading is too old".into(),
+                is_lasting: true,
+            },
+            // The queried hosts still run an earlier release, which may not export the metric, so
+            // do not wait.
             AlarmReading::Unknown { .. }
                 if reads_other_release(self.rollout, definition) && !streak.has_fired =>
             {
                 return None;
             }
-            AlarmReading::Quiet if self.watch_left(&query, streak, advance).is_none() => return None,
-            // Use one hold for all states of a flapping alarm, so that `needs_person` stays set.
-            _ if !is_lasting && streak.is_flapping() => {
-                GateWait::Unknown { alarm, reason: "its state keeps changing".into(), is_lasting: true }
+            AlarmReading::Quiet if self.watch_left(&query, streak, advance).is_none() => {
+                return None;
             }
+            // Use one hold for all states of a flapping alarm, so that `needs_person` stays set.
+            _ if !is_lasting && streak.is_flapping() => GateWait::Unknown {
+                alarm,
+                reason: "its state keeps changing".into(),
+                is_lasting: true,
+            },
             AlarmReading::Unknown { reason } => {
                 GateWait::Unknown { alarm, reason: reason.clone(), is_lasting }
             }
@@ -136,18 +157,20 @@ impl<'a> GateCheck<'a> {
         Some((wait, None))
     }
 
-    /// The wait for an alarm that cannot be queried, because there are no changed or no unchanged hosts to compare.
-    /// The rollout waits only after the canary, and only if this alarm has never yet allowed a later wave to start.
+    /// The wait for an alarm that cannot be queried, because there are no changed or no unchanged
+    /// hosts to compare. The rollout waits only after the canary, and only if this alarm has
+    /// never yet allowed a later wave to start.
     pub(super) fn comparison_wait(&self, alarm: &Alarm, advance: Advance) -> Option<GateWait> {
         let rollout = self.rollout;
         let was_read = rollout.gating.compared.contains(&alarm.name);
         if was_read || !rollout.is_proven() || matches!(advance, Advance::Start | Advance::Turn) {
             return None;
         }
-        let may_serve_soon = self.fleet.hosts_declaring(&rollout.service).any(|(host, host_service)| {
-            host_service.change.is_some()
-                && rollout.parts.get(host).is_some_and(|part| part.state == PartState::Pending)
-        });
+        let may_serve_soon =
+            self.fleet.hosts_declaring(&rollout.service).any(|(host, host_service)| {
+                host_service.change.is_some()
+                    && rollout.parts.get(host).is_some_and(|part| part.state == PartState::Pending)
+            });
         Some(GateWait::Unknown {
             alarm: alarm.name.clone(),
             reason: "there is no unchanged host to compare with".into(),
@@ -155,9 +178,15 @@ impl<'a> GateCheck<'a> {
         })
     }
 
-    /// The time for which a quiet alarm must still be watched; zero if only the next reading is missing. Metrics lag
-    /// behind a bad release, so after a wave one quiet reading is not enough.
-    fn watch_left(&self, query: &AlarmQuery, streak: &Streak, advance: Advance) -> Option<Duration> {
+    /// The time for which a quiet alarm must still be watched; zero if only the next reading is
+    /// missing. Metrics lag behind a bad release, so after a wave one quiet reading is not
+    /// enough.
+    fn watch_left(
+        &self,
+        query: &AlarmQuery,
+        streak: &Streak,
+        advance: Advance,
+    ) -> Option<Duration> {
         let (from, is_current) = match advance {
             Advance::Start | Advance::Turn if !streak.has_fired => return None,
             Advance::Start | Advance::Turn => (streak.first, true),
@@ -173,11 +202,16 @@ impl<'a> GateCheck<'a> {
 
 impl Readings {
     pub(super) fn window_wait(&self, gate: &Gate, now: Timestamp) -> Option<Wait> {
-        let latest = self.windows.get(gate.window.as_ref()?).map(|(reading, at)| (reading, now.since(*at)));
+        let latest =
+            self.windows.get(gate.window.as_ref()?).map(|(reading, at)| (reading, now.since(*at)));
         let gate = gate.name.clone();
         let is_preview = self.is_preview;
         match latest.filter(|(_, age)| is_preview || *age < WINDOW_READING_TTL) {
-            Some((WindowReading::Open { closes_in }, age)) if closes_in.is_none_or(|it| age < it) => None,
+            Some((WindowReading::Open { closes_in }, age))
+                if closes_in.is_none_or(|it| age < it) =>
+            {
+                None
+            }
             // Timestamps have millisecond resolution.
             Some((WindowReading::Closed { opens_in, opens_at }, age))
                 if age.as_millis() < opens_in.as_millis() =>

@@ -6,7 +6,9 @@ mod status;
 
 pub(super) use self::{check::GateCheck, readings::Readings};
 pub use self::{
-    readings::{AlarmQuery, AlarmReading, WINDOW_READING_TTL, WindowReading, wanted_alarms, wanted_windows},
+    readings::{
+        AlarmQuery, AlarmReading, WINDOW_READING_TTL, WindowReading, wanted_alarms, wanted_windows,
+    },
     status::{AlarmStatus, GateState, GateStatus, gate_statuses},
 };
 use super::{GateWait, HoldReason, ServicePlanner};
@@ -27,13 +29,19 @@ impl ServicePlanner<'_> {
         self.own_gates_are_open(rollout, advance)
             && self.is_unblocked(
                 Some(rollout),
-                other.map_or(Ok(()), |it| Err(Obstacle::OtherService { service: it.service.clone() })),
+                other.map_or(Ok(()), |it| {
+                    Err(Obstacle::OtherService { service: it.service.clone() })
+                }),
             )
     }
 
     /// Like [`Self::may_advance`], without the gates of the push's other services.
     pub(super) fn own_gates_are_open(&mut self, rollout: &Rollout, advance: Advance) -> bool {
-        let waits = if self.view.is_gated(rollout) { self.gates(rollout).waits(advance) } else { Vec::new() };
+        let waits = if self.view.is_gated(rollout) {
+            self.gates(rollout).waits(advance)
+        } else {
+            Vec::new()
+        };
         self.hold_at_gates(Some(rollout), waits)
     }
 
@@ -48,13 +56,15 @@ impl ServicePlanner<'_> {
         is_open
     }
 
-    /// Checks the start gates. They apply until the rollout's first disruptive step, so that a paused rollout cannot
-    /// start after its window has closed.
+    /// Checks the start gates. They apply until the rollout's first disruptive step, so that a
+    /// paused rollout cannot start after its window has closed.
     pub(super) fn may_start(&mut self, rollout: &Rollout) -> bool {
-        self.view.progress(rollout).next != Advance::Start || self.may_advance(rollout, Advance::Start)
+        self.view.progress(rollout).next != Advance::Start
+            || self.may_advance(rollout, Advance::Start)
     }
 
-    /// Whether a gate, an alarm or a freeze holds the rollout. Call it after the rollout has been planned.
+    /// Whether a gate, an alarm or a freeze holds the rollout. Call it after the rollout has been
+    /// planned.
     pub(super) fn is_held(&self, rollout: &Rollout) -> bool {
         rollout.gating.fired.is_some()
             || !self.gates(rollout).current_waits().is_empty()
@@ -63,17 +73,22 @@ impl ServicePlanner<'_> {
             })
     }
 
-    /// Whether another service's rollout is held at a gate. Watching a quiet alarm is brief, and does not count.
+    /// Whether another service's rollout is held at a gate. Watching a quiet alarm is brief, and
+    /// does not count.
     pub(super) fn is_held_at_gate(&self, rollout: &Rollout) -> bool {
         let is_long = |wait: &GateWait| !matches!(wait, GateWait::Watching { .. });
         let gates = self.gates(rollout);
         if gates.current_waits().iter().any(is_long) {
             return true;
         }
-        if rollout.waves > 0 || rollout.phase != RolloutPhase::Rolling || !gates.service.policy.is_gated() {
+        if rollout.waves > 0
+            || rollout.phase != RolloutPhase::Rolling
+            || !gates.service.policy.is_gated()
+        {
             return false;
         }
-        // Run the other service's planner, because the hosts of a first wave determine whether the wave gates apply.
+        // Run the other service's planner, because the hosts of a first wave determine whether the
+        // wave gates apply.
         let mut planner = ServicePlanner::new(
             self.fleet,
             &rollout.service,
@@ -83,7 +98,10 @@ impl ServicePlanner<'_> {
             self.now,
         );
         planner.roll(rollout);
-        planner.holds.iter().any(|(hold, _)| matches!(&hold.why, HoldReason::Gate { wait } if is_long(wait)))
+        planner
+            .holds
+            .iter()
+            .any(|(hold, _)| matches!(&hold.why, HoldReason::Gate { wait } if is_long(wait)))
     }
 
     /// Stops the rollout if an armed alarm has fired for long enough. Returns whether it did.
@@ -91,12 +109,18 @@ impl ServicePlanner<'_> {
         if rollout.gating.armed.is_empty() {
             return false;
         }
-        let fired = self.gates(rollout).waits(Advance::Turn).into_iter().filter_map(|(wait, _)| match wait {
-            GateWait::Firing { alarm, then: Some(action), is_lasting: true } => Some((action, alarm)),
-            _ => None,
-        });
+        let fired =
+            self.gates(rollout).waits(Advance::Turn).into_iter().filter_map(
+                |(wait, _)| match wait {
+                    GateWait::Firing { alarm, then: Some(action), is_lasting: true } => {
+                        Some((action, alarm))
+                    }
+                    _ => None,
+                },
+            );
         // A rollback takes precedence over a halt.
-        let Some((_, alarm)) = fired.filter(|(_, alarm)| self.view.reaction(rollout, alarm).is_some()).max()
+        let Some((_, alarm)) =
+            fired.filter(|(_, alarm)| self.view.reaction(rollout, alarm).is_some()).max()
         else {
             return false;
         };
@@ -104,35 +128,38 @@ impl ServicePlanner<'_> {
         true
     }
 
-    /// Whether to record the start gates as passed while the wave gates still hold the first wave. The first host could
-    /// then change outside the start gates' windows. This is allowed only if the release already runs on a canary, or
-    /// if a wave gate has a window of its own.
+    /// Whether to record the start gates as passed while the wave gates still hold the first wave.
+    /// The first host could then change outside the start gates' windows. This is allowed only
+    /// if the release already runs on a canary, or if a wave gate has a window of its own.
     pub(super) fn may_pass_start(&self, rollout: &Rollout) -> bool {
-        let has_wave_window =
-            self.view.conditions(rollout, Advance::Wave).windows.iter().any(|gate| gate.window.is_some());
-        self.view.progress(rollout).next == Advance::Start && (rollout.is_proven() || has_wave_window)
+        let has_wave_window = self
+            .view
+            .conditions(rollout, Advance::Wave)
+            .windows
+            .iter()
+            .any(|gate| gate.window.is_some());
+        self.view.progress(rollout).next == Advance::Start
+            && (rollout.is_proven() || has_wave_window)
     }
 
-    /// Updates the replicated flag that says whether a gate holds the active rollout before the first host of a wave.
+    /// Updates the replicated flag that says whether a gate holds the active rollout before the
+    /// first host of a wave.
     pub(super) fn record_held(&mut self) {
         let is_idle = self.fleet.level >= LEVEL_4 && self.steps.is_empty();
-        let Some(active) = self
-            .service
-            .active()
-            .filter(|active| is_idle && (active.has_changed_no_host() || active.gating.awaits_wave))
-        else {
+        let Some(active) = self.service.active().filter(|active| {
+            is_idle && (active.has_changed_no_host() || active.gating.awaits_wave)
+        }) else {
             return;
         };
         let own = self.holds.iter().filter_map(|(hold, _)| match &hold.why {
             HoldReason::Gate { wait } if hold.rollout == Some(active.id) => Some(wait.clone()),
             _ => None,
         });
-        // While hosts are still fetching the release, a closed start gate produces no hold, so evaluate those gates
-        // here.
-        let starting =
-            self.view.companions(active).into_iter().filter(|member| {
-                self.view.is_gated(member) && self.view.progress(member).next == Advance::Start
-            });
+        // While hosts are still fetching the release, a closed start gate produces no hold, so
+        // evaluate those gates here.
+        let starting = self.view.companions(active).into_iter().filter(|member| {
+            self.view.is_gated(member) && self.view.progress(member).next == Advance::Start
+        });
         let waits: Vec<GateWait> = starting
             .flat_map(|member| self.gates(member).waits(Advance::Start))
             .map(|(wait, _)| wait)
@@ -155,8 +182,9 @@ impl ServicePlanner<'_> {
         true
     }
 
-    /// Whether `bin/contract` is blocked by a freeze, or by a closed start window of any service that shares the
-    /// database. If so, records the holds. Windows do not apply to a contract that an operator has requested.
+    /// Whether `bin/contract` is blocked by a freeze, or by a closed start window of any service
+    /// that shares the database. If so, records the holds. Windows do not apply to a contract
+    /// that an operator has requested.
     pub(super) fn is_contract_held(&mut self) -> bool {
         let is_timed = self.service.contract.as_ref().is_some_and(|contract| !contract.requested);
         let gates = self
@@ -164,12 +192,14 @@ impl ServicePlanner<'_> {
             .database_services()
             .flat_map(|(_, service)| &service.policy.gates)
             .filter(|gate| is_timed && gate.at == GatePoint::Start);
-        let windows = gates.filter_map(|gate| self.sightings.readings.window_wait(gate, self.now)).map(
-            |(wait, ends_in)| match wait {
-                GateWait::Closed { gate, opens_at } => (GateWait::ContractWindow { gate, opens_at }, ends_in),
+        let windows = gates
+            .filter_map(|gate| self.sightings.readings.window_wait(gate, self.now))
+            .map(|(wait, ends_in)| match wait {
+                GateWait::Closed { gate, opens_at } => {
+                    (GateWait::ContractWindow { gate, opens_at }, ends_in)
+                }
                 other => (other, ends_in),
-            },
-        );
+            });
         let waits: Vec<_> = self
             .fleet
             .freeze

@@ -1,5 +1,5 @@
-//! The leader's readings of time windows and alarms. They are not replicated, so a new leader measures from zero how
-//! long each alarm has been quiet or firing.
+//! The leader's readings of time windows and alarms. They are not replicated, so a new leader
+//! measures from zero how long each alarm has been quiet or firing.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,8 +16,9 @@ use crate::{
 /// How long a window reading stays valid. Limited because the wall clock may jump.
 pub const WINDOW_READING_TTL: Duration = Duration::from_secs(120);
 
-/// An alarm is flapping if its [`Streak`] was interrupted this many times, the first interruption lies at least this
-/// multiple of `Alarm::lasting` in the past, and the alarm has not stayed quiet for `Alarm::lasting` since then.
+/// An alarm is flapping if its [`Streak`] was interrupted this many times, the first interruption
+/// lies at least this multiple of `Alarm::lasting` in the past, and the alarm has not stayed quiet
+/// for `Alarm::lasting` since then.
 const FLAPPING_THRESHOLD: u32 = 3;
 
 /// The state of a time window by the leader's clock.
@@ -53,8 +54,8 @@ pub struct AlarmQuery {
     pub service: ServiceName,
     pub rollout: RolloutId,
     pub alarm: Alarm,
-    /// The hosts that have soaked on the rollout's release, or on a release that it superseded. Until the rollout has
-    /// changed its first host, these are all hosts in service.
+    /// The hosts that have soaked on the rollout's release, or on a release that it superseded.
+    /// Until the rollout has changed its first host, these are all hosts in service.
     pub changed: Vec<HostId>,
     /// The pending hosts that still serve a completed release.
     pub unchanged: Vec<HostId>,
@@ -66,10 +67,11 @@ impl AlarmQuery {
         let mut changed = Vec::new();
         let mut unchanged = Vec::new();
         let is_armed = rollout.gating.armed.contains(&alarm.name);
-        // Until the first host changes, `$changed` stands for the hosts on the old release. This detects an alarm that
-        // was already firing before the rollout.
+        // Until the first host changes, `$changed` stands for the hosts on the old release. This
+        // detects an alarm that was already firing before the rollout.
         let service = &fleet.services[&rollout.service];
-        let is_baseline = reads_other_release(rollout, alarm) && rollout.has_changed_no_host() && !is_armed;
+        let is_baseline =
+            reads_other_release(rollout, alarm) && rollout.has_changed_no_host() && !is_armed;
         let is_earlier_canary = |host_service: &HostService| {
             is_armed
                 && fleet.level >= LEVEL_4
@@ -129,11 +131,15 @@ pub fn wanted_windows(fleet: &Fleet) -> BTreeSet<&Window> {
 pub fn wanted_alarms(fleet: &Fleet) -> Vec<AlarmQuery> {
     let mut queries = Vec::new();
     for service in fleet.services.values().filter(|service| !service.policy.alarms.is_empty()) {
-        for rollout in
-            [service.active(), service.next()].into_iter().flatten().filter(|it| !service.is_exempt(it))
+        for rollout in [service.active(), service.next()]
+            .into_iter()
+            .flatten()
+            .filter(|it| !service.is_exempt(it))
         {
-            let alarms = service.policy.alarms.iter().filter(|alarm| !rollout.has_opened(&alarm.name));
-            queries.extend(alarms.filter_map(|alarm| AlarmQuery::for_rollout(fleet, rollout, alarm)));
+            let alarms =
+                service.policy.alarms.iter().filter(|alarm| !rollout.has_opened(&alarm.name));
+            queries
+                .extend(alarms.filter_map(|alarm| AlarmQuery::for_rollout(fleet, rollout, alarm)));
         }
     }
     queries
@@ -151,16 +157,17 @@ pub(super) struct Streak {
     pub(super) expires: Timestamp,
     /// Whether any reading for this rollout was firing.
     pub(super) has_fired: bool,
-    /// When a streak was first interrupted, and the number of interruptions. Reset once the alarm has stayed quiet for
-    /// `Alarm::lasting`.
+    /// When a streak was first interrupted, and the number of interruptions. Reset once the alarm
+    /// has stayed quiet for `Alarm::lasting`.
     breaks: Option<(Timestamp, u32)>,
 }
 
 impl Streak {
     pub(super) fn is_flapping(&self) -> bool {
         let limit = self.query.alarm.lasting.saturating_mul(FLAPPING_THRESHOLD);
-        self.breaks
-            .is_some_and(|(since, count)| count >= FLAPPING_THRESHOLD && limit <= self.last.since(since))
+        self.breaks.is_some_and(|(since, count)| {
+            count >= FLAPPING_THRESHOLD && limit <= self.last.since(since)
+        })
     }
 }
 
@@ -190,8 +197,11 @@ impl Readings {
         let alarms = wanted_alarms(fleet);
         self.windows.retain(|window, _| windows.contains(window));
         self.alarms.retain(|streak| alarms.iter().any(|query| query.is_same_alarm(&streak.query)));
-        let watched =
-            fleet.services.values().filter(|it| !it.policy.alarms.is_empty()).filter_map(|it| it.active());
+        let watched = fleet
+            .services
+            .values()
+            .filter(|it| !it.policy.alarms.is_empty())
+            .filter_map(|it| it.active());
         let soaked = watched.filter(|it| it.wave_soaked && it.phase == RolloutPhase::Rolling);
         self.soaked = soaked
             .map(|it| ((it.service.clone(), it.id, it.waves), self.soaked_at(it).unwrap_or(now)))
@@ -205,7 +215,8 @@ impl Sightings {
         self.readings.windows.insert(window.clone(), (reading, now));
     }
 
-    /// Records the result of a query that was sent at `asked_at`. The reading expires `valid_for` after that.
+    /// Records the result of a query that was sent at `asked_at`. The reading expires `valid_for`
+    /// after that.
     pub fn record_alarm(
         &mut self,
         query: &AlarmQuery,
@@ -224,10 +235,15 @@ impl Sightings {
         let first = previous.filter(continues).map_or(asked_at, |previous| previous.first);
         let has_fired =
             reading == AlarmReading::Firing || previous.is_some_and(|previous| previous.has_fired);
-        let has_settled = reading == AlarmReading::Quiet && query.alarm.lasting <= asked_at.since(first);
+        let has_settled =
+            reading == AlarmReading::Quiet && query.alarm.lasting <= asked_at.since(first);
         let breaks = previous.filter(|_| !has_settled).and_then(|previous| {
             let (since, count) = previous.breaks.unwrap_or((asked_at, 0));
-            if continues(&previous) { previous.breaks } else { Some((since, count.saturating_add(1))) }
+            if continues(&previous) {
+                previous.breaks
+            } else {
+                Some((since, count.saturating_add(1)))
+            }
         });
         let alarms = &mut self.readings.alarms;
         alarms.retain(|streak| !streak.query.is_same_alarm(query));
@@ -245,7 +261,8 @@ impl Sightings {
 
     /// Attaches the source's answer to the reading that was just recorded.
     pub fn record_alarm_value(&mut self, query: &AlarmQuery, value: Option<String>) {
-        if let Some(streak) = self.readings.alarms.iter_mut().find(|streak| streak.query.is_same_alarm(query))
+        if let Some(streak) =
+            self.readings.alarms.iter_mut().find(|streak| streak.query.is_same_alarm(query))
         {
             streak.value = value;
         }

@@ -88,14 +88,22 @@ pub fn gate_statuses(
         .freeze
         .iter()
         .map(|freeze| (FREEZE, None, (GateState::Closed, freeze_wait(freeze).to_string())));
-    let gates = policy.gates.iter().map(|gate| (gate.name.as_str(), Some(gate.at), check.gate_state(gate)));
-    let alarms = policy.alarms.iter().map(|alarm| (alarm.name.as_str(), None, check.alarm_state(alarm)));
+    let gates =
+        policy.gates.iter().map(|gate| (gate.name.as_str(), Some(gate.at), check.gate_state(gate)));
+    let alarms =
+        policy.alarms.iter().map(|alarm| (alarm.name.as_str(), None, check.alarm_state(alarm)));
     let statuses = freeze.chain(gates).chain(alarms).map(|(name, at, evaluated)| {
         let (state, text) = rollout.gating.opened.get(name).map_or(evaluated, |by| {
-            (GateState::Overridden, format!("{name} was overridden by {}: {}", by.attribution(), by.reason))
+            (
+                GateState::Overridden,
+                format!("{name} was overridden by {}: {}", by.attribution(), by.reason),
+            )
         });
-        let alarm =
-            policy.alarms.iter().find(|alarm| alarm.name == name).map(|alarm| check.alarm_status(alarm));
+        let alarm = policy
+            .alarms
+            .iter()
+            .find(|alarm| alarm.name == name)
+            .map(|alarm| check.alarm_status(alarm));
         GateStatus { name: name.to_owned(), at, state, text, alarm }
     });
     statuses.collect()
@@ -106,8 +114,9 @@ impl GateCheck<'_> {
         let advance = self.view().progress(self.rollout).next;
         let lacks_approvals = self.rollout.lacks_approvals(gate);
         let approval = lacks_approvals.then(|| self.approval_wait(gate));
-        let waits =
-            approval.into_iter().chain(self.readings.window_wait(gate, self.now).map(|(wait, _)| wait));
+        let waits = approval
+            .into_iter()
+            .chain(self.readings.window_wait(gate, self.now).map(|(wait, _)| wait));
         let waits: Vec<String> = waits.map(|wait| wait.to_string()).collect();
         let state = match gate.at {
             GatePoint::Start if advance != Advance::Start => GateState::Passed,
@@ -115,9 +124,13 @@ impl GateCheck<'_> {
             _ if waits.is_empty() => GateState::Open,
             _ => return (GateState::Closed, waits.join("; ")),
         };
-        let approvers: Vec<String> = self.rollout.approvals(gate).map(|it| it.by.attribution()).collect();
+        let approvers: Vec<String> =
+            self.rollout.approvals(gate).map(|it| it.by.attribution()).collect();
         let approved = if approvers.is_empty() { "" } else { ", approved by " };
-        (state, format!("gate {} is {}{approved}{}", gate.name, state.label(), approvers.join(", ")))
+        (
+            state,
+            format!("gate {} is {}{approved}{}", gate.name, state.label(), approvers.join(", ")),
+        )
     }
 
     fn alarm_status(&self, alarm: &Alarm) -> AlarmStatus {
@@ -132,25 +145,35 @@ impl GateCheck<'_> {
 
     fn alarm_state(&self, alarm: &Alarm) -> (GateState, String) {
         let (state, text) = match AlarmQuery::for_rollout(self.fleet, self.rollout, alarm) {
-            _ if self.readings.is_preview => (GateState::NotPolled, "is read only during a rollout"),
+            _ if self.readings.is_preview => {
+                (GateState::NotPolled, "is read only during a rollout")
+            }
             None => match self.comparison_wait(alarm, self.view().progress(self.rollout).next) {
                 Some(wait) => return (GateState::Unknown, wait.to_string()),
-                None => {
-                    (GateState::NotPolled, "is not read while its query lacks changed or unchanged hosts")
-                }
+                None => (
+                    GateState::NotPolled,
+                    "is not read while its query lacks changed or unchanged hosts",
+                ),
             },
             Some(query) if self.readings.streak(&query).is_none() => {
                 (GateState::NotPolled, "has not been read yet")
             }
             Some(query) => match self.alarm_wait(alarm, Advance::Turn) {
-                Some((wait @ GateWait::Firing { .. }, _)) => return (GateState::Firing, wait.to_string()),
-                Some((wait @ GateWait::Unknown { .. }, _)) => return (GateState::Unknown, wait.to_string()),
+                Some((wait @ GateWait::Firing { .. }, _)) => {
+                    return (GateState::Firing, wait.to_string());
+                }
+                Some((wait @ GateWait::Unknown { .. }, _)) => {
+                    return (GateState::Unknown, wait.to_string());
+                }
                 _ if let Some(Streak { reading: AlarmReading::Unknown { reason }, .. }) =
                     self.readings.streak(&query) =>
                 {
                     return (
                         GateState::Unknown,
-                        format!("alarm {} is unknown, which does not block the canary: {reason}", alarm.name),
+                        format!(
+                            "alarm {} is unknown, which does not block the canary: {reason}",
+                            alarm.name
+                        ),
                     );
                 }
                 _ => (GateState::Quiet, "is quiet"),

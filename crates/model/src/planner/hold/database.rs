@@ -22,7 +22,8 @@ impl Hold {
                 // Separate pushes can each wait for the other service's hosts.
                 if self.abortable && *service != self.service {
                     let both = vec![self.service.clone(), service.clone()];
-                    advice += advice![" and then push to both services: ", Then(Remedy::PushFix(both))];
+                    advice +=
+                        advice![" and then push to both services: ", Then(Remedy::PushFix(both))];
                 }
                 advice
             }
@@ -31,16 +32,22 @@ impl Hold {
                 let mut advice = self.or_abort(format!(
                     "a push or restart of schema version {generation} has completed for {service}"
                 ));
-                advice += advice!["; or push that schema version: ", Remedy::PushFix(vec![service.clone()])];
+                advice += advice![
+                    "; or push that schema version: ",
+                    Remedy::PushFix(vec![service.clone()])
+                ];
                 advice
             }
             Obstacle::ContractPending { service, .. } => self.with_abort(advice![
-                // "The way back" is a rollback to the older schema version, which the contract makes impossible.
+                // "The way back" is a rollback to the older schema version, which the contract
+                // makes impossible.
                 "it has run; to run it now and give up the way back: ",
                 Remedy::Contract(service.clone())
             ]),
             // That service may already run the release, and pushing it again would do nothing.
-            Obstacle::NoBackupHost { service } if self.rollout.is_none() && *service != self.service => {
+            Obstacle::NoBackupHost { service }
+                if self.rollout.is_none() && *service != self.service =>
+            {
                 let push = format!("you push a new release of this schema version to {service}: ");
                 advice!["such a host is back, or ", push, Remedy::PushFix(vec![service.clone()])]
             }
@@ -80,7 +87,8 @@ impl Hold {
         };
         let mut advice = match &recovery.revert_path {
             _ if is_suspended => self.start_service_advice(),
-            // The service was stopped for a restore outside a rollout, and only a rollback starts it again.
+            // The service was stopped for a restore outside a rollout, and only a rollback starts
+            // it again.
             Some(RevertPath::RollBack(release)) if recovery.is_stopped => {
                 return advice!["you ", roll_back, Remedy::RollBack(release.clone(), service())];
             }
@@ -138,6 +146,9 @@ impl Hold {
     }
 
     pub(super) fn start_service_advice(&self) -> Advice {
-        advice!["you end the stop, unless a restore is in progress: ", Remedy::Start(self.service.clone())]
+        advice![
+            "you end the stop, unless a restore is in progress: ",
+            Remedy::Start(self.service.clone())
+        ]
     }
 }

@@ -43,16 +43,19 @@ pub enum GateWait {
     /// An alarm is firing.
     Firing {
         alarm: String,
-        /// The action if the alarm keeps firing; `None` if it is not armed, and only holds the rollout.
+        /// The action if the alarm keeps firing; `None` if it is not armed, and only holds the
+        /// rollout.
         then: Option<AlarmAction>,
-        /// Whether the alarm has been firing for at least its configured duration, `Alarm::lasting`.
+        /// Whether the alarm has been firing for at least its configured duration,
+        /// `Alarm::lasting`.
         is_lasting: bool,
     },
     /// An alarm cannot be read.
     Unknown {
         alarm: String,
         reason: String,
-        /// Whether the alarm has been unreadable for at least its configured duration, `Alarm::lasting`.
+        /// Whether the alarm has been unreadable for at least its configured duration,
+        /// `Alarm::lasting`.
         is_lasting: bool,
     },
     /// An alarm has not been quiet for long enough yet.
@@ -69,7 +72,9 @@ impl GateWait {
             | Self::Closed { gate, .. }
             | Self::ContractWindow { gate, .. }
             | Self::Unreadable { gate, .. } => gate,
-            Self::Firing { alarm, .. } | Self::Unknown { alarm, .. } | Self::Watching { alarm } => alarm,
+            Self::Firing { alarm, .. } | Self::Unknown { alarm, .. } | Self::Watching { alarm } => {
+                alarm
+            }
         }
     }
 
@@ -77,7 +82,9 @@ impl GateWait {
         match self {
             Self::Frozen { .. } => "frozen",
             Self::Approval { .. } => "gate_approval",
-            Self::Closed { .. } | Self::ContractWindow { .. } | Self::Unreadable { .. } => "gate_closed",
+            Self::Closed { .. } | Self::ContractWindow { .. } | Self::Unreadable { .. } => {
+                "gate_closed"
+            }
             Self::Firing { .. } => "alarm_firing",
             Self::Unknown { .. } => "alarm_unknown",
             Self::Watching { .. } => "alarm_watch",
@@ -106,7 +113,9 @@ impl fmt::Display for GateWait {
             Self::ContractWindow { gate, opens_at } => {
                 write!(f, "bin/contract is due, but gate {gate} is closed until {opens_at}")
             }
-            Self::Unreadable { gate, reason: Some(reason) } => write!(f, "gate {gate} is closed: {reason}"),
+            Self::Unreadable { gate, reason: Some(reason) } => {
+                write!(f, "gate {gate} is closed: {reason}")
+            }
             Self::Unreadable { gate, reason: None } => {
                 write!(f, "the window of gate {gate} has not been checked yet")
             }
@@ -123,8 +132,10 @@ impl Hold {
         let mut advice = match wait {
             GateWait::Frozen { .. } => advice!["an operator ends the freeze: ", Remedy::Thaw],
             GateWait::Approval { other_than, .. } => {
-                let other =
-                    other_than.as_ref().map(|pusher| format!(" other than {pusher}")).unwrap_or_default();
+                let other = other_than
+                    .as_ref()
+                    .map(|pusher| format!(" other than {pusher}"))
+                    .unwrap_or_default();
                 let text = format!("a deployer{other} approves it");
                 match self.rollout {
                     Some(id) => advice![text + ": ", Remedy::Approve(id, self.service.clone())],
@@ -134,7 +145,8 @@ impl Hold {
             GateWait::Closed { .. } | GateWait::Unreadable { reason: None, .. } => {
                 advice!["the window is open"]
             }
-            // "The way back" is a rollback to the older schema version, which the contract makes impossible.
+            // "The way back" is a rollback to the older schema version, which the contract makes
+            // impossible.
             GateWait::ContractWindow { .. } => advice![
                 "the window is open; to run it now and give up the way back: ",
                 Remedy::Contract(self.service.clone())
@@ -154,7 +166,9 @@ impl Hold {
         };
         if let Some(id) = self.rollout {
             let open = Remedy::OpenGate(wait.gate().to_owned(), id, self.service.clone());
-            advice.0.extend(["; or an operator overrides it for this rollout: ".into(), open.into()]);
+            advice
+                .0
+                .extend(["; or an operator overrides it for this rollout: ".into(), open.into()]);
         }
         advice
     }

@@ -23,11 +23,15 @@ impl Hold {
         match &self.why {
             HoldReason::LeaderLearning => advice!["the hosts have had one interval to report"],
             HoldReason::Staging { host, .. } => {
-                let deadline = if self.rollout.is_some() { ", or the staging deadline passes" } else { "" };
+                let deadline =
+                    if self.rollout.is_some() { ", or the staging deadline passes" } else { "" };
                 self.or_abort(format!("{host} has the release{deadline}"))
             }
             HoldReason::Unsigned { release, .. } => {
-                advice!["enough people have signed it: ", Remedy::Sign(release.clone(), service_name())]
+                advice![
+                    "enough people have signed it: ",
+                    Remedy::Sign(release.clone(), service_name())
+                ]
             }
             HoldReason::Secrets { host, missing } => self.secrets_advice(host, missing),
             HoldReason::Migrating { .. } => advice!["bin/migrate exits or times out"],
@@ -35,16 +39,17 @@ impl Hold {
             HoldReason::Gate { wait } => self.gate_advice(wait),
             HoldReason::System { wait } => wait.ends_when(),
             HoldReason::Blocked { obstacle } => self.obstacle_advice(obstacle),
-            HoldReason::NoRevertPath { recovery, .. } | HoldReason::SchemaMismatch { recovery, .. } => {
-                self.recovery_advice(recovery)
-            }
+            HoldReason::NoRevertPath { recovery, .. }
+            | HoldReason::SchemaMismatch { recovery, .. } => self.recovery_advice(recovery),
             HoldReason::Stopped { .. } => self.start_service_advice(),
-            HoldReason::MigrationUnknown { release, .. } | HoldReason::ContractFailed { release, .. } => {
+            HoldReason::MigrationUnknown { release, .. }
+            | HoldReason::ContractFailed { release, .. } => {
                 let resolve = Remedy::ResolveMigration(release.clone(), service_name(), None);
                 advice!["you check what it did, and record the result: ", resolve]
             }
             HoldReason::MigrationFailed { release, .. } => {
-                let retry = Remedy::ResolveMigration(release.clone(), service_name(), Some(Verdict::Retry));
+                let retry =
+                    Remedy::ResolveMigration(release.clone(), service_name(), Some(Verdict::Retry));
                 let mut advice = self.push_fix();
                 advice += advice!["; or fix the cause and retry: ", retry];
                 advice
@@ -55,7 +60,10 @@ impl Hold {
             }
             HoldReason::NoFreeSlot { drained, holders, .. } => match &drained[..] {
                 [] => {
-                    advice!["a host releases its slot; list the holders: ", Remedy::ListLocks(service_name())]
+                    advice![
+                        "a host releases its slot; list the holders: ",
+                        Remedy::ListLocks(service_name())
+                    ]
                 }
                 [host, ..] => {
                     let others = if drained.len() < holders.len() {
@@ -80,9 +88,12 @@ impl Hold {
                     exclude_all(host),
                 )
             }
-            HoldReason::HostSilent { holds_slot: true, host } => {
-                or_remove(&reachable_again(host), Some(host), "force-release its slot", break_slot(host))
-            }
+            HoldReason::HostSilent { holds_slot: true, host } => or_remove(
+                &reachable_again(host),
+                Some(host),
+                "force-release its slot",
+                break_slot(host),
+            ),
             HoldReason::MigratorSilent { host } => or_remove(
                 &reachable_again(host),
                 Some(host),
@@ -97,7 +108,9 @@ impl Hold {
                 "force-release its slot",
                 break_slot(host),
             ),
-            HoldReason::HostFailed { host, .. } => self.host_advice("", "skip the host", exclude(Some(host))),
+            HoldReason::HostFailed { host, .. } => {
+                self.host_advice("", "skip the host", exclude(Some(host)))
+            }
             HoldReason::RetryLater { .. } => self.or_abort("the retry delay has passed".into()),
             HoldReason::WaveSoak { .. } => self.or_abort("wave_soak has passed".into()),
             HoldReason::Paused { .. } => advice!["you resume it: ", Remedy::Resume(service_name())],
@@ -109,7 +122,9 @@ impl Hold {
                 "they agree: fix the files and reload deployinatord there; or skip the host: ",
                 exclude(sole_outlier(values))
             ],
-            HoldReason::NoHosts => self.or_abort("a host joins, or you admit or include one".into()),
+            HoldReason::NoHosts => {
+                self.or_abort("a host joins, or you admit or include one".into())
+            }
         }
     }
 
@@ -148,7 +163,8 @@ impl Hold {
         let mut advice = advice![condition];
         advice += self.push_fix();
         if self.restartable {
-            advice += advice!["; or fix the cause and restart: ", Remedy::Restart(self.service.clone())];
+            advice +=
+                advice!["; or fix the cause and restart: ", Remedy::Restart(self.service.clone())];
         }
         advice += advice![format!("; or {action}: "), remedy];
         advice
@@ -180,7 +196,8 @@ impl Hold {
         advice
     }
 
-    /// Advice for a hold that clears automatically. Also offers `abort` if that applies to the rollout.
+    /// Advice for a hold that clears automatically. Also offers `abort` if that applies to the
+    /// rollout.
     pub(super) fn or_abort(&self, condition: String) -> Advice {
         self.with_abort(advice![condition])
     }
@@ -193,7 +210,8 @@ impl Hold {
     }
 }
 
-/// Advice for an unavailable host: wait for it, remove it, or apply `remedy` if it will be down for long.
+/// Advice for an unavailable host: wait for it, remove it, or apply `remedy` if it will be down for
+/// long.
 fn or_remove(condition: &str, host: Option<&HostId>, action: &str, remedy: Remedy) -> Advice {
     advice![
         format!("{condition}. If it is permanently gone, remove it: "),
@@ -205,8 +223,9 @@ fn or_remove(condition: &str, host: Option<&HostId>, action: &str, remedy: Remed
 
 /// The host whose value no other host shares, if there is exactly one such host.
 fn sole_outlier(values: &[(HostId, String)]) -> Option<&HostId> {
-    let is_unique =
-        |(_, value): &&(HostId, String)| values.iter().filter(|(_, other)| other == value).count() == 1;
+    let is_unique = |(_, value): &&(HostId, String)| {
+        values.iter().filter(|(_, other)| other == value).count() == 1
+    };
     let mut outliers = values.iter().filter(is_unique);
     let (host, _) = outliers.next()?;
     outliers.next().is_none().then_some(host)

@@ -8,7 +8,9 @@ use crate::{
 };
 
 /// Why a system change is blocked, or blocks a service.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, thiserror::Error)]
+#[derive(
+    Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, thiserror::Error,
+)]
 #[serde(rename_all = "snake_case")]
 pub enum SystemWait {
     /// A service of the host has a rollout, a migration, a stop or a drain in progress.
@@ -48,9 +50,10 @@ impl SystemWait {
     pub(super) fn host(&self) -> Option<&HostId> {
         match self {
             Self::ServicesFirst(_) | Self::ServiceCapacity { .. } => None,
-            Self::VoterNeeded(host) | Self::Changing(host) | Self::SystemFirst(host) | Self::Away(host) => {
-                Some(host)
-            }
+            Self::VoterNeeded(host)
+            | Self::Changing(host)
+            | Self::SystemFirst(host)
+            | Self::Away(host) => Some(host),
         }
     }
 

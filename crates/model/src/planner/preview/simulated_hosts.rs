@@ -1,16 +1,20 @@
-//! Simulated hosts for previews. Every host that is not silent completes its assignment immediately and successfully.
+//! Simulated hosts for previews. Every host that is not silent completes its assignment immediately
+//! and successfully.
 
 use std::{collections::BTreeSet, time::Duration};
 
 use super::Sandbox;
 use crate::{
     HostId, ServiceName,
-    fleet::{HostService, JobEnd, JobReport, MigrationEnd, Mutation, Overlap, PhaseKind, Purpose, Report},
+    fleet::{
+        HostService, JobEnd, JobReport, MigrationEnd, Mutation, Overlap, PhaseKind, Purpose, Report,
+    },
     secrets::StoredSecrets,
     system::{End, SystemReport, SystemState},
 };
 
-/// Whether the host has a change that will finish without intervention. Stuck and drained hosts do not.
+/// Whether the host has a change that will finish without intervention. Stuck and drained hosts do
+/// not.
 pub(super) fn will_finish(host_service: &HostService) -> bool {
     let stays_parked = |phase| phase == PhaseKind::Parked && host_service.parked.is_some();
     host_service
@@ -23,7 +27,8 @@ impl Sandbox<'_> {
     fn apply_reports(&mut self, reports: Vec<(HostId, Report)>) -> bool {
         let mut done = false;
         for (host, report) in reports {
-            let reply = self.apply(Mutation::Report { host, service: self.service.clone(), report });
+            let reply =
+                self.apply(Mutation::Report { host, service: self.service.clone(), report });
             done |= reply == crate::fleet::Reply::Done;
         }
         done
@@ -33,7 +38,8 @@ impl Sandbox<'_> {
         self.fleet.hosts_declaring(self.service).filter(|(host, _)| !self.silent.contains(*host))
     }
 
-    /// Advances the hosts of the push's other services by one step. Returns whether any made progress.
+    /// Advances the hosts of the push's other services by one step. Returns whether any made
+    /// progress.
     pub(super) fn step_other_services(&mut self) -> bool {
         let previewed = self.service;
         let progressed = self.others.clone().into_iter().any(|other| {
@@ -68,7 +74,10 @@ impl Sandbox<'_> {
             will_fetch.then(|| {
                 (
                     host.clone(),
-                    Report::Secrets(StoredSecrets { versions: all.clone(), ..host_service.secrets.clone() }),
+                    Report::Secrets(StoredSecrets {
+                        versions: all.clone(),
+                        ..host_service.secrets.clone()
+                    }),
                 )
             })
         });
@@ -76,7 +85,8 @@ impl Sandbox<'_> {
         self.apply_reports(missing)
     }
 
-    /// Ends the running jobs of all services, which may share the database. Returns whether there were any.
+    /// Ends the running jobs of all services, which may share the database. Returns whether there
+    /// were any.
     pub(super) fn end_jobs(&mut self) -> bool {
         let mut ended = false;
         for (name, service) in &self.fleet.services.clone() {
@@ -87,9 +97,10 @@ impl Sandbox<'_> {
                     end: JobEnd::Succeeded,
                     duration: Duration::ZERO,
                 });
-                let mutation = Mutation::Report { host: run.host.clone(), service: name.clone(), report };
-                ended |=
-                    !self.silent.contains(&run.host) && self.apply(mutation) == crate::fleet::Reply::Done;
+                let mutation =
+                    Mutation::Report { host: run.host.clone(), service: name.clone(), report };
+                ended |= !self.silent.contains(&run.host)
+                    && self.apply(mutation) == crate::fleet::Reply::Done;
             }
         }
         ended
@@ -97,10 +108,14 @@ impl Sandbox<'_> {
 
     /// Finishes draining all retiring releases. Returns whether there were any.
     pub(super) fn retire(&mut self) -> bool {
-        let draining =
-            self.responsive_hosts().filter(|(_, host_service)| host_service.overlap.retiring.is_some());
+        let draining = self
+            .responsive_hosts()
+            .filter(|(_, host_service)| host_service.overlap.retiring.is_some());
         let done = draining.map(|(host, host_service)| {
-            (host.clone(), Report::Overlap(Overlap { port: host_service.overlap.port, ..Overlap::default() }))
+            (
+                host.clone(),
+                Report::Overlap(Overlap { port: host_service.overlap.port, ..Overlap::default() }),
+            )
         });
         let done: Vec<_> = done.collect();
         self.apply_reports(done)
@@ -108,7 +123,8 @@ impl Sandbox<'_> {
 
     /// Completes the task of the migration lock's holder. Returns whether there was one.
     pub(super) fn migrate(&mut self) -> bool {
-        let lock = self.service().migration_lock.as_ref().filter(|lock| !self.silent.contains(&lock.host));
+        let lock =
+            self.service().migration_lock.as_ref().filter(|lock| !self.silent.contains(&lock.host));
         let Some(lock) = lock else { return false };
         let host = lock.host.clone();
         let fence = lock.fence;
@@ -135,11 +151,16 @@ impl Sandbox<'_> {
                 ..host_service.system_state().cloned().unwrap_or_default()
             };
             let serving = record.services.keys().cloned().collect();
-            let report =
-                Report::System(Box::new(SystemReport::Ended { fence: change.fence, end, state, serving }));
+            let report = Report::System(Box::new(SystemReport::Ended {
+                fence: change.fence,
+                end,
+                state,
+                serving,
+            }));
             Some(Mutation::Report { host: host.clone(), service: ServiceName::system(), report })
         };
-        let mutations: Vec<Mutation> = self.responsive_hosts().filter_map(|(host, _)| ended(host)).collect();
+        let mutations: Vec<Mutation> =
+            self.responsive_hosts().filter_map(|(host, _)| ended(host)).collect();
         let any = !mutations.is_empty();
         mutations.into_iter().for_each(|mutation| drop(self.apply(mutation)));
         any
@@ -157,24 +178,32 @@ impl Sandbox<'_> {
         {
             let Some(change) = &host_service.change else { continue };
             let fence = change.fence;
-            let may_revert = change.from.as_ref().is_none_or(|from| !quarantine.contains_key(&from.id));
+            let may_revert =
+                change.from.as_ref().is_none_or(|from| !quarantine.contains_key(&from.id));
             let report = match change.phase {
-                PhaseKind::Granted if change.revert => {
-                    Report::Abandoned { fence, reason: "asked to go back before it had begun".into() }
-                }
+                PhaseKind::Granted if change.revert => Report::Abandoned {
+                    fence,
+                    reason: "asked to go back before it had begun".into(),
+                },
                 PhaseKind::Granted if change.purpose == Purpose::Park => {
                     let from = PhaseKind::Granted;
                     let to = PhaseKind::Draining;
-                    reports.push((host.clone(), Report::PhaseChanged { fence, from, to, reason: None }));
+                    reports.push((
+                        host.clone(),
+                        Report::PhaseChanged { fence, from, to, reason: None },
+                    ));
                     Report::Parked { fence }
                 }
                 _ if change.purpose == Purpose::Park => Report::Parked { fence },
-                PhaseKind::Aborting => Report::Abandoned { fence, reason: "it had given up".into() },
+                PhaseKind::Aborting => {
+                    Report::Abandoned { fence, reason: "it had given up".into() }
+                }
                 PhaseKind::Reverting => Report::Reverted { fence },
                 _ if change.revert && may_revert => Report::Reverted { fence },
                 _ if change.first_overlap => {
-                    // Report that the old release kept running beside the new one. This marks the second port as
-                    // working, so that later hosts can change together.
+                    // Report that the old release kept running beside the new one. This marks the
+                    // second port as working, so that later hosts can change
+                    // together.
                     let warm = Overlap { warm: true, ..host_service.overlap.clone() };
                     reports.push((host.clone(), Report::Overlap(warm)));
                     Report::Changed { fence }

@@ -6,7 +6,8 @@ use super::{End, MigrationForecast, Preview, Sandbox, Turn, TurnHost, Wave, simu
 use crate::{
     HostId, RolloutId,
     fleet::{
-        Availability, EventKind, Mutation, Obstacle, PartState, PhaseKind, Purpose, Reply, Rollout, Step,
+        Availability, EventKind, Mutation, Obstacle, PartState, PhaseKind, Purpose, Reply, Rollout,
+        Step,
     },
     planner::{Hold, HoldReason, Sightings, plan},
 };
@@ -15,13 +16,15 @@ use crate::{
 pub(super) struct Simulation<'a> {
     pub(super) sandbox: Sandbox<'a>,
     pub(super) rollout: RolloutId,
-    /// The work that remains before the preview is truncated. Each simulation step costs one unit per host.
+    /// The work that remains before the preview is truncated. Each simulation step costs one unit
+    /// per host.
     pub(super) work_left: usize,
     pub(super) preview: Preview,
 }
 
 impl Simulation<'_> {
-    /// Adds a hold if a new leader does not know yet which hosts are silent. The preview assumes that they all report.
+    /// Adds a hold if a new leader does not know yet which hosts are silent. The preview assumes
+    /// that they all report.
     pub(super) fn hold_for_first_reports(&mut self, sightings: &Sightings) {
         let sandbox = &self.sandbox;
         let members = sandbox.fleet.hosts_declaring(sandbox.service).map(|(host, _)| host);
@@ -43,7 +46,8 @@ impl Simulation<'_> {
             if let Some(outcome) = self.sandbox.rollout(self.rollout).and_then(Rollout::outcome) {
                 return End::Finished(outcome.clone());
             }
-            let Some(work_left) = self.work_left.checked_sub(self.sandbox.fleet.hosts.len() + 1) else {
+            let Some(work_left) = self.work_left.checked_sub(self.sandbox.fleet.hosts.len() + 1)
+            else {
                 return End::Truncated;
             };
             self.work_left = work_left;
@@ -59,7 +63,8 @@ impl Simulation<'_> {
             {
                 continue;
             }
-            let drains = plan.holds.iter().any(|(hold, _)| matches!(hold.why, HoldReason::Retiring { .. }));
+            let drains =
+                plan.holds.iter().any(|(hold, _)| matches!(hold.why, HoldReason::Retiring { .. }));
             let awaits_job = plan.holds.iter().any(|(hold, _)| {
                 matches!(hold.why, HoldReason::Blocked { obstacle: Obstacle::JobRunning { .. } })
             });
@@ -78,7 +83,8 @@ impl Simulation<'_> {
         for mutation in mutations {
             let grants = match &mutation {
                 Mutation::Plan { service, steps, .. }
-                    if service == self.sandbox.service || self.sandbox.others.contains(&service) =>
+                    if service == self.sandbox.service
+                        || self.sandbox.others.contains(&service) =>
                 {
                     migrations(steps)
                 }
@@ -88,7 +94,10 @@ impl Simulation<'_> {
             match self.sandbox.apply(mutation) {
                 Reply::Planned(results) => progressed |= results.iter().any(Result::is_ok),
                 Reply::Done => progressed = true,
-                Reply::Accepted(_) | Reply::Joined(_) | Reply::JobGranted { .. } | Reply::Refused(_) => (),
+                Reply::Accepted(_)
+                | Reply::Joined(_)
+                | Reply::JobGranted { .. }
+                | Reply::Refused(_) => (),
             }
             self.record_migrations(&grants);
             self.record_waves();
@@ -98,8 +107,10 @@ impl Simulation<'_> {
 
     fn record_migrations(&mut self, grants: &[HostId]) {
         let mut services = self.sandbox.others.iter().chain([&self.sandbox.service]);
-        let lock = services.find_map(|name| self.sandbox.fleet.services[*name].migration_lock.as_ref());
-        let Some(lock) = lock.filter(|lock| lock.release.id == self.preview.forecast.release.id) else {
+        let lock =
+            services.find_map(|name| self.sandbox.fleet.services[*name].migration_lock.as_ref());
+        let Some(lock) = lock.filter(|lock| lock.release.id == self.preview.forecast.release.id)
+        else {
             return;
         };
         if !grants.contains(&lock.host) {
@@ -114,10 +125,14 @@ impl Simulation<'_> {
     }
 
     fn record_waves(&mut self) {
-        let Some(last) = self.sandbox.fleet.events.back().map(|event| event.revision) else { return };
-        let latest = self.sandbox.fleet.events.iter().rev().take_while(|event| event.revision == last);
+        let Some(last) = self.sandbox.fleet.events.back().map(|event| event.revision) else {
+            return;
+        };
+        let latest =
+            self.sandbox.fleet.events.iter().rev().take_while(|event| event.revision == last);
         let ours = latest.filter(|event| {
-            event.rollout == Some(self.rollout) && event.service.as_ref() == Some(self.sandbox.service)
+            event.rollout == Some(self.rollout)
+                && event.service.as_ref() == Some(self.sandbox.service)
         });
         let begun = ours.filter_map(|event| match &event.kind {
             EventKind::WaveStarted { wave, .. } => Some(*wave),
@@ -133,7 +148,8 @@ impl Simulation<'_> {
     fn record_waiting(&mut self) {
         let Some(rollout) = self.sandbox.rollout(self.rollout) else { return };
         let waiting = rollout.parts.iter().filter(|(_, part)| part.state == PartState::Pending);
-        let waiting: Vec<_> = waiting.filter_map(|(host, part)| Some((part.wave?, host.clone()))).collect();
+        let waiting: Vec<_> =
+            waiting.filter_map(|(host, part)| Some((part.wave?, host.clone()))).collect();
         for (number, host) in waiting {
             self.wave(number).waiting.push(host);
         }
@@ -142,7 +158,8 @@ impl Simulation<'_> {
     /// Returns the wave with this number, adding it if necessary.
     fn wave(&mut self, number: u32) -> &mut Wave {
         // The canary wave is repeated only if no host passes it, and simulated hosts always pass.
-        let canary = number == 0 && self.sandbox.rollout(self.rollout).is_some_and(Rollout::has_canary);
+        let canary =
+            number == 0 && self.sandbox.rollout(self.rollout).is_some_and(Rollout::has_canary);
         let waves = &mut self.preview.forecast.waves;
         let at = waves.iter().position(|wave| wave.number == number).unwrap_or_else(|| {
             waves.push(Wave { number, canary, ..Wave::default() });
@@ -151,36 +168,49 @@ impl Simulation<'_> {
         &mut waves[at]
     }
 
-    /// Completes all changes in progress, and records them as one turn. Returns whether there were any.
+    /// Completes all changes in progress, and records them as one turn. Returns whether there were
+    /// any.
     fn complete_turn(&mut self) -> bool {
         let ours = Purpose::Rollout(self.rollout);
         let sandbox = &self.sandbox;
         let unavailable = sandbox
             .fleet
             .hosts_declaring(sandbox.service)
-            .filter(|(_, host_service)| host_service.counts_toward_capacity() && host_service.is_out())
+            .filter(|(_, host_service)| {
+                host_service.counts_toward_capacity() && host_service.is_out()
+            })
             .filter(|(_, host_service)| {
                 !host_service.change.as_ref().is_some_and(|change| change.pace.together)
             });
         let unavailable = u32::try_from(unavailable.count()).unwrap_or(u32::MAX);
-        let changing = sandbox.fleet.hosts_declaring(sandbox.service).filter_map(|(host, host_service)| {
-            let change = host_service.change.as_ref().filter(|change| change.purpose == ours)?;
-            let serves = host_service.availability == Availability::In;
-            let already_unavailable =
-                host_service.counts_toward_capacity() && !serves && change.phase == PhaseKind::Granted;
-            let will_finish = !sandbox.silent.contains(host) && simulated_hosts::will_finish(host_service);
-            will_finish.then(|| {
-                (
-                    serves,
-                    TurnHost { host: host.clone(), already_unavailable, beside: !change.order.replaces() },
-                )
-            })
-        });
+        let changing =
+            sandbox.fleet.hosts_declaring(sandbox.service).filter_map(|(host, host_service)| {
+                let change =
+                    host_service.change.as_ref().filter(|change| change.purpose == ours)?;
+                let serves = host_service.availability == Availability::In;
+                let already_unavailable = host_service.counts_toward_capacity()
+                    && !serves
+                    && change.phase == PhaseKind::Granted;
+                let will_finish =
+                    !sandbox.silent.contains(host) && simulated_hosts::will_finish(host_service);
+                will_finish.then(|| {
+                    (
+                        serves,
+                        TurnHost {
+                            host: host.clone(),
+                            already_unavailable,
+                            beside: !change.order.replaces(),
+                        },
+                    )
+                })
+            });
         let mut changing: Vec<(bool, TurnHost)> = changing.collect();
         // Match the planner's order, in which unavailable hosts go first.
         changing.sort_by_key(|(serves, changing)| (*serves, changing.host.clone()));
         let changing: Vec<TurnHost> = changing.into_iter().map(|(_, changing)| changing).collect();
-        let part = changing.first().and_then(|first| sandbox.rollout(self.rollout)?.parts.get(&first.host));
+        let part = changing
+            .first()
+            .and_then(|first| sandbox.rollout(self.rollout)?.parts.get(&first.host));
         let wave = part.and_then(|part| part.wave);
         if let Some(wave) = wave {
             self.wave(wave).turns.push(Turn { hosts: changing, unavailable });
@@ -188,7 +218,8 @@ impl Simulation<'_> {
         self.sandbox.change()
     }
 
-    /// Records the holds of a stalled simulation. Returns the time until the earliest deadline, if any.
+    /// Records the holds of a stalled simulation. Returns the time until the earliest deadline, if
+    /// any.
     fn record_holds(&mut self, holds: Vec<(Hold, Option<Duration>)>) -> Option<Duration> {
         let (ours, others): (Vec<_>, Vec<_>) = holds.into_iter().partition(|(hold, _)| {
             hold.service == *self.sandbox.service || self.sandbox.others.contains(&&hold.service)
@@ -209,7 +240,8 @@ impl Simulation<'_> {
                 _ => self.preview.holds.push((hold, left)),
             }
         }
-        // If this push waits for another service, also report the gate or freeze that holds that service.
+        // If this push waits for another service, also report the gate or freeze that holds that
+        // service.
         for (hold, ends_in) in
             others.into_iter().filter(|(hold, _)| matches!(hold.why, HoldReason::Gate { .. }))
         {

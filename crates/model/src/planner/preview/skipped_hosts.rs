@@ -11,14 +11,17 @@ impl Simulation<'_> {
     pub(super) fn skipped_hosts(&self) -> Vec<(HostId, String)> {
         let parts = self.sandbox.rollout(self.rollout).map(|rollout| &rollout.parts);
         let part = |host: &HostId| Some(parts?.get(host)?.state);
-        let skipped =
-            self.sandbox.fleet.hosts_declaring(self.sandbox.service).filter_map(|(host, host_service)| {
+        let skipped = self.sandbox.fleet.hosts_declaring(self.sandbox.service).filter_map(
+            |(host, host_service)| {
                 let absent = match part(host) {
                     None => true,
                     Some(state) => state == PartState::Dropped,
                 };
-                absent.then(|| (host.clone(), skip_reason(host_service, self.sandbox.silent.contains(host))))
-            });
+                absent.then(|| {
+                    (host.clone(), skip_reason(host_service, self.sandbox.silent.contains(host)))
+                })
+            },
+        );
         skipped.collect()
     }
 }

@@ -1,4 +1,5 @@
-//! A fake host for planner tests. It follows its assignment with fixed delays, and supports fault injection.
+//! A fake host for planner tests. It follows its assignment with fixed delays, and supports fault
+//! injection.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -8,7 +9,8 @@ use std::{
 use crate::{
     Fence, HostId, Release, ReleaseId, ServiceName, Timestamp,
     fleet::{
-        Availability, Cause, ChangeGrant, Failure, MigrationEnd, PhaseKind, Reply, Report, ServiceAssignment,
+        Availability, Cause, ChangeGrant, Failure, MigrationEnd, PhaseKind, Reply, Report,
+        ServiceAssignment,
     },
 };
 
@@ -154,13 +156,25 @@ impl FakeHost {
                 self.outbox.push_back(Report::MigrationStarted { fence: grant.fence });
             } else {
                 let end = MigrationEnd::NotStarted { reason: "it is not staged here".into() };
-                self.outbox.push_back(Report::MigrationEnded { fence: grant.fence, end, tail: "".into() });
+                self.outbox.push_back(Report::MigrationEnded {
+                    fence: grant.fence,
+                    end,
+                    tail: "".into(),
+                });
             }
         }
-        let wanted = assignment.stage.iter().map(|release| &release.id).find(|id| !self.staged.contains(*id));
+        let wanted = assignment
+            .stage
+            .iter()
+            .map(|release| &release.id)
+            .find(|id| !self.staged.contains(*id));
         match (wanted, &self.fetch, self.behaviour.stage) {
             (None, ..) => self.fetch = None,
-            (Some(_), Some((id, _)), _) if assignment.stage.iter().any(|release| release.id == *id) => (),
+            (Some(_), Some((id, _)), _)
+                if assignment.stage.iter().any(|release| release.id == *id) =>
+            {
+                ()
+            }
             (Some(id), _, Some(time)) => self.fetch = Some((id.clone(), now + time)),
             (Some(id), _, None) if self.failed_fetch.as_ref() != Some(id) => {
                 self.failed_fetch = Some(id.clone());
@@ -174,10 +188,15 @@ impl FakeHost {
 
     fn follow_grant(&mut self, assignment: &ServiceAssignment, now: Timestamp) {
         let Some(active) = &self.active else { return };
-        let current_grant = assignment.change.as_ref().filter(|grant| grant.fence == active.grant.fence);
+        let current_grant =
+            assignment.change.as_ref().filter(|grant| grant.fence == active.grant.fence);
         let Some(grant) = current_grant else {
-            // The slot was force-released and the maintenance is over, so no grant will restart the service.
-            if active.phase == PhaseKind::Parked && !assignment.parked && assignment.change.is_none() {
+            // The slot was force-released and the maintenance is over, so no grant will restart the
+            // service.
+            if active.phase == PhaseKind::Parked
+                && !assignment.parked
+                && assignment.change.is_none()
+            {
                 self.enter(PhaseKind::Starting, now);
             }
             return;
@@ -254,7 +273,11 @@ impl FakeHost {
         }
         if let Some(run) = self.run.take_if(|run| run.until <= now) {
             let end = self.behaviour.migration_end.clone();
-            self.outbox.push_back(Report::MigrationEnded { fence: run.fence, end, tail: "log".into() });
+            self.outbox.push_back(Report::MigrationEnded {
+                fence: run.fence,
+                end,
+                tail: "log".into(),
+            });
         }
         if let Some((release, _)) = self.fetch.take_if(|(_, until)| *until <= now) {
             self.staged.insert(release);
@@ -273,13 +296,18 @@ impl FakeHost {
             }
             PhaseKind::Draining => self.enter(PhaseKind::Stopping, now),
             PhaseKind::Aborting => {
-                self.finish(Report::Abandoned { fence, reason: "the drain did not end".into() }, from);
+                self.finish(
+                    Report::Abandoned { fence, reason: "the drain did not end".into() },
+                    from,
+                );
             }
             PhaseKind::Stopping if park => self.enter(PhaseKind::Parked, now),
             PhaseKind::Stopping if to.is_none() => self.finish(Report::Changed { fence }, None),
             PhaseKind::Stopping => self.enter(PhaseKind::Starting, now),
             PhaseKind::Starting => self.enter(PhaseKind::Probing, now),
-            PhaseKind::Probing if to.as_ref().is_some_and(|to| self.behaviour.fails.contains(&to.id)) => {
+            PhaseKind::Probing
+                if to.as_ref().is_some_and(|to| self.behaviour.fails.contains(&to.id)) =>
+            {
                 let failure = failure(PhaseKind::Probing, "the probe answered 503");
                 self.outbox.push_back(Report::Failed { fence, failure });
                 let can_revert = from.is_none() || fallback;
@@ -325,7 +353,8 @@ impl FakeHost {
             return None;
         }
         let fence = grant.fence;
-        let is_unstaged = grant.to.as_ref().is_some_and(|to| !grant.park && !self.staged.contains(&to.id));
+        let is_unstaged =
+            grant.to.as_ref().is_some_and(|to| !grant.park && !self.staged.contains(&to.id));
         if grant.revert || is_unstaged {
             self.started_fence = Some(fence);
             let reason = "not staged here, or not wanted any more".to_owned();
@@ -342,7 +371,8 @@ impl FakeHost {
     fn correction(&mut self, now: Timestamp) -> Option<Report> {
         let assignment = self.assignment.as_ref()?;
         let is_wanted = |id: &ReleaseId| assignment.stage.iter().any(|release| release.id == *id);
-        let unreported = self.staged.iter().find(|id| !assignment.staged.contains(*id) && is_wanted(id));
+        let unreported =
+            self.staged.iter().find(|id| !assignment.staged.contains(*id) && is_wanted(id));
         if let Some(release) = unreported {
             return Some(Report::Staged { release: release.clone() });
         }
@@ -381,7 +411,9 @@ impl FakeHost {
         let Some((sent_at, _)) = self.start_request.take() else { return };
         let grant = self.assignment.as_ref().and_then(|assignment| assignment.change.clone());
         match (reply, grant) {
-            (Reply::Done, _) if now.since(sent_at) > REPLY_TTL => self.start_request = Some((now, true)),
+            (Reply::Done, _) if now.since(sent_at) > REPLY_TTL => {
+                self.start_request = Some((now, true))
+            }
             (Reply::Done, Some(grant)) if grant.fence == *fence => {
                 self.started_fence = Some(*fence);
                 self.in_service = false;

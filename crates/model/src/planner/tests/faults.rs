@@ -14,7 +14,8 @@ const RELEASES: [&str; 8] = ["r1", "r2", "r3", "r4", "m1", "m2", "m3", "m4"];
 
 impl Walk {
     fn random_host(&mut self) -> Option<HostId> {
-        let hosts: Vec<HostId> = self.harness.actors.iter().map(|actor| actor.host.clone()).collect();
+        let hosts: Vec<HostId> =
+            self.harness.actors.iter().map(|actor| actor.host.clone()).collect();
         (!hosts.is_empty()).then(|| self.rng.pick(&hosts).clone())
     }
 
@@ -35,7 +36,10 @@ impl Walk {
             3..=5 => self.harness.silent.clear(),
             6 if self.rng.one_in(2) => {
                 self.harness.actors.retain(|actor| actor.host != host);
-                self.propose(Mutation::Depart { host: host.clone(), evidence: Evidence::Terminated });
+                self.propose(Mutation::Depart {
+                    host: host.clone(),
+                    evidence: Evidence::Terminated,
+                });
             }
             7 if self.harness.actors.len() < 6 => self.join(),
             8 => self.harness.sightings = Sightings::new(SILENT_AFTER, self.harness.now),
@@ -60,7 +64,8 @@ impl Walk {
         }
     }
 
-    /// Proposes random steps, as a faulty leader might. They may violate the policy, but must not break an invariant.
+    /// Proposes random steps, as a faulty leader might. They may violate the policy, but must not
+    /// break an invariant.
     pub(super) fn propose_random_steps(&mut self) {
         let Some(host) = self.random_host() else { return };
         let service = &self.harness.fleet.services[&self.web];

@@ -6,7 +6,8 @@ use super::actor::FakeHost;
 use crate::{
     HostId, Revision, ServiceName, Timestamp,
     fleet::{
-        Command, Declaration, Enrolment, Event, Fleet, Mutation, Operator, Reply, Request, SUPPORTED_LEVEL,
+        Command, Declaration, Enrolment, Event, Fleet, Mutation, Operator, Reply, Request,
+        SUPPORTED_LEVEL,
     },
     planner::{Hold, Sightings, plan},
     time::WallTime,
@@ -79,11 +80,13 @@ impl Harness {
 
     pub(super) fn apply(&mut self, mutation: Mutation) -> Reply {
         self.sequence += 1;
-        let command = Command { proposer: "test".into(), sequence: self.sequence, at: WallTime(0), mutation };
+        let command =
+            Command { proposer: "test".into(), sequence: self.sequence, at: WallTime(0), mutation };
         let revision = Revision(self.fleet.revision.0 + 1);
         let reply = self.fleet.apply(revision, &command);
         crate::test_log::save(revision, &command);
-        let new_events = self.fleet.events.iter().rev().take_while(|event| event.revision == revision);
+        let new_events =
+            self.fleet.events.iter().rev().take_while(|event| event.revision == revision);
         let mut new_events: Vec<Event> = new_events.map(|event| Event::clone(event)).collect();
         new_events.reverse();
         self.events.extend(new_events.into_iter().map(|event| (self.now, event)));
@@ -147,7 +150,8 @@ impl Harness {
         hosts.chain(self.wake).filter(|deadline| self.now < *deadline).min()
     }
 
-    /// Advances to the next timer, or to `until` if that is earlier. Returns whether a timer was due.
+    /// Advances to the next timer, or to `until` if that is earlier. Returns whether a timer was
+    /// due.
     pub(super) fn step(&mut self, until: Timestamp) -> bool {
         self.run_until_idle();
         let next = self.next_deadline().filter(|next| *next <= until);
@@ -156,7 +160,10 @@ impl Harness {
         next.is_some()
     }
 
-    pub(super) fn actors_of<'a>(&'a mut self, host: &'a HostId) -> impl Iterator<Item = &'a mut FakeHost> {
+    pub(super) fn actors_of<'a>(
+        &'a mut self,
+        host: &'a HostId,
+    ) -> impl Iterator<Item = &'a mut FakeHost> {
         self.actors.iter_mut().filter(move |actor| actor.host == *host)
     }
 }

@@ -6,8 +6,8 @@ use crate::{
     Fence, HostId, ReleaseId, ServiceName,
     fleet::{
         Availability, Change, Fleet, HaltedPhase, HostService, Lock, MigrationEnd, MigrationLock,
-        MigrationState, Mutation, Outcome, PartState, PhaseKind, Purpose, Report, Request, RolloutKind,
-        RolloutPhase, Service, Verdict,
+        MigrationState, Mutation, Outcome, PartState, PhaseKind, Purpose, Report, Request,
+        RolloutKind, RolloutPhase, Service, Verdict,
     },
 };
 
@@ -28,31 +28,45 @@ impl Snapshot {
                 .map(|(host, host_service)| {
                     (
                         host.clone(),
-                        (host_service.change.clone(), host_service.availability, host_service.counted),
+                        (
+                            host_service.change.clone(),
+                            host_service.availability,
+                            host_service.counted,
+                        ),
                     )
                 })
                 .collect(),
             lock: service.and_then(|service| service.migration_lock.clone()),
             migrations: service.map(migrations).unwrap_or_default(),
-            completed: service.and_then(|service| service.last_completed().map(|release| release.id.clone())),
+            completed: service
+                .and_then(|service| service.last_completed().map(|release| release.id.clone())),
         }
     }
 
     /// Checks the state after `mutation`.
-    pub(super) fn check(&self, fleet: &Fleet, name: &ServiceName, mutation: &Mutation) -> Result<(), String> {
+    pub(super) fn check(
+        &self,
+        fleet: &Fleet,
+        name: &ServiceName,
+        mutation: &Mutation,
+    ) -> Result<(), String> {
         let Some(service) = fleet.services.get(name) else { return Ok(()) };
         for (host, host_service) in fleet.hosts_declaring(name) {
             let before = self.hosts.get(host);
             let (change, availability) = before
-                .map_or((None, Availability::Out), |(change, previous, _)| (change.as_ref(), *previous));
+                .map_or((None, Availability::Out), |(change, previous, _)| {
+                    (change.as_ref(), *previous)
+                });
             let fence = |change: &Change| change.fence;
             if let Some(granted) = &host_service.change
                 && change.map(fence) != Some(granted.fence)
             {
                 check_grant(fleet, name, service, (host, host_service), granted)?;
             }
-            let begun =
-                host_service.change.as_ref().is_some_and(|change| change.phase == PhaseKind::Draining);
+            let begun = host_service
+                .change
+                .as_ref()
+                .is_some_and(|change| change.phase == PhaseKind::Draining);
             if begun && change.is_some_and(|change| change.phase == PhaseKind::Granted) {
                 check_capacity(fleet, name, service, host, availability)?;
             }
@@ -62,12 +76,19 @@ impl Snapshot {
                 && !(change.phase == PhaseKind::Stuck && host_service.change.is_some())
                 && !frees_slot(mutation, host, change.fence)
             {
-                return Err(format!("P5: {host} lost the slot of fence {} by {mutation:?}", change.fence));
+                return Err(format!(
+                    "P5: {host} lost the slot of fence {} by {mutation:?}",
+                    change.fence
+                ));
             }
-            // A host stops counting toward capacity only if it reverts to running nothing. That is possible only
-            // before the service's first rollout has completed.
-            let has_no_release = host_service.current.is_none() && service.last_completed().is_none();
-            if before.is_some_and(|(_, _, counted)| *counted) && !host_service.counted && !has_no_release {
+            // A host stops counting toward capacity only if it reverts to running nothing. That is
+            // possible only before the service's first rollout has completed.
+            let has_no_release =
+                host_service.current.is_none() && service.last_completed().is_none();
+            if before.is_some_and(|(_, _, counted)| *counted)
+                && !host_service.counted
+                && !has_no_release
+            {
                 return Err(format!("P1: {host} no longer counts"));
             }
         }
@@ -75,8 +96,9 @@ impl Snapshot {
         self.check_rollouts(fleet, name, service)
     }
 
-    /// Promise P2 (migrate once): a started migration is never retried automatically. The migration lock is freed only
-    /// by the migration's result, by the departure of the lock's holder, or by an operator.
+    /// Promise P2 (migrate once): a started migration is never retried automatically. The migration
+    /// lock is freed only by the migration's result, by the departure of the lock's holder, or
+    /// by an operator.
     fn check_migrations(&self, service: &Service, mutation: &Mutation) -> Result<(), String> {
         let after = migrations(service);
         for (key, state) in &after {
@@ -111,14 +133,23 @@ impl Snapshot {
         {
             return Err(format!("P5: {} lost the migration lock by {mutation:?}", lock.host));
         }
-        let running = after.values().filter(|state| matches!(state, MigrationState::Running { .. })).count();
+        let running =
+            after.values().filter(|state| matches!(state, MigrationState::Running { .. })).count();
         if running != usize::from(service.migration_lock.is_some()) {
-            return Err(format!("P2: {running} migrations run, the lock is {:?}", service.migration_lock));
+            return Err(format!(
+                "P2: {running} migrations run, the lock is {:?}",
+                service.migration_lock
+            ));
         }
         Ok(())
     }
 
-    fn check_rollouts(&self, fleet: &Fleet, name: &ServiceName, service: &Service) -> Result<(), String> {
+    fn check_rollouts(
+        &self,
+        fleet: &Fleet,
+        name: &ServiceName,
+        service: &Service,
+    ) -> Result<(), String> {
         let last = service.last_completed().map(|release| &release.id);
         if last != self.completed.as_ref() {
             let proven = service.rollouts.values().rev().find(|rollout| {
@@ -135,7 +166,8 @@ impl Snapshot {
         let Some(active) = service.active() else { return Ok(()) };
         let target = active.target.as_ref().map(|target| &target.id);
         let is_quarantined = target.is_some_and(|target| service.quarantine.contains_key(target));
-        let stopped = matches!(active.phase, RolloutPhase::Halted { during: HaltedPhase::Rolling, .. });
+        let stopped =
+            matches!(active.phase, RolloutPhase::Halted { during: HaltedPhase::Rolling, .. });
         if is_quarantined && !stopped {
             return Err(format!("P6: {} is {} with a quarantined target", active.id, active.phase));
         }
@@ -145,21 +177,28 @@ impl Snapshot {
         for (host, part) in &active.parts {
             let host_service = fleet.hosts.get(host).and_then(|record| record.services.get(name));
             let change = host_service.and_then(|host_service| host_service.change.as_ref());
-            let has_grant = change.is_some_and(|change| change.purpose == Purpose::Rollout(active.id));
+            let has_grant =
+                change.is_some_and(|change| change.purpose == Purpose::Rollout(active.id));
             let is_consistent = match part.state {
                 PartState::Changing => has_grant,
                 PartState::Pending | PartState::Changed => !has_grant,
                 PartState::Failed | PartState::Dropped => true,
             };
             if !is_consistent {
-                return Err(format!("the part of {host} in {} is {:?}: {change:?}", active.id, part.state));
+                return Err(format!(
+                    "the part of {host} in {} is {:?}: {change:?}",
+                    active.id, part.state
+                ));
             }
             if part.state == PartState::Pending
                 && host_service.is_none_or(|host_service| {
                     host_service.excluded.is_some() || host_service.parked.is_some()
                 })
             {
-                return Err(format!("{host} waits for its turn in {}, and can never have it", active.id));
+                return Err(format!(
+                    "{host} waits for its turn in {}, and can never have it",
+                    active.id
+                ));
             }
         }
         Ok(())
@@ -168,13 +207,15 @@ impl Snapshot {
 
 fn migrations(service: &Service) -> BTreeMap<(ReleaseId, Option<HostId>), MigrationState> {
     let entries = |(release, record): (&ReleaseId, &std::sync::Arc<crate::fleet::Migrations>)| {
-        let states = record.states().map(|(host, state)| ((release.clone(), host.cloned()), state.clone()));
+        let states =
+            record.states().map(|(host, state)| ((release.clone(), host.cloned()), state.clone()));
         states.collect::<Vec<_>>()
     };
     service.migrations.iter().flat_map(entries).collect()
 }
 
-/// Checks a new grant against promises P1 (capacity), P3 (migrated first), P6 (quarantine) and P9 (staged first).
+/// Checks a new grant against promises P1 (capacity), P3 (migrated first), P6 (quarantine) and P9
+/// (staged first).
 fn check_grant(
     fleet: &Fleet,
     name: &ServiceName,
@@ -193,8 +234,9 @@ fn check_grant(
     } else {
         policy.max_unavailable
     };
-    let counted =
-        fleet.hosts_declaring(name).filter(|(_, host_service)| host_service.counts_toward_capacity());
+    let counted = fleet
+        .hosts_declaring(name)
+        .filter(|(_, host_service)| host_service.counts_toward_capacity());
     let taken = counted.filter(|(_, host_service)| host_service.change.is_some()).count();
     if host_service.counts_toward_capacity() && taken > slots.get() as usize {
         return Err(format!("P1: {taken} slots are taken of {slots}, the last by {host}"));
@@ -242,18 +284,19 @@ fn frees_slot(mutation: &Mutation, host: &HostId, slot_fence: Fence) -> bool {
     match mutation {
         Mutation::Report { host: reporter, report, .. } => {
             let fence = match report {
-                Report::Changed { fence } | Report::Reverted { fence } | Report::Abandoned { fence, .. } => {
-                    fence
-                }
+                Report::Changed { fence }
+                | Report::Reverted { fence }
+                | Report::Abandoned { fence, .. } => fence,
                 _ => return false,
             };
             reporter == host && *fence == slot_fence
         }
         Mutation::Depart { host: gone, .. } => gone == host,
         Mutation::Request { request: Request::BreakSlot { host: broken }, .. } => broken == host,
-        Mutation::Request { request: Request::BreakGrant { lock: Lock::SlotOf(broken), fence }, .. } => {
-            broken == host && *fence == slot_fence
-        }
+        Mutation::Request {
+            request: Request::BreakGrant { lock: Lock::SlotOf(broken), fence },
+            ..
+        } => broken == host && *fence == slot_fence,
         _ => false,
     }
 }
@@ -265,9 +308,9 @@ fn frees_migration(mutation: &Mutation, lock: &MigrationLock) -> bool {
         }
         Mutation::Depart { host, .. } => *host == lock.host,
         Mutation::Request { request: Request::BreakMigrationLock, .. } => true,
-        Mutation::Request { request: Request::BreakGrant { lock: Lock::Migration, fence }, .. } => {
-            *fence == lock.fence
-        }
+        Mutation::Request {
+            request: Request::BreakGrant { lock: Lock::Migration, fence }, ..
+        } => *fence == lock.fence,
         _ => false,
     }
 }

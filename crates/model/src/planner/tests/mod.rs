@@ -1,7 +1,7 @@
 //! Tests of the planner together with the fleet machine and fake hosts.
 //!
-//! A scenario whose output differs from its file is printed in full. Set `SCENARIOS=<scenario directory>` to update the
-//! file instead.
+//! A scenario whose output differs from its file is printed in full. Set `SCENARIOS=<scenario
+//! directory>` to update the file instead.
 
 mod actor;
 mod database;

@@ -8,9 +8,13 @@ use crate::{Policy, fleet::PhaseKind};
 /// Whether the hold needs a person after these commands, on four hosts that run `r1`.
 #[track_caller]
 fn needs_person(name: &str, commands: &str) -> bool {
-    let harness = run_commands(&format!("fleet hosts=4 running=r1; {commands}").replace("; ", "\n"));
+    let harness =
+        run_commands(&format!("fleet hosts=4 running=r1; {commands}").replace("; ", "\n"));
     let found = harness.holds.iter().find(|(hold, _)| hold.why.name() == name);
-    found.unwrap_or_else(|| panic!("no {name} after {commands}: {:?}", harness.holds)).0.needs_person
+    found
+        .unwrap_or_else(|| panic!("no {name} after {commands}: {:?}", harness.holds))
+        .0
+        .needs_person
 }
 
 #[test]
@@ -19,7 +23,11 @@ fn healthy_rollout_never_needs_a_person() {
         let mut harness = run_commands(&format!("fleet hosts=4 running=r1\n{setup}\npush m2"));
         while harness.fleet.services.values().any(|service| service.active.is_some()) {
             harness.run_until_idle();
-            assert!(harness.holds.iter().all(|(hold, _)| !hold.needs_person), "{:?}", harness.holds);
+            assert!(
+                harness.holds.iter().all(|(hold, _)| !hold.needs_person),
+                "{:?}",
+                harness.holds
+            );
             harness.step(harness.now + Duration::from_secs(1));
         }
     }
@@ -78,8 +86,9 @@ fn host_far_beyond_its_join_deadline_is_stalled() {
     let harness = run_commands("fleet running=r1\npush r2\nadvance 5s");
     let changing = &harness.holds[0].0;
     let policy = Policy::default();
-    let is_stalled =
-        |phase, deadlines: u32| changing.is_stalled(&policy, phase, policy.deadlines.join * deadlines);
+    let is_stalled = |phase, deadlines: u32| {
+        changing.is_stalled(&policy, phase, policy.deadlines.join * deadlines)
+    };
     assert!(is_stalled(PhaseKind::Joining, 3));
     assert!(!is_stalled(PhaseKind::Joining, 1) && !is_stalled(PhaseKind::Draining, 3));
 }

@@ -12,8 +12,9 @@ use crate::{
     },
 };
 
-/// Renders a preview for the scenario files. In the output, "up to date" lists the hosts that already run the release,
-/// "against it" introduces a hold, and "ends: blocked" means that the rollout would be held at that point.
+/// Renders a preview for the scenario files. In the output, "up to date" lists the hosts that
+/// already run the release, "against it" introduces a hold, and "ends: blocked" means that the
+/// rollout would be held at that point.
 pub(super) fn render(preview: &Preview) -> String {
     let mut text = String::new();
     let forecast = &preview.forecast;
@@ -23,13 +24,15 @@ pub(super) fn render(preview: &Preview) -> String {
         Start::Supersedes { rollout } => format!("supersedes {rollout} once it is staged"),
         Start::Waits { rollout } => format!("waits for {rollout}"),
     };
-    let replaces = forecast.replaces.map_or(String::new(), |rollout| format!(", in place of {rollout}"));
+    let replaces =
+        forecast.replaces.map_or(String::new(), |rollout| format!(", in place of {rollout}"));
     let _ = writeln!(text, "{begins}{replaces}");
     let hosts = |hosts: &[HostId]| hosts.iter().map(HostId::as_str).collect::<Vec<_>>().join(", ");
     let with_reasons = |hosts: &[(HostId, String)]| {
         hosts.iter().map(|(host, why)| format!("{host} ({why})")).collect::<Vec<_>>().join(", ")
     };
-    let busy: Vec<_> = forecast.busy.iter().map(|(host, phase)| (host.clone(), phase.to_string())).collect();
+    let busy: Vec<_> =
+        forecast.busy.iter().map(|(host, phase)| (host.clone(), phase.to_string())).collect();
     for (label, list) in [
         ("out", with_reasons(&forecast.unavailable)),
         ("busy", with_reasons(&busy)),
@@ -53,7 +56,8 @@ pub(super) fn render(preview: &Preview) -> String {
         let canary = if wave.canary { " (canary)" } else { "" };
         let turns: Vec<String> =
             wave.turns.iter().map(|each| render_turn(each, forecast.max_unavailable)).collect();
-        let soak = if wave.soak.is_zero() { String::new() } else { format!("; soaks {:?}", wave.soak) };
+        let soak =
+            if wave.soak.is_zero() { String::new() } else { format!("; soaks {:?}", wave.soak) };
         let _ = writeln!(text, "wave {}{canary}: {}{soak}", wave.number + 1, turns.join("; "));
         if !wave.waiting.is_empty() {
             let _ = writeln!(text, "waiting: {}", hosts(&wave.waiting));
@@ -99,7 +103,10 @@ pub(super) fn render_push(
 fn predicted_order(preview: &Preview) -> (Vec<Vec<HostId>>, Vec<HostId>) {
     let waves = &preview.forecast.waves;
     let turns = |wave: &crate::planner::preview::Wave| {
-        wave.turns.iter().flat_map(|turn| turn.hosts.iter().map(|entry| entry.host.clone())).collect()
+        wave.turns
+            .iter()
+            .flat_map(|turn| turn.hosts.iter().map(|entry| entry.host.clone()))
+            .collect()
     };
     let grant_order: Vec<Vec<HostId>> = waves.iter().map(turns).collect();
     let sorted = grant_order.iter().map(|wave| {
@@ -112,8 +119,9 @@ fn predicted_order(preview: &Preview) -> (Vec<Vec<HostId>>, Vec<HostId>) {
 
 /// The actual hosts of each wave, and the actual order of grants.
 fn actual_order(harness: &Harness, rollout: crate::RolloutId) -> (Vec<Vec<HostId>>, Vec<HostId>) {
-    let rollout_events =
-        || harness.events.iter().map(|(_, event)| event).filter(|event| event.rollout == Some(rollout));
+    let rollout_events = || {
+        harness.events.iter().map(|(_, event)| event).filter(|event| event.rollout == Some(rollout))
+    };
     let waves = rollout_events().filter_map(|event| match &event.kind {
         EventKind::WaveStarted { hosts, .. } => {
             let mut hosts = hosts.clone();
@@ -133,13 +141,25 @@ fn large_preview_is_marked_as_truncated() {
     let r2 = script::release("r2");
     let options = Default::default();
     let push = || Push { service: &web, release: &r2, policy: None, options: &options };
-    let truncated =
-        preview_with_limit(600, &harness.fleet, &harness.sightings, harness.now, push(), push().service)
-            .unwrap();
+    let truncated = preview_with_limit(
+        600,
+        &harness.fleet,
+        &harness.sightings,
+        harness.now,
+        push(),
+        push().service,
+    )
+    .unwrap();
     assert_eq!(truncated.forecast.end, End::Truncated);
-    let full =
-        preview_with_limit(30 * 200, &harness.fleet, &harness.sightings, harness.now, push(), push().service)
-            .unwrap();
+    let full = preview_with_limit(
+        30 * 200,
+        &harness.fleet,
+        &harness.sightings,
+        harness.now,
+        push(),
+        push().service,
+    )
+    .unwrap();
     assert_eq!(full.forecast.end, End::Finished(Outcome::Completed));
     let turns = |predicted: &Preview| {
         predicted.forecast.waves.iter().flat_map(|wave| wave.turns.clone()).collect::<Vec<_>>()
@@ -153,7 +173,8 @@ fn large_preview_is_marked_as_truncated() {
 #[test]
 fn preview_matches_the_actual_rollout() {
     for hosts in 1..=7 {
-        for options in ["", "max_unavailable=2", "max_unavailable=3 canary=2 wave=3", "wave=1 wave_soak=30s"]
+        for options in
+            ["", "max_unavailable=2", "max_unavailable=3 canary=2 wave=3", "wave=1 wave_soak=30s"]
         {
             for sick in 0..=hosts.min(3) {
                 for name in ["r2", "m2"] {
@@ -168,7 +189,8 @@ fn preview_matches_the_actual_rollout() {
                     let now = harness.now;
                     let before = harness.fleet.clone();
                     let predicted =
-                        preview(&harness.fleet, &harness.sightings, now, &web, &release, None).unwrap();
+                        preview(&harness.fleet, &harness.sightings, now, &web, &release, None)
+                            .unwrap();
                     assert!(before == harness.fleet, "a preview changes nothing");
                     harness.events.clear();
                     let push = Request::Push {
@@ -177,14 +199,20 @@ fn preview_matches_the_actual_rollout() {
                         provenance: Default::default(),
                         options: Default::default(),
                     };
-                    let Reply::Accepted(rollout) = harness.submit(&web, push) else { panic!("not accepted") };
+                    let Reply::Accepted(rollout) = harness.submit(&web, push) else {
+                        panic!("not accepted")
+                    };
                     let until = now + std::time::Duration::from_secs(7200);
                     while harness.fleet.services[&web].active.is_some() && harness.now < until {
                         harness.step(until);
                     }
                     let actual = &harness.fleet.services[&web].rollouts[&rollout];
                     let context = format!("{fleet}push {name}\n{}", self::render(&predicted));
-                    assert_eq!(predicted_order(&predicted), actual_order(&harness, rollout), "{context}");
+                    assert_eq!(
+                        predicted_order(&predicted),
+                        actual_order(&harness, rollout),
+                        "{context}"
+                    );
                     let RolloutPhase::Ended { outcome } = &actual.phase else {
                         assert_eq!(predicted.forecast.end, End::Held, "{context}");
                         continue;

@@ -63,36 +63,47 @@ impl Leader {
     }
 
     fn report(&mut self, host: &HostId, report: Report) {
-        self.apply(host.as_str(), Mutation::Report { host: host.clone(), service: self.web.clone(), report });
+        self.apply(
+            host.as_str(),
+            Mutation::Report { host: host.clone(), service: self.web.clone(), report },
+        );
         self.plan();
     }
 
     /// Pushes a release, and takes every host through all phases.
     fn roll_out(&mut self, name: &str) {
         let slots = u32::try_from(self.fleet.hosts.len() / 10).unwrap().max(1);
-        let policy = Some(Policy { max_unavailable: slots.try_into().unwrap(), ..Policy::default() });
+        let policy =
+            Some(Policy { max_unavailable: slots.try_into().unwrap(), ..Policy::default() });
         let request = Request::Push {
             release: release(name),
             policy,
             provenance: Default::default(),
             options: Default::default(),
         };
-        self.apply("ci", Mutation::Request { service: self.web.clone(), by: Default::default(), request });
+        self.apply(
+            "ci",
+            Mutation::Request { service: self.web.clone(), by: Default::default(), request },
+        );
         self.plan();
         for host in self.fleet.hosts.keys().cloned().collect::<Vec<_>>() {
             self.report(&host, Report::Staged { release: release(name).id });
         }
         loop {
             let busy = self.fleet.hosts_declaring(&self.web);
-            let busy = busy
-                .filter_map(|(host, host_service)| Some((host.clone(), host_service.change.as_ref()?.fence)));
+            let busy = busy.filter_map(|(host, host_service)| {
+                Some((host.clone(), host_service.change.as_ref()?.fence))
+            });
             let busy: Vec<(HostId, Fence)> = busy.collect();
             if busy.is_empty() {
                 break;
             }
             for (from, to) in STEPS {
                 for (host, fence) in &busy {
-                    self.report(host, Report::PhaseChanged { fence: *fence, from, to, reason: None });
+                    self.report(
+                        host,
+                        Report::PhaseChanged { fence: *fence, from, to, reason: None },
+                    );
                 }
             }
             for (host, fence) in &busy {
@@ -131,11 +142,15 @@ fn state_copy_shares_unchanged_records() {
     let cause = crate::fleet::Cause::Infrastructure;
     let service = leader.web.clone();
     let reason = "unplugged".into();
-    let report = Report::Availability { availability, cause, reason, tail: "".into(), release: None };
+    let report =
+        Report::Availability { availability, cause, reason, tail: "".into(), release: None };
     leader.apply(host.as_str(), Mutation::Report { host: host.clone(), service, report });
     let after = &leader.fleet;
-    let copied: Vec<&HostId> =
-        before.hosts.keys().filter(|id| !Arc::ptr_eq(&before.hosts[*id], &after.hosts[*id])).collect();
+    let copied: Vec<&HostId> = before
+        .hosts
+        .keys()
+        .filter(|id| !Arc::ptr_eq(&before.hosts[*id], &after.hosts[*id]))
+        .collect();
     assert_eq!(copied, [&host]);
     let old = &before.services[&leader.web];
     let new = &after.services[&leader.web];

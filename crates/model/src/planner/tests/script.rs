@@ -9,7 +9,8 @@ use super::{
 use crate::{
     HostId, Policy, Release, ServiceName, Timestamp,
     fleet::{
-        Availability, Cause, Event, EventKind, Evidence, MigrationEnd, Mutation, Reply, Request, Verdict,
+        Availability, Cause, Event, EventKind, Evidence, MigrationEnd, Mutation, Reply, Request,
+        Verdict,
     },
     planner::{Hold, HoldReason},
     policy::{MigratePer, OnFailure},
@@ -26,7 +27,8 @@ pub(super) fn check(name: &str, text: &str) {
         std::fs::write(format!("{dir}/{name}.txt"), &actual).expect("update the scenario file");
         return;
     }
-    let differs = text.lines().zip(actual.lines()).position(|(expected, actual)| expected != actual);
+    let differs =
+        text.lines().zip(actual.lines()).position(|(expected, actual)| expected != actual);
     let line = differs.unwrap_or_else(|| text.lines().count().min(actual.lines().count()));
     panic!("scenario {name} differs at line {}; actual output:\n\n{actual}", line + 1);
 }
@@ -139,7 +141,8 @@ impl Script {
                 self.harness.enrol(&host(name), &self.services.clone(), port.parse().unwrap());
             }
             ["terminate", name] => {
-                self.harness.apply(Mutation::Depart { host: host(name), evidence: Evidence::Terminated });
+                self.harness
+                    .apply(Mutation::Depart { host: host(name), evidence: Evidence::Terminated });
                 self.harness.actors.retain(|actor| actor.host != host(name));
             }
             ["leader"] => self.harness.change_leader(),
@@ -257,10 +260,13 @@ impl Script {
         let present: Vec<Hold> = self.harness.holds.iter().map(|(hold, _)| hold.clone()).collect();
         for hold in &present {
             let same = |other: &&Hold| {
-                let key = |hold: &Hold| (hold.service.clone(), hold.why.name(), hold.why.host().cloned());
+                let key =
+                    |hold: &Hold| (hold.service.clone(), hold.why.name(), hold.why.host().cloned());
                 key(other) == key(hold)
             };
-            if !self.holds.iter().any(|other| same(&other)) && (self.verbose || is_notable(&hold.why)) {
+            if !self.holds.iter().any(|other| same(&other))
+                && (self.verbose || is_notable(&hold.why))
+            {
                 let event = Event {
                     revision: self.harness.fleet.revision,
                     index: 0,
@@ -321,7 +327,8 @@ impl Script {
                     }
                     _ => String::new(),
                 };
-                let target = rollout.target.as_ref().map_or("nothing", |release| release.id.as_str());
+                let target =
+                    rollout.target.as_ref().map_or("nothing", |release| release.id.as_str());
                 let _ = writeln!(out, "rollout to {target}: {}{code}", rollout.phase);
             }
             for (host, host_service) in self.harness.fleet.hosts_declaring(name) {
@@ -330,7 +337,8 @@ impl Script {
                     .change
                     .as_ref()
                     .map_or(String::new(), |change| format!(", {}", change.phase));
-                let state = if host_service.availability == Availability::In { "in" } else { "not in" };
+                let state =
+                    if host_service.availability == Availability::In { "in" } else { "not in" };
                 let _ = writeln!(out, "{host}: {release}, {state} service{change}");
             }
         }

@@ -82,7 +82,11 @@ fn new_leader_waits_one_interval_for_first_reports() {
     let mut sightings = Sightings::new(SILENT_AFTER, at(100));
     sightings.observe(&harness.fleet, at(100));
     assert_eq!(sightings.first_report_wait([&host], at(103)), Some(secs(7)));
-    assert_eq!(sightings.first_report_wait([&host], at(110)), None, "the host counts as silent by now");
+    assert_eq!(
+        sightings.first_report_wait([&host], at(110)),
+        None,
+        "the host counts as silent by now"
+    );
     sightings.record_report(&host, at(104));
     assert_eq!(sightings.first_report_wait([&host], at(104)), None);
 }
@@ -121,7 +125,8 @@ fn halt_and_resume_restarts_the_staging_deadline() {
     let rollout = push_release(&mut harness, &web);
     let commit = |harness: &mut Harness, step| {
         let planned_at = harness.fleet.services[&web].changed;
-        let reply = harness.apply(Mutation::Plan { service: web.clone(), planned_at, steps: vec![step] });
+        let reply =
+            harness.apply(Mutation::Plan { service: web.clone(), planned_at, steps: vec![step] });
         assert_eq!(reply, Reply::Planned(vec![Ok(())]));
     };
     let mut sightings = Sightings::new(SILENT_AFTER, at(0));
@@ -147,7 +152,8 @@ fn long_wait_is_committed_from_time_to_time() {
 
 #[test]
 fn overdue_wait_does_not_keep_the_leader_busy() {
-    // The staging deadline has passed, but the rollout cannot proceed until the configurations agree.
+    // The staging deadline has passed, but the rollout cannot proceed until the configurations
+    // agree.
     let (mut harness, _, web) = harness();
     let other: HostId = "h2".parse().unwrap();
     harness.join(&other, std::slice::from_ref(&web), 81);
@@ -165,10 +171,19 @@ fn hold_duration_is_keyed_by_name_and_host() {
         let service = "web".parse().unwrap();
         let why = match host {
             "" => HoldReason::BudgetSpent { out: Vec::new(), limit },
-            host => HoldReason::Changing { host: host.parse().unwrap(), phase: PhaseKind::Draining },
+            host => {
+                HoldReason::Changing { host: host.parse().unwrap(), phase: PhaseKind::Draining }
+            }
         };
         (
-            Hold { service, rollout: None, abortable: false, restartable: false, needs_person: false, why },
+            Hold {
+                service,
+                rollout: None,
+                abortable: false,
+                restartable: false,
+                needs_person: false,
+                why,
+            },
             None,
         )
     };

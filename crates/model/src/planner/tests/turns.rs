@@ -4,8 +4,8 @@ use super::{harness::Harness, script::run_commands};
 use crate::{
     HostId, Timestamp,
     fleet::{
-        Availability, Cause, EventKind, Fleet, Mutation, PartState, PhaseKind, Report, Request, RolloutPhase,
-        Step,
+        Availability, Cause, EventKind, Fleet, Mutation, PartState, PhaseKind, Report, Request,
+        RolloutPhase, Step,
     },
     planner::{
         Hold, HoldReason, Plan,
@@ -43,7 +43,13 @@ fn report_unavailable(harness: &mut Harness, name: &str) {
     send_report(
         harness,
         name,
-        Report::Availability { availability, cause, reason: "ill".into(), tail: "".into(), release: None },
+        Report::Availability {
+            availability,
+            cause,
+            reason: "ill".into(),
+            tail: "".into(),
+            release: None,
+        },
     );
 }
 
@@ -55,7 +61,8 @@ fn budget(fleet: &Fleet) -> CapacityBudget {
 #[test]
 fn budget_applies_even_with_free_slots() {
     let harness = run_commands("fleet hosts=3 running=r1 max_unavailable=1");
-    let host_service = |name: &str| &harness.fleet.hosts[&host(name)].services[&"web".parse().unwrap()];
+    let host_service =
+        |name: &str| &harness.fleet.hosts[&host(name)].services[&"web".parse().unwrap()];
     let mut budget = budget(&harness.fleet);
     assert_eq!(budget.take(&host("h1"), host_service("h1"), 3), Ok(()));
     assert_eq!(budget.take(&host("h2"), host_service("h2"), 3), Err(CapacityLimit::Budget));
@@ -80,7 +87,11 @@ fn hosts_on_the_failed_release_roll_back_first() {
     assert_eq!(current(&harness, "h1"), "r2");
     // Another release was started manually on `h0` after it joined.
     harness.enrol(&host("h0"), std::slice::from_ref(&web), 80);
-    send_report(&mut harness, "h0", Report::CurrentRelease { release: Some(super::script::release("r0")) });
+    send_report(
+        &mut harness,
+        "h0",
+        Report::CurrentRelease { release: Some(super::script::release("r0")) },
+    );
     let availability = Availability::In;
     let cause = Cause::Infrastructure;
     let in_service = Report::Availability {
@@ -103,7 +114,8 @@ fn hosts_on_the_failed_release_roll_back_first() {
     });
     let first: Vec<String> =
         first.expect("a wave should be planned").iter().map(ToString::to_string).collect();
-    let free: Vec<&str> = first.iter().map(String::as_str).filter(|name| !is_changing(name)).collect();
+    let free: Vec<&str> =
+        first.iter().map(String::as_str).filter(|name| !is_changing(name)).collect();
     assert_eq!(free, ["h1", "h0"], "{first:?}");
 }
 
@@ -113,7 +125,8 @@ fn rollback_uses_a_single_wave() {
         "fleet hosts=4 running=r1 max_unavailable=2 wave=1 canary=2\npush r2\nadvance 25s\nabort\nrun",
     );
     let newest_first = harness.fleet.events.iter().rev();
-    let events = newest_first.take_while(|event| !matches!(event.kind, EventKind::RolloutBegan { .. }));
+    let events =
+        newest_first.take_while(|event| !matches!(event.kind, EventKind::RolloutBegan { .. }));
     let waves = events.filter(|event| matches!(event.kind, EventKind::WaveStarted { .. }));
     let hosts = |kind: &EventKind| match kind {
         EventKind::WaveStarted { hosts, .. } => hosts.len(),
@@ -125,8 +138,13 @@ fn rollback_uses_a_single_wave() {
 
 #[test]
 fn rollout_without_hosts_is_held() {
-    let harness = run_commands("fleet hosts=1 running=r1\npush r2\nadvance 5s\nterminate h1\nadvance 1s");
-    assert!(harness.holds.iter().any(|(hold, _)| hold.why == HoldReason::NoHosts), "{:?}", harness.holds);
+    let harness =
+        run_commands("fleet hosts=1 running=r1\npush r2\nadvance 5s\nterminate h1\nadvance 1s");
+    assert!(
+        harness.holds.iter().any(|(hold, _)| hold.why == HoldReason::NoHosts),
+        "{:?}",
+        harness.holds
+    );
 }
 
 #[test]
@@ -134,12 +152,14 @@ fn rollback_with_a_stuck_host_still_waits_for_budget() {
     let mut harness =
         run_commands("fleet hosts=4 running=r1 max_unavailable=2\nhost h2 fails=r2 stuck\npush r2");
     let web = "web".parse().unwrap();
-    let rolls_back =
-        |harness: &Harness| harness.fleet.services[&web].active().is_some_and(|active| active.is_undo());
+    let rolls_back = |harness: &Harness| {
+        harness.fleet.services[&web].active().is_some_and(|active| active.is_undo())
+    };
     while !rolls_back(&harness) {
         assert!(harness.step(Timestamp(600_000)), "r2 did not fail");
     }
-    // `h1` serves the release being rolled back, `h2` is stuck, and the unchanged `h4` becomes unhealthy.
+    // `h1` serves the release being rolled back, `h2` is stuck, and the unchanged `h4` becomes
+    // unhealthy.
     report_unavailable(&mut harness, "h4");
     harness.actors.retain(|actor| actor.host != host("h4"));
     let until = Timestamp(harness.now.0 + 300_000);
@@ -157,7 +177,11 @@ fn rollback_with_a_stuck_host_still_waits_for_budget() {
         harness.fleet.hosts[&host("h2")].services[&web].change.as_ref().unwrap().phase,
         PhaseKind::Stuck
     );
-    assert!(harness.holds.iter().any(|(hold, _)| hold.why.name() == "budget_spent"), "{:?}", harness.holds);
+    assert!(
+        harness.holds.iter().any(|(hold, _)| hold.why.name() == "budget_spent"),
+        "{:?}",
+        harness.holds
+    );
 }
 
 #[test]
@@ -167,7 +191,11 @@ fn migration_waits_if_all_hosts_are_silent() {
     );
     let service = &harness.fleet.services[&"web".parse().unwrap()];
     assert_eq!(service.active().unwrap().phase, RolloutPhase::Migrating);
-    assert!(harness.holds.iter().any(|(hold, _)| hold.why.name() == "host_silent"), "{:?}", harness.holds);
+    assert!(
+        harness.holds.iter().any(|(hold, _)| hold.why.name() == "host_silent"),
+        "{:?}",
+        harness.holds
+    );
 }
 
 #[test]
@@ -199,13 +227,19 @@ fn migration_is_granted_to_one_host_that_has_release() {
             .filter(|step| matches!(step, Step::GrantMigration { .. }))
             .collect()
     };
-    assert_eq!(granted(&harness), [Step::GrantMigration { host: host("h1"), release: release.id.clone() }]);
+    assert_eq!(
+        granted(&harness),
+        [Step::GrantMigration { host: host("h1"), release: release.id.clone() }]
+    );
     send_report(
         &mut harness,
         "h1",
         Report::NotStaged { release: release.id.clone(), reason: "damaged".into() },
     );
-    assert_eq!(granted(&harness), [Step::GrantMigration { host: host("h2"), release: release.id.clone() }]);
+    assert_eq!(
+        granted(&harness),
+        [Step::GrantMigration { host: host("h2"), release: release.id.clone() }]
+    );
     let staging = |(hold, _): &(Hold, _)| matches!(&hold.why, HoldReason::Staging { host, .. } if host.as_str() == "h1");
     assert!(plan_now(&harness).holds.iter().any(staging));
 }
@@ -215,7 +249,10 @@ fn level_that_every_host_supports_is_proposed() {
     let mut harness = run_commands("fleet hosts=2 running=r1");
     assert_eq!(plan_now(&harness).mutations, []);
     harness.fleet.level = 0;
-    assert_eq!(plan_now(&harness).mutations, [Mutation::RaiseLevel { level: crate::fleet::SUPPORTED_LEVEL }]);
+    assert_eq!(
+        plan_now(&harness).mutations,
+        [Mutation::RaiseLevel { level: crate::fleet::SUPPORTED_LEVEL }]
+    );
 }
 
 #[test]
@@ -227,7 +264,10 @@ fn level_waits_for_a_voter_that_has_not_enrolled() {
     harness.sightings.set_voters(host("h1"), ["h1", "h2", "h3"].map(host).into());
     assert_eq!(plan_now(&harness).mutations, []);
     harness.now = harness.now + interval;
-    assert_eq!(plan_now(&harness).mutations, [Mutation::RaiseLevel { level: crate::fleet::SUPPORTED_LEVEL }]);
+    assert_eq!(
+        plan_now(&harness).mutations,
+        [Mutation::RaiseLevel { level: crate::fleet::SUPPORTED_LEVEL }]
+    );
 }
 
 #[test]
@@ -247,17 +287,33 @@ fn changing_hold_ends_once_the_host_is_parked() {
 fn hold_advice_names_the_host_if_unambiguous() {
     let text = |why| {
         let service = "web".parse().unwrap();
-        Hold { service, rollout: None, abortable: false, restartable: false, needs_person: false, why }
-            .ends_when()
-            .to_string()
+        Hold {
+            service,
+            rollout: None,
+            abortable: false,
+            restartable: false,
+            needs_person: false,
+            why,
+        }
+        .ends_when()
+        .to_string()
     };
     let port_advice = |ports: &[&str]| {
-        let values = ports.iter().zip(1..).map(|(port, n)| (host(&format!("h{n}")), (*port).to_owned()));
+        let values =
+            ports.iter().zip(1..).map(|(port, n)| (host(&format!("h{n}")), (*port).to_owned()));
         text(HoldReason::ConfigurationDiffers { key: "port".into(), values: values.collect() })
     };
-    assert!(port_advice(&["80", "80", "81"]).contains("h3"), "{}", port_advice(&["80", "80", "81"]));
+    assert!(
+        port_advice(&["80", "80", "81"]).contains("h3"),
+        "{}",
+        port_advice(&["80", "80", "81"])
+    );
     for ambiguous in [&["80", "81"][..], &["80", "81", "82"], &["80", "80", "81", "82"]] {
-        assert!(port_advice(ambiguous).contains("<exclude a host from web>"), "{}", port_advice(ambiguous));
+        assert!(
+            port_advice(ambiguous).contains("<exclude a host from web>"),
+            "{}",
+            port_advice(ambiguous)
+        );
     }
     let slot_advice = |holders: &[&str]| {
         let holders = holders.iter().map(|name| (host(name), PhaseKind::Parked)).collect();
@@ -286,13 +342,16 @@ fn granted(plan: &Plan) -> Vec<String> {
 }
 
 fn awaits_reports(plan: &Plan) -> bool {
-    plan.holds.iter().any(|(hold, ends_in)| hold.why == HoldReason::LeaderLearning && ends_in.is_some())
+    plan.holds
+        .iter()
+        .any(|(hold, ends_in)| hold.why == HoldReason::LeaderLearning && ends_in.is_some())
 }
 
 #[test]
 fn new_leader_grants_slots_to_reporting_hosts() {
     // `h2` is done, and its slot is free; `h3` to `h5` wait.
-    let mut harness = run_commands("fleet hosts=5 running=r1\npush r2\nadvance 25s\npause\nadvance 20s");
+    let mut harness =
+        run_commands("fleet hosts=5 running=r1\npush r2\nadvance 25s\npause\nadvance 20s");
     harness.submit(&"web".parse().unwrap(), Request::Resume);
     new_leader_with_reports(&mut harness, &[]);
     assert_eq!(granted(&plan_now(&harness)), Vec::<String>::new());
@@ -339,13 +398,15 @@ fn canary_wave_includes_only_reporting_hosts() {
 #[test]
 fn wave_of_all_hosts_starts_without_all_reports() {
     // All hosts have the new release and must roll back.
-    let mut harness =
-        run_commands("fleet hosts=4 running=r1 max_unavailable=2\npush r2\nadvance 40s\npause\nadvance 20s");
+    let mut harness = run_commands(
+        "fleet hosts=4 running=r1 max_unavailable=2\npush r2\nadvance 40s\npause\nadvance 20s",
+    );
     let web = "web".parse().unwrap();
     harness.submit(&web, Request::Abort { leave: false });
     new_leader_with_reports(&mut harness, &["h2"]);
     let plan = plan_now(&harness);
-    let is_full_wave = |step: &Step| matches!(step, Step::StartWave { hosts, .. } if hosts.len() == 4);
+    let is_full_wave =
+        |step: &Step| matches!(step, Step::StartWave { hosts, .. } if hosts.len() == 4);
     assert!(steps(&plan).iter().any(is_full_wave), "{plan:?}");
     assert_eq!(granted(&plan), ["h2"]);
 }

@@ -1,8 +1,9 @@
-//! Random walks with a faulty leader that proposes arbitrary steps. The invariants must hold after every entry, and
-//! every rollout must end once the faults stop. Previews are checked along the way.
+//! Random walks with a faulty leader that proposes arbitrary steps. The invariants must hold after
+//! every entry, and every rollout must end once the faults stop. Previews are checked along the
+//! way.
 //!
-//! Out of scope: large numbers of seeds. The simulator (`crates/dev/sim/src/invariants`) covers correct leaders in
-//! thousands of fleets.
+//! Out of scope: large numbers of seeds. The simulator (`crates/dev/sim/src/invariants`) covers
+//! correct leaders in thousands of fleets.
 
 use std::time::Duration;
 
@@ -10,8 +11,8 @@ use super::{actor::FakeHost, harness::Harness, invariants::Snapshot, script::rel
 use crate::{
     HostId, Revision, ServiceName, Timestamp,
     fleet::{
-        Command, Fleet, Halt, HaltedPhase, Mutation, Operator, Reply, Report, Request, Rollout, RolloutPhase,
-        Verdict,
+        Command, Fleet, Halt, HaltedPhase, Mutation, Operator, Reply, Report, Request, Rollout,
+        RolloutPhase, Verdict,
     },
     planner::{
         plan,
@@ -108,8 +109,9 @@ impl Walk {
     pub(super) fn join(&mut self) {
         self.hosts_created += 1;
         let host: HostId = format!("h{}", self.hosts_created).parse().unwrap();
-        // `Harness::join` skips the invariant checks. Use it on a scratch fleet only to obtain the enrolment's values,
-        // and then apply the enrolment through this walk, which checks them.
+        // `Harness::join` skips the invariant checks. Use it on a scratch fleet only to obtain the
+        // enrolment's values, and then apply the enrolment through this walk, which checks
+        // them.
         let mut scratch = Harness::new();
         scratch.join(&host, std::slice::from_ref(&self.web), 80);
         let record = &scratch.fleet.hosts[&host];
@@ -153,7 +155,9 @@ impl Walk {
         let name = *self.rng.pick(&["r1", "r2", "m3", "m4"]);
         let Harness { fleet, sightings, now, .. } = &self.harness;
         let before = fleet.clone();
-        let Ok(previewed) = preview(fleet, sightings, *now, &self.web, &release(name), None) else { return };
+        let Ok(previewed) = preview(fleet, sightings, *now, &self.web, &release(name), None) else {
+            return;
+        };
         assert!(before == *fleet, "a preview changes nothing");
         assert!(
             previewed.forecast.end != End::Truncated,
@@ -177,13 +181,17 @@ impl Walk {
                 continue;
             }
             self.harness.sightings.record_report(&host, now);
-            let Some(assigned) = self.harness.fleet.assignment(&host).services.remove(&self.web) else {
+            let Some(assigned) = self.harness.fleet.assignment(&host).services.remove(&self.web)
+            else {
                 continue;
             };
             self.harness.actors[at].assign(assigned, now);
             let Some(report) = self.harness.actors[at].next_report(now) else { continue };
-            let mutation =
-                Mutation::Report { host: host.clone(), service: self.web.clone(), report: report.clone() };
+            let mutation = Mutation::Report {
+                host: host.clone(),
+                service: self.web.clone(),
+                report: report.clone(),
+            };
             let command = self.command(mutation);
             if self.rng.one_in(8) {
                 let due = now + Duration::from_millis(self.rng.below(20_000));
@@ -199,8 +207,11 @@ impl Walk {
     /// Delivers all due commands in random order.
     fn deliver(&mut self) {
         loop {
-            let due =
-                self.in_flight.iter().enumerate().filter(|(_, message)| message.due <= self.harness.now);
+            let due = self
+                .in_flight
+                .iter()
+                .enumerate()
+                .filter(|(_, message)| message.due <= self.harness.now);
             let due: Vec<usize> = due.map(|(at, _)| at).collect();
             if due.is_empty() {
                 return;
@@ -242,7 +253,10 @@ impl Walk {
                 _ => Ok(()),
             };
             if let (0, Err(refusal)) = (number, first_step) {
-                panic!("the planner and the fleet disagree: {refusal}\nabout {:?}", command.mutation);
+                panic!(
+                    "the planner and the fleet disagree: {refusal}\nabout {:?}",
+                    command.mutation
+                );
             }
         }
     }
@@ -269,7 +283,8 @@ impl Walk {
             match &rollout.phase {
                 RolloutPhase::Halted { why: Halt::MigrationUnknown { .. }, .. } => {
                     let release = rollout.target.as_ref().unwrap().id.clone();
-                    requests.push(Request::ResolveMigration { release, verdict: Verdict::Succeeded });
+                    requests
+                        .push(Request::ResolveMigration { release, verdict: Verdict::Succeeded });
                 }
                 RolloutPhase::Halted { during: HaltedPhase::Rolling, .. } => {
                     requests.push(Request::Abort { leave: false });
@@ -311,7 +326,8 @@ impl Walk {
             idle = self.is_settled();
         }
         let service = &self.harness.fleet.services[&self.web];
-        let holds: Vec<String> = self.harness.holds.iter().map(|(hold, _)| hold.why.to_string()).collect();
+        let holds: Vec<String> =
+            self.harness.holds.iter().map(|(hold, _)| hold.why.to_string()).collect();
         let describe = |rollout: &std::sync::Arc<Rollout>| {
             let target = rollout.target.as_ref().map(|release| release.id.as_str());
             format!(
@@ -333,8 +349,8 @@ impl Walk {
         service.active.is_none()
             && self.harness.fleet.hosts_declaring(&self.web).all(|(_, host_service)| {
                 let failed = host_service.failed.as_ref().map(|(release, _)| release);
-                // If no release has completed, a host keeps the release that an exclusion or a failed rollback left on
-                // it.
+                // If no release has completed, a host keeps the release that an exclusion or a
+                // failed rollback left on it.
                 let has_converged = wanted.is_none()
                     || host_service.current.as_ref() == wanted
                     || (wanted.is_some() && failed == wanted.map(|wanted| &wanted.id))
@@ -358,7 +374,8 @@ impl Walk {
 }
 
 fn hosts(fleet: &Fleet) -> Vec<String> {
-    let describe = |(host, record): (&HostId, &crate::fleet::Host)| format!("{host}: {:?}", record.services);
+    let describe =
+        |(host, record): (&HostId, &crate::fleet::Host)| format!("{host}: {:?}", record.services);
     fleet.present().map(describe).collect()
 }
 
@@ -374,8 +391,9 @@ fn run_walk(seed: u64) {
 
 #[test]
 fn invariants_hold_on_every_walk() {
-    let only =
-        std::env::var("WALK_SEED").ok().map(|seed| seed.parse().expect("WALK_SEED should be a number"));
+    let only = std::env::var("WALK_SEED")
+        .ok()
+        .map(|seed| seed.parse().expect("WALK_SEED should be a number"));
     let seeds = only.map_or(0..SEEDS, |seed: u64| seed..seed + 1);
     let mut broken = Vec::new();
     for seed in seeds {

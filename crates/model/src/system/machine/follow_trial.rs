@@ -1,5 +1,5 @@
-//! Follows the guard's trial of a new system: suspends and resumes the services, asks a *witness* to confirm that the
-//! host is still reachable, and evaluates the result.
+//! Follows the guard's trial of a new system: suspends and resumes the services, asks a *witness*
+//! to confirm that the host is still reachable, and evaluates the result.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -45,9 +45,16 @@ type WaitResult = Option<Result<(), Fault>>;
 
 impl Machine {
     /// Handles the result of [`Effect::Witness`].
-    pub fn on_witness_result(&mut self, fence: Fence, step: u32, result: Result<(), String>, now: Timestamp) {
+    pub fn on_witness_result(
+        &mut self,
+        fence: Fence,
+        step: u32,
+        result: Result<(), String>,
+        now: Timestamp,
+    ) {
         if self.step.id == Some((fence, step)) {
-            self.step.witness = result.map_or_else(|why| Witness::Failed(now, why), |()| Witness::Passed);
+            self.step.witness =
+                result.map_or_else(|why| Witness::Failed(now, why), |()| Witness::Passed);
         }
     }
 
@@ -57,10 +64,13 @@ impl Machine {
             return self.end_without_record(&change, facts);
         };
         if self.step.id != Some((trial.fence, trial.step)) {
-            self.step = Step { id: Some((trial.fence, trial.step)), since: facts.now, ..Step::default() };
+            self.step =
+                Step { id: Some((trial.fence, trial.step)), since: facts.now, ..Step::default() };
         }
-        self.suspended =
-            Some((trial.fence, suspended(trial, self.suspended.as_ref().map(|(_, before)| before), facts)));
+        self.suspended = Some((
+            trial.fence,
+            suspended(trial, self.suspended.as_ref().map(|(_, before)| before), facts),
+        ));
         if let Some(outcome) = trial.outcome() {
             return self.conclude(&change, trial, outcome, facts);
         }
@@ -68,10 +78,12 @@ impl Machine {
             self.step.start_guard_at = facts.now + GUARD_RETRY;
             self.effects.push(Effect::StartGuard);
         }
-        // Giving up is safe: should the guard still start later, it gets no signal to begin, and so changes nothing.
-        if trial.stage == Stage::Created && trial.plan.limits.confirm <= facts.now.since(self.step.since) {
-            let reason =
-                "the guard did not start; see the agent's log and `journalctl -t deployinator-guard`";
+        // Giving up is safe: should the guard still start later, it gets no signal to begin, and so
+        // changes nothing.
+        if trial.stage == Stage::Created
+            && trial.plan.limits.confirm <= facts.now.since(self.step.since)
+        {
+            let reason = "the guard did not start; see the agent's log and `journalctl -t deployinator-guard`";
             return self.end(change.fence, End::Abandoned(reason.into()));
         }
         if trial.boot == facts.boot
@@ -91,16 +103,23 @@ impl Machine {
         let is_past_drain =
             |grant: &ChangeGrant| grant.fence == change.fence && PhaseKind::Draining < grant.phase;
         if change.witness.is_none() && !facts.grant().is_some_and(is_past_drain) {
-            return self.end(change.fence, End::Abandoned("the agent restarted before the trial".into()));
+            return self
+                .end(change.fence, End::Abandoned("the agent restarted before the trial".into()));
         }
         // A running guard writes the record again at its next step.
         if facts.guard_runs {
             return;
         }
         self.ledger.damaged = true;
-        let reason = "system/trial.json was removed during the trial, so the host's system is unknown".into();
-        let failure =
-            Failure { phase: PhaseKind::Starting, cause: Cause::Infrastructure, reason, tail: "".into() };
+        let reason =
+            "system/trial.json was removed during the trial, so the host's system is unknown"
+                .into();
+        let failure = Failure {
+            phase: PhaseKind::Starting,
+            cause: Cause::Infrastructure,
+            reason,
+            tail: "".into(),
+        };
         self.end(change.fence, End::Failed(failure));
     }
 
@@ -117,11 +136,11 @@ impl Machine {
                 drain_result(trial, facts)
                     .filter(|_| facts.services.keys().all(|name| self.suspension(name).is_some()))
             }
-            // After a revert, do not require that the agent has enrolled with a leader. Otherwise a lost quorum would
-            // make hosts reboot.
-            Stage::Confirming => {
-                (self.is_witnessed(trial, facts) && (is_reverting || facts.enrolled)).then_some(Ok(()))
-            }
+            // After a revert, do not require that the agent has enrolled with a leader. Otherwise a
+            // lost quorum would make hosts reboot.
+            Stage::Confirming => (self.is_witnessed(trial, facts)
+                && (is_reverting || facts.enrolled))
+                .then_some(Ok(())),
             Stage::Soaking => self.soak_result(change, trial, facts),
             _ => None,
         }
@@ -144,7 +163,8 @@ impl Machine {
                 format!("the host was not confirmed after its soak: {why}"),
             )));
         }
-        // Check again, because a unit such as a firewall can take effect after the activation has returned.
+        // Check again, because a unit such as a firewall can take effect after the activation has
+        // returned.
         self.is_witnessed(trial, facts).then_some(Ok(()))
     }
 
@@ -154,7 +174,9 @@ impl Machine {
             Witness::NotRequested => (None, true),
             Witness::Pending => (None, false),
             Witness::Passed => (Some(Ok(())), false),
-            Witness::Failed(at, why) => (Some(Err(why.clone())), facts.now.since(*at) >= WITNESS_RETRY),
+            Witness::Failed(at, why) => {
+                (Some(Err(why.clone())), facts.now.since(*at) >= WITNESS_RETRY)
+            }
         };
         if should_request {
             self.step.witness = Witness::Pending;
@@ -194,11 +216,14 @@ impl Machine {
             }
             None => return,
         }
-        // Do not blame the release if the cluster may have had no leader, or if the host became reachable without a revert.
-        let is_doubtful =
-            *stage == Stage::Confirming && (change.witness == Some(Ok(())) || trial.plan.old.is_none());
-        let blames_release =
-            fault.blame == Blame::Release && outcome == Outcome::Back && !change.was_stuck && !is_doubtful;
+        // Do not blame the release if the cluster may have had no leader, or if the host became
+        // reachable without a revert.
+        let is_doubtful = *stage == Stage::Confirming
+            && (change.witness == Some(Ok(())) || trial.plan.old.is_none());
+        let blames_release = fault.blame == Blame::Release
+            && outcome == Outcome::Back
+            && !change.was_stuck
+            && !is_doubtful;
         let end = match outcome {
             _ if fault.blame == Blame::Asked && trial.damage.is_none() => End::Reverted,
             Outcome::Untouched => End::Abandoned(reason),
@@ -226,7 +251,11 @@ impl Machine {
             return witness_error.map(|why| Err(format!("the host is still not confirmed: {why}")));
         }
         if change.required.is_subset(&facts.serving()) {
-            return change.required.iter().all(|name| self.suspension(name).is_none()).then_some(Ok(()));
+            return change
+                .required
+                .iter()
+                .all(|name| self.suspension(name).is_none())
+                .then_some(Ok(()));
         }
         // Services that were not suspended get time to recover by themselves.
         let is_overdue = trial.plan.limits.soak <= facts.now.since(self.step.since);
@@ -250,8 +279,8 @@ fn describe(change: &Change, trial: &Trial, stage: Stage, fault: &Fault) -> Stri
 
 /// The services that must be down. They resume in the order of their `after` keys.
 ///
-/// A request stays in effect until its service acknowledges it. Otherwise a stale status could be mistaken for the
-/// response to the next request.
+/// A request stays in effect until its service acknowledges it. Otherwise a stale status could be
+/// mistaken for the response to the next request.
 fn suspended(
     trial: &Trial,
     before: Option<&BTreeSet<ServiceName>>,
@@ -262,9 +291,15 @@ fn suspended(
             && status.failure.is_none()
     };
     let waits = |name: &ServiceName, status: &ServiceStatus| {
-        let mut dependencies =
-            facts.after.get(name).into_iter().flatten().filter_map(|other| facts.services.get(other));
-        status.presence == Presence::Suspended && status.suspension.is_some() && dependencies.any(is_starting)
+        let mut dependencies = facts
+            .after
+            .get(name)
+            .into_iter()
+            .flatten()
+            .filter_map(|other| facts.services.get(other));
+        status.presence == Presence::Suspended
+            && status.suspension.is_some()
+            && dependencies.any(is_starting)
     };
     let down = facts.services.iter().filter(|(name, status)| {
         let pending = before
@@ -282,7 +317,8 @@ fn drain_result(trial: &Trial, facts: &Facts<'_>) -> WaitResult {
             _ if status.suspension != Some(trial.fence) => return None,
             (Presence::Suspended | Presence::Absent, _) => (),
             (_, Some(why)) => {
-                wait_result = Err(Fault::new(Blame::Unknown, format!("{name} did not drain: {why}")));
+                wait_result =
+                    Err(Fault::new(Blame::Unknown, format!("{name} did not drain: {why}")));
             }
             (_, None) => return None,
         }

@@ -1,7 +1,8 @@
-//! The agent's part of a system change: accepts the grant, starts the guard, and signals the guard when it may continue.
+//! The agent's part of a system change: accepts the grant, starts the guard, and signals the guard
+//! when it may continue.
 //!
-//! Decisions depend on the [`Ledger`] and the current [`Facts`], because the agent is replaced during every change. The
-//! guard is responsible for deadlines and for reverting.
+//! Decisions depend on the [`Ledger`] and the current [`Facts`], because the agent is replaced
+//! during every change. The guard is responsible for deadlines and for reverting.
 
 mod follow_trial;
 mod reports;
@@ -55,7 +56,8 @@ impl<'a> Facts<'a> {
     }
 
     fn serving(&self) -> BTreeSet<ServiceName> {
-        let serving = self.services.iter().filter(|(_, status)| status.presence == Presence::Serving);
+        let serving =
+            self.services.iter().filter(|(_, status)| status.presence == Presence::Serving);
         serving.map(|(name, _)| name.clone()).collect()
     }
 }
@@ -77,7 +79,8 @@ pub enum Goal {
 pub enum Effect {
     /// Writes the ledger.
     Persist(Box<Ledger>),
-    /// Verifies the goal again, and has a witness confirm the running system. Answered by [`Machine::on_prepared`].
+    /// Verifies the goal again, and has a witness confirm the running system. Answered by
+    /// [`Machine::on_prepared`].
     Prepare(Fence, Goal),
     /// Stops any guard, and writes this record.
     CreateTrial(Box<Trial>),
@@ -87,7 +90,8 @@ pub enum Effect {
     /// Has a witness reach this host over a new connection, for this trial and step. Answered by
     /// [`Machine::on_witness_result`].
     Witness(Fence, u32),
-    /// Proposes a report, retrying until the fleet replies. The reply goes to [`Machine::on_report_answered`].
+    /// Proposes a report, retrying until the fleet replies. The reply goes to
+    /// [`Machine::on_report_answered`].
     Report(Box<SystemReport>),
 }
 
@@ -111,7 +115,17 @@ impl Machine {
     #[must_use]
     pub fn new(kind: Kind, level: u32, ledger: Ledger) -> Self {
         let (effects, preparation, step, suspended, reports) = Default::default();
-        Self { kind, level, saved: ledger.clone(), ledger, effects, preparation, step, suspended, reports }
+        Self {
+            kind,
+            level,
+            saved: ledger.clone(),
+            ledger,
+            effects,
+            preparation,
+            step,
+            suspended,
+            reports,
+        }
     }
 
     /// The durable state.
@@ -120,13 +134,18 @@ impl Machine {
         &self.ledger
     }
 
-    /// The grant under which the service must be down. Pass it to the service's host machine after each [`Self::step`].
+    /// The grant under which the service must be down. Pass it to the service's host machine after
+    /// each [`Self::step`].
     #[must_use]
     pub fn suspension(&self, service: &ServiceName) -> Option<Fence> {
-        self.suspended.as_ref().filter(|(_, services)| services.contains(service)).map(|(fence, _)| *fence)
+        self.suspended
+            .as_ref()
+            .filter(|(_, services)| services.contains(service))
+            .map(|(fence, _)| *fence)
     }
 
-    /// Returns the effects that are due. Call this after each effect's result, when the facts change, and periodically.
+    /// Returns the effects that are due. Call this after each effect's result, when the facts
+    /// change, and periodically.
     #[must_use]
     pub fn step(&mut self, facts: &Facts<'_>) -> Vec<Effect> {
         if self.ledger.change.is_some() {
@@ -142,13 +161,16 @@ impl Machine {
         std::mem::take(&mut self.effects)
     }
 
-    /// Handles the result of [`Effect::Prepare`], which has no plan if the requested reboot is unnecessary.
+    /// Handles the result of [`Effect::Prepare`], which has no plan if the requested reboot is
+    /// unnecessary.
     pub fn on_prepared(&mut self, fence: Fence, result: Result<Option<Plan>, String>) {
         if self.preparation.take_if(|(requested, _)| *requested == fence).is_none() {
             return;
         }
         match result {
-            Ok(Some(plan)) => self.preparation = Some((fence, start_trial::Preparation::Ready(plan, None))),
+            Ok(Some(plan)) => {
+                self.preparation = Some((fence, start_trial::Preparation::Ready(plan, None)))
+            }
             Ok(None) => self.end(fence, End::Changed),
             Err(reason) => self.end(fence, End::Abandoned(reason)),
         }

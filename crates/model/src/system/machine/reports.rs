@@ -34,7 +34,9 @@ pub(super) fn phase_of(stage: Stage) -> PhaseKind {
 fn describe_wait(stage: Stage) -> &'static str {
     match stage {
         Stage::Created => "the guard to start",
-        Stage::Preparing | Stage::DrainingToReboot | Stage::DrainingToRevert => "its services to drain",
+        Stage::Preparing | Stage::DrainingToReboot | Stage::DrainingToRevert => {
+            "its services to drain"
+        }
         Stage::Activating => "the activation",
         Stage::ArmingBoot | Stage::Committing | Stage::RestoringBoot => "the boot loader update",
         Stage::Rebooting => "the reboot",
@@ -71,7 +73,9 @@ impl Machine {
         Sighting {
             revision: Some(facts.assignment.revision),
             phase,
-            fence: trial.map(|trial| trial.fence).or(self.preparation.as_ref().map(|(fence, _)| *fence)),
+            fence: trial
+                .map(|trial| trial.fence)
+                .or(self.preparation.as_ref().map(|(fence, _)| *fence)),
             release: release.as_ref().map(|release| release.id.clone()),
             since: facts.now.since(self.step.since),
             availability: if trial.is_some() { Availability::Out } else { Availability::In },
@@ -90,7 +94,9 @@ impl Machine {
     }
 
     pub(super) fn report(&mut self, facts: &Facts<'_>) {
-        let Some(report) = self.next_report(facts).filter(|_| !self.reports.is_in_flight) else { return };
+        let Some(report) = self.next_report(facts).filter(|_| !self.reports.is_in_flight) else {
+            return;
+        };
         let last = self.reports.last.as_ref();
         let was_just_sent =
             last.is_some_and(|(last, at)| *last == report && facts.now.since(*at) < REPEAT_AFTER);
@@ -107,12 +113,17 @@ impl Machine {
             let trial = self.own_trial(facts)?;
             let grant = facts.grant().filter(|grant| grant.fence == trial.fence)?;
             let (to, reason) = self.phase(trial);
-            return (grant.phase < to).then_some(SystemReport::Moved { fence: grant.fence, to, reason });
+            return (grant.phase < to).then_some(SystemReport::Moved {
+                fence: grant.fence,
+                to,
+                reason,
+            });
         }
         if let Some(fence) = facts.grant().map(|grant| grant.fence) {
             let end = match (&self.preparation, &self.ledger.ended) {
                 (Some((_, Preparation::Ready(plan, _))), _) => {
-                    // Add the soak, because a host that becomes unreachable during the soak detects that only afterwards.
+                    // Add the soak, because a host that becomes unreachable during the soak detects
+                    // that only afterwards.
                     let silence_limit = plan.limits.silence_limit() + assigned.policy.soak;
                     return Some(SystemReport::Begin { fence, silence_limit });
                 }
@@ -134,9 +145,9 @@ impl Machine {
     }
 
     fn own_trial<'a>(&self, facts: &Facts<'a>) -> Option<&'a Trial> {
-        facts
-            .trial
-            .filter(|trial| self.ledger.change.as_ref().is_some_and(|change| change.fence == trial.fence))
+        facts.trial.filter(|trial| {
+            self.ledger.change.as_ref().is_some_and(|change| change.fence == trial.fence)
+        })
     }
 
     fn phase(&self, trial: &Trial) -> (PhaseKind, Option<String>) {
@@ -152,8 +163,10 @@ impl Machine {
         let installed = self.installed(facts);
         let wanted = facts.assigned().into_iter().flat_map(|(assigned, _)| &assigned.stage);
         // A restarted agent repeats its earlier verdicts until it has new ones.
-        let verdict = |id| facts.verdicts.get(id).or_else(|| facts.assigned()?.1.state.verdicts.get(id));
-        let verdicts = wanted.filter_map(|release| Some((release.id.clone(), verdict(&release.id)?.clone())));
+        let verdict =
+            |id| facts.verdicts.get(id).or_else(|| facts.assigned()?.1.state.verdicts.get(id));
+        let verdicts =
+            wanted.filter_map(|release| Some((release.id.clone(), verdict(&release.id)?.clone())));
         // Also use the fleet's record of the last grant, in case the ledger was lost.
         let recorded = facts.assigned().and_then(|(_, system)| system.state.last_grant);
         SystemState {

@@ -15,7 +15,8 @@ use crate::{
 #[derive(Debug)]
 pub(super) enum Preparation {
     Running,
-    /// The plan and, once the fleet has accepted the request to begin, the time that request was sent.
+    /// The plan and, once the fleet has accepted the request to begin, the time that request was
+    /// sent.
     Ready(Plan, Option<Timestamp>),
 }
 
@@ -25,7 +26,8 @@ impl Machine {
         self.preparation.take_if(|(fence, _)| Some(*fence) != grant.map(|grant| grant.fence));
         let (Some(grant), Some((service, assigned))) = (grant, facts.assigned()) else { return };
         // All services must be observed first, to know which ones have to work after the change.
-        let is_observed = facts.services.values().all(|status| status.presence != Presence::Unknown);
+        let is_observed =
+            facts.services.values().all(|status| status.presence != Presence::Unknown);
         match &self.preparation {
             _ if grant.revert => self.end(grant.fence, End::Reverted),
             None => self.prepare(grant, assigned, facts),
@@ -60,14 +62,15 @@ impl Machine {
             (Some(reboot), ..) => Goal::Reboot(reboot),
             // A restarted agent has not checked the release yet.
             (_, Some(None), _)
-                if facts
-                    .assigned()
-                    .is_some_and(|(service, _)| grant.to.iter().all(|to| service.stage.contains(to))) =>
+                if facts.assigned().is_some_and(|(service, _)| {
+                    grant.to.iter().all(|to| service.stage.contains(to))
+                }) =>
             {
                 return;
             }
             (_, Some(None), _) => {
-                return self.end(grant.fence, End::Abandoned("the release is no longer wanted".into()));
+                return self
+                    .end(grant.fence, End::Abandoned("the release is no longer wanted".into()));
             }
             (_, Some(Some(Verdict::Refused(reason) | Verdict::Unavailable(reason))), _) => {
                 return self.end(grant.fence, End::Abandoned(reason.clone()));
@@ -93,7 +96,10 @@ impl Machine {
                 self.keep_unchanged(grant, Some(system), facts);
             }
             _ if !assigned.has_services => {
-                self.end(grant.fence, End::Abandoned("the host's system has changed since the grant".into()));
+                self.end(
+                    grant.fence,
+                    End::Abandoned("the host's system has changed since the grant".into()),
+                );
             }
             goal => {
                 self.preparation = Some((grant.fence, Preparation::Running));

@@ -12,7 +12,8 @@ use crate::{
     },
 };
 
-/// Runs the trial of a new system, and returns the guard's actions. The agent responds only in the `answered` stages.
+/// Runs the trial of a new system, and returns the guard's actions. The agent responds only in the
+/// `answered` stages.
 fn actions(answered: &[Stage]) -> Vec<Action> {
     let limit = Duration::from_secs(5);
     let limits = Limits::new(limit, limit, limit, &Assignment::default());
@@ -52,12 +53,16 @@ fn actions(answered: &[Stage]) -> Vec<Action> {
 fn only_a_soaked_system_becomes_the_boot_default() {
     let commit = Action::SetDefault("new".into());
     assert!(!actions(&[Stage::Preparing, Stage::Confirming]).contains(&commit));
-    assert_eq!(actions(&[Stage::Preparing, Stage::Confirming, Stage::Soaking]).last(), Some(&commit));
+    assert_eq!(
+        actions(&[Stage::Preparing, Stage::Confirming, Stage::Soaking]).last(),
+        Some(&commit)
+    );
 }
 
 #[test]
 fn guard_reverts_and_reboots_once_without_agent() {
     let [new, old] = ["new", "old"].map(|system| Action::Activate(system.into()));
-    let expected = [new, Action::RestartAgent, old, Action::RestartAgent, Action::Reboot { force: false }];
+    let expected =
+        [new, Action::RestartAgent, old, Action::RestartAgent, Action::Reboot { force: false }];
     assert_eq!(actions(&[Stage::Preparing]), expected);
 }

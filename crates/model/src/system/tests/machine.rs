@@ -54,7 +54,8 @@ fn soak_ends_without_a_leader() {
         has_run_before: false,
         allows_unguarded_boot: false,
     };
-    let trial = Trial { stage: Stage::Soaking, ..Trial::new(FENCE, plan, "boot".into(), Timestamp(0)) };
+    let trial =
+        Trial { stage: Stage::Soaking, ..Trial::new(FENCE, plan, "boot".into(), Timestamp(0)) };
     let mut machine = restarted(Some(Ok(())));
     assert_eq!(step(&mut machine, Some(&trial), Duration::ZERO), []);
     assert_eq!(step(&mut machine, Some(&trial), SOAK), [Effect::Witness(FENCE, trial.step)]);

@@ -5,7 +5,9 @@ use std::{collections::BTreeMap, path::PathBuf, task::Waker};
 use model::{Fence, ReleaseId};
 
 use super::Program;
-use crate::supervisor::{Exit, Launch, MigrationRun, Observation, Process, Readiness, SupervisorError};
+use crate::supervisor::{
+    Exit, Launch, MigrationRun, Observation, Process, Readiness, SupervisorError,
+};
 
 #[derive(Debug, Default)]
 pub(super) struct State {
@@ -52,7 +54,10 @@ fn check_fence(newest: Option<Fence>, offered: Fence) -> Result<(), SupervisorEr
 }
 
 /// Refuses a fence older than the newest, and remembers it otherwise.
-pub(super) fn accept_fence(newest: &mut Option<Fence>, offered: Fence) -> Result<(), SupervisorError> {
+pub(super) fn accept_fence(
+    newest: &mut Option<Fence>,
+    offered: Fence,
+) -> Result<(), SupervisorError> {
     check_fence(*newest, offered)?;
     *newest = Some(offered);
     Ok(())
@@ -82,7 +87,9 @@ impl State {
                         status: status.clone(),
                         readiness_unknown: false,
                     },
-                    Err(exit) => Process::Exited { release, fence, exit: *exit, restarts, note: None },
+                    Err(exit) => {
+                        Process::Exited { release, fence, exit: *exit, restarts, note: None }
+                    }
                 }
             }
         };
@@ -93,7 +100,11 @@ impl State {
     }
 
     /// Runs the program. Returns its process id, or how it exited.
-    fn run(&mut self, launch: &Launch, migration: bool) -> Result<Result<u32, Exit>, SupervisorError> {
+    fn run(
+        &mut self,
+        launch: &Launch,
+        migration: bool,
+    ) -> Result<Result<u32, Exit>, SupervisorError> {
         self.next_pid += 1;
         let pid = 1000 + self.next_pid;
         match self.programs.get(&launch.program).cloned().unwrap_or_default() {
@@ -109,8 +120,8 @@ impl State {
         }
     }
 
-    /// Restarts the service if it has exited and automatic restarts are enabled. Makes only one attempt, because the
-    /// fake has no clock for a backoff.
+    /// Restarts the service if it has exited and automatic restarts are enabled. Makes only one
+    /// attempt, because the fake has no clock for a backoff.
     pub(super) fn restart(&mut self) {
         let Some(service) =
             self.service.clone().filter(|service| service.auto_restart && service.run.is_err())

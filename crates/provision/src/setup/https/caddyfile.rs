@@ -5,15 +5,17 @@ use std::net::{IpAddr, SocketAddr};
 use super::{Backend, FrontSite, features};
 use crate::{caddy::SITES_DIR, join};
 
-/// Without buffering, Caddy 2.6 closes a request's body when a host refuses the connection, and cannot try another
-/// host. Later versions need it too: they can cut off a response that arrives while they still stream the request.
+/// Without buffering, Caddy 2.6 closes a request's body when a host refuses the connection, and
+/// cannot try another host. Later versions need it too: they can cut off a response that arrives
+/// while they still stream the request.
 const BUFFER_SMALL_BODIES: &str =
     "\t# Keep bodies below 100 kB in memory, so that they can go to another host.
 \t@small header_regexp Content-Length ^[0-9]{1,5}$
 \tvars @small body {http.request.body}
 ";
 
-/// Directives such as `basicauth` refuse a request with an error, which must not become the maintenance page.
+/// Directives such as `basicauth` refuse a request with an error, which must not become the
+/// maintenance page.
 const PASS_REFUSALS: &str = "\t\t@failed expression `{http.error.status_code} >= 500`
 \t\t@refused expression `{http.error.status_code} < 500`
 \t\trespond @refused \"{http.error.status_text}\" {http.error.status_code}
@@ -23,11 +25,14 @@ const PASS_REFUSALS: &str = "\t\t@failed expression `{http.error.status_code} >=
 pub(super) fn site(site: &FrontSite, is_recent: bool) -> String {
     let mut tls = String::new();
     if let Some(directory) = &site.site.acme_directory {
-        let root =
-            site.acme_root.as_ref().map(|_| format!("\t\tca_root {SITES_DIR}/{}\n", site.site.root_file()));
+        let root = site
+            .acme_root
+            .as_ref()
+            .map(|_| format!("\t\tca_root {SITES_DIR}/{}\n", site.site.root_file()));
         tls = format!("\ttls {{\n\t\tca {directory}\n{}\t}}\n", root.unwrap_or_default());
     }
-    let (refusals, failed) = if site.directives.is_some() { (PASS_REFUSALS, " @failed") } else { ("", "") };
+    let (refusals, failed) =
+        if site.directives.is_some() { (PASS_REFUSALS, " @failed") } else { ("", "") };
     format!(
         r#"{first_line}
 # "deployinator setup" rewrites this file.
@@ -65,7 +70,9 @@ fn proxy(backends: &[Backend], headers: &str, is_recent: bool) -> String {
         for (index, port) in ports.iter().enumerate() {
             let spelled = spelling(*ip, index).filter(|_| !is_recent && ports.len() > 1);
             upstreams.push(
-                spelled.as_ref().map_or(SocketAddr::new(*ip, *port).to_string(), |it| format!("{it}:{port}")),
+                spelled
+                    .as_ref()
+                    .map_or(SocketAddr::new(*ip, *port).to_string(), |it| format!("{it}:{port}")),
             );
             names.extend(spelled.map(|it| format!("{it}={port}")));
         }
@@ -84,8 +91,8 @@ fn proxy(backends: &[Backend], headers: &str, is_recent: bool) -> String {
             names.join(" ")
         )
     };
-    // `keepalive` is short because idle connections would prolong each drain. `dial_timeout` is shorter than
-    // `lb_try_duration`, which leaves time to try another host.
+    // `keepalive` is short because idle connections would prolong each drain. `dial_timeout` is
+    // shorter than `lb_try_duration`, which leaves time to try another host.
     format!(
         "\treverse_proxy {} {{
 		health_uri /
@@ -103,8 +110,9 @@ fn proxy(backends: &[Backend], headers: &str, is_recent: bool) -> String {
     )
 }
 
-/// The `index`th way to write `ip` in a URL, if there are that many. All but the first are in IPv6 notation, with
-/// different numbers of leading zeros. Before Caddy 2.9, the spelling tells a host which port a health check is for.
+/// The `index`th way to write `ip` in a URL, if there are that many. All but the first are in IPv6
+/// notation, with different numbers of leading zeros. Before Caddy 2.9, the spelling tells a host
+/// which port a health check is for.
 fn spelling(ip: IpAddr, index: usize) -> Option<String> {
     let (address, mut remaining) = match ip {
         IpAddr::V4(ip) if index == 0 => return Some(ip.to_string()),
@@ -130,11 +138,16 @@ mod tests {
     #[test]
     fn all_spellings_differ_and_mean_the_same_address() {
         for ip in ["10.0.0.1", "fd00::1"].map(|it| it.parse::<IpAddr>().unwrap()) {
-            let all: BTreeSet<String> = (0..200).map(|index| spelling(ip, index).unwrap()).collect();
+            let all: BTreeSet<String> =
+                (0..200).map(|index| spelling(ip, index).unwrap()).collect();
             assert_eq!(all.len(), 200);
             assert!(
-                all.iter()
-                    .all(|it| it.trim_matches(['[', ']']).parse::<IpAddr>().unwrap().to_canonical() == ip)
+                all.iter().all(|it| it
+                    .trim_matches(['[', ']'])
+                    .parse::<IpAddr>()
+                    .unwrap()
+                    .to_canonical()
+                    == ip)
             );
         }
         assert_eq!(spelling("2001:1db8:1111:2222:3333:4444:5555:6666".parse().unwrap(), 1), None);

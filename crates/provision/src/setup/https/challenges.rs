@@ -1,8 +1,8 @@
 //! Lets each front host of a site get its own certificate, whichever of them the CA reaches.
 //!
-//! Only ACME's HTTP challenge can be forwarded between front hosts. The TLS challenge stays enabled all the same: if it
-//! fails, Caddy tries HTTP at once, and disabling it would replace Caddy's default issuers, whose certificates the site
-//! may be using.
+//! Only ACME's HTTP challenge can be forwarded between front hosts. The TLS challenge stays enabled
+//! all the same: if it fails, Caddy tries HTTP at once, and disabling it would replace Caddy's
+//! default issuers, whose certificates the site may be using.
 
 use std::net::SocketAddr;
 
@@ -30,7 +30,8 @@ pub(super) fn block(site: &FrontSite) -> String {
         return String::new();
     }
     let names = join(site.site.domains.iter().map(|name| format!("http://{name}")));
-    let peers = site.peers.iter().map(|peer| peer.address.to_string()).collect::<Vec<_>>().join(" ");
+    let peers =
+        site.peers.iter().map(|peer| peer.address.to_string()).collect::<Vec<_>>().join(" ");
     format!(
         "
 # Caddy answers its own ACME challenges before any route, and asks the other front hosts for the rest.

@@ -6,8 +6,9 @@ use api::Failure;
 
 use crate::{Request, Session, caddy::Site, facts::Host, join, options::Domain, resolve};
 
-/// Checks that `host` may stop serving `site`: one of the `others` must have each domain's certificate, and DNS must no
-/// longer point to `host`. Returns a warning if DNS does not show which host visitors reach.
+/// Checks that `host` may stop serving `site`: one of the `others` must have each domain's
+/// certificate, and DNS must no longer point to `host`. Returns a warning if DNS does not show
+/// which host visitors reach.
 pub async fn check_departure(
     session: &Session,
     host: &Host,
@@ -19,20 +20,24 @@ pub async fn check_departure(
     let mut warning = None;
     for domain in &site.domains {
         let fronts = others.iter().filter(|other| other.facts.caddy.site(service).is_some());
-        let serving: Vec<_> = fronts.filter(|front| has_certificate(session, front, domain)).collect();
+        let serving: Vec<_> =
+            fronts.filter(|front| has_certificate(session, front, domain)).collect();
         if serving.is_empty() {
             let next = format!(
                 "first add another front host, and point the DNS records at it: \
                  `deployinator setup --service {service} --front NAME --install`"
             );
-            return Err(host.refusal(&format!("it is the only host that serves https://{domain}"), &next));
+            return Err(
+                host.refusal(&format!("it is the only host that serves https://{domain}"), &next)
+            );
         }
         let mut remaining = BTreeSet::new();
         for front in &serving {
             remaining.extend(session.addresses(front).await);
         }
         let records = resolve(&domain.to_string()).await;
-        // Ignore addresses shared with a remaining host: some providers need a floating address configured on all hosts.
+        // Ignore addresses shared with a remaining host: some providers need a floating address
+        // configured on all hosts.
         if !records.is_disjoint(&(&own - &remaining)) {
             let next = "change its DNS records, and wait until the old ones have expired; or move its floating address";
             return Err(host.refusal(&format!("{domain} still points to it"), next));
@@ -51,7 +56,8 @@ pub async fn check_departure(
 }
 
 fn has_certificate(session: &Session, front: &Host, domain: &Domain) -> bool {
-    let request = [Request::AwaitCertificate { since: front.facts.time, timeout: Duration::ZERO, domain }];
+    let request =
+        [Request::AwaitCertificate { since: front.facts.time, timeout: Duration::ZERO, domain }];
     session
         .run(&front.ssh, "read the certificate", &request)
         .is_ok_and(|report| report.get("issuer").is_some())

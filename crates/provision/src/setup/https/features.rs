@@ -1,4 +1,5 @@
-//! The directives for a site's optional features. All of them work in Caddy 2.6, and need no global option.
+//! The directives for a site's optional features. All of them work in Caddy 2.6, and need no global
+//! option.
 
 use super::FrontSite;
 use crate::{
@@ -12,7 +13,8 @@ const CLOUDFLARE: &str = "103.21.244.0/22 103.22.200.0/22 103.31.4.0/22 104.16.0
     197.234.240.0/22 198.41.128.0/17 2400:cb00::/32 2405:8100::/32 2405:b500::/32 2606:4700::/32 2803:f800::/32 \
     2a06:98c0::/29 2c0f:f248::/32";
 
-/// Listed explicitly, because Caddy's default compresses all of `text/*`, which includes event streams.
+/// Listed explicitly, because Caddy's default compresses all of `text/*`, which includes event
+/// streams.
 const COMPRESSED_TYPES: [&str; 13] = [
     "text/html",
     "text/css",
@@ -36,8 +38,12 @@ pub(super) fn in_site(FrontSite { site, directives, .. }: &FrontSite, is_recent:
         site.redirects().enumerate().map(|(index, (from, to))| redirect(index, from, to)).collect();
     text.extend(features.has_access_log.then(|| log(site)));
     text.extend(features.compresses.then(|| compression(is_recent)));
-    text.extend((!features.trusted_proxies.is_empty()).then(|| visitor_address(&features.trusted_proxies)));
-    text.extend(directives.is_some().then(|| format!("\timport {SITES_DIR}/{}\n", site.directives_file())));
+    text.extend(
+        (!features.trusted_proxies.is_empty()).then(|| visitor_address(&features.trusted_proxies)),
+    );
+    text.extend(
+        directives.is_some().then(|| format!("\timport {SITES_DIR}/{}\n", site.directives_file())),
+    );
     text
 }
 
@@ -87,7 +93,8 @@ fn log(site: &Site) -> String {
 }
 
 fn compression(is_recent: bool) -> String {
-    let types = COMPRESSED_TYPES.map(|name| format!("\t\t\theader Content-Type {name}*\n")).concat();
+    let types =
+        COMPRESSED_TYPES.map(|name| format!("\t\t\theader Content-Type {name}*\n")).concat();
     // An older Caddy does not flush its compressor, so it would hold back any streamed response.
     let length = if is_recent { "" } else { "\t\t\theader Content-Length *\n" };
     format!(
@@ -104,8 +111,8 @@ fn compression(is_recent: bool) -> String {
     )
 }
 
-/// The directives that take the visitor's address from `X-Forwarded-For`. Only the last entry is trusted, because the
-/// proxy appends that one to any that the visitor has sent.
+/// The directives that take the visitor's address from `X-Forwarded-For`. Only the last entry is
+/// trusted, because the proxy appends that one to any that the visitor has sent.
 fn visitor_address(proxies: &[TrustedProxy]) -> String {
     let networks = proxies.iter().map(|proxy| match proxy {
         TrustedProxy::Cloudflare => CLOUDFLARE.to_owned(),

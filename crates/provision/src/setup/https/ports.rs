@@ -1,5 +1,5 @@
-//! Tests that a front host reaches the service ports of its backends. Passing health checks do not prove that, because
-//! they use another port.
+//! Tests that a front host reaches the service ports of its backends. Passing health checks do not
+//! prove that, because they use another port.
 
 use std::{collections::BTreeSet, net::SocketAddr};
 
@@ -14,7 +14,8 @@ use crate::{
     setup::plan::Findings,
 };
 
-/// Tests the ports. A closed port is an error if the site, the front host or the backend is new, and else a warning.
+/// Tests the ports. A closed port is an error if the site, the front host or the backend is new,
+/// and else a warning.
 pub(in crate::setup) fn check(
     session: &Session,
     options: &Https,
@@ -39,7 +40,9 @@ pub(in crate::setup) fn check(
         );
         let is_optional = |(backend, port): &(&Backend, u16)| backend.optional.contains(port);
         if !closed.iter().all(is_optional) {
-            if site.is_new || front.adds_site(site) || closed.iter().any(|it| it.0.is_new && !is_optional(it))
+            if site.is_new
+                || front.adds_site(site)
+                || closed.iter().any(|it| it.0.is_new && !is_optional(it))
             {
                 return Err(Failure::new(
                     Exit::Rejected,
@@ -78,7 +81,8 @@ fn check_peers(
             || (is_refused && peer.is_listening)
             || (is_refused
                 && peer.is_new
-                && !rejected_by_firewall(session, &front.host, &peer.ssh, vec![peer.address])?.is_empty());
+                && !rejected_by_firewall(session, &front.host, &peer.ssh, vec![peer.address])?
+                    .is_empty());
         if !is_closed {
             continue;
         }
@@ -115,8 +119,10 @@ fn closed_ports<'a>(
         // The test's temporary listener must not occupy a port that a rollout is about to use.
         let needs_test =
             |port| backend.is_new || !known.contains(&port) || (site.is_requested && !is_rolling);
-        let refused: Vec<_> =
-            backend.addresses().filter(|it| report.lists("refused", it) && needs_test(it.port())).collect();
+        let refused: Vec<_> = backend
+            .addresses()
+            .filter(|it| report.lists("refused", it) && needs_test(it.port()))
+            .collect();
         let blocked = backend.addresses().filter(|it| report.lists("blocked", it));
         closed.extend(
             blocked
@@ -127,8 +133,9 @@ fn closed_ports<'a>(
     Ok(closed)
 }
 
-/// Returns those of the `refused` addresses that a firewall rejects. A port on which nothing listens refuses connections
-/// in the same way, so this connects again while a temporary listener runs on `target`.
+/// Returns those of the `refused` addresses that a firewall rejects. A port on which nothing
+/// listens refuses connections in the same way, so this connects again while a temporary listener
+/// runs on `target`.
 fn rejected_by_firewall(
     session: &Session,
     front: &Host,
@@ -140,7 +147,8 @@ fn rejected_by_firewall(
     }
     session.run(target, "listen on the service's ports", &[Request::Listen(&refused)])?;
     let report = connect(session, front, &refused);
-    let stopped = session.run(target, "close the service's ports", &[Request::StopListening(&refused)])?;
+    let stopped =
+        session.run(target, "close the service's ports", &[Request::StopListening(&refused)])?;
     let report = report?;
     refused.retain(|it| stopped.lists("listened", it) && report.lists("refused", it));
     Ok(refused)

@@ -12,11 +12,13 @@ pub(in crate::setup) fn check(front: &Front, may_install: bool) -> Result<Vec<St
     let host = &front.host;
     let mut warnings = Vec::new();
     let caddy = &host.facts.caddy;
-    if let Some(other) = caddy.web_servers.iter().find(|name| *name != "caddy" || !caddy.is_running) {
+    if let Some(other) = caddy.web_servers.iter().find(|name| *name != "caddy" || !caddy.is_running)
+    {
         let next = "stop that program, or choose another host: `--front NAME`";
-        return Err(
-            host.refusal(&format!("{other} listens on port 80 or 443, which Caddy's unit needs"), next)
-        );
+        return Err(host.refusal(
+            &format!("{other} listens on port 80 or 443, which Caddy's unit needs"),
+            next,
+        ));
     }
     let packages = front.packages();
     if !packages.is_empty() && !may_install {
@@ -32,7 +34,9 @@ pub(in crate::setup) fn check(front: &Front, may_install: bool) -> Result<Vec<St
             || caddy.caddyfile.is_none()
         {
             let next = "give it such a unit, or choose another host: `--front NAME`";
-            return Err(host.refusal(&format!("it has no caddy.service that runs {CADDYFILE}"), next));
+            return Err(
+                host.refusal(&format!("it has no caddy.service that runs {CADDYFILE}"), next)
+            );
         }
     }
     if caddy.version.is_some() && caddy.restart == "no" && !caddy.needs_drop_in() {
@@ -54,9 +58,12 @@ pub(in crate::setup) fn check(front: &Front, may_install: bool) -> Result<Vec<St
             "every local account, and so every service, can rewrite Caddy's configuration through its admin endpoint: {admin_socket_hint}"
         )),
     }
-    let backends = front.sites.iter().filter(|site| site.is_requested).flat_map(|site| &site.backends);
-    let public: Vec<_> =
-        backends.filter(|it| it.host != host.name() && is_public(it.ip)).map(|it| &it.host).collect();
+    let backends =
+        front.sites.iter().filter(|site| site.is_requested).flat_map(|site| &site.backends);
+    let public: Vec<_> = backends
+        .filter(|it| it.host != host.name() && is_public(it.ip))
+        .map(|it| &it.host)
+        .collect();
     if !public.is_empty() {
         warnings.push(format!(
             "Caddy sends requests to {} as plain HTTP, to public addresses. For new hosts, prefer a private network, with \

@@ -1,4 +1,5 @@
-//! Reads the HTTPS options, checks the domains' DNS and ports from this machine, and chooses the front hosts.
+//! Reads the HTTPS options, checks the domains' DNS and ports from this machine, and chooses the
+//! front hosts.
 
 use std::{collections::BTreeSet, fs::File, io::Read as _, net::IpAddr, path::Path};
 
@@ -14,7 +15,8 @@ use crate::{
     resolve,
 };
 
-/// The size limit of a site's files, such as its maintenance page. Every inspection of the front host transfers them.
+/// The size limit of a site's files, such as its maintenance page. Every inspection of the front
+/// host transfers them.
 const FILE_LIMIT_BYTES: usize = 1 << 20;
 
 #[derive(Debug, Default)]
@@ -73,8 +75,8 @@ impl SiteRequest {
     }
 }
 
-/// Asks for confirmation if a new site would use Let's Encrypt while another site uses a custom CA. The new site does
-/// not inherit that CA, which may be a private one or one for tests.
+/// Asks for confirmation if a new site would use Let's Encrypt while another site uses a custom CA.
+/// The new site does not inherit that CA, which may be a private one or one for tests.
 fn confirm_default_ca(
     session: &Session,
     args: &Setup,
@@ -86,7 +88,9 @@ fn confirm_default_ca(
     if !is_new || args.https.acme_directory.is_some() {
         return Ok(());
     }
-    let Some((directory, other)) = sites().find_map(|site| Some((site.acme_directory.clone()?, site))) else {
+    let Some((directory, other)) =
+        sites().find_map(|site| Some((site.acme_directory.clone()?, site)))
+    else {
         return Ok(());
     };
     let root = if other.has_acme_root { " --acme-root FILE" } else { "" };
@@ -104,32 +108,46 @@ fn read(file: &Path) -> Result<String, Failure> {
         .and_then(|it| it.take(FILE_LIMIT_BYTES as u64 + 1).read_to_end(&mut bytes))
     {
         Ok(0) => Err("it is empty".to_owned()),
-        Ok(1..=FILE_LIMIT_BYTES) => model::text::decode(&bytes).map_err(|error| format!("it {error}")),
+        Ok(1..=FILE_LIMIT_BYTES) => {
+            model::text::decode(&bytes).map_err(|error| format!("it {error}"))
+        }
         Ok(_) => Err("it is larger than 1 MiB".to_owned()),
         Err(error) => Err(error.to_string()),
     };
     text.map_err(|cause| {
-        Failure::new(Exit::Usage, format!("read {}: {cause}", file.display()), Some("name another file"))
+        Failure::new(
+            Exit::Usage,
+            format!("read {}: {cause}", file.display()),
+            Some("name another file"),
+        )
     })
 }
 
 /// The service of `--service`, or else the only one that has a site, or the only one of the fleet.
 fn service(args: &Setup, hosts: &[Host]) -> Result<ServiceName, Failure> {
     let mut candidates: BTreeSet<ServiceName> = args.service.iter().cloned().collect();
-    // With `--domain` but no `--service`, do not default to the service that has a site: that would replace its domain.
+    // With `--domain` but no `--service`, do not default to the service that has a site: that would
+    // replace its domain.
     if candidates.is_empty() && args.https.domains.is_empty() {
-        candidates.extend(hosts.iter().flat_map(|host| host.facts.caddy.sites()).map(|site| site.service));
+        candidates.extend(
+            hosts.iter().flat_map(|host| host.facts.caddy.sites()).map(|site| site.service),
+        );
     }
     if candidates.is_empty() {
         candidates.extend(
-            hosts.iter().flat_map(|host| host.facts.files.services()).filter_map(|it| it.parse().ok()),
+            hosts
+                .iter()
+                .flat_map(|host| host.facts.files.services())
+                .filter_map(|it| it.parse().ok()),
         );
     }
     match candidates.first().filter(|_| candidates.len() == 1) {
         Some(only) => Ok(only.clone()),
         None => {
-            let text =
-                format!("--port and the HTTPS options are for one service, of these: {}", join(&candidates));
+            let text = format!(
+                "--port and the HTTPS options are for one service, of these: {}",
+                join(&candidates)
+            );
             Err(Failure::new(Exit::Usage, text, Some("name it with a single `--service NAME`")))
         }
     }
@@ -137,10 +155,11 @@ fn service(args: &Setup, hosts: &[Host]) -> Result<ServiceName, Failure> {
 
 fn check_front_options(args: &Setup, hosts: &[Host], service: &ServiceName) -> Result<(), Failure> {
     let options = &args.https;
-    let has_domain =
-        !options.domains.is_empty() || hosts.iter().any(|host| host.facts.caddy.site(service).is_some());
+    let has_domain = !options.domains.is_empty()
+        || hosts.iter().any(|host| host.facts.caddy.site(service).is_some());
     for (flag, names) in [("--front", &options.fronts), ("--no-front", &options.dropped_fronts)] {
-        if let Some(name) = names.iter().find(|name| hosts.iter().all(|host| host.name() != **name)) {
+        if let Some(name) = names.iter().find(|name| hosts.iter().all(|host| host.name() != **name))
+        {
             let text = format!("{flag} names no host of the fleet: {name}");
             let next = format!("name one of these: {}", join(hosts.iter().map(Host::name)));
             return Err(Failure::new(Exit::Usage, text, Some(&next)));
@@ -153,8 +172,8 @@ fn check_front_options(args: &Setup, hosts: &[Host], service: &ServiceName) -> R
     Ok(())
 }
 
-/// Checks that the hosts of `--no-front` may stop serving the site, and returns the warnings. A host that no longer has
-/// the site is no error, so that an interrupted run can be repeated.
+/// Checks that the hosts of `--no-front` may stop serving the site, and returns the warnings. A
+/// host that no longer has the site is no error, so that an interrupted run can be repeated.
 async fn check_dropped_fronts(
     session: &Session,
     args: &Setup,
@@ -186,22 +205,26 @@ async fn choose_fronts(
     for domain in &domains {
         resolved.push((domain, resolve(&domain.to_string()).await));
     }
-    for dropped in earlier.iter().flat_map(|site| &site.domains).filter(|it| !domains.contains(it)) {
-        session.warn(&format!("https://{dropped} is no longer served; to keep it, add `--domain {dropped}`"));
+    for dropped in earlier.iter().flat_map(|site| &site.domains).filter(|it| !domains.contains(it))
+    {
+        session.warn(&format!(
+            "https://{dropped} is no longer served; to keep it, add `--domain {dropped}`"
+        ));
     }
     let mut candidates = Vec::new();
     for host in hosts.iter().filter(|host| !options.dropped_fronts.contains(&host.name())) {
         candidates.push((host, session.addresses(host).await));
     }
-    let is_front =
-        |host: &Host| host.facts.caddy.site(service).is_some() || options.fronts.contains(&host.name());
+    let is_front = |host: &Host| {
+        host.facts.caddy.site(service).is_some() || options.fronts.contains(&host.name())
+    };
     let mut fronts: Vec<_> = candidates.iter().filter(|(host, _)| is_front(host)).collect();
     if fronts.is_empty() {
         // Among equals, the first host wins.
         let best = candidates.iter().min_by_key(|(host, addresses)| {
             let is_target = resolved.iter().any(|(_, found)| !found.is_disjoint(addresses));
-            let runs_it =
-                host.facts.files.services().contains(service.as_str()) || args.hosts.contains(&host.ssh);
+            let runs_it = host.facts.files.services().contains(service.as_str())
+                || args.hosts.contains(&host.ssh);
             (!is_target, !runs_it)
         });
         fronts.push(best.ok_or_else(|| {
@@ -211,15 +234,16 @@ async fn choose_fronts(
     let names: Vec<HostId> = fronts.iter().map(|(host, _)| host.name()).collect();
     let addresses = fronts.iter().flat_map(|(_, addresses)| addresses).copied().collect();
     let earlier = || earlier?.acme_directory;
-    let has_own_ca = options.acme_directory.clone().or_else(earlier).is_some_and(|it| it != DEFAULT_ACME);
+    let has_own_ca =
+        options.acme_directory.clone().or_else(earlier).is_some_and(|it| it != DEFAULT_ACME);
     for (domain, found) in &resolved {
         check_domain(session, domain, found, (&names, &addresses), has_own_ca)?;
     }
     Ok(if options.fronts.is_empty() { names } else { options.fronts.clone() })
 }
 
-/// Checks that the domain resolves to the front hosts. With `has_own_ca`, a domain that does not resolve is only a
-/// warning, because a private CA may see DNS records that this machine does not.
+/// Checks that the domain resolves to the front hosts. With `has_own_ca`, a domain that does not
+/// resolve is only a warning, because a private CA may see DNS records that this machine does not.
 fn check_domain(
     session: &Session,
     domain: &Domain,
@@ -242,8 +266,11 @@ fn check_domain(
     // Only a warning: behind NAT or a floating address, the host does not know its public address.
     let foreign: Vec<_> = found.difference(own).collect();
     if !foreign.is_empty() {
-        let lack =
-            if fronts.len() == 1 { format!("{name} does not have") } else { "no front host has".to_owned() };
+        let lack = if fronts.len() == 1 {
+            format!("{name} does not have")
+        } else {
+            "no front host has".to_owned()
+        };
         session.warn(&format!(
             "{domain} points to {}, which {lack}. Unless that is forwarded to {name}, visitors and the CA \
              will not reach Caddy",

@@ -17,8 +17,7 @@ pub(super) fn platform(host: &Host, programs: &Programs) -> Result<(), Failure> 
         return Err(host.refusal(&format!("it runs {}", facts.system), "use a Linux host"));
     }
     if !facts.has_systemd {
-        let next =
-            "use a host with systemd, or install by hand and start `deployinatord run` from its init system";
+        let next = "use a host with systemd, or install by hand and start `deployinatord run` from its init system";
         return Err(host.refusal("it does not run systemd", next));
     }
     if facts.is_read_only {
@@ -28,10 +27,13 @@ pub(super) fn platform(host: &Host, programs: &Programs) -> Result<(), Failure> 
         ));
     }
     // These versions would reject the configuration that setup writes.
-    if let Some(version) = facts.version.as_ref().filter(|it| it.contains(" 0.1.") || it.contains(" 0.2.")) {
-        return Err(
-            host.refusal(&format!("it has {version}"), "install 0.3.0 or later there, or uninstall it")
-        );
+    if let Some(version) =
+        facts.version.as_ref().filter(|it| it.contains(" 0.1.") || it.contains(" 0.2."))
+    {
+        return Err(host.refusal(
+            &format!("it has {version}"),
+            "install 0.3.0 or later there, or uninstall it",
+        ));
     }
     if host.needs_programs() { programs.for_host(host).map(drop) } else { Ok(()) }
 }
@@ -40,7 +42,8 @@ pub(super) fn membership(host: &Host, planner: &Planner<'_>) -> Result<(), Failu
     let fleet = planner.fleet;
     let name = host.name();
     if host.is_foreign(planner.ca) {
-        let cause = format!("it has an agent's configuration or state, but not the CA of fleet {fleet}");
+        let cause =
+            format!("it has an agent's configuration or state, but not the CA of fleet {fleet}");
         let foreign = planner.hosts.iter().filter(|it| it.is_foreign(planner.ca));
         let next = format!(
             "select its fleet with `--fleet NAME`. If you have lost that fleet's folder, take the fleet over, with its \
@@ -51,11 +54,15 @@ pub(super) fn membership(host: &Host, planner: &Planner<'_>) -> Result<(), Failu
     }
     if host.is_new() && planner.is_member(host) {
         let cause = format!("it is not set up, but fleet {fleet} already has a host named {name}");
-        let next =
-            format!("if this machine replaces it: `deployinator hosts remove {name} --reason replaced`");
+        let next = format!(
+            "if this machine replaces it: `deployinator hosts remove {name} --reason replaced`"
+        );
         return Err(host.refusal(&cause, &next));
     }
-    if (host.is_new() || host.has_lost_state()) && planner.record.formed && planner.members.is_none() {
+    if (host.is_new() || host.has_lost_state())
+        && planner.record.formed
+        && planner.members.is_none()
+    {
         let cause = format!("it cannot join fleet {fleet}, whose cluster does not answer");
         let next = match planner.hosts.iter().all(Host::has_lost_state) {
             true => REBUILD_HINT,
@@ -75,12 +82,15 @@ pub(super) fn settings(
 ) -> Result<Settings, Failure> {
     let settings = files.settings().map_err(|problems| invalid(host, &problems))?;
     let Settings { agent, cluster, .. } = &settings;
-    let is_overridden =
-        agent.host != host.name() || agent.advertise != address || cluster.bootstrap_expect != hosts;
+    let is_overridden = agent.host != host.name()
+        || agent.advertise != address
+        || cluster.bootstrap_expect != hosts;
     if host.is_new() && is_overridden {
-        let cause = "one of your files would override its name, its address or cluster.bootstrap_expect";
-        let next =
-            format!("keep the name and address in {HOST_FILE}, and remove your cluster.bootstrap_expect");
+        let cause =
+            "one of your files would override its name, its address or cluster.bootstrap_expect";
+        let next = format!(
+            "keep the name and address in {HOST_FILE}, and remove your cluster.bootstrap_expect"
+        );
         return Err(host.refusal(cause, &next));
     }
     Ok(settings)
@@ -97,16 +107,22 @@ pub(super) fn added_services<'a>(
     host: &Host,
     settings: &'a Settings,
 ) -> impl Iterator<Item = (&'a ServiceName, &'a Service)> {
-    let is_added =
-        |name: &ServiceName| host.is_new() || host.facts.files.value(&["service", name.as_str()]).is_none();
+    let is_added = |name: &ServiceName| {
+        host.is_new() || host.facts.files.value(&["service", name.as_str()]).is_none()
+    };
     settings.services.iter().filter(move |(name, _)| is_added(name))
 }
 
-pub(super) fn missing_accounts(host: &Host, settings: &Settings) -> Result<BTreeSet<String>, Failure> {
+pub(super) fn missing_accounts(
+    host: &Host,
+    settings: &Settings,
+) -> Result<BTreeSet<String>, Failure> {
     let facts = &host.facts;
-    let users = added_services(host, settings).filter_map(|(_, service)| service.programs.user.clone());
-    let missing: BTreeSet<_> =
-        users.filter(|user| !facts.accounts.contains_key(user) && user.parse::<u32>().is_err()).collect();
+    let users =
+        added_services(host, settings).filter_map(|(_, service)| service.programs.user.clone());
+    let missing: BTreeSet<_> = users
+        .filter(|user| !facts.accounts.contains_key(user) && user.parse::<u32>().is_err())
+        .collect();
     for user in &missing {
         let is_portable = user.len() <= 32
             && user.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
@@ -138,13 +154,17 @@ pub(super) fn warnings(host: &Host, settings: &Settings, inventory: &Inventory) 
     let facts = &host.facts;
     let mut warnings = Vec::new();
     let own_version = env!("CARGO_PKG_VERSION");
-    if let Some(version) = facts.version.as_ref().filter(|text| text.split(' ').nth(1) != Some(own_version)) {
+    if let Some(version) =
+        facts.version.as_ref().filter(|text| text.split(' ').nth(1) != Some(own_version))
+    {
         warnings.push(format!(
             "it keeps {version}, while this CLI is {own_version}; to upgrade it: `deployinator hosts upgrade`"
         ));
     }
     if let config::Inventory::Static { hosts } = &settings.inventory {
-        for (name, address) in inventory.iter().filter(|(name, _)| hosts.iter().all(|it| it.host != *name)) {
+        for (name, address) in
+            inventory.iter().filter(|(name, _)| hosts.iter().all(|it| it.host != *name))
+        {
             warnings.push(format!("your edited inventory is kept; add {{ host = \"{name}\", address = \"{address}\" }} to inventory.hosts"));
         }
     }
@@ -160,13 +180,16 @@ pub(super) fn warnings(host: &Host, settings: &Settings, inventory: &Inventory) 
         }
         let Some(port) = service.port() else { continue };
         if service.address.is_ipv6() {
-            warnings
-                .push(format!("{name} must listen on IPv6, because it is checked at {}", service.address));
+            warnings.push(format!(
+                "{name} must listen on IPv6, because it is checked at {}",
+                service.address
+            ));
         }
         if facts.ports_in_use.contains(&port) {
             warnings.push(format!("port {port} is in use; free it before you push {name}"));
         }
-        if (1..FIRST_UNPRIVILEGED_PORT).contains(&port) && uid != Some(0) && !programs.holds_socket {
+        if (1..FIRST_UNPRIVILEGED_PORT).contains(&port) && uid != Some(0) && !programs.holds_socket
+        {
             warnings.push(format!("by default, {user} cannot listen on port {port}; set socket = \"held\", or lower net.ipv4.ip_unprivileged_port_start"));
         }
     }

@@ -11,14 +11,15 @@ use crate::{
     setup::https::{HTTP_PORT, Peer},
 };
 
-/// Each front host needs its own certificate, and Let's Encrypt issues five a week for a name. A limit of three leaves
-/// two for replacing hosts.
+/// Each front host needs its own certificate, and Let's Encrypt issues five a week for a name. A
+/// limit of three leaves two for replacing hosts.
 pub(super) const FRONT_LIMIT: usize = 3;
 
 impl Planner<'_> {
     /// The front hosts of a site after `--front` and `--no-front`.
     pub(super) fn front_hosts(&self, service: &ServiceName) -> Result<Vec<&Host>, Failure> {
-        let hosts = self.hosts.iter().filter(|host| !self.args.https.dropped_fronts.contains(&host.name()));
+        let hosts =
+            self.hosts.iter().filter(|host| !self.args.https.dropped_fronts.contains(&host.name()));
         let (mut fronts, mut added): (Vec<_>, Vec<_>) =
             hosts.partition(|host| host.facts.caddy.site(service).is_some());
         added.retain(|host| self.https.fronts.contains(&host.name()));
@@ -44,13 +45,15 @@ pub(super) fn peers(wanted: &DesiredSite<'_>, front: &HostId, plans: &[HostPlan]
     if !wanted.site.forwards_challenges {
         return Vec::new();
     }
-    let is_peer = |name: HostId| name != *front && wanted.fronts.iter().any(|host| host.name() == name);
+    let is_peer =
+        |name: HostId| name != *front && wanted.fronts.iter().any(|host| host.name() == name);
     let peer = |HostPlan { host, settings, .. }: &HostPlan| Peer {
         host: host.name(),
         address: SocketAddr::new(settings.agent.advertise.ip(), HTTP_PORT),
         ssh: host.ssh.clone(),
         is_new: host.facts.caddy.site(&wanted.site.service).is_none(),
-        is_listening: host.facts.caddy.sites().next().is_some() && !host.facts.caddy.web_servers.is_empty(),
+        is_listening: host.facts.caddy.sites().next().is_some()
+            && !host.facts.caddy.web_servers.is_empty(),
     };
     plans.iter().filter(|plan| is_peer(plan.host.name())).map(peer).collect()
 }

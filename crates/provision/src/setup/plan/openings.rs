@@ -43,18 +43,23 @@ impl Planner<'_> {
             // A narrower rule for visitors may be intentional, as for a CDN.
             let is_limited = path.from.is_none() && firewall.has_rule_for(port);
             let zone = firewall.zone(path).cloned();
-            let opens_to_all = ports.get(&(None, zone.clone())).is_some_and(|open| open.contains(&port));
+            let opens_to_all =
+                ports.get(&(None, zone.clone())).is_some_and(|open| open.contains(&port));
             if firewall.forbids(port, path) {
                 forbidden.insert(port);
             } else if !is_limited && !opens_to_all {
                 ports.entry((rule_source, zone)).or_default().insert(port);
             }
         }
-        (ports.into_iter().map(|((from, zone), ports)| Opening { ports, from, zone }).collect(), forbidden)
+        (
+            ports.into_iter().map(|((from, zone), ports)| Opening { ports, from, zone }).collect(),
+            forbidden,
+        )
     }
 
-    /// The connections that the agent's port must accept. The agent requires a client certificate, and laptops and CI
-    /// have no fixed addresses. So the port is opened to everyone, unless the user has limited it or uses a tunnel.
+    /// The connections that the agent's port must accept. The agent requires a client certificate,
+    /// and laptops and CI have no fixed addresses. So the port is opened to everyone, unless
+    /// the user has limited it or uses a tunnel.
     fn agent_connections<'a>(
         &self,
         plan: &'a HostPlan,
@@ -66,8 +71,10 @@ impl Planner<'_> {
         let port = agent.listen.port();
         let has_tunnel = self.route(&plan.host) == Route::Tunnel;
         let peers = inventory.iter().filter(|(name, _)| *name != agent.host);
-        let mut callers: Vec<_> = peers.map(|(_, peer)| (peer.ip(), agent.advertise.ip())).collect();
-        let is_listening = |ip: &IpAddr| agent.listen.ip().is_unspecified() || agent.listen.ip() == *ip;
+        let mut callers: Vec<_> =
+            peers.map(|(_, peer)| (peer.ip(), agent.advertise.ip())).collect();
+        let is_listening =
+            |ip: &IpAddr| agent.listen.ip().is_unspecified() || agent.listen.ip() == *ip;
         if !has_tunnel {
             callers.extend(facts.ssh_client.zip(facts.ssh_address.filter(is_listening)));
         }
@@ -80,8 +87,8 @@ impl Planner<'_> {
         callers.into_iter().map(need).collect()
     }
 
-    /// Warns of service ports that let visitors bypass Caddy, or that the firewall closes. Covers only the services that
-    /// this run adds to the host or gives a domain.
+    /// Warns of service ports that let visitors bypass Caddy, or that the firewall closes. Covers
+    /// only the services that this run adds to the host or gives a domain.
     pub(super) fn port_warnings(&self, plan: &HostPlan, fronts: &[Front]) -> BTreeSet<String> {
         let facts = &plan.host.facts;
         let mut warnings = BTreeSet::new();
@@ -138,7 +145,11 @@ fn site_connections<'a>(
         fronts.iter().find(|front| front.host.name() == plan.host.name() && !front.sites.is_empty())
     {
         let visitors = path(facts, None, public_address(plan));
-        needs.extend(CADDY_PORTS.map(|port| RequiredConnection { port, path: visitors, rule_source: None }));
+        needs.extend(CADDY_PORTS.map(|port| RequiredConnection {
+            port,
+            path: visitors,
+            rule_source: None,
+        }));
         for peer in front.sites.iter().flat_map(|site| &site.peers) {
             let from = Some(peer.address.ip());
             let path = path(facts, from, plan.settings.agent.advertise.ip());
@@ -146,7 +157,8 @@ fn site_connections<'a>(
         }
     }
     for (front, _, backend) in sites_of(plan, fronts) {
-        let from = inventory.iter().find(|(name, _)| *name == front.host.name() && *name != backend.host);
+        let from =
+            inventory.iter().find(|(name, _)| *name == front.host.name() && *name != backend.host);
         let Some(from) = from.map(|(_, address)| address.ip()) else { continue };
         let path = path(facts, Some(from), backend.ip);
         let ports = backend.ports.iter().copied().chain([backend.check.listen.port()]);
@@ -167,8 +179,8 @@ fn sites_of<'a>(
     })
 }
 
-/// The host's address at which visitors arrive. Behind NAT, that is the private address at which SSH arrives too,
-/// unless SSH comes through a VPN.
+/// The host's address at which visitors arrive. Behind NAT, that is the private address at which
+/// SSH arrives too, unless SSH comes through a VPN.
 fn public_address(plan: &HostPlan) -> IpAddr {
     let facts = &plan.host.facts;
     let behind_nat = facts.ipv4_address().filter(|ip| !is_shared(*ip));

@@ -8,7 +8,8 @@ use model::{Policy, ServiceName, fleet::LEVEL_5};
 use super::{HostPlan, Planner};
 use crate::facts::version_number;
 
-/// The health check interval for every ten hosts. It grows with the fleet, because Caddy checks each port of each host.
+/// The health check interval for every ten hosts. It grows with the fleet, because Caddy checks
+/// each port of each host.
 const FAST_INTERVAL_MS: usize = 200;
 
 /// Whether an agent with this `--version` knows `beside_fallback` and `after_canary`.
@@ -19,7 +20,10 @@ pub(in crate::setup) fn supports_fast_rollouts(version: &str) -> bool {
 /// The TOML keys of a site's balancer that set the interval and thresholds of its health checks.
 pub(super) fn check_keys(is_fast: bool, hosts: usize) -> String {
     match is_fast {
-        true => format!(r#"interval = "{}ms", fall = 1, rise = 1"#, FAST_INTERVAL_MS * hosts.div_ceil(10)),
+        true => format!(
+            r#"interval = "{}ms", fall = 1, rise = 1"#,
+            FAST_INTERVAL_MS * hosts.div_ceil(10)
+        ),
         false => r#"interval = "2s", fall = 2, rise = 2"#.to_owned(),
     }
 }
@@ -36,14 +40,18 @@ impl Planner<'_> {
         self.args.fast && self.args.service.contains(service)
     }
 
-    /// Whether the service gets its first site: no host has the file that configures the site's balancer.
+    /// Whether the service gets its first site: no host has the file that configures the site's
+    /// balancer.
     pub(super) fn is_new_site(&self, service: &ServiceName) -> bool {
         let file = config::https_file(service.as_str());
         self.hosts.iter().all(|host| !host.facts.files.0.contains_key(&file))
     }
 
     /// New sites, new workers, and the services of `--fast`.
-    pub(super) fn fast_services(&self, plans: &[HostPlan]) -> Result<BTreeSet<ServiceName>, Failure> {
+    pub(super) fn fast_services(
+        &self,
+        plans: &[HostPlan],
+    ) -> Result<BTreeSet<ServiceName>, Failure> {
         let services = || plans.iter().flat_map(|plan| &plan.settings.services);
         let refuse = |text: String, next| Err(Failure::new(Exit::Rejected, text, Some(next)));
         if self.args.fast {
@@ -63,16 +71,16 @@ impl Planner<'_> {
             }
         }
         let fast = services().filter(|(name, service)| {
-            let gets_site = !self.https.fronts.is_empty() && self.https.service.as_ref() == Some(name);
+            let gets_site =
+                !self.https.fronts.is_empty() && self.https.service.as_ref() == Some(name);
             let has_own_policy = self
                 .status
                 .service(name.as_str())
                 .is_some_and(|it| it.effective_policy() != Policy::default().into());
             let is_known = self.status.service(name.as_str()).is_some()
-                || self
-                    .hosts
-                    .iter()
-                    .any(|host| !host.is_new() && host.facts.files.services().contains(name.as_str()));
+                || self.hosts.iter().any(|host| {
+                    !host.is_new() && host.facts.files.services().contains(name.as_str())
+                });
             self.is_fast_requested(name)
                 || (gets_site && self.is_new_site(name) && !has_own_policy)
                 || (!is_known && service.port().is_none())

@@ -20,8 +20,9 @@ impl Planner<'_> {
         for name in &self.args.service {
             self.add_service(host, name, files)?;
         }
-        let is_unnamed =
-            |name: &String| self.args.only && self.args.service.iter().all(|named| named.as_str() != name);
+        let is_unnamed = |name: &String| {
+            self.args.only && self.args.service.iter().all(|named| named.as_str() != name)
+        };
         let kept: Vec<String> = files.services().into_iter().filter(is_unnamed).collect();
         if !kept.is_empty() {
             warnings.push(format!(
@@ -34,11 +35,15 @@ impl Planner<'_> {
 
     /// Warnings about options that the host's files contradict.
     pub(super) fn ignored_options(&self, host: &Host, files: &ConfigFiles) -> Vec<String> {
-        let is_named = host.is_new() || self.args.hosts.is_empty() || self.args.hosts.contains(&host.ssh);
+        let is_named =
+            host.is_new() || self.args.hosts.is_empty() || self.args.hosts.contains(&host.ssh);
         let declared = files.services();
         let mut warnings = Vec::new();
-        let services =
-            if self.args.service.is_empty() { self.https.service.as_slice() } else { &self.args.service };
+        let services = if self.args.service.is_empty() {
+            self.https.service.as_slice()
+        } else {
+            &self.args.service
+        };
         for name in services.iter().filter(|name| is_named && declared.contains(name.as_str())) {
             for (option, keys, requested) in self.options() {
                 let path = [&["service", name.as_str()], keys].concat();
@@ -54,18 +59,26 @@ impl Planner<'_> {
         warnings
     }
 
-    fn add_service(&self, host: &Host, name: &ServiceName, files: &mut ConfigFiles) -> Result<(), Failure> {
+    fn add_service(
+        &self,
+        host: &Host,
+        name: &ServiceName,
+        files: &mut ConfigFiles,
+    ) -> Result<(), Failure> {
         let Setup { port, probe, user, .. } = self.args;
         let value = |keys: &[&str]| files.value(&[&["service", name.as_str()], keys].concat());
-        // On a new host, a user-provided file that sets no account supplements the generated service file.
+        // On a new host, a user-provided file that sets no account supplements the generated
+        // service file.
         let is_partial = host.is_new()
             && host.facts.files.value(&["service", name.as_str()]).is_some()
             && value(&["user"]).is_none();
         if value(&[]).is_none() || is_partial {
-            // A domain's balancer checks the port anyway, so a TCP probe would only override the release's better one.
+            // A domain's balancer checks the port anyway, so a TCP probe would only override the
+            // release's better one.
             let default = self.args.https.domains.is_empty().then_some(files::Probe::Tcp);
             let probe = probe.as_deref().map(files::Probe::Http).or(default);
-            let generated = || files::service(name, user.as_deref().unwrap_or(name.as_str()), *port, probe);
+            let generated =
+                || files::service(name, user.as_deref().unwrap_or(name.as_str()), *port, probe);
             files
                 .0
                 .entry(files::service_file(name))
@@ -78,8 +91,8 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// The text of a service file that copies the settings of the oldest host with the service. `--port`, `--probe` and
-    /// `--user` override those settings.
+    /// The text of a service file that copies the settings of the oldest host with the service.
+    /// `--port`, `--probe` and `--user` override those settings.
     fn copy_service(&self, name: &ServiceName) -> Option<String> {
         let existing = self.hosts.iter().filter(|host| !host.is_new());
         let mut files = existing
@@ -91,7 +104,9 @@ impl Planner<'_> {
         };
         if self.options().any(differs) {
             // Files are merged in name order, and "~" sorts last, so these values win.
-            files.0.insert("~".into(), files::options(name, user.as_deref(), *port, probe.as_deref()));
+            files
+                .0
+                .insert("~".into(), files::options(name, user.as_deref(), *port, probe.as_deref()));
         }
         Some(files.service_text(name))
     }

@@ -1,4 +1,5 @@
-//! Plans HTTPS: the balancer of each service that has a domain, and Caddy's sites on the front hosts.
+//! Plans HTTPS: the balancer of each service that has a domain, and Caddy's sites on the front
+//! hosts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,12 +27,18 @@ pub(super) struct DesiredSite<'a> {
 }
 
 fn check_domains(other: &Site, wanted: &[crate::options::Domain]) -> Result<(), Failure> {
-    let Some(domain) = other.domains.iter().find(|domain| wanted.contains(domain)) else { return Ok(()) };
+    let Some(domain) = other.domains.iter().find(|domain| wanted.contains(domain)) else {
+        return Ok(());
+    };
     let owner = &other.service;
     let next = format!(
         "choose another domain; or first give {owner} another: `deployinator setup --service {owner} --domain DOMAIN`"
     );
-    Err(Failure::new(Exit::Rejected, format!("{domain} is already a domain of {owner}"), Some(&next)))
+    Err(Failure::new(
+        Exit::Rejected,
+        format!("{domain} is already a domain of {owner}"),
+        Some(&next),
+    ))
 }
 
 impl Planner<'_> {
@@ -47,7 +54,9 @@ impl Planner<'_> {
                     .push(host);
             }
         }
-        sites.retain(|service, _| self.args.https.removed.iter().flatten().all(|removed| removed != service));
+        sites.retain(|service, _| {
+            self.args.https.removed.iter().flatten().all(|removed| removed != service)
+        });
         let (Some(service), options) = (&self.https.service, &self.args.https) else {
             return Ok(sites.into_values().collect());
         };
@@ -60,10 +69,9 @@ impl Planner<'_> {
             let mut domains = options.domains_or(old.as_ref());
             let mut seen = BTreeSet::new();
             domains.retain(|domain| seen.insert(domain.clone()));
-            for other in sites
-                .values()
-                .filter(|it| it.fronts.iter().any(|host| fronts.iter().any(|own| own.name() == host.name())))
-            {
+            for other in sites.values().filter(|it| {
+                it.fronts.iter().any(|host| fronts.iter().any(|own| own.name() == host.name()))
+            }) {
                 check_domains(&other.site, &domains)?;
             }
             let (acme_directory, has_acme_root) = match (options.acme_directory.as_deref(), &old) {
@@ -71,7 +79,8 @@ impl Planner<'_> {
                 (Some(directory), _) => (Some(directory.to_owned()), options.acme_root.is_some()),
                 (None, Some(old)) => (old.acme_directory.clone(), old.has_acme_root),
             };
-            let features = old.as_ref().map_or_else(Features::for_new_site, |old| old.features.clone());
+            let features =
+                old.as_ref().map_or_else(Features::for_new_site, |old| old.features.clone());
             let ports = old.map(|old| old.ports).unwrap_or_default();
             let site = Site {
                 service: service.clone(),
@@ -98,7 +107,11 @@ impl Planner<'_> {
         }
         if !is_known && self.https.fronts.is_empty() && (options.no_domain || changes_site) {
             let next = "list the services: `deployinator hosts list`";
-            return Err(Failure::new(Exit::Rejected, format!("no host runs {service}"), Some(next)));
+            return Err(Failure::new(
+                Exit::Rejected,
+                format!("no host runs {service}"),
+                Some(next),
+            ));
         }
         if let Some(wanted) = sites.get_mut(service) {
             wanted.site.change_features(&options.features)?;
@@ -106,21 +119,26 @@ impl Planner<'_> {
         Ok(sites.into_values().collect())
     }
 
-    /// Gives all hosts of each site's service the same balancer file. With `--no-domain`, removes that service's file.
-    /// Returns the services that still have a balancer file, although no front host serves their site.
+    /// Gives all hosts of each site's service the same balancer file. With `--no-domain`, removes
+    /// that service's file. Returns the services that still have a balancer file, although no
+    /// front host serves their site.
     pub(super) fn add_balancers(
         &self,
         sites: &[DesiredSite<'_>],
         drafts: &mut [Draft<'_>],
     ) -> Result<BTreeSet<ServiceName>, Failure> {
         for wanted in sites {
-            let from =
-                drafts.iter().filter(|draft| wanted.fronts.iter().any(|it| it.name() == draft.host.name()));
+            let from = drafts
+                .iter()
+                .filter(|draft| wanted.fronts.iter().any(|it| it.name() == draft.host.name()));
             let from: Vec<_> = from.map(|draft| draft.address.ip()).collect();
-            let from = from.iter().map(|ip| format!("\"{ip}/{}\"", if ip.is_ipv4() { 32 } else { 128 }));
+            let from =
+                from.iter().map(|ip| format!("\"{ip}/{}\"", if ip.is_ipv4() { 32 } else { 128 }));
             let service = &wanted.site.service;
-            let mut members: Vec<_> =
-                drafts.iter_mut().filter(|it| it.files.services().contains(service.as_str())).collect();
+            let mut members: Vec<_> = drafts
+                .iter_mut()
+                .filter(|it| it.files.services().contains(service.as_str()))
+                .collect();
             if members.is_empty()
                 && !self.https.fronts.is_empty()
                 && self.https.service.as_ref() == Some(service)
@@ -128,10 +146,15 @@ impl Planner<'_> {
                 let next = format!(
                     "name the hosts that are to run it: `deployinator setup HOST... --service {service}`"
                 );
-                return Err(Failure::new(Exit::Rejected, format!("no host runs {service}"), Some(&next)));
+                return Err(Failure::new(
+                    Exit::Rejected,
+                    format!("no host runs {service}"),
+                    Some(&next),
+                ));
             }
             if !members.is_empty() {
-                let text = self.balancer_file(wanted, &mut members, &from.collect::<Vec<_>>().join(", "))?;
+                let text =
+                    self.balancer_file(wanted, &mut members, &from.collect::<Vec<_>>().join(", "))?;
                 for draft in members {
                     draft.files.0.insert(config::https_file(service.as_str()), text.clone());
                 }
@@ -167,9 +190,13 @@ impl Planner<'_> {
     ) -> Result<String, Failure> {
         let service = &wanted.site.service;
         let file = config::https_file(service.as_str());
-        let earlier =
-            members.iter().map(|it| it.files.only(&file)).find(|it| !it.0.is_empty()).unwrap_or_default();
-        let foreign = members.iter().find(|it| value(&it.files, service, &["balancer", "kind"]).is_some());
+        let earlier = members
+            .iter()
+            .map(|it| it.files.only(&file))
+            .find(|it| !it.0.is_empty())
+            .unwrap_or_default();
+        let foreign =
+            members.iter().find(|it| value(&it.files, service, &["balancer", "kind"]).is_some());
         if let Some(draft) = foreign.filter(|_| earlier.0.is_empty()) {
             let next = format!(
                 "let that balancer terminate TLS; or first remove service.{service}.balancer with `deployinator hosts configure FILE`"
@@ -179,18 +206,29 @@ impl Planner<'_> {
         let requested = self.args.port.filter(|_| self.https.service.as_ref() == Some(service));
         let configured = || members.iter().find_map(|it| number(&it.files, service, &["port"]));
         let port = requested.or(number(&earlier, service, &["port"])).or_else(configured);
-        let port = port.or_else(|| self.release_setting(service, "port")?.parse().ok()).ok_or_else(|| {
-            Failure::new(Exit::Usage, format!("Caddy needs the port of {service}"), Some("add `--port PORT`"))
-        })?;
+        let port = port
+            .or_else(|| self.release_setting(service, "port")?.parse().ok())
+            .ok_or_else(|| {
+                Failure::new(
+                    Exit::Usage,
+                    format!("Caddy needs the port of {service}"),
+                    Some("add `--port PORT`"),
+                )
+            })?;
         let mut used = self.used_ports(members);
         // A site whose only front host is gone lists no ports.
         let is_own_port =
             wanted.site.ports.contains(&port) || number(&earlier, service, &["port"]) == Some(port);
         let is_new_port = requested.is_some() && !earlier.0.is_empty() && !is_own_port;
         if CADDY_PORTS.contains(&port) || (is_new_port && used.contains(&port)) {
-            let text =
-                format!("{service} cannot listen on port {port}, because Caddy or another program does");
-            return Err(Failure::new(Exit::Rejected, text, Some("choose a free one, such as `--port 8080`")));
+            let text = format!(
+                "{service} cannot listen on port {port}, because Caddy or another program does"
+            );
+            return Err(Failure::new(
+                Exit::Rejected,
+                text,
+                Some("choose a free one, such as `--port 8080`"),
+            ));
         }
         used.insert(port);
         let check_port = number(&earlier, service, &["balancer", "port"])
@@ -198,7 +236,8 @@ impl Planner<'_> {
             .unwrap_or(FIRST_CHECK_PORT);
         let mut beside = number(&earlier, service, &["beside"]);
         let resets_settings = earlier.0.is_empty() || self.is_fast_requested(service);
-        let is_fast = resets_settings || number(&earlier, service, &["balancer", "fall"]) == Some(1);
+        let is_fast =
+            resets_settings || number(&earlier, service, &["balancer", "fall"]) == Some(1);
         let checks = pace::check_keys(is_fast, members.len());
         let falls_back = (resets_settings && self.has_level_5())
             || value(&earlier, service, &["beside_fallback"]).is_some();
@@ -231,15 +270,22 @@ port = {port}
     }
 
     fn has_key(&self, draft: &Draft<'_>, service: &ServiceName, key: &str) -> bool {
-        value(&draft.files, service, &[key]).is_some() || self.release_setting(service, key).is_some()
+        value(&draft.files, service, &[key]).is_some()
+            || self.release_setting(service, key).is_some()
     }
 
-    /// Whether the only host of a service must start new releases beside old ones. Warns if it cannot.
+    /// Whether the only host of a service must start new releases beside old ones. Warns if it
+    /// cannot.
     fn needs_beside(&self, wanted: &DesiredSite<'_>, draft: &mut Draft<'_>) -> bool {
         let service = &wanted.site.service;
         let has = |key| self.has_key(draft, service, key);
-        let is_old_agent =
-            draft.host.facts.version.as_deref().and_then(version_number).is_some_and(|it| it < [0, 4, 0]);
+        let is_old_agent = draft
+            .host
+            .facts
+            .version
+            .as_deref()
+            .and_then(version_number)
+            .is_some_and(|it| it < [0, 4, 0]);
         let obstacle = if has("beside") || has("instances_at_once") {
             return false;
         } else if has("socket") {
@@ -249,9 +295,9 @@ port = {port}
         } else {
             return true;
         };
-        draft
-            .warnings
-            .push(format!("it is the only host of {service}, so requests fail during rollouts: {obstacle}"));
+        draft.warnings.push(format!(
+            "it is the only host of {service}, so requests fail during rollouts: {obstacle}"
+        ));
         false
     }
 
@@ -259,22 +305,30 @@ port = {port}
     fn used_ports(&self, members: &[&mut Draft<'_>]) -> BTreeSet<u16> {
         let mut used = BTreeSet::new();
         for draft in members {
-            used.extend(draft.host.facts.ports_in_use.iter().copied().chain([draft.address.port()]));
+            used.extend(
+                draft.host.facts.ports_in_use.iter().copied().chain([draft.address.port()]),
+            );
             let Ok(settings) = draft.files.settings() else { continue };
             used.extend(settings.metrics.map(|metrics| metrics.listen.port()));
             for (name, service) in &settings.services {
                 used.extend(
-                    self.ports(name, service).into_iter().chain(check_of(service).map(|it| it.listen.port())),
+                    self.ports(name, service)
+                        .into_iter()
+                        .chain(check_of(service).map(|it| it.listen.port())),
                 );
             }
         }
         used
     }
 
-    /// The ports of all instances of a service, including their second ports for blue-green updates.
+    /// The ports of all instances of a service, including their second ports for blue-green
+    /// updates.
     fn ports(&self, name: &ServiceName, service: &Service) -> Vec<u16> {
         let defined = |key: &str| {
-            self.release_setting(name, key).filter(|_| !service.host_keys.contains(key))?.parse().ok()
+            self.release_setting(name, key)
+                .filter(|_| !service.host_keys.contains(key))?
+                .parse()
+                .ok()
         };
         let port = service.port().or_else(|| defined("port"));
         let instances = defined("instances").unwrap_or(service.instances);
@@ -284,12 +338,21 @@ port = {port}
             .collect()
     }
 
-    /// A key of the service in the release that is being deployed, or else in the last completed one.
+    /// A key of the service in the release that is being deployed, or else in the last completed
+    /// one.
     fn release_setting(&self, service: &ServiceName, key: &str) -> Option<&str> {
         let status = self.status.service(service.as_str())?;
-        let release =
-            status.active.as_ref().and_then(|it| it.target.as_ref()).or(status.completed.as_ref())?;
-        let table = release.definition.as_ref()?.services.iter().find(|it| it.service == service.as_str())?;
+        let release = status
+            .active
+            .as_ref()
+            .and_then(|it| it.target.as_ref())
+            .or(status.completed.as_ref())?;
+        let table = release
+            .definition
+            .as_ref()?
+            .services
+            .iter()
+            .find(|it| it.service == service.as_str())?;
         Some(&table.settings.iter().find(|it| it.key == key)?.value)
     }
 
@@ -300,13 +363,20 @@ port = {port}
     ) -> Result<Vec<Front>, Failure> {
         let mut fronts = Vec::new();
         for host in self.hosts {
-            let is_front =
-                |wanted: &&DesiredSite<'_>| wanted.fronts.iter().any(|front| front.name() == host.name());
-            let own = sites.iter().filter(is_front).map(|wanted| self.plan_site(wanted, &host.name(), plans));
-            let mut front = Front { host: host.clone(), sites: own.collect(), warnings: Vec::new() };
+            let is_front = |wanted: &&DesiredSite<'_>| {
+                wanted.fronts.iter().any(|front| front.name() == host.name())
+            };
+            let own = sites
+                .iter()
+                .filter(is_front)
+                .map(|wanted| self.plan_site(wanted, &host.name(), plans));
+            let mut front =
+                Front { host: host.clone(), sites: own.collect(), warnings: Vec::new() };
             // The directives may restrict access, so the site must not be written without them.
-            if let Some(FrontSite { site, .. }) =
-                front.sites.iter().find(|it| it.site.features.has_directives && it.directives.is_none())
+            if let Some(FrontSite { site, .. }) = front
+                .sites
+                .iter()
+                .find(|it| it.site.features.has_directives && it.directives.is_none())
             {
                 let next = format!(
                     "pass them again: `deployinator setup --service {} --directives FILE`",
@@ -317,22 +387,34 @@ port = {port}
             if front.is_requested() {
                 front.warnings = preflight::check(&front, self.args.https.install)?;
             }
-            if front.sites.iter().any(|it| it.is_requested && it.peers.len() >= super::fronts::FRONT_LIMIT) {
+            if front
+                .sites
+                .iter()
+                .any(|it| it.is_requested && it.peers.len() >= super::fronts::FRONT_LIMIT)
+            {
                 let text = "more than three front hosts can exceed Let's Encrypt's limits; drop one with `--no-front NAME`";
                 front.warnings.push(text.to_owned());
             }
-            if front.sites.iter().any(|it| it.is_requested || self.is_fast_requested(&it.site.service)) {
+            if front
+                .sites
+                .iter()
+                .any(|it| it.is_requested || self.is_fast_requested(&it.site.service))
+            {
                 front.warnings.extend(preflight::logged_checks(&front));
             }
-            front.warnings.extend(front.sites.iter().filter_map(|site| self.lost_options_warning(site)));
+            front
+                .warnings
+                .extend(front.sites.iter().filter_map(|site| self.lost_options_warning(site)));
             let caddy = &host.facts.caddy;
             if !front.sites.is_empty() || caddy.sites().next().is_some() || caddy.is_reload_due {
                 fronts.push(front);
             }
         }
-        // Configure old versions of Caddy first, because they are the likeliest to reject a directive.
+        // Configure old versions of Caddy first, because they are the likeliest to reject a
+        // directive.
         fronts.sort_by_key(|front| front.host.facts.caddy.is_recent());
-        // New front hosts go last: each requests its certificate at once, so the others must already forward challenges.
+        // New front hosts go last: each requests its certificate at once, so the others must
+        // already forward challenges.
         fronts.sort_by_key(|front| front.sites.iter().any(|site| front.adds_site(site)));
         Ok(fronts)
     }
@@ -362,10 +444,14 @@ port = {port}
                 .ok()
                 .and_then(|it| Some(self.ports(name, it.services.get(name)?)));
             let others = settings.services.iter().filter(|(other, _)| *other != name);
-            let others: Vec<u16> = others.flat_map(|(other, service)| self.ports(other, service)).collect();
-            // Keep a previous port that may still serve. With `beside`, even an idle one may: releases alternate ports.
-            let may_serve = |port: &u16| service.beside.is_some() || host.facts.ports_in_use.contains(port);
-            for old_port in before.iter().flat_map(|before| before.iter().chain(&wanted.site.ports)) {
+            let others: Vec<u16> =
+                others.flat_map(|(other, service)| self.ports(other, service)).collect();
+            // Keep a previous port that may still serve. With `beside`, even an idle one may:
+            // releases alternate ports.
+            let may_serve =
+                |port: &u16| service.beside.is_some() || host.facts.ports_in_use.contains(port);
+            for old_port in before.iter().flat_map(|before| before.iter().chain(&wanted.site.ports))
+            {
                 if may_serve(old_port) && !ports.contains(old_port) && !others.contains(old_port) {
                     ports.push(*old_port);
                 }
@@ -390,11 +476,13 @@ port = {port}
             })
         };
         let backends: Vec<Backend> = plans.iter().filter_map(backend).collect();
-        let ports: BTreeSet<u16> = backends.iter().flat_map(|it| it.ports.iter().copied()).collect();
+        let ports: BTreeSet<u16> =
+            backends.iter().flat_map(|it| it.ports.iter().copied()).collect();
         let is_named = self.https.service.as_ref() == Some(name);
         // Unless an option provides the file, copy it from a front host that already has it.
         let asset = |provided: &Option<String>, file: String| {
-            let known = || wanted.fronts.iter().find_map(|host| host.facts.caddy.files.get(&file).cloned());
+            let known =
+                || wanted.fronts.iter().find_map(|host| host.facts.caddy.files.get(&file).cloned());
             provided.clone().filter(|_| is_named).or_else(known)
         };
         FrontSite {
@@ -414,7 +502,8 @@ port = {port}
 
 /// Refuses a file of the user that sets a key of the balancer that `--no-domain` has removed.
 fn check_overrides(Draft { host, files, .. }: &Draft<'_>, service: &str) -> Result<(), Failure> {
-    let has_key = |name: &&String| files.only(name).value(&["service", service, "balancer"]).is_some();
+    let has_key =
+        |name: &&String| files.only(name).value(&["service", service, "balancer"]).is_some();
     match files
         .0
         .keys()

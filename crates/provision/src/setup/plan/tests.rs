@@ -95,8 +95,9 @@ impl Fleet {
             let host = self.hosts.iter_mut().find(|host| host.name() == front.host.name()).unwrap();
             host.facts.caddy.files = front.files(host.facts.caddy.is_recent());
         }
-        self.members =
-            Some(plans.iter().map(|plan| (plan.host.name(), plan.settings.agent.advertise)).collect());
+        self.members = Some(
+            plans.iter().map(|plan| (plan.host.name(), plan.settings.agent.advertise)).collect(),
+        );
         self.formed = true;
         for (Host { facts, .. }, plan) in self.hosts.iter_mut().zip(plans) {
             facts.files.0.extend(plan.files);
@@ -187,7 +188,10 @@ fn added_hosts_cannot_form_a_cluster_by_themselves() {
 fn agents_restart_only_if_bootstrap_expect_is_no_longer_a_majority() {
     for (added, refresh) in [(2, Refresh::Reload), (3, Refresh::Restart)] {
         let plans = Fleet::running(3).with_new_hosts(added).plan(WEB).unwrap();
-        assert_eq!((written_files(&plans[0]), plans[0].refresh), (vec![INVENTORY_FILE], Some(refresh)));
+        assert_eq!(
+            (written_files(&plans[0]), plans[0].refresh),
+            (vec![INVENTORY_FILE], Some(refresh))
+        );
     }
 }
 
@@ -199,7 +203,10 @@ fn edits_are_kept_and_copied_to_new_hosts() {
     fleet.edit(1, WEB_FILE, "# socket", "socket");
     fleet.edit(1, INVENTORY_FILE, "\"h1\",", "\"h1\", zone = \"a\",");
     let plans = fleet.plan(WEB).unwrap();
-    assert_eq!((written_files(&plans[0]), written_files(&plans[1])), (vec![INVENTORY_FILE], vec![]));
+    assert_eq!(
+        (written_files(&plans[0]), written_files(&plans[1])),
+        (vec![INVENTORY_FILE], vec![])
+    );
     assert!(web(&plans[2]).port() == Some(9090) && web(&plans[2]).balancer.is_some());
     for (plan, warning) in
         plans.iter().zip(["--port is ignored", "add { host = \"h3\"", "differs from that of h2"])
@@ -219,7 +226,10 @@ fn existing_file_on_new_host_is_merged() {
 #[test]
 fn a_second_service_gets_its_own_file_and_account() {
     let plan = &Fleet::running(1).plan("--service api --port 80").unwrap()[0];
-    assert_eq!((written_files(plan), plan.refresh), (vec!["40-service-api.toml"], Some(Refresh::Reload)));
+    assert_eq!(
+        (written_files(plan), plan.refresh),
+        (vec!["40-service-api.toml"], Some(Refresh::Reload))
+    );
     assert_eq!(plan.accounts, BTreeSet::from(["api".to_owned()]));
     assert!(plan.warnings[0].contains("cannot listen on port 80"));
 }
@@ -242,7 +252,10 @@ fn an_unsuitable_host_is_refused() {
         fleet.assert_refused(WEB, cause);
     };
     check(|facts| facts.system = "FreeBSD".into(), "h2: it runs FreeBSD");
-    check(|facts| facts.processor = "aarch64".into(), "is aarch64, but the programs are built for x86_64");
+    check(
+        |facts| facts.processor = "aarch64".into(),
+        "is aarch64, but the programs are built for x86_64",
+    );
     check(|facts| facts.has_systemd = false, "does not run systemd");
     check(|facts| facts.version = Some("deployinatord 0.2.0".into()), "it has deployinatord 0.2.0");
     check(|facts| facts.is_read_only = true, "read-only");
@@ -251,7 +264,10 @@ fn an_unsuitable_host_is_refused() {
     check(|facts| facts.has_state = true, "not the CA of fleet prod");
     check(|facts| facts.ca = Some("another".into()), "not the CA of fleet prod");
     check(|facts| facts.ports_in_use = vec![7100], "port 7100 is in use");
-    check(|facts| facts.addresses = vec![([10, 9, 9, 9].into(), "eth0".into())], "none of its interfaces");
+    check(
+        |facts| facts.addresses = vec![([10, 9, 9, 9].into(), "eth0".into())],
+        "none of its interfaces",
+    );
     check(|facts| facts.ssh_address = Some([127, 0, 0, 1].into()), "other hosts cannot use");
     check(|facts| facts.ssh_address = Some([10, 0, 0, 1].into()), "the same address");
     check(|facts| facts.ssh_address = "fd00::2".parse().ok(), "different IP versions");
@@ -288,9 +304,14 @@ fn new_host_copies_settings_of_named_services() {
     let site = "people.bob.role = 'viewer'\nservice.web.run = false";
     fleet.hosts[0].facts.files.0.insert("50-site.toml".into(), site.into());
     let fleet = fleet.with_new_hosts(1);
-    for (options, expected) in [("--only --service worker", "worker"), ("--service worker", "web worker")] {
+    for (options, expected) in
+        [("--only --service worker", "worker"), ("--service worker", "web worker")]
+    {
         let settings = fleet.plan(options).unwrap().remove(2).settings;
-        assert_eq!(settings.services.keys().map(ServiceName::as_str).collect::<Vec<_>>().join(" "), expected);
+        assert_eq!(
+            settings.services.keys().map(ServiceName::as_str).collect::<Vec<_>>().join(" "),
+            expected
+        );
         let worker = &settings.services[&"worker".parse::<ServiceName>().unwrap()].programs;
         assert_eq!(
             (worker.user.as_deref(), worker.limits.processes, worker.limits.open_files),
@@ -307,7 +328,9 @@ fn new_host_copies_settings_of_named_services() {
 fn preexisting_account_warns() {
     let mut fleet = Fleet::default().with_new_hosts(1);
     fleet.hosts[0].facts.accounts.insert("backup".into(), 34);
-    assert!(fleet.plan("--service backup").unwrap()[0].warnings[0].contains("existing account backup"));
+    assert!(
+        fleet.plan("--service backup").unwrap()[0].warnings[0].contains("existing account backup")
+    );
     fleet.hosts[0].facts.own_accounts.push("backup".into());
     assert_eq!(fleet.plan("--service backup").unwrap()[0].warnings, [""; 0]);
 }
@@ -319,7 +342,8 @@ fn adding_host_warns_if_existing_services_differ() {
     fleet.file(0, "40-service-redis.toml").push_str("service.redis.user = 'redis'");
     let warning = fleet.whole_plan("").unwrap().warnings_to_confirm.concat();
     assert!(
-        warning.contains("h3 will get the services of h1, and run redis, web, although h2 runs web"),
+        warning
+            .contains("h3 will get the services of h1, and run redis, web, although h2 runs web"),
         "{warning}"
     );
     assert!(fleet.whole_plan("--only --service web").unwrap().warnings_to_confirm.is_empty());

@@ -44,7 +44,11 @@ impl Backup {
     pub(super) fn read(path: &Path, fleet: &HostId) -> Result<Self, Failure> {
         let unusable = |cause: String| {
             let next = "name a file from `deployinator cluster backup`, or omit --from";
-            Failure::new(Exit::Usage, format!("read the backup {}: {cause}", path.display()), Some(next))
+            Failure::new(
+                Exit::Usage,
+                format!("read the backup {}: {cause}", path.display()),
+                Some(next),
+            )
         };
         let mut content = Vec::new();
         File::open(path)
@@ -58,13 +62,17 @@ impl Backup {
         if header.name != fleet.as_str() {
             return Err(unusable(format!("it is of fleet {:?}, not of {fleet}", header.name)));
         }
-        let voters: BTreeSet<String> =
-            header.voters.iter().filter_map(|it| Some(it.node.rsplit_once('.')?.0.to_owned())).collect();
+        let voters: BTreeSet<String> = header
+            .voters
+            .iter()
+            .filter_map(|it| Some(it.node.rsplit_once('.')?.0.to_owned()))
+            .collect();
         let non_voters = state.hosts.into_keys().filter(|name| !voters.contains(name)).collect();
         Ok(Self { content, voters, non_voters })
     }
 
-    /// Replaces the new, empty cluster, unless an interrupted run has done so. Removes the backup's hosts.
+    /// Replaces the new, empty cluster, unless an interrupted run has done so. Removes the backup's
+    /// hosts.
     pub(in crate::setup) async fn restore(
         &self,
         session: &mut Session,
@@ -87,11 +95,18 @@ impl Backup {
             ("the backup is not restored", "read `journalctl -t deployinatord` on the host");
         let restored = cluster::poll(session, timeout_message, timeout, async |client| {
             let cluster = cluster::show(client).await?;
-            if cluster.cluster == empty { Err("the empty cluster still answers".into()) } else { Ok(cluster) }
+            if cluster.cluster == empty {
+                Err("the empty cluster still answers".into())
+            } else {
+                Ok(cluster)
+            }
         });
         // The recovery itself removes only voters.
-        for old in
-            restored.await?.hosts.into_iter().filter(|it| !is_restored && self.non_voters.contains(&it.host))
+        for old in restored
+            .await?
+            .hosts
+            .into_iter()
+            .filter(|it| !is_restored && self.non_voters.contains(&it.host))
         {
             let request = v1::RemoveHostRequest { host: old.host, by: by() };
             session.client.operate(Operation::RemoveHost(request)).await?;
@@ -109,16 +124,24 @@ mod tests {
 
     #[test]
     fn only_a_complete_backup_of_this_fleet_is_read() {
-        let text =
-            "{\"name\":\"prod\",\"voters\":[{\"node\":\"h1.a\"}]}\n{\"hosts\":{\"h1\":{},\"h2\":{}}}\n";
+        let text = "{\"name\":\"prod\",\"voters\":[{\"node\":\"h1.a\"}]}\n{\"hosts\":{\"h1\":{},\"h2\":{}}}\n";
         let read = |text: &str, fleet: &str| {
             let file = tempfile::NamedTempFile::new().unwrap();
             std::fs::write(&file, text).unwrap();
             Backup::read(file.path(), &fleet.parse().unwrap())
         };
         let backup = read(text, "prod").unwrap();
-        assert_eq!((backup.voters, backup.non_voters), (["h1".into()].into(), ["h2".into()].into()));
+        assert_eq!(
+            (backup.voters, backup.non_voters),
+            (["h1".into()].into(), ["h2".into()].into())
+        );
         assert!(read(text, "test").err().unwrap().text.contains("not of test"));
-        assert!(read(&text[..text.len() - 3], "prod").err().unwrap().text.contains("not a complete backup"));
+        assert!(
+            read(&text[..text.len() - 3], "prod")
+                .err()
+                .unwrap()
+                .text
+                .contains("not a complete backup")
+        );
     }
 }

@@ -82,10 +82,10 @@ impl Disk {
 
     /// Waits until a flush is blocked.
     pub(super) fn wait_for_blocked_flush(&self) {
-        let waited = self
-            .shared
-            .1
-            .wait_timeout_while(self.lock(), Duration::from_secs(30), |shared| shared.waiting == 0);
+        let waited =
+            self.shared.1.wait_timeout_while(self.lock(), Duration::from_secs(30), |shared| {
+                shared.waiting == 0
+            });
         assert!(!waited.unwrap().1.timed_out(), "waited 30 s for a flush");
     }
 }
@@ -97,7 +97,9 @@ impl StorageBackend for Disk {
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         let shared = self.lock();
-        let bytes = usize::try_from(offset).ok().and_then(|from| shared.image.get(from..)?.get(..out.len()));
+        let bytes = usize::try_from(offset)
+            .ok()
+            .and_then(|from| shared.image.get(from..)?.get(..out.len()));
         out.copy_from_slice(bytes.ok_or(io::ErrorKind::UnexpectedEof)?);
         Ok(())
     }
@@ -131,7 +133,10 @@ impl StorageBackend for Disk {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        let op = Op::Write { at: usize::try_from(offset).map_err(io::Error::other)?, bytes: data.to_vec() };
+        let op = Op::Write {
+            at: usize::try_from(offset).map_err(io::Error::other)?,
+            bytes: data.to_vec(),
+        };
         let mut shared = self.lock();
         apply(&mut shared.image, &op);
         shared.ops.push(op);
@@ -186,8 +191,11 @@ impl<'a> CrashImages<'a> {
                 self.pending_before.iter().for_each(|op| apply(&mut self.durable, op));
             }
             Op::PowerLost(surviving) => {
-                *self =
-                    Self { durable: surviving.clone(), durable_before: surviving.clone(), ..Self::default() };
+                *self = Self {
+                    durable: surviving.clone(),
+                    durable_before: surviving.clone(),
+                    ..Self::default()
+                };
             }
             Op::Write { .. } | Op::Resize(_) => self.pending.push(op),
         }
@@ -258,8 +266,9 @@ impl<'a> CrashImages<'a> {
     }
 }
 
-/// Applies a random subset of the sectors in `ops`. This also covers reordering, which has the same result as dropping
-/// the later write to a sector. Resizes are applied in order, as the file system guarantees.
+/// Applies a random subset of the sectors in `ops`. This also covers reordering, which has the same
+/// result as dropping the later write to a sector. Resizes are applied in order, as the file system
+/// guarantees.
 fn apply_random_subset(image: &mut Vec<u8>, ops: &[&Op], rng: &mut impl Rng) {
     let share = [0.1, 0.5, 0.9][rng.random_range(0..3)];
     let resizes = ops.iter().filter(|op| matches!(op, Op::Resize(_))).count();

@@ -1,4 +1,5 @@
-//! Runs a random openraft-like workload on a recording disk, and tracks the expected state after each action.
+//! Runs a random openraft-like workload on a recording disk, and tracks the expected state after
+//! each action.
 
 use std::{
     collections::BTreeMap,
@@ -46,7 +47,11 @@ pub(super) struct State {
 
 impl State {
     fn last(&self) -> Option<LogId<Note>> {
-        self.entries.values().next_back().map(|entry| entry.log_id.clone()).or_else(|| self.purged.clone())
+        self.entries
+            .values()
+            .next_back()
+            .map(|entry| entry.log_id.clone())
+            .or_else(|| self.purged.clone())
     }
 
     fn next(&self) -> u64 {
@@ -65,7 +70,8 @@ impl State {
 /// The disk operations of a workload, with the expected states. Positions are indexes into `ops`.
 pub(super) struct History {
     pub(super) ops: Vec<Op>,
-    /// The position at which the file's creation completed. From here on, it must open after any crash.
+    /// The position at which the file's creation completed. From here on, it must open after any
+    /// crash.
     pub(super) created_at: usize,
     /// The successive states, each with the position at which its action started.
     pub(super) states: Vec<(usize, State)>,
@@ -76,10 +82,15 @@ pub(super) struct History {
 }
 
 impl History {
-    /// The valid states after a crash at `cut`: from the last acknowledged one to the last started one.
+    /// The valid states after a crash at `cut`: from the last acknowledged one to the last started
+    /// one.
     pub(super) fn allowed(&self, cut: usize) -> RangeInclusive<usize> {
-        let least =
-            self.acknowledged.iter().filter(|(_, position)| *position <= cut).map(|(state, _)| *state).max();
+        let least = self
+            .acknowledged
+            .iter()
+            .filter(|(_, position)| *position <= cut)
+            .map(|(state, _)| *state)
+            .max();
         let most = self.states.iter().rposition(|(begun, _)| *begun <= cut);
         least.unwrap_or(0)..=most.unwrap_or(0)
     }
@@ -110,7 +121,10 @@ pub(super) async fn read(store: &mut Store) -> State {
     let state = RaftLogStorage::<Types<Note>>::get_log_state(store).await.unwrap();
     let read = State {
         vote: RaftLogReader::<Types<Note>>::read_vote(store).await.unwrap(),
-        entries: entries.into_iter().map(|entry: Entry<Note>| (entry.log_id.index(), entry)).collect(),
+        entries: entries
+            .into_iter()
+            .map(|entry: Entry<Note>| (entry.log_id.index(), entry))
+            .collect(),
         purged: state.last_purged_log_id,
         committed: RaftLogStorage::<Types<Note>>::read_committed(store).await.unwrap(),
         snapshot: snapshot.map(|snapshot| (snapshot.meta.last_log_id, snapshot.state.to_vec())),
@@ -191,9 +205,11 @@ impl Workload {
         (0..length).map(|_| char::from(self.rng.random_range(b'a'..=b'z'))).collect()
     }
 
-    /// Appends while flushes are blocked, so that a premature acknowledgement is recorded before the sync.
+    /// Appends while flushes are blocked, so that a premature acknowledgement is recorded before
+    /// the sync.
     async fn append(&mut self, mut expected: State) {
-        let term = expected.last().map_or(1, |last| last.committed_leader_id().term).max(expected.term());
+        let term =
+            expected.last().map_or(1, |last| last.committed_leader_id().term).max(expected.term());
         let entries: Vec<Entry<Note>> = (expected.next()..)
             .take(self.rng.random_range(1..5))
             .map(|index| RawEntry {
@@ -225,7 +241,9 @@ impl Workload {
         let term = expected.term() + self.rng.random_range(1..3);
         let vote = match expected.vote.take() {
             // The candidate wins the election.
-            Some(vote) if !vote.is_committed() => Vote::<Note>::new_committed(vote.leader_id().term, node()),
+            Some(vote) if !vote.is_committed() => {
+                Vote::<Note>::new_committed(vote.leader_id().term, node())
+            }
             Some(_) | None => Vote::<Note>::new(term, node()),
         };
         expected.vote = Some(vote.clone());
@@ -237,22 +255,30 @@ impl Workload {
     /// Picks a random log entry after `from`.
     fn pick(&mut self, expected: &State, from: Option<&LogId<Note>>) -> Option<LogId<Note>> {
         let from = from.map_or(0, |from| from.index() + 1);
-        let candidates: Range<u64> = from.max(*expected.entries.first_key_value()?.0)..expected.next();
-        let index = if candidates.is_empty() { return None } else { self.rng.random_range(candidates) };
+        let candidates: Range<u64> =
+            from.max(*expected.entries.first_key_value()?.0)..expected.next();
+        let index =
+            if candidates.is_empty() { return None } else { self.rng.random_range(candidates) };
         Some(expected.entries[&index].log_id.clone())
     }
 
     /// Never acknowledged, because the commit mark is allowed to lag.
     async fn commit(&mut self, mut expected: State) {
-        let Some(committed) = self.pick(&expected, expected.committed.clone().as_ref()) else { return };
+        let Some(committed) = self.pick(&expected, expected.committed.clone().as_ref()) else {
+            return;
+        };
         expected.committed = Some(committed.clone());
         self.begin("commit", expected);
-        RaftLogStorage::<Types<Note>>::save_committed(&mut self.store, Some(committed)).await.unwrap();
+        RaftLogStorage::<Types<Note>>::save_committed(&mut self.store, Some(committed))
+            .await
+            .unwrap();
     }
 
     async fn truncate(&mut self, mut expected: State) {
         let fixed = expected.committed.clone().max(expected.purged.clone()).max(expected.covered());
-        let Some(first_gone) = self.pick(&expected, fixed.as_ref()).map(|gone| gone.index()) else { return };
+        let Some(first_gone) = self.pick(&expected, fixed.as_ref()).map(|gone| gone.index()) else {
+            return;
+        };
         expected.entries.split_off(&first_gone);
         let last = expected.last();
         self.begin("truncate", expected);
@@ -261,14 +287,22 @@ impl Workload {
     }
 
     fn snapshot(&mut self, covered: &LogId<Note>) -> StoredSnapshot<Note> {
-        let state =
-            serde_json::to_vec(&(0..self.rng.random_range(1..6)).map(|_| self.text()).collect::<String>());
-        let meta =
-            SnapshotMeta::<Note> { last_log_id: Some(covered.clone()), ..SnapshotMeta::<Note>::default() };
+        let state = serde_json::to_vec(
+            &(0..self.rng.random_range(1..6)).map(|_| self.text()).collect::<String>(),
+        );
+        let meta = SnapshotMeta::<Note> {
+            last_log_id: Some(covered.clone()),
+            ..SnapshotMeta::<Note>::default()
+        };
         StoredSnapshot { meta, state: state.unwrap().into() }
     }
 
-    fn save_snapshot(&mut self, action: &'static str, mut expected: State, snapshot: &StoredSnapshot<Note>) {
+    fn save_snapshot(
+        &mut self,
+        action: &'static str,
+        mut expected: State,
+        snapshot: &StoredSnapshot<Note>,
+    ) {
         if expected.covered() <= snapshot.meta.last_log_id {
             expected.snapshot = Some((snapshot.meta.last_log_id.clone(), snapshot.state.to_vec()));
         }
@@ -285,14 +319,18 @@ impl Workload {
 
     /// Saves a snapshot that is older than the stored one, which must be a no-op.
     fn build_stale_snapshot(&mut self, expected: State) {
-        let Some(covered) = expected.covered().filter(|covered| covered.index() > 0) else { return };
-        let snapshot = self.snapshot(&log_id(covered.committed_leader_id().term, covered.index() - 1));
+        let Some(covered) = expected.covered().filter(|covered| covered.index() > 0) else {
+            return;
+        };
+        let snapshot =
+            self.snapshot(&log_id(covered.committed_leader_id().term, covered.index() - 1));
         self.save_snapshot("build a snapshot late", expected, &snapshot);
     }
 
     /// Installs a leader's snapshot that is ahead of the log, and purges the log.
     async fn install(&mut self, expected: State) {
-        let term = expected.last().map_or(1, |last| last.committed_leader_id().term).max(expected.term());
+        let term =
+            expected.last().map_or(1, |last| last.committed_leader_id().term).max(expected.term());
         let covered = log_id(term, expected.next() + self.rng.random_range(0..20));
         let snapshot = self.snapshot(&covered);
         self.save_snapshot("install a snapshot", expected, &snapshot);
@@ -335,7 +373,8 @@ impl Workload {
         self.acknowledge();
     }
 
-    /// Reopens the store after a clean stop, a kill or a power loss. The recovered state counts as acknowledged.
+    /// Reopens the store after a clean stop, a kill or a power loss. The recovered state counts as
+    /// acknowledged.
     async fn interrupt(&mut self, expected: State) {
         let kind = ["stop", "kill", "lose power"][self.rng.random_range(0..3)];
         let allowed = self.history.allowed(self.disk.position());

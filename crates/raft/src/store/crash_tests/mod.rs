@@ -1,11 +1,13 @@
-//! Crash consistency tests for the log store. They simulate a crash after every disk operation, with various patterns
-//! of lost writes.
+//! Crash consistency tests for the log store. They simulate a crash after every disk operation,
+//! with various patterns of lost writes.
 //!
-//! Guarantees: if the disk honours flushes, the file opens in the state after some action, no earlier than the last
-//! acknowledged one. A state seen after reopening counts as acknowledged. If the disk ignored a flush, the store either
-//! has an earlier valid state or reports [`OpenError::Damaged`].
+//! Guarantees: if the disk honours flushes, the file opens in the state after some action, no
+//! earlier than the last acknowledged one. A state seen after reopening counts as acknowledged. If
+//! the disk ignored a flush, the store either has an earlier valid state or reports
+//! [`OpenError::Damaged`].
 //!
-//! The loss of a whole flush cannot be detected from a single file. Writes of 512-byte sectors are assumed to be atomic.
+//! The loss of a whole flush cannot be detected from a single file. Writes of 512-byte sectors are
+//! assumed to be atomic.
 
 mod disk;
 mod history;
@@ -56,11 +58,12 @@ impl CrashPoint<'_> {
         );
     }
 
-    /// Checks an image from a disk that honours flushes. Returns the number of actions that were rolled back.
+    /// Checks an image from a disk that honours flushes. Returns the number of actions that were
+    /// rolled back.
     fn check_crash(&self, scenario: &str, image: Vec<u8>) -> usize {
         let allowed = self.history.allowed(self.after);
-        let state =
-            recover(image).unwrap_or_else(|refused| self.fail(scenario, &format!("refused: {refused:?}")));
+        let state = recover(image)
+            .unwrap_or_else(|refused| self.fail(scenario, &format!("refused: {refused:?}")));
         match self.newest(&state) {
             Some(at) if allowed.contains(&at) => allowed.end() - at,
             at => self.fail(
@@ -74,9 +77,10 @@ impl CrashPoint<'_> {
     fn check_corruption(&self, scenario: &str, image: Vec<u8>) -> bool {
         match recover(image) {
             Ok(state) if self.newest(&state).is_some() => false,
-            Ok(state) => {
-                self.fail(scenario, &format!("recovered a state that never existed: {}", brief(&state)))
-            }
+            Ok(state) => self.fail(
+                scenario,
+                &format!("recovered a state that never existed: {}", brief(&state)),
+            ),
             Err(OpenError::Damaged { .. }) => true,
             Err(other) => self.fail(scenario, &format!("refused, but as {other:?}")),
         }
@@ -106,8 +110,14 @@ fn crash_everywhere(seed: u64, history: &History, counts: &mut Counts) {
             cases.push(("killed", images.all_writes()));
             if !images.is_durable() {
                 cases.push(("power lost, unflushed writes dropped", images.flushed_only()));
-                cases.push(("power lost, some unflushed writes kept", images.random_subset(&mut rng)));
-                cases.push(("power lost, some unflushed writes kept", images.random_subset(&mut rng)));
+                cases.push((
+                    "power lost, some unflushed writes kept",
+                    images.random_subset(&mut rng),
+                ));
+                cases.push((
+                    "power lost, some unflushed writes kept",
+                    images.random_subset(&mut rng),
+                ));
             }
             for (scenario, image) in cases {
                 *counts.entry(scenario).or_default() += 1;

@@ -64,7 +64,11 @@ async fn acknowledged_entries_survive_power_loss() {
         timeout(Duration::ZERO, &mut ack).await.is_err(),
         "entry was acknowledged before the flush finished"
     );
-    assert_eq!(indices(&mut store(&disk.after_power_loss())).await, [0], "unflushed data must be lost");
+    assert_eq!(
+        indices(&mut store(&disk.after_power_loss())).await,
+        [0],
+        "unflushed data must be lost"
+    );
     disk.hold_flushes(false);
     with_timeout(ack).await.unwrap();
     assert_eq!(indices(&mut store(&disk.after_power_loss())).await, [0, 1]);
@@ -81,8 +85,12 @@ async fn writes_during_flush_join_the_next_flush() {
     let writes = in_background(&live, |mut store| {
         futures_util::FutureExt::now_or_never(async {
             let signal = IOFlushed::<Types<Tally>>::signal(ack);
-            RaftLogStorage::<Types<Tally>>::append(&mut store, [entry(1), entry(2)], signal).await.unwrap();
-            RaftLogStorage::<Types<Tally>>::save_committed(&mut store, Some(entry(1).log_id)).await.unwrap();
+            RaftLogStorage::<Types<Tally>>::append(&mut store, [entry(1), entry(2)], signal)
+                .await
+                .unwrap();
+            RaftLogStorage::<Types<Tally>>::save_committed(&mut store, Some(entry(1).log_id))
+                .await
+                .unwrap();
             (indices(&mut store).await, store.last::<Tally>().unwrap())
         })
     });
@@ -157,7 +165,8 @@ async fn truncate_and_purge_during_flush_persist() {
     disk.wait_for_blocked_flush();
     let truncation = in_background(&live, |mut store| {
         futures_util::FutureExt::now_or_never(async {
-            RaftLogStorage::<Types<Tally>>::truncate_after(&mut store, Some(entry(1).log_id)).await?;
+            RaftLogStorage::<Types<Tally>>::truncate_after(&mut store, Some(entry(1).log_id))
+                .await?;
             RaftLogStorage::<Types<Tally>>::purge(&mut store, entry(0).log_id).await
         })
     });

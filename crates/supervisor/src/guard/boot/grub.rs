@@ -1,7 +1,7 @@
 //! Finds GRUB's menu, and selects an entry for one boot.
 //!
-//! This module edits GRUB's environment block directly. NixOS does not install `grub-editenv` with `device = "nodev"`,
-//! the usual setting for EFI.
+//! This module edits GRUB's environment block directly. NixOS does not install `grub-editenv` with
+//! `device = "nodev"`, the usual setting for EFI.
 
 use std::{fs, io, path::Path};
 
@@ -16,19 +16,21 @@ const BLOCK_BYTES: usize = 1024;
 const NEXT_ENTRY: &str = "next_entry";
 const MOUNTS: &str = "/proc/self/mountinfo";
 
-/// Reads the menu. Returns an empty one if `grub.cfg` does not support `next_entry`, which selects an entry for one
-/// boot.
+/// Reads the menu. Returns an empty one if `grub.cfg` does not support `next_entry`, which selects
+/// an entry for one boot.
 pub(super) fn menu() -> io::Result<Menu> {
     let menu = files::optional(fs::read(MENU)).map_err(cannot("read", MENU))?.unwrap_or_default();
     let menu = String::from_utf8_lossy(&menu);
     Ok(if menu.contains(NEXT_ENTRY) { Menu::parse(&menu) } else { Menu::default() })
 }
 
-/// Whether a file from GRUB's menu exists. Its path is relative to a partition or subvolume, so each suffix of the path
-/// is tried below `/boot` and `/nix/store`.
+/// Whether a file from GRUB's menu exists. Its path is relative to a partition or subvolume, so
+/// each suffix of the path is tried below `/boot` and `/nix/store`.
 pub(super) fn has_file(file: &str) -> bool {
     let mut tails = file.match_indices('/').map(|(start, _)| &file[start..]);
-    tails.any(|tail| ["/boot", "/nix/store"].iter().any(|root| Path::new(&format!("{root}{tail}")).is_file()))
+    tails.any(|tail| {
+        ["/boot", "/nix/store"].iter().any(|root| Path::new(&format!("{root}{tail}")).is_file())
+    })
 }
 
 /// Sets or clears the entry for the next boot.
@@ -36,7 +38,8 @@ pub(super) fn select_once(id: Option<&str>) -> io::Result<()> {
     write_entry(Path::new(ENVIRONMENT), NEXT_ENTRY, id).map_err(cannot("write", ENVIRONMENT))
 }
 
-/// Clears `saved_entry`, which may name an older generation. A menu that uses it then boots its first entry.
+/// Clears `saved_entry`, which may name an older generation. A menu that uses it then boots its
+/// first entry.
 pub(super) fn clear_saved_entry() -> io::Result<()> {
     write_entry(Path::new(ENVIRONMENT), "saved_entry", None).map_err(cannot("write", ENVIRONMENT))
 }
@@ -47,7 +50,8 @@ fn write_entry(path: &Path, variable: &str, id: Option<&str>) -> io::Result<()> 
     // GRUB ignores a block without the signature.
     let variables = text.strip_prefix(SIGNATURE).unwrap_or_default().trim_end_matches('#');
     let key = format!("{variable}=");
-    let (selected, others): (Vec<_>, Vec<_>) = variables.lines().partition(|line| line.starts_with(&key));
+    let (selected, others): (Vec<_>, Vec<_>) =
+        variables.lines().partition(|line| line.starts_with(&key));
     if id.is_none() && selected.iter().all(|line| *line == key) {
         return Ok(());
     }
@@ -56,10 +60,13 @@ fn write_entry(path: &Path, variable: &str, id: Option<&str>) -> io::Result<()> 
     let mut content = [SIGNATURE].into_iter().chain(lines).collect::<String>().into_bytes();
     let size = block.len().max(BLOCK_BYTES);
     if size < content.len() {
-        return Err(io::Error::other("it is full; remove variables with `grub-editenv - unset NAME`"));
+        return Err(io::Error::other(
+            "it is full; remove variables with `grub-editenv - unset NAME`",
+        ));
     }
     content.resize(size, b'#');
-    // Overwrite the block in place if possible: GRUB does not replay the file system's journal, and the disk may be full.
+    // Overwrite the block in place if possible: GRUB does not replay the file system's journal, and
+    // the disk may be full.
     if block.is_empty() {
         atomicfile::replace(path, &content, atomicfile::PUBLIC)
     } else {
@@ -67,8 +74,8 @@ fn write_entry(path: &Path, variable: &str, id: Option<&str>) -> io::Result<()> 
     }
 }
 
-/// Checks that GRUB can clear the one-time entry. GRUB writes raw sectors to clear it, and refuses to do so on
-/// checksummed, mirrored or mapped storage.
+/// Checks that GRUB can clear the one-time entry. GRUB writes raw sectors to clear it, and refuses
+/// to do so on checksummed, mirrored or mapped storage.
 pub(super) fn check_writable() -> io::Result<()> {
     let dir = fs::canonicalize(DIR).map_err(cannot("find", DIR))?;
     let mounts = fs::read(MOUNTS).map_err(cannot("read", MOUNTS))?;
@@ -86,8 +93,9 @@ fn obstacle<'a>(mounts: &'a str, dir: &Path, devices: &Path) -> Option<&'a str> 
         Some((fields.nth(2)?, fields.nth(1)?, fields.skip_while(|field| *field != "-").nth(1)?))
     });
     // If several mounts share a mount point, the last one is visible.
-    let (device, _, kind) =
-        mounts.filter(|(_, point, _)| dir.starts_with(point)).max_by_key(|(_, point, _)| point.len())?;
+    let (device, _, kind) = mounts
+        .filter(|(_, point, _)| dir.starts_with(point))
+        .max_by_key(|(_, point, _)| point.len())?;
     let has = |name: &str| devices.join(device).join(name).exists();
     match kind {
         "zfs" | "btrfs" | "bcachefs" | "f2fs" => Some(kind),
@@ -106,7 +114,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("grubenv");
         let block = |variables: &str| format!("{:#<1024}", format!("{SIGNATURE}{variables}"));
-        let write = |id| write_entry(&path, NEXT_ENTRY, id).and_then(|()| fs::read_to_string(&path));
+        let write =
+            |id| write_entry(&path, NEXT_ENTRY, id).and_then(|()| fs::read_to_string(&path));
         write_entry(&path, NEXT_ENTRY, None).unwrap();
         assert!(!path.exists());
         assert_eq!(write(Some("a")).unwrap(), block("next_entry=a\n"));

@@ -18,13 +18,14 @@ fn variable(name: &str) -> PathBuf {
     Path::new(VARIABLES).join(format!("{name}-{VENDOR}"))
 }
 
-/// Whether systemd-boot booted this host. Ignores the files in `/boot`, which a previous boot loader may have left.
+/// Whether systemd-boot booted this host. Ignores the files in `/boot`, which a previous boot
+/// loader may have left.
 pub(super) fn is_active() -> bool {
     fs::read(variable("LoaderInfo")).is_ok_and(|info| names_systemd_boot(&info))
 }
 
-/// Whether the EFI variable's value names systemd-boot; other boot loaders set the variable too. The value is UTF-16,
-/// after four bytes of attributes.
+/// Whether the EFI variable's value names systemd-boot; other boot loaders set the variable too.
+/// The value is UTF-16, after four bytes of attributes.
 fn names_systemd_boot(info: &[u8]) -> bool {
     let name: Vec<u8> = "systemd-boot".encode_utf16().flat_map(u16::to_le_bytes).collect();
     info.get(4..).is_some_and(|text| text.starts_with(&name))
@@ -45,7 +46,9 @@ pub(super) fn check_writable() -> io::Result<()> {
 pub(super) fn entries(root: &Path) -> io::Result<Vec<Entry>> {
     let dir = root.join("loader/entries");
     let mut entries = Vec::new();
-    for file in files::optional(fs::read_dir(&dir)).map_err(cannot("list", &dir))?.into_iter().flatten() {
+    for file in
+        files::optional(fs::read_dir(&dir)).map_err(cannot("list", &dir))?.into_iter().flatten()
+    {
         let file = file.map_err(cannot("list", &dir))?;
         if let Some(stem) = file.file_name().to_string_lossy().strip_suffix(".conf") {
             let text = fs::read(file.path()).map_err(cannot("read", file.path()))?;
@@ -56,7 +59,8 @@ pub(super) fn entries(root: &Path) -> io::Result<Vec<Entry>> {
 }
 
 fn parse_entry(stem: &str, text: &str) -> Entry {
-    // Older versions of systemd-boot keep the boot counter `+LEFT-DONE` in the id. A pattern matches with and without it.
+    // Older versions of systemd-boot keep the boot counter `+LEFT-DONE` in the id. A pattern
+    // matches with and without it.
     let counted = stem
         .rsplit_once('+')
         .filter(|(_, counter)| counter.split('-').all(|count| count.parse::<u32>().is_ok()));
@@ -86,8 +90,7 @@ mod tests {
 
     #[test]
     fn entry_with_a_boot_counter_is_selected_by_a_pattern() {
-        let text =
-            "title NixOS\nlinux /EFI/k.efi\ninitrd  /EFI/i.efi\noptions init=/nix/store/a/init panic=1\n";
+        let text = "title NixOS\nlinux /EFI/k.efi\ninitrd  /EFI/i.efi\noptions init=/nix/store/a/init panic=1\n";
         for (stem, id) in [
             ("nixos-1f", "nixos-1f.conf"),
             ("nixos-1f+3", "nixos-1f[+.]*"),
@@ -104,7 +107,11 @@ mod tests {
     #[test]
     fn systemd_boot_is_detected_from_loader_info() {
         let info = |name: &str| {
-            [6, 0].into_iter().chain(name.encode_utf16()).flat_map(u16::to_le_bytes).collect::<Vec<_>>()
+            [6, 0]
+                .into_iter()
+                .chain(name.encode_utf16())
+                .flat_map(u16::to_le_bytes)
+                .collect::<Vec<_>>()
         };
         assert!(names_systemd_boot(&info("systemd-boot 257.5")));
         assert!(!names_systemd_boot(&info("GRUB 2.12")) && !names_systemd_boot(&[]));

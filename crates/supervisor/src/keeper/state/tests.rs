@@ -58,7 +58,10 @@ async fn reboot_leaves_service_stopped_migration_unknown() {
     .await;
     let observation = keeper.observation();
     assert_eq!(observation.process, Process::Stopped);
-    assert_eq!(observation.fence, Some(Fence { incarnation: Incarnation(1), revision: Revision(3) }));
+    assert_eq!(
+        observation.fence,
+        Some(Fence { incarnation: Incarnation(1), revision: Revision(3) })
+    );
     assert!(
         matches!(observation.migration, Some((_, MigrationRun::Ended { exit: Exit::Unknown, .. }))),
         "{observation:?}"
@@ -67,7 +70,8 @@ async fn reboot_leaves_service_stopped_migration_unknown() {
 
 #[tokio::test]
 async fn unobserved_exit_has_unknown_code() {
-    let keeper = reopen_keeper(|record| record.service = service(Stage::Running(dead_process()))).await;
+    let keeper =
+        reopen_keeper(|record| record.service = service(Stage::Running(dead_process()))).await;
     let observation = keeper.observation();
     assert!(
         matches!(observation.process, Process::Exited { exit: Exit::Unknown, restarts: 2, .. }),
@@ -78,9 +82,10 @@ async fn unobserved_exit_has_unknown_code() {
 
 #[tokio::test]
 async fn interrupted_migration_start_is_unknown() {
-    let keeper =
-        reopen_keeper(|record| record.push_migration(run(Stage::Spawning { session: u32::MAX, ticks: 0 })))
-            .await;
+    let keeper = reopen_keeper(|record| {
+        record.push_migration(run(Stage::Spawning { session: u32::MAX, ticks: 0 }))
+    })
+    .await;
     let observation = keeper.observation();
     assert!(
         matches!(observation.migration, Some((_, MigrationRun::Ended { exit: Exit::Unknown, .. }))),

@@ -96,7 +96,11 @@ fn reader_resumes_from_any_position() {
     loop {
         match reader.read().unwrap() {
             Read::Lines { attempt, lines } => {
-                next.extend(lines.iter().map(|line| Position { attempt: attempt.number, offset: line.next }));
+                next.extend(
+                    lines
+                        .iter()
+                        .map(|line| Position { attempt: attempt.number, offset: line.next }),
+                );
             }
             Read::Gap(gap) => panic!("{gap:?}"),
             Read::AtEnd => break,
@@ -105,7 +109,11 @@ fn reader_resumes_from_any_position() {
     let all_lines = read_all(&mut fixture.follow());
     assert_eq!(all_lines.len(), 5);
     for (read, position) in next.into_iter().enumerate() {
-        assert_eq!(read_all(&mut fixture.reader(position, true)), all_lines[read..], "from {position:?}");
+        assert_eq!(
+            read_all(&mut fixture.reader(position, true)),
+            all_lines[read..],
+            "from {position:?}"
+        );
     }
 }
 
@@ -123,10 +131,20 @@ fn labels_record_release_and_rollback() {
     let mut attempts = Vec::new();
     while let Read::Lines { attempt, .. } = reader.read().unwrap() {
         assert_eq!(attempt.writer, Writer::Service);
-        attempts.push((attempt.number, attempt.fence, attempt.release.map(String::from), attempt.restored));
+        attempts.push((
+            attempt.number,
+            attempt.fence,
+            attempt.release.map(String::from),
+            attempt.restored,
+        ));
     }
     let row = |number, revision, release: &str, restored| {
-        (number, fence(revision), Some(release.to_owned()).filter(|release| !release.is_empty()), restored)
+        (
+            number,
+            fence(revision),
+            Some(release.to_owned()).filter(|release| !release.is_empty()),
+            restored,
+        )
     };
     assert_eq!(
         attempts,
@@ -145,7 +163,12 @@ fn labels_record_release_and_rollback() {
         drop(fixture.create_log(Writer::Service, 11, number, "old"));
     }
     for number in 30..50 {
-        drop(fixture.create_log(Writer::Service, 12, number, if number == 30 { "newer" } else { "old" }));
+        drop(fixture.create_log(
+            Writer::Service,
+            12,
+            number,
+            if number == 30 { "newer" } else { "old" },
+        ));
     }
     let files = files(&fixture.dir.path().join("logs")).unwrap();
     assert!(files.iter().all(|file| file.attempt().restored), "{files:?}");
@@ -162,7 +185,8 @@ fn filter_selects_release_and_attempt() {
     let read = |release: Option<&str>, attempt| {
         let filter = Filter { release: release.map(str::to_owned), attempt, ..Filter::default() };
         let mut reader =
-            Reader::new(fixture.dir.path(), Writer::Service, filter, Position::START, false).unwrap();
+            Reader::new(fixture.dir.path(), Writer::Service, filter, Position::START, false)
+                .unwrap();
         read_all(&mut reader)
     };
     assert_eq!(read(Some("dir-a"), None), ["1: x", "2: x"]);
@@ -175,8 +199,9 @@ fn trimmed_output_is_a_gap_of_known_size() {
     let fixture = Fixture::new();
     let mut file = fixture.write_service_log(1, "");
     let mut reader = fixture.follow();
-    let lines =
-        |range: std::ops::Range<u32>| -> String { range.map(|n| format!("line {n:095}\n")).collect() };
+    let lines = |range: std::ops::Range<u32>| -> String {
+        range.map(|n| format!("line {n:095}\n")).collect()
+    };
     file.write_all(lines(0..10).as_bytes()).unwrap();
     assert_eq!(read_all(&mut reader).len(), 10);
     let position = reader.position();
@@ -212,7 +237,8 @@ fn slow_reader_sees_each_line_once_or_a_gap() {
     let mut last = None;
     let mut gaps = 0;
     for round in 0..200_u64 {
-        let text: String = (0..100).map(|n| format!("{:07} {:080}\n", round * 100 + n, 0)).collect();
+        let text: String =
+            (0..100).map(|n| format!("{:07} {:080}\n", round * 100 + n, 0)).collect();
         file.write_all(text.as_bytes()).unwrap();
         fixture.logs.trim(100_000).unwrap();
         // Read more slowly than the writer writes, except for occasional bursts and the last round.
@@ -305,7 +331,10 @@ fn partial_line_is_emitted_after_idle_polls() {
     }
     // A reader that is not following returns the partial line immediately.
     let output = read_all(&mut fixture.reader(Position::START, false));
-    assert_eq!(output.last().unwrap(), &format!("1: {}", "a".repeat(1 + 3 * PARTIAL_LINE_POLLS as usize)));
+    assert_eq!(
+        output.last().unwrap(),
+        &format!("1: {}", "a".repeat(1 + 3 * PARTIAL_LINE_POLLS as usize))
+    );
 }
 
 #[test]
@@ -322,7 +351,10 @@ fn long_lines_are_cut_and_invalid_utf8_replaced() {
     );
     file.write_all(b"xx\nfine \xff\n").unwrap();
     assert_eq!(read_all(&mut reader), ["1: fine \u{fffd}"]);
-    assert_eq!(read_all(&mut fixture.reader(Position::START, false)), [cut, "1: fine \u{fffd}".to_owned()]);
+    assert_eq!(
+        read_all(&mut fixture.reader(Position::START, false)),
+        [cut, "1: fine \u{fffd}".to_owned()]
+    );
 }
 
 #[test]
@@ -360,7 +392,8 @@ fn last_lines_spans_attempts_newest_first() {
         (6, at(1, 4), at(2, 0)),
         (9, at(1, 0), at(2, 0)),
     ] {
-        let expected = [(Writer::Service, service_position), (Writer::Migration, migration_position)];
+        let expected =
+            [(Writer::Service, service_position), (Writer::Migration, migration_position)];
         assert_eq!(fixture.tail_positions(lines), expected, "{lines} lines");
     }
     let one = last_lines(

@@ -7,7 +7,8 @@
 //! | 1 | precision; a record with an unknown value is skipped |
 //! | 3 | checksum |
 //!
-//! Like the log, the file is never flushed. After a power failure, the checksums identify the intact records.
+//! Like the log, the file is never flushed. After a power failure, the checksums identify the
+//! intact records.
 
 use std::{
     fs::File,
@@ -47,13 +48,18 @@ pub(super) struct Mark {
 }
 
 impl Mark {
-    /// Samples the log's length and mtime. Using the mtime keeps the mark accurate even if the caller is late.
+    /// Samples the log's length and mtime. Using the mtime keeps the mark accurate even if the
+    /// caller is late.
     pub(super) fn sample(log: &File) -> io::Result<Self> {
         let metadata = log.metadata()?;
         let now = SystemTime::now();
         let at = metadata.modified()?.checked_add(KERNEL_TICK).map_or(now, |at| at.min(now));
-        let at_ms =
-            at.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis().try_into().unwrap_or(u64::MAX);
+        let at_ms = at
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default()
+            .as_millis()
+            .try_into()
+            .unwrap_or(u64::MAX);
         Ok(Self { end: metadata.len(), at_ms, precision: Precision::Exact })
     }
 
@@ -61,7 +67,9 @@ impl Mark {
     pub(super) fn unobserved_since(self, previous: Option<Self>) -> Self {
         let precision = match previous {
             None if self.end > 0 => Precision::Unknown,
-            Some(previous) if previous.at_ms.abs_diff(self.at_ms) > TOLERANCE_MS => Precision::Estimated,
+            Some(previous) if previous.at_ms.abs_diff(self.at_ms) > TOLERANCE_MS => {
+                Precision::Estimated
+            }
             _ => Precision::Exact,
         };
         self.cap_precision(precision)
@@ -83,7 +91,8 @@ impl Mark {
     }
 
     fn decode(record: &[u8; MARK_BYTES as usize]) -> Option<Self> {
-        let number = |bytes: &[u8]| bytes.iter().rfold(0, |number, byte| number << 8 | u64::from(*byte));
+        let number =
+            |bytes: &[u8]| bytes.iter().rfold(0, |number, byte| number << 8 | u64::from(*byte));
         let known = [Precision::Exact, Precision::Estimated, Precision::Unknown];
         let precision = known.into_iter().find(|precision| *precision as u8 == record[12])?;
         let mark = Self { end: number(&record[..6]), at_ms: number(&record[6..12]), precision };
@@ -123,7 +132,8 @@ impl MarkFile {
         pages.find_map(|page| self.page(page * PAGE_MARKS as u64).rev().flatten().next())
     }
 
-    /// The index of the last mark at or before `offset`, or 0. May return an earlier index if records are damaged.
+    /// The index of the last mark at or before `offset`, or 0. May return an earlier index if
+    /// records are damaged.
     pub(super) fn index_before(&self, offset: u64) -> u64 {
         let mut low = 0;
         let mut high = self.count;
@@ -138,18 +148,23 @@ impl MarkFile {
         low
     }
 
-    /// Iterates over the intact marks from `index`. A mark after a damaged record covers that record's bytes too, and
-    /// so becomes an estimate.
+    /// Iterates over the intact marks from `index`. A mark after a damaged record covers that
+    /// record's bytes too, and so becomes an estimate.
     pub(super) fn read_from(&self, index: u64) -> impl Iterator<Item = Mark> {
         let mut was_damaged = false;
-        (index..self.count).step_by(PAGE_MARKS).flat_map(|index| self.page(index)).filter_map(move |mark| {
-            let follows_damage = std::mem::replace(&mut was_damaged, mark.is_none());
-            mark.map(|mark| if follows_damage { mark.cap_precision(Precision::Estimated) } else { mark })
-        })
+        (index..self.count).step_by(PAGE_MARKS).flat_map(|index| self.page(index)).filter_map(
+            move |mark| {
+                let follows_damage = std::mem::replace(&mut was_damaged, mark.is_none());
+                mark.map(|mark| {
+                    if follows_damage { mark.cap_precision(Precision::Estimated) } else { mark }
+                })
+            },
+        )
     }
 
     fn page(&self, index: u64) -> impl DoubleEndedIterator<Item = Option<Mark>> {
-        let marks = usize::try_from(self.count - index).map_or(PAGE_MARKS, |left| left.min(PAGE_MARKS));
+        let marks =
+            usize::try_from(self.count - index).map_or(PAGE_MARKS, |left| left.min(PAGE_MARKS));
         let mut records = vec![[0; MARK_BYTES as usize]; marks];
         // After a failed read, the remaining records stay zeroed and count as damaged.
         let _ = self.file.read_exact_at(records.as_flattened_mut(), index * MARK_BYTES);

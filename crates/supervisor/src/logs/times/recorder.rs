@@ -1,5 +1,5 @@
-//! Writes the marks of one log (each a time and the log's length), and limits the size of their file. Uses constant
-//! memory; failures affect only timestamps.
+//! Writes the marks of one log (each a time and the log's length), and limits the size of their
+//! file. Uses constant memory; failures affect only timestamps.
 
 use std::{
     fs::{self, File},
@@ -17,7 +17,8 @@ use crate::logs::{reserve, trim};
 
 /// The maximum size of a `.times` file. This bounds how long a rewrite blocks the keeper.
 const LIMIT_BYTES: u64 = 4 << 20;
-/// Disk space is reserved for this many marks, so that the first lines on a full disk still get times.
+/// Disk space is reserved for this many marks, so that the first lines on a full disk still get
+/// times.
 const RESERVED_MARKS: u64 = 1024;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
@@ -34,10 +35,12 @@ pub(crate) struct Recorder {
 }
 
 impl Recorder {
-    /// Starts recording for a new log, or continues after another keeper. Fails only if the log cannot be opened.
+    /// Starts recording for a new log, or continues after another keeper. Fails only if the log
+    /// cannot be opened.
     pub(crate) fn new(log: &Path) -> io::Result<Self> {
         let path = log.with_extension(EXTENSION);
-        let mut recorder = Self { log: File::open(log)?, path, marks: None, end: 0, failed_at: None };
+        let mut recorder =
+            Self { log: File::open(log)?, path, marks: None, end: 0, failed_at: None };
         recorder.try_write(Self::catch_up);
         Ok(recorder)
     }
@@ -52,11 +55,16 @@ impl Recorder {
             }
             append(marks, this.end, mark)?;
             this.end = mark.end;
-            if capacity(log_limit_bytes) <= marks.count { this.rewrite(0, log_limit_bytes) } else { Ok(()) }
+            if capacity(log_limit_bytes) <= marks.count {
+                this.rewrite(0, log_limit_bytes)
+            } else {
+                Ok(())
+            }
         });
     }
 
-    /// Shifts the marks if a trim has moved the log's tail to offset 0, which happens on file systems without holes.
+    /// Shifts the marks if a trim has moved the log's tail to offset 0, which happens on file
+    /// systems without holes.
     pub(crate) fn adjust_after_trim(&mut self, log_limit_bytes: u64) {
         if let Ok(metadata) = self.log.metadata()
             && metadata.len() < self.end
@@ -91,7 +99,8 @@ impl Recorder {
         Ok(())
     }
 
-    /// Rewrites the file to at most three quarters of its capacity, and subtracts `shift` from each offset.
+    /// Rewrites the file to at most three quarters of its capacity, and subtracts `shift` from each
+    /// offset.
     fn rewrite(&mut self, shift: u64, log_limit_bytes: u64) -> io::Result<()> {
         let Some(old) = &self.marks else { return Ok(()) };
         let front = shift + trim::data_start(&self.log, self.end - shift)?;
@@ -104,7 +113,8 @@ impl Recorder {
             let new = MarkFile::new(new.into_inner()?)?;
             fs::rename(&draft, &self.path).map(|()| new)
         };
-        // Remove the temporary file on failure, because the log needs the space if the disk is full.
+        // Remove the temporary file on failure, because the log needs the space if the disk is
+        // full.
         self.marks = Some(write().inspect_err(|_| drop(fs::remove_file(&draft)))?);
         self.end -= shift;
         Ok(())
@@ -134,9 +144,9 @@ fn append(marks: &mut MarkFile, last_end: u64, mark: Mark) -> io::Result<()> {
 
 /// Reduces the marks to about `target`.
 ///
-/// Marks before `front` describe trimmed bytes, so only the first and last are kept, to timestamp the gap. If too many
-/// marks remain, time is divided into slots, and only each slot's last mark is kept. Slots are aligned powers of two,
-/// so the error does not accumulate across rewrites.
+/// Marks before `front` describe trimmed bytes, so only the first and last are kept, to timestamp
+/// the gap. If too many marks remain, time is divided into slots, and only each slot's last mark is
+/// kept. Slots are aligned powers of two, so the error does not accumulate across rewrites.
 fn downsample(file: &MarkFile, front: u64, target: u64) -> impl Iterator<Item = Mark> {
     // The exponent of the shortest slot that contains both marks.
     let distance = |a: &Mark, b: &Mark| (u64::BITS - (a.at_ms ^ b.at_ms).leading_zeros()) as usize;
@@ -153,8 +163,9 @@ fn downsample(file: &MarkFile, front: u64, target: u64) -> impl Iterator<Item = 
     let mut marks = file.read_from(0).peekable();
     marks.next().into_iter().chain(std::iter::from_fn(move || {
         let first = marks.next()?;
-        let absorbs =
-            |next: &Mark| next.end <= front || (front < first.end && distance(&first, next) <= slot);
+        let absorbs = |next: &Mark| {
+            next.end <= front || (front < first.end && distance(&first, next) <= slot)
+        };
         let mut merged = first;
         while let Some(next) = marks.next_if(absorbs) {
             let is_close = 1 << distance(&first, &next) <= TOLERANCE_MS;

@@ -54,14 +54,20 @@ impl Log {
 
     /// Lines as "TEXT@SECONDS", with `~` for an estimate.
     fn read(&self, since_secs: u64, until_secs: u64, tail: Tail) -> Vec<String> {
-        let range = TimeRange { since_ms: Some(since_secs * 1000), until_ms: Some(until_secs * 1000) };
+        let range =
+            TimeRange { since_ms: Some(since_secs * 1000), until_ms: Some(until_secs * 1000) };
         let filter = Filter { range, ..Filter::default() };
         let (writer, position) =
             last_lines(self.keeper.path(), &[Writer::Service], &filter, tail).unwrap()[0];
         let mut reader = Reader::new(self.keeper.path(), writer, filter, position, false).unwrap();
         let show = |line: Line| match line.at_ms {
             Some(at_ms) => {
-                format!("{}{}{}", line.text.trim(), if line.estimated { '~' } else { '@' }, at_ms / 1000)
+                format!(
+                    "{}{}{}",
+                    line.text.trim(),
+                    if line.estimated { '~' } else { '@' },
+                    at_ms / 1000
+                )
             }
             None => line.text,
         };
@@ -99,7 +105,8 @@ fn lines_are_filtered_by_time_of_first_byte() {
 
 #[test]
 fn lines_on_both_sides_of_a_clock_step_are_found() {
-    let log = Log::with_writes(&[(10, "a\n"), (20, "b\n"), (9000, "c\n"), (11, "d\n"), (21, "e\n")]);
+    let log =
+        Log::with_writes(&[(10, "a\n"), (20, "b\n"), (9000, "c\n"), (11, "d\n"), (21, "e\n")]);
     assert_eq!(log.read(15, 25, ALL), ["b@20", "e@21"]);
     assert_eq!(log.read(0, 15, Tail::Lines(2)), ["a@10", "d@11"]);
 }
@@ -131,7 +138,8 @@ fn untimed_lines_are_shown_unless_too_old() {
 
 #[test]
 fn damaged_marks_affect_only_nearby_lines() {
-    let mut log = Log::with_writes(&[(10, "a\n"), (20, "b\n"), (30, "c\n"), (40, "d\n"), (50, "e\n")]);
+    let mut log =
+        Log::with_writes(&[(10, "a\n"), (20, "b\n"), (30, "c\n"), (40, "d\n"), (50, "e\n")]);
     let times = File::options().write(true).open(log.times_path()).unwrap();
     times.write_all_at(&[0xff], 2 * 16 + 7).unwrap();
     times.set_len(5 * 16 + 9).unwrap();

@@ -4,8 +4,8 @@ use super::*;
 
 const PORT: u16 = 8080;
 
-/// Health checks are due every second. Two failures in a row (`fall`) take a target out of service, and two passes
-/// (`rise`) bring it back.
+/// Health checks are due every second. Two failures in a row (`fall`) take a target out of service,
+/// and two passes (`rise`) bring it back.
 struct Fixture {
     settings: Settings,
     checkers: Checkers,

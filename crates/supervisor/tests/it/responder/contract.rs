@@ -1,4 +1,5 @@
-//! Runs the `Balancer` contract tests. A proxy in front of the responder's socket injects the faults.
+//! Runs the `Balancer` contract tests. A proxy in front of the responder's socket injects the
+//! faults.
 
 use std::{
     path::PathBuf,
@@ -70,7 +71,11 @@ impl contract::Fixture for ContractFixture {
     }
 }
 
-async fn relay(listener: UnixListener, responder: PathBuf, fault: Arc<Mutex<Option<InjectedFault>>>) {
+async fn relay(
+    listener: UnixListener,
+    responder: PathBuf,
+    fault: Arc<Mutex<Option<InjectedFault>>>,
+) {
     while let Ok((stream, _)) = listener.accept().await {
         let mut agent = BufReader::new(stream);
         let mut request = String::new();
@@ -78,8 +83,7 @@ async fn relay(listener: UnixListener, responder: PathBuf, fault: Arc<Mutex<Opti
         agent.read_line(&mut request).await.unwrap();
         let fault = fault.lock().unwrap().take();
         if let Some(InjectedFault::Fail(kind)) = fault {
-            let failure =
-                serde_json::json!({ "Err": { "permanent": kind == FaultKind::Permanent, "text": "no" } });
+            let failure = serde_json::json!({ "Err": { "permanent": kind == FaultKind::Permanent, "text": "no" } });
             reply = format!("{failure}\n");
         } else {
             let mut responder = UnixStream::connect(&responder).await.unwrap();
@@ -96,18 +100,26 @@ async fn relay(listener: UnixListener, responder: PathBuf, fault: Arc<Mutex<Opti
 async fn responder_satisfies_balancer_contract() {
     let fixture = Fixture::new().await;
     let _checker = fixture.spawn_checker([127, 0, 0, 1], true);
-    eventually("checks arrive", async || fixture.client().check(&fixture.targets()[0]).await.is_ok()).await;
-    // Wait for the responder's warm-up to end. To detect that, require port 1, which no balancer checks: an unchecked
-    // port is a permanent fault only after the warm-up.
+    eventually("checks arrive", async || {
+        fixture.client().check(&fixture.targets()[0]).await.is_ok()
+    })
+    .await;
+    // Wait for the responder's warm-up to end. To detect that, require port 1, which no balancer
+    // checks: an unchecked port is a permanent fault only after the warm-up.
     let strict = ResponderClient::new(Options { required: [1].into(), ..fixture.options.clone() });
-    let is_warm =
-        async || strict.check(&fixture.targets()[0]).await.is_err_and(|it| it.kind == FaultKind::Permanent);
+    let is_warm = async || {
+        strict.check(&fixture.targets()[0]).await.is_err_and(|it| it.kind == FaultKind::Permanent)
+    };
     eventually("the warm-up has ended", is_warm).await;
     let dir = tempfile::tempdir().unwrap();
     let fault = Arc::default();
     let listener = UnixListener::bind(dir.path().join("responder.sock")).unwrap();
-    let _relay =
-        JoinSet::from_iter([relay(listener, fixture.options.dir.join("responder.sock"), Arc::clone(&fault))]);
-    let client = ResponderClient::new(Options { dir: dir.path().to_owned(), ..fixture.options.clone() });
+    let _relay = JoinSet::from_iter([relay(
+        listener,
+        fixture.options.dir.join("responder.sock"),
+        Arc::clone(&fault),
+    )]);
+    let client =
+        ResponderClient::new(Options { dir: dir.path().to_owned(), ..fixture.options.clone() });
     contract::check(&ContractFixture { fixture, client, fault, request: Mutex::default() }).await;
 }

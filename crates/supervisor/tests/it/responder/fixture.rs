@@ -37,7 +37,9 @@ pub(crate) async fn eventually(description: &str, condition: impl AsyncFn() -> b
             sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(Duration::from_secs(30), wait).await.unwrap_or_else(|_| panic!("timed out: {description}"));
+    timeout(Duration::from_secs(30), wait)
+        .await
+        .unwrap_or_else(|_| panic!("timed out: {description}"));
 }
 
 /// A loopback address that is unique across tests and processes.
@@ -102,20 +104,29 @@ impl Fixture {
     }
 
     pub(crate) fn targets(&self) -> [Target; 2] {
-        self.services.each_ref().map(|(address, _)| Target { host: "h1".parse().unwrap(), address: *address })
+        self.services
+            .each_ref()
+            .map(|(address, _)| Target { host: "h1".parse().unwrap(), address: *address })
     }
 
     pub(crate) fn set_healthy(&self, target: &Target, healthy: bool) {
-        let (_, flag) = self.services.iter().find(|(address, _)| *address == target.address).unwrap();
+        let (_, flag) =
+            self.services.iter().find(|(address, _)| *address == target.address).unwrap();
         flag.store(healthy, Ordering::Relaxed);
     }
 
     /// Sends one check from an address that no checker uses, and returns the HTTP status.
     pub(crate) async fn check_once(&self, target: Option<&Target>) -> Option<u16> {
-        check([127, 0, 0, 99].into(), self.options.settings.listen, target.map(|target| target.address)).await
+        check(
+            [127, 0, 0, 99].into(),
+            self.options.settings.listen,
+            target.map(|target| target.address),
+        )
+        .await
     }
 
-    /// Sends `bytes` from `source`, and returns what arrives until the responder closes the connection.
+    /// Sends `bytes` from `source`, and returns what arrives until the responder closes the
+    /// connection.
     pub(crate) async fn send(&self, source: [u8; 4], bytes: &[u8]) -> String {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind((source, 0).into()).unwrap();
@@ -157,7 +168,8 @@ impl Fixture {
 
 impl Drop for Fixture {
     fn drop(&mut self) {
-        let stream = std::os::unix::net::UnixStream::connect(self.options.dir.join("responder.sock"));
+        let stream =
+            std::os::unix::net::UnixStream::connect(self.options.dir.join("responder.sock"));
         let peer = stream.ok().and_then(|stream| getsockopt(&stream, PeerCredentials).ok());
         if let Some(pid) = peer.and_then(|peer| Pid::from_raw(peer.pid())) {
             let _ = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
@@ -165,7 +177,8 @@ impl Drop for Fixture {
     }
 }
 
-/// Answers each request with the target's health. A connection without a request stays open until its client closes it.
+/// Answers each request with the target's health. A connection without a request stays open until
+/// its client closes it.
 async fn serve(listener: TcpListener, healthy: Arc<AtomicBool>) {
     let mut connections = JoinSet::new();
     while let Ok((mut stream, _)) = listener.accept().await {

@@ -18,10 +18,12 @@ async fn proxy_header_is_skipped_and_its_addresses_are_ignored() {
     let [one, _] = fixture.targets();
     client.join(&one).await.unwrap();
     let v1 = b"PROXY TCP4 127.0.0.2 127.0.0.1 40000 8079\r\n".as_slice();
-    let v2 = b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c\x7f\0\0\x02\x7f\0\0\x01\x9c\x40\x1f\x8f".as_slice();
+    let v2 =
+        b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c\x7f\0\0\x02\x7f\0\0\x01\x9c\x40\x1f\x8f".as_slice();
     let checks = async {
         for header in [v1, v2].into_iter().cycle() {
-            let response = fixture.send(UNLISTED, &[header, b"GET / HTTP/1.0\r\n\r\n"].concat()).await;
+            let response =
+                fixture.send(UNLISTED, &[header, b"GET / HTTP/1.0\r\n\r\n"].concat()).await;
             assert!(response.starts_with("HTTP/1.0 200"), "{response}");
             tokio::time::sleep(super::fixture::INTERVAL).await;
         }
@@ -51,7 +53,8 @@ async fn invalid_request_is_reported_with_sender_and_cause() {
     fixture.send(UNLISTED, b"").await;
     let notices = eventually("both senders have a notice", async || {
         let notices = client.notices().concat();
-        notices.contains("127.0.0.2 sent an invalid") && notices.contains("127.0.0.3 sent no request")
+        notices.contains("127.0.0.2 sent an invalid")
+            && notices.contains("127.0.0.3 sent no request")
     });
     tokio::select! { () = client.keep_running() => (), () = notices => () }
 }

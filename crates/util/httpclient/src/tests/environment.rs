@@ -1,4 +1,5 @@
-//! Behaviour that depends on environment variables. Each test reruns itself as a child process to set them.
+//! Behaviour that depends on environment variables. Each test reruns itself as a child process to
+//! set them.
 
 use std::{env, fs, sync::Arc};
 
@@ -8,7 +9,8 @@ use crate::Client;
 #[tokio::test]
 async fn roots_and_proxies_come_from_the_environment() {
     if let Ok(url) = env::var("TEST_URL") {
-        let ports = env::var("TEST_PORTS").unwrap().split(',').map(|port| port.parse().unwrap()).collect();
+        let ports =
+            env::var("TEST_PORTS").unwrap().split(',').map(|port| port.parse().unwrap()).collect();
         let mut client = Client::new();
         client.transport.network =
             Arc::new(Sandbox { ports: std::sync::Mutex::new(ports), ..Sandbox::default() });
@@ -49,9 +51,15 @@ async fn roots_and_proxies_come_from_the_environment() {
     ] {
         let mut child = tokio::process::Command::new(env::current_exe().unwrap());
         child.arg("roots_and_proxies_come").env_clear().envs(variables.iter().copied());
-        child.env("TEST_URL", url).env("TEST_PORTS", ports.join(",")).env("TEST_EXPECTED", expected);
+        child
+            .env("TEST_URL", url)
+            .env("TEST_PORTS", ports.join(","))
+            .env("TEST_EXPECTED", expected);
         let output = child.output().await.unwrap();
         let text = String::from_utf8_lossy(&output.stdout);
-        assert!(output.status.success() && text.contains(" 1 passed"), "{url} {variables:?}: {text}");
+        assert!(
+            output.status.success() && text.contains(" 1 passed"),
+            "{url} {variables:?}: {text}"
+        );
     }
 }

@@ -34,8 +34,10 @@ async fn connect_limit_covers_the_lookup_and_the_handshake() {
     let fixture = Fixture::new();
     let (_silent, port) = fixture.listen().await;
     for url in ["http://slow.test/".to_owned(), format!("https://files.test:{port}/")] {
-        let result =
-            fixture.client().send(Request::get(&url), Limits { connect: Some(SHORT), ..LIMITS }).await;
+        let result = fixture
+            .client()
+            .send(Request::get(&url), Limits { connect: Some(SHORT), ..LIMITS })
+            .await;
         assert_eq!(result.unwrap_err(), timeout("connection", SHORT));
     }
 }
@@ -48,7 +50,9 @@ async fn silent_server_exceeds_the_first_byte_limit_or_the_total() {
         pending().await
     };
     let url = fixture.serve_with(None, never_respond).await.url("http://files.test", "/");
-    for limits in [Limits { first_byte: Some(SHORT), ..LIMITS }, Limits { total: Some(SHORT), ..LIMITS }] {
+    for limits in
+        [Limits { first_byte: Some(SHORT), ..LIMITS }, Limits { total: Some(SHORT), ..LIMITS }]
+    {
         let error = fixture.client().send(Request::get(&url), limits).await.unwrap_err();
         assert_eq!(error.to_string(), "no answer within 0.1 s");
     }
@@ -58,7 +62,9 @@ async fn silent_server_exceeds_the_first_byte_limit_or_the_total() {
 async fn body_is_streamed_until_it_stalls() {
     let limit = Duration::from_secs(1);
     let mut response =
-        endless_response(Duration::from_secs(60), Limits { stall: Some(limit), ..LIMITS }).await.unwrap();
+        endless_response(Duration::from_secs(60), Limits { stall: Some(limit), ..LIMITS })
+            .await
+            .unwrap();
     assert_eq!(response.chunk().await.unwrap().unwrap(), "a");
     assert_eq!(response.chunk().await.unwrap_err(), timeout("data", limit));
 }
@@ -84,7 +90,10 @@ async fn size_limit_is_exact() {
     let url = fixture.serve(None, &[ok("12345")]).await.url("http://files.test", "/");
     for (limit, expected) in [(5, Ok(b"12345".to_vec())), (4, Err(Error::TooLarge(4)))] {
         let limits = Limits { body_bytes: Some(limit), ..LIMITS };
-        assert_eq!(fixture.client().send(Request::get(&url), limits).await.unwrap().bytes().await, expected);
+        assert_eq!(
+            fixture.client().send(Request::get(&url), limits).await.unwrap().bytes().await,
+            expected
+        );
     }
     let mut response = fixture.client().send(Request::get(&url), LIMITS).await.unwrap();
     assert_eq!(response.prefix(3).await.unwrap(), b"123");
@@ -93,7 +102,8 @@ async fn size_limit_is_exact() {
 #[tokio::test]
 async fn endless_body_is_not_read_past_the_size_limit_or_a_prefix() {
     let pause = Duration::from_millis(1);
-    let mut response = endless_response(pause, Limits { body_bytes: Some(20), ..LIMITS }).await.unwrap();
+    let mut response =
+        endless_response(pause, Limits { body_bytes: Some(20), ..LIMITS }).await.unwrap();
     assert_eq!(response.bytes().await, Err(Error::TooLarge(20)));
     assert_eq!(endless_response(pause, LIMITS).await.unwrap().prefix(3).await.unwrap(), b"aaa");
 }

@@ -24,7 +24,8 @@ async fn https_is_tunnelled_and_each_side_sees_only_its_own_credentials() {
     for (scheme, tls) in [("http", None), ("https", fixture.tls())] {
         let server = fixture.serve(fixture.tls(), &[ok("hello")]).await;
         let proxy = fixture.proxy(tls, &server).await;
-        let client = fixture.client_with_proxy(&proxy.url(&format!("{scheme}://ann:p%40ss@proxy.test"), ""));
+        let client =
+            fixture.client_with_proxy(&proxy.url(&format!("{scheme}://ann:p%40ss@proxy.test"), ""));
         let request = Request::get("https://unknown.test/a").header("x-token", "SECRET");
         assert_eq!(fetch(&client, request).await.unwrap(), "hello");
         let outer = &proxy.requests()[0];
@@ -43,12 +44,14 @@ async fn https_is_tunnelled_and_each_side_sees_only_its_own_credentials() {
 #[tokio::test]
 async fn proxy_auth_error_includes_proxy_address() {
     let fixture = Fixture::new();
-    let proxy = fixture.serve(None, &["HTTP/1.1 407 No\r\ncontent-length: 0\r\n\r\n".to_owned()]).await;
+    let proxy =
+        fixture.serve(None, &["HTTP/1.1 407 No\r\ncontent-length: 0\r\n\r\n".to_owned()]).await;
     let client = fixture.client_with_proxy(&proxy.url("http://proxy.test", ""));
     for url in ["http://files.test/", "https://files.test/"] {
         let error = get(&client, url).await.unwrap_err().to_string();
         assert!(
-            error.contains(&proxy.url("proxy.test", "")) && error.contains("authorization required"),
+            error.contains(&proxy.url("proxy.test", ""))
+                && error.contains("authorization required"),
             "{error}"
         );
     }
@@ -84,8 +87,9 @@ async fn redirect_does_not_leak_proxy_credentials() {
     let fixture = Fixture::new();
     let server = fixture.serve(None, &[ok("direct")]).await;
     let proxy = fixture.serve(None, &[redirect(302, &server.url("http://127.0.0.1", "/"))]).await;
-    let client =
-        fixture.client_with_proxy(&proxy.url("http://ann:p%40ss@proxy.test", "")).follow_redirects(1);
+    let client = fixture
+        .client_with_proxy(&proxy.url("http://ann:p%40ss@proxy.test", ""))
+        .follow_redirects(1);
     assert_eq!(get(&client, "http://files.test/").await.unwrap(), "direct");
     assert!(proxy.requests()[0].contains(CREDENTIALS) && !server.requests()[0].contains("Basic"));
 }

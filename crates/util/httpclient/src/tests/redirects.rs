@@ -7,7 +7,8 @@ use crate::{Error, Method, RedirectPolicy, Request, Url};
 async fn redirects_are_not_followed_by_default() {
     let fixture = Fixture::new();
     let server = fixture.serve(None, &[redirect(302, "/b"), ok("")]).await;
-    let response = fixture.client().send(Request::get(&server.url("http://files.test", "/a")), LIMITS).await;
+    let response =
+        fixture.client().send(Request::get(&server.url("http://files.test", "/a")), LIMITS).await;
     assert_eq!((response.unwrap().status().as_u16(), server.requests().len()), (302, 1));
 }
 
@@ -17,7 +18,8 @@ async fn redirects_are_followed_up_to_the_limit() {
     for (max, expected) in
         [(2, Ok("end".to_owned())), (1, Err(Error::Redirect("there are too many redirects")))]
     {
-        let server = fixture.serve(None, &[redirect(301, "/b"), redirect(308, "c"), ok("end")]).await;
+        let server =
+            fixture.serve(None, &[redirect(301, "/b"), redirect(308, "c"), ok("end")]).await;
         let client = fixture.client().follow_redirects(max);
         assert_eq!(get(&client, &server.url("http://files.test", "/a")).await, expected);
         assert_eq!(server.requests().len(), usize::from(max) + 1);
@@ -28,9 +30,11 @@ async fn redirects_are_followed_up_to_the_limit() {
 async fn redirect_allows_https_upgrade_but_not_downgrade() {
     let fixture = Fixture::new();
     let last = fixture.serve(None, &[ok("")]).await;
-    let secure = fixture.serve(fixture.tls(), &[redirect(302, &last.url("http://files.test", "/"))]).await;
+    let secure =
+        fixture.serve(fixture.tls(), &[redirect(302, &last.url("http://files.test", "/"))]).await;
     let first = fixture.serve(None, &[redirect(302, &secure.url("https://files.test", "/"))]).await;
-    let result = get(&fixture.client().follow_redirects(5), &first.url("http://files.test", "/")).await;
+    let result =
+        get(&fixture.client().follow_redirects(5), &first.url("http://files.test", "/")).await;
     assert_eq!(result, Err(Error::Redirect("it leads from https to http")));
     assert_eq!((secure.requests().len(), last.requests().len()), (1, 0));
 }
@@ -86,8 +90,9 @@ async fn policy_can_strip_headers_or_refuse_before_lookup() {
     let targets = ["/in", "/out", "/in", "http://other.test/?SECRET"];
     let server = fixture.serve(None, &targets.map(|target| redirect(302, target))).await;
     let request = Request::get(&server.url("http://127.0.0.1", "/")).header("x-token", "SECRET");
-    let error =
-        fetch(&fixture.client().follow_redirects(5).redirect_policy(Policy), request).await.unwrap_err();
+    let error = fetch(&fixture.client().follow_redirects(5).redirect_policy(Policy), request)
+        .await
+        .unwrap_err();
     assert_eq!(error.to_string(), "redirect to http://other.test refused: no");
     let has_token: Vec<_> = server.requests().iter().map(|sent| sent.contains("SECRET")).collect();
     assert_eq!(has_token, [true, true, false, false]);
@@ -122,7 +127,8 @@ async fn body_is_sent_again_only_to_the_same_origin() {
 async fn link_local_redirect_is_refused_before_connecting() {
     let fixture = Fixture::new();
     let server = fixture.serve(None, &[redirect(302, "http://metadata.test/")]).await;
-    let result = get(&fixture.client().follow_redirects(1), &server.url("http://127.0.0.1", "/")).await;
+    let result =
+        get(&fixture.client().follow_redirects(1), &server.url("http://127.0.0.1", "/")).await;
     assert_eq!(result, Err(Error::Redirect("it leads to a link-local address")));
     assert!(fixture.network.blocked.lock().unwrap().is_empty());
 }

@@ -14,9 +14,11 @@ async fn method_headers_and_body_are_sent() {
     let response = "HTTP/1.1 404 Not Found\r\nETag: 7\r\ncontent-length: 4\r\n\r\nnone".to_owned();
     let server = fixture.serve(None, &[response]).await;
     let url = server.url("http://files.test", "/a?b=c#d");
-    for (method, body) in [(Method::GET, ""), (Method::POST, "one"), (Method::PUT, "two"), (Method::POST, "")]
+    for (method, body) in
+        [(Method::GET, ""), (Method::POST, "one"), (Method::PUT, "two"), (Method::POST, "")]
     {
-        let request = Request::new(method.clone(), &url).headers([("X-A", "1"), ("x-a", "2")]).body(body);
+        let request =
+            Request::new(method.clone(), &url).headers([("X-A", "1"), ("x-a", "2")]).body(body);
         let mut response = fixture.client().send(request, LIMITS).await.unwrap();
         assert_eq!((response.status().as_u16(), response.header("etag")), (404, Some("7")));
         assert_eq!(response.bytes().await.unwrap(), b"none");
@@ -24,7 +26,9 @@ async fn method_headers_and_body_are_sent() {
         assert!(sent.starts_with(&format!("{method} /a?b=c HTTP/1.1\r\n")), "{sent}");
         assert!(sent.ends_with(&format!("\r\n\r\n{body}")), "{sent}");
         assert_eq!(sent.contains("content-length: "), method != Method::GET, "{sent}");
-        for line in [&server.url("host: files.test", ""), "user-agent: deployinator", "x-a: 1", "x-a: 2"] {
+        for line in
+            [&server.url("host: files.test", ""), "user-agent: deployinator", "x-a: 1", "x-a: 2"]
+        {
             assert!(sent.lines().any(|sent| sent == line), "{line}: {sent}");
         }
     }
@@ -70,14 +74,19 @@ async fn truncated_body_is_an_error() {
 async fn dropped_request_closes_or_resets_connection() {
     let fixture = Fixture::new();
     let (listener, port) = fixture.listen().await;
-    for (client, expected) in
-        [(fixture.client(), None), (fixture.client().reset_on_close(), Some(ErrorKind::ConnectionReset))]
-    {
-        let request = tokio::spawn(async move { get(&client, &format!("http://files.test:{port}/")).await });
+    for (client, expected) in [
+        (fixture.client(), None),
+        (fixture.client().reset_on_close(), Some(ErrorKind::ConnectionReset)),
+    ] {
+        let request =
+            tokio::spawn(async move { get(&client, &format!("http://files.test:{port}/")).await });
         let (mut socket, _) = listener.accept().await.unwrap();
         socket.read_u8().await.unwrap();
         request.abort();
-        assert_eq!(socket.read_to_end(&mut Vec::new()).await.err().map(|error| error.kind()), expected);
+        assert_eq!(
+            socket.read_to_end(&mut Vec::new()).await.err().map(|error| error.kind()),
+            expected
+        );
     }
 }
 

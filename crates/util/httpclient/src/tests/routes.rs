@@ -21,10 +21,23 @@ const LINK_LOCAL: [&str; 11] = [
     "metadata.test",
     "mixed.test",
 ];
-const LOOPBACK: [&str; 7] =
-    ["127.0.0.1", "127.1.2.3", "[::1]", "[::ffff:127.0.0.1]", "0.0.0.0", "app.localhost", "loopback.test"];
-const REMOTE: [&str; 6] =
-    ["169.255.0.1", "10.0.0.1", "[fd00:1::254]", "[2001:db8::a9fe:a9fe]", "[::ffff:10.0.0.1]", "files.test"];
+const LOOPBACK: [&str; 7] = [
+    "127.0.0.1",
+    "127.1.2.3",
+    "[::1]",
+    "[::ffff:127.0.0.1]",
+    "0.0.0.0",
+    "app.localhost",
+    "loopback.test",
+];
+const REMOTE: [&str; 6] = [
+    "169.255.0.1",
+    "10.0.0.1",
+    "[fd00:1::254]",
+    "[2001:db8::a9fe:a9fe]",
+    "[::ffff:10.0.0.1]",
+    "files.test",
+];
 
 async fn route(url: &str, has_proxy: bool, is_redirect: bool) -> Result<Route, Error> {
     let proxies = has_proxy.then(|| Matcher::builder().all("http://proxy.test").build());
@@ -61,5 +74,8 @@ async fn proxy_resolves_names_except_in_http_redirects() {
         assert!(matches!(route(url, true, true).await, Err(Error::Redirect(_))), "{url}");
     }
     assert!(matches!(route("https://unknown.test/", true, true).await, Ok(Route::Proxy { .. })));
-    assert!(matches!(route("https://unknown.test/", false, false).await, Err(Error::Connect { .. })));
+    assert!(matches!(
+        route("https://unknown.test/", false, false).await,
+        Err(Error::Connect { .. })
+    ));
 }

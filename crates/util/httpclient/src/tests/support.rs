@@ -1,4 +1,5 @@
-//! A confined network, a certificate authority, servers and a proxy. All tasks end with the test's runtime.
+//! A confined network, a certificate authority, servers and a proxy. All tasks end with the test's
+//! runtime.
 
 use std::{
     io,
@@ -24,7 +25,8 @@ use crate::{
     transport::tls_config,
 };
 
-/// An address reserved for documentation. The sandbox maps it to loopback, so that a test server appears remote.
+/// An address reserved for documentation. The sandbox maps it to loopback, so that a test server
+/// appears remote.
 const REMOTE: [u8; 4] = [192, 0, 2, 1];
 
 /// Limits that keep a failing test from hanging.
@@ -129,15 +131,16 @@ impl Fixture {
         let key = KeyPair::generate().unwrap();
         let names = ["files.test", "proxy.test", "unknown.test", "127.0.0.1"].map(str::to_owned);
         let certificate = CertificateParams::new(names).unwrap().signed_by(&key, &self.ca).unwrap();
-        let config =
-            ServerConfig::builder_with_provider(rustls::crypto::aws_lc_rs::default_provider().into())
-                .with_protocol_versions(&[version])
-                .unwrap()
-                .with_no_client_auth()
-                .with_single_cert(
-                    vec![certificate.der().clone()],
-                    PrivateKeyDer::Pkcs8(key.serialize_der().into()),
-                );
+        let config = ServerConfig::builder_with_provider(
+            rustls::crypto::aws_lc_rs::default_provider().into(),
+        )
+        .with_protocol_versions(&[version])
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(
+            vec![certificate.der().clone()],
+            PrivateKeyDer::Pkcs8(key.serialize_der().into()),
+        );
         Arc::new(config.unwrap()).into()
     }
 
@@ -182,7 +185,8 @@ impl Fixture {
         let responses = Mutex::new(responses.to_vec());
         let handle = move |_, mut socket: Socket| {
             let mut responses = responses.lock().unwrap();
-            let response = if responses.len() == 1 { responses[0].clone() } else { responses.remove(0) };
+            let response =
+                if responses.len() == 1 { responses[0].clone() } else { responses.remove(0) };
             async move {
                 socket.write_all(response.as_bytes()).await?;
                 socket.shutdown().await
@@ -213,7 +217,8 @@ async fn read_request(socket: &mut Socket) -> io::Result<String> {
     while !request.ends_with("\r\n\r\n") {
         request.push(socket.read_u8().await?.into());
     }
-    let length = request.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+    let length =
+        request.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
     socket.take(length.unwrap_or(0)).read_to_string(&mut request).await?;
     Ok(request)
 }

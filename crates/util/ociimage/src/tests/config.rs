@@ -70,10 +70,15 @@ fn only_shell_form_ignores_arguments() {
 fn user_is_resolved_from_image_passwd_and_group() {
     let dir = tempfile::tempdir().unwrap();
     fs::create_dir(dir.path().join("etc")).unwrap();
-    fs::write(dir.path().join("etc/passwd"), "root:x:0:0::/root:/bin/sh\napp:x:1000:100::/app:/bin/sh\n")
-        .unwrap();
+    fs::write(
+        dir.path().join("etc/passwd"),
+        "root:x:0:0::/root:/bin/sh\napp:x:1000:100::/app:/bin/sh\n",
+    )
+    .unwrap();
     fs::write(dir.path().join("etc/group"), "staff:x:50:ann,app\nother:x:51:apple\n").unwrap();
-    let find = |user_spec| User::find(user_spec, &Directory(dir.path())).map_err(|error| error.to_string());
+    let find = |user_spec| {
+        User::find(user_spec, &Directory(dir.path())).map_err(|error| error.to_string())
+    };
     for (user_spec, uid, gid, groups) in [
         ("", 0, 0, vec![]),
         ("app", 1000, 100, vec![50]),

@@ -53,16 +53,21 @@ fn links_resolve_inside_the_image() {
 #[test]
 fn directory_replaces_link_but_merges_with_directory() {
     let lower = || files("real/kept").link("named", "real");
-    let upper =
-        Layer::default().folder("named", 0o700).file("named/.wh..wh..opq", 0, "").folder("real", 0o700);
+    let upper = Layer::default()
+        .folder("named", 0o700)
+        .file("named/.wh..wh..opq", 0, "")
+        .folder("real", 0o700);
     assert_eq!(paths([lower(), upper]), "named real real/kept");
 }
 
 #[test]
 fn hard_link_keeps_content_when_target_is_replaced() {
     let linked = Layer::default().special(EntryType::Link, "second", "./first");
-    let tree = merge([Layer::default().file("first", 0o4755, "one"), linked, files("first")]).unwrap();
-    let [(_, first), (_, second)] = tree.entries().collect::<Vec<_>>()[..] else { panic!("{tree:?}") };
+    let tree =
+        merge([Layer::default().file("first", 0o4755, "one"), linked, files("first")]).unwrap();
+    let [(_, first), (_, second)] = tree.entries().collect::<Vec<_>>()[..] else {
+        panic!("{tree:?}")
+    };
     assert!(matches!(first.kind, Kind::File(it) if it.layer == 2));
     assert!(matches!(second.kind, Kind::File(it) if (it.layer, it.bytes) == (0, 3)));
     assert_eq!(second.metadata.mode, 0o4755);
@@ -91,12 +96,15 @@ fn invalid_layer_is_refused() {
         assert!(error.contains(problem), "{error:.200} does not contain {problem}");
     }
     let truncated = Layer::default().file("a", 0, [0; 2000]).finish()[..1000].to_vec();
-    assert!(Tree::default().add_layer(Cursor::new(truncated)).unwrap_err().contains("is truncated"));
+    assert!(
+        Tree::default().add_layer(Cursor::new(truncated)).unwrap_err().contains("is truncated")
+    );
 }
 
 #[test]
 fn image_has_a_bounded_number_of_entries() {
-    let add_deep_file = |layer: Layer, number| layer.file(&format!("{number}/{}f", "d/".repeat(250)), 0, "");
+    let add_deep_file =
+        |layer: Layer, number| layer.file(&format!("{number}/{}f", "d/".repeat(250)), 0, "");
     let problem = merge([(0..2000).fold(Layer::default(), add_deep_file)]).unwrap_err();
     assert!(problem.contains("more than 500000 files and directories"), "{problem:.200}");
 }
@@ -117,8 +125,13 @@ fn assert_safe(tree: &Tree) {
 fn fuzzed_layers_give_a_safe_tree_or_an_error() {
     const NAMES: [&str; 10] =
         ["a", "a/b", "a/b/c", "l", "l/b", "l/b/x", "/", "a/.wh.b", "l/.wh..wh..opq", "a/.."];
-    const KINDS: [EntryType; 5] =
-        [EntryType::Regular, EntryType::Directory, EntryType::Symlink, EntryType::Link, EntryType::Char];
+    const KINDS: [EntryType; 5] = [
+        EntryType::Regular,
+        EntryType::Directory,
+        EntryType::Symlink,
+        EntryType::Link,
+        EntryType::Char,
+    ];
     let mut accepted = 0;
     Fuzzer::run(3000, |fuzzer| {
         let mut tree = Tree::default();

@@ -28,7 +28,8 @@ fn nested_index_yields_the_platform_and_never_an_attestation() {
     let layout = dir.path();
     let mut attestation = image("unknown", "sbom").add_to(layout);
     attestation["platform"]["os"] = "unknown".into();
-    let manifests = [attestation, image("arm64", "a").add_to(layout), image("amd64", "a").add_to(layout)];
+    let manifests =
+        [attestation, image("arm64", "a").add_to(layout), image("amd64", "a").add_to(layout)];
     fake::write_index(layout, &[fake::add_blob(layout, "index.v1+json", &fake::index(&manifests))]);
     for architecture in ["amd64", "arm64"] {
         assert_eq!(
@@ -42,7 +43,8 @@ fn nested_index_yields_the_platform_and_never_an_attestation() {
         "{problem}"
     );
 
-    // `docker save` omits the manifests of platforms that were not pulled, although the index still lists them.
+    // `docker save` omits the manifests of platforms that were not pulled, although the index still
+    // lists them.
     fs::remove_file(path_of(layout, &manifests[2])).unwrap();
     assert_eq!(open(layout, None, "linux/amd64").unwrap().config.architecture, "arm64");
 }
@@ -50,13 +52,16 @@ fn nested_index_yields_the_platform_and_never_an_attestation() {
 #[test]
 fn layout_with_several_images_requires_tag() {
     let dir = tempfile::tempdir().unwrap();
-    let add =
-        |name| fake::named(image("amd64", name).add_to(dir.path()), &format!("example.com/{name}:latest"));
+    let add = |name| {
+        fake::named(image("amd64", name).add_to(dir.path()), &format!("example.com/{name}:latest"))
+    };
     fake::write_index(dir.path(), &[add("web"), add("worker")]);
     assert!(open(dir.path(), None, "linux/amd64").unwrap_err().contains("it has several images"));
     assert_eq!(open(dir.path(), Some("worker"), "linux/amd64").unwrap().config.cmd, ["worker"]);
     assert!(
-        open(dir.path(), Some("orker"), "linux/amd64").unwrap_err().contains("it has no image \"orker\"")
+        open(dir.path(), Some("orker"), "linux/amd64")
+            .unwrap_err()
+            .contains("it has no image \"orker\"")
     );
 }
 
@@ -89,7 +94,8 @@ fn empty_index_falls_back_to_docker_manifest() {
     let name = |descriptor| path_of(Path::new(""), descriptor);
     let saved = json!([{ "Config": name(&manifest["config"]), "RepoTags": null, "Layers": [name(&manifest["layers"][0])] }]);
     fs::write(dir.path().join("manifest.json"), saved.to_string()).unwrap();
-    fs::write(dir.path().join("index.json"), r#"{ "schemaVersion": 2, "manifests": null }"#).unwrap();
+    fs::write(dir.path().join("index.json"), r#"{ "schemaVersion": 2, "manifests": null }"#)
+        .unwrap();
     assert_eq!(open(dir.path(), None, "linux/amd64").unwrap().config.cmd, ["a"]);
 }
 

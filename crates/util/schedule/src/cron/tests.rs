@@ -44,8 +44,16 @@ fn fields_and_nicknames_follow_cron() {
 
 #[test]
 fn skipped_time_runs_after_the_gap() {
-    assert_sequence("30 2 * * *", BERLIN, &["2027-03-27 01:30", "2027-03-28 01:00", "2027-03-29 00:30"]);
-    assert_sequence("0,30 2,14 * * *", BERLIN, &["2027-03-27 13:30", "2027-03-28 01:00", "2027-03-28 12:00"]);
+    assert_sequence(
+        "30 2 * * *",
+        BERLIN,
+        &["2027-03-27 01:30", "2027-03-28 01:00", "2027-03-29 00:30"],
+    );
+    assert_sequence(
+        "0,30 2,14 * * *",
+        BERLIN,
+        &["2027-03-27 13:30", "2027-03-28 01:00", "2027-03-28 12:00"],
+    );
     assert_sequence(
         "30 23 * * SAT",
         "America/Nuuk",
@@ -55,19 +63,32 @@ fn skipped_time_runs_after_the_gap() {
 
 #[test]
 fn repeated_time_runs_once() {
-    assert_sequence("30 2 * * *", BERLIN, &["2027-10-30 00:30", "2027-10-31 00:30", "2027-11-01 01:30"]);
-    assert_sequence("*/30 2 * * *", BERLIN, &["2027-10-31 00:00", "2027-10-31 00:30", "2027-11-01 01:00"]);
+    assert_sequence(
+        "30 2 * * *",
+        BERLIN,
+        &["2027-10-30 00:30", "2027-10-31 00:30", "2027-11-01 01:30"],
+    );
+    assert_sequence(
+        "*/30 2 * * *",
+        BERLIN,
+        &["2027-10-31 00:00", "2027-10-31 00:30", "2027-11-01 01:00"],
+    );
 }
 
 #[test]
 fn hourly_schedule_follows_real_time() {
     assert_sequence("30 * * * *", BERLIN, &["2027-03-28 00:30", "2027-03-28 01:30"]);
     for cron in ["@hourly", "0 * * * *", "0 0-23 * * *"] {
-        assert_sequence(cron, BERLIN, &["2027-10-31 00:00", "2027-10-31 01:00", "2027-10-31 02:00"]);
+        assert_sequence(
+            cron,
+            BERLIN,
+            &["2027-10-31 00:00", "2027-10-31 01:00", "2027-10-31 02:00"],
+        );
     }
 }
 
-/// `status` announces the due time `next`, while the leader starts a job when `latest` changes, so the two must agree.
+/// `status` announces the due time `next`, while the leader starts a job when `latest` changes, so
+/// the two must agree.
 #[test]
 fn latest_agrees_with_next_across_clock_changes() {
     for (zone, start) in [
@@ -93,7 +114,11 @@ fn latest_agrees_with_next_across_clock_changes() {
                 let now = WallTime(at(start).0 + minute * MINUTE_MS);
                 let current = times(cron, zone, now);
                 if previous.next == Some(now) {
-                    assert_eq!(current.latest, Some(now), "{cron} in {zone}, {minute} min after {start}");
+                    assert_eq!(
+                        current.latest,
+                        Some(now),
+                        "{cron} in {zone}, {minute} min after {start}"
+                    );
                 } else {
                     assert_eq!(current, previous, "{cron} in {zone}, {minute} min after {start}");
                 }
@@ -109,7 +134,8 @@ fn bad_schedules_are_refused() {
     for text in ["", "daily", "@reboot", "* * * *", "0 17 3 * * *"] {
         assert_eq!(check_cron(text), Err(CronError::Fields), "{text}");
     }
-    for text in ["60 * * * *", "0 24 * * *", "*/0 * * * *", "0 0 0 * *", "0 0 * * é", ", * * * *"] {
+    for text in ["60 * * * *", "0 24 * * *", "*/0 * * * *", "0 0 0 * *", "0 0 * * é", ", * * * *"]
+    {
         assert!(matches!(check_cron(text), Err(CronError::Syntax(_))), "{text}");
     }
     assert_eq!(check_cron("0 0 1-7 * MON"), Err(CronError::BothDays));

@@ -23,14 +23,17 @@ async fn wait_for_exit(
     expected: (i32, &str),
 ) -> Result<()> {
     let description = format!("`{arguments}` at {at} ends with {expected:?}");
-    poll_until(&description, async || expect_exit(fixture, caller, at, arguments, expected).await.ok())
-        .await
-        .map(drop)
+    poll_until(&description, async || {
+        expect_exit(fixture, caller, at, arguments, expected).await.ok()
+    })
+    .await
+    .map(drop)
 }
 
 async fn key_of(fixture: &TestFleet, caller: &Environment) -> Result<String> {
-    let output: Value =
-        serde_json::from_str(&expect_exit(fixture, caller, 0, "whoami --output json", (0, "")).await?)?;
+    let output: Value = serde_json::from_str(
+        &expect_exit(fixture, caller, 0, "whoami --output json", (0, "")).await?,
+    )?;
     Ok(output["key"].as_str().context("missing key")?.to_owned())
 }
 
@@ -38,7 +41,8 @@ async fn key_of(fixture: &TestFleet, caller: &Environment) -> Result<String> {
 #[ignore = "slow"]
 async fn ban_ends_streams_and_root_on_voter_lifts_it() -> Result<()> {
     let fixture = start_fleet(TestFleet::headless(6, "[people.ann]\nrole = 'admin'\n")?).await?;
-    let (voters, followers) = crate::recovery::from_backup::wait_for_five_voters(&fixture, 0).await?;
+    let (voters, followers) =
+        crate::recovery::from_backup::wait_for_five_voters(&fixture, 0).await?;
     let voter = voters[0];
     let follower = followers[0];
     let lost_laptop = person(&fixture, "ann", "lost")?;
@@ -51,7 +55,8 @@ async fn ban_ends_streams_and_root_on_voter_lifts_it() -> Result<()> {
         .args(["events", "--follow"])
         .envs(lost_laptop.clone())
         .env("DEPLOYINATOR_AGENTS", fixture.fleet.agents[voter].address.to_string());
-    let mut events = events.stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true).spawn()?;
+    let mut events =
+        events.stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true).spawn()?;
     events.stdout.as_mut().context("missing stdout")?.read_u8().await?;
 
     expect_exit(&fixture, &guest, voter, "ban add --person ann", (5, "this needs admin")).await?;
@@ -65,19 +70,31 @@ async fn ban_ends_streams_and_root_on_voter_lifts_it() -> Result<()> {
     .await?;
     let exit = tokio::time::timeout(WAIT_TIMEOUT, events.wait_with_output()).await??;
     ensure!(String::from_utf8_lossy(&exit.stderr).contains("is banned"), "{exit:?}");
-    // The follower may not know of the ban yet, but the leader does. A ban that arrives mid-call closes the connection.
-    let (code, output) = run_cli_with(&fixture, &lost_laptop, &[follower], "cluster require-tls").await?;
+    // The follower may not know of the ban yet, but the leader does. A ban that arrives mid-call
+    // closes the connection.
+    let (code, output) =
+        run_cli_with(&fixture, &lost_laptop, &[follower], "cluster require-tls").await?;
     ensure!(code == 5 && output.contains("is banned") || code == 69, "{code}: {output}");
     wait_for_exit(&fixture, &lost_laptop, follower, "status", (5, "is banned")).await?;
     expect_exit(&fixture, &new_laptop, follower, "ban list", (0, "laptop")).await?;
-    ensure!(audit_lines(&fixture, follower, "AddBan")?[0]["key"] == key_of(&fixture, &new_laptop).await?);
+    ensure!(
+        audit_lines(&fixture, follower, "AddBan")?[0]["key"]
+            == key_of(&fixture, &new_laptop).await?
+    );
 
     run_ok(&fixture, &[voter], "ban add --person ann").await?;
     wait_for_exit(&fixture, &new_laptop, voter, "status", (5, "person ann is banned")).await?;
     let as_root = async |at: usize, arguments: &str, expected| {
         let arguments =
             format!("{arguments} --agent {}/agent.sock", fixture.fleet.agents[at].state.display());
-        expect_exit(&fixture, &[("DEPLOYINATOR_TLS".into(), String::new())], at, &arguments, expected).await
+        expect_exit(
+            &fixture,
+            &[("DEPLOYINATOR_TLS".into(), String::new())],
+            at,
+            &arguments,
+            expected,
+        )
+        .await
     };
     as_root(follower, "ban lift --person ann", (5, "only on a voter")).await?;
     as_root(voter, "ban add --person guest", (5, "this needs admin")).await?;
@@ -104,17 +121,26 @@ async fn bans_cut_off_leader_but_preserve_majority() -> Result<()> {
 
     run_ok(&fixture, &[leader], &format!("ban add --host {banned}")).await?;
     let is_silent = |status: &api::v1::StatusResponse| {
-        web(status)
-            .is_some_and(|web| web.hosts.iter().all(|host| host.silent_ms.is_some() == (host.host == banned)))
+        web(status).is_some_and(|web| {
+            web.hosts.iter().all(|host| host.silent_ms.is_some() == (host.host == banned))
+        })
     };
     fixture.wait_at(second, "the banned host is silent", is_silent).await?;
     for subject in [format!("--host {name}"), format!("--key {key}")] {
-        expect_exit(&fixture, &[], second, &format!("ban add {subject}"), (5, "only 1 of 3 voters")).await?;
+        expect_exit(
+            &fixture,
+            &[],
+            second,
+            &format!("ban add {subject}"),
+            (5, "only 1 of 3 voters"),
+        )
+        .await?;
     }
     fixture.served_releases().await.context("the banned host's service should keep running")?;
     run_ok(&fixture, &[second], &format!("ban lift --host {banned}")).await?;
     let is_back = |status: &api::v1::StatusResponse| {
-        !status.stale && web(status).is_some_and(|web| web.hosts.iter().all(|host| host.silent_ms.is_none()))
+        !status.stale
+            && web(status).is_some_and(|web| web.hosts.iter().all(|host| host.silent_ms.is_none()))
     };
     fixture.wait_at(leader, "the agent is back", is_back).await.map(drop)
 }
@@ -135,13 +161,16 @@ async fn ban_survives_recovery_from_older_backup() -> Result<()> {
     fixture.fleet.stop(0).await?;
     let state = fixture.fleet.agents[0].state.clone();
     std::fs::remove_dir_all(state.join("raft"))?;
-    ["identity.json", "forming.json"].iter().try_for_each(|file| std::fs::remove_file(state.join(file)))?;
+    ["identity.json", "forming.json"]
+        .iter()
+        .try_for_each(|file| std::fs::remove_file(state.join(file)))?;
     fixture.fleet.start(0)?;
     fixture.fleet.wait_until_formed().await?;
     let empty = cluster_show(&fixture, 0).await?.cluster;
     ensure!(empty != old);
     wait_for_exit(&fixture, &bob, 0, "status", (0, "")).await?;
-    run_ok(&fixture, &[0], &format!("cluster recover --from {file} --lost h1 --reason fire --yes")).await?;
+    run_ok(&fixture, &[0], &format!("cluster recover --from {file} --lost h1 --reason fire --yes"))
+        .await?;
     wait_for_new_cluster(&fixture, 0, &empty).await?;
     let (_, list) = run_cli(&fixture, &[0], "ban list").await?;
     ensure!(list.contains("person ann") && list.contains("person bob"), "{list}");
@@ -152,7 +181,9 @@ async fn ban_survives_recovery_from_older_backup() -> Result<()> {
 #[ignore = "slow"]
 async fn ban_is_refused_without_tls() -> Result<()> {
     let fixture = start_fleet(TestFleet::plaintext(1).await?).await?;
-    expect_exit(&fixture, &[], 0, "ban add --person ann", (5, "would have no effect")).await.map(drop)
+    expect_exit(&fixture, &[], 0, "ban add --person ann", (5, "would have no effect"))
+        .await
+        .map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]

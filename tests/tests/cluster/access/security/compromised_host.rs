@@ -5,7 +5,10 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context, Result, ensure};
 use api::{
     Call,
-    v1::{self, agent_client::AgentClient, deployinator_client::DeployinatorClient, peer_client::PeerClient},
+    v1::{
+        self, agent_client::AgentClient, deployinator_client::DeployinatorClient,
+        peer_client::PeerClient,
+    },
     warrant,
 };
 use demo::{releases::Recipe, trust};
@@ -52,12 +55,16 @@ async fn follower_cannot_forge_calls_raft_or_recovery() -> Result<()> {
     let skew = Duration::from_secs(20 * 60);
     let restart = |caller, at| signed(caller, Call::Restart, RESTART, at);
     let good = restart(&admin, now).context("missing warrant")?;
-    let altered = v1::Warrant { call: restart(&admin, now).context("missing warrant")?.call, ..good.clone() };
+    let altered =
+        v1::Warrant { call: restart(&admin, now).context("missing warrant")?.call, ..good.clone() };
     let evil = json!({ "push": { "release": { "id": "evil", "source": "/evil", "migrates": false }, "policy": null } });
     // A push of a real release, which has a migration.
     let source = fixture.release(&Recipe::good("release-2"))?;
-    let preview =
-        v1::PreviewPushRequest { service: "web".into(), source: source.clone(), ..Default::default() };
+    let preview = v1::PreviewPushRequest {
+        service: "web".into(),
+        source: source.clone(),
+        ..Default::default()
+    };
     let id = tests::client(address)
         .await?
         .preview_push(preview)
@@ -66,8 +73,7 @@ async fn follower_cannot_forge_calls_raft_or_recovery() -> Result<()> {
         .release
         .context("missing release")?
         .id;
-    let unmigrated =
-        json!({ "push": { "release": { "id": id, "source": source, "migrates": false }, "policy": null } });
+    let unmigrated = json!({ "push": { "release": { "id": id, "source": source, "migrates": false }, "policy": null } });
     let push = [RESTART, &[0x12, source.len().try_into()?], source.as_bytes()].concat();
     let table = [
         (json!("restart"), None, "without its caller's signature"),
@@ -93,8 +99,9 @@ async fn follower_cannot_forge_calls_raft_or_recovery() -> Result<()> {
             warrant,
             may_relay: false,
         };
-        let reply =
-            String::from_utf8(AgentClient::new(channel.clone()).propose(proposal).await?.into_inner().reply)?;
+        let reply = String::from_utf8(
+            AgentClient::new(channel.clone()).propose(proposal).await?.into_inner().reply,
+        )?;
         ensure!(reply.contains(expected), "{request} returned {reply}, expected {expected:?}");
     }
     ensure!(!format!("{:?}", fixture.history_at(leader).await?).contains("evil"));
@@ -105,7 +112,8 @@ async fn follower_cannot_forge_calls_raft_or_recovery() -> Result<()> {
         .await?;
 
     let voter = fixture.other_than(&[leader])?;
-    for (caller, is_refused) in [(compromised, true), (fixture.fleet.credentials_of(voter)?, false)] {
+    for (caller, is_refused) in [(compromised, true), (fixture.fleet.credentials_of(voter)?, false)]
+    {
         let message = v1::PeerRequest {
             cluster: cluster.clone(),
             from: format!("{}.1", caller.name().id),
@@ -127,13 +135,23 @@ async fn follower_cannot_forge_calls_raft_or_recovery() -> Result<()> {
         ensure!(answer.contains(&expected), "{answer}");
     }
 
-    let succession = json!({ "cluster": "r1-made-up", "predecessors": [cluster] }).to_string().into();
+    let succession =
+        json!({ "cluster": "r1-made-up", "predecessors": [cluster] }).to_string().into();
     let announcement =
         v1::SucceedRequest { version: 1, name: "demo".into(), succession, members: Vec::new() };
     let accepts_recovery = async || {
-        anyhow::Ok(AgentClient::new(channel.clone()).succeed(announcement.clone()).await?.get_ref().follows)
+        anyhow::Ok(
+            AgentClient::new(channel.clone())
+                .succeed(announcement.clone())
+                .await?
+                .get_ref()
+                .follows,
+        )
     };
-    assert!(!accepts_recovery().await?, "a recovery should be refused while a majority is reachable");
+    assert!(
+        !accepts_recovery().await?,
+        "a recovery should be refused while a majority is reachable"
+    );
     for number in (0..3).filter(|number| *number != leader) {
         fixture.fleet.kill(number)?;
     }
@@ -157,8 +175,9 @@ async fn false_leader_is_refused_but_real_recovery_spreads() -> Result<()> {
         from: format!("{}.1", compromised.name().id),
         ..Default::default()
     };
-    let mut victim =
-        PeerClient::new(trust::connect_as(compromised.clone(), fixture.fleet.agents[other].address).await?);
+    let mut victim = PeerClient::new(
+        trust::connect_as(compromised.clone(), fixture.fleet.agents[other].address).await?,
+    );
     poll_until("a follower refuses a false leader", async || {
         victim
             .exchange(message.clone())

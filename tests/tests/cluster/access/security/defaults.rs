@@ -28,10 +28,14 @@ async fn other_local_accounts_are_refused_after_a_reload() -> Result<()> {
     }
     let fixture = start_fleet(TestFleet::plaintext(2).await?).await?;
     let daemon = AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[0].config);
-    let public_dir = tempfile::Builder::new().permissions(fs::Permissions::from_mode(0o755)).tempdir()?;
+    let public_dir =
+        tempfile::Builder::new().permissions(fs::Permissions::from_mode(0o755)).tempdir()?;
     let cli = public_dir.path().join("deployinator");
-    // Copy in a child process: otherwise a fork in another test could hold the file open for writing.
-    ensure!(Command::new("cp").arg(fixture.fleet.cli().get_program()).arg(&cli).status()?.success());
+    // Copy in a child process: otherwise a fork in another test could hold the file open for
+    // writing.
+    ensure!(
+        Command::new("cp").arg(fixture.fleet.cli().get_program()).arg(&cli).status()?.success()
+    );
     let as_nobody = async || {
         let mut command = tokio::process::Command::new(&cli);
         command.env_clear().uid(NOBODY).args([
@@ -45,7 +49,8 @@ async fn other_local_accounts_are_refused_after_a_reload() -> Result<()> {
     ensure!(daemon.check().await?.output.contains("set access.local_accounts"));
     daemon.replace("[store]", "[access]\nlocal_accounts = 'root'\n[store]")?;
     fixture.fleet.signal(0, Signal::HUP)?;
-    poll_until("the account is refused", async || as_nobody().await.filter(|code| *code == 5)).await?;
+    poll_until("the account is refused", async || as_nobody().await.filter(|code| *code == 5))
+        .await?;
     expect_exit(&fixture, &[], 0, "whoami", (0, "admin")).await.map(drop)
 }
 
@@ -57,21 +62,32 @@ async fn unlisted_callers_and_expired_keys_are_refused() -> Result<()> {
         "role = 'deployer'\nlifetime = '3s'\noidc = {{ issuer = '{}', claims.repository_id = '7' }}",
         issuer.url()
     );
-    let fixture =
-        start_fleet(TestFleet::headless(1, &format!("[access]\nunlisted = 'none'\n[people.ci]\n{ci}\n"))?)
-            .await?;
-    expect_exit(&fixture, &person(&fixture, "guest", "guest")?, 0, "logs web", (5, "is not in `people`"))
-        .await?;
+    let fixture = start_fleet(TestFleet::headless(
+        1,
+        &format!("[access]\nunlisted = 'none'\n[people.ci]\n{ci}\n"),
+    )?)
+    .await?;
+    expect_exit(
+        &fixture,
+        &person(&fixture, "guest", "guest")?,
+        0,
+        "logs web",
+        (5, "is not in `people`"),
+    )
+    .await?;
 
     let claims = [("repository_id", "7")];
     let job = |source: &str, mut environment: Vec<(String, String)>| {
-        environment
-            .push(("DEPLOYINATOR_TLS".into(), format!("ca:demo:{}/h1.tls/ca.crt", fixture.dir().display())));
+        environment.push((
+            "DEPLOYINATOR_TLS".into(),
+            format!("ca:demo:{}/h1.tls/ca.crt", fixture.dir().display()),
+        ));
         environment.push(("DEPLOYINATOR_OIDC".into(), source.into()));
         environment
     };
     let github = job("github", issuer.github_environment(&claims));
-    let gitlab = job("env:TOKEN", vec![("TOKEN".into(), issuer.token("deployinator:demo", &claims))]);
+    let gitlab =
+        job("env:TOKEN", vec![("TOKEN".into(), issuer.token("deployinator:demo", &claims))]);
     for caller in [&github, &gitlab] {
         expect_exit(&fixture, caller, 0, "whoami", (0, "ci, deployer")).await?;
     }
@@ -83,7 +99,8 @@ async fn unlisted_callers_and_expired_keys_are_refused() -> Result<()> {
     expect_exit(&fixture, &github, 0, "whoami", (0, "ci, deployer")).await.map(drop)
 }
 
-/// Runs the agent in a network namespace of its own, with a web server at the address of the metadata service.
+/// Runs the agent in a network namespace of its own, with a web server at the address of the
+/// metadata service.
 const FAKE_METADATA_SCRIPT: &str = r#"ip link set lo up && ip address add 169.254.169.254/32 dev lo &&
     { setpriv --pdeathsig KILL python3 -m http.server 80 --bind 169.254.169.254 --directory /proc/self/fdinfo & exec "$@"; }"#;
 
@@ -93,7 +110,10 @@ async fn metadata_false_blocks_the_metadata_service() -> Result<()> {
     if !is_root() {
         return Ok(());
     }
-    if !Command::new("unshare").args(["--net", "nft", "list", "tables"]).status().is_ok_and(|it| it.success())
+    if !Command::new("unshare")
+        .args(["--net", "nft", "list", "tables"])
+        .status()
+        .is_ok_and(|it| it.success())
     {
         report_skip("this machine has no nftables");
         return Ok(());
@@ -109,8 +129,10 @@ async fn metadata_false_blocks_the_metadata_service() -> Result<()> {
         &format!("[transport]{}[inventory]", between("[transport]", "[inventory]")),
         "[inventory]",
     )?;
-    daemon
-        .replace("probe = { kind = \"http\", path = \"/healthz\" }", "user = 'nobody'\nmetadata = false")?;
+    daemon.replace(
+        "probe = { kind = \"http\", path = \"/healthz\" }",
+        "user = 'nobody'\nmetadata = false",
+    )?;
     fixture.fleet.agents[0].wrapper =
         ["unshare", "--net", "sh", "-c", FAKE_METADATA_SCRIPT, "sh"].map(String::from).into();
     fixture.fleet.start(0)?;
@@ -126,7 +148,16 @@ async fn metadata_false_blocks_the_metadata_service() -> Result<()> {
     let pid = fixture.fleet.agents[0].pid().unwrap_or_default().to_string();
     let curl_as_root = || {
         Command::new("nsenter")
-            .args(["--net", "--target", &pid, "curl", "-so/dev/null", "--noproxy", "*", "169.254.169.254"])
+            .args([
+                "--net",
+                "--target",
+                &pid,
+                "curl",
+                "-so/dev/null",
+                "--noproxy",
+                "*",
+                "169.254.169.254",
+            ])
             .status()
     };
     wait_for_text("status", "web").await?;
@@ -141,8 +172,11 @@ async fn metadata_false_blocks_the_metadata_service() -> Result<()> {
         "curl -so/dev/null 169.254.169.254; echo \"curl: $?\"; exec sleep 600",
     )?;
     fs::write(fixture.dir().join("policy.toml"), "soak = '100ms'")?;
-    wait_for_text(&format!("push {release} --wait --policy {}/policy.toml", fixture.dir().display()), "")
-        .await?;
+    wait_for_text(
+        &format!("push {release} --wait --policy {}/policy.toml", fixture.dir().display()),
+        "",
+    )
+    .await?;
     wait_for_text("logs", "curl: 7").await?;
     ensure!(curl_as_root()?.success(), "the agent should not be blocked");
     daemon.replace("metadata = false", "")?;

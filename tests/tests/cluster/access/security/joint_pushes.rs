@@ -1,4 +1,5 @@
-//! If a request names several services, the caller needs the required role for each, and each must allow the source.
+//! If a request names several services, the caller needs the required role for each, and each must
+//! allow the source.
 
 use std::fs;
 
@@ -19,7 +20,8 @@ async fn called_agent_and_leader_check_each_service() -> Result<()> {
         fixture.dir().join("allowed")
     );
     for agent in &fixture.fleet.agents {
-        AgentCommand::new(fixture.agent_program(), &agent.config).replace("[service.web]", &services)?;
+        AgentCommand::new(fixture.agent_program(), &agent.config)
+            .replace("[service.web]", &services)?;
     }
     let mut fixture = start_fleet(fixture).await?;
     let leader = fixture.leader().await?;

@@ -11,7 +11,8 @@ use super::{audit_lines, start_fleet};
 #[ignore = "slow"]
 async fn oversized_input_is_refused_before_decoding() -> Result<()> {
     let mut fixture = TestFleet::headless(1, "")?;
-    // Limit the agent to 100 MB. Decoding either `LogsRequest` below would need more memory than that.
+    // Limit the agent to 100 MB. Decoding either `LogsRequest` below would need more memory than
+    // that.
     fixture.fleet.agents[0].wrapper = ["prlimit", "--data=100000000"].map(String::from).into();
     let fixture = start_fleet(fixture).await?;
     let mut client = client(fixture.fleet.agents[0].address).await?;
@@ -22,15 +23,23 @@ async fn oversized_input_is_refused_before_decoding() -> Result<()> {
             ..Default::default()
         };
         let refusal = client.logs(request).await.err().context("expected a refusal")?;
-        ensure!(refusal.code() == Code::InvalidArgument && refusal.message().contains(expected), "{refusal}");
+        ensure!(
+            refusal.code() == Code::InvalidArgument && refusal.message().contains(expected),
+            "{refusal}"
+        );
     }
-    let drain = v1::DrainServicesRequest { services: vec![String::new(); 1_000_000], ..Default::default() };
-    assert_eq!(client.drain_services(drain).await.err().map(|it| it.code()), Some(Code::InvalidArgument));
+    let drain =
+        v1::DrainServicesRequest { services: vec![String::new(); 1_000_000], ..Default::default() };
+    assert_eq!(
+        client.drain_services(drain).await.err().map(|it| it.code()),
+        Some(Code::InvalidArgument)
+    );
     assert_eq!(audit_lines(&fixture, 0, "DrainServices")?.len(), 1);
 
     let deep = super::script_release(&fixture, "deep", "")?;
     std::fs::create_dir_all(format!("{deep}/{}", "a/".repeat(300)))?;
-    let archive = run_ok(&fixture, &[], &format!("pack {deep} -o {}", fixture.dir().display())).await?;
+    let archive =
+        run_ok(&fixture, &[], &format!("pack {deep} -o {}", fixture.dir().display())).await?;
     let address = FileServer::start().await?.put(archive.trim_end().as_ref())?;
     expect_exit(&fixture, &[], 0, &format!("push {address} --dry-run"), (5, "levels deep")).await?;
     run_ok(&fixture, &[0], "status").await.map(drop)

@@ -5,7 +5,8 @@ use std::fs;
 use anyhow::{Result, ensure};
 use demo::releases::Recipe;
 use tests::{
-    FileServer, TestFleet, WebServer, expect_exit, pack_release, poll_until, run_cli, run_ok, wait_for_output,
+    FileServer, TestFleet, WebServer, expect_exit, pack_release, poll_until, run_cli, run_ok,
+    wait_for_output,
 };
 
 use super::{audit_lines, script_release, start_fleet};
@@ -33,14 +34,18 @@ async fn output_masks_secrets_and_control_characters() -> Result<()> {
     let daemon = tests::AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[0].config);
     daemon.replace("[service.web]", &format!("[service.web]\nenvironment_files = [{file:?}]"))?;
     let fixture = start_fleet(fixture).await?;
-    let script = r#"printf 'cannot reach %s \033[2J\r::error::a ##[error]b\n' "$DATABASE_URL"; exit 1"#;
-    let push =
-        format!("push {} --wait --reason why\x1b[2K\nforged\u{9b}", script_release(&fixture, "bad", script)?);
+    let script =
+        r#"printf 'cannot reach %s \033[2J\r::error::a ##[error]b\n' "$DATABASE_URL"; exit 1"#;
+    let push = format!(
+        "push {} --wait --reason why\x1b[2K\nforged\u{9b}",
+        script_release(&fixture, "bad", script)?
+    );
     let push_output = expect_exit(&fixture, &[], 0, &push, (1, "cannot reach [secret]")).await?;
     fs::write(&file, "DATABASE_URL=rotated-since\n")?;
     let all = push_output + &all_output(&fixture).await?;
     ensure!(!all.contains("made-up-password"), "{all}");
-    // Leave the backup out of the check for control characters, because it is never printed to a terminal.
+    // Leave the backup out of the check for control characters, because it is never printed to a
+    // terminal.
     let shown = all.replace(&fs::read_to_string(fixture.dir().join("backup"))?, "");
     for raw in ["\x1b", "\r", "\nforged", "\u{9b}", "##["] {
         ensure!(!shown.contains(raw), "{raw:?} is in {shown}");
@@ -61,9 +66,14 @@ async fn url_token_is_used_but_redacted() -> Result<()> {
     .await?;
     let fixture = start_fleet(fixture).await?;
     let address = files.put(&pack_release(&fixture, "release-1").await?.1)?;
-    let refused =
-        expect_exit(&fixture, &[], 0, &format!("push {address}?private_token=made-up-token2"), (5, "401"))
-            .await?;
+    let refused = expect_exit(
+        &fixture,
+        &[],
+        0,
+        &format!("push {address}?private_token=made-up-token2"),
+        (5, "401"),
+    )
+    .await?;
     let pushed = expect_exit(
         &fixture,
         &[],
@@ -73,7 +83,8 @@ async fn url_token_is_used_but_redacted() -> Result<()> {
     )
     .await?;
     ensure!(audit_lines(&fixture, 0, "Fetch")?[0]["source"] == format!("{address}?redacted"));
-    // A rollback to a release id needs the release's full URL, including the token, at whichever agent is called.
+    // A rollback to a release id needs the release's full URL, including the token, at whichever
+    // agent is called.
     let first = fixture.history_at(0).await?.remove(0).target.unwrap_or_default();
     fixture.serve(&Recipe::good("release-2")).await?;
     for at in 0..2 {

@@ -1,4 +1,5 @@
-//! Roles that are limited to some services, the leader's check of forwarded calls, CI tokens, and the audit trail.
+//! Roles that are limited to some services, the leader's check of forwarded calls, CI tokens, and
+//! the audit trail.
 
 use std::fs;
 
@@ -32,7 +33,11 @@ async fn roles_are_scoped_and_checked_by_the_leader() -> Result<()> {
         ("bob", "status", (0, "1 with roles that differ from the leader's")),
         ("bob", "whoami", (0, "bob, admin of web, authenticated by certificate")),
         ("bob", "restart web", (0, "")),
-        ("bob", "restart db", (5, "bob is known here as admin of web, and this needs deployer of db")),
+        (
+            "bob",
+            "restart db",
+            (5, "bob is known here as admin of web, and this needs deployer of db"),
+        ),
         ("bob", "cluster require-tls", (5, "this needs admin of all services")),
         ("eve", "restart web", (5, "refuses: eve is known here as viewer")),
     ] {
@@ -50,7 +55,8 @@ async fn roles_are_scoped_and_checked_by_the_leader() -> Result<()> {
     let log = fs::read_to_string(&fixture.fleet.agents[forwarder].log)?;
     let lines = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
     let restarts = lines.filter(|line| line["audit"] == "Restart");
-    let entries: Vec<_> = restarts.map(|line| (line["name"].clone(), line["result"] == "done")).collect();
+    let entries: Vec<_> =
+        restarts.map(|line| (line["name"].clone(), line["result"] == "done")).collect();
     assert_eq!(entries, [("bob".into(), true), ("bob".into(), false), ("eve".into(), false)]);
     Ok(())
 }
@@ -58,8 +64,10 @@ async fn roles_are_scoped_and_checked_by_the_leader() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn oidc_token_allows_push_and_cannot_be_reused() -> Result<()> {
     let issuer = Issuer::start().await?;
-    let rule = "[people.ci]\nrole = 'deployer'\noidc.claims = { repository_id = '7', ref = 'main' }";
-    let mut fixture = TestFleet::headless(3, &format!("{rule}\noidc.issuer = '{}'\n", issuer.url()))?;
+    let rule =
+        "[people.ci]\nrole = 'deployer'\noidc.claims = { repository_id = '7', ref = 'main' }";
+    let mut fixture =
+        TestFleet::headless(3, &format!("{rule}\noidc.issuer = '{}'\n", issuer.url()))?;
     fixture.fleet.start_all()?;
     fixture.fleet.wait_until_formed().await?;
     fixture.serve(&Recipe::good("release-1")).await?;
@@ -74,14 +82,22 @@ async fn oidc_token_allows_push_and_cannot_be_reused() -> Result<()> {
         environment.push(("DEPLOYINATOR_OIDC".into(), source.into()));
         environment
     };
-    let gitlab = |machine: &str, token: &str| job(machine, "env:TOKEN", vec![("TOKEN".into(), token.into())]);
+    let gitlab = |machine: &str, token: &str| {
+        job(machine, "env:TOKEN", vec![("TOKEN".into(), token.into())])
+    };
     let main = [("repository_id", "7"), ("ref", "main")];
     let token = issuer.token("deployinator:demo", &main);
     let topic = issuer.token("deployinator:demo", &[("repository_id", "7"), ("ref", "topic")]);
     let other_key_token = issuer.token(&format!("deployinator:demo:{}", "0".repeat(64)), &main);
-    let push = format!("push {} --service web --wait", fixture.release(&Recipe::good("release-2"))?);
+    let push =
+        format!("push {} --service web --wait", fixture.release(&Recipe::good("release-2"))?);
     for (caller, at, arguments, expected) in [
-        (job("runner", "github", issuer.github_environment(&main)), forwarder, &*push, (0, "completed")),
+        (
+            job("runner", "github", issuer.github_environment(&main)),
+            forwarder,
+            &*push,
+            (0, "completed"),
+        ),
         (gitlab("runner", &token), forwarder, "whoami", (0, "ci, deployer, authenticated by oidc")),
         (gitlab("runner", &token), third, "restart web", (0, "")),
         (gitlab("runner", &token), third, "hosts drain h1", (5, "this needs operator")),

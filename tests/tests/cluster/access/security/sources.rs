@@ -12,10 +12,15 @@ async fn deployer_cannot_push_another_services_release() -> Result<()> {
     let fixture = TestFleet::headless(2, "[people.bob]\nrole = 'deployer'\nservices = ['api']\n")?;
     let allowed = fixture.dir().join("api");
     let first = AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[0].config);
-    first.replace("[service.web]", &format!("[service.api]\nsources = [{allowed:?}]\n[service.web]"))?;
+    first.replace(
+        "[service.web]",
+        &format!("[service.api]\nsources = [{allowed:?}]\n[service.web]"),
+    )?;
     let mut fixture = start_fleet(fixture).await?;
-    let web = fixture.serve(&Recipe::good("release-1")).await?.release.context("missing release")?;
-    // Restart the first agent, so that the release of `web` is already staged when the state machine for `api` starts.
+    let web =
+        fixture.serve(&Recipe::good("release-1")).await?.release.context("missing release")?;
+    // Restart the first agent, so that the release of `web` is already staged when the state
+    // machine for `api` starts.
     fixture.fleet.stop(0).await?;
     fixture.fleet.start(0)?;
     fixture.fleet.wait_until_formed().await?;
@@ -24,7 +29,8 @@ async fn deployer_cannot_push_another_services_release() -> Result<()> {
     for (at, source, expected) in [
         (1, &staged, (5, "it is a staged release")),
         (0, &web.source, (5, "outside service.api.sources")),
-        // The second host does not run this service, so it accepts the push and the first host refuses later.
+        // The second host does not run this service, so it accepts the push and the first host
+        // refuses later.
         (1, &web.source, (0, "accepted")),
     ] {
         expect_exit(&fixture, &bob, at, &format!("push {source} --service api"), expected).await?;

@@ -24,7 +24,8 @@ async fn python_client_pushes_to_each_agent_over_tls() -> Result<()> {
         return Ok(());
     }
     run_ok(&fixture, &[], &format!("ca new demo --ca {dir}/ca")).await?;
-    run_ok(&fixture, &[], &format!("ca person {} --ca {dir}/ca --into {dir}/out", trust::PERSON)).await?;
+    run_ok(&fixture, &[], &format!("ca person {} --ca {dir}/ca --into {dir}/out", trust::PERSON))
+        .await?;
     for agent in &fixture.fleet.agents {
         run_ok(
             &fixture,
@@ -44,8 +45,8 @@ async fn python_client_pushes_to_each_agent_over_tls() -> Result<()> {
     let admin = [("DEPLOYINATOR_TLS".into(), folder.clone())];
     std::fs::write(format!("{dir}/policy.toml"), "soak = '100ms'")?;
     let policy = format!("policy set {dir}/policy.toml --service web");
-    // Wait for both hosts, because a rollout does not wait for a host that has not enrolled. This uses the CLI, because
-    // `Fleet::wait_until_formed` does not trust this test's CA.
+    // Wait for both hosts, because a rollout does not wait for a host that has not enrolled. This
+    // uses the CLI, because `Fleet::wait_until_formed` does not trust this test's CA.
     for number in [0, 1] {
         poll_until("both hosts have enrolled", async || {
             let (code, text) =
@@ -63,7 +64,11 @@ async fn python_client_pushes_to_each_agent_over_tls() -> Result<()> {
     let mut served = std::collections::BTreeSet::new();
     for (agent, release) in fixture.fleet.agents.iter().zip(["release-1", "release-2"]) {
         let mut python = tokio::process::Command::new(PYTHON);
-        python.arg(root.join("docs/examples/push.py")).env_clear().env("PYTHONPATH", &dir).kill_on_drop(true);
+        python
+            .arg(root.join("docs/examples/push.py"))
+            .env_clear()
+            .env("PYTHONPATH", &dir)
+            .kill_on_drop(true);
         python.args([
             &folder,
             "demo",
@@ -75,7 +80,8 @@ async fn python_client_pushes_to_each_agent_over_tls() -> Result<()> {
         ensure!(output.status.success(), "{output:?}");
         ensure!(served.insert(fixture.served_releases().await?), "{release} should be served");
     }
-    // The certificate is also valid for the host's name, although `--address` gave only its IP address.
+    // The certificate is also valid for the host's name, although `--address` gave only its IP
+    // address.
     let host_check = Command::new("openssl")
         .args(["x509", "-noout", "-checkhost", "h1", "-in", &format!("{dir}/h1.tls/tls.crt")])
         .output()?;

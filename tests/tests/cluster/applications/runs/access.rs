@@ -32,8 +32,10 @@ async fn run_requires_operator_and_is_audited() -> Result<()> {
     }
     let log = fs::read_to_string(&fixture.fleet.agents[0].log)?;
     let lines = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
-    let runs: Value =
-        lines.filter(|it| it["audit"] == "Run").map(|it| json!([it["name"], it["run"]["command"]])).collect();
+    let runs: Value = lines
+        .filter(|it| it["audit"] == "Run")
+        .map(|it| json!([it["name"], it["run"]["command"]]))
+        .collect();
     assert_eq!(runs, json!([["ci", null], ["dba", null], ["bob", ["echo", "hello"]]]));
     Ok(())
 }
@@ -41,12 +43,14 @@ async fn run_requires_operator_and_is_audited() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn reload_stops_only_runs_of_demoted_callers() -> Result<()> {
-    let mut fixture = TestFleet::headless(1, "[people]\nbob.role = 'operator'\neve.role = 'operator'\n")?;
+    let mut fixture =
+        TestFleet::headless(1, "[people]\nbob.role = 'operator'\neve.role = 'operator'\n")?;
     fixture.fleet.start_all()?;
     fixture.fleet.wait_until_formed().await?;
     fixture.serve(&Recipe::good("one")).await?;
-    let open =
-        |name| anyhow::Ok(shell(&fixture, &[], "echo $$; exec cat").envs(fixture.person(name)?).spawn()?);
+    let open = |name| {
+        anyhow::Ok(shell(&fixture, &[], "echo $$; exec cat").envs(fixture.person(name)?).spawn()?)
+    };
     let mut bob = open("bob")?;
     let mut eve = open("eve")?;
     first_line(&mut bob).await?;
@@ -71,7 +75,8 @@ async fn reload_stops_only_runs_of_demoted_callers() -> Result<()> {
 async fn signatures_disable_run_unless_allowed() -> Result<()> {
     let (fixture, _) = TestFleet::serving(1).await?;
     let daemon = AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[0].config);
-    let signatures = format!("signatures = {{ people = 1, signers = {:?} }}", fixture.dir().join("signers"));
+    let signatures =
+        format!("signatures = {{ people = 1, signers = {:?} }}", fixture.dir().join("signers"));
     for (line, expected) in [(&*signatures, "it requires signatures"), ("run = true", "hello")] {
         daemon.replace("[service.web]", &format!("[service.web]\n{line}"))?;
         fixture.fleet.signal(0, Signal::HUP)?;
@@ -97,19 +102,27 @@ async fn runs_and_variables_get_only_service_privileges() -> Result<()> {
     fs::set_permissions(fixture.dir(), fs::Permissions::from_mode(0o755))?;
     fixture.fleet.start_all()?;
     fixture.fleet.wait_until_formed().await?;
-    let source = fixture.release(&Recipe { prelude: "exec sleep 600".into(), ..Recipe::good("one") })?;
+    let source =
+        fixture.release(&Recipe { prelude: "exec sleep 600".into(), ..Recipe::good("one") })?;
     fs::write(format!("{source}/bin/migrate"), "#!/bin/sh\n")?;
-    // With these variables, the dynamic loader creates a file for each process. Its owner is the process's user.
-    let manifest = format!("[environment]\nLD_DEBUG = 'files'\nLD_DEBUG_OUTPUT = {:?}", traces.join("pid"));
+    // With these variables, the dynamic loader creates a file for each process. Its owner is the
+    // process's user.
+    let manifest =
+        format!("[environment]\nLD_DEBUG = 'files'\nLD_DEBUG_OUTPUT = {:?}", traces.join("pid"));
     fs::write(format!("{source}/deployinator.toml"), manifest)?;
     assert_eq!(
-        fixture.watch(&fixture.push(&source, tests::policy()).await?).wait_for_end().await?.exit_code,
+        fixture
+            .watch(&fixture.push(&source, tests::policy()).await?)
+            .wait_for_end()
+            .await?
+            .exit_code,
         0
     );
 
     let name = fixture.fleet.agents[0].state.join("current/web/NAME");
     let mut child =
-        shell(&fixture, &[], &format!("echo $(id -un) $(ulimit -n) $(cat {name:?}) >/dev/stdout")).spawn()?;
+        shell(&fixture, &[], &format!("echo $(id -un) $(ulimit -n) $(cat {name:?}) >/dev/stdout"))
+            .spawn()?;
     assert_eq!(first_line(&mut child).await?, "nobody 300 one");
     let owners: Vec<u32> =
         fs::read_dir(traces)?.map(|it| Ok(it?.metadata()?.uid())).collect::<Result<_>>()?;

@@ -14,7 +14,8 @@ fn socket(fixture: &TestFleet) -> String {
 /// Runs the CLI at the first agent's socket, without a certificate.
 async fn as_root(fixture: &TestFleet, arguments: &str, expected: (i32, &str)) -> Result<String> {
     let arguments = format!("--agent {} {arguments}", socket(fixture));
-    expect_exit(fixture, &[("DEPLOYINATOR_TLS".into(), String::new())], 0, &arguments, expected).await
+    expect_exit(fixture, &[("DEPLOYINATOR_TLS".into(), String::new())], 0, &arguments, expected)
+        .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -41,9 +42,15 @@ async fn root_runs_only_locally_and_is_audited() -> Result<()> {
         ..Default::default()
     };
     let client = Client::new(vec![socket(&fixture).parse()?]);
-    let refusal =
-        client.run(start, tokio::sync::mpsc::channel(1).1).await.err().context("expected a refusal")?;
-    assert!(refusal.exit() == Exit::Rejected && refusal.to_string().contains("agent of h1"), "{refusal}");
+    let refusal = client
+        .run(start, tokio::sync::mpsc::channel(1).1)
+        .await
+        .err()
+        .context("expected a refusal")?;
+    assert!(
+        refusal.exit() == Exit::Rejected && refusal.to_string().contains("agent of h1"),
+        "{refusal}"
+    );
 
     let log = fs::read_to_string(&fixture.fleet.agents[0].log)?;
     let lines = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
@@ -59,7 +66,8 @@ async fn root_runs_only_locally_and_is_audited() -> Result<()> {
 #[ignore = "slow"]
 async fn host_certificate_cannot_run_commands() -> Result<()> {
     let (fixture, _) = TestFleet::serving(2).await?;
-    let certificate = [("DEPLOYINATOR_TLS".into(), fixture.dir().join("h1.tls").display().to_string())];
+    let certificate =
+        [("DEPLOYINATOR_TLS".into(), fixture.dir().join("h1.tls").display().to_string())];
     for (agent, arguments) in [
         (0, "run -- true"),
         (1, "run -- true"),
@@ -67,10 +75,19 @@ async fn host_certificate_cannot_run_commands() -> Result<()> {
         (0, "runs logs h1.0"),
         (0, "runs stop h1.0"),
     ] {
-        expect_exit(&fixture, &certificate, agent, arguments, (5, "host h1 is known here as viewer")).await?;
+        expect_exit(
+            &fixture,
+            &certificate,
+            agent,
+            arguments,
+            (5, "host h1 is known here as viewer"),
+        )
+        .await?;
     }
     let no_certificate = [("DEPLOYINATOR_TLS".into(), String::new())];
-    expect_exit(&fixture, &no_certificate, 0, "run -- true", (5, "accepts only TLS")).await.map(drop)
+    expect_exit(&fixture, &no_certificate, 0, "run -- true", (5, "accepts only TLS"))
+        .await
+        .map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -78,7 +95,8 @@ async fn host_certificate_cannot_run_commands() -> Result<()> {
 async fn signatures_and_run_false_forbid_roots_commands_too() -> Result<()> {
     let (fixture, _) = TestFleet::serving(1).await?;
     let daemon = AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[0].config);
-    let signatures = format!("signatures = {{ people = 1, signers = {:?} }}", fixture.dir().join("signers"));
+    let signatures =
+        format!("signatures = {{ people = 1, signers = {:?} }}", fixture.dir().join("signers"));
     for (line, why) in
         [(&*signatures, "it requires signatures"), ("run = false", "its configuration says so")]
     {
@@ -99,7 +117,8 @@ async fn non_root_socket_user_cannot_run_commands() -> Result<()> {
     let (fixture, _) = TestFleet::serving(1).await?;
     // Copy the CLI, because the unprivileged account may have no access to the build directory.
     let program = fixture.dir().join("deployinator");
-    let copied = Command::new("cp").arg(fixture.fleet.cli().get_program()).arg(&program).status().await?;
+    let copied =
+        Command::new("cp").arg(fixture.fleet.cli().get_program()).arg(&program).status().await?;
     assert!(copied.success());
     let state = &fixture.fleet.agents[0].state;
     for dir in state.ancestors().take_while(|dir| dir.starts_with(fixture.dir())) {
@@ -107,7 +126,13 @@ async fn non_root_socket_user_cannot_run_commands() -> Result<()> {
     }
     fs::set_permissions(socket(&fixture), fs::Permissions::from_mode(0o666))?;
     let mut command = Command::new(program);
-    command.env_clear().uid(65534).gid(65534).args(["--agent", &socket(&fixture), "run", "--", "true"]);
+    command.env_clear().uid(65534).gid(65534).args([
+        "--agent",
+        &socket(&fixture),
+        "run",
+        "--",
+        "true",
+    ]);
     let output = timeout(WAIT_TIMEOUT, command.kill_on_drop(true).output()).await??;
     assert_eq!(output.status.code(), Some(5), "{output:?}");
     assert!(str::from_utf8(&output.stderr)?.contains("needs operator"), "{output:?}");

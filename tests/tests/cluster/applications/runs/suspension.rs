@@ -21,7 +21,8 @@ async fn suspended_client_keeps_command_until_killed() -> Result<()> {
         signal(pid_of(&child)?, Signal::STOP)?;
         anyhow::Ok((child, pid))
     };
-    // The output of `busy` fills every buffer. The command of `finished` exits while its client is suspended.
+    // The output of `busy` fills every buffer. The command of `finished` exits while its client is
+    // suspended.
     let (mut busy, _) = spawn_suspended("head -c 20000000 /dev/zero; exit 7").await?;
     let (mut finished, _) = spawn_suspended("exit 7").await?;
     let (mut killed, pid) = spawn_suspended("exec sleep 600").await?;

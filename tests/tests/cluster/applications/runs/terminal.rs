@@ -6,7 +6,8 @@ use std::{
 };
 
 use rustix::termios::{
-    InputModes, LocalModes, OptionalActions, SpecialCodeIndex, Winsize, tcgetattr, tcsetattr, tcsetwinsize,
+    InputModes, LocalModes, OptionalActions, SpecialCodeIndex, Winsize, tcgetattr, tcsetattr,
+    tcsetwinsize,
 };
 
 use super::*;
@@ -28,8 +29,9 @@ async fn console_gets_window_sizes_and_control_keys() -> Result<()> {
     let pty = nix::pty::openpty(None, None)?;
     let mut terminal = &File::from(pty.master);
     rustix::io::ioctl_fionbio(terminal, true)?;
-    let resize =
-        |ws_row| tcsetwinsize(&pty.slave, Winsize { ws_row, ws_col: 99, ws_xpixel: 0, ws_ypixel: 0 });
+    let resize = |ws_row| {
+        tcsetwinsize(&pty.slave, Winsize { ws_row, ws_col: 99, ws_xpixel: 0, ws_ypixel: 0 })
+    };
     let is_raw = || tcgetattr(&pty.slave).map(|it| !it.local_modes.contains(LocalModes::ICANON));
     let console = |script| {
         let slave = || pty.slave.try_clone();
@@ -95,7 +97,11 @@ async fn console_inherits_modes_and_default_locale() -> Result<()> {
     let source = fixture.release(&Recipe::good("two"))?;
     fs::write(format!("{source}/deployinator.toml"), "[environment]\nLANG = 'POSIX'")?;
     assert_eq!(
-        fixture.watch(&fixture.push(&source, tests::policy()).await?).wait_for_end().await?.exit_code,
+        fixture
+            .watch(&fixture.push(&source, tests::policy()).await?)
+            .wait_for_end()
+            .await?
+            .exit_code,
         0
     );
     timeout(WAIT_TIMEOUT, console("de_DE.UTF-8", "echo [$LANG]")?.wait()).await??;
@@ -112,7 +118,8 @@ async fn console_follows_the_shells_job_control() -> Result<()> {
     let is_raw = || tcgetattr(&pty.slave).map(|it| !it.local_modes.contains(LocalModes::ICANON));
     let wait_for_raw_mode =
         async || poll_until("the terminal is raw", async || is_raw().ok().filter(|raw| *raw)).await;
-    // Unlike bash, dash does not reset the terminal when a job is suspended. Each `read` waits for the test.
+    // Unlike bash, dash does not reset the terminal when a job is suspended. Each `read` waits for
+    // the test.
     let script = r#"set -m
         "$0" run -- sh -c 'echo started; while read line; do echo "got $line"; done; exit 3' &
         echo $! > "$1"
@@ -123,7 +130,8 @@ async fn console_follows_the_shells_job_control() -> Result<()> {
     let mut command = Command::new("setsid");
     command.args(["--ctty", "sh", "-c", script]).arg(cli.get_program()).arg(&pid_file);
     command.envs(cli.get_envs().filter_map(|(name, value)| Some((name, value?))));
-    let _shell = command.stdin(slave()?).stdout(slave()?).stderr(slave()?).kill_on_drop(true).spawn()?;
+    let _shell =
+        command.stdin(slave()?).stdout(slave()?).stderr(slave()?).kill_on_drop(true).spawn()?;
 
     wait_for_text(terminal, "started").await?;
     assert!(!is_raw()?);
@@ -133,7 +141,8 @@ async fn console_follows_the_shells_job_control() -> Result<()> {
     terminal.write_all(b"two\r")?;
     wait_for_text(terminal, "got two").await?;
 
-    let pid = Pid::from_raw(fs::read_to_string(pid_file)?.trim().parse()?).context("missing pid")?;
+    let pid =
+        Pid::from_raw(fs::read_to_string(pid_file)?.trim().parse()?).context("missing pid")?;
     signal(pid, Signal::TSTP)?;
     wait_for_text(terminal, "fg 147").await?;
     assert!(!is_raw()?);

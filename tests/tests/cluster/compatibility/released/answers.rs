@@ -22,7 +22,8 @@ struct CommandOutput {
     lines: Vec<Value>,
 }
 
-/// Repeats the commands in `file` with `cli`, and fails if an exit code differs or a recorded field is missing.
+/// Repeats the commands in `file` with `cli`, and fails if an exit code differs or a recorded field
+/// is missing.
 pub(super) async fn compare(
     fixture: &TestFleet,
     file: &Path,
@@ -77,7 +78,8 @@ async fn run(fixture: &TestFleet, cli: process::Command, command: &str) -> Resul
     })
 }
 
-/// Lists the fields of `old` that are missing from `new` or have another type. A null matches any type.
+/// Lists the fields of `old` that are missing from `new` or have another type. A null matches any
+/// type.
 fn missing_fields(old: &Value, new: &Value, path: &str) -> Vec<String> {
     match (old, new) {
         (Value::Null, _) | (_, Value::Null) => Vec::new(),
@@ -90,7 +92,9 @@ fn missing_fields(old: &Value, new: &Value, path: &str) -> Vec<String> {
         }
         (Value::Array(old), Value::Array(new)) => {
             let closest = |old| {
-                new.iter().map(|new| missing_fields(old, new, &format!("{path}[]"))).min_by_key(Vec::len)
+                new.iter()
+                    .map(|new| missing_fields(old, new, &format!("{path}[]")))
+                    .min_by_key(Vec::len)
             };
             old.iter().filter_map(closest).flatten().collect()
         }
@@ -101,9 +105,14 @@ fn missing_fields(old: &Value, new: &Value, path: &str) -> Vec<String> {
     }
 }
 
-/// Lists the incompatibilities of `new`. For each recorded line, one line of the same kind must have all its fields.
-/// Earlier commands' lines count too, as timing decides which events a watch prints before it ends.
-fn differences(old: &CommandOutput, new: &CommandOutput, earlier_lines: &[Value]) -> BTreeSet<String> {
+/// Lists the incompatibilities of `new`. For each recorded line, one line of the same kind must
+/// have all its fields. Earlier commands' lines count too, as timing decides which events a watch
+/// prints before it ends.
+fn differences(
+    old: &CommandOutput,
+    new: &CommandOutput,
+    earlier_lines: &[Value],
+) -> BTreeSet<String> {
     let kind = |line: &Value| (line.get("item").cloned(), line.get("kind").cloned());
     let mut differences = BTreeSet::new();
     for line in old.lines.iter().filter(|line| line["item"] != PROGRESS_ITEM) {
@@ -115,7 +124,12 @@ fn differences(old: &CommandOutput, new: &CommandOutput, earlier_lines: &[Value]
         }
     }
     if old.code != new.code {
-        differences.insert(format!("exit code {}, which was {}: {:?}", new.code, old.code, new.lines.last()));
+        differences.insert(format!(
+            "exit code {}, which was {}: {:?}",
+            new.code,
+            old.code,
+            new.lines.last()
+        ));
     }
     differences
 }

@@ -1,4 +1,5 @@
-//! The fleet of `record-application.sh`. Release 2 defines `web` and `worker`, and `web` has a staged secret.
+//! The fleet of `record-application.sh`. Release 2 defines `web` and `worker`, and `web` has a
+//! staged secret.
 
 use std::fs;
 
@@ -16,7 +17,8 @@ tests::for_each_recording!(from level 4: services_keep_their_definitions_folders
 
 async fn services_keep_their_definitions_folders_and_secrets(release: Released) -> Result<()> {
     let (_lock, mut fixture) = restore_fleet(release, "application.tar.gz", 2).await?;
-    // Delete the second host's secrets. It must fetch them from the first host, which the recorded grant permits.
+    // Delete the second host's secrets. It must fetch them from the first host, which the recorded
+    // grant permits.
     fs::remove_dir_all(fixture.fleet.agents[1].state.join("services/worker/secrets"))?;
     fixture.fleet.start_all()?;
     assert_all_run(&fixture, 2, "unset").await?;
@@ -40,10 +42,13 @@ async fn services_keep_their_definitions_folders_and_secrets(release: Released) 
     Ok(())
 }
 
-/// Checks the ports, variables and persistent files of release `number`. `staged` is the value of `STAGED` in `web`.
+/// Checks the ports, variables and persistent files of release `number`. `staged` is the value of
+/// `STAGED` in `web`.
 async fn assert_all_run(fixture: &TestFleet, number: u16, staged: &str) -> Result<()> {
-    let status =
-        poll_until("both services are healthy", async || json(fixture, "status --check").await.ok()).await?;
+    let status = poll_until("both services are healthy", async || {
+        json(fixture, "status --check").await.ok()
+    })
+    .await?;
     let release = status["services"][0]["completed"].as_str().context("missing release")?;
     let first_port = 8100 + 10 * number;
     for agent in &fixture.fleet.agents {
@@ -53,8 +58,9 @@ async fn assert_all_run(fixture: &TestFleet, number: u16, staged: &str) -> Resul
         }
         for (service, token, staged) in [("web", "second", staged), ("worker", "first", "unset")] {
             let storage = agent.state.join("current").join(service).join("storage");
-            let started =
-                async || fs::read_to_string(storage.join("started")).ok().filter(|it| !it.is_empty());
+            let started = async || {
+                fs::read_to_string(storage.join("started")).ok().filter(|it| !it.is_empty())
+            };
             let variables = poll_until(&format!("{service} has started"), started).await?;
             assert_eq!(variables, format!("{service} {number} {token} {staged} unset\n"));
             assert_eq!(fs::read_to_string(storage.join("uploads/file"))?.trim(), agent.host);

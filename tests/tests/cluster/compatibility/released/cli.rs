@@ -1,4 +1,5 @@
-//! Runs the current CLI, which finds the agents and its certificate through the recording's saved fleet.
+//! Runs the current CLI, which finds the agents and its certificate through the recording's saved
+//! fleet.
 
 use std::{
     env,
@@ -14,24 +15,37 @@ use super::{NO_AWS, STAND_INS};
 
 pub(super) fn command(fixture: &TestFleet) -> Command {
     let programs = fixture.agent_program().with_file_name("");
-    let path = format!("{STAND_INS}:{}:{}", programs.display(), env::var("PATH").unwrap_or_default());
+    let path =
+        format!("{STAND_INS}:{}:{}", programs.display(), env::var("PATH").unwrap_or_default());
     let mut cli = Command::new(programs.join("deployinator"));
     cli.env_clear().envs(NO_AWS).env("PATH", path).env("USER", "ann");
-    cli.env("XDG_CONFIG_HOME", fixture.dir().join("config")).current_dir(fixture.dir()).stdin(Stdio::null());
+    cli.env("XDG_CONFIG_HOME", fixture.dir().join("config"))
+        .current_dir(fixture.dir())
+        .stdin(Stdio::null());
     cli
 }
 
-/// Checks the exit code, and that either stream contains the expected text. Returns standard output.
-pub(super) async fn expect(fixture: &TestFleet, arguments: &str, expected: (i32, &str)) -> Result<String> {
+/// Checks the exit code, and that either stream contains the expected text. Returns standard
+/// output.
+pub(super) async fn expect(
+    fixture: &TestFleet,
+    arguments: &str,
+    expected: (i32, &str),
+) -> Result<String> {
     expect_with(command(fixture), arguments, expected).await
 }
 
 /// Like [`expect`], with a [`command`] that the caller has adjusted.
-pub(super) async fn expect_with(cli: Command, arguments: &str, (code, text): (i32, &str)) -> Result<String> {
+pub(super) async fn expect_with(
+    cli: Command,
+    arguments: &str,
+    (code, text): (i32, &str),
+) -> Result<String> {
     let mut cli = tokio::process::Command::from(cli);
     cli.args(arguments.split(' ')).kill_on_drop(true);
-    let output =
-        timeout(WAIT_TIMEOUT, cli.output()).await.with_context(|| format!("waited for `{arguments}`"))??;
+    let output = timeout(WAIT_TIMEOUT, cli.output())
+        .await
+        .with_context(|| format!("waited for `{arguments}`"))??;
     let out = String::from_utf8(output.stdout)?;
     let err = String::from_utf8(output.stderr)?;
     ensure!(

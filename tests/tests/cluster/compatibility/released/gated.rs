@@ -1,5 +1,5 @@
-//! The fleet that `record-gated.sh` recorded. Release 3 serves, and h3 is drained. The rollout of release 4 waits for a
-//! second approval, and for an operator to lift a freeze.
+//! The fleet that `record-gated.sh` recorded. Release 3 serves, and h3 is drained. The rollout of
+//! release 4 waits for a second approval, and for an operator to lift a freeze.
 
 use std::{fs, net::SocketAddr, time::Duration};
 
@@ -21,7 +21,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 tests::for_each_recording!(from level 3: frozen_fleet_keeps_rules_and_finishes_rollout);
 
-/// All checks share one test, because the recording has fixed addresses and so allows only one replay at a time.
+/// All checks share one test, because the recording has fixed addresses and so allows only one
+/// replay at a time.
 async fn frozen_fleet_keeps_rules_and_finishes_rollout(release: Released) -> Result<()> {
     let (_lock, mut fixture) = restore_fleet(release, "gated.tar.gz", 3).await?;
     let receiver = Receiver::spawn(|_, _| Some(200))?;
@@ -36,9 +37,12 @@ async fn frozen_fleet_keeps_rules_and_finishes_rollout(release: Released) -> Res
         let log = fs::read_to_string(agent.state.join("services/web/responder/responder.log"))?;
         assert!(!log.contains("targets.json"), "{log}");
     }
-    poll_until("the service is healthy", async || run(&fixture, "status --check").await.ok()).await?;
-    answers::compare(&fixture, &recording_path(release, "gated-answers.txt"), || cli::command(&fixture))
+    poll_until("the service is healthy", async || run(&fixture, "status --check").await.ok())
         .await?;
+    answers::compare(&fixture, &recording_path(release, "gated-answers.txt"), || {
+        cli::command(&fixture)
+    })
+    .await?;
 
     let history = json(&fixture, "history").await?;
     let [held, third, second, first] = [0, 1, 2, 3].map(|index| &history["rollouts"][index]);
@@ -50,7 +54,8 @@ async fn frozen_fleet_keeps_rules_and_finishes_rollout(release: Released) -> Res
     check_gate_and_freeze(&fixture, held).await?;
     assert_all_serve(&fixture, held).await?;
 
-    // The schema floor is 2 until `contract` raises it. So release 1 is refused now, and release 2 only afterwards.
+    // The schema floor is 2 until `contract` raises it. So release 1 is refused now, and release 2
+    // only afterwards.
     expect(&fixture, "push pushed/release-1", (5, "dump-migrate")).await?;
     let to_second = format!("rollback --to {} --dry-run", release_of(second)?);
     run(&fixture, &to_second).await?;
@@ -89,7 +94,8 @@ fn start_health_checks(fixture: &TestFleet) -> JoinSet<()> {
 
 async fn wait_for_responders(fixture: &TestFleet, statuses: [u16; 3]) -> Result<()> {
     for (address, expected) in responders(fixture).zip(statuses) {
-        let answers = async || http(address, "GET /").await.ok().filter(|(status, _)| *status == expected);
+        let answers =
+            async || http(address, "GET /").await.ok().filter(|(status, _)| *status == expected);
         poll_until(&format!("{address} answers {expected}"), answers).await?;
     }
     Ok(())
@@ -97,7 +103,12 @@ async fn wait_for_responders(fixture: &TestFleet, statuses: [u16; 3]) -> Result<
 
 async fn assert_all_serve(fixture: &TestFleet, rollout: &Value) -> Result<()> {
     for agent in &fixture.fleet.agents {
-        assert_eq!(query_release(agent.address.ip()).await?, release_of(rollout)?, "{}", agent.host);
+        assert_eq!(
+            query_release(agent.address.ip()).await?,
+            release_of(rollout)?,
+            "{}",
+            agent.host
+        );
     }
     Ok(())
 }
@@ -105,7 +116,8 @@ async fn assert_all_serve(fixture: &TestFleet, rollout: &Value) -> Result<()> {
 async fn check_notifications(receiver: &Receiver, completed: [&Value; 3]) -> Result<()> {
     let mut arrivals = Vec::new();
     for rollout in completed {
-        let message = receiver.wait_for_message(&format!("{} of web: completed", id_of(rollout)?)).await?;
+        let message =
+            receiver.wait_for_message(&format!("{} of web: completed", id_of(rollout)?)).await?;
         message.assert_signed();
         arrivals.push(message.at);
     }
@@ -119,7 +131,9 @@ async fn check_bans(fixture: &TestFleet) -> Result<()> {
         expect(fixture, &format!("status --tls {person}"), (5, "banned")).await?;
     }
     run(fixture, "ban lift --person eve").await?;
-    poll_until("the ban is lifted", async || run(fixture, "status --tls eve").await.ok()).await.map(drop)
+    poll_until("the ban is lifted", async || run(fixture, "status --tls eve").await.ok())
+        .await
+        .map(drop)
 }
 
 async fn check_gate_and_freeze(fixture: &TestFleet, rollout: &Value) -> Result<()> {

@@ -1,4 +1,5 @@
-//! The host that `record-image.sh` recorded, without runc. The tests in `images/released.rs` do start its containers.
+//! The host that `record-image.sh` recorded, without runc. The tests in `images/released.rs` do
+//! start its containers.
 
 use std::env::consts::ARCH;
 
@@ -23,16 +24,18 @@ async fn images_keep_their_ids_and_layers(release: Released) -> Result<()> {
     // Hide runc, so that no container starts even for root.
     fixture.fleet.agents[0].environment.push(("PATH".into(), "/nonexistent".into()));
     fixture.fleet.start_all()?;
-    // Starting the service must fail at `failed_step`. The agent reaches that step only if it can read the recorded
-    // image's settings, user and ids.
+    // Starting the service must fail at `failed_step`. The agent reaches that step only if it can
+    // read the recorded image's settings, user and ids.
     let (failed_step, obstacle) = if rustix::process::geteuid().is_root() {
         ("prepare the container: runc", "runc is not installed")
     } else {
         ("data/web/+data: Operation not permitted", "images need an agent that runs as root")
     };
     wait_for_output(&fixture, "status", failed_step).await?;
-    answers::compare(&fixture, &recording_path(release, "image-answers.txt"), || cli::command(&fixture))
-        .await?;
+    answers::compare(&fixture, &recording_path(release, "image-answers.txt"), || {
+        cli::command(&fixture)
+    })
+    .await?;
 
     // Each push is refused, but only after the host has assembled and verified the image.
     expect(&fixture, "push pushed/image-2.tar --dry-run", (5, "uploaded 0 of 2 layers")).await?;

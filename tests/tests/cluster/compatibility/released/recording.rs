@@ -18,8 +18,8 @@ const RECORDED_AT: &str = "/tmp/deployinator-released";
 
 /// Replaces the fixture's hosts with the recorded ones, as after a boot. Starts no agent.
 ///
-/// Their addresses are stored in their state, so only one test can use a recording at a time. The returned listener
-/// is the lock: drop it after the fixture.
+/// Their addresses are stored in their state, so only one test can use a recording at a time. The
+/// returned listener is the lock: drop it after the fixture.
 pub(super) async fn restore(fixture: &mut TestFleet, archive: &Path) -> Result<TcpListener> {
     let dir = fixture.dir().to_owned();
     unpack(archive, &dir)?;
@@ -39,7 +39,11 @@ pub(super) fn unpack(archive: &Path, dir: &Path) -> Result<()> {
     let mut tar = Command::new("tar");
     tar.arg("-xzf").arg(archive).arg("-C").arg(dir).arg("--no-same-owner");
     tar.arg(format!("--transform=s|^{RECORDED_AT}|{}|", dir.display()));
-    ensure!(tar.status().context("start tar")?.success(), "{} cannot be unpacked", archive.display());
+    ensure!(
+        tar.status().context("start tar")?.success(),
+        "{} cannot be unpacked",
+        archive.display()
+    );
     let saved_fleet = dir.join("config/deployinator/fleets/released.json");
     if saved_fleet.exists() {
         relocate(&saved_fleet, dir)?;
@@ -58,9 +62,10 @@ pub(super) async fn lock_addresses(first_agent: SocketAddr) -> Result<TcpListene
     // Several other tests may have to finish first.
     let deadline = Instant::now() + Duration::from_mins(10);
     loop {
-        let bound =
-            poll_until("no other test uses the recorded fleet", async || TcpListener::bind(lock).await.ok())
-                .await;
+        let bound = poll_until("no other test uses the recorded fleet", async || {
+            TcpListener::bind(lock).await.ok()
+        })
+        .await;
         if bound.is_ok() || Instant::now() > deadline {
             return bound;
         }

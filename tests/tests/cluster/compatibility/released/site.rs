@@ -1,4 +1,5 @@
-//! The files of `record-site.sh`. Caddy on h1 serves a domain. Bob has joined, Cat is invited, and Eve was removed.
+//! The files of `record-site.sh`. Caddy on h1 serves a domain. Bob has joined, Cat is invited, and
+//! Eve was removed.
 
 use std::{fs, net::IpAddr};
 
@@ -15,11 +16,15 @@ use super::{
 tests::for_each_recording!(from level 4: setup_keeps_its_site_and_people);
 
 async fn setup_keeps_its_site_and_people(release: Released) -> Result<()> {
-    // The fake `ssh` starts the agents. The fixture only provides a folder, and kills them at the end.
+    // The fake `ssh` starts the agents. The fixture only provides a folder, and kills them at the
+    // end.
     let fixture = TestFleet::headless(1, "")?;
     unpack(&recording_path(release, "site.tar.gz"), fixture.dir())?;
     for person in ["bob", "eve"] {
-        relocate(&fixture.dir().join(person).join("deployinator/fleets/released.json"), fixture.dir())?;
+        relocate(
+            &fixture.dir().join(person).join("deployinator/fleets/released.json"),
+            fixture.dir(),
+        )?;
     }
     let first = listen_address(&read(&fixture, "h1/etc/deployinator/10-host.toml")?)?;
     let _lock = lock_addresses(first).await?;
@@ -40,8 +45,9 @@ async fn setup_keeps_its_site_and_people(release: Released) -> Result<()> {
 }
 
 async fn check_people(fixture: &TestFleet) -> Result<()> {
-    let join =
-        |name| format!("people join config/deployinator/setup/released/people/{name}/released-{name}.json");
+    let join = |name| {
+        format!("people join config/deployinator/setup/released/people/{name}/released-{name}.json")
+    };
     expect(fixture, "people list", (0, "bob: deployer of web; certificate until")).await?;
     expect_as(fixture, "bob", "whoami", (0, "deployer")).await?;
     expect_as(fixture, "eve", "status", (5, "banned")).await?;
@@ -59,7 +65,8 @@ async fn check_people(fixture: &TestFleet) -> Result<()> {
     expect_as(fixture, "bob", "whoami", (0, "deployer")).await
 }
 
-/// Adds a host, and checks that `setup` regenerates Caddy's site configuration from the recorded settings.
+/// Adds a host, and checks that `setup` regenerates Caddy's site configuration from the recorded
+/// settings.
 async fn add_host(fixture: &TestFleet, first: IpAddr) -> Result<()> {
     let second = format!("{first}0");
     run(fixture, &format!("setup root@h2 --address {second}")).await?;
@@ -77,7 +84,12 @@ async fn add_host(fixture: &TestFleet, first: IpAddr) -> Result<()> {
 }
 
 /// Runs a command as on a colleague's own machine.
-async fn expect_as(fixture: &TestFleet, person: &str, arguments: &str, expected: (i32, &str)) -> Result<()> {
+async fn expect_as(
+    fixture: &TestFleet,
+    person: &str,
+    arguments: &str,
+    expected: (i32, &str),
+) -> Result<()> {
     let mut command = cli::command(fixture);
     command.env("XDG_CONFIG_HOME", fixture.dir().join(person));
     expect_with(command, arguments, expected).await.map(drop)

@@ -23,8 +23,10 @@ async fn recorded_system_release_rolls_back(release: Released) -> Result<()> {
     fixture.fleet.start_all()?;
     fixture.wait_at(0, "the host leads", |status| !status.stale).await?;
     wait_for_output(&fixture, "hosts list", "@system ok").await?;
-    answers::compare(&fixture, &recording_path(release, "system-answers.txt"), || fixture.fleet.cli())
-        .await?;
+    answers::compare(&fixture, &recording_path(release, "system-answers.txt"), || {
+        fixture.fleet.cli()
+    })
+    .await?;
 
     run_ok(&fixture, &[0], "system rollback --wait").await?;
     assert_eq!(fs::read_to_string(fixture.dir().join("applied"))?, "system-1\n");
@@ -37,5 +39,7 @@ async fn recorded_system_release_rolls_back(release: Released) -> Result<()> {
 }
 
 fn ledger(fixture: &TestFleet) -> Result<Ledger> {
-    Ok(serde_json::from_slice(&fs::read(fixture.fleet.agents[0].state.join("system/ledger.json"))?)?)
+    Ok(serde_json::from_slice(&fs::read(
+        fixture.fleet.agents[0].state.join("system/ledger.json"),
+    )?)?)
 }

@@ -11,8 +11,8 @@ use std::{
 use anyhow::Result;
 use demo::releases::Recipe;
 use tests::{
-    Disk, TestFleet, expect_exit, policy, poll_until, query_release, run_cli, run_ok, wait_for_output,
-    with_own_mounts,
+    Disk, TestFleet, expect_exit, policy, poll_until, query_release, run_cli, run_ok,
+    wait_for_output, with_own_mounts,
 };
 
 /// One host that serves its second release, with a secret. Also returns the first release's id.
@@ -21,7 +21,8 @@ async fn updated_host() -> Result<(TestFleet, Disk, String)> {
     let first = served_release(&fixture).await?;
     let secrets = fixture.dir().join("prod.env");
     fs::write(&secrets, "TOKEN=on-a-full-disk")?;
-    run_ok(&fixture, &[0], &format!("secrets import {} --service web --wait", secrets.display())).await?;
+    run_ok(&fixture, &[0], &format!("secrets import {} --service web --wait", secrets.display()))
+        .await?;
     fixture.serve(&Recipe::good("release-2")).await?;
     Ok((fixture, disks.remove(0), first))
 }
@@ -34,7 +35,10 @@ fn reserve_bytes(fixture: &TestFleet) -> Result<u64> {
     Ok(fs::metadata(fixture.fleet.agents[0].state.join("disk-reserve/space"))?.len())
 }
 
-async fn assert_full_disk_reported_and_rollback_works(fixture: &mut TestFleet, first: &str) -> Result<()> {
+async fn assert_full_disk_reported_and_rollback_works(
+    fixture: &mut TestFleet,
+    first: &str,
+) -> Result<()> {
     wait_for_output(fixture, "status", "has a full disk").await?;
     let state = fixture.fleet.agents[0].state.display().to_string();
     expect_exit(fixture, &[], 0, "status --check", (1, &state)).await?;
@@ -82,8 +86,9 @@ async fn rollback_works_while_freed_space_is_taken() -> Result<()> {
             reserve_bytes(&fixture).ok().filter(|it| *it == initial_bytes)
         })
         .await?;
-        let passes =
-            async || run_cli(&fixture, &[0], "status --check").await.ok().filter(|(code, _)| *code == 0);
+        let passes = async || {
+            run_cli(&fixture, &[0], "status --check").await.ok().filter(|(code, _)| *code == 0)
+        };
         poll_until("the check passes", passes).await.map(drop)
     })
     .await

@@ -1,5 +1,5 @@
-//! Random power cuts, reboots, full disks and damaged Raft logs in a small fleet. To recover, the operator runs only
-//! the commands that the CLI suggests.
+//! Random power cuts, reboots, full disks and damaged Raft logs in a small fleet. To recover, the
+//! operator runs only the commands that the CLI suggests.
 
 use anyhow::Result;
 use tests::{Rng, TestFleet, seeded, wait_for_output, with_own_mounts};

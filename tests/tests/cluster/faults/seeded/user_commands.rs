@@ -1,4 +1,5 @@
-//! Random sequences of user commands. Each must lose no file, show no secret, and exit with the right code.
+//! Random sequences of user commands. Each must lose no file, show no secret, and exit with the
+//! right code.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,7 +9,9 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use demo::releases::Recipe;
-use tests::{Rng, TestFleet, poll_until, query_release, run_cli, seeded, service_pids, wait_for_output};
+use tests::{
+    Rng, TestFleet, poll_until, query_release, run_cli, seeded, service_pids, wait_for_output,
+};
 
 const STEPS: usize = 10;
 const FOLDERS: [&str; 3] = ["storage", "uploads", "public/media"];
@@ -43,18 +46,21 @@ struct Upload {
     folder: &'static str,
     /// The path on disk, without links.
     path: PathBuf,
-    /// If false, the folder was only writable at the time, but an earlier release had declared it persistent.
+    /// If false, the folder was only writable at the time, but an earlier release had declared it
+    /// persistent.
     is_persistent: bool,
 }
 
 impl Upload {
-    /// Whether the file still exists. The agent moves an old release's mirror instead of deleting it if the mirror
-    /// contains uploads, so this also checks the path after such a move.
+    /// Whether the file still exists. The agent moves an old release's mirror instead of deleting
+    /// it if the mirror contains uploads, so this also checks the path after such a move.
     fn exists(&self) -> bool {
         let moved = || {
             let (state, rest) = self.path.to_str()?.split_once("/mirrors/web/")?;
             let (release, file) = rest.split_once('/')?;
-            Some(PathBuf::from(format!("{state}/data/web/.deployinator-writable/{release}/mirror/{file}")))
+            Some(PathBuf::from(format!(
+                "{state}/data/web/.deployinator-writable/{release}/mirror/{file}"
+            )))
         };
         self.path.exists() || moved().is_some_and(|path| path.exists())
     }
@@ -77,8 +83,12 @@ impl User {
     async fn start(mut rng: Rng) -> Result<Self> {
         let count = rng.pick(&[1, 2, 3]);
         let fixture = TestFleet::formed(count).await?;
-        wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL))
-            .await?;
+        wait_for_output(
+            &fixture,
+            "cluster show",
+            &format!("level {}", model::fleet::SUPPORTED_LEVEL),
+        )
+        .await?;
         fixture.set_policy("max_unavailable = 2").await?;
         let mut user = Self {
             fixture,
@@ -128,7 +138,8 @@ impl User {
             choice => {
                 let value = self.random_secret(name);
                 let is_superseded = choice == 11;
-                self.set_secret(name, &value, if is_superseded { "" } else { " --wait" }, 0).await?;
+                self.set_secret(name, &value, if is_superseded { "" } else { " --wait" }, 0)
+                    .await?;
                 self.secrets.insert(name, value);
                 if is_superseded { self.push(format, false).await } else { Ok(()) }
             }
@@ -148,7 +159,9 @@ impl User {
     fn random_secret(&mut self, name: &str) -> String {
         self.counter += 1;
         let parts = |count| {
-            (0..count).map(|part| format!("{MARKER}{:03}{part:04}", self.counter)).collect::<Vec<_>>()
+            (0..count)
+                .map(|part| format!("{MARKER}{:03}{part:04}", self.counter))
+                .collect::<Vec<_>>()
         };
         match (self.rng.index(6), self.secrets.get(name)) {
             (0, _) => parts(2000).concat(),
@@ -158,7 +171,13 @@ impl User {
         }
     }
 
-    async fn set_secret(&mut self, name: &str, value: &str, options: &str, code: i32) -> Result<()> {
+    async fn set_secret(
+        &mut self,
+        name: &str,
+        value: &str,
+        options: &str,
+        code: i32,
+    ) -> Result<()> {
         let file = self.fixture.dir().join("input.env");
         fs::write(&file, format!("{name}='{value}'"))?;
         self.run(&format!("secrets import {}{options}", file.display()), code).await.map(drop)
@@ -173,7 +192,8 @@ impl User {
 
     async fn push(&mut self, format: usize, is_broken: bool) -> Result<()> {
         self.counter += 1;
-        let mut new = Release { name: format!("release{}", self.counter), format, ..Release::default() };
+        let mut new =
+            Release { name: format!("release{}", self.counter), format, ..Release::default() };
         for folder in FOLDERS {
             match self.rng.index(4) {
                 0 => (),
@@ -198,7 +218,8 @@ impl User {
         for folder in FOLDERS {
             let is_warned = output.contains(&format!("persistent folder {folder},"));
             ensure!(!is_warned || !persistent.contains(&folder), "a false warning: {output}");
-            let is_dropped = self.release.persistent.contains(&folder) && !persistent.contains(&folder);
+            let is_dropped =
+                self.release.persistent.contains(&folder) && !persistent.contains(&folder);
             ensure!(is_warned || !is_dropped, "no warning for {folder}: {output}");
         }
         if !is_broken {
@@ -215,19 +236,27 @@ impl User {
         if needs_secret {
             self.stage_format(target.format).await?;
         }
-        self.run(if needs_secret { "rollback --with-staged-secrets --wait" } else { "rollback --wait" }, 0)
-            .await?;
+        self.run(
+            if needs_secret { "rollback --with-staged-secrets --wait" } else { "rollback --wait" },
+            0,
+        )
+        .await?;
         self.release = target;
         Ok(())
     }
 
     async fn grant_secrets(&mut self, host: usize) -> Result<()> {
-        wait_for_output(&self.fixture, "secrets list --output json", &format!("\"host\":\"h{}\"", host + 1))
-            .await?;
+        wait_for_output(
+            &self.fixture,
+            "secrets list --output json",
+            &format!("\"host\":\"h{}\"", host + 1),
+        )
+        .await?;
         self.run(&format!("secrets grant h{}", host + 1), 0).await.map(drop)
     }
 
-    /// Adds, removes, drains, admits or reboots a host. The first host is never removed, because the harness queries it.
+    /// Adds, removes, drains, admits or reboots a host. The first host is never removed, because
+    /// the harness queries it.
     async fn change_hosts(&mut self) -> Result<()> {
         let host = self.rng.pick(&Vec::from_iter(self.hosts.clone()));
         match (self.drained.take(), self.rng.index(3)) {
@@ -237,7 +266,9 @@ impl User {
                 self.fixture.wait_for_new_leader(drained).await?;
                 self.run(&format!("hosts remove h{} --reason test --yes", drained + 1), 0).await?;
             }
-            (Some(drained), _) => drop(self.run(&format!("hosts admit h{} --wait", drained + 1), 0).await?),
+            (Some(drained), _) => {
+                drop(self.run(&format!("hosts admit h{} --wait", drained + 1), 0).await?)
+            }
             (None, 0) if self.hosts.len() < 4 => {
                 let new = self.fixture.fleet.add()?;
                 self.fixture.fleet.start(new)?;
@@ -253,7 +284,8 @@ impl User {
                 self.fixture.reboot(host)?;
             }
         }
-        // Wait here, because none of the commands above waits for a new or rebooted host to be ready.
+        // Wait here, because none of the commands above waits for a new or rebooted host to be
+        // ready.
         for host in self.serving_hosts() {
             let is_ready = async || {
                 self.check_process(host).await.ok()?;
@@ -279,7 +311,10 @@ impl User {
         }
         let backup = self.fixture.dir().join("backup");
         self.run(&format!("cluster backup --to {}", backup.display()), 0).await?;
-        ensure!(!String::from_utf8_lossy(&fs::read(&backup)?).contains(MARKER), "the backup has a secret");
+        ensure!(
+            !String::from_utf8_lossy(&fs::read(&backup)?).contains(MARKER),
+            "the backup has a secret"
+        );
         fs::remove_file(backup)?;
         for command in ["events --output json", "status --output json", "logs --tail 1000"] {
             self.run(command, 0).await?;
@@ -287,8 +322,8 @@ impl User {
         Ok(())
     }
 
-    /// Checks that the host's service runs the expected release with the expected secrets. Returns its working
-    /// directory.
+    /// Checks that the host's service runs the expected release with the expected secrets. Returns
+    /// its working directory.
     async fn check_process(&self, host: usize) -> Result<PathBuf> {
         let agent = &self.fixture.fleet.agents[host];
         let response = query_release(agent.address.ip()).await?;
@@ -322,10 +357,15 @@ impl User {
         for &folder in self.release.persistent.iter().chain(&self.release.writable) {
             let is_persistent = self.release.persistent.contains(&folder);
             let location = root.join(folder).canonicalize()?;
-            let mut earlier =
-                self.uploads.iter().filter(|it| it.host == host && it.folder == folder && it.is_persistent);
+            let mut earlier = self
+                .uploads
+                .iter()
+                .filter(|it| it.host == host && it.folder == folder && it.is_persistent);
             if is_persistent {
-                ensure!(earlier.all(|it| it.path.starts_with(&location)), "{folder} lacks earlier files");
+                ensure!(
+                    earlier.all(|it| it.path.starts_with(&location)),
+                    "{folder} lacks earlier files"
+                );
             } else if earlier.next().is_none() {
                 continue;
             }

@@ -23,7 +23,10 @@ async fn wait_until_after(at_ms: u64) -> Result<()> {
 /// The log of one of a host's instances.
 fn log_of(fixture: &TestFleet, host: usize, instance: usize) -> Result<PathBuf> {
     let pids = service_pids(&fixture.fleet.agents[host]);
-    Ok(fs::read_link(format!("/proc/{}/fd/1", pids.get(instance).context("missing running instance")?))?)
+    Ok(fs::read_link(format!(
+        "/proc/{}/fd/1",
+        pids.get(instance).context("missing running instance")?
+    ))?)
 }
 
 /// Appends to a log as its program does.
@@ -31,7 +34,8 @@ fn append(log: &Path, text: &str) -> Result<()> {
     Ok(File::options().append(true).open(log)?.write_all(text.as_bytes())?)
 }
 
-/// Writes the line "say WORD", then waits until its timestamp is recorded and the clock has moved past it.
+/// Writes the line "say WORD", then waits until its timestamp is recorded and the clock has moved
+/// past it.
 async fn log_word(log: &Path, word: &str) -> Result<()> {
     let recorded = || fs::read(log.with_extension("times")).ok();
     let before = recorded();
@@ -86,7 +90,9 @@ async fn hosts_and_instances_are_merged_and_filtered_by_time() -> Result<()> {
 
     let pty = nix::pty::openpty(None, None)?;
     let mut cli = tokio::process::Command::from(fixture.fleet.cli());
-    cli.args(["logs", "web", "--since", &e, "--color", "never"]).stdout(pty.slave).kill_on_drop(true);
+    cli.args(["logs", "web", "--since", &e, "--color", "never"])
+        .stdout(pty.slave)
+        .kill_on_drop(true);
     ensure!(timeout(WAIT_TIMEOUT, cli.status()).await??.success());
     drop(cli);
     let mut screen = [0; 24];
@@ -107,12 +113,14 @@ async fn hosts_and_instances_are_merged_and_filtered_by_time() -> Result<()> {
 async fn following_merges_by_time_and_ends_at_until() -> Result<()> {
     let (fixture, _) = TestFleet::serving_recipe(3, &ticking_recipe("release-1")).await?;
     let until_secs = now_ms() / 1000 + 6;
-    let date =
-        std::process::Command::new("date").args(["-Iseconds", &format!("-d@{until_secs}")]).output()?;
+    let date = std::process::Command::new("date")
+        .args(["-Iseconds", &format!("-d@{until_secs}")])
+        .output()?;
     let until = String::from_utf8(date.stdout)?;
     let read = async |extra_arguments: &[&str]| -> Result<Vec<Value>> {
         let result =
-            run(&fixture, &[&["--until", &until, "--output", "json"], extra_arguments].concat()).await?;
+            run(&fixture, &[&["--until", &until, "--output", "json"], extra_arguments].concat())
+                .await?;
         ensure!(result.code == Some(0), "{result:#?}");
         Ok(result.out.lines().map(serde_json::from_str).collect::<Result<_, _>>()?)
     };
@@ -120,8 +128,11 @@ async fn following_merges_by_time_and_ends_at_until() -> Result<()> {
     assert_eq!(ticks(&followed)?.len(), 3);
     let times: Vec<u64> = followed.iter().filter_map(|item| item["at_ms"].as_u64()).collect();
     assert!(times.iter().any(|time| until_secs - 2 <= time / 1000), "following stopped early");
-    // Without merging, most lines would be out of order. Allow a few, which can happen on a busy machine.
-    let late = (1..times.len()).filter(|at| times[..*at].iter().any(|earlier| times[*at] < *earlier)).count();
+    // Without merging, most lines would be out of order. Allow a few, which can happen on a busy
+    // machine.
+    let late = (1..times.len())
+        .filter(|at| times[..*at].iter().any(|earlier| times[*at] < *earlier))
+        .count();
     assert!(late * 4 < times.len(), "{late} of {} lines are out of order", times.len());
     Ok(())
 }
@@ -180,7 +191,11 @@ async fn lines_get_times_on_a_full_disk() -> Result<()> {
     .await
 }
 
-async fn replace_agent(fixture: &mut TestFleet, host: usize, program: Option<PathBuf>) -> Result<()> {
+async fn replace_agent(
+    fixture: &mut TestFleet,
+    host: usize,
+    program: Option<PathBuf>,
+) -> Result<()> {
     fixture.fleet.stop(host).await?;
     fixture.fleet.agents[host].program = program;
     fixture.fleet.start(host)?;
@@ -192,8 +207,8 @@ async fn replace_agent(fixture: &mut TestFleet, host: usize, program: Option<Pat
     .map(drop)
 }
 
-/// Runs `logs FILTER 1h` at h1. Checks that the logged words are `expected`, and that the warning about hosts that
-/// cannot filter by time names exactly `unfiltered`.
+/// Runs `logs FILTER 1h` at h1. Checks that the logged words are `expected`, and that the warning
+/// about hosts that cannot filter by time names exactly `unfiltered`.
 async fn assert_filtered(
     fixture: &TestFleet,
     filter: &str,
@@ -204,7 +219,8 @@ async fn assert_filtered(
     let result = run(fixture, &[filter, "1h", "-n", "1", "--agent", &agent]).await?;
     let mut found: Vec<char> = logged_words(&result).chars().collect();
     found.sort_unstable();
-    let (warned_hosts, _) = result.err.split_once(": --since and --until cannot apply").unwrap_or_default();
+    let (warned_hosts, _) =
+        result.err.split_once(": --since and --until cannot apply").unwrap_or_default();
     ensure!(
         result.code == Some(0) && String::from_iter(found) == expected,
         "expected {expected} in {result:#?}"
@@ -223,7 +239,8 @@ async fn logs_stay_readable_through_an_upgrade_and_a_downgrade(release: Released
     fixture.serve(&Recipe::good("release-1")).await?;
     append(&log_of(&fixture, 0, 0)?, "say a\n")?;
     append(&log_of(&fixture, 1, 0)?, "say b\n")?;
-    // Upgrade only the agent of h1. Its keeper and the agent of h2 stay old, so neither host can filter by time.
+    // Upgrade only the agent of h1. Its keeper and the agent of h2 stay old, so neither host can
+    // filter by time.
     replace_agent(&mut fixture, 0, None).await?;
     assert_filtered(&fixture, "--until", "ab", &["h1", "h2"]).await?;
 
@@ -240,9 +257,15 @@ async fn logs_stay_readable_through_an_upgrade_and_a_downgrade(release: Released
     );
 
     let mut old_cli = tokio::process::Command::new(old.with_file_name("deployinator"));
-    old_cli.args(["logs", "--service", "web", "--agent", &fixture.fleet.addresses()[0]]).kill_on_drop(true);
+    old_cli
+        .args(["logs", "--service", "web", "--agent", &fixture.fleet.addresses()[0]])
+        .kill_on_drop(true);
     let printed = String::from_utf8(timeout(WAIT_TIMEOUT, old_cli.output()).await??.stdout)?;
-    assert_eq!(printed, run(&fixture, &[]).await?.out, "a pipe should get the same bytes from both CLIs");
+    assert_eq!(
+        printed,
+        run(&fixture, &[]).await?.out,
+        "a pipe should get the same bytes from both CLIs"
+    );
 
     replace_agent(&mut fixture, 0, Some(old)).await?;
     assert_filtered(&fixture, "--until", "cd", &["h1", "h2"]).await?;

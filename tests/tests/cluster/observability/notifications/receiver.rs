@@ -10,7 +10,9 @@ use anyhow::{Context, Result};
 use aws_lc_rs::hmac;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use http_body_util::BodyExt as _;
-use hyper::{HeaderMap, Request, Response, body::Incoming, server::conn::http1, service::service_fn};
+use hyper::{
+    HeaderMap, Request, Response, body::Incoming, server::conn::http1, service::service_fn,
+};
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use tests::poll_until;
@@ -63,14 +65,17 @@ impl Receiver {
         Ok(receiver)
     }
 
-    /// `respond` maps a request's number, from 1, and its body to an HTTP status. `None` leaves it unanswered.
+    /// `respond` maps a request's number, from 1, and its body to an HTTP status. `None` leaves it
+    /// unanswered.
     pub(crate) fn start(&mut self, respond: fn(usize, &str) -> Option<u16>) -> Result<()> {
         let listener = self.socket.take().context("the receiver is already running")?.listen(16)?;
         let received = self.received.clone();
         let service = service_fn(move |request| handle(request, received.clone(), respond));
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), service.clone()));
+                tokio::spawn(
+                    http1::Builder::new().serve_connection(TokioIo::new(stream), service.clone()),
+                );
             }
         });
         Ok(())

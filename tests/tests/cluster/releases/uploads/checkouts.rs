@@ -12,7 +12,11 @@ use tests::{TestFleet, expect_exit, run_ok};
 use super::{last_pushed, release, start_fleet, upload_only_fleet};
 
 async fn staged_path(fixture: &TestFleet, host: usize, path: &str) -> Result<PathBuf> {
-    Ok(fixture.fleet.agents[host].state.join("releases").join(last_pushed(fixture, 0).await?.id).join(path))
+    Ok(fixture.fleet.agents[host]
+        .state
+        .join("releases")
+        .join(last_pushed(fixture, 0).await?.id)
+        .join(path))
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -22,11 +26,20 @@ async fn excluded_files_are_not_uploaded() -> Result<()> {
     let root = release(&fixture, "release-1", 0)?;
     fs::create_dir(format!("{root}/.git"))?;
     fs::write(format!("{root}/.env"), "KEY=secret")?;
-    expect_exit(&fixture, &[], 0, &format!("push {root} --dry-run"), (0, "gets a copy: .env, .git.")).await?;
+    expect_exit(
+        &fixture,
+        &[],
+        0,
+        &format!("push {root} --dry-run"),
+        (0, "gets a copy: .env, .git."),
+    )
+    .await?;
 
     fs::write(format!("{root}/.deployinatorignore"), ".git\n")?;
-    expect_exit(&fixture, &[], 0, &format!("push {root} --no-upload"), (5, "hosts copy them all")).await?;
-    expect_exit(&fixture, &[], 0, &format!("push {root} --exclude serve"), (5, "has no bin/serve")).await?;
+    expect_exit(&fixture, &[], 0, &format!("push {root} --no-upload"), (5, "hosts copy them all"))
+        .await?;
+    expect_exit(&fixture, &[], 0, &format!("push {root} --exclude serve"), (5, "has no bin/serve"))
+        .await?;
     run_ok(&fixture, &[0], &format!("push {root} --exclude .env --wait")).await?;
     for host in 0..2 {
         for (path, exists) in [("bin/serve", true), (".env", false), (".git", false)] {
@@ -39,12 +52,16 @@ async fn excluded_files_are_not_uploaded() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn exclusions_require_uploads() -> Result<()> {
-    let fixture = start_fleet(TestFleet::with_service_config(1, "sources = ['/']\n").await?).await?;
+    let fixture =
+        start_fleet(TestFleet::with_service_config(1, "sources = ['/']\n").await?).await?;
     let root = release(&fixture, "release-1", 0)?;
-    expect_exit(&fixture, &[], 0, &format!("push {root} --exclude data"), (5, "needs an upload")).await?;
-    // A pattern that matches no local file is refused too, because it could match in the hosts' copy of the directory.
+    expect_exit(&fixture, &[], 0, &format!("push {root} --exclude data"), (5, "needs an upload"))
+        .await?;
+    // A pattern that matches no local file is refused too, because it could match in the hosts'
+    // copy of the directory.
     fs::write(format!("{root}/.deployinatorignore"), "missing")?;
-    expect_exit(&fixture, &[], 0, &format!("push {root} --no-upload"), (5, "hosts copy them all")).await?;
+    expect_exit(&fixture, &[], 0, &format!("push {root} --no-upload"), (5, "hosts copy them all"))
+        .await?;
     assert_eq!(fixture.history_at(0).await?, []);
     Ok(())
 }

@@ -5,7 +5,8 @@ use std::{net::SocketAddr, process::Stdio};
 use anyhow::{Context, Result};
 use localbalancer::Faults;
 use tests::{
-    Disk, TestFleet, WAIT_TIMEOUT, expect_exit, poll_until, run_ok, wait_for_output, with_own_mounts,
+    Disk, TestFleet, WAIT_TIMEOUT, expect_exit, poll_until, run_ok, wait_for_output,
+    with_own_mounts,
 };
 use tokio::{
     io::{AsyncReadExt as _, copy},
@@ -18,7 +19,8 @@ use super::{UPLOADS_ONLY, has_release, last_pushed, release, start_fleet, upload
 
 /// Forwards one connection to `agent`, and cuts it after the client has sent `limit` bytes.
 pub(super) async fn forward(listener: &TcpListener, agent: SocketAddr, limit: u64) -> Result<()> {
-    let (from_client, mut to_client) = timeout(WAIT_TIMEOUT, listener.accept()).await??.0.into_split();
+    let (from_client, mut to_client) =
+        timeout(WAIT_TIMEOUT, listener.accept()).await??.0.into_split();
     let (mut from_agent, mut to_agent) = TcpStream::connect(agent).await?.into_split();
     let mut from_client = from_client.take(limit);
     tokio::select! {
@@ -55,8 +57,11 @@ async fn upload_resumes_after_disconnect_and_on_rerun() -> Result<()> {
     first.kill().await?;
     assert_eq!(fixture.history_at(0).await?, []);
     let text = run_ok(&fixture, &[0], &format!("push {root} --wait")).await?;
-    let resumed_at =
-        text.split("resumed at ").nth(1).and_then(|rest| rest.split_once(" MB")).context(text.clone())?;
+    let resumed_at = text
+        .split("resumed at ")
+        .nth(1)
+        .and_then(|rest| rest.split_once(" MB"))
+        .context(text.clone())?;
     assert!(resumed_at.0.parse::<f64>()? > 1.2, "progress should span several connections: {text}");
     Ok(())
 }
@@ -74,7 +79,9 @@ async fn upload_fails_over_when_its_host_dies() -> Result<()> {
     let text = wait_for_success(push).await?;
     let id = last_pushed(&fixture, 1).await?.id;
     assert!(
-        text.contains("files to h2") && has_release(&fixture, 1, &id) && has_release(&fixture, 2, &id),
+        text.contains("files to h2")
+            && has_release(&fixture, 1, &id)
+            && has_release(&fixture, 2, &id),
         "{text}"
     );
     Ok(())
@@ -85,7 +92,8 @@ async fn upload_fails_over_when_its_host_dies() -> Result<()> {
 async fn upload_handles_full_disks_and_a_lost_copy() -> Result<()> {
     with_own_mounts(async || {
         let fixture = TestFleet::with_service_config(3, UPLOADS_ONLY).await?;
-        let mut disks: Vec<Disk> = fixture.fleet.agents.iter().map(Disk::mount_for).collect::<Result<_>>()?;
+        let mut disks: Vec<Disk> =
+            fixture.fleet.agents.iter().map(Disk::mount_for).collect::<Result<_>>()?;
         let mut fixture = start_fleet(fixture).await?;
         let root = release(&fixture, "release-1", 1)?;
         disks[1..].iter().try_for_each(|disk| disk.fill_leaving(30 << 20))?;
@@ -99,13 +107,17 @@ async fn upload_handles_full_disks_and_a_lost_copy() -> Result<()> {
         .await?;
         assert_eq!(fixture.history_at(0).await?, []);
 
-        let mut aborted =
-            push(&fixture, &release(&fixture, "release-0", 1)?, &[fixture.fleet.agents[0].address])?;
+        let mut aborted = push(
+            &fixture,
+            &release(&fixture, "release-0", 1)?,
+            &[fixture.fleet.agents[0].address],
+        )?;
         poll_until("the push is recorded", async || last_pushed(&fixture, 1).await.ok()).await?;
         run_ok(&fixture, &[0], "abort").await?;
         assert_eq!(timeout(WAIT_TIMEOUT, aborted.wait()).await??.code(), Some(1));
 
-        let mut push = push(&fixture, &root, &[0, 1].map(|host| fixture.fleet.agents[host].address))?;
+        let mut push =
+            push(&fixture, &root, &[0, 1].map(|host| fixture.fleet.agents[host].address))?;
         poll_until("the next push is recorded", async || {
             fixture.history_at(1).await.ok().filter(|all| all.len() == 2)
         })
@@ -131,13 +143,15 @@ async fn upload_handles_full_disks_and_a_lost_copy() -> Result<()> {
 #[ignore = "slow"]
 async fn upload_waiting_for_the_balancer_survives_a_restart() -> Result<()> {
     let mut fixture = upload_only_fleet(1).await?;
-    let set_faults = |fixture: &TestFleet, faults| fixture.balancer.as_ref().unwrap().set_faults(faults);
+    let set_faults =
+        |fixture: &TestFleet, faults| fixture.balancer.as_ref().unwrap().set_faults(faults);
     set_faults(&fixture, Faults { refuse_calls: u32::MAX, ..Faults::default() });
     run_ok(&fixture, &[0], &format!("push {}", release(&fixture, "release-1", 0)?)).await?;
     wait_for_output(&fixture, "status web", "the balancer cannot be used").await?;
 
     fixture.fleet.stop(0).await?;
-    // Switch to a different fault, so that a second event proves that the restarted agent has checked the balancer.
+    // Switch to a different fault, so that a second event proves that the restarted agent has
+    // checked the balancer.
     set_faults(&fixture, Faults { throttle_calls: u32::MAX, ..Faults::default() });
     fixture.fleet.start(0)?;
     poll_until("the release still waits", async || {

@@ -15,9 +15,11 @@ use super::{
 
 /// The total size of an agent's partial transfers, which it keeps in open, unlinked files.
 fn spooled_bytes(fixture: &TestFleet, host: usize) -> Result<u64> {
-    let open = fs::read_dir(format!("/proc/{}/fd", fixture.fleet.pid(host)?.as_raw_nonzero()))?.flatten();
-    let unnamed = open
-        .filter(|fd| fs::read_link(fd.path()).is_ok_and(|it| it.to_string_lossy().ends_with("(deleted)")));
+    let open =
+        fs::read_dir(format!("/proc/{}/fd", fixture.fleet.pid(host)?.as_raw_nonzero()))?.flatten();
+    let unnamed = open.filter(|fd| {
+        fs::read_link(fd.path()).is_ok_and(|it| it.to_string_lossy().ends_with("(deleted)"))
+    });
     Ok(unnamed.filter_map(|fd| fs::metadata(fd.path()).ok()).map(|metadata| metadata.len()).sum())
 }
 
@@ -49,13 +51,16 @@ async fn only_eligible_hosts_prefetch_and_only_once() -> Result<()> {
     daemon(&fixture, 3).replace("[service.web]", "[service.api]")?;
     fixture.fleet.signal(3, rustix::process::Signal::HUP)?;
     fixture
-        .wait_at(0, "h4 runs only api", |status| tests::web(status).is_some_and(|web| web.hosts.len() == 3))
+        .wait_at(0, "h4 runs only api", |status| {
+            tests::web(status).is_some_and(|web| web.hosts.len() == 3)
+        })
         .await?;
     let root = release(&fixture, "release-1", 6)?;
     upload_half(&fixture, &root).await?;
     wait_for_partial_download(&fixture, 1).await?;
     let log = fs::read_to_string(&fixture.fleet.agents[0].log)?;
-    let source = log.split('"').find(|word| word.starts_with("upload://")).context("missing audit line")?;
+    let source =
+        log.split('"').find(|word| word.starts_with("upload://")).context("missing audit line")?;
     let push_unfinished =
         v1::PushRequest { service: "web".into(), source: source.into(), ..Default::default() };
     let mut client = tests::client(fixture.fleet.agents[0].address).await?;
@@ -64,8 +69,12 @@ async fn only_eligible_hosts_prefetch_and_only_once() -> Result<()> {
     assert!(refused.contains("was not uploaded"), "{refused}");
 
     let _resumed = push(&fixture, &root, &[fixture.fleet.agents[0].address])?;
-    let id = poll_until("the push is recorded", async || last_pushed(&fixture, 0).await.ok()).await?.id;
-    poll_until("the second host has staged it", async || has_release(&fixture, 1, &id).then_some(())).await?;
+    let id =
+        poll_until("the push is recorded", async || last_pushed(&fixture, 0).await.ok()).await?.id;
+    poll_until("the second host has staged it", async || {
+        has_release(&fixture, 1, &id).then_some(())
+    })
+    .await?;
     assert_eq!(received_sizes(&fixture, 1)?.len(), 1);
     for host in [2, 3] {
         assert_eq!((spooled_bytes(&fixture, host)?, received_sizes(&fixture, host)?), (0, vec![]));
@@ -92,11 +101,13 @@ async fn abandoned_upload_does_not_block_another() -> Result<()> {
 #[ignore = "slow"]
 async fn dry_run_upload_is_not_replicated() -> Result<()> {
     let fixture = upload_only_fleet(2).await?;
-    run_ok(&fixture, &[0], &format!("push {} --dry-run", release(&fixture, "release-1", 6)?)).await?;
+    run_ok(&fixture, &[0], &format!("push {} --dry-run", release(&fixture, "release-1", 6)?))
+        .await?;
     run_ok(&fixture, &[0], &format!("push {} --wait", release(&fixture, "release-2", 1)?)).await?;
     let sizes = received_sizes(&fixture, 1)?;
     assert!(
-        matches!(sizes[..], [bytes] if bytes < 2_000_000) && spooled_bytes(&fixture, 1)? < 2_000_000,
+        matches!(sizes[..], [bytes] if bytes < 2_000_000)
+            && spooled_bytes(&fixture, 1)? < 2_000_000,
         "{sizes:?}"
     );
     Ok(())

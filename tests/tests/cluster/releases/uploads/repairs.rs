@@ -21,7 +21,8 @@ async fn repeated_push_repairs_damaged_and_missing_copies() -> Result<()> {
     let id = last_pushed(&fixture, 0).await?.id;
     let [first, second] = [0, 1].map(|host| fixture.fleet.agents[host].state.join("releases"));
     let originals = || fs::read_dir(first.join(".originals/files"));
-    poll_until("the repair copies exist", async || (originals().ok()?.count() == 4).then_some(())).await?;
+    poll_until("the repair copies exist", async || (originals().ok()?.count() == 4).then_some(()))
+        .await?;
     originals()?.try_for_each(|file| damage(&file?.path()))?;
     ["data", "NAME"].iter().try_for_each(|file| damage(&first.join(&id).join(file)))?;
     fs::rename(second.join(&id), second.join(".tmp-lost"))?;

@@ -24,7 +24,8 @@ fn policy_file(fixture: &TestFleet, name: &str, text: &str) -> Result<String> {
     Ok(file.display().to_string())
 }
 
-/// Runs a command as the person `name`, with a newly generated TLS key, and checks its exit code and output.
+/// Runs a command as the person `name`, with a newly generated TLS key, and checks its exit code
+/// and output.
 async fn run_as(
     fixture: &TestFleet,
     name: &str,
@@ -51,8 +52,14 @@ async fn overrides_freezes_and_quarantines_need_an_operator() -> Result<()> {
     let [_, follower] = leader_and_follower(&mut fixture).await?;
     let freeze = "freeze --reason incident";
     run_as(&fixture, "ops", follower, freeze, (0, "")).await?;
-    run_as(&fixture, "ci", follower, &push_command(&fixture, "second", "--dry-run")?, (3, "incident"))
-        .await?;
+    run_as(
+        &fixture,
+        "ci",
+        follower,
+        &push_command(&fixture, "second", "--dry-run")?,
+        (3, "incident"),
+    )
+    .await?;
     let push_second = push_command(&fixture, "second", "--until held")?;
     run_as(&fixture, "ci", follower, &push_second, (3, "deployinator thaw")).await?;
 
@@ -65,7 +72,8 @@ async fn overrides_freezes_and_quarantines_need_an_operator() -> Result<()> {
         }
     }
     for arguments in [freeze, "thaw"] {
-        run_as(&fixture, "web-ops", follower, arguments, (5, "needs operator of all services")).await?;
+        run_as(&fixture, "web-ops", follower, arguments, (5, "needs operator of all services"))
+            .await?;
     }
     assert_eq!(hosts_on(&fixture, &first).await?, 2);
 
@@ -97,10 +105,14 @@ async fn approvals_count_distinct_authenticated_users() -> Result<()> {
     run_as(&fixture, "ci", follower, &push_second, (3, "0 of 2")).await?;
     let hold = fixture.wait_for_hold("gate_approval").await?;
     let remedy = &hold.remedies[0];
-    assert_eq!((hold.gate(), remedy.call.as_str(), remedy.rollout), ("review", "Approve", hold.rollout));
+    assert_eq!(
+        (hold.gate(), remedy.call.as_str(), remedy.rollout),
+        ("review", "Approve", hold.rollout)
+    );
     let approve = remedy.command.trim_start_matches("deployinator ");
     for agent in agents {
-        run_as(&fixture, "ci", agent, &format!("{approve} --by eve"), (5, "ci is the pusher")).await?;
+        run_as(&fixture, "ci", agent, &format!("{approve} --by eve"), (5, "ci is the pusher"))
+            .await?;
         run_as(&fixture, "guest", agent, approve, (5, "needs deployer")).await?;
         run_as(&fixture, "api-ops", agent, approve, (5, "needs deployer of web")).await?;
         run_as(&fixture, "bob", agent, &format!("{approve} --by person-{agent}"), (0, "")).await?;
@@ -113,14 +125,16 @@ async fn approvals_count_distinct_authenticated_users() -> Result<()> {
     assert_eq!(fixture.history_at(follower).await?[0].approvals.len(), 1);
     assert_eq!(hosts_on(&fixture, &first).await?, 1);
 
-    // When eve pushes the same release again, the earlier approval does not count. The original pusher, ci, still may
-    // not approve it.
+    // When eve pushes the same release again, the earlier approval does not count. The original
+    // pusher, ci, still may not approve it.
     run_as(&fixture, "ci", follower, "abort web", (0, "")).await?;
     fixture.wait_until_all_serve(&first).await?;
     run_as(&fixture, "eve", follower, &push_second, (3, "0 of 2")).await?;
     run_as(&fixture, "bob", follower, approve, (5, "no longer under way")).await?;
-    let approve =
-        format!("approve r{} --service web", fixture.wait_for_hold("gate_approval").await?.rollout());
+    let approve = format!(
+        "approve r{} --service web",
+        fixture.wait_for_hold("gate_approval").await?.rollout()
+    );
     run_as(&fixture, "ci", follower, &approve, (5, "ci is the pusher")).await?;
     run_as(&fixture, "web-ops", follower, "abort web --leave", (0, "")).await
 }
@@ -134,7 +148,10 @@ async fn deployer_may_send_the_stored_policy_but_no_other() -> Result<()> {
     let second = push_command(&fixture, "second", "--policy")?;
     let gated = format!("{second} {}", policy_file(&fixture, "gated", REVIEW)?);
     let plain = format!("{second} {}", policy_file(&fixture, "plain", "")?);
-    let wide = format!("{second} {}", policy_file(&fixture, "wide", &format!("canary = 10000\n{REVIEW}"))?);
+    let wide = format!(
+        "{second} {}",
+        policy_file(&fixture, "wide", &format!("canary = 10000\n{REVIEW}"))?
+    );
     run_as(&fixture, "ci", follower, &gated, NEEDS_OPERATOR).await?;
     fixture.set_policy(REVIEW).await?;
     for agent in agents {
@@ -152,7 +169,9 @@ async fn deployer_may_send_the_stored_policy_but_no_other() -> Result<()> {
     AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[follower].config)
         .replace("[people.eve]\nrole = 'deployer'", "[people.eve]\nrole = 'operator'")?;
     fixture.fleet.start(follower)?;
-    fixture.wait_at(follower, "the agent's roles differ", |status| status.other_roles.len() == 1).await?;
+    fixture
+        .wait_at(follower, "the agent's roles differ", |status| status.other_roles.len() == 1)
+        .await?;
     run_as(&fixture, "eve", follower, &plain, NEEDS_OPERATOR).await?;
     run_as(&fixture, "eve", follower, "freeze --reason incident", (5, "the leader")).await?;
     assert_eq!(hosts_on(&fixture, &first).await?, 1);
@@ -165,15 +184,19 @@ async fn joint_push_cannot_bypass_gates() -> Result<()> {
     let mut fixture = TestFleet::headless(1, &format!("{PEOPLE}[service.api]\n"))?;
     start(&mut fixture).await?;
     fixture.set_policy("[[gate]]\nname = 'review'\napprovals = 1").await?;
-    let push = format!("push {} --service api", fixture.release(&demo::releases::Recipe::good("second"))?);
+    let push =
+        format!("push {} --service api", fixture.release(&demo::releases::Recipe::good("second"))?);
     let plain = policy_file(&fixture, "plain", "")?;
     let shared = policy_file(&fixture, "shared", "schema_of = 'web'")?;
-    for options in
-        ["--service web".to_owned(), format!("--service web --policy {plain}"), format!("--policy {shared}")]
-    {
+    for options in [
+        "--service web".to_owned(),
+        format!("--service web --policy {plain}"),
+        format!("--policy {shared}"),
+    ] {
         run_as(&fixture, "ci", 0, &format!("{push} {options}"), NEEDS_OPERATOR).await?;
     }
-    run_as(&fixture, "ops", 0, &format!("{push} --service web --until held"), (3, "review")).await?;
+    run_as(&fixture, "ops", 0, &format!("{push} --service web --until held"), (3, "review"))
+        .await?;
     assert_eq!(fixture.migration_count("second"), 0);
     Ok(())
 }
@@ -184,8 +207,16 @@ async fn approval_requires_an_authenticated_caller() -> Result<()> {
     let mut fixture = TestFleet::plaintext(1).await?;
     start(&mut fixture).await?;
     fixture.set_policy("[[gate]]\nname = 'review'\napprovals = 1").await?;
-    expect_exit(&fixture, &[], 0, &push_command(&fixture, "second", "--until held")?, (3, "review")).await?;
-    let approve = format!("approve r{} --by bob", fixture.wait_for_hold("gate_approval").await?.rollout());
+    expect_exit(
+        &fixture,
+        &[],
+        0,
+        &push_command(&fixture, "second", "--until held")?,
+        (3, "review"),
+    )
+    .await?;
+    let approve =
+        format!("approve r{} --by bob", fixture.wait_for_hold("gate_approval").await?.rollout());
     expect_exit(&fixture, &[], 0, &approve, (5, "needs an authenticated caller")).await.map(drop)
 }
 
@@ -193,20 +224,25 @@ async fn approval_requires_an_authenticated_caller() -> Result<()> {
 #[ignore = "slow"]
 async fn large_policy_round_trips_and_bad_calls_fail() -> Result<()> {
     // No rollout begins under this policy, so the alarm is never read.
-    let mut fixture = TestFleet::headless(2, &format!("{PEOPLE}[alarms]\nallow = ['http://127.0.0.1:9']\n"))?;
+    let mut fixture =
+        TestFleet::headless(2, &format!("{PEOPLE}[alarms]\nallow = ['http://127.0.0.1:9']\n"))?;
     start(&mut fixture).await?;
     let [_, follower] = leader_and_follower(&mut fixture).await?;
     let alarm = |lines| {
         let query = "up{a=\"b\"} +\n".repeat(lines);
-        format!("[[alarm]]\nname = 'errors'\nprometheus = 'http://127.0.0.1:9'\nquery = '''{query}0'''")
+        format!(
+            "[[alarm]]\nname = 'errors'\nprometheus = 'http://127.0.0.1:9'\nquery = '''{query}0'''"
+        )
     };
     for (lines, expected) in [(675, (0, "")), (682, (5, "recording rules"))] {
-        let arguments = format!("policy set {} web", policy_file(&fixture, "large", &alarm(lines))?);
+        let arguments =
+            format!("policy set {} web", policy_file(&fixture, "large", &alarm(lines))?);
         run_as(&fixture, "ops", follower, &arguments, expected).await?;
     }
     let shown = fixture.dir().join("shown.toml");
     fs::write(&shown, run_ok(&fixture, &[follower], "policy show web").await?)?;
-    let preview = push_command(&fixture, "second", &format!("--dry-run --policy {}", shown.display()))?;
+    let preview =
+        push_command(&fixture, "second", &format!("--dry-run --policy {}", shown.display()))?;
     run_as(&fixture, "ci", follower, &preview, (0, "errors")).await?;
     run_as(&fixture, "ci", follower, &format!("{preview} --downtime"), NEEDS_OPERATOR).await?;
 
@@ -235,10 +271,12 @@ async fn ban_revokes_approvals_and_lists_pending_requests() -> Result<()> {
     let mut fixture = TestFleet::headless(2, PEOPLE)?;
     start(&mut fixture).await?;
     fixture.set_policy(REVIEW).await?;
-    run_as(&fixture, "ci", 0, &push_command(&fixture, "second", "--until held")?, (3, "0 of 2")).await?;
+    run_as(&fixture, "ci", 0, &push_command(&fixture, "second", "--until held")?, (3, "0 of 2"))
+        .await?;
     let approve = format!("approve r{}", fixture.wait_for_hold("gate_approval").await?.rollout());
     run_as(&fixture, "bob", 0, &approve, (0, "")).await?;
-    expect_exit(&fixture, &[], 0, "ban add --person bob", (0, "approved gate review (revoked)")).await?;
+    expect_exit(&fixture, &[], 0, "ban add --person bob", (0, "approved gate review (revoked)"))
+        .await?;
     run_as(&fixture, "eve", 0, &approve, (0, "1 of 2")).await?;
     expect_exit(&fixture, &[], 0, "ban add --person ci", (0, "deployinator abort --service web"))
         .await

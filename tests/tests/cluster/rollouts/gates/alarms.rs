@@ -51,7 +51,10 @@ async fn invalid_policy_is_refused_without_requests() -> Result<()> {
     let file = fixture.dir().join("policy.toml");
     let release = fixture.release(&Recipe::good("release-2"))?;
     for (policy, cause) in [
-        ("[[gate]]\nname = 'hours'\nopen = ['Mon']\nzone = 'Europe/Berlim'".into(), "unknown time zone"),
+        (
+            "[[gate]]\nname = 'hours'\nopen = ['Mon']\nzone = 'Europe/Berlim'".into(),
+            "unknown time zone",
+        ),
         ("[[gate]]\nname = 'hours'\nclosed = ['2000-01-01..2999-01-01']".into(), "never opens"),
         (alarm(&format!("url = '{}'", server.url)), "alarms.allow"),
         (alarm(&format!("prometheus = '{}'\nquery = 'up'", server.url)), "alarms.allow"),
@@ -65,7 +68,8 @@ async fn invalid_policy_is_refused_without_requests() -> Result<()> {
             format!("push {release} --dry-run --policy"),
         ] {
             let (code, output) =
-                run_cli(&fixture, &[0], &format!("{verb} {} --service web", file.display())).await?;
+                run_cli(&fixture, &[0], &format!("{verb} {} --service web", file.display()))
+                    .await?;
             assert!(code != 0 && output.contains(cause), "{verb}: {code}: {output}");
         }
     }
@@ -85,15 +89,19 @@ async fn url_alarm_holds_until_allowed_and_healthy() -> Result<()> {
     )
     .await?;
     let before = fixture.served_releases().await?;
-    let push = push_with_policy(&fixture, "release-2", &alarm(&format!("url = '{url}/web/ok'"))).await?;
+    let push =
+        push_with_policy(&fixture, "release-2", &alarm(&format!("url = '{url}/web/ok'"))).await?;
     wait_for_unknown_alarm(&fixture, "token of alarms.headers").await?;
     assert!(daemon(&fixture, 0).check().await?.output.contains("an alarm will be unknown"));
     fs::write(fixture.dir().join("token"), "Authorization: Bearer private")?;
     wait_for_unknown_alarm(&fixture, "no answer within 1 s").await?;
     let redirect = format!("302 Found\r\nlocation: {}", redirect_target.url);
-    for (status, cause) in
-        [("404", "answered 404"), ("401", "credentials"), (&redirect, "redirects"), ("500", "answered 500")]
-    {
+    for (status, cause) in [
+        ("404", "answered 404"),
+        ("401", "credentials"),
+        (&redirect, "redirects"),
+        ("500", "answered 500"),
+    ] {
         server.respond(status, "private").await;
         assert!(!wait_for_unknown_alarm(&fixture, cause).await?.contains("private"));
     }
@@ -122,7 +130,8 @@ async fn url_alarm_holds_until_allowed_and_healthy() -> Result<()> {
 async fn invalid_query_result_holds_without_rollback() -> Result<()> {
     let server = Server::start().await?;
     let fixture = start_fleet(2, &format!("allow = ['{}']", server.url)).await?;
-    let source = format!("prometheus = '{}/'\nquery = 'errors{{instance=~\"$changed\"}}'", server.url);
+    let source =
+        format!("prometheus = '{}/'\nquery = 'errors{{instance=~\"$changed\"}}'", server.url);
     let before = fixture.served_releases().await?;
     let push = push_with_policy(&fixture, "release-2", &alarm(&source)).await?;
     for (body, cause) in [
@@ -138,7 +147,10 @@ async fn invalid_query_result_holds_without_rollback() -> Result<()> {
     server.stall().await;
     wait_for_unknown_alarm(&fixture, "no answer within 1 s").await?;
     let after = fixture.served_releases().await?;
-    assert!(after[0] != before[0] && after[1] == before[1], "only the canary should have changed: {after:?}");
+    assert!(
+        after[0] != before[0] && after[1] == before[1],
+        "only the canary should have changed: {after:?}"
+    );
     server.respond("200", &vector(&["0"])).await;
     assert_eq!(fixture.watch(&push).wait_for_end().await?.exit_code, 0);
     assert!(server.requests.lock().await[0].starts_with("GET /api/v1/query?query=errors%7B"));
@@ -155,7 +167,10 @@ async fn already_firing_query_holds_the_start() -> Result<()> {
     server.respond("200", &vector(&["1"])).await;
     let push = push_with_policy(&fixture, "release-2", &alarm(&source)).await?;
     fixture.wait_for_hold("alarm_firing").await?;
-    assert_eq!((fixture.migration_count("release-2"), fixture.served_releases().await?), (0, before));
+    assert_eq!(
+        (fixture.migration_count("release-2"), fixture.served_releases().await?),
+        (0, before)
+    );
     assert!(server.requests.lock().await.iter().any(|request| request.contains("h1%7Ch2")));
     server.respond("200", &vector(&["0"])).await;
     assert_eq!(fixture.watch(&push).wait_for_end().await?.exit_code, 0);

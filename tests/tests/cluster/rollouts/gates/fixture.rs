@@ -14,7 +14,9 @@ pub(super) async fn start(fixture: &mut TestFleet) -> Result<String> {
 
 /// Writes a good release, and returns the arguments that push it.
 pub(super) fn push_command(fixture: &TestFleet, name: &str, options: &str) -> Result<String> {
-    Ok(format!("push {} web {options}", fixture.release(&Recipe::good(name))?).trim_end().to_owned())
+    Ok(format!("push {} web {options}", fixture.release(&Recipe::good(name))?)
+        .trim_end()
+        .to_owned())
 }
 
 /// The number of hosts that answer with this release.
@@ -32,7 +34,8 @@ pub(super) async fn add_host(fixture: &mut TestFleet) -> Result<String> {
 
 /// Kills the leader, and starts it again once another host leads.
 pub(super) async fn replace_leader(fixture: &mut TestFleet) -> Result<()> {
-    let all_vote = async || tests::cluster_show(fixture, 0).await.ok().filter(|it| it.voters.len() >= 3);
+    let all_vote =
+        async || tests::cluster_show(fixture, 0).await.ok().filter(|it| it.voters.len() >= 3);
     tests::poll_until("three hosts vote", all_vote).await?;
     let leader = fixture.leader().await?;
     fixture.fleet.kill(leader)?;

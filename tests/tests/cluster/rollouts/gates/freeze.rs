@@ -16,8 +16,14 @@ async fn freeze_holds_pushes_but_allows_maintenance() -> Result<()> {
     wait_for_output(&fixture, "status", "incident-4711").await?;
     run_ok(&fixture, &[0], "rollback web --wait").await?;
 
-    expect_exit(&fixture, &[], 0, &push_command(&fixture, "third", "--dry-run")?, (3, "incident-4711"))
-        .await?;
+    expect_exit(
+        &fixture,
+        &[],
+        0,
+        &push_command(&fixture, "third", "--dry-run")?,
+        (3, "incident-4711"),
+    )
+    .await?;
     expect_exit(
         &fixture,
         &[],
@@ -43,12 +49,25 @@ async fn override_covers_one_push_and_rollback_still_works() -> Result<()> {
     let mut fixture = TestFleet::headless(1, "")?;
     let first = start(&mut fixture).await?;
     run_ok(&fixture, &[0], "freeze --reason incident").await?;
-    expect_exit(&fixture, &[], 0, &push_command(&fixture, "fix", "--until held")?, (3, "gate open freeze"))
-        .await?;
+    expect_exit(
+        &fixture,
+        &[],
+        0,
+        &push_command(&fixture, "fix", "--until held")?,
+        (3, "gate open freeze"),
+    )
+    .await?;
     run_ok(&fixture, &[0], "gate open freeze --reason urgent --yes").await?;
     run_ok(&fixture, &[0], "watch --until held").await?;
 
-    expect_exit(&fixture, &[], 0, &push_command(&fixture, "feature", "--until held")?, (3, "frozen")).await?;
+    expect_exit(
+        &fixture,
+        &[],
+        0,
+        &push_command(&fixture, "feature", "--until held")?,
+        (3, "frozen"),
+    )
+    .await?;
     run_ok(&fixture, &[0], &format!("rollback --to {first} --wait")).await?;
     assert_eq!((fixture.migration_count("feature"), hosts_on(&fixture, &first).await?), (0, 1));
     Ok(())
@@ -61,11 +80,13 @@ async fn plain_rollback_drops_a_frozen_push_and_goes_back() -> Result<()> {
     run_ok(&fixture, &[0], &push_command(&fixture, "second", "--wait")?).await?;
     let second = fixture.served_releases().await?.remove(0);
     run_ok(&fixture, &[0], "freeze --reason incident").await?;
-    expect_exit(&fixture, &[], 0, &push_command(&fixture, "third", "--until held")?, (3, "frozen")).await?;
+    expect_exit(&fixture, &[], 0, &push_command(&fixture, "third", "--until held")?, (3, "frozen"))
+        .await?;
     let waiting = fixture.wait_for_hold("frozen").await?.rollout();
 
     let dropping = format!("dropping r{waiting}");
-    expect_exit(&fixture, &[], 0, &format!("rollback --from {second} --dry-run"), (0, &dropping)).await?;
+    expect_exit(&fixture, &[], 0, &format!("rollback --from {second} --dry-run"), (0, &dropping))
+        .await?;
     expect_exit(&fixture, &[], 0, "rollback --wait", (0, &dropping)).await?;
     assert_eq!((fixture.migration_count("third"), hosts_on(&fixture, &first).await?), (0, 1));
     expect_exit(&fixture, &[], 0, &format!("watch r{waiting}"), (4, "")).await.map(drop)
@@ -82,8 +103,14 @@ async fn retried_ci_push_does_not_undo_a_rollback() -> Result<()> {
     run_ok(&fixture, &[0], "rollback --reason loses-orders --wait").await?;
     run_ok(&fixture, &[0], "freeze --reason incident").await?;
 
-    expect_exit(&fixture, &[], 0, &push_command(&fixture, "second", "--dry-run")?, (3, "loses-orders"))
-        .await?;
+    expect_exit(
+        &fixture,
+        &[],
+        0,
+        &push_command(&fixture, "second", "--dry-run")?,
+        (3, "loses-orders"),
+    )
+    .await?;
     for agent in [0, 1] {
         for redeploy in [&ci_push, &format!("rollback --to {second} --until held")] {
             expect_exit(&fixture, &[], agent, redeploy, (3, "was rolled back from")).await?;

@@ -22,7 +22,9 @@ async fn manual_quarantine_lasts_until_lifted() -> Result<()> {
     run_ok(&fixture, &[0], &format!("quarantine lift {second} --reason mistake --yes")).await?;
     run_ok(&fixture, &[0], &push_second).await?;
     run_ok(&fixture, &[0], &add(&first)).await?;
-    expect_exit(&fixture, &[], 0, &format!("rollback --to {first}"), (5, "quarantined")).await.map(drop)
+    expect_exit(&fixture, &[], 0, &format!("rollback --to {first}"), (5, "quarantined"))
+        .await
+        .map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -50,14 +52,16 @@ async fn quarantine_defaults_to_the_serving_release() -> Result<()> {
     let approve = format!("approve r{}", fixture.wait_for_hold("gate_approval").await?.rollout());
     expect_exit(&fixture, &[], 0, &approve, (5, "ask another deployer")).await?;
 
-    expect_exit(&fixture, &[], 0, "rollback --quarantine --reason wrong-prices", (0, "dropping")).await?;
+    expect_exit(&fixture, &[], 0, "rollback --quarantine --reason wrong-prices", (0, "dropping"))
+        .await?;
     assert_eq!(hosts_on(&fixture, &first).await?, 1);
     expect_exit(&fixture, &[], 0, &push_second, (5, "wrong-prices")).await?;
 
     expect_exit(&fixture, &[], 0, &push_third, (3, "review")).await?;
     let newest = fixture.history_at(0).await?.into_iter().max_by_key(|it| it.id);
     let third = newest.and_then(|it| it.target).context("missing waiting release")?.id;
-    run_ok(&fixture, &[0], &format!("rollback --from {third} --quarantine --reason same-defect")).await?;
+    run_ok(&fixture, &[0], &format!("rollback --from {third} --quarantine --reason same-defect"))
+        .await?;
     expect_exit(&fixture, &[], 0, &push_third, (5, "same-defect")).await.map(drop)
 }
 

@@ -4,7 +4,9 @@ use std::fs;
 
 use anyhow::{Context, Result};
 use demo::releases::Recipe;
-use tests::{AgentCommand, TestFleet, code_block, code_blocks, expect_exit, run_ok, wait_for_output};
+use tests::{
+    AgentCommand, TestFleet, code_block, code_blocks, expect_exit, run_ok, wait_for_output,
+};
 
 use super::fixture::{hosts_on, push_command, start};
 
@@ -24,9 +26,11 @@ async fn closed_window_holds_all_but_the_overridden_push() -> Result<()> {
     let mut fixture = TestFleet::headless(1, "")?;
     fixture.set_clocks("2026-12-22 10:00:00")?;
     let first = start(&mut fixture).await?;
-    let (office_hours, _) = code_blocks(GUIDE, "Set up")[1].split_once("\n\n").context("missing gate")?;
+    let (office_hours, _) =
+        code_blocks(GUIDE, "Set up")[1].split_once("\n\n").context("missing gate")?;
     fixture.set_policy(office_hours).await?;
-    expect_exit(&fixture, &[], 0, &push_command(&fixture, "fix", "--dry-run")?, (0, CLOSED)).await?;
+    expect_exit(&fixture, &[], 0, &push_command(&fixture, "fix", "--dry-run")?, (0, CLOSED))
+        .await?;
     run_ok(&fixture, &[0], &push_command(&fixture, "fix", "")?).await?;
     fixture.wait_for_hold("gate_closed").await?;
     expect_exit(&fixture, &[], 0, "watch --until held --timeout 2s", (75, "")).await?;
@@ -43,14 +47,23 @@ async fn closed_window_holds_all_but_the_overridden_push() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn newest_channel_release_starts_when_window_opens() -> Result<()> {
-    // In the second case, the wait for the window skips a Tuesday and spans the start of daylight saving time.
+    // In the second case, the wait for the window skips a Tuesday and spans the start of daylight
+    // saving time.
     for (heading, published, opening, utc_minute_before) in [
         ("Update every night", "2027-01-06 17:00:00", "Thu 2027-01-07 02:00", "2027-01-07 06:59"),
-        ("Update every second week", "2027-03-09 08:00:00", "Tue 2027-03-16 02:00", "2027-03-16 05:59"),
+        (
+            "Update every second week",
+            "2027-03-09 08:00:00",
+            "Tue 2027-03-16 02:00",
+            "2027-03-16 05:59",
+        ),
     ] {
         let mut fixture = TestFleet::headless(1, "")?;
         let channel = fixture.dir().join("channel");
-        let table = format!("[service.web]\nchannel = {{ url = 'file:{}', poll = '1s' }}", channel.display());
+        let table = format!(
+            "[service.web]\nchannel = {{ url = 'file:{}', poll = '1s' }}",
+            channel.display()
+        );
         AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[0].config)
             .replace("[service.web]", &table)?;
         fixture.set_clocks(published)?;
@@ -60,7 +73,8 @@ async fn newest_channel_release_starts_when_window_opens() -> Result<()> {
         fixture.wait_for_hold("gate_closed").await?;
         fs::write(&channel, fixture.release(&Recipe::good("newer"))?)?;
         wait_for_output(&fixture, "history", "superseded").await?;
-        wait_for_output(&fixture, "status", &format!("closed until {opening} America/New_York")).await?;
+        wait_for_output(&fixture, "status", &format!("closed until {opening} America/New_York"))
+            .await?;
 
         restart_at(&mut fixture, &format!("{utc_minute_before}:56")).await?;
         run_ok(&fixture, &[0], "watch").await?;

@@ -11,7 +11,8 @@ use tests::{AgentCommand, TestFleet, policy, poll_until, run_ok, service_pids, w
 
 use super::install;
 
-/// A balancer script that keeps its state in files. It logs joins, leaves and concurrent calls to the file `changes`.
+/// A balancer script that keeps its state in files. It logs joins, leaves and concurrent calls to
+/// the file `changes`.
 const BALANCER: &str = r#"
 mkdir "busy-$DEPLOYINATOR_HOST" || echo overlap >>changes
 joined=joined-$DEPLOYINATOR_TARGET
@@ -36,7 +37,8 @@ async fn start_fleet(hosts: usize, service_config: &str) -> Result<TestFleet> {
         let keys = format!(
             "[service.web]\n{service_config}\nbalancer = {{ kind = 'program', command = [{path:?}] }}"
         );
-        AgentCommand::new(fixture.agent_program(), &agent.config).replace("[service.web]", &keys)?;
+        AgentCommand::new(fixture.agent_program(), &agent.config)
+            .replace("[service.web]", &keys)?;
     }
     fixture.fleet.start_all()?;
     fixture.fleet.wait_until_formed().await?;
@@ -45,7 +47,11 @@ async fn start_fleet(hosts: usize, service_config: &str) -> Result<TestFleet> {
 }
 
 fn changes(fixture: &TestFleet) -> Vec<String> {
-    fs::read_to_string(fixture.dir().join("changes")).unwrap_or_default().lines().map(str::to_owned).collect()
+    fs::read_to_string(fixture.dir().join("changes"))
+        .unwrap_or_default()
+        .lines()
+        .map(str::to_owned)
+        .collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -53,9 +59,13 @@ fn changes(fixture: &TestFleet) -> Vec<String> {
 async fn new_instances_join_before_old_ones_leave() -> Result<()> {
     let fixture = start_fleet(1, &format!("beside = {BESIDE_PORT}\ninstances = 2")).await?;
     fixture.serve(&Recipe::good("release-2")).await?;
-    poll_until("both old instances have left", async || (changes(&fixture).len() >= 6).then_some(())).await?;
+    poll_until("both old instances have left", async || {
+        (changes(&fixture).len() >= 6).then_some(())
+    })
+    .await?;
     let expected = [("join", SERVICE_PORT), ("join", BESIDE_PORT), ("leave", SERVICE_PORT)];
-    let expected = expected.map(|(action, port)| [port, port + 1].map(|port| format!("{action} {port}")));
+    let expected =
+        expected.map(|(action, port)| [port, port + 1].map(|port| format!("{action} {port}")));
     assert_eq!(changes(&fixture), expected.concat());
     Ok(())
 }
@@ -83,8 +93,12 @@ async fn broken_program_is_reported_without_stopping_hosts() -> Result<()> {
         fixture.watch(&push).wait_for_end().await?;
         assert_eq!((pids(), changes(&fixture)), before, "{cause}");
     }
-    let checked = AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[1].config).check().await?;
-    assert!(checked.output.contains("warning: service web: no rollout can start: run "), "{checked:#?}");
+    let checked =
+        AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[1].config).check().await?;
+    assert!(
+        checked.output.contains("warning: service web: no rollout can start: run "),
+        "{checked:#?}"
+    );
     install(&path, BALANCER).await?;
     fixture.serve(&Recipe::good("release-9")).await.map(drop)
 }

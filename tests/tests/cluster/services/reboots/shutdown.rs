@@ -38,7 +38,10 @@ async fn drains_and_returns_without_a_majority() -> Result<()> {
     let release = completed_release(&fixture).await?;
     let load = fixture.load()?;
     let refused = run_shutdown(&fixture, 0).await?;
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("in use by another agent"), "{refused:?}");
+    assert!(
+        String::from_utf8_lossy(&refused.stderr).contains("in use by another agent"),
+        "{refused:?}"
+    );
     assert_eq!(refused.status.code(), Some(1));
 
     shut_down(&mut fixture, 1).await?;
@@ -85,7 +88,8 @@ async fn running_migration_finishes_first() -> Result<()> {
     let release = fixture.release(&Recipe { migrate_ms: 5000, ..Recipe::good("release-1") })?;
     let push = fixture.push(&release, policy()).await?;
     let logs = fixture.fleet.agents[0].state.join("services/web/logs");
-    poll_until("the migration has a log", async || fs::read_dir(&logs).ok()?.next().map(drop)).await?;
+    poll_until("the migration has a log", async || fs::read_dir(&logs).ok()?.next().map(drop))
+        .await?;
     shut_down(&mut fixture, 0).await?;
     fixture.fleet.start(0)?;
     assert_eq!(fixture.watch(&push).wait_for_end().await?.exit_code, 0);

@@ -26,7 +26,8 @@ pub enum Principal {
         name: String,
         /// The role's id: `AROA…`.
         id: String,
-        /// The session name. EC2 sets it to the instance id, but **any other principal that can assume the role can choose it**.
+        /// The session name. EC2 sets it to the instance id, but **any other principal that can
+        /// assume the role can choose it**.
         session: String,
     },
     User {
@@ -72,12 +73,14 @@ impl Caller {
         matches!(&self.principal, Principal::Role { id, .. } if id == role)
     }
 
-    /// Checks that the caller has the account and role of the verifier (`own`), and a session named `expected`.
+    /// Checks that the caller has the account and role of the verifier (`own`), and a session named
+    /// `expected`.
     ///
-    /// **This alone is not enough to admit a host.** Any principal that can assume the role can name its session after any
-    /// instance. The verifier must also check with `DescribeInstances` that the instance is running and has the fleet's
-    /// tags, that the connection comes from its address, and that no other key was admitted for it. The role's trust
-    /// policy must allow only `ec2.amazonaws.com`.
+    /// **This alone is not enough to admit a host.** Any principal that can assume the role can
+    /// name its session after any instance. The verifier must also check with
+    /// `DescribeInstances` that the instance is running and has the fleet's tags, that the
+    /// connection comes from its address, and that no other key was admitted for it. The role's
+    /// trust policy must allow only `ec2.amazonaws.com`.
     ///
     /// # Errors
     /// The identity does not match.
@@ -87,27 +90,40 @@ impl Caller {
             return Err(IdentityMismatch::Account { theirs: account(self), ours: account(own) });
         }
         let session = match (&self.principal, &own.principal) {
-            (Principal::Role { id, session, .. }, Principal::Role { id: ours, .. }) if id == ours => session,
+            (Principal::Role { id, session, .. }, Principal::Role { id: ours, .. })
+                if id == ours =>
+            {
+                session
+            }
             (theirs, ours) => {
-                return Err(IdentityMismatch::Role { theirs: theirs.to_string(), ours: ours.to_string() });
+                return Err(IdentityMismatch::Role {
+                    theirs: theirs.to_string(),
+                    ours: ours.to_string(),
+                });
             }
         };
         if !is_instance(session) {
             return Err(IdentityMismatch::Session(session.clone()));
         }
         if session != expected.as_str() {
-            return Err(IdentityMismatch::Instance { theirs: session.clone(), expected: expected.clone() });
+            return Err(IdentityMismatch::Instance {
+                theirs: session.clone(),
+                expected: expected.clone(),
+            });
         }
         Ok(())
     }
 
-    /// Parses an STS response. Returns `None` if it is malformed, and an error if the caller is neither a user nor a role.
+    /// Parses an STS response. Returns `None` if it is malformed, and an error if the caller is
+    /// neither a user nor a role.
     pub(super) fn read(body: &[u8], partition: &str) -> Option<Result<Self, Refusal>> {
-        let Envelope { response: Response { result, metadata } } = serde_json::from_slice(body).ok()?;
+        let Envelope { response: Response { result, metadata } } =
+            serde_json::from_slice(body).ok()?;
         tracing::debug!(request = metadata.request_id, "STS says who signed a proof");
         let CallerIdentity { account, arn, user_id } = result;
         let is_account = account.len() == 12 && account.bytes().all(|byte| byte.is_ascii_digit());
-        let (service, resource) = arn.strip_prefix(&format!("arn:{partition}:"))?.split_once("::")?;
+        let (service, resource) =
+            arn.strip_prefix(&format!("arn:{partition}:"))?.split_once("::")?;
         let resource = resource.strip_prefix(&account)?.strip_prefix(':').filter(|_| is_account)?;
         let principal = match (service, resource.split_once('/')) {
             ("sts", Some(("assumed-role", names))) => role(names, &user_id)?,
@@ -127,7 +143,8 @@ fn role(names: &str, user_id: &str) -> Option<Principal> {
 
 fn user(path: &str, id: &str) -> Option<Principal> {
     let name = path.rsplit('/').next()?;
-    (is_name(name) && is_id(id, "AIDA")).then(|| Principal::User { name: name.into(), id: id.into() })
+    (is_name(name) && is_id(id, "AIDA"))
+        .then(|| Principal::User { name: name.into(), id: id.into() })
 }
 
 /// Whether `text` is a valid IAM name.
@@ -141,15 +158,18 @@ fn is_id(text: &str, kind: &str) -> bool {
     text.starts_with(kind) && (16..=128).contains(&text.len()) && text.bytes().all(is_allowed)
 }
 
-/// Matches `^i-[0-9a-f]{8,17}$`. Stricter than [`crate::is_instance_id`], because session names are untrusted.
+/// Matches `^i-[0-9a-f]{8,17}$`. Stricter than [`crate::is_instance_id`], because session names are
+/// untrusted.
 fn is_instance(session: &str) -> bool {
     let is_allowed = |rest: &str| {
-        (8..=17).contains(&rest.len()) && rest.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+        (8..=17).contains(&rest.len())
+            && rest.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
     };
     session.strip_prefix("i-").is_some_and(is_allowed)
 }
 
-// Missing and duplicate fields are errors. Unknown fields are ignored, because AWS adds them without a new API version.
+// Missing and duplicate fields are errors. Unknown fields are ignored, because AWS adds them
+// without a new API version.
 
 #[derive(Deserialize)]
 struct Envelope {

@@ -1,4 +1,5 @@
-//! STS endpoints. A region name is untrusted input, so it must be in this table before it is used in a URL.
+//! STS endpoints. A region name is untrusted input, so it must be in this table before it is used
+//! in a URL.
 
 use super::Refusal;
 
@@ -53,17 +54,33 @@ const PARTITIONS: [Partition; 8] = [
             "us-west-2",
         ],
     },
-    Partition { name: "aws-cn", domain: "amazonaws.com.cn", regions: &["cn-north-1", "cn-northwest-1"] },
+    Partition {
+        name: "aws-cn",
+        domain: "amazonaws.com.cn",
+        regions: &["cn-north-1", "cn-northwest-1"],
+    },
     Partition { name: "aws-eusc", domain: "amazonaws.eu", regions: &["eusc-de-east-1"] },
-    Partition { name: "aws-iso", domain: "c2s.ic.gov", regions: &["us-iso-east-1", "us-iso-west-1"] },
-    Partition { name: "aws-iso-b", domain: "sc2s.sgov.gov", regions: &["us-isob-east-1", "us-isob-west-1"] },
+    Partition {
+        name: "aws-iso",
+        domain: "c2s.ic.gov",
+        regions: &["us-iso-east-1", "us-iso-west-1"],
+    },
+    Partition {
+        name: "aws-iso-b",
+        domain: "sc2s.sgov.gov",
+        regions: &["us-isob-east-1", "us-isob-west-1"],
+    },
     Partition { name: "aws-iso-e", domain: "cloud.adc-e.uk", regions: &["eu-isoe-west-1"] },
     Partition {
         name: "aws-iso-f",
         domain: "csp.hci.ic.gov",
         regions: &["us-isof-east-1", "us-isof-south-1"],
     },
-    Partition { name: "aws-us-gov", domain: "amazonaws.com", regions: &["us-gov-east-1", "us-gov-west-1"] },
+    Partition {
+        name: "aws-us-gov",
+        domain: "amazonaws.com",
+        regions: &["us-gov-east-1", "us-gov-west-1"],
+    },
 ];
 
 /// The partition that a region is in.
@@ -73,7 +90,8 @@ pub(super) fn find(region: &str) -> Result<&'static Partition, Refusal> {
 }
 
 impl Partition {
-    /// The regional STS endpoint. Never FIPS or dual-stack, because both sides must agree on the signed host name.
+    /// The regional STS endpoint. Never FIPS or dual-stack, because both sides must agree on the
+    /// signed host name.
     pub(super) fn url(&self, region: &str) -> String {
         format!("https://sts.{region}.{}/", self.domain)
     }

@@ -6,8 +6,8 @@ use aws_smithy_types::date_time::{DateTime, Format};
 
 use super::{Proof, regions};
 
-/// Maximum clock skew. STS allows 15 minutes, which would keep a proof usable for longer after its signer has lost
-/// access to the credentials.
+/// Maximum clock skew. STS allows 15 minutes, which would keep a proof usable for longer after its
+/// signer has lost access to the credentials.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(5 * 60);
 /// Maximum session token size. AWS documents no limit; tokens are typically about 1 KB.
 const TOKEN_LIMIT_BYTES: usize = 16 * 1024;
@@ -25,7 +25,9 @@ pub enum Refusal {
     #[error("the proof's {0} is not in AWS's format")]
     Malformed(&'static str),
     /// The credential scope has the wrong date, region or service.
-    #[error("the proof is signed for {0:?}, and not for STS on the day and in the region that it names")]
+    #[error(
+        "the proof is signed for {0:?}, and not for STS on the day and in the region that it names"
+    )]
     Scope(String),
     /// The signed headers are not exactly the required ones.
     #[error("the proof signs the headers {0:?}, which are not exactly the required ones")]

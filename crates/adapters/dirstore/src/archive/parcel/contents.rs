@@ -21,7 +21,8 @@ use crate::{
 pub(super) struct Contents<'a> {
     pub(super) root: PathBuf,
     pub(super) listing: Listing,
-    /// The repair copies of a staged release. Preferred over the files below `root`, which the service may have modified.
+    /// The repair copies of a staged release. Preferred over the files below `root`, which the
+    /// service may have modified.
     pub(super) originals: Option<&'a Originals>,
 }
 
@@ -54,7 +55,11 @@ impl<'a> Contents<'a> {
     pub(super) fn open(&self, entry: &ListingEntry) -> Result<(File, u64), StoreError> {
         let path = self.path(entry);
         let (file, metadata) = read::open(&path)?;
-        if metadata.is_file() { Ok((file, metadata.len())) } else { Err(StoreError::ChangedDuringRead(path)) }
+        if metadata.is_file() {
+            Ok((file, metadata.len()))
+        } else {
+            Err(StoreError::ChangedDuringRead(path))
+        }
     }
 
     pub(super) fn link_target(&self, entry: &ListingEntry) -> Result<PathBuf, StoreError> {

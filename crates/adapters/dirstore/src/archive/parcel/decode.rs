@@ -41,7 +41,8 @@ pub(super) fn decode(
     if let Some(problem) = release_dir.limits.problem(entries, bytes) {
         return Err(StoreError::InvalidRelease(problem));
     }
-    // Make room for the full size, because it is not yet known how many files can be shared with the base release.
+    // Make room for the full size, because it is not yet known how many files can be shared with
+    // the base release.
     release_dir.make_room(entries, bytes)?;
     let bounds = HeaderBounds { release_dir, entries, bytes };
     let mut decoder = Decoder {
@@ -61,9 +62,12 @@ pub(super) fn decode(
     decoder.tree.end()
 }
 
-/// Finds the parcel's base release, which must be in `bases`. Release ids are public, so accepting any base would
-/// expose the files of other services.
-fn find_base<'a>(bases: &'a [ReleaseId], base_id: &Path) -> Result<Option<&'a ReleaseId>, StoreError> {
+/// Finds the parcel's base release, which must be in `bases`. Release ids are public, so accepting
+/// any base would expose the files of other services.
+fn find_base<'a>(
+    bases: &'a [ReleaseId],
+    base_id: &Path,
+) -> Result<Option<&'a ReleaseId>, StoreError> {
     match bases.iter().find(|base| base_id.as_os_str() == base.as_str()) {
         Some(base) => Ok(Some(base)),
         None if base_id.as_os_str().is_empty() => Ok(None),
@@ -98,7 +102,8 @@ struct Decoder<'a, R> {
     base: Option<&'a Contents<'a>>,
     base_files: Vec<&'a ListingEntry>,
     donor: Option<Donor>,
-    /// Files that the parcel takes from the base release, queued to be added to the tree in one batch.
+    /// Files that the parcel takes from the base release, queued to be added to the tree in one
+    /// batch.
     unchanged: Vec<Unchanged<'a>>,
     next_base_file: i64,
     /// Present if the release is an image.
@@ -116,11 +121,15 @@ impl<R: Read> Decoder<'_, R> {
             LINK => self.tree.link(&path, &self.input.text()?),
             FILE => {
                 let length = u64::from_le_bytes(self.input.array()?);
-                self.tree.file(&path, mode, Some(length), io::Read::take(&mut self.input.0, length)).map(drop)
+                self.tree
+                    .file(&path, mode, Some(length), io::Read::take(&mut self.input.0, length))
+                    .map(drop)
             }
             BASE_FILE => {
-                let position = self.next_base_file.saturating_add(i64::from_le_bytes(self.input.array()?));
-                let base_file = usize::try_from(position).ok().and_then(|at| self.base_files.get(at));
+                let position =
+                    self.next_base_file.saturating_add(i64::from_le_bytes(self.input.array()?));
+                let base_file =
+                    usize::try_from(position).ok().and_then(|at| self.base_files.get(at));
                 let (base, entry) = self
                     .base
                     .zip(base_file.copied())
@@ -139,7 +148,9 @@ impl<R: Read> Decoder<'_, R> {
     }
 
     fn add_unchanged(&mut self) -> Result<(), StoreError> {
-        let (Some(base), files) = (self.base, std::mem::take(&mut self.unchanged)) else { return Ok(()) };
+        let (Some(base), files) = (self.base, std::mem::take(&mut self.unchanged)) else {
+            return Ok(());
+        };
         let to_copy = match &self.donor {
             Some(donor) => self.tree.share(donor, &files)?,
             None => files.iter().collect(),
@@ -150,7 +161,8 @@ impl<R: Read> Decoder<'_, R> {
     }
 }
 
-/// Limits a parcel to the size in its header, which was checked against the limits and the disk space.
+/// Limits a parcel to the size in its header, which was checked against the limits and the disk
+/// space.
 struct HeaderBounds<'a> {
     release_dir: &'a ReleaseDir,
     entries: usize,
@@ -165,7 +177,8 @@ impl Bounds for HeaderBounds<'_> {
                 format_bytes(MAX_TOTAL_NAME_BYTES)
             ));
         }
-        (self.entries < entries || self.bytes < bytes).then(|| "it is larger than announced".to_owned())
+        (self.entries < entries || self.bytes < bytes)
+            .then(|| "it is larger than announced".to_owned())
     }
 
     fn release_dir(&self) -> Option<&ReleaseDir> {

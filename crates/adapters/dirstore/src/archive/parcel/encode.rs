@@ -1,4 +1,5 @@
-//! Writes a parcel. The same release and base give the same bytes, which lets a later command resume an upload.
+//! Writes a parcel. The same release and base give the same bytes, which lets a later command
+//! resume an upload.
 
 use std::{
     collections::HashMap,
@@ -20,8 +21,8 @@ use crate::{
 const BUFFER_BYTES: usize = 128 << 10;
 pub(super) const CAPABILITIES_ADVICE: &str = "which cannot be transferred; remove them (setcap -r), or copy the directory to the same path on every host";
 
-/// Returns the number of files, or layers, whose content the parcel contains. `threads` is the number of extra
-/// compression threads; the output is the same for any number above 0.
+/// Returns the number of files, or layers, whose content the parcel contains. `threads` is the
+/// number of extra compression threads; the output is the same for any number above 0.
 pub(super) fn encode(
     release: &Contents<'_>,
     base: Option<&Base>,
@@ -43,7 +44,8 @@ pub(super) fn encode(
             capabilities::reject_if_set(&path, &file.path, CAPABILITIES_ADVICE)?;
         }
     }
-    let mut out = Output(zstd::Encoder::new(to, zstd::DEFAULT_COMPRESSION_LEVEL).map_err(write_error)?);
+    let mut out =
+        Output(zstd::Encoder::new(to, zstd::DEFAULT_COMPRESSION_LEVEL).map_err(write_error)?);
     out.0.multithread(threads).map_err(write_error)?;
     out.bytes(MAGIC)?;
     out.text(base.map_or("", |base| base.release.as_str()).as_bytes())?;
@@ -88,8 +90,8 @@ impl<W: Write> Output<W> {
     }
 
     fn text(&mut self, text: &[u8]) -> Result<(), StoreError> {
-        let length =
-            u16::try_from(text.len()).map_err(|_| StoreError::InvalidRelease("a path is too long".into()))?;
+        let length = u16::try_from(text.len())
+            .map_err(|_| StoreError::InvalidRelease("a path is too long".into()))?;
         self.bytes(&length.to_le_bytes())?;
         self.bytes(text)
     }
@@ -114,7 +116,9 @@ impl<W: Write> Output<W> {
         while remaining > 0 {
             buffer.resize(remaining.min(BUFFER_BYTES as u64) as usize, 0);
             file.read_exact(&mut buffer).map_err(|error| match error.kind() {
-                io::ErrorKind::UnexpectedEof => StoreError::ChangedDuringRead(release.root.join(&entry.path)),
+                io::ErrorKind::UnexpectedEof => {
+                    StoreError::ChangedDuringRead(release.root.join(&entry.path))
+                }
                 _ => StoreError::io("read", release.root.join(&entry.path))(error),
             })?;
             hash.update(&buffer);
@@ -144,7 +148,8 @@ impl<'a> BaseIndex<'a> {
         self.positions.contains_key(&file.content[..SHORT_HASH_BYTES])
     }
 
-    /// Advances past a base file with the same content as `file`, and returns the number of files skipped.
+    /// Advances past a base file with the same content as `file`, and returns the number of files
+    /// skipped.
     fn advance_to(&mut self, file: &ListingEntry) -> Option<i64> {
         let hash = &file.content[..SHORT_HASH_BYTES];
         let is_next = self.hashes.get(self.next) == Some(&hash);

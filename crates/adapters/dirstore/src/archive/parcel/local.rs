@@ -54,7 +54,8 @@ impl LocalRelease {
         Self::new(root, root, list_directory(root, include, target, &mut progress))
     }
 
-    /// Unpacks an archive or an executable into the new directory `root`, which the caller must remove.
+    /// Unpacks an archive or an executable into the new directory `root`, which the caller must
+    /// remove.
     ///
     /// # Errors
     /// The file is not a valid release, or cannot be read.
@@ -68,7 +69,8 @@ impl LocalRelease {
         Self::from_unpacked(file, root, unpack_file(file, target, root, image, &mut progress))
     }
 
-    /// Converts an image of the OCI layout in `folder` into the new directory `root`, which the caller must remove.
+    /// Converts an image of the OCI layout in `folder` into the new directory `root`, which the
+    /// caller must remove.
     ///
     /// # Errors
     /// The image is invalid, or cannot be read.
@@ -110,8 +112,8 @@ impl LocalRelease {
         self.revision.as_deref()
     }
 
-    /// The entries whose local permissions differ from those on a host that already has this release. `modes` is that
-    /// host's result of [`ports::Parcels::modes`].
+    /// The entries whose local permissions differ from those on a host that already has this
+    /// release. `modes` is that host's result of [`ports::Parcels::modes`].
     #[must_use]
     pub fn mode_mismatches(&self, modes: &[u8]) -> Vec<&Path> {
         let pairs = self.contents.listing.0.iter().zip(modes);
@@ -133,7 +135,8 @@ impl LocalRelease {
         listing.files().filter(|file| listing.is_counted(file)).count()
     }
 
-    /// Writes a parcel for a receiver that already has `base`. Returns the number of files whose content is included.
+    /// Writes a parcel for a receiver that already has `base`. Returns the number of files whose
+    /// content is included.
     ///
     /// # Errors
     /// A file has capabilities or has changed since it was hashed, or the parcel cannot be written.
@@ -180,7 +183,8 @@ fn unpack_file(
         drop(sender);
         (feed_result, unpacking.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
     });
-    // Check the metadata again, because an executable has no checksum that would reveal a concurrent write.
+    // Check the metadata again, because an executable has no checksum that would reveal a
+    // concurrent write.
     let after = feed_result.and_then(|()| file.metadata()).map_err(StoreError::io("read", path))?;
     if (after.len(), after.modified().ok()) != (length, before.modified().ok()) {
         return Err(StoreError::ChangedDuringRead(path.to_owned()));

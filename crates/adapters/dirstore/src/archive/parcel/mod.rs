@@ -1,13 +1,16 @@
-//! Parcels of directory releases. A parcel lists every entry, but omits content that the receiver's base release has.
+//! Parcels of directory releases. A parcel lists every entry, but omits content that the receiver's
+//! base release has.
 //!
-//! A parcel is one zstd stream. Numbers are little-endian, and a string is a `u16` length followed by its bytes.
+//! A parcel is one zstd stream. Numbers are little-endian, and a string is a `u16` length followed
+//! by its bytes.
 //!
 //! | part | fields |
 //! |---|---|
 //! | header | [`MAGIC`], the base's id or an empty string, `u64` entries, `u64` unpacked bytes |
 //! | each entry | `u8` tag, `u16` mode, path, and the tag's fields |
 //!
-//! Hashes are omitted because they do not compress. The receiver computes them and checks the resulting release id.
+//! Hashes are omitted because they do not compress. The receiver computes them and checks the
+//! resulting release id.
 
 mod contents;
 mod decode;
@@ -27,8 +30,8 @@ const DIRECTORY: u8 = b'd';
 const LINK: u8 = b'l';
 /// The tag of a file, followed by a `u64` length and the content.
 const FILE: u8 = b'f';
-/// The tag of a file copied from the base, followed by an `i64`: the number of base files to skip since the previous
-/// copy. The number is usually 0, which compresses well.
+/// The tag of a file copied from the base, followed by an `i64`: the number of base files to skip
+/// since the previous copy. The number is usually 0, which compresses well.
 const BASE_FILE: u8 = b'b';
 
 /// The length of each hash in a [`Base`]. A collision would only fail the check of the release id.

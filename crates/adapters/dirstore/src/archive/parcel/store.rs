@@ -23,7 +23,9 @@ impl Parcels for Archives {
     async fn is_available(&self, release: &ReleaseId, source: &str) -> bool {
         match self.fetches.finished(source) {
             Some(fetched) => fetched.listing.id() == *release,
-            None => self.directories().resolve(source).await.is_ok_and(|found| found.id == *release),
+            None => {
+                self.directories().resolve(source).await.is_ok_and(|found| found.id == *release)
+            }
         }
     }
 
@@ -42,15 +44,20 @@ impl Parcels for Archives {
         let find = move || {
             let intact = bases.iter().find_map(|base| {
                 let listing = release_dir.listing(base).ok()?;
-                // A base that has all its repair copies need not be verified here: the import hashes every file that it
-                // takes from the base, and can read the repair copy instead of a modified file.
+                // A base that has all its repair copies need not be verified here: the import
+                // hashes every file that it takes from the base, and can read the
+                // repair copy instead of a modified file.
                 let has_copies = !is_repeat_push
                     && !base.is_image()
-                    && release_dir.originals.without_copy(&listing).is_ok_and(|missing| missing.is_empty());
+                    && release_dir
+                        .originals
+                        .without_copy(&listing)
+                        .is_ok_and(|missing| missing.is_empty());
                 (has_copies || release_dir.verify(base).is_ok()).then_some(listing)
             });
-            // The import reads the repair copies, which `verify` skips. Hash them only when the same release is pushed
-            // again, because that push may be meant to repair it.
+            // The import reads the repair copies, which `verify` skips. Hash them only when the
+            // same release is pushed again, because that push may be meant to repair
+            // it.
             if let Some(listing) = intact.as_ref().filter(|_| is_repeat_push) {
                 release_dir.originals.discard_damaged(listing)?;
             }
@@ -62,9 +69,16 @@ impl Parcels for Archives {
     async fn modes(&self, release: &ReleaseId) -> Vec<u8> {
         let release_dir = self.directories().release_dir.clone();
         let id = release.clone();
-        let staged = blocking("list the files of a release", move || release_dir.listing(&id)).await.ok();
+        let staged =
+            blocking("list the files of a release", move || release_dir.listing(&id)).await.ok();
         let uploaded = || Some(self.fetches.finished(&release.upload_source())?.listing.clone());
-        staged.or_else(uploaded).unwrap_or_default().0.iter().map(|entry| entry.other_bits).collect()
+        staged
+            .or_else(uploaded)
+            .unwrap_or_default()
+            .0
+            .iter()
+            .map(|entry| entry.other_bits)
+            .collect()
     }
 
     async fn import(
@@ -94,8 +108,10 @@ impl Parcels for Archives {
         let fetched = blocking("unpack the release", move || Ok(unpack())).await?;
         let fetched = fetched.map_err(|error| classify_error("unpack", release.as_str(), error))?;
         let source = release.upload_source();
-        let imported =
-            Imported { release: fetched.summary.release(release.clone(), &source), suits_other_hosts: true };
+        let imported = Imported {
+            release: fetched.summary.release(release.clone(), &source),
+            suits_other_hosts: true,
+        };
         self.fetches.keep(&source, fetched);
         Ok(imported)
     }
@@ -111,7 +127,8 @@ impl Parcels for Archives {
         let unstaged = self.fetches.all_finished();
         let pack = move || {
             let contents = Contents::staged(&release_dir, &id).or_else(|error| {
-                let fetched = unstaged.iter().find(|fetched| fetched.listing.id() == id).ok_or(error)?;
+                let fetched =
+                    unstaged.iter().find(|fetched| fetched.listing.id() == id).ok_or(error)?;
                 let root = fetched.folder.0.clone();
                 let listing = fetched.listing.clone();
                 Ok::<_, StoreError>(Contents { root, listing, originals: None })

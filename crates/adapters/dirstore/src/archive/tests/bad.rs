@@ -43,7 +43,10 @@ async fn escaping_paths_and_special_files_are_rejected() {
             "is below out, which is not a directory",
         ),
         (&[("out", Link, "../outside")], "../outside points outside the archive"),
-        (&[("out", Link, "none")], "out is a hard link to none, which is not an earlier file in the archive"),
+        (
+            &[("out", Link, "none")],
+            "out is a hard link to none, which is not an earlier file in the archive",
+        ),
         (&[("disk", Block, "")], "disk is a device; only files, directories and links are allowed"),
         (&[("pipe", Fifo, "")], "pipe is a pipe; only"),
         (&[("bin/serve", Regular, "")], "bin/serve appears twice"),
@@ -56,8 +59,10 @@ async fn escaping_paths_and_special_files_are_rejected() {
         assert!(error.contains(expected), "{error}, expected {expected}");
         assert_eq!(fixture.temp_dirs(), [""; 0], "{expected}");
     }
-    let left: Vec<_> =
-        fs::read_dir(fixture.folder.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+    let left: Vec<_> = fs::read_dir(fixture.folder.path())
+        .unwrap()
+        .map(|entry| entry.unwrap().file_name())
+        .collect();
     assert_eq!(left, ["state"], "something was written outside");
 }
 
@@ -92,8 +97,9 @@ async fn decompression_bombs_are_rejected_early() {
     assert_eq!(fixture.temp_dirs(), [""; 0]);
     let limits = Limits { entries: 3, reserve_bytes: 0, ..Limits::default() };
     let fixture = TestStore::with_limits(limits);
-    let archive =
-        archive_with(|tar| ["a", "b"].iter().for_each(|path| add(tar, path, EntryType::Regular, "", b"")));
+    let archive = archive_with(|tar| {
+        ["a", "b"].iter().for_each(|path| add(tar, path, EntryType::Regular, "", b""))
+    });
     let error = fixture.resolve_error(&fixture.origin.put(archive)).await;
     assert_eq!(error, "contains more than 3 files and directories");
 }
@@ -103,24 +109,30 @@ async fn truncated_or_mismatched_archive_is_rejected() {
     let fixture = TestStore::new();
     let whole = packed(&fixture.release());
     let source = fixture.origin.put(whole.clone());
-    let put =
-        |bytes: &[u8]| drop(fixture.origin.lock().archives.insert(source.clone(), bytes.to_vec().into()));
+    let put = |bytes: &[u8]| {
+        drop(fixture.origin.lock().archives.insert(source.clone(), bytes.to_vec().into()))
+    };
     put(&whole[..whole.len() / 2]);
     let error = fixture.resolve_error(&source).await;
-    assert!(error.starts_with("its SHA-256 is ") && error.contains("the upload is incomplete"), "{error}");
+    assert!(
+        error.starts_with("its SHA-256 is ") && error.contains("the upload is incomplete"),
+        "{error}"
+    );
     put(&packed(&fixture.release()));
     let error = fixture.resolve_error(&source).await;
     assert!(error.contains("or it is a different archive"), "{error}");
     // The digest matches, because the archive was truncated before it was hashed.
     let error = fixture.resolve_error(&fixture.origin.put(whole[..whole.len() / 2].to_vec())).await;
     assert_eq!(error, "it is truncated");
-    let error = fixture.resolve_error(&fixture.origin.put(b"<html>no such page</html>".to_vec())).await;
+    let error =
+        fixture.resolve_error(&fixture.origin.put(b"<html>no such page</html>".to_vec())).await;
     assert!(error.starts_with("it is damaged or not a .tar.zst"), "{error}");
     let error = fixture.resolve_error("https://releases.example/web.tar.zst").await;
     assert!(error.starts_with("its SHA-256 is unknown"), "{error}");
     let digest = "0".repeat(64);
-    let error =
-        fixture.resolve_error(&format!("https://releases.example/web-{digest}?X-Amz-Signature=abc")).await;
+    let error = fixture
+        .resolve_error(&format!("https://releases.example/web-{digest}?X-Amz-Signature=abc"))
+        .await;
     assert!(error.starts_with("its address contains a signature"), "{error}");
     assert_eq!(fixture.temp_dirs(), [""; 0]);
 }

@@ -36,8 +36,18 @@ async fn gzip_checksum_digest_and_limits_are_enforced() {
     let whole = gzip(&tar_of(&root));
     let mut wrong_checksum = whole.clone();
     wrong_checksum[whole.len() - 8] ^= 1;
-    assert!(fixture.resolve_error(&fixture.origin.put(wrong_checksum)).await.starts_with("it is damaged"));
-    assert!(fixture.resolve_error(&fixture.origin.put(whole[..5000].to_vec())).await.contains("truncated"));
+    assert!(
+        fixture
+            .resolve_error(&fixture.origin.put(wrong_checksum))
+            .await
+            .starts_with("it is damaged")
+    );
+    assert!(
+        fixture
+            .resolve_error(&fixture.origin.put(whole[..5000].to_vec()))
+            .await
+            .contains("truncated")
+    );
 
     // Trailing data must not bypass the digest check.
     let source = fixture.origin.put(whole.clone());
@@ -49,7 +59,10 @@ async fn gzip_checksum_digest_and_limits_are_enforced() {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
     encoder.write_all(&tar_of(&root)).unwrap();
     assert!(
-        fixture.resolve_error(&fixture.origin.put(encoder.finish().unwrap())).await.contains("100 times")
+        fixture
+            .resolve_error(&fixture.origin.put(encoder.finish().unwrap()))
+            .await
+            .contains("100 times")
     );
     assert_eq!(fixture.temp_dirs(), [""; 0]);
 }
@@ -100,7 +113,12 @@ async fn content_encoding_is_reported_only_on_digest_mismatch() {
     let fixture = TestStore::new();
     fixture.origin.lock().encoding = Some("gzip".into());
     fixture.resolve(&fixture.origin.put(gzip(&tar_of(&fixture.release())))).await;
-    assert!(!fixture.resolve_error(&fixture.origin.put(gzip(b"no tar"))).await.contains("Content-Encoding"));
+    assert!(
+        !fixture
+            .resolve_error(&fixture.origin.put(gzip(b"no tar")))
+            .await
+            .contains("Content-Encoding")
+    );
     let archive = packed(&fixture.release());
     let source = fixture.origin.put(archive.clone());
     fixture.origin.lock().archives.insert(source.clone(), gzip(&archive).into());

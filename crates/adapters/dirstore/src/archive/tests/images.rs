@@ -50,7 +50,8 @@ async fn archive_and_layout_produce_same_image_id() {
     let options = ImageOptions::default();
     image.write_layout(&layout);
     let local =
-        LocalRelease::from_layout(&layout, &layout.with_extension("release"), &options, drop).unwrap();
+        LocalRelease::from_layout(&layout, &layout.with_extension("release"), &options, drop)
+            .unwrap();
     assert!(release.id.is_image() && local.id() == release.id);
     let defined = release.service(&"any".parse().unwrap()).unwrap();
     assert_eq!((defined.keys["port"].as_str(), host.temp_dirs()), ("3000", Vec::new()));
@@ -64,12 +65,17 @@ async fn only_new_layers_are_transferred() {
     fs::write(&file, image("two").docker_archive()).unwrap();
     let local = tokio::task::spawn_blocking(move || open(&file)).await.unwrap();
     let bases = [first.id];
-    let Ok(Some(Missing::Files(base))) = host.store.missing(&local.id(), &bases, &[]).await else { panic!() };
+    let Ok(Some(Missing::Files(base))) = host.store.missing(&local.id(), &bases, &[]).await else {
+        panic!()
+    };
     let (bytes, layers) = parcel(&local, base.as_ref());
     let uploaded = host.receive(&local.id(), &bases, bytes).await.unwrap();
     let (_, downloaded) = host.stage_image(&image("three")).await;
     let inode = |root: &Path| base_layer(root).metadata().unwrap().ino();
-    assert_eq!((layers, inode(&uploaded), inode(&downloaded)), (1, inode(&first_root), inode(&first_root)));
+    assert_eq!(
+        (layers, inode(&uploaded), inode(&downloaded)),
+        (1, inode(&first_root), inode(&first_root))
+    );
 }
 
 #[tokio::test]
@@ -88,7 +94,14 @@ async fn layer_with_mismatched_digest_is_not_staged() {
     let host = TestStore::new();
     let (_, staged) = host.stage_image(&image("one")).await;
     let forged = host.folder.path().join("forged");
-    assert!(std::process::Command::new("cp").arg("-r").args([&staged, &forged]).status().unwrap().success());
+    assert!(
+        std::process::Command::new("cp")
+            .arg("-r")
+            .args([&staged, &forged])
+            .status()
+            .unwrap()
+            .success()
+    );
     fs::set_permissions(base_layer(&forged), Permissions::from_mode(0o600)).unwrap();
     fs::write(base_layer(&forged), Layer::default().finish()).unwrap();
     let release = host.resolve(forged.to_str().unwrap()).await;
@@ -99,11 +112,14 @@ async fn layer_with_mismatched_digest_is_not_staged() {
 
 #[tokio::test]
 async fn wrong_or_oversized_layer_is_refused() {
-    let host = TestStore::with_limits(Limits { bytes: 100_000, reserve_bytes: 0, ..Limits::default() });
+    let host =
+        TestStore::with_limits(Limits { bytes: 100_000, reserve_bytes: 0, ..Limits::default() });
     let mut changed = image("one").docker_archive();
     let at = changed.windows(7).position(|bytes| bytes == b"a shell").unwrap();
     changed[at] = b'A';
-    assert!(host.resolve_error(&host.origin.put(changed)).await.contains("does not match its digest"));
+    assert!(
+        host.resolve_error(&host.origin.put(changed)).await.contains("does not match its digest")
+    );
 
     let mut large = image("one");
     let layout = host.folder.path().join("layout");
@@ -133,19 +149,31 @@ async fn image_that_cannot_run_is_refused() {
         (json!({ "Cmd": ["/app/data"] }), String::new(), "is not executable"),
         (json!({ "Cmd": ["sh"], "User": "app" }), String::new(), "not in the image's /etc/passwd"),
         (json!({ "Cmd": ["sh"], "StopSignal": "SIGRTMIN+3" }), String::new(), "set stop_signal"),
-        (json!({ "Cmd": ["sh"] }), format!("{service}container = {{}}\nentrypoint = []"), "set command too"),
+        (
+            json!({ "Cmd": ["sh"] }),
+            format!("{service}container = {{}}\nentrypoint = []"),
+            "set command too",
+        ),
         (
             json!({ "Entrypoint": ["sh", "-c", "app"] }),
             format!("migrate = ['sh']\n{service}container = {{}}"),
             "migrate: the image's ENTRYPOINT is in shell form",
         ),
-        (json!({ "Entrypoint": ["sh"] }), format!("{service}command = ['work']"), "begin it with \"sh\""),
+        (
+            json!({ "Entrypoint": ["sh"] }),
+            format!("{service}command = ['work']"),
+            "begin it with \"sh\"",
+        ),
         (
             json!({ "Cmd": ["sh"] }),
             format!("migrate = ['rake']\n{service}"),
             "migrate: the image has no program",
         ),
-        (json!({ "Cmd": ["sh"] }), format!("{service}writable = ['/app/data/x']"), "is a file in the image"),
+        (
+            json!({ "Cmd": ["sh"] }),
+            format!("{service}writable = ['/app/data/x']"),
+            "is a file in the image",
+        ),
         (
             json!({ "Cmd": ["sh"] }),
             format!("{service}writable = ['proc2/sys']"),

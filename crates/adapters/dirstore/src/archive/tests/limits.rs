@@ -20,7 +20,8 @@ fn empty_files(paths: impl IntoIterator<Item = String>) -> Vec<u8> {
 async fn depth_and_names_are_limited() {
     let fixture = TestStore::new();
     fixture.resolve(&fixture.origin.put(empty_files(["a/".repeat(255) + "f"]))).await;
-    let deep = fixture.resolve_error(&fixture.origin.put(empty_files(["a/".repeat(1900) + "f"]))).await;
+    let deep =
+        fixture.resolve_error(&fixture.origin.put(empty_files(["a/".repeat(1900) + "f"]))).await;
     assert!(deep.contains("more than 256 levels deep"), "{deep}");
     for name in ["a".repeat(300), format!("{}/", "a".repeat(254)).repeat(16)] {
         let refusal = fixture.resolve_error(&fixture.origin.put(empty_files([name]))).await;
@@ -39,7 +40,9 @@ async fn wait_for_copies_at_most(fixture: &TestStore, limit: usize) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(30), waited).await.expect("the other copies are removed");
+    tokio::time::timeout(Duration::from_secs(30), waited)
+        .await
+        .expect("the other copies are removed");
 }
 
 #[tokio::test]
@@ -80,7 +83,9 @@ async fn known_digest_is_verified_at_new_address() {
 }
 
 fn fuzzed(fuzzer: &mut Fuzzer) -> Vec<u8> {
-    use EntryType::{Directory, GNULongLink, GNULongName, GNUSparse, Link, Regular, Symlink, XHeader};
+    use EntryType::{
+        Directory, GNULongLink, GNULongName, GNUSparse, Link, Regular, Symlink, XHeader,
+    };
     let path = |fuzzer: &mut Fuzzer| {
         let parts: Vec<_> = (0..=fuzzer.below(3))
             .map(|_| fuzzer.pick(&["a", "a", "b", "bin", "serve", "migrate", ".", "..", ""]))
@@ -100,7 +105,8 @@ fn fuzzed(fuzzer: &mut Fuzzer) -> Vec<u8> {
             XHeader,
             GNUSparse,
         ]);
-        let content = if kind == XHeader { fuzzer.mutate(b"12 path=a/b\n10 size=1\n") } else { path(fuzzer) };
+        let content =
+            if kind == XHeader { fuzzer.mutate(b"12 path=a/b\n10 size=1\n") } else { path(fuzzer) };
         let mut header = Header::new_gnu();
         header.set_entry_type(kind);
         header.set_mode(fuzzer.pick(&[0, 0o644, 0o755, 0o7777]));
@@ -130,9 +136,14 @@ fn fuzzed_archives_are_staged_whole_or_refused_as_invalid() {
                     fixture.store.stage(&release, &Progress::ignored()).await.unwrap();
                     fixture.store.verify(&release.id).await.unwrap();
                 }
-                // A bad archive must be `Invalid`. A `Fault` would be retried indefinitely and blamed on the host.
+                // A bad archive must be `Invalid`. A `Fault` would be retried indefinitely and
+                // blamed on the host.
                 Err(refusal) => {
-                    assert!(matches!(refusal, ResolveSourceError::Invalid { .. }), "{}", Chain(&refusal));
+                    assert!(
+                        matches!(refusal, ResolveSourceError::Invalid { .. }),
+                        "{}",
+                        Chain(&refusal)
+                    );
                 }
             }
         });

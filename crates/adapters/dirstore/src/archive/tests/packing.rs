@@ -51,12 +51,16 @@ fn pack_rejects_invalid_release() {
     let fixture = TestStore::new();
     let root = fixture.release();
     symlink("../../other", root.join("bin/other")).unwrap();
-    let Err(ResolveSourceError::Invalid { problem, .. }) = pack(&root, &|_, _| true, Vec::new(), drop) else {
+    let Err(ResolveSourceError::Invalid { problem, .. }) =
+        pack(&root, &|_, _| true, Vec::new(), drop)
+    else {
         panic!("packing should fail")
     };
     assert!(problem.contains("points outside the release"), "{problem}");
     fs::remove_dir_all(root.join("bin")).unwrap();
-    let Err(ResolveSourceError::Invalid { problem, .. }) = pack(&root, &|_, _| true, Vec::new(), drop) else {
+    let Err(ResolveSourceError::Invalid { problem, .. }) =
+        pack(&root, &|_, _| true, Vec::new(), drop)
+    else {
         panic!("packing should fail")
     };
     assert!(problem.starts_with("has no bin/serve"), "{problem}");

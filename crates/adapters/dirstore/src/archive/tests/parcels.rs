@@ -39,7 +39,8 @@ impl TestStore {
         parcel: Vec<u8>,
     ) -> Result<PathBuf, String> {
         let imported = self.store.import(id, bases, Box::new(Cursor::new(parcel))).await;
-        let release = imported.and_then(|it| it.release).map_err(|error| Chain(&error).to_string())?;
+        let release =
+            imported.and_then(|it| it.release).map_err(|error| Chain(&error).to_string())?;
         self.store.stage(&release, &Progress::ignored()).await.unwrap();
         Ok(self.store.verify(id).await.unwrap())
     }
@@ -48,7 +49,8 @@ impl TestStore {
     async fn base(&self, root: &Path) -> Base {
         let release = self.resolve(root.to_str().unwrap()).await;
         self.store.stage(&release, &Progress::ignored()).await.unwrap();
-        match self.store.missing(&release.id, std::slice::from_ref(&release.id), &[]).await.unwrap() {
+        match self.store.missing(&release.id, std::slice::from_ref(&release.id), &[]).await.unwrap()
+        {
             Some(Missing::Files(Some(base))) => base,
             other => panic!("{other:?}"),
         }
@@ -82,7 +84,11 @@ async fn export_uses_original_of_modified_file() {
     fs::set_permissions(&changed, Permissions::from_mode(0o644)).unwrap();
     fs::write(changed, "changed").unwrap();
     let file = holder.folder.path().join("parcel");
-    holder.store.export(&id, Extent::Whole, Box::new(fs::File::create(&file).unwrap())).await.unwrap();
+    holder
+        .store
+        .export(&id, Extent::Whole, Box::new(fs::File::create(&file).unwrap()))
+        .await
+        .unwrap();
     joiner.receive(&id, &[], fs::read(file).unwrap()).await.unwrap();
 }
 
@@ -103,7 +109,8 @@ fn file_capabilities_fail_the_upload() {
     let root = client.release();
     let net_bind_service = [1, 0, 0, 2, 0, 4, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
     let flags = rustix::fs::XattrFlags::empty();
-    if rustix::fs::setxattr(root.join("bin/serve"), "security.capability", &net_bind_service, flags).is_err()
+    if rustix::fs::setxattr(root.join("bin/serve"), "security.capability", &net_bind_service, flags)
+        .is_err()
     {
         assert!(std::env::var_os("CI").is_none(), "cannot set file capabilities");
         return eprintln!("skipped: setting file capabilities needs root");
@@ -153,8 +160,10 @@ async fn invalid_parcel_is_rejected_and_cleaned_up() {
         (replaced(b"parcel 1", b"parcel 2"), "unknown format"),
         (plain[..plain.len() - 1].to_vec(), "truncated in noise"),
     ] {
-        let error =
-            host.receive(&release.id(), &[], zstd::encode_all(&forged[..], 0).unwrap()).await.unwrap_err();
+        let error = host
+            .receive(&release.id(), &[], zstd::encode_all(&forged[..], 0).unwrap())
+            .await
+            .unwrap_err();
         assert!(error.contains(message), "{error}");
         assert!(host.temp_dirs().is_empty() && host.store.staged().await.unwrap().is_empty());
     }

@@ -32,8 +32,8 @@ fn name(service: &str) -> ServiceName {
     service.parse().unwrap()
 }
 
-/// Creates one host for each kind of `Delivery`. Returns no hosts, which skips the test, without root or on a file
-/// system with reflinks.
+/// Creates one host for each kind of `Delivery`. Returns no hosts, which skips the test, without
+/// root or on a file system with reflinks.
 async fn hosts(user: Option<u32>) -> Vec<Host> {
     let mut hosts = Vec::new();
     for delivery in [Delivery::Upload, Delivery::OwnPath] {
@@ -47,7 +47,9 @@ async fn hosts(user: Option<u32>) -> Vec<Host> {
             break;
         }
         let source = fixture.release();
-        for (path, mode) in [("same", 0o644), ("private", 0o600), ("mode", 0o644), ("renamed", 0o644)] {
+        for (path, mode) in
+            [("same", 0o644), ("private", 0o600), ("mode", 0o644), ("renamed", 0o644)]
+        {
             write(&source, path, &format!("the content of {path}"), mode);
         }
         let release = fixture.resolve(source.to_str().unwrap()).await;
@@ -66,10 +68,16 @@ impl Host {
 
     async fn start(&self, release: &ReleaseId, service: &str, user: Option<u32>) {
         self.fixture.store.verify(release).await.unwrap();
-        self.fixture.store.directories().prepare_start(release, &name(service), user).await.unwrap();
+        self.fixture
+            .store
+            .directories()
+            .prepare_start(release, &name(service), user)
+            .await
+            .unwrap();
     }
 
-    /// Stages and starts the current content of the source directory, and records that release as `first`.
+    /// Stages and starts the current content of the source directory, and records that release as
+    /// `first`.
     async fn run_source(&mut self) {
         let release = self.fixture.resolve(self.source.to_str().unwrap()).await;
         self.fixture.store.directories().stage(&release, &Progress::ignored()).await.unwrap();
@@ -85,10 +93,14 @@ impl Host {
         let store = self.fixture.store.used_by(&name("web"), false);
         match self.delivery {
             Delivery::Upload => {
-                let Ok(Some(Missing::Files(base))) = store.missing(&local.id(), &bases, &[]).await else {
+                let Ok(Some(Missing::Files(base))) = store.missing(&local.id(), &bases, &[]).await
+                else {
                     panic!()
                 };
-                self.fixture.receive(&local.id(), &bases, parcel(&local, base.as_ref()).0).await.unwrap();
+                self.fixture
+                    .receive(&local.id(), &bases, parcel(&local, base.as_ref()).0)
+                    .await
+                    .unwrap();
             }
             Delivery::OwnPath => {
                 let release = self.fixture.resolve(self.source.to_str().unwrap()).await;
@@ -101,8 +113,9 @@ impl Host {
 
     /// The files of a release that have more than one hard link.
     fn linked(&self, release: &ReleaseId) -> Vec<&'static str> {
-        let is_linked =
-            |file: &&str| self.path(release, file).metadata().is_ok_and(|metadata| metadata.nlink() > 1);
+        let is_linked = |file: &&str| {
+            self.path(release, file).metadata().is_ok_and(|metadata| metadata.nlink() > 1)
+        };
         ["bin/serve", "mode", "moved", "noise", "private", "renamed", "same"]
             .into_iter()
             .filter(is_linked)
@@ -135,7 +148,8 @@ async fn only_unchanged_public_files_are_linked() {
         assert_eq!(host.linked(&next), ["noise", "same"], "{:?}", host.delivery);
         assert_eq!(host.path(&host.first, "mode").metadata().unwrap().mode() & 0o777, 0o444);
         let copies = fs::read_dir(host.fixture.releases().join(".originals/files")).unwrap();
-        let links: BTreeSet<u64> = copies.map(|copy| copy.unwrap().metadata().unwrap().nlink()).collect();
+        let links: BTreeSet<u64> =
+            copies.map(|copy| copy.unwrap().metadata().unwrap().nlink()).collect();
         assert_eq!(links, [1].into());
     }
 }
@@ -192,7 +206,8 @@ async fn unsharing_is_retried_after_full_disk() {
 #[ignore = "needs root"]
 async fn batched_linking_skips_only_damaged_file() {
     for mut host in hosts(SERVICE_UID).await {
-        let files: Vec<String> = (0..BATCH_FILES + 100).map(|number| format!("file-{number}")).collect();
+        let files: Vec<String> =
+            (0..BATCH_FILES + 100).map(|number| format!("file-{number}")).collect();
         files.iter().for_each(|file| write(&host.source, file, file, 0o644));
         host.run_source().await;
         fs::write(host.path(&host.first, "file-700"), "damaged").unwrap();
@@ -251,7 +266,9 @@ async fn shared_mtimes_change_on_start_not_staging() {
     for host in hosts(SERVICE_UID).await {
         let before = host.modified(&host.first, "same");
         let next = host.stage_next().await;
-        assert!(host.linked(&next).contains(&"same") && host.modified(&host.first, "same") == before);
+        assert!(
+            host.linked(&next).contains(&"same") && host.modified(&host.first, "same") == before
+        );
         host.start(&next, "web", SERVICE_UID).await;
         assert!(before < host.modified(&next, "same"));
     }
@@ -272,10 +289,12 @@ async fn linking_keeps_file_capabilities_per_release() {
         rustix::fs::removexattr(host.source.join("bin/had"), name).unwrap();
         let keeps_capabilities = matches!(host.delivery, Delivery::OwnPath);
         if keeps_capabilities {
-            rustix::fs::setxattr(host.source.join("bin/gets"), name, &net_bind_service, flags).unwrap();
+            rustix::fs::setxattr(host.source.join("bin/gets"), name, &net_bind_service, flags)
+                .unwrap();
         }
         let next = host.stage_next().await;
-        let has_capabilities = |release, file| crate::capabilities::has(&host.path(release, file)).unwrap();
+        let has_capabilities =
+            |release, file| crate::capabilities::has(&host.path(release, file)).unwrap();
         let found = [
             has_capabilities(&next, "bin/had"),
             has_capabilities(&next, "bin/gets"),

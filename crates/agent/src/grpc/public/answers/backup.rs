@@ -39,7 +39,9 @@ impl Freshness for Backup {
 
 impl Backup {
     /// Reads the metadata from another agent's backup stream.
-    pub(in crate::grpc) async fn read(mut content: Streaming<ClusterBackupResponse>) -> Result<Self, Status> {
+    pub(in crate::grpc) async fn read(
+        mut content: Streaming<ClusterBackupResponse>,
+    ) -> Result<Self, Status> {
         match content.message().await?.and_then(|first| first.item) {
             Some(Item::About(metadata)) => Ok(Self { metadata, content: Box::pin(content) }),
             _ => Err(Status::unavailable("the backup stream does not start with its metadata")),
@@ -52,7 +54,11 @@ impl Backup {
     }
 }
 
-pub(in crate::grpc) fn backup(name: &str, membership: &Membership, source: Source) -> Result<Backup, Status> {
+pub(in crate::grpc) fn backup(
+    name: &str,
+    membership: &Membership,
+    source: Source,
+) -> Result<Backup, Status> {
     let (_, stale) = source.into_parts();
     let fleet = membership.link.node().state().borrow().clone();
     let raft = membership.link.node().status().borrow().clone();
@@ -75,15 +81,20 @@ pub(in crate::grpc) fn backup(name: &str, membership: &Membership, source: Sourc
         revision: metadata.revision.0,
         taken_at_ms: metadata.taken_at.0,
         taken_by: metadata.taken_by.to_string(),
-        voters: metadata.voters.iter().filter_map(|voter| member(&voter.node, voter.address)).collect(),
+        voters: metadata
+            .voters
+            .iter()
+            .filter_map(|voter| member(&voter.node, voter.address))
+            .collect(),
         bytes: u64::try_from(file.len()).unwrap_or(u64::MAX),
         stale,
         stale_reason,
         missing,
     };
     let chunks: Vec<Vec<u8>> = file.chunks(CHUNK_BYTES).map(<[u8]>::to_vec).collect();
-    let content =
-        chunks.into_iter().map(|chunk| Ok(ClusterBackupResponse { item: Some(Item::Content(chunk)) }));
+    let content = chunks
+        .into_iter()
+        .map(|chunk| Ok(ClusterBackupResponse { item: Some(Item::Content(chunk)) }));
     Ok(Backup { metadata: first, content: Box::pin(tokio_stream::iter(content)) })
 }
 

@@ -1,5 +1,5 @@
-//! Builds responses locally: from this agent's replica and, on the leader, from the hosts' status reports.
-//! [`super::routing`] decides which agent responds.
+//! Builds responses locally: from this agent's replica and, on the leader, from the hosts' status
+//! reports. [`super::routing`] decides which agent responds.
 
 pub(crate) mod backup;
 pub(crate) mod cluster;

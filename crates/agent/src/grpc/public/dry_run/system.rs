@@ -12,7 +12,8 @@ pub(super) enum Finding {
     NotChecked(&'static str),
 }
 
-/// Returns `None` if the system's files suit this host, and for a script release, which has no such check.
+/// Returns `None` if the system's files suit this host, and for a script release, which has no such
+/// check.
 pub(super) async fn check(context: &Context, release: &ReleaseId) -> Option<Finding> {
     let settings = context.settings.clone();
     let Some(system) = &settings.system else {
@@ -32,7 +33,9 @@ pub(super) async fn check(context: &Context, release: &ReleaseId) -> Option<Find
             host::system::precheck(&settings, &id).map(Finding::Refused)
         }
     };
-    tokio::task::spawn_blocking(check).await.unwrap_or(Some(Finding::NotChecked("the check was interrupted")))
+    tokio::task::spawn_blocking(check)
+        .await
+        .unwrap_or(Some(Finding::NotChecked("the check was interrupted")))
 }
 
 impl Finding {
@@ -55,7 +58,9 @@ impl Finding {
             }
             Self::NotChecked(why) => preview.troubles.push(v1::HostReason {
                 host: host.to_string(),
-                reason: format!("the system was not checked, because {why}; hosts may still refuse it"),
+                reason: format!(
+                    "the system was not checked, because {why}; hosts may still refuse it"
+                ),
             }),
         }
     }
@@ -70,8 +75,14 @@ mod tests {
         let mut preview = v1::PreviewPushResponse::default();
         let host = "h1".parse().unwrap();
         Finding::NotChecked("WHY").add_to(&mut preview, &host);
-        assert!(preview.exit_code == 0 && preview.troubles[0].reason.contains("not checked, because WHY"));
+        assert!(
+            preview.exit_code == 0
+                && preview.troubles[0].reason.contains("not checked, because WHY")
+        );
         Finding::Refused("WHY".into()).add_to(&mut preview, &host);
-        assert_eq!((preview.exit_code, &*preview.holds[0].text), (3, "h1 refuses this system: WHY"));
+        assert_eq!(
+            (preview.exit_code, &*preview.holds[0].text),
+            (3, "h1 refuses this system: WHY")
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! Evidence against a recovery: the logs of the reachable agents, and the voters that do not respond.
+//! Evidence against a recovery: the logs of the reachable agents, and the voters that do not
+//! respond.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -44,8 +45,10 @@ pub(super) async fn survey_agents(
             // This agent's own cluster is checked separately.
             SurveyResponse::Replaced(successor) if is_own(&successor, own.as_ref()) => {}
             SurveyResponse::Replaced(Successor { succession, .. }) => {
-                let text =
-                    format!("cannot rebuild {cluster}: it was already rebuilt as {}", succession.cluster);
+                let text = format!(
+                    "cannot rebuild {cluster}: it was already rebuilt as {}",
+                    succession.cluster
+                );
                 let hint = "this agent switches to it automatically; check with `deployinator cluster show`";
                 return Err(refusal::rejected(text, Some(hint)));
             }
@@ -59,42 +62,54 @@ pub(super) async fn survey_agents(
 
 /// Whether this agent is in the successor cluster, or in one that superseded it.
 fn is_own(successor: &Successor, own: Option<&Succession>) -> bool {
-    own.is_some_and(|own| matches!(successor.succession.lineage(own), Lineage::Same | Lineage::Predecessor))
+    own.is_some_and(|own| {
+        matches!(successor.succession.lineage(own), Lineage::Same | Lineage::Predecessor)
+    })
 }
 
-/// Merges one row per Raft node into one row per host. Each row's flag says whether it is the host's current node.
+/// Merges one row per Raft node into one row per host. Each row's flag says whether it is the
+/// host's current node.
 ///
-/// If a host was removed and rejoined as another node, both nodes vote during the membership change. Only the host's
-/// current node counts, even if the removed machine is still running. If the current node is unknown, a response from
-/// either node makes the host reachable, so that it cannot be named with `--lost`.
-pub(super) fn by_host(rows: impl IntoIterator<Item = (bool, v1::RecoveredVoter)>) -> Vec<v1::RecoveredVoter> {
+/// If a host was removed and rejoined as another node, both nodes vote during the membership
+/// change. Only the host's current node counts, even if the removed machine is still running. If
+/// the current node is unknown, a response from either node makes the host reachable, so that it
+/// cannot be named with `--lost`.
+pub(super) fn by_host(
+    rows: impl IntoIterator<Item = (bool, v1::RecoveredVoter)>,
+) -> Vec<v1::RecoveredVoter> {
     let mut hosts: BTreeMap<String, (bool, v1::RecoveredVoter)> = BTreeMap::new();
     for (is_current, row) in rows {
         let known = hosts.get(&row.host);
-        if known.is_none_or(|(was_current, known)| (*was_current, known.answers) < (is_current, row.answers))
-        {
+        if known.is_none_or(|(was_current, known)| {
+            (*was_current, known.answers) < (is_current, row.answers)
+        }) {
             hosts.insert(row.host.clone(), (is_current, row));
         }
     }
     hosts.into_values().map(|(_, row)| row).collect()
 }
 
-/// Checks that the voters named as lost are exactly those that do not respond. With one row per host ([`by_host`]), no
-/// host is both reachable and silent.
+/// Checks that the voters named as lost are exactly those that do not respond. With one row per
+/// host ([`by_host`]), no host is both reachable and silent.
 pub(super) fn check_lost(
     cluster: &ClusterId,
     voters: &[v1::RecoveredVoter],
     lost: &BTreeSet<HostId>,
 ) -> Result<(), Status> {
     let hosts = |answers: bool| -> BTreeSet<&str> {
-        voters.iter().filter(|voter| voter.answers == answers).map(|voter| voter.host.as_str()).collect()
+        voters
+            .iter()
+            .filter(|voter| voter.answers == answers)
+            .map(|voter| voter.host.as_str())
+            .collect()
     };
     let reachable = hosts(true);
     let silent = hosts(false);
     let lost: BTreeSet<&str> = lost.iter().map(HostId::as_str).collect();
     let alive: BTreeSet<&str> = lost.intersection(&reachable).copied().collect();
     if !alive.is_empty() {
-        let text = format!("cannot rebuild {cluster}: {} named as lost, but reachable", names(&alive));
+        let text =
+            format!("cannot rebuild {cluster}: {} named as lost, but reachable", names(&alive));
         return Err(refusal::rejected(text, Some("remove it from --lost")));
     }
     let non_voters: BTreeSet<&str> = lost.difference(&silent).copied().collect();
@@ -105,7 +120,10 @@ pub(super) fn check_lost(
     }
     let unnamed: BTreeSet<&str> = silent.difference(&lost).copied().collect();
     if !unnamed.is_empty() {
-        let text = format!("cannot rebuild {cluster}: no answer from {}, not named as lost", names(&unnamed));
+        let text = format!(
+            "cannot rebuild {cluster}: no answer from {}, not named as lost",
+            names(&unnamed)
+        );
         let hint = "bring it back, or name it with --lost if it is permanently gone";
         return Err(refusal::rejected(text, Some(hint)));
     }
@@ -129,7 +147,8 @@ mod tests {
         let silent = silent.split_whitespace().map(|host| voter(host, false));
         let voters: Vec<_> = reachable.chain(silent).collect();
         let lost = lost.split_whitespace().map(|host| host.parse().unwrap()).collect();
-        check_lost(&"c1-x".parse().unwrap(), &voters, &lost).map_err(|status| status.message().to_owned())
+        check_lost(&"c1-x".parse().unwrap(), &voters, &lost)
+            .map_err(|status| status.message().to_owned())
     }
 
     #[test]
@@ -150,13 +169,17 @@ mod tests {
     fn rejoined_host_uses_reachability_of_current_node() {
         // For each node: whether it is the host's current node, and whether it responds.
         let is_reachable = |nodes: [(bool, bool); 2]| {
-            let rows = by_host(nodes.map(|(is_current, answers)| (is_current, voter("a", answers))));
+            let rows =
+                by_host(nodes.map(|(is_current, answers)| (is_current, voter("a", answers))));
             assert_eq!(rows.len(), 1, "{nodes:?}");
             rows[0].answers
         };
         for [one, other] in [[0, 1], [1, 0]] {
             let nodes = |nodes: [(bool, bool); 2]| [nodes[one], nodes[other]];
-            assert!(is_reachable(nodes([(false, false), (true, true)])), "the old disk is known to be gone");
+            assert!(
+                is_reachable(nodes([(false, false), (true, true)])),
+                "the old disk is known to be gone"
+            );
             assert!(
                 !is_reachable(nodes([(false, true), (true, false)])),
                 "only the removed machine is running"

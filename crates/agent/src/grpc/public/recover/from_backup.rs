@@ -32,7 +32,8 @@ use crate::{
     node_id,
 };
 
-/// Plans a recovery without a log or a backup. The new cluster is empty, so it adopts what its hosts run.
+/// Plans a recovery without a log or a backup. The new cluster is empty, so it adopts what its
+/// hosts run.
 pub(super) async fn from_hosts(
     dispatcher: &Dispatcher,
     recovery: &Recovery,
@@ -83,14 +84,17 @@ pub(super) async fn from_backup(
         ));
     }
     let closes_superseded = other.as_ref().is_some_and(|other| !other.is_lost);
-    // Merge the responses for both clusters. An agent that answered for the lost cluster has not switched to this
-    // agent's cluster, so it is not an active voter of either.
-    let responses: BTreeMap<SocketAddr, HoldsResponse> =
-        responses.into_iter().chain(other.iter().flat_map(|other| other.responses.clone())).collect();
+    // Merge the responses for both clusters. An agent that answered for the lost cluster has not
+    // switched to this agent's cluster, so it is not an active voter of either.
+    let responses: BTreeMap<SocketAddr, HoldsResponse> = responses
+        .into_iter()
+        .chain(other.iter().flat_map(|other| other.responses.clone()))
+        .collect();
     let mut voters = voters(context, &backup, &responses)?;
-    // If the recovery closes this agent's cluster, that takes a commit by its majority, so no further check is needed.
-    // Otherwise that cluster may still have a majority that is unreachable from here, possibly of voters that the
-    // backup does not list. The operator must name those voters as lost too.
+    // If the recovery closes this agent's cluster, that takes a commit by its majority, so no
+    // further check is needed. Otherwise that cluster may still have a majority that is
+    // unreachable from here, possibly of voters that the backup does not list. The operator
+    // must name those voters as lost too.
     if let Some(membership) = membership.as_deref().filter(|_| !closes_superseded) {
         let unreachable = unreachable_voters(context, membership, &backup, &responses).await?;
         voters.extend(unreachable.into_iter().map(|row| (false, row)));
@@ -114,10 +118,14 @@ pub(super) async fn from_backup(
     let by = recovery.by.clone();
     let superseded = other.map(|other| other.cluster);
     let replaced = match membership {
-        Some(membership) => closes_superseded.then(|| membership.link.node().state().borrow().clone()),
-        // This agent is in no cluster: after a reset it may still be waiting for the lost hosts to form one. No
-        // cluster has adopted its running services, so adopt them here.
-        None => Some(adopt_own_host(context).map_err(|error| Status::internal(error.to_string()))?.into()),
+        Some(membership) => {
+            closes_superseded.then(|| membership.link.node().state().borrow().clone())
+        }
+        // This agent is in no cluster: after a reset it may still be waiting for the lost hosts to
+        // form one. No cluster has adopted its running services, so adopt them here.
+        None => Some(
+            adopt_own_host(context).map_err(|error| Status::internal(error.to_string()))?.into(),
+        ),
     };
     Ok((
         response,
@@ -133,26 +141,34 @@ pub(super) async fn from_backup(
     ))
 }
 
-/// The backup's voters, and whether each responds with its disk intact. The flag beside each row says whether that voter
-/// was its host's current Raft node when the backup was taken.
+/// The backup's voters, and whether each responds with its disk intact. The flag beside each row
+/// says whether that voter was its host's current Raft node when the backup was taken.
 fn voters(
     context: &Context,
     backup: &Backup,
     responses: &BTreeMap<SocketAddr, HoldsResponse>,
 ) -> Result<Vec<(bool, v1::RecoveredVoter)>, Status> {
-    let own_node = node_id(&context.settings.agent.host, &context.state.uuid().simple().to_string());
+    let own_node =
+        node_id(&context.settings.agent.host, &context.state.uuid().simple().to_string());
     let own_node = own_node.map_err(|error| Status::internal(error.to_string()))?;
     // A host that is alive but has lost its log is not a lost host: it keeps its name and its work.
-    let alive: BTreeSet<&str> =
-        responses.values().map(|response| response.node.as_str()).chain([own_node.as_str()]).collect();
+    let alive: BTreeSet<&str> = responses
+        .values()
+        .map(|response| response.node.as_str())
+        .chain([own_node.as_str()])
+        .collect();
     let voter = |voter: &Voter| {
         let node = voter.node.as_str();
         let host = crate::host_of(node)?;
-        let known = backup.fleet.hosts.get(&host).and_then(|known| node_id(&host, &known.state).ok());
+        let known =
+            backup.fleet.hosts.get(&host).and_then(|known| node_id(&host, &known.state).ok());
         let is_current = known.as_ref() == Some(&voter.node);
         let address = voter.address.to_string();
         let answers = alive.contains(node);
-        Some((is_current, v1::RecoveredVoter { host: host.to_string(), address, answers, revision: 0 }))
+        Some((
+            is_current,
+            v1::RecoveredVoter { host: host.to_string(), address, answers, revision: 0 },
+        ))
     };
     Ok(backup.header.voters.iter().filter_map(voter).collect())
 }
@@ -160,14 +176,16 @@ fn voters(
 /// Another cluster that this agent is in.
 struct OtherCluster {
     cluster: ClusterId,
-    /// Whether no reachable agent has any of this cluster's log. The operator must then name its unreachable voters.
+    /// Whether no reachable agent has any of this cluster's log. The operator must then name its
+    /// unreachable voters.
     is_lost: bool,
     /// The survey responses of that cluster's agents.
     responses: BTreeMap<SocketAddr, HoldsResponse>,
 }
 
-/// This agent's cluster, or `None` if that is the `lost` cluster itself. Fails unless the recovery may supersede this
-/// agent's cluster: it must be lost too, or have had no rollout, like a cluster that formed after all disks were lost.
+/// This agent's cluster, or `None` if that is the `lost` cluster itself. Fails unless the recovery
+/// may supersede this agent's cluster: it must be lost too, or have had no rollout, like a cluster
+/// that formed after all disks were lost.
 async fn other_cluster(
     dispatcher: &Dispatcher,
     membership: &Membership,
@@ -178,7 +196,8 @@ async fn other_cluster(
         return Ok(None);
     }
     let fleet = membership.link.node().state().borrow().clone();
-    // A backup may replace a cluster that has only adopted what its hosts run, because the backup has more history.
+    // A backup may replace a cluster that has only adopted what its hosts run, because the backup
+    // has more history.
     let has_only_adopted = membership.link.is_member() && !fleet.has_history();
     let is_successor = membership.succession().predecessors.contains(lost) && !has_only_adopted;
     if is_successor || !survey::local_response(membership).holds {
@@ -190,7 +209,9 @@ async fn other_cluster(
         )
         .await?;
         match responses.values().find(|response| response.holds) {
-            None => return Ok(Some(OtherCluster { cluster: ours.clone(), is_lost: true, responses })),
+            None => {
+                return Ok(Some(OtherCluster { cluster: ours.clone(), is_lost: true, responses }));
+            }
             Some(holder) if is_successor => {
                 let text = format!(
                     "cannot rebuild {lost}: it was already rebuilt as {ours}, and {} has that cluster's log",
@@ -211,7 +232,8 @@ async fn other_cluster(
             Some("use one of its voters: `deployinator cluster show` lists them"),
         ));
     }
-    if let Some((service, _)) = fleet.services.iter().find(|(_, known)| !known.rollouts.is_empty()) {
+    if let Some((service, _)) = fleet.services.iter().find(|(_, known)| !known.rollouts.is_empty())
+    {
         let text = format!(
             "cannot rebuild {lost}: this agent is in another cluster, {ours}, in which {service} was rolled out"
         );

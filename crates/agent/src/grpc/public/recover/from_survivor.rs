@@ -53,7 +53,10 @@ pub(super) async fn from_survivor(
     if *address != membership.link.own_address() {
         return match forwarded {
             Forwarded::Direct => Ok(Survivor::Remote(*address)),
-            _ => Err(Status::unavailable(format!("{} now has a more complete log; try again", best.host))),
+            _ => Err(Status::unavailable(format!(
+                "{} now has a more complete log; try again",
+                best.host
+            ))),
         };
     }
     let fleet = membership.link.node().state().borrow().clone();
@@ -70,9 +73,11 @@ pub(super) async fn from_survivor(
         ..ClusterRecoverResponse::default()
     };
     let by = recovery.by.clone();
-    // A lost voter that answers as another node was reset. It can enrol only once its old record is removed.
+    // A lost voter that answers as another node was reset. It can enrol only once its old record is
+    // removed.
     let was_reset = |host: &&HostId| {
-        let known = fleet.hosts.get(*host).and_then(|known| crate::node_id(host, &known.state).ok());
+        let known =
+            fleet.hosts.get(*host).and_then(|known| crate::node_id(host, &known.state).ok());
         let mut answers = responses.values().filter(|log| log.host == host.as_str());
         known.is_some_and(|known| answers.any(|log| log.node != known.as_str()))
     };
@@ -88,8 +93,9 @@ pub(super) async fn from_survivor(
     Ok(Survivor::Local(Box::new((response, request))))
 }
 
-/// Plans a recovery from this learner's copy of the log, if that is at least as new as the backup. Up to release 0.4.0,
-/// a fleet of two hosts could only recover with `--from BACKUP`, so that form of the command must keep working.
+/// Plans a recovery from this learner's copy of the log, if that is at least as new as the backup.
+/// Up to release 0.4.0, a fleet of two hosts could only recover with `--from BACKUP`, so that form
+/// of the command must keep working.
 pub(super) async fn from_learner(
     dispatcher: &Dispatcher,
     recovery: &Recovery,
@@ -115,7 +121,9 @@ pub(super) async fn from_learner(
         backup: None,
         first_message: recovery.first_message.clone(),
     };
-    let Survivor::Local(plan) = from_survivor(dispatcher, &without_backup, Forwarded::Direct).await? else {
+    let Survivor::Local(plan) =
+        from_survivor(dispatcher, &without_backup, Forwarded::Direct).await?
+    else {
         return Ok(None);
     };
     let (response, request) = *plan;
@@ -123,7 +131,10 @@ pub(super) async fn from_learner(
 }
 
 /// The voting hosts, and whether each responds with its disk intact.
-fn voters(best: &HoldsResponse, responses: &BTreeMap<SocketAddr, HoldsResponse>) -> Vec<v1::RecoveredVoter> {
+fn voters(
+    best: &HoldsResponse,
+    responses: &BTreeMap<SocketAddr, HoldsResponse>,
+) -> Vec<v1::RecoveredVoter> {
     let voter = |voter: &v1::HeldVoter| {
         let host = crate::host_of(&voter.node)?.to_string();
         let log = responses.values().find(|log| log.holds && log.node == voter.node);
@@ -157,7 +168,8 @@ fn check_majority(
     Err(refusal::rejected(text, Some(hint)))
 }
 
-/// Forwards the recovery to the agent with the more complete log. A recovery from a backup is never forwarded.
+/// Forwards the recovery to the agent with the more complete log. A recovery from a backup is never
+/// forwarded.
 pub(super) async fn forward_to(
     dispatcher: &Dispatcher,
     recovery: &Recovery,
@@ -175,12 +187,15 @@ mod tests {
 
     /// A node's address and survey response.
     fn survey_response(port: u16, node: &str, sets: &[&str]) -> (SocketAddr, HoldsResponse) {
-        let set = |nodes: &&str| v1::VoterSet { nodes: nodes.split(' ').map(str::to_owned).collect() };
+        let set =
+            |nodes: &&str| v1::VoterSet { nodes: nodes.split(' ').map(str::to_owned).collect() };
         let quorums: Vec<_> = sets.iter().map(set).collect();
         let nodes: BTreeSet<&str> = sets.iter().flat_map(|nodes| nodes.split(' ')).collect();
-        let voters = nodes.into_iter().map(|node| v1::HeldVoter { node: node.into(), ..Default::default() });
+        let voters =
+            nodes.into_iter().map(|node| v1::HeldVoter { node: node.into(), ..Default::default() });
         let voters = voters.collect();
-        let log = HoldsResponse { node: node.into(), holds: true, quorums, voters, ..Default::default() };
+        let log =
+            HoldsResponse { node: node.into(), holds: true, quorums, voters, ..Default::default() };
         (SocketAddr::from(([127, 0, 0, 1], port)), log)
     }
 
@@ -188,8 +203,10 @@ mod tests {
     fn a_host_that_votes_as_two_nodes_counts_as_its_new_node() {
         let joint = ["a.1 b.1 c.1", "a.2 b.1 c.1"];
         let silent = |answers: &[&str]| {
-            let responses: BTreeMap<_, _> =
-                (1..).zip(answers).map(|(port, node)| survey_response(port, node, &joint)).collect();
+            let responses: BTreeMap<_, _> = (1..)
+                .zip(answers)
+                .map(|(port, node)| survey_response(port, node, &joint))
+                .collect();
             let rows = voters(&survey_response(9, "b.1", &joint).1, &responses);
             assert_eq!(rows.len(), 3, "a row for each host: {rows:?}");
             rows.into_iter().filter(|row| !row.answers).map(|row| row.host).collect::<Vec<_>>()

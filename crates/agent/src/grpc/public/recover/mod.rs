@@ -1,8 +1,8 @@
 //! `cluster recover`: determines what would be lost and who requests it, then rebuilds the cluster.
 //!
-//! The recovery is refused on any evidence that an agent can find against it: a majority that responds, a lost voter
-//! that responds, a silent voter that was not named as lost, or a surviving disk. The operator is trusted only for what
-//! cannot be verified.
+//! The recovery is refused on any evidence that an agent can find against it: a majority that
+//! responds, a lost voter that responds, a silent voter that was not named as lost, or a surviving
+//! disk. The operator is trusted only for what cannot be verified.
 
 use std::collections::BTreeSet;
 
@@ -70,15 +70,20 @@ pub(crate) async fn recover(
         },
     };
     let record = state_file::read::<Record>(&dispatcher.context().state.forming());
-    let record = record.map_err(|error| Status::internal(Chain(&error).to_string()))?.unwrap_or_default();
+    let record =
+        record.map_err(|error| Status::internal(Chain(&error).to_string()))?.unwrap_or_default();
     request.check(&record).map_err(|error| rebuild_error(&error))?;
     if recovery.dry_run {
         return Ok(response);
     }
     if request.closes_superseded {
-        // The superseded cluster refuses pushes from now on, and this proposal detects any earlier push.
+        // The superseded cluster refuses pushes from now on, and this proposal detects any earlier
+        // push.
         dispatcher
-            .propose(Mutation::MarkReplaced { to: request.from.clone(), by: request.by.clone() }, None)
+            .propose(
+                Mutation::MarkReplaced { to: request.from.clone(), by: request.by.clone() },
+                None,
+            )
             .await?;
     }
     let (reply, recovered) = oneshot::channel();
@@ -90,7 +95,8 @@ pub(crate) async fn recover(
         .await
         .map_err(|_| stopping())?;
     let recovered = recovered.await.map_err(|_| stopping())?;
-    let Recovered { cluster, last_revision: last } = recovered.map_err(|error| rebuild_error(&error))?;
+    let Recovered { cluster, last_revision: last } =
+        recovered.map_err(|error| rebuild_error(&error))?;
     Ok(ClusterRecoverResponse { cluster: cluster.to_string(), revision: last.0, ..response })
 }
 
@@ -114,8 +120,9 @@ async fn read(
     incoming.check_unaltered(|signed| signed.is_for(&first) && !first.from_backup)?;
     let ClusterRecoverRequest { lost, by, dry_run, from_backup, backup, adopt: _ } = first.clone();
     let by = incoming.by(api::parse_operator(by)?)?;
-    let parse_host =
-        |host: &String| host.parse::<HostId>().map_err(|error| refusal::rejected(error.to_string(), None));
+    let parse_host = |host: &String| {
+        host.parse::<HostId>().map_err(|error| refusal::rejected(error.to_string(), None))
+    };
     let lost = lost.iter().map(parse_host).collect::<Result<_, _>>()?;
     let mut file = backup;
     while let Some(part) = incoming.message.message().await? {

@@ -1,7 +1,7 @@
 //! Finds the possible voters of this agent's cluster that do not respond.
 //!
-//! Guarantee P11: a cluster whose majority may still be running is not treated as lost just because it is unreachable
-//! from here. The operator must name each silent voter.
+//! Guarantee P11: a cluster whose majority may still be running is not treated as lost just because
+//! it is unreachable from here. The operator must name each silent voter.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,7 +20,8 @@ use crate::{
     membership::{handle::Membership, recovery::backup::Backup},
 };
 
-/// One row for each possible voter that is missing from `responses`, and so may still have the cluster's log.
+/// One row for each possible voter that is missing from `responses`, and so may still have the
+/// cluster's log.
 pub(super) async fn unreachable_voters(
     context: &Context,
     membership: &Membership,
@@ -31,12 +32,19 @@ pub(super) async fn unreachable_voters(
     let lost = &backup.header.cluster;
     let members = membership.link.peers().members();
     let all = membership.link.peers().all();
-    let responded: BTreeSet<&str> = responses.values().map(|response| response.host.as_str()).collect();
+    let responded: BTreeSet<&str> =
+        responses.values().map(|response| response.host.as_str()).collect();
     match silent_addresses(&members, &all, &responses.keys().copied().collect()) {
         Some(silent) => {
             let inventory = context.inventory.list().await.unwrap_or_default();
-            let inventory = inventory.into_iter().map(|listed| (listed.address, listed.host)).collect();
-            rows(lost, &silent, &hosts_by_address(hosts_in_backup(backup), inventory, &responded), &responded)
+            let inventory =
+                inventory.into_iter().map(|listed| (listed.address, listed.host)).collect();
+            rows(
+                lost,
+                &silent,
+                &hosts_by_address(hosts_in_backup(backup), inventory, &responded),
+                &responded,
+            )
         }
         // The backup lists the voters.
         None if ours == lost => Ok(Vec::new()),
@@ -49,8 +57,8 @@ pub(super) async fn unreachable_voters(
     }
 }
 
-/// The possible voters that did not respond, out of the last known members or, if none are known, out of all listed
-/// hosts. `None` if no possible voter is known.
+/// The possible voters that did not respond, out of the last known members or, if none are known,
+/// out of all listed hosts. `None` if no possible voter is known.
 fn silent_addresses(
     members: &BTreeSet<SocketAddr>,
     all: &[SocketAddr],
@@ -68,12 +76,14 @@ fn silent_addresses(
 fn hosts_in_backup(backup: &Backup) -> BTreeMap<SocketAddr, HostId> {
     let hosts = backup.fleet.hosts.iter().map(|(host, known)| (known.address, host.clone()));
     let voters = backup.header.voters.iter();
-    let voters = voters.filter_map(|voter| Some((voter.address, crate::host_of(voter.node.as_str())?)));
+    let voters =
+        voters.filter_map(|voter| Some((voter.address, crate::host_of(voter.node.as_str())?)));
     hosts.chain(voters).collect()
 }
 
-/// The best known host for each address. The inventory takes precedence. A host that responded is dropped from
-/// `from_backup`: if its old address is silent, another host may be there, which must not count as reachable.
+/// The best known host for each address. The inventory takes precedence. A host that responded is
+/// dropped from `from_backup`: if its old address is silent, another host may be there, which must
+/// not count as reachable.
 fn hosts_by_address(
     mut from_backup: BTreeMap<SocketAddr, HostId>,
     inventory: BTreeMap<SocketAddr, HostId>,
@@ -90,8 +100,11 @@ fn rows(
     listed: &BTreeMap<SocketAddr, HostId>,
     responded: &BTreeSet<&str>,
 ) -> Result<Vec<RecoveredVoter>, Status> {
-    let unnamed: Vec<String> =
-        silent.iter().filter(|address| !listed.contains_key(address)).map(ToString::to_string).collect();
+    let unnamed: Vec<String> = silent
+        .iter()
+        .filter(|address| !listed.contains_key(address))
+        .map(ToString::to_string)
+        .collect();
     if !unnamed.is_empty() {
         let text = format!(
             "cannot rebuild {lost}: no answer from {}, a voter's address whose host name is unknown",
@@ -141,7 +154,8 @@ mod tests {
     }
 
     fn names(hosts: &[(u16, &str)]) -> BTreeMap<SocketAddr, HostId> {
-        let named = |(port, host): &(u16, &str)| (([127, 0, 0, 1], *port).into(), host.parse().unwrap());
+        let named =
+            |(port, host): &(u16, &str)| (([127, 0, 0, 1], *port).into(), host.parse().unwrap());
         hosts.iter().map(named).collect()
     }
 
@@ -150,8 +164,12 @@ mod tests {
         listed: &BTreeMap<SocketAddr, HostId>,
         responded: &[&str],
     ) -> Result<String, String> {
-        let result =
-            rows(&"c1-x".parse().unwrap(), &addresses(silent), listed, &responded.iter().copied().collect());
+        let result = rows(
+            &"c1-x".parse().unwrap(),
+            &addresses(silent),
+            listed,
+            &responded.iter().copied().collect(),
+        );
         let result = result.map_err(|status| status.message().to_owned())?;
         Ok(result.iter().map(|row| row.host.as_str()).collect::<Vec<_>>().join(" "))
     }
@@ -167,7 +185,11 @@ mod tests {
     #[test]
     fn old_address_of_moved_host_is_still_checked() {
         let listed = |inventory: &[(u16, &str)]| {
-            hosts_by_address(names(&[(1, "a"), (2, "b")]), names(inventory), &["a"].into_iter().collect())
+            hosts_by_address(
+                names(&[(1, "a"), (2, "b")]),
+                names(inventory),
+                &["a"].into_iter().collect(),
+            )
         };
         // The host is listed at the silent address, and responded from another.
         assert_eq!(silent_host_names(&[1, 2], &listed(&[(1, "a")]), &["a"]).as_deref(), Ok("b"));

@@ -1,5 +1,5 @@
-//! The calls behind the `run` command, which runs an operator's command on a host. They are never forwarded, so no
-//! other host can read the command's terminal or type into it.
+//! The calls behind the `run` command, which runs an operator's command on a host. They are never
+//! forwarded, so no other host can read the command's terminal or type into it.
 
 mod session;
 
@@ -27,11 +27,19 @@ const MAX_NAME_BYTES: usize = 256;
 type Input = Streaming<v1::RunRequest>;
 type Output = Response<Streamed<v1::RunResponse>>;
 
-pub(super) async fn handle_run(dispatcher: &Dispatcher, request: Request<Input>) -> Result<Output, Status> {
+pub(super) async fn handle_run(
+    dispatcher: &Dispatcher,
+    request: Request<Input>,
+) -> Result<Output, Status> {
     let (request, input) = split_start(request).await;
     let client = Client::of(Call::Run, &request);
     dispatcher
-        .handle_for(Call::Run, request, |it| Some(&it.service), |it| start(dispatcher, it, input, client))
+        .handle_for(
+            Call::Run,
+            request,
+            |it| Some(&it.service),
+            |it| start(dispatcher, it, input, client),
+        )
         .await
 }
 
@@ -41,16 +49,22 @@ pub(super) async fn handle_read(
 ) -> Result<Output, Status> {
     let client = Client::of(Call::ReadRun, &request);
     dispatcher
-        .handle_for(Call::ReadRun, request, |it| Some(&it.service), |it| read(dispatcher, it, client))
+        .handle_for(
+            Call::ReadRun,
+            request,
+            |it| Some(&it.service),
+            |it| read(dispatcher, it, client),
+        )
         .await
 }
 
-/// Reads the first message, which names the service to authorise. An invalid message is replaced with an empty one, so
-/// that its refusal is audited.
+/// Reads the first message, which names the service to authorise. An invalid message is replaced
+/// with an empty one, so that its refusal is audited.
 async fn split_start(request: Request<Input>) -> (Request<v1::RunStart>, Input) {
     let (metadata, extensions, mut input) = request.into_parts();
-    let is_bounded =
-        |it: &v1::RunStart| [&it.service, &it.host, &it.term].iter().all(|it| it.len() <= MAX_NAME_BYTES);
+    let is_bounded = |it: &v1::RunStart| {
+        [&it.service, &it.host, &it.term].iter().all(|it| it.len() <= MAX_NAME_BYTES)
+    };
     let first = timeout(FIRST_MESSAGE_TIMEOUT, input.message()).await;
     let start = match first.ok().and_then(|message| message.ok()??.item) {
         Some(v1::run_request::Item::Start(start)) if is_bounded(&start) => start,
@@ -101,7 +115,9 @@ async fn start(
     let task = tokio::spawn(async move {
         let started = host::runs::start(&running.world, &service, command).await;
         let (run, attachment) = started.map_err(|error| not_started(&service, &error))?;
-        Ok(Session::open(run, service, client, stop, |session| session.stream_io(attachment, input)))
+        Ok(Session::open(run, service, client, stop, |session| {
+            session.stream_io(attachment, input)
+        }))
     });
     task.await.map_err(|error| Status::internal(error.to_string()))?
 }
@@ -112,7 +128,8 @@ pub(super) async fn list(
 ) -> Result<v1::ListRunsResponse, Status> {
     let service = parse_service(&incoming.message.service)?;
     let runs = runs_of(dispatcher, &service)?.into_iter();
-    // Hide job runs that have not started yet, because `run --job --detach` assumes that a listed run has started.
+    // Hide job runs that have not started yet, because `run --job --detach` assumes that a listed
+    // run has started.
     let runs = runs.filter(|(run, status)| status.about.job.is_none() || run.has_started());
     Ok(v1::ListRunsResponse {
         runs: runs.map(|(run, status)| session::describe(&run, &service, status)).collect(),
@@ -135,10 +152,16 @@ async fn read(
         ));
     }
     let permit = dispatcher.context().stream_limits.log_reader()?;
-    Ok(Session::open(run, service, client, dispatcher.context().stop.clone(), |session| async move {
-        let _permit = permit;
-        session.replay(follow).await
-    }))
+    Ok(Session::open(
+        run,
+        service,
+        client,
+        dispatcher.context().stop.clone(),
+        |session| async move {
+            let _permit = permit;
+            session.replay(follow).await
+        },
+    ))
 }
 
 pub(super) async fn stop(
@@ -154,7 +177,10 @@ pub(super) async fn stop(
     Ok(session::describe(&run, &service, status))
 }
 
-fn allowed_service(dispatcher: &Dispatcher, service: &ServiceName) -> Result<RunningService, Status> {
+fn allowed_service(
+    dispatcher: &Dispatcher,
+    service: &ServiceName,
+) -> Result<RunningService, Status> {
     let running = dispatcher.membership()?.services.borrow().get(service).cloned();
     let settings = dispatcher.context().configuration.settings();
     let Some((running, reloaded)) = running.zip(settings.services.get(service)) else {
@@ -163,9 +189,12 @@ fn allowed_service(dispatcher: &Dispatcher, service: &ServiceName) -> Result<Run
             Some("choose another host with --host"),
         ));
     };
-    // Check both the reloaded and the running settings, as either can be newer: a reload is not applied while the host
-    // is changing releases, and starting the service reads the configuration files even without a reload.
-    let Some(forbidding) = [reloaded, &running.table.settings].into_iter().find(|it| !it.allows_run()) else {
+    // Check both the reloaded and the running settings, as either can be newer: a reload is not
+    // applied while the host is changing releases, and starting the service reads the
+    // configuration files even without a reload.
+    let Some(forbidding) =
+        [reloaded, &running.table.settings].into_iter().find(|it| !it.allows_run())
+    else {
         return Ok(running);
     };
     let why = if forbidding.programs.run.is_some() {
@@ -187,7 +216,8 @@ fn runs_of(
 
 /// Finds a run by searching the list of runs, so that a caller's id is never used as a path.
 fn find(dispatcher: &Dispatcher, service: &ServiceName, id: &str) -> Result<Run, Status> {
-    let found = runs_of(dispatcher, service)?.into_iter().map(|(run, _)| run).find(|run| run.id() == id);
+    let found =
+        runs_of(dispatcher, service)?.into_iter().map(|(run, _)| run).find(|run| run.id() == id);
     let hint = format!("check the id: `deployinator runs list --service {service}`");
     found.ok_or_else(|| rejected(format!("{service} has no such run on this host"), Some(&hint)))
 }
@@ -198,8 +228,10 @@ fn parse_service(name: &str) -> Result<ServiceName, Status> {
 }
 
 fn parse_command(bytes: &[u8]) -> Result<Vec<String>, Status> {
-    let text =
-        str::from_utf8(bytes).ok().filter(|text| text.len() <= MAX_COMMAND_BYTES).ok_or_else(|| {
+    let text = str::from_utf8(bytes)
+        .ok()
+        .filter(|text| text.len() <= MAX_COMMAND_BYTES)
+        .ok_or_else(|| {
             rejected(
                 format!("the command must be UTF-8, and at most {MAX_COMMAND_BYTES} bytes long"),
                 Some("pass data on standard input"),

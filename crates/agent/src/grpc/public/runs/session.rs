@@ -21,7 +21,8 @@ use crate::grpc::{
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The queue is short, so that a slow caller blocks the command instead of filling the agent's memory.
+/// The queue is short, so that a slow caller blocks the command instead of filling the agent's
+/// memory.
 const QUEUED_CHUNKS: usize = 4;
 
 /// The caller of a session.
@@ -32,7 +33,8 @@ pub(super) struct Client {
 
 impl Client {
     pub(super) fn of<M>(call: Call, request: &Request<M>) -> Self {
-        let suspendable = request.extensions().get::<RemoteEnd>().map(|remote| remote.suspendable.clone());
+        let suspendable =
+            request.extensions().get::<RemoteEnd>().map(|remote| remote.suspendable.clone());
         Self { role: RoleWatch::new(call, request), suspendable: suspendable.unwrap_or_default() }
     }
 }
@@ -70,14 +72,23 @@ impl Session {
         Box::pin(ReceiverStream::new(responses))
     }
 
-    /// Streams a new command's I/O. Cancelling the future closes an attached command's output, which makes its keeper
-    /// stop the command.
-    pub(super) async fn stream_io(self, attachment: Option<Attachment>, requests: Input) -> io::Result<()> {
+    /// Streams a new command's I/O. Cancelling the future closes an attached command's output,
+    /// which makes its keeper stop the command.
+    pub(super) async fn stream_io(
+        self,
+        attachment: Option<Attachment>,
+        requests: Input,
+    ) -> io::Result<()> {
         self.send_status(self.run.status()?).await?;
         let Some(Attachment { input, output, errors }) = attachment else { return Ok(()) };
-        // Input errors are ignored: they only mean that the command has exited or the caller has disconnected.
-        let _input = AbortOnDropHandle::new(tokio::spawn(copy_input(self.run.clone(), requests, input)));
-        tokio::try_join!(self.copy(Some(&output), Item::Output), self.copy(errors.as_ref(), Item::Errors))?;
+        // Input errors are ignored: they only mean that the command has exited or the caller has
+        // disconnected.
+        let _input =
+            AbortOnDropHandle::new(tokio::spawn(copy_input(self.run.clone(), requests, input)));
+        tokio::try_join!(
+            self.copy(Some(&output), Item::Output),
+            self.copy(errors.as_ref(), Item::Errors)
+        )?;
         self.send_status(exited(&self.run).await?).await
     }
 
@@ -85,7 +96,8 @@ impl Session {
     pub(super) async fn replay(self, follow: bool) -> io::Result<()> {
         let mut offset = 0;
         loop {
-            // Read the status before the output, so that the last lines before an exit are not missed.
+            // Read the status before the output, so that the last lines before an exit are not
+            // missed.
             let status = self.run.status()?;
             let (start, chunk) = self.run.read_output(offset)?;
             if start != offset {
@@ -128,7 +140,9 @@ async fn copy_input(run: Run, mut requests: Input, input: Stream) -> io::Result<
             Ok(Some(Some(run_request::Item::Input(bytes)))) => input.write(&bytes).await?,
             // Ignore the error: resizing fails if the input is a pipe.
             Ok(Some(Some(run_request::Item::Resize(size)))) => drop(input.resize(window(size))),
-            Ok(Some(Some(run_request::Item::EndOfInput(true)))) => return run.confirm_end_of_input(),
+            Ok(Some(Some(run_request::Item::EndOfInput(true)))) => {
+                return run.confirm_end_of_input();
+            }
             Ok(Some(_)) => (),
             Ok(None) => return Ok(()),
             Err(_) => return run.stop(),
@@ -168,8 +182,8 @@ pub(super) fn describe(run: &Run, service: &ServiceName, status: RunStatus) -> v
             Some(Exit::Signal(signal)) => Some(128 + signal.unsigned_abs()),
             Some(Exit::Unknown) | None => None,
         },
-        // A timeout also sets `stopped`, so that a client that does not know `timed_out` does not mistake exit code 0
-        // for success.
+        // A timeout also sets `stopped`, so that a client that does not know `timed_out` does not
+        // mistake exit code 0 for success.
         stopped: status.stopped || status.timed_out,
         job: job.map(|grant| grant.job.to_string()).unwrap_or_default(),
         timed_out: status.timed_out,

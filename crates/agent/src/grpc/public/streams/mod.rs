@@ -1,4 +1,5 @@
-//! The `events` and `watch` streams. Events are numbered by revision, so a client can resume at another agent.
+//! The `events` and `watch` streams. Events are numbered by revision, so a client can resume at
+//! another agent.
 
 mod sender;
 
@@ -34,12 +35,13 @@ use crate::{
 const REPLICA_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The lifetime of a stream whose replica was stale from the start.
 const STALE_STREAM_LIFETIME: Duration = Duration::from_secs(10);
-/// How long to wait for this replica to see a rollout that another agent accepted. The wait is short, so that the
-/// caller still has time to try another agent.
+/// How long to wait for this replica to see a rollout that another agent accepted. The wait is
+/// short, so that the caller still has time to try another agent.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Serves a stream locally or forwards it. Either way, the stream holds a watcher permit until it ends. The `local`
-/// handler is given the permit, so that it can release it when it drops a stalled reader whose connection stays open.
+/// Serves a stream locally or forwards it. Either way, the stream holds a watcher permit until it
+/// ends. The `local` handler is given the permit, so that it can release it when it drops a stalled
+/// reader whose connection stays open.
 async fn route_stream<M, T, P, H>(
     dispatcher: &Dispatcher,
     incoming: &Incoming<M>,
@@ -123,7 +125,8 @@ async fn send_events(
     let replica = Replica::of(membership);
     let mut checks = tokio::time::interval(REPLICA_CHECK_INTERVAL);
     loop {
-        let NewEvents { gap, events, revision } = NewEvents::since(&state.borrow_and_update(), cursor);
+        let NewEvents { gap, events, revision } =
+            NewEvents::since(&state.borrow_and_update(), cursor);
         if let Some(gap) = gap.filter(|_| resumed) {
             sender.send(v1::EventsResponse { item: Some(events_response::Item::Gap(gap)) }).await?;
         }
@@ -148,9 +151,9 @@ async fn send_events(
     }
 }
 
-/// The replica that a stream reads from. If it was current at the start, the stream ends when the cluster drops this
-/// agent or loses its majority. If it was already stale, the stream ends after a while. The client then reconnects, and
-/// is routed to the best available replica.
+/// The replica that a stream reads from. If it was current at the start, the stream ends when the
+/// cluster drops this agent or loses its majority. If it was already stale, the stream ends after a
+/// while. The client then reconnects, and is routed to the best available replica.
 struct Replica {
     was_current: bool,
     started: Instant,
@@ -162,12 +165,13 @@ impl Replica {
     }
 
     fn is_outdated(&self, membership: &Membership) -> bool {
-        !membership.link.is_member() && (self.was_current || self.started.elapsed() > STALE_STREAM_LIFETIME)
+        !membership.link.is_member()
+            && (self.was_current || self.started.elapsed() > STALE_STREAM_LIFETIME)
     }
 }
 
-/// The events after a cursor. They are copied out of the state before sending: keeping the state for a slow reader
-/// would make the next change copy it, and would keep that copy alive.
+/// The events after a cursor. They are copied out of the state before sending: keeping the state
+/// for a slow reader would make the next change copy it, and would keep that copy alive.
 struct NewEvents {
     gap: Option<Gap>,
     events: Vec<Arc<Event>>,
@@ -177,8 +181,13 @@ struct NewEvents {
 impl NewEvents {
     fn since(fleet: &Fleet, cursor: Cursor) -> Self {
         // Search from the end, because there are usually only a few new events.
-        let mut events: Vec<_> =
-            fleet.events.iter().rev().take_while(|event| cursor < cursor_of(event)).cloned().collect();
+        let mut events: Vec<_> = fleet
+            .events
+            .iter()
+            .rev()
+            .take_while(|event| cursor < cursor_of(event))
+            .cloned()
+            .collect();
         events.reverse();
         Self { gap: gap(fleet, cursor), events, revision: fleet.revision }
     }
@@ -212,7 +221,8 @@ async fn local_watch(
     request: &v1::WatchRequest,
 ) -> Result<Streamed<v1::WatchResponse>, Status> {
     let service = service_name(&request.service)?;
-    let rollout = find_rollout(dispatcher, &membership, &service, request.rollout.map(RolloutId)).await?;
+    let rollout =
+        find_rollout(dispatcher, &membership, &service, request.rollout.map(RolloutId)).await?;
     let (sender, stream) = Sender::stream();
     let before = Cursor::end_of(Revision(rollout.0.saturating_sub(1)));
     let from = request.after.unwrap_or(before);
@@ -226,8 +236,9 @@ async fn local_watch(
     Ok(stream)
 }
 
-/// Finds rollout `id`. Without an id, finds the active or last rollout, skipping a rollback that this rollout caused.
-/// The replica catches up first, so that a push or abort that another agent has just accepted is not missed.
+/// Finds rollout `id`. Without an id, finds the active or last rollout, skipping a rollback that
+/// this rollout caused. The replica catches up first, so that a push or abort that another agent
+/// has just accepted is not missed.
 async fn find_rollout(
     dispatcher: &Dispatcher,
     membership: &Membership,
@@ -240,16 +251,19 @@ async fn find_rollout(
     let required = match (id, newest) {
         // The leader knows every rollout that was accepted before the query.
         (_, Ok(newest)) if has_leader => newest.revision,
-        // A rollout's id is the revision that created it. If a later revision is known, wait for that one, because it
-        // may have changed the rollout.
+        // A rollout's id is the revision that created it. If a later revision is known, wait for
+        // that one, because it may have changed the rollout.
         (Some(id), newest) => newest.map_or(id.0, |newest| newest.revision.max(id.0)),
         (None, newest) => newest?.revision,
     };
-    let _ =
-        tokio::time::timeout(CATCH_UP_TIMEOUT, state.wait_for(|fleet| required <= fleet.revision.0)).await;
+    let _ = tokio::time::timeout(
+        CATCH_UP_TIMEOUT,
+        state.wait_for(|fleet| required <= fleet.revision.0),
+    )
+    .await;
     let fleet = state.borrow().clone();
-    // A lagging replica would report a new rollout as missing, or return an earlier one's outcome. Without a leader,
-    // the replica's last rollout is the best available.
+    // A lagging replica would report a new rollout as missing, or return an earlier one's outcome.
+    // Without a leader, the replica's last rollout is the best available.
     let would_mislead = id.map_or(has_leader, |id| has_leader || fleet.revision.0 < id.0);
     if fleet.revision.0 < required && would_mislead {
         let stale = if has_leader { None } else { Some(stale(membership).await) };
@@ -303,7 +317,10 @@ impl Watcher {
         loop {
             let (NewEvents { gap, events, revision }, ended) = {
                 let fleet = state.borrow_and_update();
-                (NewEvents::since(&fleet, cursor), outcome::combined(&fleet, &self.services, self.rollout))
+                (
+                    NewEvents::since(&fleet, cursor),
+                    outcome::combined(&fleet, &self.services, self.rollout),
+                )
             };
             let was_gap = gap.is_some();
             if let Some(gap) = gap {
@@ -332,13 +349,22 @@ impl Watcher {
         }
     }
 
-    async fn send_status(&self, status: Option<Arc<v1::StatusResponse>>) -> Result<(), Disconnected> {
+    async fn send_status(
+        &self,
+        status: Option<Arc<v1::StatusResponse>>,
+    ) -> Result<(), Disconnected> {
         let Some(status) = status else { return Ok(()) };
         let snapshot = || {
-            let services = self.services.iter().filter_map(|name| status.service(name.as_str()).cloned());
-            let (mut system, services): (Vec<_>, Vec<_>) = services.partition(v1::ServiceStatus::is_system);
+            let services =
+                self.services.iter().filter_map(|name| status.service(name.as_str()).cloned());
+            let (mut system, services): (Vec<_>, Vec<_>) =
+                services.partition(v1::ServiceStatus::is_system);
             // `Picture` is the API's name for a status snapshot.
-            Item::Picture(v1::StatusResponse { services, system: system.pop(), ..(*status).clone() })
+            Item::Picture(v1::StatusResponse {
+                services,
+                system: system.pop(),
+                ..(*status).clone()
+            })
         };
         self.sender.send_when_empty(|| v1::WatchResponse { item: Some(snapshot()) }).await
     }

@@ -19,7 +19,8 @@ use crate::grpc::public::routing::Streamed;
 
 /// How many items may queue for a slow reader. After that the sender waits, so nothing is lost.
 const QUEUE_CAPACITY: usize = 64;
-/// A reader that reads nothing for this long is dropped. If it reads again, it is told to reconnect.
+/// A reader that reads nothing for this long is dropped. If it reads again, it is told to
+/// reconnect.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The reader is gone, so the stream ends.
@@ -54,8 +55,12 @@ impl<T: Send + 'static> Sender<T> {
         }
     }
 
-    /// Sends a large item once the queue is empty, because a queue of large items would use too much memory.
-    pub(super) async fn send_when_empty(&self, item: impl FnOnce() -> T) -> Result<(), Disconnected> {
+    /// Sends a large item once the queue is empty, because a queue of large items would use too
+    /// much memory.
+    pub(super) async fn send_when_empty(
+        &self,
+        item: impl FnOnce() -> T,
+    ) -> Result<(), Disconnected> {
         let mut free = self.queue.capacity();
         while free < QUEUE_CAPACITY {
             // Wait for one item at a time, so that a slow reader is not mistaken for a stalled one.
@@ -95,7 +100,10 @@ mod tests {
         assert!(sender.send(1).await.is_ok() && sender.send(2).await.is_ok());
         let mut large = std::pin::pin!(sender.send_when_empty(|| 3));
         for before in [1, 2] {
-            assert!((&mut large).now_or_never().is_none(), "the large item should wait behind {before}");
+            assert!(
+                (&mut large).now_or_never().is_none(),
+                "the large item should wait behind {before}"
+            );
             assert_eq!(stream.next().await.unwrap().unwrap(), before);
         }
         assert!(large.await.is_ok());

@@ -1,12 +1,15 @@
-//! Decides which buffered item is sent next, and when. The items of one host always keep their order.
+//! Decides which buffered item is sent next, and when. The items of one host always keep their
+//! order.
 //!
-//! - A host's *backlog* is the lines that existed when it was asked. No line is sent while a host with more backlog has nothing
-//!   buffered, because its next line may be older. A host that is too slow is no longer waited for.
+//! - A host's *backlog* is the lines that existed when it was asked. No line is sent while a host
+//!   with more backlog has nothing buffered, because its next line may be older. A host that is too
+//!   slow is no longer waited for.
 //! - Later lines are held back briefly, so that older lines of other hosts can overtake them.
 //!
 //! Waits never depend on the lines' own times, so a host with a wrong clock delays nothing.
 //!
-//! Unless the caller asks to merge by time, backlogs are sent host by host and later lines at once, as clients before 0.3.0 expect.
+//! Unless the caller asks to merge by time, backlogs are sent host by host and later lines at once,
+//! as clients before 0.3.0 expect.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -17,11 +20,13 @@ use api::v1::logs_response::Item;
 
 use super::{Arrival, first_time, split_front};
 
-/// How long a new line is held back: the interval at which hosts poll their files, and as much again for the network.
+/// How long a new line is held back: the interval at which hosts poll their files, and as much
+/// again for the network.
 const REORDER_DELAY: Duration = Duration::from_millis(400);
 /// How long a host's backlog may keep the others waiting.
 const WAIT_BUDGET: Duration = Duration::from_secs(3);
-/// The wait budget that a host regains with each item. A long backlog stays in order, but a slow host cannot stall the others.
+/// The wait budget that a host regains with each item. A long backlog stays in order, but a slow
+/// host cannot stall the others.
 const WAIT_BUDGET_PER_ITEM: Duration = Duration::from_millis(250);
 
 #[derive(Default)]
@@ -35,14 +40,16 @@ struct Source {
     backlog: usize,
 }
 
-/// The buffered items of all hosts. The sets index `sources`, so that the cost of a line does not grow with the fleet.
+/// The buffered items of all hosts. The sets index `sources`, so that the cost of a line does not
+/// grow with the fleet.
 #[derive(Default)]
 pub(super) struct Order {
     sources: Vec<Source>,
     /// A source that has buffered more than this is not held back.
     hold_limit_bytes: usize,
     merges_by_time: bool,
-    /// Sources by the time of their first item, which is `None` if it need not wait for other sources.
+    /// Sources by the time of their first item, which is `None` if it need not wait for other
+    /// sources.
     by_time: BTreeSet<(Option<u64>, usize)>,
     /// Sources by when their first item is to be sent.
     by_deadline: BTreeSet<(Instant, usize)>,
@@ -69,7 +76,8 @@ impl Order {
             self.sources.resize_with(arrival.source + 1, Source::default);
         }
         self.update_source(arrival.source, |source| {
-            let ends_backlog = matches!(&arrival.item, Item::Host(host) if host.current || !host.reached);
+            let ends_backlog =
+                matches!(&arrival.item, Item::Host(host) if host.current || !host.reached);
             source.backlog += usize::from(source.wait_budget.is_some());
             source.wait_budget = source
                 .wait_budget
@@ -110,7 +118,8 @@ impl Order {
     /// How long to wait for an arrival before calling `pop` again.
     pub(super) fn wait(&self, now: Instant) -> Duration {
         let Some((deadline, _)) = self.by_deadline.first() else { return Duration::MAX };
-        let wait_budget = self.awaited.iter().filter_map(|number| self.sources[*number].wait_budget).max();
+        let wait_budget =
+            self.awaited.iter().filter_map(|number| self.sources[*number].wait_budget).max();
         wait_budget.unwrap_or_else(|| deadline.saturating_duration_since(now))
     }
 
@@ -150,7 +159,11 @@ impl Source {
     }
 
     /// The timestamp and deadline of the source's first item.
-    fn head(&self, hold_limit_bytes: usize, merges_by_time: bool) -> Option<(Option<u64>, Instant)> {
+    fn head(
+        &self,
+        hold_limit_bytes: usize,
+        merges_by_time: bool,
+    ) -> Option<(Option<u64>, Instant)> {
         let (arrived, arrival) = self.queue.front()?;
         let time = match &arrival.item {
             Item::Lines(batch) if merges_by_time => Some(first_time(batch)),
@@ -198,13 +211,18 @@ mod tests {
         }
 
         fn lines(&mut self, source: usize, times: &[u64]) -> Vec<u64> {
-            let lines =
-                times.iter().map(|time| LogLine { at_ms: Some(*time), ..LogLine::default() }).collect();
+            let lines = times
+                .iter()
+                .map(|time| LogLine { at_ms: Some(*time), ..LogLine::default() })
+                .collect();
             self.push(source, Item::Lines(LogLines { lines, ..LogLines::default() }))
         }
 
         fn mark_current(&mut self, source: usize) -> Vec<u64> {
-            self.push(source, Item::Host(LogHost { reached: true, current: true, ..LogHost::default() }))
+            self.push(
+                source,
+                Item::Host(LogHost { reached: true, current: true, ..LogHost::default() }),
+            )
         }
 
         fn advance(&mut self, time: Duration) -> Vec<u64> {

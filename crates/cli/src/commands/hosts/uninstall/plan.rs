@@ -14,7 +14,8 @@ use crate::{
 
 /// A machine to uninstall.
 pub(super) struct Target {
-    /// Stored separately, because an interrupted run may have deleted the file that names the host.
+    /// Stored separately, because an interrupted run may have deleted the file that names the
+    /// host.
     pub(super) name: HostId,
     pub(super) host: Host,
     /// Whether it is still in the fleet. If not, another machine may have taken its name.
@@ -24,7 +25,8 @@ pub(super) struct Target {
 pub(super) struct Plan {
     pub(super) targets: Vec<Target>,
     pub(super) is_whole_fleet: bool,
-    /// The hosts that `--all` skips because SSH cannot reach them. Hosts are skipped only if the fleet has no majority.
+    /// The hosts that `--all` skips because SSH cannot reach them. Hosts are skipped only if the
+    /// fleet has no majority.
     pub(super) unreached: Vec<HostId>,
     /// The effects, for the confirmation and the dry run.
     pub(super) effects: Vec<String>,
@@ -41,19 +43,20 @@ pub(super) async fn plan(session: &Session, args: &Uninstall) -> Result<Plan, Fa
         others.is_empty() && session.members.iter().flatten().all(|(name, _)| is_target(name));
     let mut effects = Vec::new();
     if is_whole_fleet {
-        // A host may have been added from another admin's machine. If the cluster does not answer, only the inventories
-        // in the hosts' configuration reveal it.
+        // A host may have been added from another admin's machine. If the cluster does not answer,
+        // only the inventories in the hosts' configuration reveal it.
         let listed = targets
             .iter()
             .flat_map(|it| it.host.facts.files.listed_hosts())
             .filter(|_| session.members.is_err());
         if let Some(unknown) = listed.into_iter().find(|name| !is_target(name)) {
-            let text = format!("the hosts list {unknown}, but this machine does not know its SSH login");
-            let next =
-                "take a current copy of the fleet's folder: `deployinator fleets add FLEET --from FOLDER`";
+            let text =
+                format!("the hosts list {unknown}, but this machine does not know its SSH login");
+            let next = "take a current copy of the fleet's folder: `deployinator fleets add FLEET --from FOLDER`";
             return Err(Failure::new(Exit::Rejected, text, Some(next)));
         }
-        effects.push("all services stop, and their releases, logs and secrets are deleted".to_owned());
+        effects
+            .push("all services stop, and their releases, logs and secrets are deleted".to_owned());
         effects.push(match unreached.is_empty() {
             true => format!("{} is deleted, with the fleet's CA", session.local.folder.display()),
             false => format!("SSH cannot reach {}, which may keep running", join(&unreached)),
@@ -67,20 +70,28 @@ pub(super) async fn plan(session: &Session, args: &Uninstall) -> Result<Plan, Fa
         }
         for target in &targets {
             effects.extend(effects_of(session, target, &others));
-            for site in
-                target.host.facts.caddy.sites().filter(|site| runs_elsewhere(site.service.as_str(), &others))
+            for site in target
+                .host
+                .facts
+                .caddy
+                .sites()
+                .filter(|site| runs_elsewhere(site.service.as_str(), &others))
             {
-                if let Some(warning) = check_departure(session, &target.host, &site, &others).await? {
+                if let Some(warning) =
+                    check_departure(session, &target.host, &site, &others).await?
+                {
                     let next = format!(
                         "send its visitors to another front host, and run `deployinator setup --service {} --no-front {}`",
                         site.service, target.name
                     );
                     let own = session.addresses(&target.host).await;
                     for domain in &site.domains {
-                        // Refuse while the domain resolves to this host, which may be the active holder of a floating
-                        // address.
+                        // Refuse while the domain resolves to this host, which may be the active
+                        // holder of a floating address.
                         if !provision::resolve(&domain.to_string()).await.is_disjoint(&own) {
-                            return Err(target.host.refusal(&format!("{domain} still points to it"), &next));
+                            return Err(target
+                                .host
+                                .refusal(&format!("{domain} still points to it"), &next));
                         }
                     }
                     warn(&warning);
@@ -89,13 +100,16 @@ pub(super) async fn plan(session: &Session, args: &Uninstall) -> Result<Plan, Fa
         }
     }
     for front in targets.iter().filter(|it| it.host.facts.caddy.sites().next().is_some()) {
-        // A reload closes WebSocket connections, and so does stopping Caddy, so the reload warning applies here too.
+        // A reload closes WebSocket connections, and so does stopping Caddy, so the reload warning
+        // applies here too.
         if !is_whole_fleet || !front.host.facts.caddy.is_ours() {
             provision::caddy::reload::warn(session, &front.host);
         }
     }
     let with_caddy = targets.iter().filter(|it| it.host.facts.caddy.is_ours());
-    effects.extend(with_caddy.map(|it| format!("{}: Caddy is uninstalled, with its certificates", it.name)));
+    effects.extend(
+        with_caddy.map(|it| format!("{}: Caddy is uninstalled, with its certificates", it.name)),
+    );
     let data = match args.delete_data {
         true => {
             "the applications' persistent folders, and the accounts that setup created with their homes, are deleted permanently"
@@ -130,12 +144,15 @@ fn targets(session: &Session, args: &Uninstall) -> Result<(Vec<Target>, Vec<Host
     for (name, ssh) in named {
         match (session.inspect(&ssh, None), name) {
             (Ok(host), name) => results.push(target(session, host, name, ca.as_deref())),
-            // Skip the unreachable host: the usual remedy, `hosts remove`, does not work without a majority.
+            // Skip the unreachable host: the usual remedy, `hosts remove`, does not work without a
+            // majority.
             (Err(failure), Some(name)) if args.all && session.members.is_err() => {
                 warn(&failure.text);
                 unreached.push(name);
             }
-            (Err(failure), name) => results.push(Err(with_missing_host_hint(failure, name.as_ref()))),
+            (Err(failure), name) => {
+                results.push(Err(with_missing_host_hint(failure, name.as_ref())))
+            }
         }
     }
     let mut targets = collect_all(results.into_iter())?;
@@ -144,8 +161,8 @@ fn targets(session: &Session, args: &Uninstall) -> Result<(Vec<Target>, Vec<Host
     Ok((targets, unreached))
 }
 
-/// Checks that `host` belongs to this fleet, and builds its [`Target`]. `recorded` is the host name that the local
-/// fleet record has for its SSH destination.
+/// Checks that `host` belongs to this fleet, and builds its [`Target`]. `recorded` is the host name
+/// that the local fleet record has for its SSH destination.
 fn target(
     session: &Session,
     host: Host,
@@ -182,16 +199,23 @@ fn runs_elsewhere(service: &str, others: &[Host]) -> bool {
     others.iter().any(|other| other.facts.files.services().contains(service))
 }
 
-fn effects_of(session: &Session, Target { name, host, is_current }: &Target, others: &[Host]) -> Vec<String> {
+fn effects_of(
+    session: &Session,
+    Target { name, host, is_current }: &Target,
+    others: &[Host],
+) -> Vec<String> {
     if !(*is_current && session.is_member(name)) {
         return vec![format!(
             "{} has already left the cluster, so its services stop without a drain; its secrets and releases are deleted",
             host.ssh
         )];
     }
-    let lost = host.facts.files.services().into_iter().filter(|service| !runs_elsewhere(service, others));
+    let lost =
+        host.facts.files.services().into_iter().filter(|service| !runs_elsewhere(service, others));
     let lost = lost.map(|service| {
-        format!("{service} stops, because {name} is its last host; its secrets and releases are deleted")
+        format!(
+            "{service} stops, because {name} is its last host; its secrets and releases are deleted"
+        )
     });
     [format!("{name} is drained, and leaves the cluster")].into_iter().chain(lost).collect()
 }

@@ -32,7 +32,9 @@ pub(super) async fn before_upload(
                 Some("leave the files out when you build the release"),
             ));
         }
-        if source.kind == SourceKind::StorePath && !args.services.names().iter().any(ServiceName::is_system) {
+        if source.kind == SourceKind::StorePath
+            && !args.services.names().iter().any(ServiceName::is_system)
+        {
             let cluster = cluster_name(client, &root).await;
             let mistakes = manifest::likely_mistakes(&root, root.parent(), cluster.as_deref());
             mistakes.iter().for_each(|mistake| render::warn(mistake));
@@ -60,7 +62,8 @@ pub(super) async fn before_upload(
     Ok(Some(folder))
 }
 
-/// Replaces the advice of a refused push, if the source is a project that is meant to be pushed as an image.
+/// Replaces the advice of a refused push, if the source is a project that is meant to be pushed as
+/// an image.
 pub(super) fn advise_image(source: &str, failure: Failure) -> Failure {
     if failure.exit != Exit::Rejected || !is_only_a_dockerfile(Path::new(source)) {
         return failure;
@@ -77,7 +80,10 @@ fn is_only_a_dockerfile(root: &Path) -> bool {
     let application = manifest.application().ok().flatten();
     let has_commands =
         application.is_some_and(|it| it.services.iter().all(|service| service.command.is_some()));
-    (has("Dockerfile") || has("Containerfile")) && !has("bin/serve") && !has("bin/apply") && !has_commands
+    (has("Dockerfile") || has("Containerfile"))
+        && !has("bin/serve")
+        && !has("bin/apply")
+        && !has_commands
 }
 
 pub(super) async fn warn(client: &Client, folder: Arc<Folder>) {
@@ -88,7 +94,8 @@ pub(super) async fn warn(client: &Client, folder: Arc<Folder>) {
         .for_each(|warning| render::warn(warning));
 }
 
-/// Fetches the cluster's name, but only if the release has a manifest, because only the manifest checks need it.
+/// Fetches the cluster's name, but only if the release has a manifest, because only the manifest
+/// checks need it.
 async fn cluster_name(client: &Client, root: &Path) -> Option<String> {
     if !root.join(manifest::FILE).exists() {
         return None;

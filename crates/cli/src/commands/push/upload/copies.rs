@@ -1,4 +1,5 @@
-//! Waits until an uploaded release is on enough hosts to survive the loss of one host (promise P11).
+//! Waits until an uploaded release is on enough hosts to survive the loss of one host (promise
+//! P11).
 
 use std::time::{Duration, Instant};
 
@@ -20,12 +21,13 @@ const RECENT_ROLLOUTS: u32 = 4;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Maximum total time during which no host is receiving. Hosts retry at least every 30 s.
 const IDLE_LIMIT: Duration = Duration::from_secs(45);
-/// Grace period before an upload counts as lost. A new leader takes a moment to learn about uploads.
+/// Grace period before an upload counts as lost. A new leader takes a moment to learn about
+/// uploads.
 const LOST_AFTER: Duration = Duration::from_secs(3);
 
 impl Upload {
-    /// Waits until enough hosts have the release, showing progress on `meter`. Uploads again if the only host with a
-    /// copy is lost.
+    /// Waits until enough hosts have the release, showing progress on `meter`. Uploads again if the
+    /// only host with a copy is lost.
     pub(in crate::commands) async fn wait_for_copies(
         &mut self,
         rollout: RolloutId,
@@ -60,17 +62,20 @@ impl Upload {
                 idle += began.elapsed();
             }
             if idle > IDLE_LIMIT {
-                return Err(
-                    self.unconfirmed(&copies.map_or_else(|error| error.to_string(), |it| reasons(&it)))
-                );
+                return Err(self.unconfirmed(
+                    &copies.map_or_else(|error| error.to_string(), |it| reasons(&it)),
+                ));
             }
         }
     }
 
-    /// Fails if the rollout has ended unsuccessfully. Hosts do not fetch the release of a superseded or aborted rollout.
+    /// Fails if the rollout has ended unsuccessfully. Hosts do not fetch the release of a
+    /// superseded or aborted rollout.
     async fn check_not_ended(&self, id: RolloutId) -> Result<(), Failure> {
         let history = self.client.history(&self.service, RECENT_ROLLOUTS).await.unwrap_or_default();
-        let Some(rollout) = history.rollouts.iter().find(|rollout| rollout.id == id.0) else { return Ok(()) };
+        let Some(rollout) = history.rollouts.iter().find(|rollout| rollout.id == id.0) else {
+            return Ok(());
+        };
         match rollout.exit_code().filter(|_| rollout.ended_ms.is_some()).and_then(Exit::from_code) {
             None | Some(Exit::Done) => Ok(()),
             Some(exit) => {
@@ -89,8 +94,10 @@ impl Upload {
     }
 
     fn unconfirmed(&self, why: &str) -> Failure {
-        let text =
-            format!("push {}: the push was accepted, but too few hosts have the release: {why}", self.source);
+        let text = format!(
+            "push {}: the push was accepted, but too few hosts have the release: {why}",
+            self.source
+        );
         let next = format!(
             "keep your copy, and check the rollout: `deployinator status --service {}`",
             self.service
@@ -101,7 +108,10 @@ impl Upload {
 
 fn reasons(copies: &CountCopiesResponse) -> String {
     let reason = |HostCopy { host, error, .. }: &HostCopy| {
-        format!("{host}: {}", if error.is_empty() { "it has not fetched the release" } else { error })
+        format!(
+            "{host}: {}",
+            if error.is_empty() { "it has not fetched the release" } else { error }
+        )
     };
     let reasons: Vec<String> =
         copies.hosts.iter().filter(|it| !it.present).take(REQUIRED_COPIES).map(reason).collect();

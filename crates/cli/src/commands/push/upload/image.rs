@@ -30,8 +30,11 @@ pub(in crate::commands::push) async fn open(
     let status = client.status(None).await;
     let agent_platform = || status.as_ref().ok()?.platform.parse().ok();
     let platform = args.platform.clone().or_else(agent_platform).unwrap_or_else(Platform::native);
-    let tag =
-        if let SourceKind::Image(ImageSource::Path(_, tag)) = &source.kind { tag.clone() } else { None };
+    let tag = if let SourceKind::Image(ImageSource::Path(_, tag)) = &source.kind {
+        tag.clone()
+    } else {
+        None
+    };
     let manifest = args.manifest.as_deref().map(read_manifest).transpose()?;
     let scratch = Scratch::new().map_err(scratch_failure)?;
     let path = match &source.kind {
@@ -39,10 +42,16 @@ pub(in crate::commands::push) async fn open(
         _ => source.path().to_owned(),
     };
     if !path.exists() {
-        return Err(Failure::new(Exit::Rejected, format!("push {source}: no such file or directory"), None));
+        return Err(Failure::new(
+            Exit::Rejected,
+            format!("push {source}: no such file or directory"),
+            None,
+        ));
     }
-    let options = ImageOptions { selection: Selection { tag, platform: platform.clone() }, manifest };
-    let local = Local::unpack(&source.name, path, ports::store::Target::Service, options, scratch).await?;
+    let options =
+        ImageOptions { selection: Selection { tag, platform: platform.clone() }, manifest };
+    let local =
+        Local::unpack(&source.name, path, ports::store::Target::Service, options, scratch).await?;
     let Some(root) = local.unpacked().filter(|_| local.id.is_image()) else {
         return refuse_image_flags(source, args).map(|()| local);
     };
@@ -63,7 +72,10 @@ pub(in crate::commands::push) async fn open(
         );
         return Err(Failure::new(Exit::Rejected, text, Some(&next)));
     }
-    if args.manifest.is_none() && Path::new(manifest::FILE).exists() && !root.join(manifest::FILE).exists() {
+    if args.manifest.is_none()
+        && Path::new(manifest::FILE).exists()
+        && !root.join(manifest::FILE).exists()
+    {
         render::warn(&format!(
             "the image has no {0} in its WORKDIR, so the one in this folder does not apply; COPY it there, or pass --manifest {0}",
             manifest::FILE
@@ -72,14 +84,23 @@ pub(in crate::commands::push) async fn open(
     Ok(local)
 }
 
-/// Warns if an image that defines no services replaces a release that did, as after a forgotten `--manifest`.
-pub(super) async fn warn_of_lost_manifest(client: &Client, services: &[ServiceName], local: &Local) {
-    if !local.unpacked().is_some_and(|root| application::defined_in(&root).is_ok_and(|it| it.is_empty())) {
+/// Warns if an image that defines no services replaces a release that did, as after a forgotten
+/// `--manifest`.
+pub(super) async fn warn_of_lost_manifest(
+    client: &Client,
+    services: &[ServiceName],
+    local: &Local,
+) {
+    if !local
+        .unpacked()
+        .is_some_and(|root| application::defined_in(&root).is_ok_and(|it| it.is_empty()))
+    {
         return;
     }
     let Ok(status) = client.status(None).await else { return };
     let was_defined = |name: &&ServiceName| {
-        let completed = status.service(name.as_str()).and_then(|service| service.completed.as_ref());
+        let completed =
+            status.service(name.as_str()).and_then(|service| service.completed.as_ref());
         completed.is_some_and(|release| application::defined_by(release).contains(name))
     };
     for name in services.iter().filter(was_defined) {
@@ -93,7 +114,11 @@ pub(super) async fn warn_of_lost_manifest(client: &Client, services: &[ServiceNa
 
 /// Fails if `--manifest` or `--platform` was passed. Called for sources that are not local images.
 pub(super) fn refuse_image_flags(source: &Source, args: &Push) -> Result<(), Failure> {
-    let flag = args.manifest.as_ref().map(|_| "--manifest").or(args.platform.as_ref().map(|_| "--platform"));
+    let flag = args
+        .manifest
+        .as_ref()
+        .map(|_| "--manifest")
+        .or(args.platform.as_ref().map(|_| "--platform"));
     let Some(flag) = flag else { return Ok(()) };
     let text = format!("push {source}: {flag} is for a container image on this machine");
     Err(Failure::new(Exit::Usage, text, Some("omit it")))
@@ -103,6 +128,10 @@ fn read_manifest(path: &Path) -> Result<Vec<u8>, Failure> {
     let read = |file| crate::commands::shared::input::read_at_most(file, manifest::MAX_BYTES);
     fs::File::open(path).and_then(read).map_err(|error| {
         let next = "name a deployinator.toml; `deployinator init` writes one";
-        Failure::new(Exit::Rejected, format!("push: read --manifest {}: {error}", path.display()), Some(next))
+        Failure::new(
+            Exit::Rejected,
+            format!("push: read --manifest {}: {error}", path.display()),
+            Some(next),
+        )
     })
 }

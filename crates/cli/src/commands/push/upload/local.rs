@@ -33,7 +33,8 @@ const UNPACKED: &str = "release";
 pub(in crate::commands::push) struct Local {
     pub(super) id: ReleaseId,
     kind: Kind,
-    /// Dropped after `kind`, which may keep files in it. `None` if nothing is unpacked, as for a directory.
+    /// Dropped after `kind`, which may keep files in it. `None` if nothing is unpacked, as for a
+    /// directory.
     scratch: Option<Scratch>,
 }
 
@@ -49,7 +50,9 @@ impl Local {
         let progress = meter("read");
         let read = move || {
             let include = |path: &Path, metadata: &Metadata| folder.includes(path, metadata);
-            LocalRelease::from_directory(folder.root(), &include, target, |update| progress.report(update))
+            LocalRelease::from_directory(folder.root(), &include, target, |update| {
+                progress.report(update)
+            })
         };
         let release = blocking(read).await.map_err(|mut error| {
             if let ResolveSourceError::Invalid { next, .. } = &mut error {
@@ -60,7 +63,10 @@ impl Local {
         Ok(Self { id: release.id(), kind: Kind::Files(release.into()), scratch: None })
     }
 
-    pub(super) async fn from_store_path(path: &str, nix_key: Option<&Path>) -> Result<Self, Failure> {
+    pub(super) async fn from_store_path(
+        path: &str,
+        nix_key: Option<&Path>,
+    ) -> Result<Self, Failure> {
         let scratch = Scratch::new().map_err(scratch_failure)?;
         let closure = LocalClosure::open(path, nix_key, scratch.path()).await.map_err(|fault| {
             let next =
@@ -87,8 +93,12 @@ impl Local {
         let root = scratch.path().join(UNPACKED);
         let progress = meter("read");
         let read = move || match path.is_dir() {
-            true => LocalRelease::from_layout(&path, &root, &image, |update| progress.report(update)),
-            false => LocalRelease::from_file(&path, &root, target, &image, |update| progress.report(update)),
+            true => {
+                LocalRelease::from_layout(&path, &root, &image, |update| progress.report(update))
+            }
+            false => LocalRelease::from_file(&path, &root, target, &image, |update| {
+                progress.report(update)
+            }),
         };
         let release = blocking(read).await.map_err(|mut error| {
             if let ResolveSourceError::Invalid { source_name, .. } = &mut error {
@@ -130,8 +140,8 @@ impl Local {
         }
     }
 
-    /// For an index of systems, maps each member's store path to its name. Omits members that are not on this machine,
-    /// which the hosts may get from a binary cache.
+    /// For an index of systems, maps each member's store path to its name. Omits members that are
+    /// not on this machine, which the hosts may get from a binary cache.
     pub(super) fn members(&self) -> Result<BTreeMap<String, String>, Failure> {
         let Kind::Closure(closure) = &self.kind else { return Ok(BTreeMap::new()) };
         let index = closure.index().map_err(|fault| {
@@ -141,7 +151,8 @@ impl Local {
                 Some("create it with `deployinator system pack NAME=PATH`"),
             )
         })?;
-        let members = index.unwrap_or_default().systems.into_iter().map(|(name, member)| (member.path, name));
+        let members =
+            index.unwrap_or_default().systems.into_iter().map(|(name, member)| (member.path, name));
         Ok(members.filter(|(path, _)| Path::new(path).exists()).collect())
     }
 
@@ -157,8 +168,12 @@ impl Local {
             .collect()
     }
 
-    /// Packs the parts that the plan requests into a temporary file. Also returns a summary such as "14 of 3668 files".
-    pub(super) async fn pack(&self, plan: &v1::PlanUploadResponse) -> Result<(File, String), Failure> {
+    /// Packs the parts that the plan requests into a temporary file. Also returns a summary such as
+    /// "14 of 3668 files".
+    pub(super) async fn pack(
+        &self,
+        plan: &v1::PlanUploadResponse,
+    ) -> Result<(File, String), Failure> {
         let parcel = tempfile::tempfile().map_err(scratch_failure)?;
         let to = parcel.try_clone().map_err(scratch_failure)?;
         let progress = meter("packed");
@@ -172,12 +187,17 @@ impl Local {
                 format!("{} of {} store paths", plan.store_paths.len(), closure.paths().len())
             }
             Kind::Files(release) => {
-                let base =
-                    plan.base.parse().ok().map(|release| Base { release, hashes: plan.base_hashes.clone() });
+                let base = plan
+                    .base
+                    .parse()
+                    .ok()
+                    .map(|release| Base { release, hashes: plan.base_hashes.clone() });
                 let files = release.files();
                 let release = release.clone();
                 let noun = if self.id.is_image() { "layers" } else { "files" };
-                let write = move || release.write_parcel(base.as_ref(), to, |update| progress.report(update));
+                let write = move || {
+                    release.write_parcel(base.as_ref(), to, |update| progress.report(update))
+                };
                 format!("{} of {files} {noun}", blocking(write).await.map_err(failure)?)
             }
         };
@@ -187,7 +207,9 @@ impl Local {
 
 fn meter(verb: &'static str) -> Progress {
     let meter = Mutex::new(ProgressMeter::begin());
-    Progress::new(move |update| meter.lock().unwrap_or_else(PoisonError::into_inner).show(verb, update))
+    Progress::new(move |update| {
+        meter.lock().unwrap_or_else(PoisonError::into_inner).show(verb, update)
+    })
 }
 
 fn failure(error: ResolveSourceError) -> Failure {
@@ -196,8 +218,7 @@ fn failure(error: ResolveSourceError) -> Failure {
             Failure::new(Exit::Rejected, format!("push {source_name}: {problem}"), Some(&next))
         }
         ResolveSourceError::Fault(fault) => {
-            let next =
-                "nothing was pushed: check that you can read the release, and that TMPDIR has free space";
+            let next = "nothing was pushed: check that you can read the release, and that TMPDIR has free space";
             Failure::new(Exit::Rejected, Chain(&fault).to_string(), Some(next))
         }
     }

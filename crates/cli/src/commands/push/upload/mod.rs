@@ -32,7 +32,8 @@ const MAX_ATTEMPTS: usize = 3;
 pub(super) enum Delivery {
     /// The hosts read the source directly.
     InPlace,
-    /// Like `InPlace`, but because an upload is not possible. `local` is the id of the local copy, if it is valid.
+    /// Like `InPlace`, but because an upload is not possible. `local` is the id of the local copy,
+    /// if it is valid.
     NotUploaded { why: String, local: Option<ReleaseId> },
     /// One entry per service, because each has its own hosts and rules.
     Uploaded(Vec<Upload>),
@@ -50,7 +51,8 @@ pub(super) struct Upload {
     force: bool,
     /// The other services of the push, which share this upload if the agent supports that.
     also: Vec<ServiceName>,
-    /// Whether one upload has covered all services. The other services then request an upload plan, but send nothing.
+    /// Whether one upload has covered all services. The other services then request an upload
+    /// plan, but send nothing.
     is_shared: bool,
     /// In a dry run, the receiving host does not pass the upload on to other hosts.
     is_dry_run: bool,
@@ -75,8 +77,14 @@ pub(super) async fn deliver(
     let is_image = matches!(source.kind, SourceKind::Image(_));
     let is_service = !services[0].is_system();
     if is_image && (args.no_upload || !is_service) {
-        let text = format!("push {source}: a container image can only be uploaded, and only for a service");
-        return Err(Failure::new(Exit::Usage, text, Some("push it to a service, without --no-upload")));
+        let text = format!(
+            "push {source}: a container image can only be uploaded, and only for a service"
+        );
+        return Err(Failure::new(
+            Exit::Usage,
+            text,
+            Some("push it to a service, without --no-upload"),
+        ));
     }
     let may_be_image = is_image || (is_service && source.kind == SourceKind::File);
     if !may_be_image {
@@ -86,7 +94,8 @@ pub(super) async fn deliver(
     if args.no_upload || source.kind == SourceKind::Url {
         return Ok(Delivery::InPlace);
     }
-    // With exclusion rules, the hosts must not use their own copy of the directory: it has the excluded files.
+    // With exclusion rules, the hosts must not use their own copy of the directory: it has the
+    // excluded files.
     let has_rules = folder.as_ref().is_some_and(|folder| folder.has_rules());
     let local = match (opened, &folder) {
         (Some(local), _) => Ok(local),
@@ -95,7 +104,9 @@ pub(super) async fn deliver(
             read.map_err(|failure| checks::advise_image(&source.name, failure))
         }
         (None, None) if may_be_image => image::open(client, source, args).await,
-        (None, None) if is_closure => Local::from_store_path(&source.name, args.nix_key.as_deref()).await,
+        (None, None) if is_closure => {
+            Local::from_store_path(&source.name, args.nix_key.as_deref()).await
+        }
         (None, None) => Local::open(&source.name, Target::of(&services[0])).await,
     };
     let local = match local {
@@ -136,7 +147,9 @@ pub(super) async fn deliver(
         if service.is_system() {
             for (path, name) in local.members()? {
                 let member = Local::from_store_path(&path, args.nix_key.as_deref()).await?;
-                upload.members.push((name, Upload::new(client, service, path, member.into(), args)));
+                upload
+                    .members
+                    .push((name, Upload::new(client, service, path, member.into(), args)));
             }
         }
         uploads.push(upload);
@@ -155,7 +168,8 @@ pub(super) async fn deliver(
     Ok(delivery)
 }
 
-/// Uploads a release that the hosts cannot get in any other way. `description` names its kind in error messages.
+/// Uploads a release that the hosts cannot get in any other way. `description` names its kind in
+/// error messages.
 pub(super) async fn deliver_required(
     client: &Client,
     services: &[ServiceName],
@@ -164,22 +178,27 @@ pub(super) async fn deliver_required(
     args: &Push,
 ) -> Result<Delivery, Failure> {
     let source = local.id.upload_source();
-    let upload =
-        |service| Upload { force: true, ..Upload::new(client, service, source.clone(), local.clone(), args) };
+    let upload = |service| Upload {
+        force: true,
+        ..Upload::new(client, service, source.clone(), local.clone(), args)
+    };
     match run_all(services.iter().map(upload).collect(), &local).await? {
         Delivery::NotUploaded { why, .. } => {
             let text = format!("push {}: {description} needs an upload, but {why}", local.id);
             Err(Failure::new(
                 Exit::Rejected,
                 text,
-                Some("push a kind of release that these hosts accept, or change their configuration"),
+                Some(
+                    "push a kind of release that these hosts accept, or change their configuration",
+                ),
             ))
         }
         delivery => Ok(delivery),
     }
 }
 
-/// Runs the uploads of all services. A push has a single source, so if one service needs an upload, all do.
+/// Runs the uploads of all services. A push has a single source, so if one service needs an upload,
+/// all do.
 async fn run_all(mut uploads: Vec<Upload>, local: &Local) -> Result<Delivery, Failure> {
     uploads[0].also = uploads[1..].iter().map(|upload| upload.service.clone()).collect();
     let mut plans = Vec::new();
@@ -196,16 +215,20 @@ async fn run_all(mut uploads: Vec<Upload>, local: &Local) -> Result<Delivery, Fa
     if plans.iter().all(|plan| plan.in_place) {
         let id = local.id.clone();
         let why = plans.into_iter().map(|plan| plan.unsupported).find(|why| !why.is_empty());
-        return Ok(why.map_or(Delivery::InPlace, |why| Delivery::NotUploaded { why, local: Some(id) }));
+        return Ok(
+            why.map_or(Delivery::InPlace, |why| Delivery::NotUploaded { why, local: Some(id) })
+        );
     }
     for (upload, first) in uploads.iter_mut().zip(&plans) {
         upload.force = true;
         if first.in_place
             && let v1::PlanUploadResponse { in_place: true, unsupported, .. } = upload.run().await?
         {
-            let text = format!("push {}: {} accepts no upload: {unsupported}", upload.source, upload.service);
-            let next =
-                "allow uploads for all of these services, or push a source that all their hosts can read";
+            let text = format!(
+                "push {}: {} accepts no upload: {unsupported}",
+                upload.source, upload.service
+            );
+            let next = "allow uploads for all of these services, or push a source that all their hosts can read";
             return Err(Failure::new(Exit::Rejected, text, Some(next)));
         }
         // If this service's copy is lost later, the retry must send the release again.
@@ -228,8 +251,8 @@ impl Delivery {
         if let Self::Uploaded(uploads) = self { uploads } else { &mut [] }
     }
 
-    /// Warns if the hosts' content at the pushed path differs from the local copy. This is only a warning, for
-    /// compatibility with older CLIs, which do not read the local copy.
+    /// Warns if the hosts' content at the pushed path differs from the local copy. This is only a
+    /// warning, for compatibility with older CLIs, which do not read the local copy.
     pub(super) fn warn_if_different(&self, pushed: Option<&v1::Release>) {
         if let (Self::NotUploaded { why, local }, Some(pushed)) = (self, pushed)
             && local.as_ref().is_none_or(|local| local.as_str() != pushed.id)
@@ -255,7 +278,13 @@ impl Delivery {
 }
 
 impl Upload {
-    fn new(client: &Client, service: &ServiceName, source: String, local: Arc<Local>, args: &Push) -> Self {
+    fn new(
+        client: &Client,
+        service: &ServiceName,
+        source: String,
+        local: Arc<Local>,
+        args: &Push,
+    ) -> Self {
         let client = client.clone();
         let service = service.clone();
         Self {
@@ -282,7 +311,8 @@ impl Upload {
         for (name, member) in &mut self.members {
             if !member.run_alone().await?.in_place {
                 summaries.push(format!("{name}: {}; ", member.summary));
-                // Upload the index too, so that the push waits for replication and hosts keep extra copies.
+                // Upload the index too, so that the push waits for replication and hosts keep extra
+                // copies.
                 self.force = true;
             }
         }
@@ -333,7 +363,9 @@ impl Upload {
                 Err(SendError::Unreachable(failure)) if attempts < MAX_ATTEMPTS => {
                     render::warn(&format!("{}; retrying", failure.text));
                 }
-                Err(SendError::Unreachable(failure) | SendError::Final(failure)) => return Err(failure),
+                Err(SendError::Unreachable(failure) | SendError::Final(failure)) => {
+                    return Err(failure);
+                }
             }
         }
     }

@@ -18,7 +18,8 @@ use crate::{failure::Failure, render::ProgressMeter};
 
 const MIN_CHUNK_BYTES: u64 = 16 << 10;
 const MAX_CHUNK_BYTES: u64 = 2 << 20;
-/// The chunk size grows until sending one takes this long. Larger chunks would delay the connection's keepalives.
+/// The chunk size grows until sending one takes this long. Larger chunks would delay the
+/// connection's keepalives.
 const CHUNK_TIME: Duration = Duration::from_millis(400);
 /// How long to wait for a receiving host that is down while other agents answer.
 const HOST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -62,8 +63,8 @@ impl fmt::Display for UploadSummary {
     }
 }
 
-/// Returns when the host has verified the release. `request` names the service, release and host. With `replicate`,
-/// other hosts fetch the chunks while they arrive.
+/// Returns when the host has verified the release. `request` names the service, release and host.
+/// With `replicate`, other hosts fetch the chunks while they arrive.
 pub(super) async fn send(
     client: &Client,
     parcel: &File,
@@ -101,19 +102,28 @@ pub(super) async fn send(
         round_trip = round_trip.min(began.elapsed());
         chunk_bytes = next_chunk_bytes(chunk_bytes, began.elapsed() - round_trip);
         if request.offset < bytes {
-            meter.show("uploaded", StageProgress { bytes_done: request.offset, bytes, ..Default::default() });
+            meter.show(
+                "uploaded",
+                StageProgress { bytes_done: request.offset, bytes, ..Default::default() },
+            );
         } else {
             meter.show_message(&format!("{} is unpacking the release", request.host));
         }
     }
 }
 
-async fn wait_to_retry(client: &Client, error: ClientError, down_for: Duration) -> Result<(), SendError> {
+async fn wait_to_retry(
+    client: &Client,
+    error: ClientError,
+    down_for: Duration,
+) -> Result<(), SendError> {
     if matches!(error, ClientError::Refused { .. }) {
         return Err(SendError::Final(error.into()));
     }
-    let failure =
-        Failure { next: Some("nothing was pushed: push again to resume the upload".into()), ..error.into() };
+    let failure = Failure {
+        next: Some("nothing was pushed: push again to resume the upload".into()),
+        ..error.into()
+    };
     if down_for > HOST_TIMEOUT && client.who_am_i().await.is_ok() {
         return Err(SendError::Unreachable(failure));
     }

@@ -2,9 +2,9 @@ use api::v1::{HistoryResponse, HostStatus, Outcome, Release, Rollout, RolloutKin
 
 use super::*;
 
-/// Builds a history of completed rollouts from `script`, which has one token per rollout, oldest first. For a release
-/// `r1`, the token `r1` is a push, `<r1` a rollback, `!r1` a rollback sent as a push, and `?r1` an ordinary push whose
-/// reason resembles that of a rollback.
+/// Builds a history of completed rollouts from `script`, which has one token per rollout, oldest
+/// first. For a release `r1`, the token `r1` is a push, `<r1` a rollback, `!r1` a rollback sent as
+/// a push, and `?r1` an ordinary push whose reason resembles that of a rollback.
 fn history(script: &str) -> HistoryResponse {
     let word = RolloutWord::Ended.into();
     let outcome = Outcome::Completed.into();
@@ -47,7 +47,8 @@ fn planned(
     service_status.service = "web".into();
     let status = v1::StatusResponse { services: vec![service_status], ..Default::default() };
     let snapshot = Snapshot { status, services: vec![("web".parse().unwrap(), history)] };
-    let request = RevertRequest { from: from.map(Into::into), to: to.map(Into::into), ..Default::default() };
+    let request =
+        RevertRequest { from: from.map(Into::into), to: to.map(Into::into), ..Default::default() };
     let plan = plan(&snapshot, &request).map_err(|failure| failure.text)?.remove(0);
     let is_default = is_default(&snapshot, &plan);
     Ok((plan, is_default))
@@ -79,7 +80,11 @@ fn target_skips_rolled_back_releases() {
     assert_eq!(target_of("r1 r2 r3 !r2", None), to("r1", false));
     assert_eq!(target_of("r1 r2 r3 <r2 r4", None), to("r2", true));
     assert_eq!(target_of("r1 r2 r3 <r2 r4 <r2", None), to("r1", false));
-    assert_eq!(target_of("r1 r2 r1", None), to("r2", true), "the latest push wins, even of an older release");
+    assert_eq!(
+        target_of("r1 r2 r1", None),
+        to("r2", true),
+        "the latest push wins, even of an older release"
+    );
 }
 
 #[test]
@@ -125,8 +130,10 @@ fn plan_from(from: &str, hosts: &str, active: Option<(RolloutKind, &str)>) -> St
         ..Rollout::default()
     });
     history.rollouts.splice(..0, active.clone());
-    let hosts =
-        hosts.split(' ').map(|id| HostStatus { current: release(id), ..HostStatus::default() }).collect();
+    let hosts = hosts
+        .split(' ')
+        .map(|id| HostStatus { current: release(id), ..HostStatus::default() })
+        .collect();
     let service_status =
         ServiceStatus { completed: release("r2"), active, hosts, ..ServiceStatus::default() };
     summary(planned(service_status, history, Some(from), None))
@@ -161,7 +168,11 @@ fn rollback_skips_held_push_only_if_unapplied() {
     assert_eq!(action(Some("alarm_watch"), 0, "r2"), "abort r2");
     assert_eq!(action(None, 0, "r2"), "abort r2");
     assert_eq!(action(Some("night"), 1, "r2"), "abort r2");
-    assert_eq!(action(Some("night"), 0, "r3"), "abort r2", "a host still runs the canary of an earlier push");
+    assert_eq!(
+        action(Some("night"), 0, "r3"),
+        "abort r2",
+        "a host still runs the canary of an earlier push"
+    );
 }
 
 #[test]
@@ -175,12 +186,15 @@ fn from_rolls_back_only_the_given_release() {
     assert_eq!(plan_from("r1", "r3 r2", Some((Push, "r3"))), "nothing no release");
     assert_eq!(plan_from("r2", "r1 r2", Some((Rollback, "r1"))), "join r1");
     assert_eq!(plan_from("r2", "r2 r2", Some((Restart, "r2"))), "roll back r1");
-    assert!(plan_from("r1", "r1 r2", Some((Rollback, "r1"))).contains("r9 is already rolling back to r1"));
+    assert!(
+        plan_from("r1", "r1 r2", Some((Rollback, "r1")))
+            .contains("r9 is already rolling back to r1")
+    );
     assert!(plan_from("x", "r2 r2", None).contains("not in the history"));
 }
 
-/// Lists the migrations that a rollback to `target` would cross. In `script`, the releases whose names begin with `m`
-/// have run a migration.
+/// Lists the migrations that a rollback to `target` would cross. In `script`, the releases whose
+/// names begin with `m` have run a migration.
 fn crossed_migrations(script: &str, target: &str) -> String {
     let state = Some(v1::MigrationState::from(MigrationState::Succeeded));
     let migrations = script
@@ -188,9 +202,13 @@ fn crossed_migrations(script: &str, target: &str) -> String {
         .filter(|id| id.starts_with('m'))
         .map(|id| v1::Migration { release: id.into(), host: None, state: state.clone() })
         .collect();
-    let (plan, _) =
-        planned(ServiceStatus { migrations, ..Default::default() }, history(script), None, Some(target))
-            .unwrap();
+    let (plan, _) = planned(
+        ServiceStatus { migrations, ..Default::default() },
+        history(script),
+        None,
+        Some(target),
+    )
+    .unwrap();
     plan.migrations.into_iter().map(|crossed| crossed.release).collect::<Vec<_>>().join(" ")
 }
 

@@ -1,4 +1,5 @@
-//! The rules that leave files out of a release: `.deployinatorignore` and `--exclude`, in git's syntax.
+//! The rules that leave files out of a release: `.deployinatorignore` and `--exclude`, in git's
+//! syntax.
 
 use std::{fs, io::ErrorKind, path::Path};
 
@@ -19,7 +20,8 @@ impl Exclusions {
         Self(Gitignore::empty())
     }
 
-    /// Reads the ignore file in `root`, if there is one. `patterns` are appended to its lines, and so override them.
+    /// Reads the ignore file in `root`, if there is one. `patterns` are appended to its lines, and
+    /// so override them.
     pub(super) fn read(root: &Path, patterns: &[String]) -> Result<Self, Failure> {
         let file = root.join(IGNORE_FILE);
         let invalid = |why: String| {
@@ -46,7 +48,11 @@ impl Exclusions {
         }
         for pattern in patterns {
             rules.add_line(None, &normalized(pattern)).map_err(|error| {
-                Failure::new(Exit::Usage, format!("--exclude: {error}"), Some("use the syntax of .gitignore"))
+                Failure::new(
+                    Exit::Usage,
+                    format!("--exclude: {error}"),
+                    Some("use the syntax of .gitignore"),
+                )
             })?;
         }
         rules.build().map(Self).map_err(|error| invalid(error.to_string()))
@@ -62,14 +68,15 @@ impl Exclusions {
         self.0.is_empty()
     }
 
-    /// Whether a `!PATH` rule without wildcards names the entry, which shows that it is in the release on purpose.
+    /// Whether a `!PATH` rule without wildcards names the entry, which shows that it is in the
+    /// release on purpose.
     pub(super) fn is_wanted(&self, path: &Path, is_dir: bool) -> bool {
         matches!(self.0.matched(path, is_dir), Match::Whitelist(rule) if !rule.original().contains(['*', '?', '[']))
     }
 }
 
-/// Reads `./NAME` as `/NAME`: in git it matches nothing, but shells complete names that way. Also escapes braces, which
-/// are ordinary characters in git, but not in the matcher.
+/// Reads `./NAME` as `/NAME`: in git it matches nothing, but shells complete names that way. Also
+/// escapes braces, which are ordinary characters in git, but not in the matcher.
 fn normalized(pattern: &str) -> String {
     let escaped = |text: String, brace: &str| {
         text.replace(&format!("\\{brace}"), brace).replace(brace, &format!("\\{brace}"))

@@ -1,4 +1,5 @@
-//! Finds files from macOS in a release: Mach-O programs and libraries, which Linux cannot load, and Finder's metadata.
+//! Finds files from macOS in a release: Mach-O programs and libraries, which Linux cannot load, and
+//! Finder's metadata.
 
 use std::{
     collections::BTreeSet,
@@ -14,11 +15,11 @@ use crate::failure::Failure;
 
 const LIBRARY_EXTENSIONS: [&str; 4] = ["node", "so", "dylib", "bundle"];
 /// The words by which the paths of one library's builds for different platforms differ.
-const PLATFORM_WORDS: &str =
-    "aarch amd apple arm darwin glibc gnu linux linuxmusl mac macos macosx musl osx universal unknown x";
+const PLATFORM_WORDS: &str = "aarch amd apple arm darwin glibc gnu linux linuxmusl mac macos macosx musl osx universal unknown x";
 /// Node's file watcher, which has no Linux build and is loaded only on macOS.
 const MACOS_ONLY_LIBRARY: &str = "fsevents.node";
-/// Java's class files share the magic number of a fat file. Their version, which follows it, is at least 45.
+/// Java's class files share the magic number of a fat file. Their version, which follows it, is at
+/// least 45.
 const MAX_FAT_ARCHITECTURES: u8 = 44;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -37,7 +38,9 @@ fn format_of(file: &Path) -> Option<Format> {
     match head {
         [0xce | 0xcf, 0xfa, 0xed, 0xfe, ..]
         | [0xfe, 0xed, 0xfa, 0xce | 0xcf, ..]
-        | [0xca, 0xfe, 0xba, 0xbe | 0xbf, 0, 0, 0, 1..=MAX_FAT_ARCHITECTURES] => Some(Format::MachO),
+        | [0xca, 0xfe, 0xba, 0xbe | 0xbf, 0, 0, 0, 1..=MAX_FAT_ARCHITECTURES] => {
+            Some(Format::MachO)
+        }
         [0x7f, b'E', b'L', b'F', ..] => Some(Format::Elf),
         _ => None,
     }
@@ -53,15 +56,17 @@ pub(crate) fn check_executable(action: &str, file: &Path) -> Result<(), Failure>
 
 /// Refuses a store path with a command for macOS. Its commands may be links to other store paths.
 pub(crate) fn check_store_path(action: &str, root: &Path) -> Result<(), Failure> {
-    let Some(store) = root.parent().and_then(|store| store.canonicalize().ok()) else { return Ok(()) };
+    let Some(store) = root.parent().and_then(|store| store.canonicalize().ok()) else {
+        return Ok(());
+    };
     check_commands(action, root, Some(&store), |file| file.starts_with(&store)).map_err(|failure| {
         let next = "build it for the hosts, such as `nix build .#packages.x86_64-linux.default` with a Linux builder";
         Failure { next: Some(next.into()), ..failure }
     })
 }
 
-/// Refuses a release with a command for macOS. `is_shipped` says whether the hosts get a file: a link to `/bin/sh` leads
-/// to a Mach-O file on a Mac, but not on a host.
+/// Refuses a release with a command for macOS. `is_shipped` says whether the hosts get a file: a
+/// link to `/bin/sh` leads to a Mach-O file on a Mac, but not on a host.
 pub(super) fn check_commands(
     action: &str,
     root: &Path,
@@ -70,7 +75,9 @@ pub(super) fn check_commands(
 ) -> Result<(), Failure> {
     let is_for_macos = |program: &&Path| {
         root.join(program).canonicalize().is_ok_and(|file| {
-            is_shipped(&file) && manifest::is_executable(&file) && format_of(&file) == Some(Format::MachO)
+            is_shipped(&file)
+                && manifest::is_executable(&file)
+                && format_of(&file) == Some(Format::MachO)
         })
     };
     let programs = programs(root, nix_store);
@@ -86,14 +93,17 @@ fn programs(root: &Path, nix_store: Option<&Path>) -> Vec<PathBuf> {
         PathBuf::from(command.and_then(|words| words.first()).map_or(default, String::as_str))
     };
     let mut programs = match application {
-        Some(it) => {
-            it.services.iter().map(|service| program(service.command.as_ref(), "bin/serve")).collect()
-        }
+        Some(it) => it
+            .services
+            .iter()
+            .map(|service| program(service.command.as_ref(), "bin/serve"))
+            .collect(),
         None => vec!["bin/serve".into(), "bin/apply".into()],
     };
     programs.push(program(application.and_then(|it| it.tasks.migrate.as_ref()), "bin/migrate"));
     if manifest.schema.is_some() {
-        programs.push(program(application.and_then(|it| it.tasks.contract.as_ref()), "bin/contract"));
+        programs
+            .push(program(application.and_then(|it| it.tasks.contract.as_ref()), "bin/contract"));
     }
     programs.retain(|program| program.is_relative());
     programs
@@ -106,21 +116,27 @@ fn refusal(action: &str, program: &str) -> Failure {
     Failure::new(Exit::Rejected, text, Some(next))
 }
 
-/// Describes the libraries for macOS that have no build for Linux beside them. The application may never load them.
+/// Describes the libraries for macOS that have no build for Linux beside them. The application may
+/// never load them.
 pub(super) fn libraries_warning(root: &Path, entries: &Entries) -> Option<String> {
     let mut for_macos = Vec::new();
     let mut for_linux = BTreeSet::new();
-    for (path, _) in entries.iter().filter(|(path, metadata)| metadata.is_file() && is_library(path)) {
+    for (path, _) in
+        entries.iter().filter(|(path, metadata)| metadata.is_file() && is_library(path))
+    {
         match format_of(&root.join(path)) {
-            Some(Format::MachO) if !path.ends_with(MACOS_ONLY_LIBRARY) => for_macos.push(path.as_path()),
+            Some(Format::MachO) if !path.ends_with(MACOS_ONLY_LIBRARY) => {
+                for_macos.push(path.as_path())
+            }
             Some(Format::Elf) => {
                 for_linux.insert(without_platform(path));
             }
             _ => (),
         }
     }
-    let paths =
-        join_paths(for_macos.into_iter().filter(|path| !for_linux.contains(&without_platform(path))))?;
+    let paths = join_paths(
+        for_macos.into_iter().filter(|path| !for_linux.contains(&without_platform(path))),
+    )?;
     Some(format!(
         "these libraries were built for macOS, so the hosts cannot load them: {paths}. If the application needs them, \
          install its dependencies for Linux, such as in a container or in CI"
@@ -134,7 +150,8 @@ fn is_library(path: &Path) -> bool {
     name.rsplit_once('.').is_some_and(|(_, extension)| LIBRARY_EXTENSIONS.contains(&extension))
 }
 
-/// The words of a path that are the same for every platform. Numbers are dropped, as in `x86_64` and `darwin-23`.
+/// The words of a path that are the same for every platform. Numbers are dropped, as in `x86_64`
+/// and `darwin-23`.
 fn without_platform(path: &Path) -> Vec<String> {
     let is_kept = |word: &&str| {
         !word.is_empty()
@@ -145,11 +162,12 @@ fn without_platform(path: &Path) -> Vec<String> {
     path.split(|letter: char| !letter.is_alphabetic()).filter(is_kept).map(str::to_owned).collect()
 }
 
-/// Whether the file is macOS metadata. The `tar` of macOS stores the attributes of `NAME` as `._NAME`, which an
-/// application may then mistake for a migration or a template.
+/// Whether the file is macOS metadata. The `tar` of macOS stores the attributes of `NAME` as
+/// `._NAME`, which an application may then mistake for a migration or a template.
 pub(super) fn is_metadata(root: &Path, path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().as_encoded_bytes();
-    let is_apple_double = || super::head(&root.join(path), 4).is_some_and(|head| head == "\0\x05\x16\x07");
+    let is_apple_double =
+        || super::head(&root.join(path), 4).is_some_and(|head| head == "\0\x05\x16\x07");
     name == b".DS_Store" || (name.starts_with(b"._") && is_apple_double())
 }
 
@@ -213,7 +231,8 @@ mod tests {
             ("[service.web]\nport = 8080", Some("bin/serve")),
         ] {
             let text = format!("version = 1\n{keys}\n");
-            let root = release(&[(manifest::FILE, text.as_bytes()), ("app", THIN), ("bin/serve", THIN)]);
+            let root =
+                release(&[(manifest::FILE, text.as_bytes()), ("app", THIN), ("bin/serve", THIN)]);
             assert_eq!(refused_program(&root, &[]).as_deref(), expected, "{keys}");
         }
     }
@@ -251,17 +270,24 @@ mod tests {
             ("vips-darwin-arm64/libvips.42.dylib", THIN),
             ("vips-linux-x64/libvips.so.42", ELF),
         ]);
-        let warnings =
-            |patterns: &[String]| Folder::open(root.path(), patterns).unwrap().warnings(None).concat();
+        let warnings = |patterns: &[String]| {
+            Folder::open(root.path(), patterns).unwrap().warnings(None).concat()
+        };
         let all = warnings(&[]);
-        assert!(all.contains("them: gems/pg/pg_ext.bundle, sqlite3/build/sqlite3.node. If"), "{all}");
+        assert!(
+            all.contains("them: gems/pg/pg_ext.bundle, sqlite3/build/sqlite3.node. If"),
+            "{all}"
+        );
         assert_eq!(warnings(&["gems".into(), "sqlite3".into()]), "");
     }
 
     #[test]
     fn macos_metadata_files_are_reported() {
-        let root =
-            release(&[(".DS_Store", b""), ("db/._1.sql", b"\0\x05\x16\x07\0\x02"), ("._own", b"text")]);
+        let root = release(&[
+            (".DS_Store", b""),
+            ("db/._1.sql", b"\0\x05\x16\x07\0\x02"),
+            ("._own", b"text"),
+        ]);
         let warning = Folder::unpacked(root.path()).warnings(None).concat();
         assert!(
             warning.contains(": .DS_Store, db/._1.sql. To") && warning.contains("COPYFILE_DISABLE"),

@@ -1,4 +1,5 @@
-//! A local directory from which `push` or `pack` makes a release: which entries belong to it, and which look like mistakes.
+//! A local directory from which `push` or `pack` makes a release: which entries belong to it, and
+//! which look like mistakes.
 
 mod exclusions;
 pub(crate) mod macos;
@@ -21,8 +22,10 @@ pub(crate) use self::exclusions::IGNORE_FILE;
 use crate::{failure::Failure, render};
 
 pub(crate) const HOW_TO_EXCLUDE: &str = "to leave files out, use --exclude or .deployinatorignore";
-/// Excluding one of these changes how the release is deployed, and a broad pattern can do so by accident.
-const ESSENTIAL: [&str; 5] = ["bin/serve", "bin/apply", "bin/migrate", "bin/contract", manifest::FILE];
+/// Excluding one of these changes how the release is deployed, and a broad pattern can do so by
+/// accident.
+const ESSENTIAL: [&str; 5] =
+    ["bin/serve", "bin/apply", "bin/migrate", "bin/contract", manifest::FILE];
 /// Maximum number of paths in a warning.
 const MAX_LISTED: usize = 8;
 
@@ -46,30 +49,40 @@ impl Folder {
         Ok(folder)
     }
 
-    /// Refuses a pattern that excludes nothing because it is relative to the working directory instead of the
-    /// release, as after shell completion.
+    /// Refuses a pattern that excludes nothing because it is relative to the working directory
+    /// instead of the release, as after shell completion.
     fn check_relative(&self, pattern: &str) -> Result<(), Failure> {
         let Ok(named) = fs::canonicalize(pattern) else { return Ok(()) };
-        let Some(path) = named.strip_prefix(&self.root).ok().filter(|path| self.entries.contains_key(*path))
+        let Some(path) =
+            named.strip_prefix(&self.root).ok().filter(|path| self.entries.contains_key(*path))
         else {
             return Ok(());
         };
-        // The pattern is not a mistake if it names a symlink to the entry, or if a later rule re-includes the entry.
+        // The pattern is not a mistake if it names a symlink to the entry, or if a later rule
+        // re-includes the entry.
         if Path::new(pattern).is_symlink() || self.exclusions.is_wanted(path, named.is_dir()) {
             return Ok(());
         }
-        let text =
-            format!("--exclude {pattern} excludes nothing: patterns are relative to {}", self.root.display());
+        let text = format!(
+            "--exclude {pattern} excludes nothing: patterns are relative to {}",
+            self.root.display()
+        );
         Err(Failure::new(Exit::Usage, text, Some(&format!("use --exclude /{}", path.display()))))
     }
 
-    /// Lists an unpacked archive. Its id must not depend on how it is pushed, so nothing is excluded.
+    /// Lists an unpacked archive. Its id must not depend on how it is pushed, so nothing is
+    /// excluded.
     pub(crate) fn unpacked(root: &Path) -> Self {
         Self::list(root, Exclusions::none(), false)
     }
 
     fn list(root: &Path, exclusions: Exclusions, supports_exclusions: bool) -> Self {
-        Self { root: root.to_owned(), entries: walk(root, &exclusions), exclusions, supports_exclusions }
+        Self {
+            root: root.to_owned(),
+            entries: walk(root, &exclusions),
+            exclusions,
+            supports_exclusions,
+        }
     }
 
     pub(crate) fn root(&self) -> &Path {
@@ -81,7 +94,8 @@ impl Folder {
         self.entries.iter().filter(|(_, metadata)| !metadata.is_dir())
     }
 
-    /// Whether there are exclusions. Even if they match nothing here, they may match in the hosts' copy of the directory.
+    /// Whether there are exclusions. Even if they match nothing here, they may match in the hosts'
+    /// copy of the directory.
     pub(crate) fn has_rules(&self) -> bool {
         !self.exclusions.is_empty()
     }
@@ -91,16 +105,19 @@ impl Folder {
         self.exclusions.includes(path, metadata.is_dir())
     }
 
-    /// Refuses a command that was built for macOS. `action` begins the message, as in "push ./dist".
+    /// Refuses a command that was built for macOS. `action` begins the message, as in "push
+    /// ./dist".
     pub(crate) fn check_commands(&self, action: &str) -> Result<(), Failure> {
         // On macOS, the temporary directory is behind a link.
         let Ok(root) = self.root.canonicalize() else { return Ok(()) };
-        let is_shipped =
-            |file: &Path| file.strip_prefix(&root).is_ok_and(|path| self.entries.contains_key(path));
+        let is_shipped = |file: &Path| {
+            file.strip_prefix(&root).is_ok_and(|path| self.entries.contains_key(path))
+        };
         macos::check_commands(action, &root, None, is_shipped)
     }
 
-    /// Describes the likely mistakes. `cluster` is the name of the cluster that gets the release, if known.
+    /// Describes the likely mistakes. `cluster` is the name of the cluster that gets the release,
+    /// if known.
     pub(crate) fn warnings(&self, cluster: Option<&str>) -> Vec<String> {
         let files = [
             self.excluded_essentials(),
@@ -111,13 +128,20 @@ impl Folder {
             macos::libraries_warning(&self.root, &self.entries),
             self.macos_metadata(),
         ];
-        files.into_iter().flatten().chain(manifest::likely_mistakes(&self.root, None, cluster)).collect()
+        files
+            .into_iter()
+            .flatten()
+            .chain(manifest::likely_mistakes(&self.root, None, cluster))
+            .collect()
     }
 
     fn excluded_essentials(&self) -> Option<String> {
-        let is_excluded = |path: &&Path| !self.entries.contains_key(*path) && self.root.join(path).exists();
+        let is_excluded =
+            |path: &&Path| !self.entries.contains_key(*path) && self.root.join(path).exists();
         let paths = join_paths(ESSENTIAL.iter().map(Path::new).filter(is_excluded))?;
-        Some(format!("{IGNORE_FILE} or --exclude leaves out {paths}, which Deployinator itself uses"))
+        Some(format!(
+            "{IGNORE_FILE} or --exclude leaves out {paths}, which Deployinator itself uses"
+        ))
     }
 
     /// Finds ignore files that have no effect, because they are in a subdirectory or misnamed.
@@ -130,7 +154,9 @@ impl Folder {
                 && *path != IGNORE_FILE
         };
         let paths = join_paths(self.entries.keys().map(PathBuf::as_path).filter(is_unread))?;
-        Some(format!("only {IGNORE_FILE} in the release's root is read; move the rules of {paths} there"))
+        Some(format!(
+            "only {IGNORE_FILE} in the release's root is read; move the rules of {paths} there"
+        ))
     }
 
     fn secrets(&self) -> Option<String> {
@@ -160,13 +186,17 @@ impl Folder {
         let paths = join_paths(added.map(|(path, _)| path.as_path()))?;
         let advice = match self.supports_exclusions {
             true => format!("add the lines .DS_Store and ._* to {IGNORE_FILE}"),
-            false => "build the archive with `COPYFILE_DISABLE=1 tar --exclude .DS_Store`".to_owned(),
+            false => {
+                "build the archive with `COPYFILE_DISABLE=1 tar --exclude .DS_Store`".to_owned()
+            }
         };
-        Some(format!("macOS has added these files to the release: {paths}. To leave them out, {advice}"))
+        Some(format!(
+            "macOS has added these files to the release: {paths}. To leave them out, {advice}"
+        ))
     }
 
-    /// Warns of files that a writable or persistent folder will hide from the service. Ignores dotfiles, which are
-    /// placeholders such as `.keep`.
+    /// Warns of files that a writable or persistent folder will hide from the service. Ignores
+    /// dotfiles, which are placeholders such as `.keep`.
     fn hidden_by_writable_folders(&self) -> Option<String> {
         let manifest = manifest::read(&self.root, None).ok()?;
         let services = &manifest.application().ok()??.services;
@@ -177,7 +207,8 @@ impl Folder {
                 && !path.file_name().unwrap_or_default().as_encoded_bytes().starts_with(b".")
                 && folders.iter().any(|folder| path.starts_with(folder))
         };
-        let paths = join_paths(self.entries.iter().filter(is_hidden).map(|(path, _)| path.as_path()))?;
+        let paths =
+            join_paths(self.entries.iter().filter(is_hidden).map(|(path, _)| path.as_path()))?;
         Some(format!(
             "writable and persistent folders start empty, so the service does not get {paths}. Move such files, or add them to {IGNORE_FILE}"
         ))
@@ -185,12 +216,13 @@ impl Folder {
 
     /// Describes the entries that were added or modified since the directory was opened.
     pub(crate) fn changes(&self) -> Option<String> {
-        let version =
-            |metadata: &Metadata| (!metadata.is_dir()).then(|| (metadata.len(), metadata.modified().ok()));
+        let version = |metadata: &Metadata| {
+            (!metadata.is_dir()).then(|| (metadata.len(), metadata.modified().ok()))
+        };
         let current = walk(&self.root, &self.exclusions);
-        let changed = current
-            .iter()
-            .filter(|(path, metadata)| self.entries.get(*path).map(version) != Some(version(metadata)));
+        let changed = current.iter().filter(|(path, metadata)| {
+            self.entries.get(*path).map(version) != Some(version(metadata))
+        });
         let paths = join_paths(changed.map(|(path, _)| path.as_path()))?;
         Some(format!(
             "files appeared or changed while the release was read, so it may lack them: {paths}. If a build is running, \
@@ -203,10 +235,15 @@ impl Folder {
 fn walk(root: &Path, exclusions: &Exclusions) -> Entries {
     let mut entries = Entries::new();
     let mut folders = vec![PathBuf::new()];
-    // Stop at the entry limit: packing refuses a larger tree anyway, and the user may have named `/` by mistake.
-    while let Some(folder) = folders.pop().filter(|_| entries.len() <= dirstore::Limits::default().entries) {
+    // Stop at the entry limit: packing refuses a larger tree anyway, and the user may have named
+    // `/` by mistake.
+    while let Some(folder) =
+        folders.pop().filter(|_| entries.len() <= dirstore::Limits::default().entries)
+    {
         for entry in fs::read_dir(root.join(&folder)).into_iter().flatten().flatten() {
-            let (path, Ok(metadata)) = (folder.join(entry.file_name()), entry.metadata()) else { continue };
+            let (path, Ok(metadata)) = (folder.join(entry.file_name()), entry.metadata()) else {
+                continue;
+            };
             if !exclusions.includes(&path, metadata.is_dir()) {
                 continue;
             }

@@ -8,13 +8,16 @@ use super::head;
 const DEPENDENCIES: [&str; 3] = ["node_modules", "site-packages", "vendor"];
 const TEMPLATE_EXTENSIONS: [&str; 4] = ["example", "sample", "template", "dist"];
 const KEY_EXTENSIONS: [&str; 5] = ["key", "p12", "pfx", "ppk", "jks"];
-/// Files that may be keys or certificates, so that their content decides. Cloud providers put keys into JSON.
+/// Files that may be keys or certificates, so that their content decides. Cloud providers put keys
+/// into JSON.
 const AMBIGUOUS_EXTENSIONS: [&str; 4] = ["", "pem", "p8", "json"];
 const MAX_KEY_BYTES: u64 = 32 << 10;
 
-/// Whether the entry at `path`, below `root`, is a git repository, an environment file or a private key.
+/// Whether the entry at `path`, below `root`, is a git repository, an environment file or a private
+/// key.
 pub(super) fn is_secret(root: &Path, path: &Path, metadata: &Metadata) -> bool {
-    // Look at the parents only, so that a repository is reported once and not with the files inside it.
+    // Look at the parents only, so that a repository is reported once and not with the files inside
+    // it.
     let mut parents = path.parent().into_iter().flatten();
     if parents.any(|parent| parent == ".git" || DEPENDENCIES.iter().any(|name| parent == *name)) {
         return false;

@@ -1,7 +1,7 @@
 //! Finds scripts that would run code from outside their release.
 //!
-//! A Python venv refers to its interpreter by the absolute path where it was built. On a host, that path is missing or
-//! contains another build.
+//! A Python venv refers to its interpreter by the absolute path where it was built. On a host, that
+//! path is missing or contains another build.
 
 use std::{
     os::unix::fs::PermissionsExt as _,
@@ -16,7 +16,8 @@ const HEAD_BYTES: u64 = 1024;
 /// Maximum number of scripts to list in the warning.
 const MAX_LISTED_SCRIPTS: usize = 5;
 
-/// Describes the scripts that would run code from outside the release. This is not an error, because most are never run.
+/// Describes the scripts that would run code from outside the release. This is not an error,
+/// because most are never run.
 pub(super) fn warning(root: &Path, entries: &Entries) -> Option<String> {
     let programs = entries
         .iter()
@@ -27,7 +28,8 @@ pub(super) fn warning(root: &Path, entries: &Entries) -> Option<String> {
     let entry_points = ["bin/serve", "bin/migrate", "bin/apply"]
         .map(|name| head(&root.join(name), HEAD_BYTES).unwrap_or_default());
     let is_used = |script: &Path| {
-        script.starts_with("bin") || entry_points.iter().any(|text| text.contains(&*script.to_string_lossy()))
+        script.starts_with("bin")
+            || entry_points.iter().any(|text| text.contains(&*script.to_string_lossy()))
     };
     found.sort_by_cached_key(|(script, _)| (!is_used(script), script.clone()));
     let (script, interpreter) = found.first()?;
@@ -50,23 +52,25 @@ fn interpreter(root: &Path, script: &Path) -> Option<PathBuf> {
     let second = lines.next().and_then(|line| line.strip_prefix("'''exec' ")).unwrap_or_default();
     let words = first.split_whitespace().chain(second.split_whitespace()).chain(second.split('"'));
     let paths = words.map(Path::new).filter(|path| path.is_absolute());
-    paths
-        .into_iter()
-        .find_map(|path| path_in_release(root, path).or_else(|| relocated_interpreter(root, script, path)))
+    paths.into_iter().find_map(|path| {
+        path_in_release(root, path).or_else(|| relocated_interpreter(root, script, path))
+    })
 }
 
-/// Resolves symlinks in the parent directory only, because the interpreter is often a symlink out of the release.
+/// Resolves symlinks in the parent directory only, because the interpreter is often a symlink out
+/// of the release.
 fn path_in_release(root: &Path, path: &Path) -> Option<PathBuf> {
     let resolved = path.parent()?.canonicalize().ok()?.join(path.file_name()?);
     Some(resolved.strip_prefix(root).ok()?.to_owned())
 }
 
-/// Detects a directory that was copied after the build: `venv/bin/shop` refers to `/build/venv/bin/python3`, and the
-/// release has `venv/bin/python3`.
+/// Detects a directory that was copied after the build: `venv/bin/shop` refers to
+/// `/build/venv/bin/python3`, and the release has `venv/bin/python3`.
 fn relocated_interpreter(root: &Path, script: &Path, path: &Path) -> Option<PathBuf> {
     let sibling = script.with_file_name(path.file_name()?);
-    let is_copy =
-        sibling.components().count() > 2 && path.ends_with(&sibling) && path != Path::new("/").join(&sibling);
+    let is_copy = sibling.components().count() > 2
+        && path.ends_with(&sibling)
+        && path != Path::new("/").join(&sibling);
     (is_copy && root.join(&sibling).symlink_metadata().is_ok()).then_some(sibling)
 }
 
@@ -97,13 +101,18 @@ mod tests {
             "#!/build/elsewhere/venv/bin/python3\n",
         ] {
             let warning = warning_for(first_lines).unwrap_or_default();
-            assert!(warning.ends_with("`exec venv/bin/python3 venv/bin/shop`"), "{first_lines}: {warning}");
+            assert!(
+                warning.ends_with("`exec venv/bin/python3 venv/bin/shop`"),
+                "{first_lines}: {warning}"
+            );
         }
     }
 
     #[test]
     fn other_scripts_get_no_warning() {
-        for first_lines in ["#!/usr/bin/python3\n", "#!/usr/bin/env python3\n# ROOT/venv/bin/python3\n", ""] {
+        for first_lines in
+            ["#!/usr/bin/python3\n", "#!/usr/bin/env python3\n# ROOT/venv/bin/python3\n", ""]
+        {
             assert_eq!(warning_for(first_lines), None, "{first_lines}");
         }
     }

@@ -15,7 +15,8 @@ fn folder(files: &[(&str, &str)]) -> TempDir {
 }
 
 fn open(root: &TempDir, patterns: &[&str]) -> Folder {
-    Folder::open(root.path(), &patterns.iter().map(ToString::to_string).collect::<Vec<_>>()).unwrap()
+    Folder::open(root.path(), &patterns.iter().map(ToString::to_string).collect::<Vec<_>>())
+        .unwrap()
 }
 
 fn files(folder: &Folder) -> String {
@@ -30,11 +31,17 @@ fn only_deployinatorignore_and_options_exclude_files() {
     all.extend([(".gitignore", "*"), (".ignore", "*"), (".deployinator-scratch-a1/x", "")]);
     let root = folder(&all);
     let whole = open(&root, &[]);
-    assert_eq!(files(&whole), ".env .gitignore .ignore a.log keep.log log/x src/log src/tmp/x tmp/x");
+    assert_eq!(
+        files(&whole),
+        ".env .gitignore .ignore a.log keep.log log/x src/log src/tmp/x tmp/x"
+    );
     assert!(!whole.has_rules());
 
-    fs::write(root.path().join(IGNORE_FILE), "\u{feff}.*\r\n# logs\r\n*.log\r\n!keep.log\r\nlog/\r\n")
-        .unwrap();
+    fs::write(
+        root.path().join(IGNORE_FILE),
+        "\u{feff}.*\r\n# logs\r\n*.log\r\n!keep.log\r\nlog/\r\n",
+    )
+    .unwrap();
     let partial = open(&root, &["./tmp", "!.env"]);
     assert_eq!(files(&partial), ".env keep.log src/log src/tmp/x");
     assert!(partial.has_rules());
@@ -69,14 +76,20 @@ fn credentials_warn_unless_a_pattern_lists_them() {
         warning.contains(": .env, .git, api/.env.production, config/master.key, deploy_key. To"),
         "{warning}"
     );
-    assert_eq!(open(&root, &[".git", ".env*", "!config/master.key", "/deploy_key"]).secrets(), None);
+    assert_eq!(
+        open(&root, &[".git", ".env*", "!config/master.key", "/deploy_key"]).secrets(),
+        None
+    );
 }
 
 #[test]
 fn excluding_a_migration_or_the_manifest_is_reported() {
     let root = folder(&[("bin/migrate", ""), (manifest::FILE, "")]);
     assert_eq!(open(&root, &[]).warnings(None), [""; 0]);
-    assert!(open(&root, &["*.toml", "bin"]).warnings(None)[0].contains("bin/migrate, deployinator.toml"));
+    assert!(
+        open(&root, &["*.toml", "bin"]).warnings(None)[0]
+            .contains("bin/migrate, deployinator.toml")
+    );
 }
 
 #[test]
@@ -93,7 +106,12 @@ fn files_that_appear_or_change_are_reported() {
 
 #[test]
 fn ineffective_patterns_are_reported() {
-    let root = folder(&[("conf/.deployinatorignore", ".env"), ("conf/.env", ""), ("a", ""), ("{a,b}", "")]);
+    let root = folder(&[
+        ("conf/.deployinatorignore", ".env"),
+        ("conf/.env", ""),
+        ("a", ""),
+        ("{a,b}", ""),
+    ]);
     let path = root.path().canonicalize().unwrap();
     let refusal = Folder::open(&path, &[format!("{}/conf/.env", path.display())]).err().unwrap();
     assert_eq!(refusal.next.as_deref(), Some("use --exclude /conf/.env"));

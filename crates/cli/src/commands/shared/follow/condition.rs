@@ -13,7 +13,10 @@ pub(crate) enum IfDown {
 
 impl IfDown {
     /// A degraded or stopped service only causes a warning.
-    pub(crate) fn check<'a>(self, services: impl Iterator<Item = &'a ServiceStatus>) -> Result<(), Failure> {
+    pub(crate) fn check<'a>(
+        self,
+        services: impl Iterator<Item = &'a ServiceStatus>,
+    ) -> Result<(), Failure> {
         let mut result = Ok(());
         for service in services {
             let name = &service.service;

@@ -6,8 +6,8 @@ use api::{
 };
 use model::RolloutId;
 
-/// Short-lived holds that may decide the outcome. Waiting for them avoids asking for approval of a canary that an alarm
-/// is about to roll back.
+/// Short-lived holds that may decide the outcome. Waiting for them avoids asking for approval of a
+/// canary that an alarm is about to roll back.
 const IN_PROGRESS: [&str; 8] = [
     "alarm_firing",
     "alarm_unknown",
@@ -19,8 +19,9 @@ const IN_PROGRESS: [&str; 8] = [
     "wave_soak",
 ];
 
-/// Returns the holds of a rollout, of its rollback, and of the rollouts or contracts ahead of it, each with its service.
-/// Empty if the rollout is halted, because the watch then ends with a fuller report.
+/// Returns the holds of a rollout, of its rollback, and of the rollouts or contracts ahead of it,
+/// each with its service. Empty if the rollout is halted, because the watch then ends with a fuller
+/// report.
 pub(super) fn holds_of(status: &StatusResponse, rollout: Option<RolloutId>) -> Vec<(&str, &Hold)> {
     let Some(RolloutId(id)) = rollout else { return Vec::new() };
     let mut holds = Vec::new();
@@ -33,15 +34,21 @@ pub(super) fn holds_of(status: &StatusResponse, rollout: Option<RolloutId>) -> V
         {
             return Vec::new();
         }
-        let has = |name| service.holds.iter().any(|hold| hold.rollout == Some(id) && hold.name == name);
-        let ahead =
-            service.active.as_ref().filter(|it| it.watched_id().0 == id || has("queued")).map(|it| it.id);
+        let has =
+            |name| service.holds.iter().any(|hold| hold.rollout == Some(id) && hold.name == name);
+        let ahead = service
+            .active
+            .as_ref()
+            .filter(|it| it.watched_id().0 == id || has("queued"))
+            .map(|it| it.id);
         let awaits_contract = has("contract_pending");
         let applies = |hold: &&Hold| match hold.rollout {
             Some(held) => held == id || Some(held) == ahead,
             None => awaits_contract && blocks_contract(hold),
         };
-        holds.extend(service.holds.iter().filter(applies).map(|hold| (service.service.as_str(), hold)));
+        holds.extend(
+            service.holds.iter().filter(applies).map(|hold| (service.service.as_str(), hold)),
+        );
     }
     let mut next = 0;
     while let Some(&(_, hold)) = holds.get(next) {
@@ -57,7 +64,9 @@ pub(super) fn holds_of(status: &StatusResponse, rollout: Option<RolloutId>) -> V
 
 /// The holds of the service that `hold` waits for, unless that service takes part in the push `id`.
 fn causes<'a>(status: &'a StatusResponse, hold: &Hold, id: u64) -> Vec<(&'a str, &'a Hold)> {
-    let Some(other) = hold.behind.as_deref().and_then(|name| status.service(name)) else { return Vec::new() };
+    let Some(other) = hold.behind.as_deref().and_then(|name| status.service(name)) else {
+        return Vec::new();
+    };
     let active = other.active.as_ref().map(|active| active.id);
     let awaits_contract = hold.name == "contract_pending";
     let applies = |cause: &&Hold| match cause.rollout {
@@ -74,12 +83,18 @@ fn blocks_contract(hold: &Hold) -> bool {
     matches!(hold.name.as_str(), "contract_failed" | "frozen")
 }
 
-/// Adds to `status` the other services that the rollout waits for, because a watch reports only the services of its own
-/// push. A failed query is ignored, and retried with the next snapshot.
-pub(super) async fn add_blockers(client: &Client, status: &mut StatusResponse, rollout: Option<RolloutId>) {
+/// Adds to `status` the other services that the rollout waits for, because a watch reports only the
+/// services of its own push. A failed query is ignored, and retried with the next snapshot.
+pub(super) async fn add_blockers(
+    client: &Client,
+    status: &mut StatusResponse,
+    rollout: Option<RolloutId>,
+) {
     loop {
-        let mut ahead = holds_of(status, rollout).into_iter().filter_map(|(_, hold)| hold.behind.as_deref());
-        let Some(Ok(name)) = ahead.find(|name| status.service(name).is_none()).map(str::parse) else {
+        let mut ahead =
+            holds_of(status, rollout).into_iter().filter_map(|(_, hold)| hold.behind.as_deref());
+        let Some(Ok(name)) = ahead.find(|name| status.service(name).is_none()).map(str::parse)
+        else {
             return;
         };
         let Ok(other) = client.status(Some(&name)).await else { return };
@@ -91,7 +106,9 @@ pub(super) async fn add_blockers(client: &Client, status: &mut StatusResponse, r
 /// Whether only a person can continue a rollout with these holds.
 pub(super) fn needs_person(holds: &[(&str, &Hold)]) -> bool {
     holds.iter().any(|(_, hold)| hold.waits_for_person())
-        && holds.iter().all(|(_, hold)| hold.waits_for_person() || !IN_PROGRESS.contains(&hold.name.as_str()))
+        && holds
+            .iter()
+            .all(|(_, hold)| hold.waits_for_person() || !IN_PROGRESS.contains(&hold.name.as_str()))
 }
 
 #[cfg(test)]
@@ -113,7 +130,12 @@ mod tests {
             let active = Some(Rollout { id: 1, ..Rollout::default() });
             let services = vec![
                 ServiceStatus { holds: vec![own], ..ServiceStatus::default() },
-                ServiceStatus { service: "worker".into(), active, holds, ..ServiceStatus::default() },
+                ServiceStatus {
+                    service: "worker".into(),
+                    active,
+                    holds,
+                    ..ServiceStatus::default()
+                },
             ];
             needs_person(&holds_of(
                 &StatusResponse { services, ..StatusResponse::default() },

@@ -1,4 +1,5 @@
-//! Finds the rollout for `watch --release`. It polls, because the release may not have been pushed yet.
+//! Finds the rollout for `watch --release`. It polls, because the release may not have been pushed
+//! yet.
 
 use api::{
     ClientError, Exit,
@@ -26,7 +27,8 @@ enum Search<'a> {
     NotPushed(String),
 }
 
-/// Waits for the release's newest rollout. Returns `None` if the release is deployed, and the history has no such rollout.
+/// Waits for the release's newest rollout. Returns `None` if the release is deployed, and the
+/// history has no such rollout.
 pub(super) async fn wait_for_rollout(
     context: &mut Context,
     service: &ServiceName,
@@ -38,7 +40,8 @@ pub(super) async fn wait_for_rollout(
         let outage = match read(context, service).await {
             Ok((history, status)) if !history.stale && !status.stale => {
                 (last_response_at, state.no_agent, state.status) = (Instant::now(), None, status);
-                let service_status = state.status.service(service.as_str()).cloned().unwrap_or_default();
+                let service_status =
+                    state.status.service(service.as_str()).cloned().unwrap_or_default();
                 match search(&service_status, &history, query)? {
                     Search::Found(rollout) => {
                         state.not_pushed = None;
@@ -54,7 +57,11 @@ pub(super) async fn wait_for_rollout(
         };
         if !state.has_timeout && last_response_at.elapsed() > OUTAGE_TIMEOUT {
             let next = "check the agents: `deployinator cluster show`";
-            return Err(Failure::new(Exit::Unavailable, format!("watch {service}: {outage}"), Some(next)));
+            return Err(Failure::new(
+                Exit::Unavailable,
+                format!("watch {service}: {outage}"),
+                Some(next),
+            ));
         }
         state.no_agent = Some(outage);
         sleep(POLL_INTERVAL).await;
@@ -77,12 +84,16 @@ fn search<'a>(
     let all = service_status.next.iter().chain(&service_status.active).chain(&history.rollouts);
     let requested = all.filter(|it| !it.is_undo() && it.kind() != RolloutKind::Restart);
     let is_labelled = |rollout: &&Rollout| {
-        rollout.provenance.as_ref().is_some_and(|provenance| is_same_revision(&provenance.git_rev, query))
+        rollout
+            .provenance
+            .as_ref()
+            .is_some_and(|provenance| is_same_revision(&provenance.git_rev, query))
             || rollout.target.as_ref().is_some_and(|target| is_source(target, query))
     };
     let mut ids: Vec<&String> =
         requested.clone().filter(is_labelled).flat_map(|it| &it.target).map(|it| &it.id).collect();
-    // A commit that does not change the release gets no rollout, so only the status and the channel record it.
+    // A commit that does not change the release gets no rollout, so only the status and the channel
+    // record it.
     ids.extend(
         service_status
             .completed
@@ -90,7 +101,8 @@ fn search<'a>(
             .filter(|_| is_same_revision(service_status.git_rev(), query))
             .map(|it| &it.id),
     );
-    let matching_channel = service_status.channel.as_ref().filter(|channel| channel_matches(channel, query));
+    let matching_channel =
+        service_status.channel.as_ref().filter(|channel| channel_matches(channel, query));
     ids.extend(matching_channel.and_then(|channel| channel.release.as_ref()));
     let known = || {
         lookup::releases(Some(service_status), history)
@@ -109,7 +121,8 @@ fn search<'a>(
     {
         return Ok(Search::NotPushed(unpushed.check_will_retry()?));
     }
-    let is_rolling_back = service_status.active.as_ref().is_some_and(|it| it.kind() == RolloutKind::Rollback);
+    let is_rolling_back =
+        service_status.active.as_ref().is_some_and(|it| it.kind() == RolloutKind::Rollback);
     let is_current = !is_rolling_back
         && !service_status.mixed
         && service_status.completed.as_ref().is_some_and(|it| ids.contains(&&it.id));
@@ -118,10 +131,12 @@ fn search<'a>(
             Err(replaced_error(service_status, history, rollout))
         }
         None if !is_current => {
-            // Mention the channel's problem, which may concern this release. The CLI cannot always tell, because older
-            // agents do not report the channel's commit.
-            let problem =
-                service_status.channel.as_ref().and_then(|it| it.trouble.as_ref().or(it.refused.as_ref()));
+            // Mention the channel's problem, which may concern this release. The CLI cannot always
+            // tell, because older agents do not report the channel's commit.
+            let problem = service_status
+                .channel
+                .as_ref()
+                .and_then(|it| it.trouble.as_ref().or(it.refused.as_ref()));
             let problem = problem.map(|why| format!(" (channel: {why})")).unwrap_or_default();
             Ok(Search::NotPushed(format!("{query} has not been pushed yet{problem}")))
         }
@@ -138,10 +153,15 @@ fn channel_matches(channel: &Channel, query: &str) -> bool {
 }
 
 /// The error for a rollout that completed, but whose release the service has left since.
-fn replaced_error(service_status: &ServiceStatus, history: &HistoryResponse, rollout: &Rollout) -> Failure {
+fn replaced_error(
+    service_status: &ServiceStatus,
+    history: &HistoryResponse,
+    rollout: &Rollout,
+) -> Failure {
     let service = &service_status.service;
     let release = rollout.target.as_ref().map_or("", |it| &it.id);
-    let mut later = service_status.active.iter().chain(&history.rollouts).filter(|it| rollout.id < it.id);
+    let mut later =
+        service_status.active.iter().chain(&history.rollouts).filter(|it| rollout.id < it.id);
     let is_rolled_back = later.any(|it| {
         it.kind() == RolloutKind::Rollback && it.before.as_ref().is_some_and(|it| it.id == release)
     });
@@ -158,8 +178,10 @@ fn replaced_error(service_status: &ServiceStatus, history: &HistoryResponse, rol
 /// Fails if a later, failed release is still on a host, so that the earlier success is out of date.
 pub(super) fn check_no_failed_release(service: &ServiceStatus) -> Result<(), Failure> {
     let is_failed = |id: &str| service.quarantine.iter().any(|entry| entry.release == id);
-    let mut hosts = service.hosts.iter().filter(|host| host.parked.is_none() && host.excluded.is_none());
-    let Some(host) = hosts.find(|host| host.current.as_ref().is_some_and(|it| is_failed(&it.id))) else {
+    let mut hosts =
+        service.hosts.iter().filter(|host| host.parked.is_none() && host.excluded.is_none());
+    let Some(host) = hosts.find(|host| host.current.as_ref().is_some_and(|it| is_failed(&it.id)))
+    else {
         return Ok(());
     };
     let text = format!("watch {}: {} still runs a quarantined release", service.service, host.host);

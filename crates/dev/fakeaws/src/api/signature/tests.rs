@@ -1,4 +1,5 @@
-//! Tests the S3 manual's examples ("Signature Calculations for the Authorization Header") and invalid requests.
+//! Tests the S3 manual's examples ("Signature Calculations for the Authorization Header") and
+//! invalid requests.
 
 use hyper::{HeaderMap, Method, header::HeaderName};
 
@@ -50,7 +51,9 @@ fn signatures_match_the_s3_manual_examples() {
         ("x-amz-content-sha256", EMPTY_HASH),
         ("x-amz-date", DATE),
     ];
-    let get = |path, query, more: &[(&str, &str)]| call(Method::GET, path, query, &[&common, more].concat());
+    let get = |path, query, more: &[(&str, &str)]| {
+        call(Method::GET, path, query, &[&common, more].concat())
+    };
     let part = get("/test.txt", "", &[("range", "bytes=0-9")]);
     let expected = "f0e8bdb87c964420e857bd35b5d6ed310bd44f0170aba48dd91039c6036bdb41";
     assert_eq!(sign(&part, SECRET), expected);
@@ -70,16 +73,23 @@ fn signatures_match_the_s3_manual_examples() {
         &[
             ("date", "Fri, 24 May 2013 00:00:00 GMT"),
             ("host", "examplebucket.s3.amazonaws.com"),
-            ("x-amz-content-sha256", "44ce7dd67c959e0d3524ffac1771dfbba87d2b6b4b4e99e42034a8b803f8b072"),
+            (
+                "x-amz-content-sha256",
+                "44ce7dd67c959e0d3524ffac1771dfbba87d2b6b4b4e99e42034a8b803f8b072",
+            ),
             ("x-amz-date", DATE),
             ("x-amz-storage-class", "REDUCED_REDUNDANCY"),
         ],
     );
     let put = Call { body: "Welcome to Amazon S3.".into(), ..put };
-    assert_eq!(sign(&put, SECRET), "98ad721746da40c64f1a55b78f14c238d841ea1380cd77a1b5971af0ece108bd");
+    assert_eq!(
+        sign(&put, SECRET),
+        "98ad721746da40c64f1a55b78f14c238d841ea1380cd77a1b5971af0ece108bd"
+    );
 }
 
-/// From AWS' test suite for Signature Version 4: `post-x-www-form-urlencoded` and `get-vanilla-query-order-key-case`.
+/// From AWS' test suite for Signature Version 4: `post-x-www-form-urlencoded` and
+/// `get-vanilla-query-order-key-case`.
 #[test]
 fn signatures_match_the_sigv4_test_suite() {
     let date = "20150830T123600Z";
@@ -131,18 +141,26 @@ fn check_rejects_wrong_secret_and_modified_requests() {
     let owner = Owner { account, role: Some("host".to_owned()), name };
     let key = Keys::default().issue(&owner, hour, Duration::ZERO).expect("missing key");
     let good = || signed_get(&key, &key.secret(), now);
-    let verify =
-        |call: &Call| check(call, &key, now).map_err(|api_error| (api_error.status.as_u16(), api_error.code));
+    let verify = |call: &Call| {
+        check(call, &key, now).map_err(|api_error| (api_error.status.as_u16(), api_error.code))
+    };
     assert_eq!(verify(&good()), Ok(()));
     assert_eq!(verify(&signed_get(&key, "another", now)), Err((403, "SignatureDoesNotMatch")));
-    assert_eq!(verify(&signed_get(&key, &key.secret(), now - hour)), Err((403, "RequestTimeTooSkewed")));
+    assert_eq!(
+        verify(&signed_get(&key, &key.secret(), now - hour)),
+        Err((403, "RequestTimeTooSkewed"))
+    );
     for (name, value, api_error) in [
         ("range", "bytes=0-99", (403, "SignatureDoesNotMatch")),
         ("host", "another", (403, "SignatureDoesNotMatch")),
         ("x-amz-acl", "public-read", (403, "AccessDenied")),
         ("x-amz-security-token", "another", (400, "InvalidToken")),
         ("x-amz-content-sha256", "0", (400, "XAmzContentSHA256Mismatch")),
-        ("authorization", "AWS4-HMAC-SHA256 Credential=AKID", (400, "AuthorizationHeaderMalformed")),
+        (
+            "authorization",
+            "AWS4-HMAC-SHA256 Credential=AKID",
+            (400, "AuthorizationHeaderMalformed"),
+        ),
     ] {
         let mut changed = good();
         changed.headers.insert(name, value.parse().expect("invalid header value"));

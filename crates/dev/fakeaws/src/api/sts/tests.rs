@@ -30,7 +30,10 @@ fn presigned(key: &Key, secret: &str, at: SystemTime, extra_query: &str) -> Call
         method: Method::GET,
         path: "/".to_owned(),
         query,
-        headers: HeaderMap::from_iter([(hyper::header::HOST, "sts".parse().expect("missing value"))]),
+        headers: HeaderMap::from_iter([(
+            hyper::header::HOST,
+            "sts".parse().expect("missing value"),
+        )]),
         body: Bytes::new(),
     };
     let signature = signature(&call, "host", &date, [REGION, "sts"], secret);

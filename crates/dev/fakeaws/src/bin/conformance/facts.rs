@@ -15,14 +15,18 @@ impl RawResponse {
     pub(crate) fn texts(&self, element: &str) -> Vec<&str> {
         let open = format!("<{element}>");
         let close = format!("</{element}>");
-        let parts =
-            self.body.split(open.as_str()).skip(1).filter_map(|part| part.split(close.as_str()).next());
+        let parts = self
+            .body
+            .split(open.as_str())
+            .skip(1)
+            .filter_map(|part| part.split(close.as_str()).next());
         parts.map(str::trim).filter(|text| !text.contains('<')).collect()
     }
 
     /// The names of all elements.
     fn elements(&self) -> BTreeSet<String> {
-        let starts = self.body.split('<').skip(1).filter(|tag| tag.starts_with(char::is_alphabetic));
+        let starts =
+            self.body.split('<').skip(1).filter(|tag| tag.starts_with(char::is_alphabetic));
         let names = starts.filter_map(|tag| tag.split(['>', ' ', '/']).next());
         names.map(str::to_owned).collect()
     }
@@ -67,12 +71,14 @@ impl Facts {
                 record("body", with_placeholders(&raw.body));
             }
         }
-        let elements = if raw.body.trim_start().starts_with('<') { raw.elements() } else { BTreeSet::new() };
+        let elements =
+            if raw.body.trim_start().starts_with('<') { raw.elements() } else { BTreeSet::new() };
         Self { fields, elements }
     }
 }
 
-/// Replaces ids with names, then sorts. The APIs guarantee no order, and random ids would sort differently.
+/// Replaces ids with names, then sorts. The APIs guarantee no order, and random ids would sort
+/// differently.
 fn join_sorted(texts: &[&str], names: &Names) -> String {
     let mut texts: Vec<String> =
         texts.iter().map(|&text| with_placeholders(text.to_owned(), names)).collect();
@@ -80,7 +86,8 @@ fn join_sorted(texts: &[&str], names: &Names) -> String {
     texts.join(", ")
 }
 
-/// Replaces known values with their `$name` placeholders. Skips `$kept`, the text captured from an earlier response.
+/// Replaces known values with their `$name` placeholders. Skips `$kept`, the text captured from an
+/// earlier response.
 fn with_placeholders(text: String, names: &Names) -> String {
     names.iter().filter(|(name, _)| *name != "kept").fold(text, |text, (name, value)| {
         if value.len() < 3 { text } else { text.replace(value.as_str(), &format!("${name}")) }
@@ -104,8 +111,10 @@ pub(crate) fn compare(call: &str, ours: &Facts, theirs: &Facts) -> Vec<Mismatch>
     });
     let mut all: Vec<Mismatch> = mismatches.collect();
     // An error document is not comparable with a successful one.
-    let comparable = !theirs.elements.is_empty() && ours.fields.get("status") == theirs.fields.get("status");
-    let only_ours: Vec<&str> = ours.elements.difference(&theirs.elements).map(String::as_str).collect();
+    let comparable =
+        !theirs.elements.is_empty() && ours.fields.get("status") == theirs.fields.get("status");
+    let only_ours: Vec<&str> =
+        ours.elements.difference(&theirs.elements).map(String::as_str).collect();
     if comparable && !only_ours.is_empty() {
         all.push(mismatch("elements", &only_ours.join(", "), ""));
     }
@@ -119,7 +128,10 @@ mod tests {
     #[test]
     fn comparison_ignores_the_order_of_ids() {
         let sorted = |one: &str, two: &str| {
-            let names = Names::from([("one".to_owned(), one.to_owned()), ("two".to_owned(), two.to_owned())]);
+            let names = Names::from([
+                ("one".to_owned(), one.to_owned()),
+                ("two".to_owned(), two.to_owned()),
+            ]);
             join_sorted(&[one, two], &names)
         };
         assert_eq!(sorted("i-aaa", "i-bbb"), "$one, $two");

@@ -1,8 +1,9 @@
-//! Sends the same requests to fakeaws and to moto, an independent AWS mock in Python, and compares the responses.
-//! `cargo xtask conformance` installs moto and runs this program.
+//! Sends the same requests to fakeaws and to moto, an independent AWS mock in Python, and compares
+//! the responses. `cargo xtask conformance` installs moto and runs this program.
 //!
-//! Guarantees: the run fails on a difference that `conformance/differences.toml` does not list, and on a listed one
-//! that no longer occurs. Each listed difference cites the AWS document that defines the correct behaviour.
+//! Guarantees: the run fails on a difference that `conformance/differences.toml` does not list, and
+//! on a listed one that no longer occurs. Each listed difference cites the AWS document that
+//! defines the correct behaviour.
 //!
 //! Out of scope: real AWS, which this program must never contact.
 
@@ -60,10 +61,14 @@ async fn run(arguments: &Arguments) -> Result<usize> {
                 theirs.apply_action(action).await.with_context(|| format!("{action} in moto"))?;
             }
             Step::Call(call) => {
-                let our_facts =
-                    ours.fetch_facts(call).await.with_context(|| format!("ask fakeaws: {}", call.name))?;
-                let their_facts =
-                    theirs.fetch_facts(call).await.with_context(|| format!("ask moto: {}", call.name))?;
+                let our_facts = ours
+                    .fetch_facts(call)
+                    .await
+                    .with_context(|| format!("ask fakeaws: {}", call.name))?;
+                let their_facts = theirs
+                    .fetch_facts(call)
+                    .await
+                    .with_context(|| format!("ask moto: {}", call.name))?;
                 if arguments.verbose {
                     println!("{}\n  fakeaws {our_facts:?}\n  moto    {their_facts:?}", call.name);
                 }
@@ -79,7 +84,9 @@ async fn run(arguments: &Arguments) -> Result<usize> {
     let verdict = if problems.is_empty() { "ok" } else { "FAILED" };
     let differences = listed.len();
     let count = problems.len();
-    println!("conformance: {verdict}, {calls} calls, {differences} differences listed, {count} problems");
+    println!(
+        "conformance: {verdict}, {calls} calls, {differences} differences listed, {count} problems"
+    );
     Ok(count)
 }
 
@@ -134,7 +141,9 @@ mod tests {
         let steps = steps::steps().unwrap();
         let mut names: Vec<&str> = steps
             .iter()
-            .filter_map(|step| if let Step::Call(call) = step { Some(call.name.as_str()) } else { None })
+            .filter_map(
+                |step| if let Step::Call(call) = step { Some(call.name.as_str()) } else { None },
+            )
             .collect();
         let total = names.len();
         names.sort_unstable();

@@ -7,7 +7,8 @@ use serde::Deserialize;
 
 use crate::facts::Mismatch;
 
-/// One step of `calls.toml`: an action that changes both accounts, or a call whose responses are compared.
+/// One step of `calls.toml`: an action that changes both accounts, or a call whose responses are
+/// compared.
 #[derive(Debug)]
 pub(crate) enum Step {
     Action(String),
@@ -57,7 +58,8 @@ impl Difference {
     /// One entry per differing fact.
     pub(crate) fn facts(&self) -> impl Iterator<Item = Mismatch> {
         let facts: BTreeSet<&String> = self.fakeaws.keys().chain(self.moto.keys()).collect();
-        let value = |values: &BTreeMap<String, String>, fact| values.get(fact).cloned().unwrap_or_default();
+        let value =
+            |values: &BTreeMap<String, String>, fact| values.get(fact).cloned().unwrap_or_default();
         facts.into_iter().map(move |fact| Mismatch {
             call: self.call.clone(),
             fact: fact.clone(),
@@ -107,8 +109,8 @@ struct Differences {
 
 /// The list of steps.
 pub(crate) fn steps() -> Result<Vec<Step>> {
-    let parsed: Steps =
-        toml::from_str(include_str!("../../../conformance/calls.toml")).context("read calls.toml")?;
+    let parsed: Steps = toml::from_str(include_str!("../../../conformance/calls.toml"))
+        .context("read calls.toml")?;
     parsed.step.into_iter().map(parse_step).collect()
 }
 

@@ -10,8 +10,8 @@ use std::{
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
 use fakeaws::{
-    AccessKey, GroupOptions, InstanceAction, NewBalancer, NewInstance, NewKey, NewListener, Options, Server,
-    Settings, TargetType,
+    AccessKey, GroupOptions, InstanceAction, NewBalancer, NewInstance, NewKey, NewListener,
+    Options, Server, Settings, TargetType,
 };
 use http_body_util::{BodyExt, Full};
 use hyper::{Request, Response};
@@ -84,19 +84,23 @@ impl Account {
             unhealthy_threshold: 2,
             ..GroupOptions::default()
         };
-        let ips = GroupOptions { target_type: TargetType::Ip, health_port: Some(1), ..options.clone() };
-        // `$group` has instance targets, `$ips` has IP targets, and `$loose` is attached to no load balancer.
+        let ips =
+            GroupOptions { target_type: TargetType::Ip, health_port: Some(1), ..options.clone() };
+        // `$group` has instance targets, `$ips` has IP targets, and `$loose` is attached to no load
+        // balancer.
         for (name, options) in [("group", options.clone()), ("ips", ips), ("loose", options)] {
             let group_name = if name == "group" { "web" } else { name };
             names.insert(name.to_owned(), control.put_group(group_name, &options).await?.arn);
         }
         for group in ["web", "ips"] {
             let address = ([127, 0, 0, 1], 0).into();
-            let listener = control.listen("front", &NewListener { address, group: group.to_owned() }).await?;
+            let listener =
+                control.listen("front", &NewListener { address, group: group.to_owned() }).await?;
             names.entry("listener".to_owned()).or_insert(listener.arn);
         }
         control.put_object("bucket", "key", b"/nix/store/one".to_vec()).await?;
-        let metadata = control.open_metadata(&names["one"], ([127, 0, 0, 1], 0).into()).await?.to_string();
+        let metadata =
+            control.open_metadata(&names["one"], ([127, 0, 0, 1], 0).into()).await?.to_string();
         let key = control.make_key(&NewKey::user("conformance")).await?;
         let api = server.api_url().trim_start_matches("http://").to_owned();
         Ok(Self {
@@ -113,9 +117,15 @@ impl Account {
         let (process, api) = start_moto(python).await?;
         let names = Names::from([("port".to_owned(), "8080".to_owned())]);
         // moto accepts any key.
-        let key = AccessKey { id: "AKIDCONFORMANCE".to_owned(), secret: "none".to_owned(), token: None };
-        let mut account =
-            Self { backend: Backend::Moto { _process: process }, metadata: api.clone(), api, key, names };
+        let key =
+            AccessKey { id: "AKIDCONFORMANCE".to_owned(), secret: "none".to_owned(), token: None };
+        let mut account = Self {
+            backend: Backend::Moto { _process: process },
+            metadata: api.clone(),
+            api,
+            key,
+            names,
+        };
         for name in ["one", "two"] {
             let id = account.run_instance("prod").await?;
             account.names.insert(name.to_owned(), id);
@@ -178,7 +188,10 @@ impl Account {
              &TagSpecification.1.ResourceType=instance&TagSpecification.1.Tag.1.Key=cluster\
              &TagSpecification.1.Tag.1.Value={cluster}"
         );
-        self.query_texts("ec2", &form, "instanceId").await?.pop().context("no instance was launched")
+        self.query_texts("ec2", &form, "instanceId")
+            .await?
+            .pop()
+            .context("no instance was launched")
     }
 
     async fn create_resource(&mut self, name: &str, form: &str, element: &str) -> Result<()> {
@@ -193,7 +206,8 @@ impl Account {
         Ok(raw.texts(element).into_iter().map(str::to_owned).collect())
     }
 
-    /// Applies an action through the backend's own API. For example, `stop one` stops the instance named `one`.
+    /// Applies an action through the backend's own API. For example, `stop one` stops the instance
+    /// named `one`.
     pub(crate) async fn apply_action(&self, action: &str) -> Result<()> {
         let (verb, name) = action.split_once(' ').context("expected a verb and a name")?;
         let id = self.names.get(name).with_context(|| format!("unknown name {name}"))?;
@@ -209,8 +223,12 @@ impl Account {
         match &self.backend {
             Backend::Fakeaws { server, .. } => server.control().act(id, control_action).await?,
             Backend::Moto { .. } => {
-                self.query_texts("ec2", &format!("Action={api_action}&InstanceId.1={id}"), "instanceId")
-                    .await?;
+                self.query_texts(
+                    "ec2",
+                    &format!("Action={api_action}&InstanceId.1={id}"),
+                    "instanceId",
+                )
+                .await?;
             }
         }
         Ok(())
@@ -220,16 +238,22 @@ impl Account {
     async fn register(&self, id: &str) -> Result<()> {
         let group = &self.names["group"];
         let port = &self.names["port"];
-        let target = format!("&TargetGroupArn={group}&Targets.member.1.Id={id}&Targets.member.1.Port={port}");
+        let target = format!(
+            "&TargetGroupArn={group}&Targets.member.1.Id={id}&Targets.member.1.Port={port}"
+        );
         self.query_texts("elb", &format!("Action=RegisterTargets{target}"), "State").await?;
         let began = Instant::now();
         loop {
-            let states =
-                self.query_texts("elb", &format!("Action=DescribeTargetHealth{target}"), "State").await?;
+            let states = self
+                .query_texts("elb", &format!("Action=DescribeTargetHealth{target}"), "State")
+                .await?;
             if states == ["healthy"] {
                 return Ok(());
             }
-            ensure!(began.elapsed() < DEADLINE, "{id} is not healthy after {DEADLINE:?}: {states:?}");
+            ensure!(
+                began.elapsed() < DEADLINE,
+                "{id} is not healthy after {DEADLINE:?}: {states:?}"
+            );
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
@@ -264,10 +288,9 @@ impl Account {
     async fn call_once(&self, call: &Call) -> Result<RawResponse> {
         match &call.spec {
             RequestSpec::Form(form) => {
-                let form = self
-                    .names
-                    .iter()
-                    .fold(form.clone(), |form, (name, value)| form.replace(&format!("${name}"), value));
+                let form = self.names.iter().fold(form.clone(), |form, (name, value)| {
+                    form.replace(&format!("${name}"), value)
+                });
                 self.query(&call.service, &form, call.is_signed).await
             }
             RequestSpec::Request { method, path } => {
@@ -291,12 +314,16 @@ impl Account {
 }
 
 fn tagged(cluster: &str) -> NewInstance {
-    NewInstance { tags: [("cluster".to_owned(), cluster.to_owned())].into(), ..NewInstance::default() }
+    NewInstance {
+        tags: [("cluster".to_owned(), cluster.to_owned())].into(),
+        ..NewInstance::default()
+    }
 }
 
 /// Starts a healthy service, and returns its port.
 async fn start_service(address: SocketAddr) -> Result<(Tasks, u16)> {
-    let listener = TcpListener::bind(address).await.with_context(|| format!("listen on {address}"))?;
+    let listener =
+        TcpListener::bind(address).await.with_context(|| format!("listen on {address}"))?;
     let port = listener.local_addr()?.port();
     let tasks = Tasks::default();
     tasks.listen(listener, |_, _| async {
@@ -312,7 +339,8 @@ async fn start_moto(python: &Path) -> Result<(Child, String)> {
     // Keep the user's proxy, credentials and region away from moto.
     command.env_clear().env("PATH", "/usr/bin:/bin").env("AWS_EC2_METADATA_DISABLED", "true");
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
-    let mut child = command.spawn().with_context(|| format!("start moto with {}", python.display()))?;
+    let mut child =
+        command.spawn().with_context(|| format!("start moto with {}", python.display()))?;
     let mut lines = BufReader::new(child.stderr.take().context("missing moto's stderr")?).lines();
     let mut output = Vec::new();
     let startup = tokio::time::timeout(DEADLINE, async {
@@ -324,7 +352,8 @@ async fn start_moto(python: &Path) -> Result<(Child, String)> {
         }
         bail!("moto exited: {}", output.join("\n"))
     });
-    let url = startup.await.with_context(|| format!("moto did not start within {DEADLINE:?}"))??;
+    let url =
+        startup.await.with_context(|| format!("moto did not start within {DEADLINE:?}"))??;
     // moto keeps logging, and would block on a full pipe.
     tokio::spawn(async move { while let Ok(Some(_)) = lines.next_line().await {} });
     Ok((child, url))
@@ -340,7 +369,8 @@ async fn request(
 ) -> Result<RawResponse> {
     let mut request = Request::builder().method(method).uri(path).header("host", authority);
     if method == "POST" {
-        request = request.header("content-type", "application/x-www-form-urlencoded; charset=utf-8");
+        request =
+            request.header("content-type", "application/x-www-form-urlencoded; charset=utf-8");
     }
     if signer.is_some_and(|(_, service)| service == "s3") {
         request = request.header("x-amz-content-sha256", "UNSIGNED-PAYLOAD");
@@ -359,5 +389,7 @@ async fn request(
             body: String::from_utf8_lossy(&body).into_owned(),
         })
     };
-    tokio::time::timeout(DEADLINE, exchange).await.with_context(|| format!("no answer to {method} {path}"))?
+    tokio::time::timeout(DEADLINE, exchange)
+        .await
+        .with_context(|| format!("no answer to {method} {path}"))?
 }

@@ -1,5 +1,5 @@
-//! Promise P20 (alarms): an alarm stops a rollout if and only if it began firing during the rollout, and has fired for
-//! its `lasting` duration.
+//! Promise P20 (alarms): an alarm stops a rollout if and only if it began firing during the
+//! rollout, and has fired for its `lasting` duration.
 
 use model::{
     RolloutId,
@@ -25,8 +25,8 @@ fn compares_hosts(alarm: &Alarm) -> bool {
     matches!(&alarm.source, AlarmSource::Prometheus { query, .. } if query.contains(CHANGED))
 }
 
-/// Whether the alarm can affect the rollout now. A rollout that has halted or is running a migration cannot be halted,
-/// but can still be rolled back.
+/// Whether the alarm can affect the rollout now. A rollout that has halted or is running a
+/// migration cannot be halted, but can still be rolled back.
 fn can_act(service: &Service, rollout: &Rollout, alarm: &Alarm) -> bool {
     let has_migrated = |release: &model::Release| {
         service
@@ -35,7 +35,10 @@ fn can_act(service: &Service, rollout: &Rollout, alarm: &Alarm) -> bool {
             .is_none_or(|migration| migration.fleet == MigrationState::Succeeded)
     };
     let can_revert = !rollout.downtime.irreversible
-        && rollout.before.as_ref().is_some_and(|before| service.allows(before) && has_migrated(before));
+        && rollout
+            .before
+            .as_ref()
+            .is_some_and(|before| service.allows(before) && has_migrated(before));
     rollout.phase == RolloutPhase::Rolling
         || (!rollout.is_halted() && service.migration_lock.is_none())
         || (alarm.then == AlarmAction::Rollback && can_revert)
@@ -52,16 +55,23 @@ impl Gates {
     }
 
     /// The alarms stay armed for the hosts that a superseded rollout has changed.
-    pub(super) fn inherit_armed_alarms(&mut self, applied: &AppliedEntry<'_>, old: &Rollout, new: RolloutId) {
+    pub(super) fn inherit_armed_alarms(
+        &mut self,
+        applied: &AppliedEntry<'_>,
+        old: &Rollout,
+        new: RolloutId,
+    ) {
         let fleet = applied.before;
         let name = &old.service;
         let record = self.record.rollout(old);
         // A push to another service can supersede a joint push that has not started.
         let Some(successor) = applied.after.services[name].rollouts.get(&new) else { return };
-        let mut running =
-            fleet.hosts_declaring(name).filter_map(|(_, host_service)| host_service.current.as_ref());
+        let mut running = fleet
+            .hosts_declaring(name)
+            .filter_map(|(_, host_service)| host_service.current.as_ref());
         let has_canary = running.any(|release| !self.record.is_approved(name, release));
-        // A joint push that replaces a halted rollout does not wait for the alarm that caused the halt.
+        // A joint push that replaces a halted rollout does not wait for the alarm that caused the
+        // halt.
         let is_joint_fix = old.is_halted() && !successor.joint.is_empty();
         let is_exempt = is_joint_fix
             || self.record.is_rollback(successor)
@@ -75,8 +85,8 @@ impl Gates {
         record.predecessors.extend(predecessors);
     }
 
-    /// The start and end of the leader's current streak of `wanted` readings. A different reading, or a gap above
-    /// `max_gap`, ends a streak.
+    /// The start and end of the leader's current streak of `wanted` readings. A different reading,
+    /// or a gap above `max_gap`, ends a streak.
     fn reading_span(
         &self,
         rollout: &Rollout,
@@ -92,18 +102,21 @@ impl Gates {
             // A slow answer can arrive after a newer one.
             if newest <= call.sent_at {
                 newest = call.sent_at;
-                let first =
-                    range.filter(|(_, last)| newest <= last + max_gap).map_or(newest, |(first, _)| first);
+                let first = range
+                    .filter(|(_, last)| newest <= last + max_gap)
+                    .map_or(newest, |(first, _)| first);
                 range = (call.reading == *wanted).then_some((first, newest));
             }
         }
         range.filter(|(_, last)| moment.at <= last + max_gap)
     }
 
-    /// Whether the alarm is quiet. With `after`, it must have been quiet for its `lasting` duration since that time.
+    /// Whether the alarm is quiet. With `after`, it must have been quiet for its `lasting` duration
+    /// since that time.
     ///
-    /// An alarm that compares changed with unchanged hosts cannot be read while either set is empty. The rollout may
-    /// then go beyond its canary only if the alarm was quiet at an earlier reading.
+    /// An alarm that compares changed with unchanged hosts cannot be read while either set is
+    /// empty. The rollout may then go beyond its canary only if the alarm was quiet at an
+    /// earlier reading.
     pub(super) fn alarm_allows(
         &self,
         fleet: &Fleet,
@@ -116,19 +129,23 @@ impl Gates {
             fleet.hosts_declaring(&rollout.service).any(|(host, host_service)| {
                 let targets = host_service.change.iter().flat_map(|change| &change.to);
                 let mut releases = host_service.current.iter().chain(targets);
-                let is_old = releases.all(|release| self.record.is_approved(&rollout.service, release));
+                let is_old =
+                    releases.all(|release| self.record.is_approved(&rollout.service, release));
                 rollout.parts.get(host).is_some_and(|it| it.state == state)
                     && (state == PartState::Changed || !host_service.is_out() && is_old)
             })
         };
-        if compares_hosts(alarm) && !(has_host_in(PartState::Changed) && has_host_in(PartState::Pending)) {
-            return after.is_none() || !rollout.is_proven() || self.sources.was_quiet(rollout, alarm);
+        if compares_hosts(alarm)
+            && !(has_host_in(PartState::Changed) && has_host_in(PartState::Pending))
+        {
+            return after.is_none()
+                || !rollout.is_proven()
+                || self.sources.was_quiet(rollout, alarm);
         }
-        self.reading_span(rollout, alarm, &AlarmReading::Quiet, max_true_ms(VALID_FOR), moment).is_some_and(
-            |(first, last)| {
+        self.reading_span(rollout, alarm, &AlarmReading::Quiet, max_true_ms(VALID_FOR), moment)
+            .is_some_and(|(first, last)| {
                 after.is_none_or(|after| first.max(after) + min_true_ms(ms(alarm.lasting)) <= last)
-            },
-        )
+            })
     }
 
     pub(super) fn check_fired(
@@ -141,18 +158,23 @@ impl Gates {
         let id = rollout.id;
         let service = &applied.after.services[&rollout.service];
         let mut alarms = service.policy.alarms.iter();
-        let alarm =
-            alarms.find(|it| it.name == name && !self.record.rollout(rollout).overridden.contains(name));
-        let alarm =
-            alarm.ok_or_else(|| ("P20", format!("alarm {name} stops {id}, to which it does not apply")))?;
+        let alarm = alarms
+            .find(|it| it.name == name && !self.record.rollout(rollout).overridden.contains(name));
+        let alarm = alarm.ok_or_else(|| {
+            ("P20", format!("alarm {name} stops {id}, to which it does not apply"))
+        })?;
         let has_lasted = self
             .reading_span(rollout, alarm, &AlarmReading::Firing, max_true_ms(VALID_FOR), moment)
             .is_some_and(|(first, last)| first + min_true_ms(ms(alarm.lasting)) <= last);
         require(has_lasted, "P20", || {
             format!("alarm {name} stops {id} without having fired for long enough")
         })?;
-        let earlier =
-            self.record.rollout(rollout).predecessors.iter().filter_map(|id| service.rollouts.get(id));
+        let earlier = self
+            .record
+            .rollout(rollout)
+            .predecessors
+            .iter()
+            .filter_map(|id| service.rollouts.get(id));
         let was_quiet = earlier.map(AsRef::as_ref).chain([rollout]).any(|watched| {
             watched.waves > 0 && (compares_hosts(alarm) || self.sources.was_quiet(watched, alarm))
         });
@@ -166,7 +188,8 @@ impl Gates {
         // A newer push can supersede the halted rollout in the same log entry.
         let is_halted = matches!(
             service.rollouts[&id].phase,
-            RolloutPhase::Halted { .. } | RolloutPhase::Ended { outcome: Outcome::Superseded { .. } }
+            RolloutPhase::Halted { .. }
+                | RolloutPhase::Ended { outcome: Outcome::Superseded { .. } }
         );
         self.hit(if is_halted { "alarm halts" } else { "alarm rolls back" });
         require(is_halted || alarm.then == AlarmAction::Rollback, "P20", || {
@@ -186,11 +209,21 @@ impl Gates {
                 record.armed_alarms.contains(&alarm.name) && can_act(service, rollout, alarm)
             };
             let alarms = service.policy.alarms.iter().filter(applies);
-            for alarm in alarms.filter(|it| !compares_hosts(it) && !record.overridden.contains(&it.name)) {
+            for alarm in
+                alarms.filter(|it| !compares_hosts(it) && !record.overridden.contains(&it.name))
+            {
                 let has_lasted = self
-                    .reading_span(rollout, alarm, &AlarmReading::Firing, min_true_ms(VALID_FOR), moment)
+                    .reading_span(
+                        rollout,
+                        alarm,
+                        &AlarmReading::Firing,
+                        min_true_ms(VALID_FOR),
+                        moment,
+                    )
                     .is_some_and(|(first, last)| first + max_true_ms(ms(alarm.lasting)) <= last);
-                require(!has_lasted, "P20", || format!("alarm {} does not stop {}", alarm.name, rollout.id))?;
+                require(!has_lasted, "P20", || {
+                    format!("alarm {} does not stop {}", alarm.name, rollout.id)
+                })?;
             }
         }
         Ok(())

@@ -1,5 +1,5 @@
-//! Checks that a gate blocks a rollout only while it is closed, and that the suggested remedies open it. A gate must
-//! never block rollbacks, maintenance, new hosts or stopped hosts.
+//! Checks that a gate blocks a rollout only while it is closed, and that the suggested remedies
+//! open it. A gate must never block rollbacks, maintenance, new hosts or stopped hosts.
 //!
 //! Most checks change a copy of the fleet, and plan again.
 
@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use model::{
     Revision, ServiceName,
-    fleet::{Availability, Command, Fleet, MigrationState, Mutation, PartState, Rollout, Service, Step},
+    fleet::{
+        Availability, Command, Fleet, MigrationState, Mutation, PartState, Rollout, Service, Step,
+    },
     planner::{self, GateWait, Hold, HoldReason, Plan, SystemWait, WindowReading},
     time::WallTime,
 };
@@ -25,7 +27,12 @@ impl Planning<'_> {
 }
 
 impl Gates {
-    pub(super) fn check_holds(&mut self, fleet: &Fleet, planning: &Planning<'_>, plan: &Plan) -> Verdict {
+    pub(super) fn check_holds(
+        &mut self,
+        fleet: &Fleet,
+        planning: &Planning<'_>,
+        plan: &Plan,
+    ) -> Verdict {
         for (hold, ends_in) in &plan.holds {
             let HoldReason::Gate { wait } = &hold.why else { continue };
             self.hit(wait_label(wait));
@@ -52,14 +59,21 @@ impl Gates {
             if let Some(active) = rollout.filter(|it| service.active == Some(it.id)) {
                 self.check_not_stranded(fleet, active, wait)?;
                 self.check_new_hosts(fleet, planning, plan, &hold.service)?;
-                let is_queued = service.next().is_some_and(|it| is_rollback(&self.record, service, it))
-                    && !fleet.may_stage_next(&hold.service)
-                    && service.migration_lock.is_none()
-                    && plan.mutations.is_empty();
-                require(!is_queued, "P19", || format!("a rollback is queued behind {}: {wait}", active.id))?;
+                let is_queued =
+                    service.next().is_some_and(|it| is_rollback(&self.record, service, it))
+                        && !fleet.may_stage_next(&hold.service)
+                        && service.migration_lock.is_none()
+                        && plan.mutations.is_empty();
+                require(!is_queued, "P19", || {
+                    format!("a rollback is queued behind {}: {wait}", active.id)
+                })?;
             }
         }
-        if plan.mutations.is_empty() { check_exempt_work(self, fleet, planning, plan) } else { Ok(()) }
+        if plan.mutations.is_empty() {
+            check_exempt_work(self, fleet, planning, plan)
+        } else {
+            Ok(())
+        }
     }
 
     fn is_accurate(
@@ -72,11 +86,13 @@ impl Gates {
     ) -> bool {
         let record = self.record.rollout(rollout);
         let gate = service.policy.gates.iter().find(|it| it.name == wait.gate());
-        let window = gate.and_then(|it| it.window.as_ref()).map(|it| window_at(it, planning.moment.at));
+        let window =
+            gate.and_then(|it| it.window.as_ref()).map(|it| window_at(it, planning.moment.at));
         let is_closed = match wait {
             GateWait::Frozen { .. } => self.record.is_frozen,
-            GateWait::Approval { has: approvals, .. } => gate
-                .is_some_and(|it| record.approvals(it) == *approvals as usize && *approvals < it.approvals),
+            GateWait::Approval { has: approvals, .. } => gate.is_some_and(|it| {
+                record.approvals(it) == *approvals as usize && *approvals < it.approvals
+            }),
             GateWait::Closed { .. } => {
                 matches!(window, Some(WindowReading::Closed { opens_in, .. }) if Some(opens_in) == ends_in)
             }
@@ -84,29 +100,32 @@ impl Gates {
             GateWait::Unreadable { .. } => matches!(window, Some(WindowReading::Unreadable { .. })),
             GateWait::Firing { .. } | GateWait::Unknown { .. } | GateWait::Watching { .. } => true,
         };
-        is_closed && !record.overridden.contains(wait.gate()) && !is_rollback(&self.record, service, rollout)
+        is_closed
+            && !record.overridden.contains(wait.gate())
+            && !is_rollback(&self.record, service, rollout)
     }
 
-    /// Checks that a gate does not keep hosts stopped for a downtime. The exception is a push that has not started, and
-    /// waits for approvals or for the end of a freeze.
+    /// Checks that a gate does not keep hosts stopped for a downtime. The exception is a push that
+    /// has not started, and waits for approvals or for the end of a freeze.
     fn check_not_stranded(&self, fleet: &Fleet, rollout: &Rollout, wait: &GateWait) -> Verdict {
         let is_new = matches!(wait, GateWait::Approval { .. } | GateWait::Frozen { .. })
             && !self.record.rollout(rollout).has_started;
         let has_work = rollout.parts.values().any(|it| it.state == PartState::Pending);
-        let is_stopped = linked_rollouts(fleet, rollout).filter(|it| it.downtime.stopped).any(|it| {
-            fleet.hosts_declaring(&it.service).any(|(host, host_service)| {
-                host_service.current.is_none()
-                    && host_service.availability == Availability::Out
-                    && it.parts.get(host).is_some_and(|part| part.state == PartState::Pending)
-            })
-        });
+        let is_stopped =
+            linked_rollouts(fleet, rollout).filter(|it| it.downtime.stopped).any(|it| {
+                fleet.hosts_declaring(&it.service).any(|(host, host_service)| {
+                    host_service.current.is_none()
+                        && host_service.availability == Availability::Out
+                        && it.parts.get(host).is_some_and(|part| part.state == PartState::Pending)
+                })
+            });
         require(is_new || !has_work || !is_stopped, "P19", || {
             format!("the hosts of {} stay stopped: {wait}", rollout.id)
         })
     }
 
-    /// While a rollout waits at a gate, a host that runs nothing must get the last completed release, as if there were
-    /// no rollout.
+    /// While a rollout waits at a gate, a host that runs nothing must get the last completed
+    /// release, as if there were no rollout.
     fn check_new_hosts(
         &mut self,
         fleet: &Fleet,
@@ -131,16 +150,18 @@ impl Gates {
         let is_idle = plan.mutations.is_empty()
             && plan.holds.iter().all(|(it, _)| it.why != HoldReason::LeaderLearning);
         if !is_idle
-            || fleet
-                .hosts_declaring(name)
-                .all(|(_, host_service)| host_service.current.is_some() || host_service.change.is_some())
+            || fleet.hosts_declaring(name).all(|(_, host_service)| {
+                host_service.current.is_some() || host_service.change.is_some()
+            })
         {
             return Ok(());
         }
         let mut copy = fleet.clone();
         copy.services.entry(name.clone()).and_modify(|it| (it.active, it.next) = (None, None));
         let without_rollout = planning.plan(&copy);
-        require(!starts_host(&without_rollout), "P19", || format!("a new host of {name} waits for a gate"))
+        require(!starts_host(&without_rollout), "P19", || {
+            format!("a new host of {name} waits for a gate")
+        })
     }
 }
 
@@ -148,7 +169,8 @@ impl Gates {
 fn is_rollback(record: &Record, service: &Service, rollout: &Rollout) -> bool {
     let migration = rollout.target.as_ref().and_then(|it| service.migrations.get(&it.id));
     record.is_rollback(rollout)
-        && (!rollout.has_canary() || migration.is_none_or(|it| it.fleet == MigrationState::Succeeded))
+        && (!rollout.has_canary()
+            || migration.is_none_or(|it| it.fleet == MigrationState::Succeeded))
 }
 
 fn steps<'a>(plan: &'a Plan, name: &'a ServiceName) -> impl Iterator<Item = &'a Step> {
@@ -161,7 +183,9 @@ fn steps<'a>(plan: &'a Plan, name: &'a ServiceName) -> impl Iterator<Item = &'a 
 /// Promise P10 (reasons): the hold names a remedy, and each remedy ends the hold.
 fn check_remedies(fleet: &Fleet, planning: &Planning<'_>, hold: &Hold, wait: &GateWait) -> Verdict {
     let advice = hold.ends_when();
-    require(advice.remedies().next().is_some(), "P10", || format!("no remedy is named for: {wait}"))?;
+    require(advice.remedies().next().is_some(), "P10", || {
+        format!("no remedy is named for: {wait}")
+    })?;
     for remedy in advice.remedies() {
         let mut copy = fleet.clone();
         for mutation in remedy_mutations(remedy) {
@@ -180,11 +204,18 @@ fn check_remedies(fleet: &Fleet, planning: &Planning<'_>, hold: &Hold, wait: &Ga
     Ok(())
 }
 
-/// Checks that gates delay no rollback, drain or new host: removing the gates and the freeze must not give an idle
-/// leader a step for one.
-fn check_exempt_work(gates: &mut Gates, fleet: &Fleet, planning: &Planning<'_>, actual: &Plan) -> Verdict {
+/// Checks that gates delay no rollback, drain or new host: removing the gates and the freeze must
+/// not give an idle leader a step for one.
+fn check_exempt_work(
+    gates: &mut Gates,
+    fleet: &Fleet,
+    planning: &Planning<'_>,
+    actual: &Plan,
+) -> Verdict {
     let rolls_back = |service: &Service| {
-        service.active().is_some_and(|it| it.joint.is_empty() && is_rollback(&gates.record, service, it))
+        service
+            .active()
+            .is_some_and(|it| it.joint.is_empty() && is_rollback(&gates.record, service, it))
     };
     let may_have_work = fleet.services.iter().any(|(name, service)| {
         rolls_back(service)
@@ -204,22 +235,29 @@ fn check_exempt_work(gates: &mut Gates, fleet: &Fleet, planning: &Planning<'_>, 
         (service.policy.gates, service.policy.alarms) = Default::default();
     }
     let plan = planning.plan(&copy);
-    require(!plan.mutations.iter().any(|it| matches!(it, Mutation::ParkHost { .. })), "P19", || {
-        "a gate holds a drain".into()
-    })?;
+    require(
+        !plan.mutations.iter().any(|it| matches!(it, Mutation::ParkHost { .. })),
+        "P19",
+        || "a gate holds a drain".into(),
+    )?;
     for (name, service) in &fleet.services {
         for step in steps(&plan, name) {
             let is_exempt = match step {
                 Step::Park { .. } => true,
-                // The host may be waiting for its system release. Without gates, another service's rollout can block
-                // that release, and the host then starts without it. This is not a delay caused by a gate.
+                // The host may be waiting for its system release. Without gates, another service's
+                // rollout can block that release, and the host then starts without
+                // it. This is not a delay caused by a gate.
                 Step::Converge { host } => {
                     let why = HoldReason::System { wait: SystemWait::SystemFirst(host.clone()) };
-                    let is_waiting =
-                        actual.holds.iter().any(|(hold, _)| hold.service == *name && hold.why == why);
+                    let is_waiting = actual
+                        .holds
+                        .iter()
+                        .any(|(hold, _)| hold.service == *name && hold.why == why);
                     !gates.coverage.exempts(Exception::SystemFirst, is_waiting)
                 }
-                Step::StartWave { .. } | Step::Grant { .. } | Step::Complete { .. } => rolls_back(service),
+                Step::StartWave { .. } | Step::Grant { .. } | Step::Complete { .. } => {
+                    rolls_back(service)
+                }
                 _ => false,
             };
             require(!is_exempt, "P19", || {

@@ -1,4 +1,5 @@
-//! Promise P19 (gates): a rollback never deploys a newer release. The release history is built from the log's events.
+//! Promise P19 (gates): a rollback never deploys a newer release. The release history is built from
+//! the log's events.
 
 use std::collections::BTreeSet;
 
@@ -33,7 +34,10 @@ impl ReleaseHistory {
     }
 
     fn undo(&mut self, push: &Rollout, rollback: &Rollout) {
-        if push.kind == RolloutKind::Push && !push.has_changed_no_host() && push.target != rollback.target {
+        if push.kind == RolloutKind::Push
+            && !push.has_changed_no_host()
+            && push.target != rollback.target
+        {
             let release = push.target.as_ref().map(|target| target.id.clone());
             if let Some(release) = release.filter(|release| self.completed.last() != Some(release))
                 && !self.rolled_back.insert(release.clone())
@@ -51,28 +55,33 @@ impl Record {
 
     /// Whether the release is the current one, or an earlier good one.
     pub(super) fn is_approved(&self, service: &ServiceName, release: &Release) -> bool {
-        self.histories.get(service).is_some_and(|ReleaseHistory { completed, rolled_back, .. }| {
-            completed.last() == Some(&release.id)
-                || (completed.contains(&release.id) && !rolled_back.contains(&release.id))
-        })
+        self.histories.get(service).is_some_and(
+            |ReleaseHistory { completed, rolled_back, .. }| {
+                completed.last() == Some(&release.id)
+                    || (completed.contains(&release.id) && !rolled_back.contains(&release.id))
+            },
+        )
     }
 
     /// Whether the rollout is a rollback, or a push of an earlier good release.
     pub(super) fn is_rollback(&self, rollout: &Rollout) -> bool {
         let is_good = |target| {
-            self.is_approved(&rollout.service, target) && !self.was_rolled_back(&rollout.service, target)
+            self.is_approved(&rollout.service, target)
+                && !self.was_rolled_back(&rollout.service, target)
         };
         match rollout.kind {
             RolloutKind::Rollback | RolloutKind::RollbackOf { .. } => true,
             RolloutKind::Restart => false,
-            RolloutKind::Push => !rollout.downtime.requested && rollout.target.as_ref().is_some_and(is_good),
+            RolloutKind::Push => {
+                !rollout.downtime.requested && rollout.target.as_ref().is_some_and(is_good)
+            }
         }
     }
 }
 
 impl Gates {
-    /// A rollback with `from` but no `to` marks the `from` release as rejected, even if the request only joins a
-    /// rollout that is in progress.
+    /// A rollback with `from` but no `to` marks the `from` release as rejected, even if the request
+    /// only joins a rollout that is in progress.
     fn record_joined_rollback(&mut self, applied: &AppliedEntry<'_>) {
         let (
             Mutation::Request {
@@ -108,10 +117,11 @@ impl Gates {
                 (EventKind::RolloutBegan { .. }, RolloutKind::Rollback) => {
                     let is_earlier_target =
                         history.completed.contains(target) && !history.rejected.contains(target);
-                    // A rollback to the current release is valid, unless it would move a host forward from an earlier
-                    // good release.
-                    let is_earlier =
-                        |id: &ReleaseId| history.completed.contains(id) && !history.rejected.contains(id);
+                    // A rollback to the current release is valid, unless it would move a host
+                    // forward from an earlier good release.
+                    let is_earlier = |id: &ReleaseId| {
+                        history.completed.contains(id) && !history.rejected.contains(id)
+                    };
                     let is_current = history.completed.last() == Some(target)
                         && !applied.before.hosts_declaring(name).any(|(_, host_service)| {
                             host_service.excluded.is_none()

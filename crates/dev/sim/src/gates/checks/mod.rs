@@ -1,5 +1,5 @@
-//! Checks promises P19 (gates) and P20 (alarms). The checks keep their own record of approvals, overrides, rollbacks
-//! and the freeze, and never read the fleet's.
+//! Checks promises P19 (gates) and P20 (alarms). The checks keep their own record of approvals,
+//! overrides, rollbacks and the freeze, and never read the fleet's.
 
 mod alarms;
 mod holds;
@@ -79,7 +79,12 @@ impl RolloutRecord {
 
 impl Gates {
     /// Checks a log entry that was decided at `moment`, and applied at `at`.
-    pub(crate) fn on_entry(&mut self, applied: &AppliedEntry<'_>, moment: PlanTime, at: SimTime) -> Verdict {
+    pub(crate) fn on_entry(
+        &mut self,
+        applied: &AppliedEntry<'_>,
+        moment: PlanTime,
+        at: SimTime,
+    ) -> Verdict {
         self.check_request(applied)?;
         self.check_quarantines(applied)?;
         self.check_gates_passed(applied, moment, at)?;
@@ -87,7 +92,12 @@ impl Gates {
     }
 
     /// Checks a plan for the latest state of the fleet.
-    pub(crate) fn check_plan(&mut self, fleet: &Fleet, planning: &Planning<'_>, plan: &Plan) -> Verdict {
+    pub(crate) fn check_plan(
+        &mut self,
+        fleet: &Fleet,
+        planning: &Planning<'_>,
+        plan: &Plan,
+    ) -> Verdict {
         waves::check(fleet, planning, plan)?;
         self.check_holds(fleet, planning, plan)?;
         if !plan.mutations.is_empty() {
@@ -111,7 +121,10 @@ fn new_events(fleet: &Fleet) -> Vec<&Event> {
 }
 
 /// The rollout, and those of other services that belong to the same push or the same downtime.
-fn linked_rollouts<'a>(fleet: &'a Fleet, rollout: &'a Rollout) -> impl Iterator<Item = &'a Rollout> {
+fn linked_rollouts<'a>(
+    fleet: &'a Fleet,
+    rollout: &'a Rollout,
+) -> impl Iterator<Item = &'a Rollout> {
     // Each service has its own secrets, so the targets of one release can differ in their version.
     let release = |rollout: &'a Rollout| rollout.target.as_ref().map(|target| &target.id);
     let others = fleet.services.values().filter_map(Service::active).filter(move |it| {
@@ -133,12 +146,17 @@ fn is_closed(gate: &Gate, moment: PlanTime) -> bool {
         .is_some_and(|window| !matches!(window_at(window, moment.at), WindowReading::Open { .. }))
 }
 
-/// Finds a start gate whose closed window blocks the service's scheduled `bin/contract`, among all services that share
-/// its database. Services that have changed since the plan are ignored.
-fn closed_contract_gate<'a>(fleet: &'a Fleet, name: &ServiceName, moment: PlanTime) -> Option<&'a Gate> {
+/// Finds a start gate whose closed window blocks the service's scheduled `bin/contract`, among all
+/// services that share its database. Services that have changed since the plan are ignored.
+fn closed_contract_gate<'a>(
+    fleet: &'a Fleet,
+    name: &ServiceName,
+    moment: PlanTime,
+) -> Option<&'a Gate> {
     let service = &fleet.services[name];
     service.contract.as_ref().filter(|contract| !contract.requested)?;
-    let sharing = service.database.partners.iter().map(|partner| &fleet.services[partner]).chain([service]);
+    let sharing =
+        service.database.partners.iter().map(|partner| &fleet.services[partner]).chain([service]);
     let mut gates = sharing
         .filter(|service| service.changed <= moment.revision)
         .flat_map(|service| &service.policy.gates);

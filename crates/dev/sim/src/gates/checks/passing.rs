@@ -1,5 +1,5 @@
-//! Promise P19 (gates): no closed gate is passed. The checks inspect the state changes of each log entry, so they also
-//! cover a slot that one host hands to the next without a plan.
+//! Promise P19 (gates): no closed gate is passed. The checks inspect the state changes of each log
+//! entry, so they also cover a slot that one host hands to the next without a plan.
 
 use model::{
     HostId,
@@ -35,10 +35,16 @@ impl Gates {
                 }
                 EventKind::WaveSoaked { .. } => record.soaked_at = at,
                 EventKind::WaveStarted { wave, hosts } => {
-                    let is_after_canary = *wave > 0 || exceeds_canary(&self.record, fleet, rollout, hosts);
+                    let is_after_canary =
+                        *wave > 0 || exceeds_canary(&self.record, fleet, rollout, hosts);
                     self.record.entry(name, id).awaits_wave = is_after_canary;
                     self.check_start_gates(fleet, rollout, moment)?;
-                    self.check_gates(fleet, rollout, is_after_canary.then_some(GatePoint::Wave), moment)?;
+                    self.check_gates(
+                        fleet,
+                        rollout,
+                        is_after_canary.then_some(GatePoint::Wave),
+                        moment,
+                    )?;
                     if self.record.rollout(rollout).has_started {
                         self.arm_alarms(fleet, rollout);
                     }
@@ -47,7 +53,10 @@ impl Gates {
                 | EventKind::HostSettled { end: ChangeOutcome::Changed, .. }
                 | EventKind::HostFailed { .. }
                     if fleet.services[name].active == Some(id)
-                        && event.host.as_ref().is_some_and(|host| has_unused_grant(fleet, rollout, host)) =>
+                        && event
+                            .host
+                            .as_ref()
+                            .is_some_and(|host| has_unused_grant(fleet, rollout, host)) =>
                 {
                     self.check_grant_use(fleet, rollout)?;
                 }
@@ -57,7 +66,9 @@ impl Gates {
                 EventKind::RolloutEnded { outcome: Outcome::Completed } => {
                     self.check_gates(fleet, rollout, Some(GatePoint::Done), moment)?;
                 }
-                EventKind::AlarmFired { alarm } => self.check_fired(applied, rollout, alarm, moment)?,
+                EventKind::AlarmFired { alarm } => {
+                    self.check_fired(applied, rollout, alarm, moment)?
+                }
                 _ => (),
             }
         }
@@ -77,11 +88,15 @@ impl Gates {
                 && matches!(applied.mutation, Mutation::Plan { .. })
                 && let Some(gate) = closed_contract_gate(fleet, name, moment)
             {
-                return Err(("P19", format!("{name} contracts despite the window of {}", gate.name)));
+                return Err((
+                    "P19",
+                    format!("{name} contracts despite the window of {}", gate.name),
+                ));
             }
             let Some(active) = service.active() else { continue };
-            // If the first wave ended before any host began, the start gates may be passed on their own. The first host
-            // then belongs to a later wave, and the wave gate's window might never overlap the start gate's.
+            // If the first wave ended before any host began, the start gates may be passed on their
+            // own. The first host then belongs to a later wave, and the wave gate's
+            // window might never overlap the start gate's.
             let record = self.record.rollout(active);
             let has_empty_wave = record.soaked_at > 0 && !record.has_started;
             if passes_start(applied, active)
@@ -91,8 +106,9 @@ impl Gates {
                 self.check_and_mark_started(fleet, active, moment)?;
             }
             // A new host may have to migrate for the completed release.
-            let migrated =
-                lock.map(|it| &it.release).filter(|it| !is_contract && Some(*it) != service.last_completed());
+            let migrated = lock
+                .map(|it| &it.release)
+                .filter(|it| !is_contract && Some(*it) != service.last_completed());
             if migrated.is_some() && migrated == active.target.as_ref() {
                 self.check_and_mark_started(fleet, active, moment)?;
                 let is_frozen = self.record.is_frozen_for(active)
@@ -120,8 +136,14 @@ impl Gates {
         Ok(())
     }
 
-    /// Called for a rollout's first migration or host stop, which needs the start gates of all services of the push.
-    fn check_and_mark_started(&mut self, fleet: &Fleet, rollout: &Rollout, moment: PlanTime) -> Verdict {
+    /// Called for a rollout's first migration or host stop, which needs the start gates of all
+    /// services of the push.
+    fn check_and_mark_started(
+        &mut self,
+        fleet: &Fleet,
+        rollout: &Rollout,
+        moment: PlanTime,
+    ) -> Verdict {
         self.check_start_gates(fleet, rollout, moment)?;
         self.mark_started(fleet, rollout);
         Ok(())
@@ -135,7 +157,8 @@ impl Gates {
         }
     }
 
-    /// Until the rollout has started, each wave and grant needs the start gates of all services of the push.
+    /// Until the rollout has started, each wave and grant needs the start gates of all services of
+    /// the push.
     fn check_start_gates(&mut self, fleet: &Fleet, rollout: &Rollout, moment: PlanTime) -> Verdict {
         if self.record.rollout(rollout).has_started {
             return Ok(());
@@ -144,8 +167,10 @@ impl Gates {
             if self.record.rollout(member).has_started {
                 continue;
             }
-            if let Err(violation) = self.check_gates(fleet, member, Some(GatePoint::Start), moment) {
-                let has_nothing_to_start = member.service != rollout.service && self.has_release(member);
+            if let Err(violation) = self.check_gates(fleet, member, Some(GatePoint::Start), moment)
+            {
+                let has_nothing_to_start =
+                    member.service != rollout.service && self.has_release(member);
                 if !self.coverage.exempts(Exception::NothingToStart, has_nothing_to_start) {
                     return Err(violation);
                 }
@@ -154,13 +179,22 @@ impl Gates {
         Ok(())
     }
 
-    /// Whether the rollout changes no host, because every host has already served the target release.
+    /// Whether the rollout changes no host, because every host has already served the target
+    /// release.
     fn has_release(&self, rollout: &Rollout) -> bool {
-        let Some(target) = rollout.target.as_ref().filter(|_| !rollout.has_no_hosts()) else { return false };
-        rollout.parts.iter().filter(|(_, part)| part.state != PartState::Dropped).all(|(host, part)| {
-            part.state == PartState::Changed
-                && self.served.contains(&(rollout.service.clone(), host.clone(), target.id.clone()))
-        })
+        let Some(target) = rollout.target.as_ref().filter(|_| !rollout.has_no_hosts()) else {
+            return false;
+        };
+        rollout.parts.iter().filter(|(_, part)| part.state != PartState::Dropped).all(
+            |(host, part)| {
+                part.state == PartState::Changed
+                    && self.served.contains(&(
+                        rollout.service.clone(),
+                        host.clone(),
+                        target.id.clone(),
+                    ))
+            },
+        )
     }
 
     /// The gates that apply until the next host of the rollout begins.
@@ -169,19 +203,20 @@ impl Gates {
             return Vec::new();
         }
         let record = self.record.rollout(rollout);
-        let gates = fleet.services[&rollout.service].policy.gates.iter().filter(|gate| match gate.at {
-            GatePoint::Start => !record.has_started,
-            GatePoint::Wave => record.awaits_wave,
-            GatePoint::Done => false,
-        });
+        let gates =
+            fleet.services[&rollout.service].policy.gates.iter().filter(|gate| match gate.at {
+                GatePoint::Start => !record.has_started,
+                GatePoint::Wave => record.awaits_wave,
+                GatePoint::Done => false,
+            });
         gates.filter(|gate| !record.overridden.contains(&gate.name)).collect()
     }
 
     fn check_wave_grant(&self, fleet: &Fleet, rollout: &Rollout, moment: PlanTime) -> Verdict {
         let is_current = linked_rollouts(fleet, rollout)
             .all(|member| fleet.services[&member.service].changed <= moment.revision);
-        let is_held =
-            is_current && self.awaited_gates(fleet, rollout).iter().any(|gate| is_closed(gate, moment));
+        let is_held = is_current
+            && self.awaited_gates(fleet, rollout).iter().any(|gate| is_closed(gate, moment));
         require(!is_held, "P19", || {
             format!("a wave of {} gets its first slot in a closed window", rollout.id)
         })
@@ -203,8 +238,8 @@ impl Gates {
         Ok(())
     }
 
-    /// Once the start window has closed, a leader with nothing left to propose must have revoked every unused grant.
-    /// Otherwise the first host could still begin.
+    /// Once the start window has closed, a leader with nothing left to propose must have revoked
+    /// every unused grant. Otherwise the first host could still begin.
     pub(super) fn check_unused_grants(&self, fleet: &Fleet, moment: PlanTime) -> Verdict {
         for rollout in fleet.services.values().filter_map(Service::active) {
             let is_held = rollout.parts.keys().any(|host| has_unused_grant(fleet, rollout, host))
@@ -219,7 +254,8 @@ impl Gates {
         Ok(())
     }
 
-    /// Checks that the rollout may pass `point`. With `None`, checks that it may change a host within its wave.
+    /// Checks that the rollout may pass `point`. With `None`, checks that it may change a host
+    /// within its wave.
     fn check_gates(
         &mut self,
         fleet: &Fleet,
@@ -252,19 +288,26 @@ impl Gates {
                 point.map_or("a turn", GatePoint::label)
             )
         };
-        // While the service is down, a freeze still blocks a new push, unless the push joins a downtime in progress.
-        let joins_downtime =
-            is_down && linked_rollouts(fleet, rollout).any(|member| self.record.rollout(member).has_started);
-        require(joins_downtime || !self.record.is_frozen_for(rollout), "P19", || describe("the freeze"))?;
-        // A plan stays valid when only another service of the push has changed. The leader may not have known that
-        // service's new windows and alarms, so they are not checked then.
+        // While the service is down, a freeze still blocks a new push, unless the push joins a
+        // downtime in progress.
+        let joins_downtime = is_down
+            && linked_rollouts(fleet, rollout)
+                .any(|member| self.record.rollout(member).has_started);
+        require(joins_downtime || !self.record.is_frozen_for(rollout), "P19", || {
+            describe("the freeze")
+        })?;
+        // A plan stays valid when only another service of the push has changed. The leader may not
+        // have known that service's new windows and alarms, so they are not checked then.
         let checks_sources = !is_down
             && linked_rollouts(fleet, rollout)
                 .all(|it| fleet.services[&it.service].changed <= moment.revision);
         let record = self.record.rollout(rollout);
-        for gate in service.policy.gates.iter().filter(|gate| !record.overridden.contains(&gate.name)) {
+        for gate in
+            service.policy.gates.iter().filter(|gate| !record.overridden.contains(&gate.name))
+        {
             let is_wave_at = |other| gate.at == GatePoint::Wave && point == Some(other);
-            let is_due = point == Some(gate.at) || is_wave_at(GatePoint::Start) && rollout.downtime.requested;
+            let is_due = point == Some(gate.at)
+                || is_wave_at(GatePoint::Start) && rollout.downtime.requested;
             if is_due || is_wave_at(GatePoint::Done) {
                 require(gate.approvals as usize <= record.approvals(gate), "P19", || {
                     describe(&format!("missing approvals of {}", gate.name))
@@ -276,10 +319,14 @@ impl Gates {
                 })?;
             }
         }
-        for alarm in
-            service.policy.alarms.iter().filter(|it| checks_sources && !record.overridden.contains(&it.name))
+        for alarm in service
+            .policy
+            .alarms
+            .iter()
+            .filter(|it| checks_sources && !record.overridden.contains(&it.name))
         {
-            let after = matches!(point, Some(GatePoint::Wave | GatePoint::Done)).then_some(record.soaked_at);
+            let after = matches!(point, Some(GatePoint::Wave | GatePoint::Done))
+                .then_some(record.soaked_at);
             require(self.alarm_allows(fleet, rollout, alarm, after, moment), "P19", || {
                 describe(&format!("alarm {}", alarm.name))
             })?;
@@ -289,8 +336,10 @@ impl Gates {
 }
 
 fn has_unused_grant(fleet: &Fleet, rollout: &Rollout, host: &HostId) -> bool {
-    let change =
-        fleet.hosts.get(host).and_then(|record| record.services.get(&rollout.service)?.change.as_ref());
+    let change = fleet
+        .hosts
+        .get(host)
+        .and_then(|record| record.services.get(&rollout.service)?.change.as_ref());
     change.is_some_and(|change| {
         change.purpose == Purpose::Rollout(rollout.id) && change.phase == PhaseKind::Granted
     })
@@ -313,16 +362,18 @@ fn follows_canary(record: &Record, fleet: &Fleet, rollout: &Rollout) -> bool {
         || releases.any(|it| !record.is_approved(&rollout.service, it))
 }
 
-/// Whether a first wave, with the canaries of earlier pushes, puts more than `canary` hosts on releases that never
-/// completed.
+/// Whether a first wave, with the canaries of earlier pushes, puts more than `canary` hosts on
+/// releases that never completed.
 fn exceeds_canary(record: &Record, fleet: &Fleet, rollout: &Rollout, wave: &[HostId]) -> bool {
     let service = &fleet.services[&rollout.service];
     let mut earlier = 0;
     let mut added = 0;
-    for (host, host_service) in
-        fleet.hosts_declaring(&rollout.service).filter(|(_, it)| it.excluded.is_none() && it.parked.is_none())
+    for (host, host_service) in fleet
+        .hosts_declaring(&rollout.service)
+        .filter(|(_, it)| it.excluded.is_none() && it.parked.is_none())
     {
-        if host_service.current.as_ref().is_some_and(|it| !record.is_approved(&rollout.service, it)) {
+        if host_service.current.as_ref().is_some_and(|it| !record.is_approved(&rollout.service, it))
+        {
             earlier += 1;
         } else if wave.contains(host) && host_service.change.is_none() {
             added += 1;

@@ -3,7 +3,8 @@
 use model::{
     ReleaseId, RolloutId, ServiceName,
     fleet::{
-        Ban, EventKind, Mutation, Operator, Outcome, Reply, Request, Revert, Rights, RolloutKind, Service,
+        Ban, EventKind, Mutation, Operator, Outcome, Reply, Request, Revert, Rights, RolloutKind,
+        Service,
     },
     policy::FREEZE,
 };
@@ -42,8 +43,9 @@ impl Gates {
         if before.policy != after.policy {
             if let Some(id) = before.active {
                 self.hit("gates change in a rollout");
-                let unchanged_alarms =
-                    || after.policy.alarms.iter().filter(|alarm| before.policy.alarms.contains(alarm));
+                let unchanged_alarms = || {
+                    after.policy.alarms.iter().filter(|alarm| before.policy.alarms.contains(alarm))
+                };
                 self.record
                     .entry(name, id)
                     .armed_alarms
@@ -84,13 +86,20 @@ impl Gates {
             Mutation::Freeze { .. } => self.record.is_frozen = true,
             Mutation::Thaw { .. } => {
                 self.record.is_frozen = false;
-                self.record.rollouts.values_mut().for_each(|it| it.overridden.retain(|name| name != FREEZE));
+                self.record
+                    .rollouts
+                    .values_mut()
+                    .for_each(|it| it.overridden.retain(|name| name != FREEZE));
             }
             Mutation::Ban { ban: Ban::Person(person), .. } => {
                 self.record.banned.insert(person.clone());
-                let gates =
-                    self.record.rollouts.values_mut().flat_map(|record| record.approvers.values_mut());
-                if gates.filter_map(|approvers| approvers.remove(&Some(person.clone()))).count() > 0 {
+                let gates = self
+                    .record
+                    .rollouts
+                    .values_mut()
+                    .flat_map(|record| record.approvers.values_mut());
+                if gates.filter_map(|approvers| approvers.remove(&Some(person.clone()))).count() > 0
+                {
                     self.hit("approver banned");
                 }
             }
@@ -101,8 +110,8 @@ impl Gates {
         }
     }
 
-    /// Records a push. A caller whose push joins an existing rollout counts as one of its pushers, and so is no longer
-    /// an independent approver.
+    /// Records a push. A caller whose push joins an existing rollout counts as one of its pushers,
+    /// and so is no longer an independent approver.
     fn record_push(&mut self, applied: &AppliedEntry<'_>, name: &ServiceName, by: &Operator) {
         let rollouts = &applied.after.services[name].rollouts;
         match applied.reply {
@@ -114,7 +123,9 @@ impl Gates {
                     let record = self.record.entry(service, *id);
                     record.pushers.extend(caller_name(by));
                     for approvers in record.approvers.values_mut() {
-                        approvers.entry(caller_name(by)).and_modify(|is_independent| *is_independent = false);
+                        approvers
+                            .entry(caller_name(by))
+                            .and_modify(|is_independent| *is_independent = false);
                     }
                 }
             }
@@ -179,7 +190,8 @@ impl Gates {
         let rollouts = &applied.after.services[name].rollouts;
         let rollout = &rollouts[&id];
         let mut pushes = rollouts.values().filter(|it| {
-            it.id == id || [it.kind, rollout.kind] == [RolloutKind::Push; 2] && it.target == rollout.target
+            it.id == id
+                || [it.kind, rollout.kind] == [RolloutKind::Push; 2] && it.target == rollout.target
         });
         if caller_name(by).is_some_and(|person| self.record.banned.contains(&person)) {
             return;
@@ -195,7 +207,8 @@ impl Gates {
                 && let Some(gate) = action.strip_prefix("approve gate ")
             {
                 self.hit("approved");
-                let approvers = self.record.entry(name, id).approvers.entry(gate.into()).or_default();
+                let approvers =
+                    self.record.entry(name, id).approvers.entry(gate.into()).or_default();
                 approvers.insert(caller_name(by), is_independent);
             }
         }
@@ -207,8 +220,11 @@ impl Gates {
             if matches!(&event.kind, EventKind::Quarantined { reason, .. } if is_manual(reason)) {
                 self.hit("quarantined by a person");
             }
-            if let (EventKind::RolloutEnded { outcome: Outcome::Superseded { by } }, Some(name), Some(id)) =
-                (&event.kind, &event.service, event.rollout)
+            if let (
+                EventKind::RolloutEnded { outcome: Outcome::Superseded { by } },
+                Some(name),
+                Some(id),
+            ) = (&event.kind, &event.service, event.rollout)
                 && let Some(bad) = self.record.entry(name, id).pending_quarantine.take()
                 && applied.after.services[name].rollouts[by]
                     .target
@@ -223,12 +239,17 @@ impl Gates {
                 continue;
             };
             let before = &applied.before.services[name].quarantine;
-            let added = applied.after.services[name].quarantine.keys().find(|it| !before.contains_key(*it));
+            let added =
+                applied.after.services[name].quarantine.keys().find(|it| !before.contains_key(*it));
             let current = applied.after.services[name].last_completed().map(|release| &release.id);
             let queued = applied.before.services[name].next.and_then(|next| {
-                self.record.entry(name, next).pending_quarantine.take_if(|bad| Some(&*bad) != current)
+                self.record
+                    .entry(name, next)
+                    .pending_quarantine
+                    .take_if(|bad| Some(&*bad) != current)
             });
-            let expected = self.record.entry(name, id).pending_quarantine.as_ref().or(queued.as_ref());
+            let expected =
+                self.record.entry(name, id).pending_quarantine.as_ref().or(queued.as_ref());
             require(added == expected, "P6", || {
                 format!("{id} quarantines {added:?} instead of {expected:?}")
             })?;

@@ -72,7 +72,13 @@ pub(crate) const NAMES: Names = &[
     (Group::System, FLAWS),
     (Group::System, POWER_CUTS),
     (Group::System, OUTCOMES),
-    (Group::System, &["completed", "failed", "rolled back", "rollback failed", "aborted", "superseded"]),
+    (
+        Group::System,
+        &["completed", "failed", "rolled back", "rollback failed", "aborted", "superseded"],
+    ),
     (Group::System, &["services_first", "budget_spent", "voter_needed", "system_change"]),
-    (Group::System, &["busy lock", "drift", "replaced", "migration", "rolling reboot", "higher level"]),
+    (
+        Group::System,
+        &["busy lock", "drift", "replaced", "migration", "rolling reboot", "higher level"],
+    ),
 ];

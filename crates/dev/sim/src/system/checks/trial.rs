@@ -1,4 +1,5 @@
-//! Checks the promises for a trial, in which one host tries a new system and then keeps or reverts it.
+//! Checks the promises for a trial, in which one host tries a new system and then keeps or reverts
+//! it.
 
 use model::{
     fleet::{Cause, PhaseKind},
@@ -47,15 +48,22 @@ impl World {
 
     pub(in crate::system) fn check_trial_ends(&mut self, host: HostIndex) {
         let node = &self.nodes[host];
-        let is_open =
-            node.power == Power::Up && node.open_trial().is_some_and(|it| it.stage != Stage::Created);
-        let is_overdue = is_open && node.history.started_at.max(node.booted_at) + TRIAL_LIMIT < self.at;
+        let is_open = node.power == Power::Up
+            && node.open_trial().is_some_and(|it| it.stage != Stage::Created);
+        let is_overdue =
+            is_open && node.history.started_at.max(node.booted_at) + TRIAL_LIMIT < self.at;
         self.require(!is_overdue, "P16", || format!("the trial of h{host} does not end"));
     }
 
-    pub(in crate::system) fn check_action(&mut self, host: HostIndex, trial: &Trial, action: &Action) {
+    pub(in crate::system) fn check_action(
+        &mut self,
+        host: HostIndex,
+        trial: &Trial,
+        action: &Action,
+    ) {
         let change = self.fleet.hosts[&self.cluster.names[host]].system_change();
-        let has_slot = change.is_some_and(|it| it.fence == trial.fence && it.phase != PhaseKind::Granted);
+        let has_slot =
+            change.is_some_and(|it| it.fence == trial.fence && it.phase != PhaseKind::Granted);
         self.require(has_slot, "P1", || format!("h{host} performs {action:?} without its slots"));
         let node = &mut self.nodes[host];
         let is_reverting = trial.fault.is_some();
@@ -63,13 +71,16 @@ impl World {
         node.history.revert_reboots += u32::from(reboots && is_reverting);
         let revert_reboots = node.history.revert_reboots;
         let needs_drain = reboots || trial.plan.drains && matches!(action, Action::Activate(_));
-        let is_drained = node.services.iter().all(|it| it.process.is_none() && it.requests_until <= self.at);
+        let is_drained =
+            node.services.iter().all(|it| it.process.is_none() && it.requests_until <= self.at);
         // Reverting must work without an agent.
         let is_exempt = is_reverting && (node.history.is_ambiguous || node.agent.is_none());
         self.require(!needs_drain || is_drained || is_exempt, "P4", || {
             format!("h{host} performs {action:?} undrained")
         });
-        self.require(revert_reboots <= 1, "P16", || format!("h{host} reboots twice during its revert"));
+        self.require(revert_reboots <= 1, "P16", || {
+            format!("h{host} reboots twice during its revert")
+        });
         if matches!(action, Action::SetDefault(system) if system_index(system) != self.nodes[host].history.before.0)
         {
             self.check_soaked(host, trial);
@@ -81,12 +92,16 @@ impl World {
         let is_witnessed = node.history.witnessed == Some(system_index(&trial.plan.new))
             && self.flaw(host) != Some(Flaw::LockedOutLate);
         let has_soaked = self.scenario.services.iter().enumerate().all(|(service, name)| {
-            let has_run_for_soak =
-                node.services[service].process.as_ref().is_some_and(|(.., at)| at + SOAK_MS <= self.at);
+            let has_run_for_soak = node.services[service]
+                .process
+                .as_ref()
+                .is_some_and(|(.., at)| at + SOAK_MS <= self.at);
             has_run_for_soak && self.serves(host, service)
                 || node.ledger.change.iter().any(|it| !it.required.contains(name))
         });
-        self.require(is_witnessed, "P15", || format!("h{host} keeps a system that no witness has reached"));
+        self.require(is_witnessed, "P15", || {
+            format!("h{host} keeps a system that no witness has reached")
+        });
         self.require(has_soaked, "P15", || {
             format!("h{host} keeps a system on which its services have not soaked")
         });
@@ -110,9 +125,13 @@ impl World {
                 self.check_soaked(host, trial);
             }
             (Outcome::Untouched, _) => {
-                let is_same = node.boot_default == node.history.before.1 && node.next_boot.is_none();
-                let is_same = is_same && [node.history.before.0, node.boot_default].contains(&node.running);
-                self.require(is_same, "P16", || format!("h{host} claims to be untouched, and has {state:?}"));
+                let is_same =
+                    node.boot_default == node.history.before.1 && node.next_boot.is_none();
+                let is_same =
+                    is_same && [node.history.before.0, node.boot_default].contains(&node.running);
+                self.require(is_same, "P16", || {
+                    format!("h{host} claims to be untouched, and has {state:?}")
+                });
             }
             (_, Some(old)) if !node.history.undo_was_blocked || trial.damage.is_none() => {
                 let was_intact = node.history.before.0 == node.history.before.1;
@@ -123,12 +142,14 @@ impl World {
                     format!("h{host} is not back on {old}: it has {state:?}")
                 });
             }
-            _ => self.require(trial.damage.is_some(), "P12", || format!("h{host} hides its damage")),
+            _ => {
+                self.require(trial.damage.is_some(), "P12", || format!("h{host} hides its damage"))
+            }
         }
     }
 
-    /// Promise P6 (quarantine): a failure is attributed to the release only if the release is flawed. In a run without
-    /// other faults, a flawed release must be named as the cause.
+    /// Promise P6 (quarantine): a failure is attributed to the release only if the release is
+    /// flawed. In a run without other faults, a flawed release must be named as the cause.
     pub(in crate::system) fn check_ledger(&mut self, host: HostIndex, ledger: &Ledger) {
         let node = &self.nodes[host];
         let Some((fence, End::Failed(failure))) = &ledger.ended else { return };
@@ -160,7 +181,9 @@ impl World {
                 "stops before its drain"
             }
             Effect::VerifyAndStart { .. }
-                if node.open_trial().is_some_and(|it| it.progress.drained && it.fault.is_none()) =>
+                if node
+                    .open_trial()
+                    .is_some_and(|it| it.progress.drained && it.fault.is_none()) =>
             {
                 "starts before the system is confirmed"
             }

@@ -4,7 +4,9 @@ use std::sync::LazyLock;
 
 use model::{
     Fence, Release, ReleaseId, Schema,
-    fleet::{Obstacle, PushOptions, Refusal, Rejection, Request, Restore, Revert, SUPPORTED_LEVEL, Task},
+    fleet::{
+        Obstacle, PushOptions, Refusal, Rejection, Request, Restore, Revert, SUPPORTED_LEVEL, Task,
+    },
 };
 
 use crate::{
@@ -14,7 +16,8 @@ use crate::{
     world::{Instance, World},
 };
 
-/// Release names. A run reaches the command limit of promise P22 (no dead end) before it uses them all.
+/// Release names. A run reaches the command limit of promise P22 (no dead end) before it uses them
+/// all.
 static RELEASES: LazyLock<Vec<String>> =
     LazyLock::new(|| (0..1000).map(|number| format!("v{number}")).collect());
 
@@ -34,7 +37,9 @@ impl World {
     fn push_from_ci(&mut self, mut build: Build, only: Option<ServiceIndex>, downtime: bool) {
         for service in 0..self.services.len() {
             let policy = self.scenario.service(service).policies[0].clone();
-            if self.lacks_policy(service) && self.request(service, Request::SetPolicy { policy }).is_err() {
+            if self.lacks_policy(service)
+                && self.request(service, Request::SetPolicy { policy }).is_err()
+            {
                 return;
             }
         }
@@ -52,29 +57,38 @@ impl World {
     }
 
     fn roll_back(&mut self, service: ServiceIndex, is_far: bool) {
-        let Some(record) = self.service_record(service).filter(|_| self.on_call.steps.is_empty()) else {
+        let Some(record) = self.service_record(service).filter(|_| self.on_call.steps.is_empty())
+        else {
             return;
         };
         let partners = record.database.partners.clone();
         let current = record.last_completed().map_or(0, Release::generation);
-        let to =
-            record.completed.iter().rfind(|it| is_far && it.generation() < current).map(|it| it.id.clone());
+        let to = record
+            .completed
+            .iter()
+            .rfind(|it| is_far && it.generation() < current)
+            .map(|it| it.id.clone());
         if let Err(Refusal::BelowFloor { restore, generation, .. }) =
             self.request(service, Request::Revert(Revert { to, ..Revert::default() }))
         {
             self.hit("hint: restore");
-            let restore =
-                restore.map_or(Restore { generation, partners, ..Restore::default() }, |listed| *listed);
-            self.on_call.steps = restore.advice(&self.services[service]).remedies().cloned().collect();
+            let restore = restore
+                .map_or(Restore { generation, partners, ..Restore::default() }, |listed| *listed);
+            self.on_call.steps =
+                restore.advice(&self.services[service]).remedies().cloned().collect();
         }
     }
 
-    pub(super) fn push_fix(&mut self, services: Vec<ServiceIndex>, generation: u32) -> Result<(), Refusal> {
+    pub(super) fn push_fix(
+        &mut self,
+        services: Vec<ServiceIndex>,
+        generation: u32,
+    ) -> Result<(), Refusal> {
         let mut build = Build::draw(&mut self.rng, &self.scenario);
         build.flaw.take_if(|_| self.settling);
         let data = &self.storage.data;
-        build.migrates |=
-            !data.half_done.is_empty() || !data.migrated.values().any(|migrated| *migrated == generation);
+        build.migrates |= !data.half_done.is_empty()
+            || !data.migrated.values().any(|migrated| *migrated == generation);
         let release = self.build(generation, build);
         self.push_with_hints(services, &release, false)
     }
@@ -87,7 +101,8 @@ impl World {
         mut downtime: bool,
     ) -> Result<(), Refusal> {
         loop {
-            let also = services[1..].iter().map(|service| self.services[*service].clone()).collect();
+            let also =
+                services[1..].iter().map(|service| self.services[*service].clone()).collect();
             let options = PushOptions { also, downtime, rename_from: None };
             let push = Request::Push {
                 release: release.clone(),
@@ -102,7 +117,8 @@ impl World {
                     self.hit("hint: downtime");
                     downtime = true;
                     services.extend(
-                        Some(self.expect_service_index(&service)).filter(|old| !services.contains(old)),
+                        Some(self.expect_service_index(&service))
+                            .filter(|old| !services.contains(old)),
                     );
                 }
                 Err(Refusal::Rejected(Rejection::Blocked(Obstacle::ContractDue {
@@ -122,8 +138,11 @@ impl World {
                 Err(Refusal::Rejected(Rejection::Blocked(Obstacle::Restored { .. })))
                     if !release.migrates && !self.on_call.is_ci =>
                 {
-                    let build =
-                        Build { migrates: true, flaw: None, ..Build::draw(&mut self.rng, &self.scenario) };
+                    let build = Build {
+                        migrates: true,
+                        flaw: None,
+                        ..Build::draw(&mut self.rng, &self.scenario)
+                    };
                     let fix = self.build(release.generation(), build);
                     return self.push_with_hints(services, &fix, downtime);
                 }
@@ -145,7 +164,11 @@ impl World {
         for (index, service) in self.scenario.services.iter_mut().enumerate() {
             service.releases.push(ReleaseSpec {
                 id: &RELEASES[number],
-                migration: build.migrates.then_some(Migration { takes: Millis(500), code, only: None }),
+                migration: build.migrates.then_some(Migration {
+                    takes: Millis(500),
+                    code,
+                    only: None,
+                }),
                 healthy_after: Millis(100),
                 defect: match build.flaw {
                     Some(Flaw::Code(defect, faulty_service, host)) if faulty_service == index => {
@@ -162,34 +185,48 @@ impl World {
         self.scenario.service(0).releases[number].release()
     }
 
-    pub(in crate::world) fn on_program_start(&mut self, instance: Instance, release: &ReleaseId, task: Task) {
+    pub(in crate::world) fn on_program_start(
+        &mut self,
+        instance: Instance,
+        release: &ReleaseId,
+        task: Task,
+    ) {
         if self.scenario.has_advice {
             let release = self.release_spec(instance.service, release).release();
-            self.check_invariants(|_, world| p21_safe_advice::on_program_start(world, &release, task));
+            self.check_invariants(|_, world| {
+                p21_safe_advice::on_program_start(world, &release, task)
+            });
             self.storage.record_start(&release, task);
         }
     }
 
-    /// Randomly decides whether a migration fails for a reason outside its release. The first migration never does.
+    /// Randomly decides whether a migration fails for a reason outside its release. The first
+    /// migration never does.
     pub(in crate::world) fn draw_database_outage(&mut self, release: &ReleaseId) -> bool {
         let fails = self.storage.data.generation() > 0 && !self.settling && self.rng.one_in(8);
         if fails {
-            self.killed.extend(self.scenario.sharing_database(0).map(|service| (service, release.clone())));
+            self.killed.extend(
+                self.scenario.sharing_database(0).map(|service| (service, release.clone())),
+            );
         }
         fails
     }
 
-    /// Whether a process starts with a wrong environment variable. The variables are read once per grant, so a
-    /// correction takes effect only with a new grant.
+    /// Whether a process starts with a wrong environment variable. The variables are read once per
+    /// grant, so a correction takes effect only with a new grant.
     pub(in crate::world) fn has_wrong_variable(
         &mut self,
         instance: Instance,
         release: &ReleaseId,
         fence: Fence,
     ) -> bool {
-        let is_wrong_now =
-            self.on_call.wrong_variable_until.get(&instance.service).is_some_and(|until| self.at < *until);
-        let is_changing = self.ledger(instance).change.as_ref().is_some_and(|change| change.fence == fence);
+        let is_wrong_now = self
+            .on_call
+            .wrong_variable_until
+            .get(&instance.service)
+            .is_some_and(|until| self.at < *until);
+        let is_changing =
+            self.ledger(instance).change.as_ref().is_some_and(|change| change.fence == fence);
         let is_wrong = is_changing
             && *self
                 .on_call

@@ -1,7 +1,7 @@
 //! The operator of `--advice`, who does only what `status` and refusals suggest.
 //!
-//! The operator chooses at random among the remedies. Where a remedy has a condition, such as "if the host is gone",
-//! the operator evaluates it against the real state of the world.
+//! The operator chooses at random among the remedies. Where a remedy has a condition, such as "if
+//! the host is gone", the operator evaluates it against the real state of the world.
 
 mod incidents;
 mod remedies;
@@ -24,8 +24,13 @@ use crate::{
     invariants::p22_no_dead_end,
 };
 
-const EVENTS: &[&str] =
-    &["hint: restore", "hint: downtime", "hint: contract due", "hint: busy", "a restore fails halfway"];
+const EVENTS: &[&str] = &[
+    "hint: restore",
+    "hint: downtime",
+    "hint: contract due",
+    "hint: busy",
+    "a restore fails halfway",
+];
 pub(crate) const NAMES: Names =
     &[(Group::Advice, remedies::REMEDIES), (Group::Advice, EVENTS), (Group::Exception, EXCEPTIONS)];
 
@@ -35,7 +40,8 @@ pub(crate) struct OnCallOperator {
     steps: VecDeque<Remedy>,
     /// The generation of the fix that the chosen advice asks for.
     generation: u32,
-    /// If the chosen advice is to push an existing release: that release, and whether to use `--downtime`.
+    /// If the chosen advice is to push an existing release: that release, and whether to use
+    /// `--downtime`.
     release: Option<(Release, bool)>,
     /// The current request comes from CI, which lacks the role `operator`.
     is_ci: bool,
@@ -54,7 +60,8 @@ pub(crate) struct OnCallOperator {
 impl World {
     /// One round: the operator reads `status`, and follows one of its suggestions.
     pub(super) fn follow_advice(&mut self) {
-        // The pause grows with each command, so that slow progress does not exhaust the command limit.
+        // The pause grows with each command, so that slow progress does not exhaust the command
+        // limit.
         let pause = self.rng.between(500, 4000) + 500 * u64::from(self.on_call.commands);
         self.schedule(pause, SimEvent::OperatorRound);
         if self.settling && p22_no_dead_end::is_overdue(self) {
@@ -64,7 +71,11 @@ impl World {
             );
         }
         let Some(leader) = self.working_leader().and(self.leaders.last()) else { return };
-        let plan = planner::plan(&self.fleet, &leader.sightings, self.hosts[leader.host].clock.read(self.at));
+        let plan = planner::plan(
+            &self.fleet,
+            &leader.sightings,
+            self.hosts[leader.host].clock.read(self.at),
+        );
         let holds: Vec<Hold> = plan.holds.into_iter().map(|(hold, _)| hold).collect();
         if self.settling {
             self.readmit_hosts(&holds);
@@ -86,25 +97,32 @@ impl World {
         while let Some(step) = self.on_call.steps.pop_front() {
             self.take_step(&step);
             // A stop or a restore takes time, so the remaining steps wait for a later round.
-            if self.on_call.stopping.is_some() || self.storage.is_restoring || self.violation.is_some() {
+            if self.on_call.stopping.is_some()
+                || self.storage.is_restoring
+                || self.violation.is_some()
+            {
                 break;
             }
         }
     }
 
-    /// Ends the drains and exclusions, which were meant for the time of a fault, and lets rebuilt hosts rejoin.
+    /// Ends the drains and exclusions, which were meant for the time of a fault, and lets rebuilt
+    /// hosts rejoin.
     fn readmit_hosts(&mut self, holds: &[Hold]) {
         (0..self.hosts.len()).for_each(|host| self.remove_predecessor(host));
         let fleet = self.fleet.clone();
         for (service, name) in self.services.clone().iter().enumerate() {
-            for (host, _) in
-                fleet.hosts_declaring(name).filter(|(_, host_service)| host_service.parked.is_some())
+            for (host, _) in fleet
+                .hosts_declaring(name)
+                .filter(|(_, host_service)| host_service.parked.is_some())
             {
                 let _ = self.request(service, Request::Admit { host: host.clone() });
             }
-            // A host stays excluded until the rollout ends, unless the rollout is blocked and may need that host.
+            // A host stays excluded until the rollout ends, unless the rollout is blocked and may
+            // need that host.
             let is_needed = holds.iter().any(|hold| {
-                hold.needs_person && matches!(hold.why, HoldReason::NoHosts | HoldReason::Blocked { .. })
+                hold.needs_person
+                    && matches!(hold.why, HoldReason::NoHosts | HoldReason::Blocked { .. })
             });
             let should_include =
                 is_needed || self.service_record(service).is_some_and(|it| it.active.is_none());
@@ -121,10 +139,9 @@ impl World {
     fn has_stopped(&self, service: ServiceIndex) -> bool {
         self.service_record(service).is_some_and(|record| record.migration_lock.is_none())
             && self.fleet.hosts_declaring(&self.services[service]).all(|(_, host_service)| {
-                host_service
-                    .change
-                    .as_ref()
-                    .map_or(host_service.current.is_none(), |change| change.phase == PhaseKind::Parked)
+                host_service.change.as_ref().map_or(host_service.current.is_none(), |change| {
+                    change.phase == PhaseKind::Parked
+                })
             })
     }
 
@@ -134,8 +151,9 @@ impl World {
             choices.extend(self.choices(hold).into_iter().map(|steps| (Some(hold), steps)));
         }
         for (name, service) in &self.fleet.services {
-            let is_restored =
-                holds.iter().any(|hold| hold.service == *name && hold.why.name() == "database_restored");
+            let is_restored = holds
+                .iter()
+                .any(|hold| hold.service == *name && hold.why.name() == "database_restored");
             if service.stopped.is_some() && !is_restored {
                 choices.push((None, vec![Remedy::Start(name.clone())]));
             }
@@ -145,7 +163,9 @@ impl World {
         }
         let (hold, steps) = self.rng.pick(&choices).clone();
         if let Some(hold) = hold {
-            self.trace(|| format!("status of {}: {}; until {}", hold.service, hold.why, hold.ends_when()));
+            self.trace(|| {
+                format!("status of {}: {}; until {}", hold.service, hold.why, hold.ends_when())
+            });
             self.on_call.generation = self.generation_of_fix(hold);
             self.on_call.release = self.release_without_backup(hold);
         }
@@ -159,7 +179,8 @@ impl World {
         let mut choices: Vec<Vec<Remedy>> =
             applicable.map(|steps| steps.into_iter().cloned().collect()).collect();
         // This advice has no command. Its text suggests updating or stopping the service.
-        if let HoldReason::Blocked { obstacle: Obstacle::OldRelease { host, service, .. } } = &hold.why
+        if let HoldReason::Blocked { obstacle: Obstacle::OldRelease { host, service, .. } } =
+            &hold.why
             && !self.is_powered_off(host)
         {
             choices.push(vec![Remedy::PushFix(vec![service.clone()])]);
@@ -176,8 +197,9 @@ impl World {
         // This advice lets the operator choose a host that will be down for a long time.
         if let HoldReason::BudgetSpent { out, .. } = &hold.why {
             let is_down = |host| {
-                self.host_number(host)
-                    .is_some_and(|host| !self.is_in_service(host, self.expect_service_index(&hold.service)))
+                self.host_number(host).is_some_and(|host| {
+                    !self.is_in_service(host, self.expect_service_index(&hold.service))
+                })
             };
             choices.extend(
                 out.iter()
@@ -189,29 +211,34 @@ impl World {
     }
 
     fn applies(&self, hold: &Hold, remedy: &Remedy) -> bool {
-        // With odd seeds, the operator never overrides a guarantee for a live host, so the other remedies must suffice.
+        // With odd seeds, the operator never overrides a guarantee for a live host, so the other
+        // remedies must suffice.
         let overrides = self.scenario.seed.is_multiple_of(2);
-        let release_spec =
-            |release: &ReleaseId| self.release_spec(self.expect_service_index(&hold.service), release);
-        let migration_succeeds = |release| release_spec(release).migration.is_none_or(|it| it.code == 0);
+        let release_spec = |release: &ReleaseId| {
+            self.release_spec(self.expect_service_index(&hold.service), release)
+        };
+        let migration_succeeds =
+            |release| release_spec(release).migration.is_none_or(|it| it.code == 0);
         match remedy {
             // Another fix would only replace the one that is staging.
-            Remedy::PushFix(_) => {
-                self.fleet.services[&hold.service].next().is_none_or(|it| it.phase != RolloutPhase::Staging)
-            }
+            Remedy::PushFix(_) => self.fleet.services[&hold.service]
+                .next()
+                .is_none_or(|it| it.phase != RolloutPhase::Staging),
             Remedy::Remove(host) => self.terminated_host(host.as_ref()).is_some(),
             Remedy::BreakSlot(..) if matches!(hold.why, HoldReason::HostStuck { .. }) => overrides,
             Remedy::BreakSlot(..) | Remedy::BreakMigrationLock(_) => {
                 self.terminated_host(hold.why.host()).is_some()
             }
             Remedy::Exclude(Some(host), service) => {
-                !self.settling && if service.is_some() { overrides } else { self.is_powered_off(host) }
+                !self.settling
+                    && if service.is_some() { overrides } else { self.is_powered_off(host) }
             }
             Remedy::RetryMigration(release, _) | Remedy::ResolveMigration(release, _, Some(_)) => {
                 migration_succeeds(release)
             }
             Remedy::ReleaseQuarantine(release, _) => {
-                !self.settling || (migration_succeeds(release) && release_spec(release).defect.is_none())
+                !self.settling
+                    || (migration_succeeds(release) && release_spec(release).defect.is_none())
             }
             // A cause within the release cannot be fixed without a push.
             Remedy::Restart(service) => {
@@ -227,10 +254,15 @@ impl World {
 
     fn generation_of_fix(&self, hold: &Hold) -> u32 {
         let service = &self.fleet.services[&hold.service];
-        let newest = service.active().and_then(|it| it.target.as_ref()).or(service.last_completed());
+        let newest =
+            service.active().and_then(|it| it.target.as_ref()).or(service.last_completed());
         match &hold.why {
-            HoldReason::Blocked { obstacle: Obstacle::ContractDue { generation, .. } } => *generation,
-            HoldReason::Blocked { obstacle: Obstacle::OldRelease { .. } } if hold.rollout.is_none() => {
+            HoldReason::Blocked { obstacle: Obstacle::ContractDue { generation, .. } } => {
+                *generation
+            }
+            HoldReason::Blocked { obstacle: Obstacle::OldRelease { .. } }
+                if hold.rollout.is_none() =>
+            {
                 self.storage.data.generation()
             }
             _ => newest.map_or(1, Release::generation),
@@ -238,7 +270,9 @@ impl World {
     }
 
     fn release_without_backup(&self, hold: &Hold) -> Option<(Release, bool)> {
-        let HoldReason::Blocked { obstacle: Obstacle::NoBackupHost { .. } } = hold.why else { return None };
+        let HoldReason::Blocked { obstacle: Obstacle::NoBackupHost { .. } } = hold.why else {
+            return None;
+        };
         let service = &self.fleet.services[&hold.service];
         let rollout = &service.rollouts[&hold.rollout?];
         Some((rollout.target.clone()?, rollout.downtime.requested))
@@ -250,12 +284,16 @@ impl World {
 
     /// The named member, or any member, if it is permanently gone.
     fn terminated_host(&self, named: Option<&HostId>) -> Option<HostIndex> {
-        let members = self.fleet.present().filter(|(host, _)| named.is_none_or(|named| named == *host));
-        members.filter_map(|(host, _)| self.host_number(host)).find(|host| self.hosts[*host].terminated)
+        let members =
+            self.fleet.present().filter(|(host, _)| named.is_none_or(|named| named == *host));
+        members
+            .filter_map(|(host, _)| self.host_number(host))
+            .find(|host| self.hosts[*host].terminated)
     }
 
     fn expect_service_index(&self, name: &ServiceName) -> ServiceIndex {
-        self.service_number(name).unwrap_or_else(|| unreachable!("advice names only known services"))
+        self.service_number(name)
+            .unwrap_or_else(|| unreachable!("advice names only known services"))
     }
 
     fn hit(&mut self, name: &'static str) {

@@ -69,7 +69,9 @@ impl World {
             Refusal::Quarantined { .. } if matches!(remedy, Remedy::PushFix(_)) => {
                 return self.on_call.steps.push_back(remedy.clone());
             }
-            Refusal::Stopped { service, .. } => return self.on_call.steps.push_back(Remedy::Start(service)),
+            Refusal::Stopped { service, .. } => {
+                return self.on_call.steps.push_back(Remedy::Start(service));
+            }
             _ => (),
         }
         self.check_invariants(|_, _| p22_no_dead_end::refused_without_hint(remedy, &refusal));
@@ -79,21 +81,23 @@ impl World {
         let (service, request) = match remedy.clone() {
             Remedy::PushFix(services) => {
                 self.on_call.watches_until = self.at + WATCH_MS;
-                let services = services.iter().map(|name| self.expect_service_index(name)).collect();
+                let services =
+                    services.iter().map(|name| self.expect_service_index(name)).collect();
                 return match self.on_call.release.take() {
                     Some((release, downtime)) => self.push_with_hints(services, &release, downtime),
                     None => self.push_fix(services, self.on_call.generation),
                 };
             }
             Remedy::Remove(host) => {
-                self.terminated_host(host.as_ref()).into_iter().for_each(|host| self.commit_departure(host));
+                self.terminated_host(host.as_ref())
+                    .into_iter()
+                    .for_each(|host| self.commit_departure(host));
                 return Ok(());
             }
             Remedy::Exclude(Some(host), None) => {
-                return self
-                    .scenario
-                    .sharing_database(0)
-                    .try_for_each(|service| self.request(service, Request::Exclude { host: host.clone() }));
+                return self.scenario.sharing_database(0).try_for_each(|service| {
+                    self.request(service, Request::Exclude { host: host.clone() })
+                });
             }
             Remedy::Stop(service) => {
                 self.request(self.expect_service_index(&service), Request::Stop)?;
@@ -109,23 +113,29 @@ impl World {
                 self.check_invariants(|_, world| {
                     p21_safe_advice::check_advised_backup(world, backup, generation)
                 });
-                self.finish_restore(self.storage.backups.get(&backup).cloned().unwrap_or_default(), backup);
+                self.finish_restore(
+                    self.storage.backups.get(&backup).cloned().unwrap_or_default(),
+                    backup,
+                );
                 (service, Request::RecordRestore { backup })
             }
             Remedy::SetSchema(generation, undo, service) => {
-                self.finish_restore(self.storage.data.rewound(generation, &undo), Revision::default());
+                self.finish_restore(
+                    self.storage.data.rewound(generation, &undo),
+                    Revision::default(),
+                );
                 (service, Request::SetSchema { generation, undo, keep_migrations: false })
             }
             Remedy::ResolveMigration(release, service, verdict) => {
-                let verdict = verdict
-                    .unwrap_or_else(|| self.true_verdict(self.expect_service_index(&service), &release));
+                let verdict = verdict.unwrap_or_else(|| {
+                    self.true_verdict(self.expect_service_index(&service), &release)
+                });
                 (service, Request::ResolveMigration { release, verdict })
             }
             Remedy::Admit(host) => {
-                return self
-                    .scenario
-                    .sharing_database(0)
-                    .try_for_each(|service| self.request(service, Request::Admit { host: host.clone() }));
+                return self.scenario.sharing_database(0).try_for_each(|service| {
+                    self.request(service, Request::Admit { host: host.clone() })
+                });
             }
             Remedy::Resume(service) => {
                 self.disable_overlap(self.expect_service_index(&service))?;
@@ -136,7 +146,8 @@ impl World {
         self.request(self.expect_service_index(&service), request)
     }
 
-    /// Sets `beside = false` for a service that cannot run twice on a host, as the message of its halt advises.
+    /// Sets `beside = false` for a service that cannot run twice on a host, as the message of its
+    /// halt advises.
     fn disable_overlap(&mut self, service: ServiceIndex) -> Result<(), Refusal> {
         let spec = self.scenario.service(service);
         if !(spec.singleton && self.settling) {
@@ -162,7 +173,8 @@ impl World {
         storage.data = data;
         storage.is_restoring = false;
         storage.abandoned.extend(storage.backups.keys().filter(|id| taken_at < **id));
-        storage.before_restore = self.scenario.service(0).releases.iter().map(|it| it.release().id).collect();
+        storage.before_restore =
+            self.scenario.service(0).releases.iter().map(|it| it.release().id).collect();
     }
 
     /// The verdict of an operator who inspects the database.
@@ -189,7 +201,9 @@ fn as_request(remedy: Remedy) -> (ServiceName, Request) {
 
         Remedy::Abort(service) => (service, Request::Abort { leave: false }),
         Remedy::RetryMigration(release, service) => (service, Request::RetryMigration { release }),
-        Remedy::ReleaseQuarantine(release, service) => (service, Request::ReleaseQuarantine { release }),
+        Remedy::ReleaseQuarantine(release, service) => {
+            (service, Request::ReleaseQuarantine { release })
+        }
         Remedy::BreakSlot(host, service) => (service, Request::BreakSlot { host }),
         Remedy::BreakMigrationLock(service) => (service, Request::BreakMigrationLock),
         Remedy::Exclude(Some(host), Some(service)) => (service, Request::Exclude { host }),

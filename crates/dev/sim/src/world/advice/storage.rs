@@ -1,4 +1,5 @@
-//! The real database and its backups. Only restores, and migrations, contracts and backups that really run, change them.
+//! The real database and its backups. Only restores, and migrations, contracts and backups that
+//! really run, change them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,15 +30,17 @@ impl Data {
     }
 
     pub(crate) fn fits(&self, release: &Release) -> bool {
-        self.supports(release.generation()) && (!release.migrates || self.migrated.contains_key(&release.id))
+        self.supports(release.generation())
+            && (!release.migrates || self.migrated.contains_key(&release.id))
     }
 
-    /// The content of a backup that the operator took outside deployinator. It is assumed to hold the state that the
-    /// advised `schema set` describes.
+    /// The content of a backup that the operator took outside deployinator. It is assumed to hold
+    /// the state that the advised `schema set` describes.
     pub(super) fn rewound(&self, generation: u32, undo: &[ReleaseId]) -> Self {
         let mut data = self.clone();
         data.oldest = data.oldest.min(generation);
-        data.migrated.retain(|id, step_generation| *step_generation <= generation && !undo.contains(id));
+        data.migrated
+            .retain(|id, step_generation| *step_generation <= generation && !undo.contains(id));
         data.contracted.retain(|step_generation| *step_generation <= generation);
         data.half_done.clear();
         data
@@ -71,7 +74,8 @@ impl Storage {
 
     pub(crate) fn record_success(&mut self, release: &Release, task: Task, fence: Fence) {
         let generation = release.generation();
-        // Migrations and contracts are cumulative: each also finishes the work of interrupted earlier ones.
+        // Migrations and contracts are cumulative: each also finishes the work of interrupted
+        // earlier ones.
         self.data
             .half_done
             .retain(|(other, step_generation)| *other != task || generation < *step_generation);

@@ -63,8 +63,10 @@ impl World {
                 report: Report::Job(report),
             };
             if assigned.must_report {
-                let local_jobs = self.running_jobs().filter(|it| it.host == host && it.service == number);
-                let report = JobReport::Running(local_jobs.map(|process| process.run.clone()).collect());
+                let local_jobs =
+                    self.running_jobs().filter(|it| it.host == host && it.service == number);
+                let report =
+                    JobReport::Running(local_jobs.map(|process| process.run.clone()).collect());
                 self.submit_once(host, Topic::Running(number), mutation(report));
             }
             for run in assigned.runs {
@@ -79,19 +81,28 @@ impl World {
     fn report_on(&self, run: &JobRun) -> Option<JobReport> {
         let job = run.job.clone();
         let fence = run.fence;
-        let (end, elapsed_ms) = match self.jobs.processes.iter().rfind(|process| process.run.fence == fence) {
-            Some(process) if process.ends_at > self.at => return None,
-            Some(process) => (process.end.clone(), process.ends_at - process.started_at),
-            None if run.started => (JobEnd::Unknown { reason: "the host has no record".into() }, 0),
-            None => return Some(JobReport::Start { job, fence }),
-        };
+        let (end, elapsed_ms) =
+            match self.jobs.processes.iter().rfind(|process| process.run.fence == fence) {
+                Some(process) if process.ends_at > self.at => return None,
+                Some(process) => (process.end.clone(), process.ends_at - process.started_at),
+                None if run.started => {
+                    (JobEnd::Unknown { reason: "the host has no record".into() }, 0)
+                }
+                None => return Some(JobReport::Start { job, fence }),
+            };
         Some(JobReport::Ended { job, fence, end, duration: Duration::from_millis(elapsed_ms) })
     }
 
-    pub(in crate::world) fn on_job_reply(&mut self, host: HostIndex, proposal: usize, reply: &Reply) {
+    pub(in crate::world) fn on_job_reply(
+        &mut self,
+        host: HostIndex,
+        proposal: usize,
+        reply: &Reply,
+    ) {
         let Some(agent) = &mut self.hosts[host].agent else { return };
         let Some(Topic::Run(service, run)) = agent.jobs.pending.remove(&proposal) else { return };
-        let Mutation::Report { report: Report::Job(report), .. } = &self.proposals[proposal].command.mutation
+        let Mutation::Report { report: Report::Job(report), .. } =
+            &self.proposals[proposal].command.mutation
         else {
             return;
         };
@@ -118,17 +129,28 @@ impl World {
             _ => (*self.rng.pick(&[100, 3_000, 25_000]), JobEnd::Succeeded),
         };
         self.trace(|| {
-            format!("h{host} {service}: job {} runs for {duration_ms} ms: {:?}", run.job, run.trigger)
+            format!(
+                "h{host} {service}: job {} runs for {duration_ms} ms: {:?}",
+                run.job, run.trigger
+            )
         });
-        let process =
-            JobProcess { host, service, run, started_at: self.at, ends_at: self.at + duration_ms, end };
+        let process = JobProcess {
+            host,
+            service,
+            run,
+            started_at: self.at,
+            ends_at: self.at + duration_ms,
+            end,
+        };
         self.check_invariants(|invariants, world| invariants.check_job_start(world, &process));
         self.jobs.processes.push(process);
     }
 
     /// The host has lost power.
     pub(in crate::world) fn kill_jobs(&mut self, host: HostIndex) {
-        for process in self.jobs.processes.iter_mut().filter(|it| it.host == host && it.ends_at > self.at) {
+        for process in
+            self.jobs.processes.iter_mut().filter(|it| it.host == host && it.ends_at > self.at)
+        {
             process.ends_at = self.at;
             process.end = JobEnd::Unknown { reason: "the host rebooted".into() };
             self.jobs.coverage.hit(Group::Job, "lost in a reboot");

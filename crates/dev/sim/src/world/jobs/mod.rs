@@ -1,4 +1,5 @@
-//! `--cron`: wall clocks, the leader's plans for jobs, and operators. The hosts' part is in `hosts`.
+//! `--cron`: wall clocks, the leader's plans for jobs, and operators. The hosts' part is in
+//! `hosts`.
 
 mod hosts;
 
@@ -11,8 +12,8 @@ use model::{
     Fence,
     definition::Schedule,
     fleet::{
-        Fleet, JobReport, JobStep, Lock, Mutation, Operator, Predecessor, RebuildParams, Reply, Report,
-        Request,
+        Fleet, JobReport, JobStep, Lock, Mutation, Operator, Predecessor, RebuildParams, Reply,
+        Report, Request,
     },
     planner::jobs::{DueTimes, JobPlanner, MAX_CLOCK_SKEW_MS},
     time::WallTime,
@@ -45,7 +46,8 @@ const CASES: &[&str] = &[
     "no record",
     "restored lock",
 ];
-pub(crate) const NAMES: Names = &[(Group::Job, CASES), (Group::Job, HOLDS), (Group::Exception, EXCEPTIONS)];
+pub(crate) const NAMES: Names =
+    &[(Group::Job, CASES), (Group::Job, HOLDS), (Group::Exception, EXCEPTIONS)];
 
 /// The real state of jobs, independent of the fleet's records.
 #[derive(Default)]
@@ -61,9 +63,11 @@ pub(crate) struct Jobs {
     hosts_ever_ahead: BTreeSet<HostIndex>,
     /// At some time, a majority of the voters was in `hosts_ever_ahead`.
     pub(crate) was_majority_ahead: bool,
-    /// The state from which `cluster recover` starts. It lacks the job entries at the end of the log.
+    /// The state from which `cluster recover` starts. It lacks the job entries at the end of the
+    /// log.
     replica: Arc<Fleet>,
-    /// The index of the first proposal after the recovery. Earlier proposals went to the old cluster, and are dropped.
+    /// The index of the first proposal after the recovery. Earlier proposals went to the old
+    /// cluster, and are dropped.
     pub(super) first_proposal: usize,
     /// The runs whose start the recovered log lacks, with the true time of the recovery.
     pub(crate) lost_starts: BTreeMap<Fence, WallTime>,
@@ -71,7 +75,8 @@ pub(crate) struct Jobs {
 }
 
 pub(crate) fn due_times(schedule: &Schedule, now: WallTime) -> DueTimes {
-    let period: u64 = schedule.cron.parse().expect("the schedule should be a period in milliseconds");
+    let period: u64 =
+        schedule.cron.parse().expect("the schedule should be a period in milliseconds");
     let latest = now.0 - now.0 % period;
     DueTimes { latest: Some(WallTime(latest)), next: Some(WallTime(latest + period)) }
 }
@@ -91,11 +96,17 @@ impl World {
             JobEvent::Run { service, job } => {
                 self.send_request(
                     service,
-                    Request::RunJob { job: job.parse().expect("the name should be valid"), host: None },
+                    Request::RunJob {
+                        job: job.parse().expect("the name should be valid"),
+                        host: None,
+                    },
                 );
             }
             JobEvent::BreakLocks { service } => {
-                let jobs = self.service_record(service).map(|record| record.jobs.clone()).unwrap_or_default();
+                let jobs = self
+                    .service_record(service)
+                    .map(|record| record.jobs.clone())
+                    .unwrap_or_default();
                 for run in jobs.values().filter_map(|job| job.lock.as_ref()) {
                     self.send_request(
                         service,
@@ -123,15 +134,19 @@ impl World {
         }
     }
 
-    /// Simulates `cluster recover`, but only in a settled fleet, because only the job checks model a recovery.
+    /// Simulates `cluster recover`, but only in a settled fleet, because only the job checks model
+    /// a recovery.
     fn recover(&mut self) {
         if !self.is_settled() {
             return;
         }
         let mut fleet = Fleet::clone(&self.jobs.replica);
-        for (_, command) in (1..).zip(&self.committed).filter(|(revision, _)| *revision > fleet.revision.0) {
-            if let Mutation::Report { report: Report::Job(JobReport::Start { fence, .. }), .. } =
-                &command.mutation
+        for (_, command) in
+            (1..).zip(&self.committed).filter(|(revision, _)| *revision > fleet.revision.0)
+        {
+            if let Mutation::Report {
+                report: Report::Job(JobReport::Start { fence, .. }), ..
+            } = &command.mutation
             {
                 self.jobs.lost_starts.insert(*fence, self.true_wall());
             }
@@ -162,12 +177,15 @@ impl World {
     /// A host's status report has reached the leader.
     pub(super) fn record_clock(&mut self, host: HostIndex) {
         let wall = self.wall(host);
-        let Some(leader) = self.leaders.last_mut().filter(|_| self.scenario.has_jobs) else { return };
+        let Some(leader) = self.leaders.last_mut().filter(|_| self.scenario.has_jobs) else {
+            return;
+        };
         let now = self.hosts[leader.host].clock.read(self.at);
         leader.sightings.record_clock(&self.hosts[host].name, wall, now);
     }
 
-    /// An agent's work on jobs, once a second. A deposed leader plans too, until it learns of the election.
+    /// An agent's work on jobs, once a second. A deposed leader plans too, until it learns of the
+    /// election.
     pub(super) fn tick_jobs(&mut self, host: HostIndex) {
         if !self.scenario.has_jobs || !self.is_awake(host) {
             return;
@@ -180,13 +198,17 @@ impl World {
 
     fn plan_jobs(&mut self, index: usize, host: HostIndex) {
         let voters = self.voters();
-        let ahead = voters.iter().filter(|voter| self.jobs.hosts_ever_ahead.contains(voter)).count();
+        let ahead =
+            voters.iter().filter(|voter| self.jobs.hosts_ever_ahead.contains(voter)).count();
         self.jobs.was_majority_ahead |= ahead > voters.len() / 2;
         let voters = voters.iter().map(|voter| self.hosts[*voter].name.clone()).collect();
         self.leaders[index].sightings.set_voters(self.hosts[host].name.clone(), voters);
         let leader = &self.leaders[index];
-        for label in
-            leader.holds.iter().map(|hold| hold_label(&hold.why)).filter(|label| HOLDS.contains(label))
+        for label in leader
+            .holds
+            .iter()
+            .map(|hold| hold_label(&hold.why))
+            .filter(|label| HOLDS.contains(label))
         {
             self.jobs.coverage.hit(Group::Job, label);
         }
@@ -208,8 +230,10 @@ impl World {
         if !self.scenario.has_jobs {
             return;
         }
-        if !matches!(applied.mutation, Mutation::Job { .. } | Mutation::Report { report: Report::Job(_), .. })
-        {
+        if !matches!(
+            applied.mutation,
+            Mutation::Job { .. } | Mutation::Report { report: Report::Job(_), .. }
+        ) {
             self.jobs.replica = self.fleet.clone();
         }
         if let Some(case) =
@@ -227,7 +251,9 @@ fn coverage_label(mutation: &Mutation) -> Option<&'static str> {
         Mutation::Job { step: JobStep::Revoke { .. }, .. } => "revoke",
         Mutation::Job { step: JobStep::Skip { .. }, .. } => "skip",
         Mutation::Request { request: Request::RunJob { .. }, .. } => "manual run",
-        Mutation::Request { request: Request::BreakGrant { lock: Lock::Job(_), .. }, .. } => "broken lock",
+        Mutation::Request { request: Request::BreakGrant { lock: Lock::Job(_), .. }, .. } => {
+            "broken lock"
+        }
         Mutation::Report { report: Report::Job(report), .. } => match report {
             JobReport::Start { .. } => "start",
             JobReport::Ended { .. } => "end",

@@ -1,4 +1,5 @@
-//! A shell script stands in for a test program. The name of a test says what it does, and each run is noted in a file.
+//! A shell script stands in for a test program. The name of a test says what it does, and each run
+//! is noted in a file.
 
 use std::fs;
 
@@ -37,7 +38,9 @@ fn run(runner: &Runner, tests: &[&str]) -> (bool, String, String) {
     let runs = fs::read_to_string(dir.path().join("runs")).unwrap().replace('\n', " ");
     match result {
         StepResult::Passed { notes } => (true, notes.join("\n"), runs),
-        StepResult::Failed { report } | StepResult::TestsFailed { report, .. } => (false, report, runs),
+        StepResult::Failed { report } | StepResult::TestsFailed { report, .. } => {
+            (false, report, runs)
+        }
     }
 }
 
@@ -66,13 +69,15 @@ fn abort_early_exit_or_hang_fails_only_that_test() {
     let runner = Runner { keep_going: true, ..runner() };
     let (_, output, _) = run(&runner, &["aborts", "exits", "good"]);
     assert!(output.ends_with("tests: 1 passed, 2 failed, 0 skipped"), "{output}");
-    let (passed, output, _) = run(&Runner { time_limit: Duration::from_secs(1), ..runner }, &["hangs"]);
+    let (passed, output, _) =
+        run(&Runner { time_limit: Duration::from_secs(1), ..runner }, &["hangs"]);
     assert!(!passed && output.contains("killed after 1 s"), "{output}");
 }
 
 #[test]
 fn repeat_runs_only_failed_tests_unless_renamed() {
-    let repeat = |id: &str| run(&Runner { repeat: vec![id.to_owned()], ..runner() }, &["one", "two"]).2;
+    let repeat =
+        |id: &str| run(&Runner { repeat: vec![id.to_owned()], ..runner() }, &["one", "two"]).2;
     assert_eq!(repeat("fake two"), "two ");
     assert_eq!(repeat("fake renamed"), "one two ");
 }

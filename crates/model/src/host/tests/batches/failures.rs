@@ -10,14 +10,18 @@ fn without_fallback(fixture: &mut Fixture) -> &mut Fixture {
 #[test]
 fn rollback_pauses_when_a_rolled_back_instance_fails() {
     let crash: fn(&mut Fixture) = |fixture| fixture.crash(2);
-    let fail_probe: fn(&mut Fixture) = |fixture| fixture.instances[2].unhealthy_releases = vec!["a"];
+    let fail_probe: fn(&mut Fixture) =
+        |fixture| fixture.instances[2].unhealthy_releases = vec!["a"];
     for (fail, releases) in [(crash, "ab-"), (fail_probe, "aba")] {
         let mut fixture = Fixture::serving(ONE_AT_A_TIME);
         fixture.instances[2].unhealthy_releases = vec!["b"];
         fixture.change_to("b").run_until_action("join 2").actions.clear();
         fail(fixture.run_until_action("leave 0"));
         fixture.wait(secs(300));
-        assert_eq!((&fixture.actions, fixture.releases()), (&update_actions("a", &[0]), releases.into()));
+        assert_eq!(
+            (&fixture.actions, fixture.releases()),
+            (&update_actions("a", &[0]), releases.into())
+        );
         assert!(is_stuck(&fixture));
         assert_eq!(
             fixture.instances.iter().map(|one| one.keep_running).collect::<Vec<_>>(),
@@ -38,7 +42,10 @@ fn crash_loop_does_not_resume_the_rollback() {
         fixture.change_to("b").run_until_action("start a 2").crash(2);
         fixture.run_until(is_stuck);
         for restarts in 1..10 {
-            fixture.set_process(2, process::running(release("a").id, fence(5), 100 + restarts, restarts));
+            fixture.set_process(
+                2,
+                process::running(release("a").id, fence(5), 100 + restarts, restarts),
+            );
             fixture.wait(secs(3)).crash(2);
             fixture.wait(secs(1));
         }
@@ -66,8 +73,8 @@ fn no_fallback_lets_a_starting_batch_finish() {
     for (recovers, releases) in [(true, "-ba"), (false, "--a")] {
         let mut fixture = Fixture::serving(ONE_AT_A_TIME);
         fixture.instances[1].unhealthy_releases = vec!["b"];
-        without_fallback(&mut fixture).run_until_action("start b 1").instances[0].unhealthy_releases =
-            vec!["b"];
+        without_fallback(&mut fixture).run_until_action("start b 1").instances[0]
+            .unhealthy_releases = vec!["b"];
         fixture.run_until(is_stuck).instances[1].unhealthy_releases.retain(|_| !recovers);
         assert_eq!(fixture.wait(secs(600)).releases(), releases);
         assert!(is_at(&fixture, Step::Idle));
@@ -99,7 +106,10 @@ fn rollback_restarts_a_hung_unchanged_instance() {
     let mut fixture = two_hung();
     fixture.instances[1].unhealthy_releases = vec!["b"];
     fixture.change_to("b").wait(secs(600));
-    assert_eq!((is_stuck(&fixture), report_names(&fixture).pop().unwrap()), (false, "reverted".into()));
+    assert_eq!(
+        (is_stuck(&fixture), report_names(&fixture).pop().unwrap()),
+        (false, "reverted".into())
+    );
     assert!(fixture.actions.ends_with(&update_actions("a", &[2])), "{:?}", fixture.actions);
 }
 
@@ -108,6 +118,9 @@ fn rollback_restarts_a_hung_draining_instance() {
     let mut fixture = two_hung();
     fixture.change_to("b").run_until_action("leave 2").crash(1);
     fixture.wait(secs(600));
-    assert_eq!((is_stuck(&fixture), report_names(&fixture).pop().unwrap()), (false, "reverted".into()));
+    assert_eq!(
+        (is_stuck(&fixture), report_names(&fixture).pop().unwrap()),
+        (false, "reverted".into())
+    );
     assert_eq!(fixture.actions[4..], update_actions("a", &[2, 1]));
 }

@@ -7,8 +7,8 @@ use crate::{
     Fence, ReleaseId, Revision, Timestamp,
     fleet::{Report, ServiceAssignment},
     host::{
-        Answer, Effect, Event, Exit, Host, Ledger, Observation, PrestartResult, ProbeError, Process, Setup,
-        Stored, TargetHealth, merge_observations,
+        Answer, Effect, Event, Exit, Host, Ledger, Observation, PrestartResult, ProbeError,
+        Process, Setup, Stored, TargetHealth, merge_observations,
     },
 };
 
@@ -53,7 +53,8 @@ pub(super) struct Fixture {
 impl Fixture {
     /// Three instances that serve release `a`.
     pub(super) fn serving(setup: Setup) -> Self {
-        let ledger = Ledger { serving: Some(release("a")), fence: Some(fence(1)), ..Ledger::default() };
+        let ledger =
+            Ledger { serving: Some(release("a")), fence: Some(fence(1)), ..Ledger::default() };
         let instance = |pid| Instance {
             process: running(release("a").id, fence(1), pid, 0),
             fence: Some(fence(1)),
@@ -96,7 +97,8 @@ impl Fixture {
     }
 
     pub(super) fn restart_agent(&mut self) {
-        self.host = Host::new(self.setup, serde_json::from_str::<Stored>(&self.disk).unwrap().into());
+        self.host =
+            Host::new(self.setup, serde_json::from_str::<Stored>(&self.disk).unwrap().into());
         self.events = [Event::Booted].into();
         self.assign();
     }
@@ -134,8 +136,9 @@ impl Fixture {
 
     /// The release of each instance, `-` if it does not run.
     pub(super) fn releases(&self) -> String {
-        let release =
-            |instance: &Instance| instance.process.started().map_or("-".into(), |(_, id)| id.to_string());
+        let release = |instance: &Instance| {
+            instance.process.started().map_or("-".into(), |(_, id)| id.to_string())
+        };
         self.instances.iter().map(release).collect()
     }
 
@@ -168,7 +171,8 @@ impl Fixture {
 
     fn is_healthy(&self, number: usize) -> bool {
         let instance = &self.instances[number];
-        let passes_probe = |(_, id): (Fence, &ReleaseId)| !instance.unhealthy_releases.contains(&id.as_str());
+        let passes_probe =
+            |(_, id): (Fence, &ReleaseId)| !instance.unhealthy_releases.contains(&id.as_str());
         instance.process.started().is_some_and(passes_probe)
             && !instance.hangs
             && instance.started + WARM_UP <= self.now
@@ -196,7 +200,8 @@ impl Fixture {
             let numbers: Vec<usize> = selected.into_iter().map(|number| number as usize).collect();
             let response = self.perform(effect, &numbers);
             self.events.extend(response);
-            let serving = (0..3).filter(|number| self.health(*number) == TargetHealth::InService).count();
+            let serving =
+                (0..3).filter(|number| self.health(*number) == TargetHealth::InService).count();
             self.fewest_serving = self.fewest_serving.min(serving);
         }
     }
@@ -210,9 +215,11 @@ impl Fixture {
             }
             Effect::Observe { ticket } => Event::Observed { ticket, result: Ok(self.observe()) },
             Effect::QueryTargetHealth { ticket, .. } => {
-                let mut healths: Vec<_> = selected.iter().map(|number| self.health(*number)).collect();
+                let mut healths: Vec<_> =
+                    selected.iter().map(|number| self.health(*number)).collect();
                 healths.dedup();
-                let health = if healths.len() == 1 { healths.remove(0) } else { TargetHealth::Initial };
+                let health =
+                    if healths.len() == 1 { healths.remove(0) } else { TargetHealth::Initial };
                 Event::TargetHealthRead { ticket, age: Duration::ZERO, result: Ok(health) }
             }
             Effect::Probe { ticket } => {
@@ -222,18 +229,23 @@ impl Fixture {
                     result: passes.then_some(()).ok_or(ProbeError::Service("503".into())),
                 }
             }
-            Effect::QueryStaged { ticket } => {
-                Event::StagedRead { ticket, result: Ok(["a", "b", "c"].map(|id| release(id).id).into()) }
-            }
+            Effect::QueryStaged { ticket } => Event::StagedRead {
+                ticket,
+                result: Ok(["a", "b", "c"].map(|id| release(id).id).into()),
+            },
             Effect::PrestartCheck { ticket, .. } => {
                 Event::PrestartChecked { ticket, obstacles: PrestartResult::default() }
             }
             Effect::Leave { ticket, .. } => Event::Left { ticket, result: Ok(None) },
             Effect::Join { ticket } => Event::Joined { ticket, result: Ok(()) },
             Effect::Stop { ticket, .. } => Event::Stopped { ticket, result: Ok(self.observe()) },
-            Effect::VerifyAndStart { ticket, .. } => Event::Started { ticket, result: Ok(self.observe()) },
+            Effect::VerifyAndStart { ticket, .. } => {
+                Event::Started { ticket, result: Ok(self.observe()) }
+            }
             Effect::KeepRunning { ticket, .. } => Event::KeepRunningSet { ticket, result: Ok(()) },
-            Effect::ReadTail { ticket, .. } => Event::TailRead { ticket, result: Ok(String::new()) },
+            Effect::ReadTail { ticket, .. } => {
+                Event::TailRead { ticket, result: Ok(String::new()) }
+            }
             Effect::Propose { id, report } => {
                 if matches!(
                     report,

@@ -15,7 +15,8 @@ const ONE_AT_A_TIME: Setup = Setup { instances: 3, instances_at_once: Some(1), .
 
 /// The expected calls for updating these instances one at a time.
 fn update_actions(release: &str, instances: &[u32]) -> Vec<String> {
-    let actions = ["leave".to_owned(), "stop".to_owned(), format!("start {release}"), "join".to_owned()];
+    let actions =
+        ["leave".to_owned(), "stop".to_owned(), format!("start {release}"), "join".to_owned()];
     instances
         .iter()
         .flat_map(|number| actions.iter().map(move |action| format!("{action} {number}")))
@@ -23,8 +24,9 @@ fn update_actions(release: &str, instances: &[u32]) -> Vec<String> {
 }
 
 fn report_names(fixture: &Fixture) -> Vec<String> {
-    let is_change_report =
-        |report: &&Report| !matches!(report, Report::Availability { .. } | Report::CurrentRelease { .. });
+    let is_change_report = |report: &&Report| {
+        !matches!(report, Report::Availability { .. } | Report::CurrentRelease { .. })
+    };
     fixture.reports.iter().filter(is_change_report).map(report_name).collect()
 }
 
@@ -54,7 +56,12 @@ fn instances_change_in_turn_and_phases_report_once() {
         PhaseKind::Joining,
         "the status should keep the phase last reported to the fleet"
     );
-    assert!(sighting.waits_for.unwrap().starts_with("connections to drain on instance 1 (2 of 3), up to"));
+    assert!(
+        sighting
+            .waits_for
+            .unwrap()
+            .starts_with("connections to drain on instance 1 (2 of 3), up to")
+    );
     fixture.run_until_action("join 2");
     let joined = fixture.now;
     fixture.run_until_finished();
@@ -62,7 +69,10 @@ fn instances_change_in_turn_and_phases_report_once() {
     assert_eq!((&fixture.actions, fixture.fewest_serving), (&update_actions("b", &[0, 1, 2]), 2));
     let phases = ["granted", "draining", "stopping", "starting", "probing", "joining", "soaking"];
     let transitions = phases.windows(2).map(|pair| pair.join(" > "));
-    assert_eq!(report_names(&fixture), transitions.chain(["changed".to_owned()]).collect::<Vec<_>>());
+    assert_eq!(
+        report_names(&fixture),
+        transitions.chain(["changed".to_owned()]).collect::<Vec<_>>()
+    );
 }
 
 #[test]
@@ -73,7 +83,10 @@ fn restart_and_headless_service_use_batches() {
     );
     let mut fixture = Fixture::serving(Setup { has_balancer: false, ..ONE_AT_A_TIME });
     fixture.change_to("b").run_until_finished();
-    assert_eq!(fixture.actions, ["stop 0", "start b 0", "stop 1", "start b 1", "stop 2", "start b 2"]);
+    assert_eq!(
+        fixture.actions,
+        ["stop 0", "start b 0", "stop 1", "start b 1", "stop 2", "start b 2"]
+    );
     assert_eq!(fixture.fewest_serving, 2);
 }
 
@@ -90,8 +103,10 @@ fn batch_size_two_updates_the_third_instance_last() {
 
 #[test]
 fn batches_are_skipped_when_not_applicable() {
-    for setup in [Setup { instances_at_once: None, ..ONE_AT_A_TIME }, Setup { instances: 4, ..ONE_AT_A_TIME }]
-    {
+    for setup in [
+        Setup { instances_at_once: None, ..ONE_AT_A_TIME },
+        Setup { instances: 4, ..ONE_AT_A_TIME },
+    ] {
         let mut fixture = Fixture::serving(setup);
         fixture.change_to("b").run_until_action("leave 0");
         assert_eq!(fixture.actions, ["leave 0", "leave 1", "leave 2"]);
@@ -129,7 +144,8 @@ fn rollback_starts_with_the_failed_instance() {
 #[test]
 fn late_instance_failure_fails_the_change() {
     let crash: fn(&mut Fixture) = |fixture| fixture.crash(0);
-    let fail_probe: fn(&mut Fixture) = |fixture| fixture.instances[0].unhealthy_releases = vec!["b"];
+    let fail_probe: fn(&mut Fixture) =
+        |fixture| fixture.instances[0].unhealthy_releases = vec!["b"];
     for (fail, why) in [(crash, "exited with code 3"), (fail_probe, "the probe failed: 503")] {
         let mut fixture = Fixture::serving(ONE_AT_A_TIME);
         fail(fixture.change_to("b").run_until_action("leave 2"));
@@ -147,25 +163,33 @@ fn instance_that_fails_the_soak_is_rolled_back_first() {
     fixture.change_to("b").run_until(|fixture| is_at(fixture, Step::Soaking)).instances[1]
         .unhealthy_releases = vec!["b"];
     fixture.run_until_finished();
-    assert_eq!((&fixture.actions[12..], fixture.fewest_serving), (&update_actions("a", &[1, 0, 2])[..], 2));
+    assert_eq!(
+        (&fixture.actions[12..], fixture.fewest_serving),
+        (&update_actions("a", &[1, 0, 2])[..], 2)
+    );
 }
 
 #[test]
 fn instance_that_is_down_or_unhealthy_goes_first() {
     let crash: fn(&mut Fixture) = |fixture| fixture.crash(2);
-    let fail_probe: fn(&mut Fixture) = |fixture| fixture.instances[2].unhealthy_releases = vec!["a"];
+    let fail_probe: fn(&mut Fixture) =
+        |fixture| fixture.instances[2].unhealthy_releases = vec!["a"];
     for fail in [crash, fail_probe] {
         let mut fixture = Fixture::serving(ONE_AT_A_TIME);
         fail(fixture.wait(secs(2)));
         fixture.wait(secs(2)).change_to("b").run_until_finished();
-        assert_eq!((&fixture.actions, fixture.fewest_serving), (&update_actions("b", &[2, 0, 1]), 2));
+        assert_eq!(
+            (&fixture.actions, fixture.fewest_serving),
+            (&update_actions("b", &[2, 0, 1]), 2)
+        );
     }
 }
 
 #[test]
 fn abort_or_drain_timeout_reverts_changed_instances() {
     let mut fixture = Fixture::serving(ONE_AT_A_TIME);
-    fixture.change_to("b").run_until_action("leave 1").assignment.change.as_mut().unwrap().revert = true;
+    fixture.change_to("b").run_until_action("leave 1").assignment.change.as_mut().unwrap().revert =
+        true;
     fixture.assign().run_until_finished();
     assert_eq!(
         (fixture.releases(), report_names(&fixture).pop().unwrap()),
@@ -192,10 +216,14 @@ fn abort_or_drain_timeout_reverts_changed_instances() {
 #[test]
 fn failed_rollback_stops_no_further_instance() {
     let mut fixture = Fixture::serving(ONE_AT_A_TIME);
-    fixture.change_to("b").run_until_action("leave 1").instances[1].unhealthy_releases = vec!["a", "b"];
+    fixture.change_to("b").run_until_action("leave 1").instances[1].unhealthy_releases =
+        vec!["a", "b"];
     fixture.run_until(is_stuck).wait(secs(300));
     assert_eq!((fixture.releases(), fixture.fewest_serving), ("baa".into(), 2));
-    assert_eq!(fixture.instances.iter().map(|one| one.keep_running).collect::<Vec<_>>(), [false, true, true]);
+    assert_eq!(
+        fixture.instances.iter().map(|one| one.keep_running).collect::<Vec<_>>(),
+        [false, true, true]
+    );
     fixture.instances[1].unhealthy_releases.clear();
     fixture.run_until_finished();
     assert_eq!((fixture.releases(), fixture.fewest_serving), ("aaa".into(), 2));
@@ -204,7 +232,8 @@ fn failed_rollback_stops_no_further_instance() {
 #[test]
 fn next_change_restores_leftover_instances() {
     let mut fixture = Fixture::serving(ONE_AT_A_TIME);
-    fixture.change_to("b").run_until_action("leave 1").instances[1].unhealthy_releases = vec!["a", "b", "c"];
+    fixture.change_to("b").run_until_action("leave 1").instances[1].unhealthy_releases =
+        vec!["a", "b", "c"];
     fixture.run_until(is_stuck).wait(secs(5)).actions.clear();
     fixture.assignment.change = Some(grant(6, Some("a"), Some("c")));
     fixture.assign().run_until_action("start c 1").instances[1].unhealthy_releases = vec!["c"];
@@ -253,10 +282,12 @@ fn agent_can_be_killed_before_any_effect() {
 
 #[test]
 fn reboot_continues_all_instances_together() {
-    for (action, releases) in [("leave 0", "bbb"), ("stop 1", "bbb"), ("join 1", "bbb"), ("start a 1", "aaa")]
+    for (action, releases) in
+        [("leave 0", "bbb"), ("stop 1", "bbb"), ("join 1", "bbb"), ("start a 1", "aaa")]
     {
         let mut fixture = Fixture::serving(ONE_AT_A_TIME);
-        fixture.instances[1].unhealthy_releases = if releases == "aaa" { vec!["b"] } else { vec![] };
+        fixture.instances[1].unhealthy_releases =
+            if releases == "aaa" { vec!["b"] } else { vec![] };
         fixture.change_to("b").run_until_action(action).actions.clear();
         (0..3).for_each(|number| fixture.set_process(number, Process::Stopped));
         fixture.restart_agent();

@@ -21,7 +21,10 @@ fn failed_backup_halts_without_quarantine() {
     assert_eq!(fixture.submit(WEB, push(plain_release("m"))), "h1 before_migrate");
     assert_eq!((fixture.phase(WEB), fixture.service(WEB).quarantine.len()), ("halted", 0));
     fixture.failing_action = "";
-    assert_eq!(fixture.submit(WEB, Request::Resume), "h1 before_migrate, h1 bin/migrate, h1 m, h2 m");
+    assert_eq!(
+        fixture.submit(WEB, Request::Resume),
+        "h1 before_migrate, h1 bin/migrate, h1 m, h2 m"
+    );
 }
 
 #[test]

@@ -36,7 +36,10 @@ fn joint_push_replaces_push_that_waits_for_partner() {
     let mut fixture = partners_with_downtime();
     fixture.submit(WEB, push(plain_release("m1")));
     fixture.assert_held("old_release_runs");
-    assert_eq!(fixture.submit(WEB, push_with(plain_release("b"), &[WORKER], false)), "h1 b, h2 b, h3 b");
+    assert_eq!(
+        fixture.submit(WEB, push_with(plain_release("b"), &[WORKER], false)),
+        "h1 b, h2 b, h3 b"
+    );
     assert_completed(&fixture, &[WEB, WORKER], &plain_release("b"));
 }
 
@@ -44,7 +47,9 @@ fn joint_push_replaces_push_that_waits_for_partner() {
 fn blocked_push_must_be_aborted_at_level_4() {
     let mut fixture = partners_with_downtime();
     fixture.harness.fleet.level = LEVEL_4;
-    fixture.harness.apply(Mutation::Enrol(Enrolment { level: LEVEL_4, ..enrolment(1, WEB, false) }));
+    fixture
+        .harness
+        .apply(Mutation::Enrol(Enrolment { level: LEVEL_4, ..enrolment(1, WEB, false) }));
     fixture.submit(WEB, push(plain_release("m1")));
     assert_eq!(fixture.submit(WEB, push_with(plain_release("b"), &[WORKER], false)), "");
     assert!(!fixture.harness.fleet.may_stage_next(&name(WEB)));

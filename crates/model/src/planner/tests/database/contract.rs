@@ -37,7 +37,10 @@ fn manual_contract_holds_the_next_generation() {
     fixture.submit(WEB, push(schema_release(2, 1)));
     assert_eq!(fixture.wait(2 * DAY), "");
     fixture.assert_held("contract_pending");
-    assert_eq!(fixture.submit(WEB, Request::Contract), "h1 bin/contract, h1 bin/migrate, h1 m2, h2 m2");
+    assert_eq!(
+        fixture.submit(WEB, Request::Contract),
+        "h1 bin/contract, h1 bin/migrate, h1 m2, h2 m2"
+    );
 }
 
 #[test]
@@ -45,7 +48,11 @@ fn retiring_side_holds_the_contract() {
     let mut fixture = with_pending_contract();
     fixture.report(
         2,
-        Report::Overlap(Overlap { port: Some(81), retiring: Some(plain_release("a").id), warm: true }),
+        Report::Overlap(Overlap {
+            port: Some(81),
+            retiring: Some(plain_release("a").id),
+            warm: true,
+        }),
     );
     assert_eq!(fixture.submit(WEB, Request::Contract), "");
     fixture.report(2, Report::Overlap(Overlap::default()));
@@ -68,7 +75,10 @@ fn failure_needs_a_verdict_and_quarantines_nothing() {
 fn schema_set_drops_a_contract_below_the_new_floor() {
     let mut fixture = with_pending_contract();
     fixture.submit(WEB, Request::Stop);
-    fixture.submit(WEB, Request::SetSchema { generation: 2, undo: Vec::new(), keep_migrations: false });
+    fixture.submit(
+        WEB,
+        Request::SetSchema { generation: 2, undo: Vec::new(), keep_migrations: false },
+    );
     fixture.submit(WEB, Request::Start);
     assert_eq!(fixture.submit(WEB, push(schema_release(2, 1))), "h1 bin/migrate, h1 m2, h2 m2");
 }
@@ -120,14 +130,16 @@ fn window_holds_only_an_automatic_contract() {
     );
     fixture.submit(WORKER, Request::Stop);
     assert_eq!(fixture.wait(DAY), "");
-    let closed = WindowReading::Closed { opens_in: Duration::from_secs(DAY), opens_at: "Monday".into() };
+    let closed =
+        WindowReading::Closed { opens_in: Duration::from_secs(DAY), opens_at: "Monday".into() };
     fixture.harness.sightings.record_window(&Window::default(), closed, fixture.harness.now);
     assert_eq!(fixture.run(), "");
     fixture.assert_held("gate_closed");
     assert_eq!(fixture.submit(WEB, Request::Contract), "h1 bin/contract");
 }
 
-/// The contract of `b` has ended with `end`. A restore has then undone the migration of the hotfix `m1`.
+/// The contract of `b` has ended with `end`. A restore has then undone the migration of the hotfix
+/// `m1`.
 fn restored_after(end: MigrationEnd) -> Fixture {
     let mut fixture = Fixture::new();
     fixture.submit(WEB, push(contract_release("b")));
@@ -137,7 +149,11 @@ fn restored_after(end: MigrationEnd) -> Fixture {
     fixture.submit(WEB, push(contract_release("m1")));
     fixture.submit(
         WEB,
-        Request::SetSchema { generation: 1, undo: vec![plain_release("m1").id], keep_migrations: false },
+        Request::SetSchema {
+            generation: 1,
+            undo: vec![plain_release("m1").id],
+            keep_migrations: false,
+        },
     );
     fixture
 }
@@ -145,7 +161,9 @@ fn restored_after(end: MigrationEnd) -> Fixture {
 #[test]
 fn restore_does_not_replace_a_contract_verdict() {
     let reason = || "it was stopped".to_owned();
-    for end in [MigrationEnd::Unknown { reason: reason() }, MigrationEnd::Failed { reason: reason() }] {
+    for end in
+        [MigrationEnd::Unknown { reason: reason() }, MigrationEnd::Failed { reason: reason() }]
+    {
         for (request, release) in
             [(push(contract_release("m1")), "m1"), (Request::Revert(Revert::default()), "b")]
         {

@@ -1,12 +1,16 @@
-//! Regression tests for states in which the simulator could not make progress by following the holds' advice.
+//! Regression tests for states in which the simulator could not make progress by following the
+//! holds' advice.
 
 use super::*;
 use crate::{advice::Remedy, policy::OnFailure};
 
 #[track_caller]
 fn assert_advised(fixture: &Fixture, hold_name: &str, remedy: &Remedy) {
-    let mut holds =
-        fixture.harness.holds.iter().filter(|(hold, _)| hold.needs_person && hold.why.name() == hold_name);
+    let mut holds = fixture
+        .harness
+        .holds
+        .iter()
+        .filter(|(hold, _)| hold.needs_person && hold.why.name() == hold_name);
     assert!(
         holds.any(|(hold, _)| hold.ends_when().remedies().any(|it| it == remedy)),
         "{:?}",
@@ -37,7 +41,8 @@ fn push_blocking_its_own_contract_advises_an_abort() {
 
 /// Reports that h1, whose change is hanging, is stuck because its rollback failed.
 fn report_stuck(fixture: &mut Fixture) {
-    let fence = fixture.harness.fleet.hosts[&h(1)].services[&name(WEB)].change.as_ref().unwrap().fence;
+    let fence =
+        fixture.harness.fleet.hosts[&h(1)].services[&name(WEB)].change.as_ref().unwrap().fence;
     let failure = Failure {
         phase: PhaseKind::Reverting,
         cause: Cause::Release,
@@ -91,9 +96,13 @@ fn stuck_host_declining_a_takeover_stays_out() {
     fixture.submit(WEB, Request::Restart);
     report_stuck(&mut fixture);
     fixture.submit(WEB, Request::Restart);
-    let fence = fixture.harness.fleet.hosts[&h(1)].services[&name(WEB)].change.as_ref().unwrap().fence;
+    let fence =
+        fixture.harness.fleet.hosts[&h(1)].services[&name(WEB)].change.as_ref().unwrap().fence;
     fixture.report(1, Report::Abandoned { fence, reason: "asked to go back".into() });
-    assert_eq!(fixture.harness.fleet.hosts[&h(1)].services[&name(WEB)].availability, Availability::Out);
+    assert_eq!(
+        fixture.harness.fleet.hosts[&h(1)].services[&name(WEB)].availability,
+        Availability::Out
+    );
 }
 
 #[test]
@@ -155,7 +164,8 @@ fn refusal_from_partner_advises_stopping_both_services() {
     fixture.enrol(1, WEB, true);
     fixture.failing_action = "h1 bin/migrate";
     fixture.submit(WEB, push_with(schema_release(1, 1), &[WORKER], true));
-    let Refusal::BelowFloor { restore: Some(restore), .. } = fixture.expect_refusal(WORKER, ABORT) else {
+    let Refusal::BelowFloor { restore: Some(restore), .. } = fixture.expect_refusal(WORKER, ABORT)
+    else {
         panic!("no restore is advised")
     };
     let advice = restore.advice(&name(WORKER));

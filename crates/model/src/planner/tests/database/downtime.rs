@@ -55,7 +55,10 @@ fn automatic_rollback_needs_a_tolerant_schema() {
     );
     fixture.submit(WEB, push_with(schema_release(2, 2), &[], true));
     assert_eq!(fixture.expect_refusal(WEB, ABORT).label(), "below floor");
-    fixture.submit(WEB, Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false });
+    fixture.submit(
+        WEB,
+        Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false },
+    );
     assert_eq!(fixture.submit(WEB, ABORT), "h1 a, h2 a");
 }
 
@@ -72,7 +75,10 @@ fn abort_is_refused_while_the_migration_runs() {
 #[test]
 fn preview_shows_the_downtime_or_its_holds() {
     let mut fixture = Fixture::new();
-    assert_eq!(fixture.preview(&schema_release(1, 1), &[], false).unwrap_err().label(), "not tolerated");
+    assert_eq!(
+        fixture.preview(&schema_release(1, 1), &[], false).unwrap_err().label(),
+        "not tolerated"
+    );
     let forecast = fixture.preview(&schema_release(1, 1), &[], true).unwrap().remove(0).forecast;
     assert_eq!(
         (forecast.downtime, forecast.waves.len(), forecast.end),
@@ -90,7 +96,10 @@ fn abort_with_leave_is_refused_after_downtime_migration() {
     fixture.failing_action = "h1 m";
     fixture.submit(WEB, push_with(plain_release("m"), &[], true));
     assert!(
-        fixture.expect_refusal(WEB, Request::Abort { leave: true }).to_string().contains("migrated database")
+        fixture
+            .expect_refusal(WEB, Request::Abort { leave: true })
+            .to_string()
+            .contains("migrated database")
     );
 }
 
@@ -110,7 +119,13 @@ fn stopped_silent_host_goes_first_in_the_next_push() {
     let cause = Cause::Infrastructure;
     fixture.report(
         2,
-        Report::Availability { availability, cause, reason: String::new(), tail: "".into(), release: None },
+        Report::Availability {
+            availability,
+            cause,
+            reason: String::new(),
+            tail: "".into(),
+            release: None,
+        },
     );
     assert_eq!(fixture.run(), "h2 b, h1 b");
 }
@@ -138,5 +153,8 @@ fn downtime_without_hosts_stops_an_admitted_host() {
     assert_eq!((fixture.run().as_str(), fixture.phase(WEB)), ("", "migrating"));
     fixture.harness.apply(Mutation::Depart { host: h(2), evidence: Evidence::Terminated });
     fixture.run();
-    assert_eq!(fixture.submit(WEB, Request::Admit { host: h(1) }), "h1 stops, h1 bin/migrate, h1 m");
+    assert_eq!(
+        fixture.submit(WEB, Request::Admit { host: h(1) }),
+        "h1 stops, h1 bin/migrate, h1 m"
+    );
 }

@@ -23,11 +23,16 @@ fn release_below_floor_is_refused_until_schema_set() {
     assert_eq!(fixture.expect_refusal(WEB, Request::Rollback), below);
     assert_eq!(fixture.expect_refusal(WEB, push(plain_release("a"))), below);
     assert_eq!(
-        fixture.submit(WEB, Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false }),
+        fixture.submit(
+            WEB,
+            Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false }
+        ),
         ""
     );
     assert_eq!(fixture.submit(WEB, Request::Rollback), "h1 a, h2 a");
-    assert!(fixture.submit(WEB, push_with(schema_release(1, 1), &[], true)).contains("bin/migrate"));
+    assert!(
+        fixture.submit(WEB, push_with(schema_release(1, 1), &[], true)).contains("bin/migrate")
+    );
 }
 
 #[test]
@@ -37,8 +42,14 @@ fn rollback_restarts_a_service_stopped_for_a_restore() {
         fixture.submit(WEB, push_with(schema_release(1, 1), &[], true));
         fixture.submit(WEB, Request::Stop);
         assert!(matches!(fixture.expect_refusal(WEB, rollback.clone()), Refusal::Stopped { .. }));
-        fixture.submit(WEB, Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false });
-        assert!(matches!(fixture.expect_refusal(WEB, push(schema_release(1, 1))), Refusal::Stopped { .. }));
+        fixture.submit(
+            WEB,
+            Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false },
+        );
+        assert!(matches!(
+            fixture.expect_refusal(WEB, push(schema_release(1, 1))),
+            Refusal::Stopped { .. }
+        ));
         let actions = fixture.submit(WEB, rollback);
         assert!(
             actions.ends_with("h2 a") && !actions.contains("m1") && !actions.contains("migrate"),
@@ -53,16 +64,26 @@ fn unversioned_migration_reruns_only_after_undo() {
         let mut fixture = Fixture::new();
         fixture.expect_refusal(
             WEB,
-            Request::SetSchema { generation: 0, undo: vec![plain_release("m").id], keep_migrations: false },
+            Request::SetSchema {
+                generation: 0,
+                undo: vec![plain_release("m").id],
+                keep_migrations: false,
+            },
         );
         fixture.submit(WEB, push(plain_release("m")));
         fixture.submit(WEB, Request::Stop);
-        fixture.submit(WEB, Request::SetSchema { generation: 0, undo: undo.clone(), keep_migrations: false });
+        fixture.submit(
+            WEB,
+            Request::SetSchema { generation: 0, undo: undo.clone(), keep_migrations: false },
+        );
         if undo.is_empty() {
             fixture.submit(WEB, Request::Start);
         }
         assert!(fixture.submit(WEB, Request::Rollback).ends_with("h2 a"));
-        assert_eq!(fixture.submit(WEB, push(plain_release("m"))).contains("bin/migrate"), !undo.is_empty());
+        assert_eq!(
+            fixture.submit(WEB, push(plain_release("m"))).contains("bin/migrate"),
+            !undo.is_empty()
+        );
     }
 }
 
@@ -135,7 +156,12 @@ fn slot_break_is_refused_with_a_release_below_the_floor() {
     fixture.submit(WEB, push(schema_release(1, 0)));
     fixture.submit(WEB, push(schema_release(2, 1)));
     fixture.harness.submit(&name(WEB), Request::Admit { host: h(2) });
-    assert!(fixture.expect_refusal(WEB, Request::BreakSlot { host: h(2) }).to_string().contains("outgrown"));
+    assert!(
+        fixture
+            .expect_refusal(WEB, Request::BreakSlot { host: h(2) })
+            .to_string()
+            .contains("outgrown")
+    );
 }
 
 #[test]
@@ -156,8 +182,10 @@ fn floor_rises_at_grant_and_falls_if_nothing_starts() {
     fixture.hanging_action = "h1 bin/migrate";
     fixture.submit(WEB, push(schema_release(2, 1)));
     assert_eq!(fixture.floor(), 1);
-    fixture
-        .expect_refusal(WEB, Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false });
+    fixture.expect_refusal(
+        WEB,
+        Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false },
+    );
     fixture.end_task(MigrationEnd::NotStarted { reason: "it is gone".into() });
     assert_eq!(fixture.floor(), 0);
 }
@@ -173,7 +201,10 @@ fn schema_set_cannot_raise_floor_above_running_code() {
 fn failed_rollback_does_not_migrate_restored_database() {
     let mut fixture = Fixture::new();
     fixture.submit(WEB, push(schema_release(1, 0)));
-    fixture.submit(WEB, Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false });
+    fixture.submit(
+        WEB,
+        Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false },
+    );
     fixture.failing_action = "h2 a";
     assert_eq!(fixture.submit(WEB, Request::Rollback), "h1 a, h2 a");
     assert_eq!(fixture.phase(WEB), "halted");
@@ -198,7 +229,10 @@ fn fleet_with_older_agents_refuses_every_database_feature() {
         Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false },
     ] {
         assert!(
-            fixture.expect_refusal(WEB, request).to_string().ends_with("level 3: upgrade the agents of h1")
+            fixture
+                .expect_refusal(WEB, request)
+                .to_string()
+                .ends_with("level 3: upgrade the agents of h1")
         );
     }
     fixture.submit(WEB, push(plain_release("m")));
@@ -214,22 +248,33 @@ fn schema_set_reruns_migrations_unless_kept() {
     for keep_migrations in [false, true] {
         let mut fixture = Fixture::new();
         fixture.submit(WEB, push(schema_release(1, 0)));
-        fixture.submit(WEB, Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations });
-        assert_eq!(fixture.submit(WEB, push(schema_release(1, 0))).contains("bin/migrate"), !keep_migrations);
+        fixture
+            .submit(WEB, Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations });
+        assert_eq!(
+            fixture.submit(WEB, push(schema_release(1, 0))).contains("bin/migrate"),
+            !keep_migrations
+        );
     }
 }
 
 #[test]
 fn skipped_generation_without_a_migration_is_refused() {
     assert_eq!(
-        Fixture::new().expect_refusal(WEB, push(Release { migrates: false, ..schema_release(2, 1) })).label(),
+        Fixture::new()
+            .expect_refusal(WEB, push(Release { migrates: false, ..schema_release(2, 1) }))
+            .label(),
         "not tolerated"
     );
 }
 
 #[test]
 fn push_with_a_changed_schema_needs_a_new_id() {
-    assert!(Fixture::new().expect_refusal(WEB, push(contract_release("a"))).to_string().contains("new id"));
+    assert!(
+        Fixture::new()
+            .expect_refusal(WEB, push(contract_release("a")))
+            .to_string()
+            .contains("new id")
+    );
 }
 
 #[test]
@@ -240,8 +285,12 @@ fn channel_retries_release_once_old_code_is_gone() {
         release: schema_release(2, 1),
         provenance: Default::default(),
     };
-    let reading =
-        crate::fleet::ChannelReading { channel: "c".into(), before: None, fingerprint: "2".into(), content };
+    let reading = crate::fleet::ChannelReading {
+        channel: "c".into(),
+        before: None,
+        fingerprint: "2".into(),
+        content,
+    };
     assert_eq!(fixture.submit(WEB, Request::Follow(reading.clone())), "");
     fixture.submit(WORKER, push(schema_release(1, 0)));
     assert!(fixture.submit(WEB, Request::Follow(reading)).ends_with("h2 m2"));
@@ -255,7 +304,10 @@ fn unmigrated_push_is_refused_while_stopped_for_restore() {
         fixture.submit(WEB, push(release));
     }
     fixture.submit(WEB, Request::Stop);
-    fixture.submit(WEB, Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false });
+    fixture.submit(
+        WEB,
+        Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false },
+    );
     assert_eq!(fixture.expect_refusal(WEB, push(later)).label(), "stopped");
     fixture.submit(WEB, push(plain_release("a")));
     assert_eq!(fixture.service(WEB).stopped, None);

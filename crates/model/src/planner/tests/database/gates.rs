@@ -14,9 +14,14 @@ fn gated(service: &str, at: GatePoint) -> Fixture {
 }
 
 fn approve(fixture: &mut Fixture, service: &str) -> String {
-    let request = Request::Approve { rollout: fixture.service(service).active.unwrap(), gate: None };
+    let request =
+        Request::Approve { rollout: fixture.service(service).active.unwrap(), gate: None };
     assert_eq!(
-        fixture.harness.apply(Mutation::Request { service: name(service), by: person("bob"), request }),
+        fixture.harness.apply(Mutation::Request {
+            service: name(service),
+            by: person("bob"),
+            request
+        }),
         Reply::Done
     );
     fixture.run()
@@ -73,7 +78,10 @@ fn downtime_checks_wave_gates_first_and_ignores_freeze() {
 fn deployer_cannot_bypass_alarms_with_database_options() {
     let mut fixture = Fixture::new();
     fixture.submit(WEB, set_policy(|it| it.alarms = vec![alarm("up", AlarmAction::Halt)]));
-    assert_eq!(fixture.expect_refusal(WEB, push_with(plain_release("b"), &[], true)).label(), "not allowed");
+    assert_eq!(
+        fixture.expect_refusal(WEB, push_with(plain_release("b"), &[], true)).label(),
+        "not allowed"
+    );
     let policy = Some(Policy { schema_of: Some(name(WEB)), ..Policy::default() });
     let request = Request::Push {
         release: plain_release("m1"),
@@ -113,13 +121,18 @@ fn held_restart_does_not_block_a_joiners_migration() {
     fixture.submit(WEB, set_policy(|it| it.migrate = crate::policy::MigratePer::Host));
     fixture.submit(WEB, push(plain_release("m1")));
     fixture.harness.submit(&name(WEB), Request::Restart);
-    for mutation in plan(&fixture.harness.fleet, &fixture.harness.sightings, fixture.harness.now).mutations {
+    for mutation in
+        plan(&fixture.harness.fleet, &fixture.harness.sightings, fixture.harness.now).mutations
+    {
         fixture.harness.apply(mutation);
     }
     fixture.harness.apply(Mutation::Freeze { by: person("olga") });
     assert_eq!(fixture.enrol(4, WEB, false), "h4 bin/migrate, h4 m1");
     let restart = fixture.service(WEB).active().unwrap();
-    assert_eq!((restart.phase.label(), restart.waves, restart.gating.started), ("rolling", 0, false));
+    assert_eq!(
+        (restart.phase.label(), restart.waves, restart.gating.started),
+        ("rolling", 0, false)
+    );
 }
 
 #[test]
@@ -154,7 +167,8 @@ fn partners_agree_on_the_gates_of_a_shared_downtime() {
     fixture.harness.apply(Mutation::Freeze { by: person("olga") });
     let rollout = fixture.service(WORKER).active().unwrap();
     for (name, service) in &fixture.harness.fleet.services {
-        let conditions = fixture.harness.fleet.view(name, service).conditions(rollout, Advance::Start);
+        let conditions =
+            fixture.harness.fleet.view(name, service).conditions(rollout, Advance::Start);
         assert!(conditions.freeze.is_none(), "{name} would keep the stopped hosts down");
     }
 }
@@ -191,7 +205,8 @@ fn freeze_holds_the_fix_of_a_failed_downtime() {
     fixture.harness.apply(Mutation::Freeze { by: person("olga") });
     assert_eq!(fixture.submit(WEB, push(plain_release("m2"))), "");
     fixture.assert_held("frozen");
-    let open = Request::OpenGate { rollout: fixture.service(WEB).next.unwrap(), gate: "freeze".into() };
+    let open =
+        Request::OpenGate { rollout: fixture.service(WEB).next.unwrap(), gate: "freeze".into() };
     assert_eq!(fixture.submit(WEB, open), "h1 bin/migrate, h1 m2, h2 m2");
 }
 

@@ -27,17 +27,25 @@ fn warnings(fixture: &Fixture, release: &Release) -> String {
 
 #[test]
 fn advice_restores_first_backup_after_failed_fixes() {
-    for (generation, failing_action) in [(0, "h1 bin/migrate"), (1, "h1 bin/migrate"), (0, "h1 m")] {
+    for (generation, failing_action) in [(0, "h1 bin/migrate"), (1, "h1 bin/migrate"), (0, "h1 m")]
+    {
         let mut fixture = Fixture::new();
         fixture.enrol(1, WEB, true);
         fixture.failing_action = failing_action;
-        fixture.submit(WEB, push_with(versioned_release("m", generation, generation), &[WORKER], true));
+        fixture.submit(
+            WEB,
+            push_with(versioned_release("m", generation, generation), &[WORKER], true),
+        );
         let first = backups(&fixture)[0].id;
         fixture.failing_action = "h1 bin/migrate";
         for fix in 0..=BACKUPS_KEPT {
             fixture.submit(
                 WEB,
-                push_with(versioned_release(&format!("m-{fix}"), generation, generation), &[WORKER], true),
+                push_with(
+                    versioned_release(&format!("m-{fix}"), generation, generation),
+                    &[WORKER],
+                    true,
+                ),
             );
         }
         assert_eq!(backups(&fixture).len(), BACKUPS_KEPT);
@@ -48,7 +56,11 @@ fn advice_restores_first_backup_after_failed_fixes() {
         ];
         for service in [WEB, WORKER] {
             fixture.submit(service, Request::Stop);
-            assert!(remedies(&fixture).windows(3).any(|steps| steps == restore), "{:?}", remedies(&fixture));
+            assert!(
+                remedies(&fixture).windows(3).any(|steps| steps == restore),
+                "{:?}",
+                remedies(&fixture)
+            );
         }
         for request in [ABORT, revert(), Request::Resume, push(versioned_release("m-late", 1, 1))] {
             fixture.expect_refusal(WEB, request);
@@ -69,7 +81,10 @@ fn failed_backup_of_a_fix_advises_resume_not_abort() {
         fixture.submit(WEB, push_with(versioned_release(id, 1, 1), &[], true));
     }
     let remedies = remedies(&fixture);
-    assert!(remedies.contains(&Remedy::Resume(name(WEB))) && !remedies.contains(&Remedy::Abort(name(WEB))));
+    assert!(
+        remedies.contains(&Remedy::Resume(name(WEB)))
+            && !remedies.contains(&Remedy::Abort(name(WEB)))
+    );
 }
 
 #[test]
@@ -101,7 +116,10 @@ fn explicit_start_migrates_a_restored_database_again() {
     let mut fixture = Fixture::new();
     fixture.submit(WEB, push(schema_release(1, 0)));
     fixture.submit(WEB, Request::Stop);
-    fixture.submit(WEB, Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false });
+    fixture.submit(
+        WEB,
+        Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false },
+    );
     assert_eq!(remedies(&fixture), [Remedy::RollBack(plain_release("a").id, name(WEB))]);
     assert!(fixture.submit(WEB, Request::Start).ends_with("h1 bin/migrate, h1 m1, h2 m1"));
 }
@@ -121,7 +139,10 @@ fn contract_stays_due_after_a_rollback() {
     );
     fixture.submit(WEB, push(contract_release("m1")));
     fixture.submit(WEB, push(schema_release(2, 1)));
-    assert_eq!(fixture.submit(WEB, Request::Contract), "h1 bin/contract, h1 bin/migrate, h1 m2, h2 m2");
+    assert_eq!(
+        fixture.submit(WEB, Request::Contract),
+        "h1 bin/contract, h1 bin/migrate, h1 m2, h2 m2"
+    );
 }
 
 #[test]
@@ -152,7 +173,9 @@ fn first_migration_without_a_backup_host_is_reported() {
 
 #[test]
 fn migrating_one_service_suggests_a_joint_push() {
-    assert!(warnings(&Fixture::new(), &plain_release("m")).contains("--service web --service worker"));
+    assert!(
+        warnings(&Fixture::new(), &plain_release("m")).contains("--service web --service worker")
+    );
     assert!(!warnings(&Fixture::new(), &plain_release("b")).contains("worker"));
     assert!(!warnings(&Fixture::partners(), &plain_release("m")).contains("worker"));
 }
@@ -209,9 +232,14 @@ fn restart_takes_over_a_host_that_gets_stuck_later() {
     let mut fixture = Fixture::new();
     fixture.hanging_action = "h1 a";
     fixture.submit(WEB, Request::Restart);
-    let fence = fixture.harness.fleet.assignment(&h(1)).services[&name(WEB)].change.as_ref().unwrap().fence;
-    let failure =
-        Failure { phase: PhaseKind::Probing, cause: Cause::Release, reason: "typo".into(), tail: "".into() };
+    let fence =
+        fixture.harness.fleet.assignment(&h(1)).services[&name(WEB)].change.as_ref().unwrap().fence;
+    let failure = Failure {
+        phase: PhaseKind::Probing,
+        cause: Cause::Release,
+        reason: "typo".into(),
+        tail: "".into(),
+    };
     fixture.report(1, Report::Failed { fence, failure: failure.clone() });
     fixture.harness.silent.insert(h(1));
     assert_eq!(fixture.submit(WEB, Request::Restart), "");
@@ -253,7 +281,10 @@ fn migrating_while_stopped_for_restore_needs_an_operator() {
     fixture.submit(WEB, push(schema_release(1, 0)));
     fixture.submit(WEB, Request::Quarantine { release: plain_release("a").id });
     fixture.submit(WEB, Request::Stop);
-    fixture.submit(WEB, Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false });
+    fixture.submit(
+        WEB,
+        Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false },
+    );
     for is_operator in [false, true] {
         let mutation = Mutation::Request {
             service: name(WEB),

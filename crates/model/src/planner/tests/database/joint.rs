@@ -101,7 +101,9 @@ fn each_preview_has_its_own_waves_and_shared_migration() {
                 (forecast.downtime, forecast.end, holds),
                 (downtime, End::Finished(Outcome::Completed), vec![])
             );
-            assert!(matches!(forecast.migration, MigrationForecast::Runs { hosts, .. } if hosts == [h(3)]));
+            assert!(
+                matches!(forecast.migration, MigrationForecast::Runs { hosts, .. } if hosts == [h(3)])
+            );
         }
     }
 }
@@ -114,7 +116,10 @@ fn deployer_cannot_bypass_alarms_via_a_partner() {
     let options = PushOptions::default();
     for (mut fixture, request) in [
         (Fixture::new(), push_with(plain_release("m"), &[WEB], false)),
-        (Fixture::partners(), Request::Push { release: plain_release("b"), policy, provenance, options }),
+        (
+            Fixture::partners(),
+            Request::Push { release: plain_release("b"), policy, provenance, options },
+        ),
     ] {
         fixture.submit(WEB, set_policy(|it| it.alarms.clone_from(&alarms)));
         let reply = fixture.harness.apply(Mutation::Request {
@@ -169,7 +174,9 @@ fn only_the_newest_joint_push_stays_queued() {
     fixture.hanging_action = "";
     let log = fixture.run();
     assert!(
-        log.ends_with("h1 m3, h2 m3, h3 m3") && !log.contains("m2") && log.matches("migrate").count() == 2,
+        log.ends_with("h1 m3, h2 m3, h3 m3")
+            && !log.contains("m2")
+            && log.matches("migrate").count() == 2,
         "{log}"
     );
 }
@@ -180,7 +187,8 @@ fn joint_push_waits_while_one_service_is_busy() {
     fixture.hanging_action = "h3 bin/migrate";
     fixture.submit(WORKER, push(plain_release("m1")));
     assert_eq!(fixture.submit(WEB, push_with(plain_release("m2"), &[WORKER], false)), "");
-    // A push to `worker` alone replaces the joint push in its queue. That supersedes the joint push for `web` too.
+    // A push to `worker` alone replaces the joint push in its queue. That supersedes the joint push
+    // for `web` too.
     fixture.submit(WORKER, push(plain_release("c")));
     let last = fixture.service(WEB).rollouts.values().last().unwrap();
     assert!(matches!(last.outcome(), Some(Outcome::Superseded { .. })), "{last:?}");
@@ -222,7 +230,8 @@ fn channel_pushes_to_defined_services_that_follow_it() {
         keys: Default::default(),
         soak: Duration::from_secs(90),
     };
-    let definition = Definition { services: [WEB, WORKER, "cron"].map(defined).into(), ..Default::default() };
+    let definition =
+        Definition { services: [WEB, WORKER, "cron"].map(defined).into(), ..Default::default() };
     let content = ResolvedContent::Release {
         release: Release { definition: Some(definition.into()), ..plain_release("m") },
         provenance: Default::default(),
@@ -247,5 +256,9 @@ fn channel_pushes_to_defined_services_that_follow_it() {
     let mut added = enrolment(4, "cron", false);
     added.declares.values_mut().for_each(|it| it.channel = Some("stable".into()));
     fixture.harness.apply(Mutation::Enrol(added));
-    assert_eq!(fixture.submit("cron", follow), "", "a new service's poll must not undo the rollback");
+    assert_eq!(
+        fixture.submit("cron", follow),
+        "",
+        "a new service's poll must not undo the rollback"
+    );
 }

@@ -70,7 +70,8 @@ fn contract_release(id: &str) -> Release {
 }
 
 fn push_with(release: Release, also: &[&str], downtime: bool) -> Request {
-    let options = PushOptions { also: also.iter().copied().map(name).collect(), downtime, rename_from: None };
+    let options =
+        PushOptions { also: also.iter().copied().map(name).collect(), downtime, rename_from: None };
     Request::Push { release, policy: None, provenance: Default::default(), options }
 }
 
@@ -127,8 +128,12 @@ struct Fixture {
 impl Fixture {
     /// `web` on h1 and h2, and `worker` on h3. All run `a`.
     fn new() -> Self {
-        let mut fixture =
-            Self { harness: Harness::new(), log: Vec::new(), failing_action: "", hanging_action: "" };
+        let mut fixture = Self {
+            harness: Harness::new(),
+            log: Vec::new(),
+            failing_action: "",
+            hanging_action: "",
+        };
         for (host, service) in [(1, WEB), (2, WEB), (3, WORKER)] {
             fixture.enrol(host, service, false);
         }
@@ -146,7 +151,10 @@ impl Fixture {
     }
 
     fn enrol(&mut self, host: u32, service: &str, backs_up: bool) -> String {
-        assert_eq!(self.harness.apply(Mutation::Enrol(enrolment(host, service, backs_up))), Reply::Done);
+        assert_eq!(
+            self.harness.apply(Mutation::Enrol(enrolment(host, service, backs_up))),
+            Reply::Done
+        );
         self.run()
     }
 
@@ -208,9 +216,17 @@ impl Fixture {
         );
     }
 
-    fn preview(&self, release: &Release, also: &[&str], downtime: bool) -> Result<Vec<Preview>, Refusal> {
-        let options =
-            &PushOptions { also: also.iter().copied().map(name).collect(), downtime, rename_from: None };
+    fn preview(
+        &self,
+        release: &Release,
+        also: &[&str],
+        downtime: bool,
+    ) -> Result<Vec<Preview>, Refusal> {
+        let options = &PushOptions {
+            also: also.iter().copied().map(name).collect(),
+            downtime,
+            rename_from: None,
+        };
         preview_each(
             &self.harness.fleet,
             &self.harness.sightings,
@@ -231,7 +247,11 @@ impl Fixture {
                 self.fetch_secrets(host);
                 for (service, assigned) in self.harness.fleet.assignment(host).services {
                     if let Some(report) = self.next_report(host, &assigned) {
-                        self.harness.apply(Mutation::Report { host: host.clone(), service, report });
+                        self.harness.apply(Mutation::Report {
+                            host: host.clone(),
+                            service,
+                            report,
+                        });
                     }
                 }
             }
@@ -292,7 +312,12 @@ impl Fixture {
             _ if self.perform(format!("{host} {to}"))? => Report::Changed { fence },
             phase => Report::Failed {
                 fence,
-                failure: Failure { phase, cause: Cause::Release, reason: "it exits".into(), tail: "".into() },
+                failure: Failure {
+                    phase,
+                    cause: Cause::Release,
+                    reason: "it exits".into(),
+                    tail: "".into(),
+                },
             },
         })
     }

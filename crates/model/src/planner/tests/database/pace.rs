@@ -18,7 +18,8 @@ fn long_soak_release(id: &str) -> Release {
         keys: Default::default(),
         soak: Duration::from_secs(15),
     };
-    let definition = Definition { services: [WEB, WORKER].map(service).into(), ..Default::default() };
+    let definition =
+        Definition { services: [WEB, WORKER].map(service).into(), ..Default::default() };
     Release { definition: Some(Arc::new(definition)), ..plain_release(id) }
 }
 
@@ -56,12 +57,18 @@ impl Fixture {
                     if assigned.change.is_some() {
                         granted.push((host.clone(), service, assigned));
                     } else if let Some(report) = self.next_report(host, &assigned) {
-                        self.harness.apply(Mutation::Report { host: host.clone(), service, report });
+                        self.harness.apply(Mutation::Report {
+                            host: host.clone(),
+                            service,
+                            report,
+                        });
                     }
                 }
             }
             self.harness.sightings.observe(&self.harness.fleet, self.harness.now);
-            for mutation in plan(&self.harness.fleet, &self.harness.sightings, self.harness.now).mutations {
+            for mutation in
+                plan(&self.harness.fleet, &self.harness.sightings, self.harness.now).mutations
+            {
                 self.harness.apply(mutation);
             }
             if self.harness.fleet.revision == before.revision {
@@ -70,7 +77,8 @@ impl Fixture {
         }
     }
 
-    /// Runs a request to its end. Returns the groups of hosts that changed at once, each with its soak in seconds.
+    /// Runs a request to its end. Returns the groups of hosts that changed at once, each with its
+    /// soak in seconds.
     fn run_turns(&mut self, request: Request) -> String {
         let reply = self.harness.submit(&name(WEB), request);
         assert!(!matches!(reply, Reply::Refused(_)), "{reply:?}");
@@ -80,9 +88,10 @@ impl Fixture {
             for (host, service, assigned) in self.grants() {
                 turn.push(format!("{host}:{}", assigned.policy.soak.as_secs()));
                 let warm = Overlap { warm: true, ..assigned.overlap.unwrap() };
-                for report in
-                    [Report::Overlap(warm), Report::Changed { fence: assigned.change.unwrap().fence }]
-                {
+                for report in [
+                    Report::Overlap(warm),
+                    Report::Changed { fence: assigned.change.unwrap().fence },
+                ] {
                     self.harness.apply(Mutation::Report {
                         host: host.clone(),
                         service: service.clone(),
@@ -162,9 +171,16 @@ fn grant_without_budget_cannot_drain() {
     fixture.harness.submit(&name(WEB), rollback(false));
     let (host, service, assigned) = fixture.grants().remove(0);
     let fence = assigned.change.unwrap().fence;
-    let report =
-        Report::PhaseChanged { fence, from: PhaseKind::Granted, to: PhaseKind::Draining, reason: None };
-    assert!(matches!(fixture.harness.apply(Mutation::Report { host, service, report }), Reply::Refused(_)));
+    let report = Report::PhaseChanged {
+        fence,
+        from: PhaseKind::Granted,
+        to: PhaseKind::Draining,
+        reason: None,
+    };
+    assert!(matches!(
+        fixture.harness.apply(Mutation::Report { host, service, report }),
+        Reply::Refused(_)
+    ));
 }
 
 #[test]

@@ -27,7 +27,10 @@ fn pending_contract_needs_a_verdict_after_recovery() {
     assert_eq!(fixture.wait(100_000), "");
     fixture.assert_held("contract_failed");
     assert_eq!(fixture.expect_refusal(WEB, Request::Rollback).label(), "below floor");
-    fixture.submit(WEB, Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false });
+    fixture.submit(
+        WEB,
+        Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false },
+    );
     assert_eq!(fixture.submit(WEB, Request::Rollback), "h1 a, h2 a");
 }
 
@@ -65,7 +68,10 @@ fn reported_migration_raises_floor_until_schema_set() {
     recover(&mut fixture);
     fixture.harness.apply(enrol.clone());
     assert_eq!(fixture.floor(), 1);
-    fixture.submit(WEB, Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false });
+    fixture.submit(
+        WEB,
+        Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false },
+    );
     fixture.harness.apply(enrol);
     assert_eq!(fixture.floor(), 0);
 }

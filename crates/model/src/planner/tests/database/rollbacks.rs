@@ -30,9 +30,16 @@ fn joint_rollback_changes_all_services_or_none() {
 fn fix_replaces_only_its_own_stalled_rollback() {
     let mut fixture = running_b();
     fixture.harness.submit(&name(WEB), joint_revert());
-    fixture.report(1, Report::NotStaged { release: plain_release("a").id, reason: "no host has it".into() });
+    fixture.report(
+        1,
+        Report::NotStaged { release: plain_release("a").id, reason: "no host has it".into() },
+    );
     fixture.harness.silent.insert(h(1));
-    assert_eq!(fixture.submit(WEB, push(plain_release("b"))), "", "a retry does not count as a fix");
+    assert_eq!(
+        fixture.submit(WEB, push(plain_release("b"))),
+        "",
+        "a retry does not count as a fix"
+    );
     fixture.submit(WEB, push(plain_release("c")));
     fixture.report(1, Report::Staged { release: plain_release("c").id });
     assert_eq!(fixture.run(), "h3 a");
@@ -65,7 +72,10 @@ fn rollback_of_one_service_leaves_no_partner_stopped() {
     let mut fixture = running_b();
     fixture.hanging_action = "h1 bin/migrate";
     fixture.submit(WEB, push_with(plain_release("m1"), &[WORKER], true));
-    fixture.submit(WEB, Request::Revert(Revert { to: Some(plain_release("a").id), ..Revert::default() }));
+    fixture.submit(
+        WEB,
+        Request::Revert(Revert { to: Some(plain_release("a").id), ..Revert::default() }),
+    );
     fixture.end_task(MigrationEnd::Succeeded);
     assert_eq!(fixture.run(), "h1 m1, h2 m1, h3 m1, h1 a, h2 a");
 }

@@ -59,11 +59,15 @@ fn failed_change_rolls_all_back_without_quarantine() {
     let mut fixture = Fixture::with_secrets();
     let before = fixture.version_on(3);
     fixture.failing_action = "h3 a";
-    assert_eq!(fixture.submit(WEB, set_secret("B", &[WORKER], false)), "h1 a, h2 a, h3 a, h1 a, h2 a");
+    assert_eq!(
+        fixture.submit(WEB, set_secret("B", &[WORKER], false)),
+        "h1 a, h2 a, h3 a, h1 a, h2 a"
+    );
     assert_eq!((fixture.secret_names(), fixture.version_on(3)), ("A".into(), before));
     assert_eq!([fixture.phase(WEB), fixture.phase(WORKER)], ["rolled back"; 2]);
     assert!(
-        fixture.service(WORKER).quarantine.is_empty() && fixture.service(WEB).secrets.versions.len() == 1
+        fixture.service(WORKER).quarantine.is_empty()
+            && fixture.service(WEB).secrets.versions.len() == 1
     );
 }
 
@@ -77,7 +81,10 @@ fn staged_change_ships_with_push_and_survives_rollback() {
     assert_eq!(fixture.secret_names(), "AC");
     fixture.submit(WEB, push(plain_release("b")));
     assert_eq!(fixture.submit(WEB, Request::Revert(Revert::default())), "h1 a, h2 a");
-    assert_eq!((fixture.secret_names(), fixture.service(WEB).secrets.staged.len()), ("ABC".into(), 0));
+    assert_eq!(
+        (fixture.secret_names(), fixture.service(WEB).secrets.staged.len()),
+        ("ABC".into(), 0)
+    );
 }
 
 #[test]
@@ -86,7 +93,10 @@ fn running_change_refuses_another_but_allows_a_push() {
     fixture.hanging_action = "h2 a";
     fixture.submit(WEB, set_secret("B", &[], false));
     let refusal = fixture.expect_refusal(WEB, set_secret("C", &[], false));
-    assert!(matches!(refusal, Refusal::Rejected(Rejection::SecretsDuringRollout { .. })), "{refusal:?}");
+    assert!(
+        matches!(refusal, Refusal::Rejected(Rejection::SecretsDuringRollout { .. })),
+        "{refusal:?}"
+    );
     fixture.submit(WEB, push(plain_release("b")));
     fixture.hanging_action = "";
     fixture.run();
@@ -132,7 +142,8 @@ fn running_push_keeps_its_staged_changes() {
     ));
     fixture.hanging_action = "h2 b";
     fixture.submit(WEB, push(plain_release("b")));
-    let discard = Request::ChangeSecrets(SecretsChange { discard_staged: true, ..Default::default() });
+    let discard =
+        Request::ChangeSecrets(SecretsChange { discard_staged: true, ..Default::default() });
     assert!(matches!(
         fixture.expect_refusal(WEB, discard),
         Refusal::Rejected(Rejection::SecretsDuringRollout { .. })
@@ -144,7 +155,8 @@ fn change_unblocks_rollback_whose_secrets_are_outdated() {
     let mut fixture = Fixture::with_secrets();
     fixture.submit(WEB, push(plain_release("b")));
     let secrets = &mut fixture.harness.fleet.services.get_mut(&name(WEB)).unwrap().secrets;
-    secrets.lost_version = secrets.current.map(|it| Fence { revision: fixture.harness.fleet.revision, ..it });
+    secrets.lost_version =
+        secrets.current.map(|it| Fence { revision: fixture.harness.fleet.revision, ..it });
     assert_eq!(fixture.submit(WEB, Request::Revert(Revert::default())), "");
     assert_eq!(fixture.submit(WEB, set_secret("B", &[], false)), "h1 a, h2 a");
     assert_eq!(fixture.secret_names(), "AB");
@@ -175,10 +187,11 @@ fn superseding_push_inherits_only_proven_values() {
         fixture.submit(WEB, set_secret("B", &[], false));
         let web = fixture.harness.fleet.services.get_mut(&name(WEB)).unwrap();
         let change = web.active.unwrap();
-        std::sync::Arc::make_mut(web.rollouts.get_mut(&change).unwrap()).phase = RolloutPhase::Halted {
-            during: HaltedPhase::Rolling,
-            why: Halt::Alarm { alarm: "errors".into() },
-        };
+        std::sync::Arc::make_mut(web.rollouts.get_mut(&change).unwrap()).phase =
+            RolloutPhase::Halted {
+                during: HaltedPhase::Rolling,
+                why: Halt::Alarm { alarm: "errors".into() },
+            };
         fixture.submit(WEB, push(plain_release("b")));
         let push = fixture.service(WEB).active().unwrap();
         assert!(push.warnings.iter().any(|it| matches!(it, Warning::PendingSecrets { .. })));
@@ -197,7 +210,11 @@ fn rollback_applies_staged_secrets_on_request() {
     });
     let roll_back = |fixture: &mut Fixture| {
         let by = Operator { rights: Rights::ALL, ..Operator::new("ann", "") };
-        fixture.harness.apply(Mutation::Request { service: name(WEB), by, request: request.clone() })
+        fixture.harness.apply(Mutation::Request {
+            service: name(WEB),
+            by,
+            request: request.clone(),
+        })
     };
     let mut fixture = Fixture::with_secrets();
     assert!(matches!(
@@ -238,7 +255,8 @@ fn secrets_rollback_cannot_skip_a_quarantined_release() {
     assert_eq!(
         reply,
         Reply::Refused(
-            Rejection::SkipsQuarantined { service: name(WEB), release: plain_release("b").id }.into()
+            Rejection::SkipsQuarantined { service: name(WEB), release: plain_release("b").id }
+                .into()
         )
     );
 }

@@ -19,7 +19,10 @@ fn late_alarm_rolls_canary_back_without_quarantine() {
         fixture.wait(59);
         assert_eq!(fixture.holds(), [("alarm_firing", false)]);
         assert_eq!(fixture.wait(30), "aaa");
-        assert_eq!((fixture.phase(rollout), fixture.service().quarantine.len()), ("rolled back", 0));
+        assert_eq!(
+            (fixture.phase(rollout), fixture.service().quarantine.len()),
+            ("rolled back", 0)
+        );
     }
 }
 
@@ -76,7 +79,9 @@ fn flapping_alarm_needs_person_until_one_state_lasts() {
         [(AlarmReading::Quiet, AlarmReading::Quiet, "bbb"), (unknown, AlarmReading::Firing, "aaa")]
     {
         let (mut fixture, _) = after_canary("up", AlarmAction::Rollback);
-        for (round, reading) in [AlarmReading::Firing, other].into_iter().cycle().take(10).enumerate() {
+        for (round, reading) in
+            [AlarmReading::Firing, other].into_iter().cycle().take(10).enumerate()
+        {
             fixture.alarm = Some(reading);
             assert_eq!(fixture.wait(40), "baa");
             assert_eq!(fixture.holds() == [("alarm_unknown", true)], round >= 4, "{round}");
@@ -97,9 +102,12 @@ fn comparison_that_was_never_read_holds_completion() {
     for (hosts, request, releases) in
         [(1, push("b", None), "b"), (1, Request::Restart, "a"), (3, downtime, "bbb")]
     {
-        let mut fixture =
-            Fixture::new(hosts, |it| it.alarms = vec![alarm("$changed > $unchanged", AlarmAction::Rollback)]);
-        let Reply::Accepted(rollout) = fixture.submit_as_operator(request) else { panic!("not accepted") };
+        let mut fixture = Fixture::new(hosts, |it| {
+            it.alarms = vec![alarm("$changed > $unchanged", AlarmAction::Rollback)]
+        });
+        let Reply::Accepted(rollout) = fixture.submit_as_operator(request) else {
+            panic!("not accepted")
+        };
         assert_eq!(fixture.wait(200), releases);
         assert_eq!(fixture.holds(), [("alarm_unknown", true)]);
         fixture.submit_as_operator(Request::OpenGate { rollout, gate: "errors".into() });
@@ -114,9 +122,15 @@ fn second_canary_does_not_count_as_a_comparison() {
         Fixture::new(2, |it| it.alarms = vec![alarm("$changed > $unchanged", AlarmAction::Halt)]);
     let rollout = fixture.push("b");
     fixture.wait(14);
-    assert_eq!(fixture.submit_as_operator(Request::Exclude { host: "h1".parse().unwrap() }), Reply::Done);
+    assert_eq!(
+        fixture.submit_as_operator(Request::Exclude { host: "h1".parse().unwrap() }),
+        Reply::Done
+    );
     assert_eq!(fixture.wait(200), "bb");
-    assert_eq!((fixture.phase(rollout), fixture.service().rollouts[&rollout].waves), ("rolling", 2));
+    assert_eq!(
+        (fixture.phase(rollout), fixture.service().rollouts[&rollout].waves),
+        ("rolling", 2)
+    );
     assert!(fixture.holds().contains(&("alarm_unknown", true)), "{:?}", fixture.holds());
 }
 
@@ -128,7 +142,8 @@ fn comparison_excludes_hosts_on_a_superseded_release() {
         let mut fixture = Fixture::new(3, |it| it.gates = vec![approval(GatePoint::Done)]);
         fixture.push("b");
         fixture.wait(seconds);
-        fixture.set_policy(|it| it.alarms = vec![alarm("$changed > $unchanged", AlarmAction::Halt)]);
+        fixture
+            .set_policy(|it| it.alarms = vec![alarm("$changed > $unchanged", AlarmAction::Halt)]);
         fixture.push("c");
         assert_eq!(fixture.wait(60), releases);
         let queries = wanted_alarms(&fixture.harness.fleet);
@@ -163,7 +178,8 @@ fn changed_hosts_query_firing_early_holds_the_start() {
     for (reading, releases) in
         [(AlarmReading::Firing, "aa"), (AlarmReading::Unknown { reason: "no data".into() }, "ba")]
     {
-        let mut fixture = Fixture::new(2, |it| it.alarms = vec![alarm("$changed", AlarmAction::Rollback)]);
+        let mut fixture =
+            Fixture::new(2, |it| it.alarms = vec![alarm("$changed", AlarmAction::Rollback)]);
         fixture.alarm = Some(reading);
         let rollout = fixture.push("b");
         assert_eq!(fixture.wait(120), releases);

@@ -28,8 +28,9 @@ fn approvers_must_be_distinct_authenticated_non_pushers() {
 
 #[test]
 fn self_approval_counts_only_while_policy_allows_it() {
-    let mut fixture =
-        Fixture::new(1, |it| it.gates = vec![Gate { self_approval: true, ..approval(GatePoint::Start) }]);
+    let mut fixture = Fixture::new(1, |it| {
+        it.gates = vec![Gate { self_approval: true, ..approval(GatePoint::Start) }]
+    });
     let rollout = fixture.push("b");
     fixture.approve("ann", rollout);
     fixture.set_policy(|it| it.gates[0].self_approval = false);
@@ -54,8 +55,9 @@ fn superseding_push_inherits_no_approval() {
 
 #[test]
 fn late_approval_does_not_count_for_the_next_gate() {
-    let mut fixture =
-        Fixture::new(3, |it| it.gates = vec![approval(GatePoint::Start), approval(GatePoint::Wave)]);
+    let mut fixture = Fixture::new(3, |it| {
+        it.gates = vec![approval(GatePoint::Start), approval(GatePoint::Wave)]
+    });
     let rollout = fixture.push("b");
     fixture.approve("bob", rollout);
     fixture.wait(5);
@@ -93,7 +95,9 @@ fn repeated_pushes_get_no_second_canary() {
 
 #[test]
 fn new_hosts_get_the_completed_release_at_every_gate() {
-    for (at, releases) in [(GatePoint::Start, "aaaa"), (GatePoint::Wave, "aaba"), (GatePoint::Done, "bbba")] {
+    for (at, releases) in
+        [(GatePoint::Start, "aaaa"), (GatePoint::Wave, "aaba"), (GatePoint::Done, "bbba")]
+    {
         let mut fixture = gated(2, at);
         fixture.join("h3");
         fixture.push("b");
@@ -109,7 +113,10 @@ fn gated_policy_needs_an_operator_and_current_client() {
     let stored = fixture.service().policy.clone();
     let wide = Policy { canary: 10_000.try_into().unwrap(), ..stored.clone() };
     assert_refused(&fixture.submit(person("ann"), push("b", Some(wide.clone()))), "operator");
-    assert_refused(&fixture.submit(person("olga"), Request::SetPolicy { policy: DEFAULTS }), "would drop");
+    assert_refused(
+        &fixture.submit(person("olga"), Request::SetPolicy { policy: DEFAULTS }),
+        "would drop",
+    );
     assert!(matches!(fixture.submit(person("ann"), push("b", Some(stored))), Reply::Accepted(_)));
     assert!(matches!(fixture.submit_as_operator(push("c", Some(wide))), Reply::Accepted(_)));
 }

@@ -29,7 +29,10 @@ fn web() -> ServiceName {
 
 /// An authenticated deployer.
 pub(super) fn person(name: &str) -> Operator {
-    Operator { caller: Some(Box::new(Caller::new("certificate", name))), ..Operator::new("", "because") }
+    Operator {
+        caller: Some(Box::new(Caller::new("certificate", name))),
+        ..Operator::new("", "because")
+    }
 }
 
 pub(super) fn approval(at: GatePoint) -> Gate {
@@ -129,7 +132,12 @@ impl Fixture {
             }
             if let Some(reading) = &self.alarm {
                 for query in wanted_alarms(&harness.fleet) {
-                    harness.sightings.record_alarm(&query, reading.clone(), harness.now, 5 * SECOND);
+                    harness.sightings.record_alarm(
+                        &query,
+                        reading.clone(),
+                        harness.now,
+                        5 * SECOND,
+                    );
                 }
             }
             let until = harness.now + SECOND;
@@ -137,7 +145,9 @@ impl Fixture {
         }
         let service = web();
         let hosts = harness.fleet.hosts_declaring(&service);
-        hosts.map(|(_, host_service)| host_service.current_id().map_or("-", |id| id.as_str())).collect()
+        hosts
+            .map(|(_, host_service)| host_service.current_id().map_or("-", |id| id.as_str()))
+            .collect()
     }
 
     /// The name of each hold, and whether it needs a person.

@@ -48,13 +48,19 @@ fn invalid_gates_and_old_fleets_are_refused() {
     }
     fixture.harness.fleet.level = 2;
     assert_refused(&fixture.submit_as_operator(set(vec![valid()])), "fleet level 3");
-    assert_refused(&fixture.harness.apply(Mutation::Freeze { by: person("olga") }), "fleet level 3");
+    assert_refused(
+        &fixture.harness.apply(Mutation::Freeze { by: person("olga") }),
+        "fleet level 3",
+    );
 }
 
 #[test]
 fn assignments_carry_no_alarms() {
     let fixture = Fixture::new(1, |it| it.alarms = vec![alarm("up", AlarmAction::Halt)]);
-    assert_eq!(fixture.harness.fleet.assignment(&"h1".parse().unwrap()).services[&web()].policy, DEFAULTS);
+    assert_eq!(
+        fixture.harness.fleet.assignment(&"h1".parse().unwrap()).services[&web()].policy,
+        DEFAULTS
+    );
 }
 
 #[test]
@@ -69,7 +75,10 @@ fn rollback_quarantines_a_running_or_completed_push() {
         );
         fixture.submit_as_operator(Request::RollbackAndQuarantine);
         assert_eq!(fixture.wait(90), "aa");
-        assert_refused(&fixture.submit_as_operator(push("b", None)), "marked as bad by olga: because");
+        assert_refused(
+            &fixture.submit_as_operator(push("b", None)),
+            "marked as bad by olga: because",
+        );
     }
 }
 

@@ -1,4 +1,5 @@
-//! Gates, alarms and approvals are checked again when a host is about to change, not only when its wave is planned.
+//! Gates, alarms and approvals are checked again when a host is about to change, not only when its
+//! wave is planned.
 
 use super::{
     windows_and_freezes::{closed, office_hours},
@@ -99,7 +100,9 @@ fn approval_stops_counting_after_a_ban_or_a_push() {
 #[test]
 fn invalidated_approval_revokes_an_unstarted_grant() {
     let gates = vec![Gate { approvals: 2, ..approval(GatePoint::Start) }];
-    for request in [push("b", None), Request::SetPolicy { policy: Policy { gates, ..Policy::default() } }] {
+    for request in
+        [push("b", None), Request::SetPolicy { policy: Policy { gates, ..Policy::default() } }]
+    {
         let mut fixture = Fixture::new(1, |policy| policy.gates = vec![approval(GatePoint::Start)]);
         let rollout = fixture.push("b");
         let host = "h1".parse::<crate::HostId>().unwrap();
@@ -115,8 +118,9 @@ fn invalidated_approval_revokes_an_unstarted_grant() {
             planned_at: fixture.service().changed,
             steps,
         });
-        let has_grant =
-            |fixture: &Fixture| fixture.harness.fleet.hosts[&host].services[&web()].change.is_some();
+        let has_grant = |fixture: &Fixture| {
+            fixture.harness.fleet.hosts[&host].services[&web()].change.is_some()
+        };
         assert!(has_grant(&fixture));
         fixture.submit_as_operator(request);
         assert!(!has_grant(&fixture));

@@ -36,7 +36,9 @@ fn freeze_blocks_returning_to_a_rolled_back_release() {
             for delay in [0, 60] {
                 let mut fixture = with_completed("b");
                 freeze(&mut fixture);
-                let Reply::Accepted(rollback) = fixture.submit_as_operator(rollback_request.clone()) else {
+                let Reply::Accepted(rollback) =
+                    fixture.submit_as_operator(rollback_request.clone())
+                else {
                     panic!("not accepted")
                 };
                 fixture.wait(delay);
@@ -151,7 +153,11 @@ fn unstageable_rollback_still_reverts_the_canary() {
         panic!("not accepted")
     };
     let steps = vec![Step::Halt { rollout, why: Halt::NotStaged { hosts: Vec::new() } }];
-    fixture.harness.apply(Mutation::Plan { service: web(), planned_at: fixture.service().changed, steps });
+    fixture.harness.apply(Mutation::Plan {
+        service: web(),
+        planned_at: fixture.service().changed,
+        steps,
+    });
     assert_eq!((fixture.wait(40).as_str(), fixture.phase(rollout)), ("bb", "failed"));
 }
 
@@ -193,8 +199,11 @@ fn rollback_does_not_wait_behind_a_canary_at_its_gate() {
 #[test]
 fn quarantine_needs_operator_and_refuses_pushes_at_once() {
     let mut fixture = with_completed("b c");
-    let request =
-        Request::Revert(Revert { to: Some(release("a").id), quarantine: true, ..Revert::default() });
+    let request = Request::Revert(Revert {
+        to: Some(release("a").id),
+        quarantine: true,
+        ..Revert::default()
+    });
     assert_refused(&fixture.submit(person("ann"), request.clone()), "role operator");
     assert_eq!(fixture.service().active, None);
     fixture.submit_as_operator(request);
@@ -218,7 +227,10 @@ fn rollback_from_before_the_upgrade_stays_rolled_back() {
     };
     set_host_levels(&mut fixture, LEVEL_3);
     assert_refused(&fixture.submit_as_operator(revert(None, None)), "fleet level 4");
-    assert!(matches!(fixture.submit_as_operator(Request::Contract), Reply::Refused(Refusal::NotNow(_))));
+    assert!(matches!(
+        fixture.submit_as_operator(Request::Contract),
+        Reply::Refused(Refusal::NotNow(_))
+    ));
     fixture.submit(legacy_reason("a"), push("a", None));
     assert_eq!(fixture.wait(60), "aa");
     set_host_levels(&mut fixture, LEVEL_4);
@@ -236,7 +248,10 @@ fn rollback_cannot_quarantine_its_own_target() {
     fixture.push("c");
     fixture.wait(20);
     fixture.submit_as_operator(revert(None, Some("b")));
-    assert_refused(&fixture.submit_as_operator(Request::RollbackAndQuarantine), "leaves no release");
+    assert_refused(
+        &fixture.submit_as_operator(Request::RollbackAndQuarantine),
+        "leaves no release",
+    );
     assert_eq!(fixture.wait(90), "bb");
 }
 
@@ -250,7 +265,12 @@ fn queued_request_quarantines_release_that_it_named() {
     fixture.set_policy(|policy| policy.gates = vec![approval(GatePoint::Start)]);
     let from = Some(release("a").id);
     let to = Some(release("b").id);
-    fixture.submit_as_operator(Request::Revert(Revert { from, to, quarantine: true, ..Revert::default() }));
+    fixture.submit_as_operator(Request::Revert(Revert {
+        from,
+        to,
+        quarantine: true,
+        ..Revert::default()
+    }));
     assert_eq!(fixture.wait(45), "cc");
     fixture.approve("bob", fixture.service().active.unwrap());
     assert_eq!(fixture.wait(45), "bb");

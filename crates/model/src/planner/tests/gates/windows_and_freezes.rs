@@ -92,7 +92,8 @@ fn preview_waits_for_a_window_and_ends_at_an_approval() {
     fixture.set_policy(|it| it.alarms = vec![alarm("up", AlarmAction::Halt)]);
     fixture.wait(1);
     let preview_push = |Fixture { harness, .. }: &Fixture| {
-        preview(&harness.fleet, &harness.sightings, harness.now, &web(), &release("b"), None).unwrap()
+        preview(&harness.fleet, &harness.sightings, harness.now, &web(), &release("b"), None)
+            .unwrap()
     };
     let previewed = preview_push(&fixture);
     assert_eq!(previewed.forecast.end, preview::End::Finished(Outcome::Completed));
@@ -163,7 +164,10 @@ fn rollback_does_not_quarantine_an_unstarted_push() {
     fixture.window = Some(closed());
     let rollout = fixture.push("b");
     fixture.wait(10);
-    assert_refused(&fixture.submit_as_operator(Request::RollbackAndQuarantine), "has not deployed b");
+    assert_refused(
+        &fixture.submit_as_operator(Request::RollbackAndQuarantine),
+        "has not deployed b",
+    );
     assert_eq!((fixture.service().active, fixture.service().quarantine.len()), (Some(rollout), 0));
 }
 
@@ -175,7 +179,8 @@ fn system_change_does_not_wait_for_a_gated_wave() {
     });
     fixture.push("b");
     assert_eq!(fixture.wait(60), "baa");
-    // Hold the rollout with a freeze, so that the canary h1 stages `c` and then falls silent before any wave starts.
+    // Hold the rollout with a freeze, so that the canary h1 stages `c` and then falls silent before
+    // any wave starts.
     fixture.harness.apply(Mutation::Freeze { by: person("olga") });
     let rollout = fixture.push("c");
     fixture.wait(10);
@@ -183,14 +188,23 @@ fn system_change_does_not_wait_for_a_gated_wave() {
     fixture.wait(30);
     fixture.harness.apply(Mutation::Thaw { by: person("olga") });
     fixture.wait(5);
-    assert_eq!((fixture.phase(rollout), fixture.service().rollouts[&rollout].waves), ("rolling", 0));
+    assert_eq!(
+        (fixture.phase(rollout), fixture.service().rollouts[&rollout].waves),
+        ("rolling", 0)
+    );
     assert!(fixture.holds().contains(&("gate_approval", true)), "{:?}", fixture.holds());
     let is_free = |fixture: &Fixture| {
         let Harness { fleet, sightings, now, .. } = &fixture.harness;
         let name = web();
         let index = crate::planner::HostIndex::new(fleet, sightings, *now);
-        let planner =
-            crate::planner::ServicePlanner::new(fleet, &name, fixture.service(), sightings, &index, *now);
+        let planner = crate::planner::ServicePlanner::new(
+            fleet,
+            &name,
+            fixture.service(),
+            sightings,
+            &index,
+            *now,
+        );
         planner.check_host_slot(&"h3".parse().unwrap()).is_ok()
     };
     assert!(is_free(&fixture));

@@ -14,7 +14,8 @@ fn dual_stack(hosts: usize) -> Fleet {
             (format!("10.0.0.{number}"), "eth0"),
             (format!("2001:db8::{number}"), "eth0"),
         ];
-        host.facts.addresses = addresses.map(|(ip, name)| (ip.parse().unwrap(), name.to_owned())).into();
+        host.facts.addresses =
+            addresses.map(|(ip, name)| (ip.parse().unwrap(), name.to_owned())).into();
         host.facts.ssh_address = Some(host.facts.addresses[2].0);
     }
     fleet
@@ -66,7 +67,8 @@ fn only_new_agent_listens_on_all_addresses() {
     let mut fleet = Fleet::running(1).with_new_hosts(1);
     fleet.hosts[1].requested_address = Some([10, 88, 0, 2].into());
     assert_eq!(addresses(&fleet, 1), ["10.88.0.2:7100", "10.88.0.2:7100"]);
-    fleet.findings.routes = fleet.hosts.iter().map(|host| (host.name(), Route::SshAddress)).collect();
+    fleet.findings.routes =
+        fleet.hosts.iter().map(|host| (host.name(), Route::SshAddress)).collect();
     assert_eq!(addresses(&fleet, 0), ["10.0.0.1:7100", "10.0.0.1:7100"]);
     assert_eq!(addresses(&fleet, 1), ["10.88.0.2:7100", "0.0.0.0:7100"]);
 }
@@ -102,8 +104,9 @@ fn public_service_port_warns() {
 
 #[test]
 fn a_rule_that_denies_a_port_is_never_overridden() {
-    let plan =
-        &with_ufw(Fleet::default().with_new_hosts(2), "7100/tcp DENY IN Anywhere").plan(WEB).unwrap()[0];
+    let plan = &with_ufw(Fleet::default().with_new_hosts(2), "7100/tcp DENY IN Anywhere")
+        .plan(WEB)
+        .unwrap()[0];
     assert!(plan.openings.is_empty());
     assert_eq!(plan.forbidden_ports, [7100].into());
 }

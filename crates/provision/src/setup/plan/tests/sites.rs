@@ -35,7 +35,10 @@ fn site_tracks_hosts_and_rerun_skips_reload() {
     let mut fleet = fleet_with_site(2, "2.6.2").with_new_hosts(1);
     assert!(site(&fleet).contains("reverse_proxy 10.0.0.1:8080 10.0.0.2:8080 {"));
     fleet.apply_with("");
-    assert!(site(&fleet).contains("10.0.0.2:8080 10.0.0.3:8080 {") && !site(&fleet).contains("health_fails"));
+    assert!(
+        site(&fleet).contains("10.0.0.2:8080 10.0.0.3:8080 {")
+            && !site(&fleet).contains("health_fails")
+    );
     assert!(fleet.file(2, HTTPS_FILE).contains(r#"from = ["10.0.0.1/32"]"#));
     let plan = fleet.whole_plan(SHOP).unwrap();
     assert!(plan.hosts.iter().all(|it| it.files.is_empty()));
@@ -50,17 +53,21 @@ fn site_tracks_hosts_and_rerun_skips_reload() {
 #[test]
 fn single_host_check_sets_port_in_all_caddy_versions() {
     assert!(
-        site(&fleet_with_site(1, "2.6.2")).contains(r#"Targets "10.0.0.1=8080 [0:0:0:0:0:ffff:a00:1]=8180""#)
+        site(&fleet_with_site(1, "2.6.2"))
+            .contains(r#"Targets "10.0.0.1=8080 [0:0:0:0:0:ffff:a00:1]=8180""#)
     );
     let recent = fleet_with_site(1, "v2.10.2 h1:abc=");
     assert!(
-        site(&recent).contains("10.0.0.1:8080 10.0.0.1:8180 {") && site(&recent).contains("health_fails 1")
+        site(&recent).contains("10.0.0.1:8080 10.0.0.1:8180 {")
+            && site(&recent).contains("health_fails 1")
     );
 
     let mut fleet = with_caddy(Fleet::running(1), "2.6.2");
     fleet.hosts[0].facts.version = Some("deployinatord 0.3.0".into());
     let plan = &fleet.plan(SHOP).unwrap()[0];
-    assert!(web(plan).beside.is_none() && plan.warnings[0].contains("requests fail during rollouts"));
+    assert!(
+        web(plan).beside.is_none() && plan.warnings[0].contains("requests fail during rollouts")
+    );
 }
 
 #[test]
@@ -87,11 +94,18 @@ fn the_port_and_the_instances_of_the_release_are_used() {
     fleet.assert_refused("--service web --domain shop.example.com", "needs the port of web");
     let settings = [("port", "3000"), ("instances", "2")]
         .map(|(key, value)| v1::Setting { key: key.into(), value: value.into() });
-    let table =
-        v1::ServiceDefinition { service: "web".into(), settings: settings.into(), ..Default::default() };
+    let table = v1::ServiceDefinition {
+        service: "web".into(),
+        settings: settings.into(),
+        ..Default::default()
+    };
     let definition = Some(v1::Definition { services: vec![table], ..Default::default() });
     let completed = Some(v1::Release { definition, ..Default::default() });
-    fleet.status.services.push(v1::ServiceStatus { service: "web".into(), completed, ..Default::default() });
+    fleet.status.services.push(v1::ServiceStatus {
+        service: "web".into(),
+        completed,
+        ..Default::default()
+    });
     fleet.apply_with("--service web --domain shop.example.com");
     assert!(site(&fleet).contains("10.0.0.1:3000 10.0.0.1:3001 10.0.0.2:3000 10.0.0.2:3001 {"));
 }
@@ -188,7 +202,9 @@ fn an_unsuitable_front_is_refused() {
     check(|facts| facts.caddy.command = "caddy run --resume".into(), "no caddy.service");
     check(|facts| facts.caddy.caddyfile = Some("{\n admin off\n}".into()), "cannot be reloaded");
     check(
-        |facts| drop(facts.files.0.insert("a.toml".into(), "service.web.balancer.kind = 'aws'".into())),
+        |facts| {
+            drop(facts.files.0.insert("a.toml".into(), "service.web.balancer.kind = 'aws'".into()))
+        },
         "has a balancer",
     );
 }
@@ -237,20 +253,33 @@ fn a_domain_of_another_service_is_refused() {
 fn new_services_default_to_fast_rollouts() {
     let mut fleet = with_caddy(Fleet::default().with_new_hosts(3), "2.6.2");
     let plan = fleet.whole_plan(SHOP).unwrap();
-    assert!(plan.hosts.iter().all(|host| web(host).beside == Some(8180) && web(host).beside_fallback));
+    assert!(
+        plan.hosts.iter().all(|host| web(host).beside == Some(8180) && web(host).beside_fallback)
+    );
     assert_eq!(plan.fast, ["web".parse().unwrap()].into());
     fleet.apply_with(SHOP);
     assert!(site(&fleet).contains("health_interval 200ms"));
     fleet.status.fleet_level = 5;
-    assert!(fleet.whole_plan(SHOP).unwrap().fast.is_empty(), "the user may have changed the policy");
-    assert_eq!(fleet.whole_plan("--service worker").unwrap().fast, ["worker".parse().unwrap()].into());
+    assert!(
+        fleet.whole_plan(SHOP).unwrap().fast.is_empty(),
+        "the user may have changed the policy"
+    );
+    assert_eq!(
+        fleet.whole_plan("--service worker").unwrap().fast,
+        ["worker".parse().unwrap()].into()
+    );
 }
 
 #[test]
 fn existing_site_needs_fast_option_to_switch() {
     let mut fleet = fleet_with_site(2, "2.9.0");
     for host in 0..2 {
-        fleet.edit(host, HTTPS_FILE, r#""200ms", fall = 1, rise = 1"#, r#""2s", fall = 2, rise = 2"#);
+        fleet.edit(
+            host,
+            HTTPS_FILE,
+            r#""200ms", fall = 1, rise = 1"#,
+            r#""2s", fall = 2, rise = 2"#,
+        );
     }
     fleet.assert_refused("--service web --fast", "needs fleet level 5");
     fleet.status.fleet_level = 5;
@@ -258,7 +287,10 @@ fn existing_site_needs_fast_option_to_switch() {
     assert!(plan.fast.is_empty() && plan.hosts.iter().all(|host| host.files.is_empty()));
     for options in ["--service web --fast", ""] {
         fleet.apply_with(options);
-        assert!(site(&fleet).contains("health_interval 200ms") && site(&fleet).contains("10.0.0.2:8180"));
+        assert!(
+            site(&fleet).contains("health_interval 200ms")
+                && site(&fleet).contains("10.0.0.2:8180")
+        );
         assert!(fleet.file(1, HTTPS_FILE).contains("beside_fallback = true"));
     }
 }
@@ -268,7 +300,10 @@ fn site_without_features_changes_only_on_request() {
     let mut fleet = with_caddy(Fleet::running(2), "2.6.2");
     fleet.apply_with(&format!("{SHOP} --disable compress,access-log"));
     let plain = site(&fleet).to_owned();
-    assert!(!plain.contains("features"), "a plain site's first line should match what version 0.4 wrote");
+    assert!(
+        !plain.contains("features"),
+        "a plain site's first line should match what version 0.4 wrote"
+    );
     assert!(!fleet.whole_plan(SHOP).unwrap().fronts[0].will_reload());
 
     fleet.apply_with("--service web --compress --trusted-proxy cloudflare");
@@ -281,7 +316,9 @@ fn site_without_features_changes_only_on_request() {
 #[test]
 fn redirect_prefers_the_name_without_www() {
     let mut fleet = fleet_with_site(2, "2.6.2");
-    fleet.apply_with(&format!("{SHOP},b.example,www.b.example,c.example --redirect www.b.example,c.example"));
+    fleet.apply_with(&format!(
+        "{SHOP},b.example,www.b.example,c.example --redirect www.b.example,c.example"
+    ));
     assert!(site(&fleet).contains("_0 https://b.example{uri}"));
     assert!(site(&fleet).contains("_1 https://shop.example.com{uri}"));
     fleet.apply_with(SHOP);
@@ -291,7 +328,10 @@ fn redirect_prefers_the_name_without_www() {
 #[test]
 fn contradictory_features_are_refused() {
     let fleet = fleet_with_site(2, "2.6.2");
-    fleet.assert_refused("--service web --redirect www.example.com", "does not serve www.example.com");
+    fleet.assert_refused(
+        "--service web --redirect www.example.com",
+        "does not serve www.example.com",
+    );
     fleet.assert_refused("--service web --redirect shop.example.com", "every domain of web");
     fleet.assert_refused("--service web --compress --disable compress", "also sets");
     Fleet::running(1).assert_refused("--service web --compress", "web has no domain");

@@ -2,7 +2,9 @@
 
 use anyhow::{Result, ensure};
 use demo::programs::Released;
-use tests::{TestFleet, WAIT_TIMEOUT, expect_exit, for_each_release, poll_until, run_ok, wait_for_output};
+use tests::{
+    TestFleet, WAIT_TIMEOUT, expect_exit, for_each_release, poll_until, run_ok, wait_for_output,
+};
 
 use super::{REVIEW, policy_file, push_command, start};
 
@@ -31,7 +33,9 @@ async fn old_cli_preserves_policy_keys_and_waits_at_gates(release: Released) -> 
     let plain = policy_file(&fixture, "plain", "")?;
     let push = format!("push {}", fixture.release(&demo::releases::Recipe::good("second"))?);
     run_old_cli(&fixture, release, &format!("policy set {plain}"), (0, "")).await?;
-    for stored in ["wave = '50%'", "order = 'zone'", "downtime = true", "contract_after = 'manual'", REVIEW] {
+    for stored in
+        ["wave = '50%'", "order = 'zone'", "downtime = true", "contract_after = 'manual'", REVIEW]
+    {
         fixture.set_policy(stored).await?;
         for arguments in [format!("policy set {plain}"), format!("{push} --policy {plain}")] {
             run_old_cli(&fixture, release, &arguments, (5, "which this client would drop")).await?;
@@ -60,14 +64,17 @@ async fn old_agent_makes_the_fleet_refuse_new_features(release: Released) -> Res
             expect_exit(&fixture, &[], agent, &arguments, (5, "upgrade")).await?;
         }
     }
-    // A new agent adds the caller's rights to the log entry of a push. The old agent must still parse that entry.
+    // A new agent adds the caller's rights to the log entry of a push. The old agent must still
+    // parse that entry.
     let options = format!("--wait --policy {}", policy_file(&fixture, "plain", "")?);
     run_ok(&fixture, &[1], &push_command(&fixture, "second", &options)?).await?;
 
     fixture.fleet.stop(0).await?;
     fixture.fleet.agents[0].program = None;
     fixture.fleet.start(0)?;
-    fixture.wait_at(0, "the level is raised", |status| !status.stale && status.fleet_level >= 3).await?;
+    fixture
+        .wait_at(0, "the level is raised", |status| !status.stale && status.fleet_level >= 3)
+        .await?;
     // The status comes from the leader, and this agent's replica may still lack the new level.
     poll_until("the policy is accepted", async || fixture.set_policy(REVIEW).await.ok()).await?;
     wait_for_output(&fixture, "policy show", "review").await.map(drop)

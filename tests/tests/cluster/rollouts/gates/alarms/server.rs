@@ -31,7 +31,8 @@ impl Server {
         Ok(server)
     }
 
-    /// Sets the response to all further requests. `status` may include header lines after the status code.
+    /// Sets the response to all further requests. `status` may include header lines after the
+    /// status code.
     pub(super) async fn respond(&self, status: &str, body: &str) {
         *self.response.lock().await =
             format!("HTTP/1.1 {status}\r\ncontent-length: {}\r\n\r\n{body}", body.len());
