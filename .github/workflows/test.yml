@@ -37,4 +37,10 @@ jobs:
       # The `rust-version` of Cargo.toml: a newer clippy has new lints.
       - name: Install Rust
         run: rustup toolchain install 1.95 --profile minimal --component clippy,rustfmt && rustup default 1.95
+      # Ubuntu restricts user namespaces, and the tests that need them would skip themselves.
+      - name: Allow user namespaces
+        if: runner.os == 'Linux'
+        run: |
+          sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+          unshare --user --map-root-user --mount true
       - run: ${{ matrix.command }}
