@@ -128,6 +128,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("sim", &["model"]),
     ("version", &[]),
     ("features", &["agent", "api", "aws", "cli", "tests"]),
+    ("rundemo", &[]),
     ("xtask", &[]),
     ("base2histogram", &[]),
 ];

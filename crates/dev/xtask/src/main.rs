@@ -1,5 +1,4 @@
-//! Development tasks: checks, the demo, benchmarks, the simulator and packaging. See `cargo xtask
-//! --help`.
+//! Development tasks: checks, benchmarks, the simulator and packaging. See `cargo xtask --help`.
 //!
 //! Guarantees: CI runs the same commands as a developer. `cargo test` and `cargo verify` need only
 //! Rust; `--landing` and `--all` add steps that need other tools. `cargo verify` never modifies the
@@ -15,7 +14,6 @@ mod build;
 mod conda;
 mod conformance;
 mod databases;
-mod demo;
 mod features;
 mod fix;
 mod house;
@@ -94,16 +92,6 @@ enum Task {
     Package(package::Options),
     /// Install what some tests and packages need besides Rust.
     Setup(setup::Options),
-    /// Build the demo and run it; everything after the options is for the demo itself.
-    #[command(disable_help_flag = true)]
-    Demo {
-        /// Build with optimisation, which takes longer.
-        #[arg(long)]
-        release: bool,
-        /// Arguments for the demo.
-        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
-        args: Vec<OsString>,
-    },
     /// Compare fakeaws with moto, an independent AWS mock.
     #[command(disable_help_flag = true)]
     Conformance {
@@ -153,9 +141,6 @@ fn main() -> ExitCode {
         Task::Setup(options) => setup::setup(&options),
         Task::Conformance { args } => {
             Shell::new(true).and_then(|shell| conformance::conformance(&shell, &args))
-        }
-        Task::Demo { release, args } => {
-            Shell::new(true).and_then(|shell| demo::demo(&shell, release, &args))
         }
         Task::Bench { debug, args } => {
             Shell::new(true).and_then(|shell| bench::bench(&shell, debug, &args))
