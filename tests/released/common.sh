@@ -14,6 +14,8 @@ net=$3
 at=/tmp/deployinator-released
 started=''
 export USER=operator XDG_CONFIG_HOME="$at/config" PATH="$programs:$PATH"
+# Otherwise the agents that the stand-in for ssh starts would record this machine's boot id.
+export DEPLOYINATOR_BOOT_ID='first boot'
 # An AWS build must not reach a real metadata service.
 export AWS_EC2_METADATA_DISABLED=true AWS_EC2_METADATA_SERVICE_ENDPOINT="http://$net.1:7102"
 mkdir "$at"
@@ -89,7 +91,8 @@ archive() {
 archive_with_owners() {
     name=$1
     shift
-    tar --sort=name --numeric-owner --mtime=@0 -cf - "$@" | gzip -9n >"$to/$name.tar.gz"
+    # The reserve is 16 MiB of zeros on each host, and the agent creates it again.
+    tar --exclude=disk-reserve/space --sort=name --numeric-owner --mtime=@0 -cf - "$@" | gzip -9n >"$to/$name.tar.gz"
 }
 
 # Prints the id of the rollout in pushed.json.

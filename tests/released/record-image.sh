@@ -5,17 +5,8 @@
 #   tests/released/record-image.sh PROGRAMS tests/released/COMMIT NET
 set -eu
 . "$(dirname "$0")/common.sh"
+. "$here/images.sh"
 
-# FOLDER: packs it as FOLDER.tar, and prints the digest.
-layer() {
-    tar --sort=name --numeric-owner --mtime=@0 -C "$1" -cf "$1.tar" .
-    echo "sha256:$(sha256sum "$1.tar" | cut -d ' ' -f 1)"
-}
-
-# To keep the recording small, the host mounts its own /usr over this empty shell.
-mkdir -p base/usr/bin base/data top/app pushed
-install -m 755 /dev/null base/usr/bin/sh
-ln -s usr/bin usr/lib usr/lib64 base/
 cat >top/app/deployinator.toml <<'END'
 version = 1
 migrate = ["sh", "-c", "echo migrate $(cat name) >>/data/log"]
@@ -26,23 +17,7 @@ probe = { kind = "command", command = ["sh", "-c", "test -e /tmp/started"] }
 persistent = ["/data"]
 END
 for number in 1 2 3; do
-    echo $number >top/app/name
-    cat >image.json <<END
-{
-  "architecture": "amd64",
-  "os": "linux",
-  "config": {
-    "Cmd": ["sh", "-c", "echo start \$(cat name) >>/data/log && touch /tmp/started && exec sleep 1000"],
-    "Env": ["PATH=/usr/bin", "ORIGIN=image"],
-    "StopSignal": "SIGUSR1",
-    "User": "1000:1000",
-    "WorkingDir": "/app"
-  },
-  "rootfs": { "type": "layers", "diff_ids": ["$(layer base)", "$(layer top)"] }
-}
-END
-    echo '[{ "Config": "image.json", "Layers": ["base.tar", "top.tar"] }]' >manifest.json
-    tar --numeric-owner --mtime=@0 -cf "pushed/image-$number.tar" manifest.json image.json base.tar top.tar
+    image $number
 done
 
 deployinator fleets add released --agent "$net.11"

@@ -41,3 +41,7 @@ archive fleet h?.toml h?.state pushed policy.toml fleet.backup
 
 start_all 'second boot' '"availability":"in"'
 answers <"$here/commands.txt" >"$to/answers.txt"
+# A replay could not reproduce this result of a race.
+if grep -q '"end":{"abandoned"' "$to/answers.txt"; then
+    echo 'the abort arrived before the host began its change; record again' >&2 && exit 1
+fi
