@@ -56,6 +56,10 @@ macro_rules! release_modules {
         $crate::release_modules!($older $last from level 4: $($name),+);
     };
     ($older:tt $last:tt from level 4: $($name:ident),+) => {
+        $crate::release_modules!(@module $older fourth FOURTH $($name),+);
+        $crate::release_modules!($older $last from level 5: $($name),+);
+    };
+    ($older:tt $last:tt from level 5: $($name:ident),+) => {
         $crate::release_modules!(@module $last last LAST $($name),+);
     };
 }

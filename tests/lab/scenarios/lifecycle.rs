@@ -4,6 +4,7 @@ use std::fs;
 
 use anyhow::{Context, Result, ensure};
 use demo::programs::Released;
+use model::fleet::SUPPORTED_LEVEL;
 use serde_json::Value;
 use tests::poll_until;
 
@@ -108,7 +109,7 @@ async fn assert_upgrade_and_downgrade(user: &Workstation, load: &SiteLoad) -> Re
     assert_contains(&user.cli_over_ssh(&downgrade, 5).await?, &["--downgrade"])?;
     assert_contains(
         &user.cli_over_ssh(&format!("{downgrade} --downgrade"), 0).await?,
-        &["h3 runs deployinatord 0.4.0"],
+        &[&format!("h3 runs deployinatord {}", Released::LAST.version)],
     )?;
 
     let leader = cluster(user).await?["leader"].as_str().context("missing leader")?.to_owned();
@@ -116,9 +117,8 @@ async fn assert_upgrade_and_downgrade(user: &Workstation, load: &SiteLoad) -> Re
     let last = output.lines().rfind(|line| line.contains(": upgrading")).unwrap_or_default();
     assert_contains(last, &[&format!("{leader} (the leader)")])?;
     ensure!(output.matches(concat!("runs deployinatord ", env!("CARGO_PKG_VERSION"))).count() == 3);
-    poll_until("the fleet level rises", async || {
-        (cluster(user).await.ok()?["fleet_level"].as_u64()? > u64::from(Released::LAST.level))
-            .then_some(())
+    poll_until("the fleet is at the current level", async || {
+        (cluster(user).await.ok()?["fleet_level"] == SUPPORTED_LEVEL).then_some(())
     })
     .await?;
     let upgraded = user.snapshot()?;
@@ -128,17 +128,22 @@ async fn assert_upgrade_and_downgrade(user: &Workstation, load: &SiteLoad) -> Re
     )?;
     ensure!(user.snapshot()? == upgraded, "a repeated run made changes");
 
-    let output = user.cli_over_ssh(&format!("{downgrade} --downgrade"), 5).await?;
-    assert_contains(&output, &["cannot run in this fleet, which is at level"])?;
-    ensure!(user.snapshot()? == upgraded, "a refused run made changes");
+    // Only a higher fleet level keeps the last release from returning.
+    if Released::LAST.level < SUPPORTED_LEVEL {
+        let output = user.cli_over_ssh(&format!("{downgrade} --downgrade"), 5).await?;
+        assert_contains(&output, &["cannot run in this fleet, which is at level"])?;
+        ensure!(user.snapshot()? == upgraded, "a refused run made changes");
+    }
     load.assert_no_failures("an upgrade, a downgrade and a failed upgrade", 0)
 }
 
 /// Makes the new agent fail to start on h2, and asserts that the upgrade restores the old programs.
 async fn assert_failed_upgrade_reverts(user: &Workstation) -> Result<()> {
     const DROP_IN: &str = "/etc/systemd/system/deployinatord.service.d";
-    let start =
-        "deployinatord --version | grep -qF 0.4.0 && exec deployinatord run; sleep 0.5; exit 1";
+    let old = Released::LAST.version;
+    let start = format!(
+        "deployinatord --version | grep -qF {old} && exec deployinatord run; sleep 0.5; exit 1"
+    );
     let unit = format!("[Service]\\nExecStart=\\nExecStart=/bin/sh -c \"{start}\"\\n");
     user.shell(
         1,
@@ -154,7 +159,7 @@ async fn assert_failed_upgrade_reverts(user: &Workstation) -> Result<()> {
         1,
         "ls -A /usr/local/bin; /proc/$(systemctl show -P MainPID deployinatord)/exe --version",
     )?;
-    ensure!(state.lines().count() == 4 && state.contains("0.4.0"), "{state}");
+    ensure!(state.lines().count() == 4 && state.contains(old), "{state}");
     user.shell(1, &format!("rm {DROP_IN}/fail.conf; systemctl daemon-reload")).map(drop)
 }
 

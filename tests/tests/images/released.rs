@@ -1,4 +1,4 @@
-//! Starts the images that `tests/released/record-image.sh` has recorded.
+//! Starts the images that `record-image.sh` and `record-shared.sh` in `tests/released` have recorded.
 
 #[path = "../cluster/compatibility/released/recording.rs"]
 mod recording;
@@ -8,8 +8,21 @@ use std::{env::consts::ARCH, fs, path::Path};
 use anyhow::Result;
 use demo::programs::Released;
 use tests::{TestFleet, poll_until, report_skip, run_ok};
+use tokio::net::TcpListener;
 
 use crate::fixture::{run_in_image, sh};
+
+async fn restore(release: Released, archive: &str) -> Result<(TcpListener, TestFleet)> {
+    let archive =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("released").join(release.commit).join(archive);
+    let mut fixture = TestFleet::plaintext(1).await?;
+    let lock = recording::restore(&mut fixture, &archive).await?;
+    // Containers need the owners of the files, so unpack those again, but keep the relocated links.
+    let links = "--exclude current --exclude '.deployinator-shared/*'";
+    let dir = fixture.dir().display();
+    sh(&format!("tar -xzf '{}' -C '{dir}' --same-owner {links} h1.state", archive.display()))?;
+    Ok((lock, fixture))
+}
 
 tests::for_each_recording!(from level 4: recorded_image_starts_rolls_back_and_updates);
 
@@ -18,18 +31,8 @@ async fn recorded_image_starts_rolls_back_and_updates(release: Released) -> Resu
         report_skip("the recorded images are for x86-64");
         return Ok(());
     }
-    let archive = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("released")
-        .join(release.commit)
-        .join("image.tar.gz");
-    let mut fixture = TestFleet::plaintext(1).await?;
-    let _lock = recording::restore(&mut fixture, &archive).await?;
+    let (_lock, mut fixture) = restore(release, "image.tar.gz").await?;
     let dir = fixture.dir().display().to_string();
-    // `restore` drops the owners of the files, but containers need them.
-    sh(&format!(
-        "tar -xzf '{}' -C '{dir}' --same-owner --exclude current h1.state",
-        archive.display()
-    ))?;
     let log = fixture.fleet.agents[0].state.join("data/web/+data/log");
     let before = fs::read_to_string(&log)?;
 
@@ -53,7 +56,41 @@ async fn recorded_image_starts_rolls_back_and_updates(release: Released) -> Resu
         run_in_image(&fixture, "echo $ORIGIN $(id -u) $PWD").await?,
         "image+entrypoint 1000 /app\n"
     );
-    // The agent must release its address before `_lock` is dropped.
-    drop(fixture);
     Ok(())
+}
+
+mod shared {
+    use super::*;
+
+    tests::for_each_recording!(from level 5: containers_keep_their_shared_folder_and_assets);
+
+    async fn containers_keep_their_shared_folder_and_assets(release: Released) -> Result<()> {
+        if ARCH != "x86_64" {
+            report_skip("the recorded images are for x86-64");
+            return Ok(());
+        }
+        let (_lock, mut fixture) = restore(release, "shared.tar.gz").await?;
+        let log = fixture.fleet.agents[0].state.join("data/web/+data/log");
+        let before = fs::read_to_string(&log)?;
+        let wait_for_lines = async |lines: [&str; 2]| {
+            poll_until(&format!("the services have appended {lines:?}"), async || {
+                let text = fs::read_to_string(&log).ok()?;
+                let added = text.strip_prefix(&before)?;
+                lines.iter().all(|line| added.contains(line)).then_some(())
+            })
+            .await
+        };
+
+        fixture.fleet.start_all()?;
+        wait_for_lines(["start 2", "work 2"]).await?;
+        poll_until("the services are healthy", async || {
+            run_ok(&fixture, &[0], "status --check").await.ok()
+        })
+        .await?;
+        let image = fixture.dir().join("pushed/image-3.tar");
+        run_ok(&fixture, &[0], &format!("push {} --wait", image.display())).await?;
+        wait_for_lines(["start 3", "work 3"]).await?;
+        assert_eq!(run_in_image(&fixture, "cat assets/*.js").await?, "1\n2\n3\n");
+        Ok(())
+    }
 }

@@ -14,6 +14,8 @@ use crate::service;
 /// or "needs an older release".
 #[derive(Debug, Clone, Copy)]
 pub struct Released {
+    /// The version number.
+    pub version: &'static str,
     /// The abbreviated commit hash.
     pub commit: &'static str,
     /// The highest fleet level that its agent supports.
@@ -51,13 +53,15 @@ impl Programs {
 
 impl Released {
     /// 0.1.0, which has no TLS.
-    pub const FIRST: Self = Self { commit: "3e30d76", level: 1 };
+    pub const FIRST: Self = Self { version: "0.1.0", commit: "3e30d76", level: 1 };
     /// 0.2.0, the newest release below fleet level 3.
-    pub const SECOND: Self = Self { commit: "bce44f1", level: 2 };
+    pub const SECOND: Self = Self { version: "0.2.0", commit: "bce44f1", level: 2 };
     /// 0.3.0.
-    pub const THIRD: Self = Self { commit: "1e7fb97c", level: 3 };
-    /// 0.4.0.
-    pub const LAST: Self = Self { commit: "bc1453d0", level: 4 };
+    pub const THIRD: Self = Self { version: "0.3.0", commit: "1e7fb97c", level: 3 };
+    /// 0.4.0, the newest release below fleet level 5.
+    pub const FOURTH: Self = Self { version: "0.4.0", commit: "bc1453d0", level: 4 };
+    /// The newest release. The current sources may have the same fleet level.
+    pub const LAST: Self = Self { version: "0.5.0", commit: "aaa284c1", level: 5 };
 
     /// The path of the release's agent. Its keeper and CLI are in the same folder.
     pub fn agent(self) -> Result<PathBuf> {

@@ -170,10 +170,10 @@ async fn command_for_one_service_suggests_others_of_the_push() -> Result<()> {
     project.assert_exit(&format!("watch {rollout}"), 0, &[]).await.map(drop)
 }
 
-tests::for_each_release!(from level 4: older_fleet_reports_the_unsupported_key);
-
-async fn older_fleet_reports_the_unsupported_key(release: Released) -> Result<()> {
-    let fixture = start(Some(release)).await?;
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an older release"]
+async fn older_fleet_reports_the_unsupported_key() -> Result<()> {
+    let fixture = start(Some(Released::FOURTH)).await?;
     let shop = Project::new(&fixture, "shop", "name = 'shop'")?;
     for command in ["push .", "push . --no-upload", "push . --dry-run"] {
         shop.assert_exit(

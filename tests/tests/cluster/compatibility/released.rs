@@ -4,11 +4,14 @@
 mod answers;
 mod application;
 mod cli;
+mod fronts;
 mod gated;
 mod image;
+mod jobs;
 mod recording;
 mod secure;
 mod setup;
+mod shared;
 mod site;
 mod system;
 
