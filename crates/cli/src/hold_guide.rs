@@ -37,7 +37,7 @@ fn plain_text(markdown: &str) -> String {
     for event in Parser::new(markdown) {
         match event {
             Event::Code(code) if code.starts_with("deployinator ") => {
-                text.extend(["`", &code, "`"])
+                text.extend(["`", &code, "`"]);
             }
             Event::Text(content) | Event::Code(content) => text.push_str(&content),
             Event::SoftBreak => text.push(' '),

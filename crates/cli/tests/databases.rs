@@ -123,7 +123,7 @@ async fn status_names_the_backup_that_was_restored() {
     let backup =
         |id| v1::DatabaseBackup { id, name: Some(format!("web-{id}.dump")), ..Default::default() };
     let status = status_with(|it| {
-        (it.backups, it.restored_backup) = (vec![backup(41), backup(53)], Some(41))
+        (it.backups, it.restored_backup) = (vec![backup(41), backup(53)], Some(41));
     });
     assert_command(
         &agent_with_statuses(vec![status]).await,

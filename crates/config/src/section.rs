@@ -215,7 +215,7 @@ impl<'a> Section<'a> {
                     );
                 }
                 Content::Table(_) => {
-                    self.sink.at(&location, "must be a quoted string, not a table")
+                    self.sink.at(&location, "must be a quoted string, not a table");
                 }
             }
         }

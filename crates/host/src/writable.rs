@@ -274,7 +274,7 @@ impl Folders<'_> {
         {
             Some(other) => symlink(other, &path).map_err(with_path(&path))?,
             None => {
-                self.create_service_folder(&path, |draft| copy_subfolders(root, folder, draft))?
+                self.create_service_folder(&path, |draft| copy_subfolders(root, folder, draft))?;
             }
         }
         atomicfile::sync_parent(&path)

@@ -18,7 +18,7 @@ impl Fuzzer {
             .unwrap_or(1);
         for seed in 1..=runs * factor {
             if let Err(panic) = catch_unwind(AssertUnwindSafe(|| {
-                check(&mut Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15)))
+                check(&mut Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15)));
             })) {
                 eprintln!("the fuzzer's seed was {seed}");
                 resume_unwind(panic);

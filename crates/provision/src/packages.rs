@@ -72,10 +72,7 @@ fn run(
     loop {
         match session.run(&host.ssh, action, requests) {
             Err(error)
-                if error.fault == Fault::PackagesLocked && started.elapsed() < LOCK_TIMEOUT =>
-            {
-                ()
-            }
+                if error.fault == Fault::PackagesLocked && started.elapsed() < LOCK_TIMEOUT => {}
             result => return result,
         }
         if reported.is_none_or(|at| at.elapsed() >= PROGRESS_INTERVAL) {

@@ -76,7 +76,7 @@ impl<M: Machine> RaftStateMachine<Types<M>> for Applier<M> {
                     let mut reply = None;
                     // Clones the state only if a reader still holds the previous version.
                     self.state.send_modify(|state| {
-                        reply = Some(Arc::make_mut(state).apply(revision, &proposal.0))
+                        reply = Some(Arc::make_mut(state).apply(revision, &proposal.0));
                     });
                     self.check(&self.state.borrow())?;
                     reply

@@ -189,7 +189,7 @@ mod tests {
     fn inaccessible_path_is_reported_with_its_mode() {
         let dir = tempfile::tempdir().unwrap();
         let set = |path: &Path, mode| {
-            fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap()
+            fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
         };
         let program = dir.path().join("serve");
         fs::write(&program, "").unwrap();

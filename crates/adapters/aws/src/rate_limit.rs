@@ -104,10 +104,10 @@ impl PollSchedule {
         match outcome {
             PollOutcome::Failed => self.failures = self.failures.saturating_add(1),
             PollOutcome::Changed => {
-                (self.failures, self.pause) = (0, MIN_POLL_INTERVAL.min(self.poll))
+                (self.failures, self.pause) = (0, MIN_POLL_INTERVAL.min(self.poll));
             }
             PollOutcome::Same => {
-                (self.failures, self.pause) = (0, (self.pause * 3 / 2).min(self.poll))
+                (self.failures, self.pause) = (0, (self.pause * 3 / 2).min(self.poll));
             }
         }
         let backoff = match self.failures {

@@ -162,7 +162,7 @@ fn move_aside(target: &Path, modified_dir: &Path, entry: &ListingEntry) -> Resul
         // Only root can move a read-only directory.
         Ok(metadata) if metadata.is_dir() => {
             fs::set_permissions(target, Permissions::from_mode(0o700))
-                .map_err(StoreError::io("make writable", target))?
+                .map_err(StoreError::io("make writable", target))?;
         }
         Ok(_) => (),
         Err(_) => return Ok(()),

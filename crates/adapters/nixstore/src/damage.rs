@@ -35,7 +35,6 @@ impl Inner {
         );
         match result.await {
             Err(StoreError::Nix { source, .. }) if !changed.is_empty() && verified_all(&source) => {
-                ()
             }
             result => drop(result?),
         }

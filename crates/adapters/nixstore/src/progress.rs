@@ -58,7 +58,7 @@ impl ProgressTracker {
         match value.get("action").and_then(Value::as_str) {
             Some("msg") => return text(&value).map_or(LogLine::Ignored, LogLine::Text),
             Some("start") if number("type") == COPY_PATH => {
-                drop(self.copied.insert(number("id"), 0))
+                self.copied.insert(number("id"), 0);
             }
             Some("start") if number("type") == COPY_PATHS => self.counters.push(number("id")),
             Some("result") => self.result(number("id"), number("type"), fields),

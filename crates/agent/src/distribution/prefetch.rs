@@ -164,7 +164,7 @@ impl Distribution {
         match fetched {
             Ok(()) => sleep(RESULT_LIFETIME).await,
             Err(error) => {
-                tracing::info!(%release, "cannot fetch a running upload: {}", Chain(&*error))
+                tracing::info!(%release, "cannot fetch a running upload: {}", Chain(&*error));
             }
         }
         lock(&self.prefetches).retain(|_, prefetch| !prefetch.state.same_channel(&own_channel));

@@ -82,7 +82,7 @@ async fn announce(context: &Context, request: &SucceedRequest, address: SocketAd
     let mut client = AgentClient::new(context.connections.get(address));
     match timeout(CALL_TIMEOUT, client.succeed(request.clone())).await {
         Ok(Ok(answer)) if answer.get_ref().follows => {
-            info!(%address, "announced this cluster to a host")
+            info!(%address, "announced this cluster to a host");
         }
         Ok(Ok(_)) => (),
         Ok(Err(status)) => {

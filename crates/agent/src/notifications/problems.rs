@@ -180,7 +180,7 @@ mod tests {
             match word {
                 "ok" => (),
                 "stalled" => {
-                    service.jobs.push(v1::JobStatus { stalled: true, ..Default::default() })
+                    service.jobs.push(v1::JobStatus { stalled: true, ..Default::default() });
                 }
                 _ if let Some(outcome) =
                     v1::JobOutcome::from_str_name(&format!("JOB_OUTCOME_{word}")) =>

@@ -216,7 +216,7 @@ impl ServiceSettings {
             started_with: self.started_with.clone(),
         };
         running_services.send_modify(|running_services| {
-            drop(running_services.insert(self.name.clone(), running))
+            drop(running_services.insert(self.name.clone(), running));
         });
         let keep_running = |responder: Arc<ResponderClient>| {
             tokio::spawn(async move { responder.keep_running().await })

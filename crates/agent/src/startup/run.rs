@@ -234,7 +234,7 @@ async fn context(
     let cgroups = cgroups();
     match &cgroups {
         Ok(delegation) => {
-            info!(below = %delegation.base().display(), "each service runs in its own cgroup")
+            info!(below = %delegation.base().display(), "each service runs in its own cgroup");
         }
         Err(error) => info!(%error, "services run without cgroups"),
     }

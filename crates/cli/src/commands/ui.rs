@@ -48,7 +48,7 @@ pub(super) async fn run(
     context.printer.page_address(&server.url());
     let _redirect_file = browser().filter(|_| !args.no_open).and_then(|browser| {
         let warning = |error| {
-            warn(&format!("start {}: {error}; open the address yourself", browser.display()))
+            warn(&format!("start {}: {error}; open the address yourself", browser.display()));
         };
         open(&browser, &server.url()).map_err(warning).ok()
     });

@@ -53,10 +53,10 @@ impl Failures {
                     );
                 }
                 Some(Detail::Migration(moved)) => {
-                    self.suggest(service, Some(&moved.release), " --migration")
+                    self.suggest(service, Some(&moved.release), " --migration");
                 }
                 Some(Detail::Contract(_) | Detail::Backup(_)) => {
-                    self.suggest(service, None, " --migration")
+                    self.suggest(service, None, " --migration");
                 }
                 _ => (),
             }

@@ -330,7 +330,6 @@ pub(super) fn details(service: &ServiceStatus, options: RenderOptions, text: &mu
     for migration in &service.migrations {
         match migration.state_kind() {
             MigrationWord::Failed if old.iter().any(|entry| entry.release == migration.release) => {
-                ()
             }
             // Omit migrations whose result was lost with the Raft log. There can be dozens, and a
             // hold names any that blocks a rollout.

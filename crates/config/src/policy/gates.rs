@@ -111,7 +111,7 @@ fn source(section: &mut Section<'_>) -> Option<AlarmSource> {
         (None, None, None, Some(url), None) => return Some(AlarmSource::Url { url }),
         (None, None, None, None, Some(name)) => return Some(AlarmSource::Program { name }),
         (Some(_), None, None, None, None) => {
-            section.report_key("query", "is required with prometheus")
+            section.report_key("query", "is required with prometheus");
         }
         (None, Some(_), ..) => section.report_key("query", "needs prometheus = \"URL\""),
         _ => {

@@ -219,7 +219,7 @@ impl Fixture {
                 match exit_code(client, request).await {
                     // Retry, as the CLI does.
                     Err(status) if status.code() == Code::Unavailable => {
-                        eprintln!("  {}", status.message())
+                        eprintln!("  {}", status.message());
                     }
                     code => return Ok(code?),
                 }

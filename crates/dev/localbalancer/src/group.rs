@@ -183,9 +183,7 @@ impl Group {
                 self.pending_changes.push((member.target.host.clone(), TargetState::Unhealthy));
             }
             (Phase::Unhealthy { .. }, Err(reason)) => member.phase = Phase::Unhealthy { reason },
-            (Phase::Initial | Phase::InService | Phase::Unhealthy { .. } | Phase::Draining, _) => {
-                ()
-            }
+            (Phase::Initial | Phase::InService | Phase::Unhealthy { .. } | Phase::Draining, _) => {}
         }
         self.count_in_service();
     }

@@ -69,7 +69,7 @@ impl Release {
                 // Another test forked while the file was open for writing, and its child has not
                 // called exec yet.
                 Err(error) if error.kind() == io::ErrorKind::ExecutableFileBusy => {
-                    std::thread::yield_now()
+                    std::thread::yield_now();
                 }
                 status => return Ok(status?.success()),
             }

@@ -226,7 +226,7 @@ impl World {
         };
         let release = release.id.clone();
         let _ = tokio::task::spawn_blocking(move || {
-            isolation::update(&read(), Some((&service, &release)))
+            isolation::update(&read(), Some((&service, &release)));
         })
         .await;
     }

@@ -70,7 +70,7 @@ impl World {
                 }
             }
             Runtime::Container(image) => {
-                container = Some(self.prepare_container(&service, image).await?)
+                container = Some(self.prepare_container(&service, image).await?);
             }
         }
         if purpose == Purpose::Serve && service.definition.assets.is_some() {

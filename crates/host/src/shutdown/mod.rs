@@ -103,7 +103,7 @@ impl Service {
         .await
         {
             Ok(()) => {
-                sleep(policy.settle.min(deadline.saturating_duration_since(Instant::now()))).await
+                sleep(policy.settle.min(deadline.saturating_duration_since(Instant::now()))).await;
             }
             Err(fault) => {
                 warn!(service = %self.name, error = %Chain(&fault), "stopping without a complete drain");

@@ -87,7 +87,7 @@ impl Host {
             }
             (MigrationProgress::Started, MigrationRun::Running { .. }) => self.watch_migration(now),
             (MigrationProgress::Overdue, MigrationRun::Running { .. }) => {
-                self.stop_migration(&entry, now)
+                self.stop_migration(&entry, now);
             }
             (MigrationProgress::Started, MigrationRun::Ended { exit, .. }) => {
                 self.end_migration(result_of(exit), now);
@@ -329,7 +329,7 @@ impl Host {
                 self.end_migration(MigrationEnd::NotStarted { reason }, now);
             }
             Err(Denied::Exec { text }) => {
-                self.end_migration(MigrationEnd::Failed { reason: text }, now)
+                self.end_migration(MigrationEnd::Failed { reason: text }, now);
             }
             Err(Denied::Fault(fault)) if fault.kind == FaultKind::Permanent => {
                 self.calls.query_staged.schedule(now);

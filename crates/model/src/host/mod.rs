@@ -184,7 +184,7 @@ impl Host {
             Event::Suspend(fence) => self.request_suspension(fence),
             Event::Assigned { revision, assignment } => self.assign(revision, *assignment, now),
             Event::ReportAnswered { id, answer, took } => {
-                self.on_report_answered(id, answer, took, now)
+                self.on_report_answered(id, answer, took, now);
             }
             Event::ProcessChanged(observed) => self.on_process_changed(observed, now),
             Event::Observed { ticket, result } => self.on_observed(ticket, result, now),
@@ -210,19 +210,19 @@ impl Host {
             Event::StageEnded { ticket, result } => self.on_stage_ended(ticket, result, now),
             Event::Collected { ticket, result } => self.on_collected(ticket, result, now),
             Event::PrestartChecked { ticket, obstacles } => {
-                self.on_prestart_checked(ticket, obstacles, now)
+                self.on_prestart_checked(ticket, obstacles, now);
             }
             Event::Left { ticket, result } => self.on_left(ticket, result, now),
             Event::Joined { ticket, result } => self.on_joined(ticket, result, now),
             Event::Stopped { ticket, result } => self.on_stopped(ticket, result, now),
             Event::Started { ticket, result } => self.on_started(ticket, result, now),
             Event::KeepRunningSet { ticket, result } => {
-                self.on_keep_running_set(ticket, result, now)
+                self.on_keep_running_set(ticket, result, now);
             }
             Event::Probed { ticket, result } => self.on_probed(ticket, result, now),
             Event::MigrateCalled { ticket, result } => self.on_migrate_called(ticket, result, now),
             Event::MigrationStopped { ticket, result } => {
-                self.on_migration_stopped(ticket, result, now)
+                self.on_migration_stopped(ticket, result, now);
             }
             Event::TailRead { ticket, result } => self.on_tail_read(ticket, result),
         }

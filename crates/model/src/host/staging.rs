@@ -55,7 +55,7 @@ impl Host {
                 self.latest.staged = Some(staged);
             }
             Err(fault) => {
-                self.calls.query_staged.failed(fault.text, now, STAGE_BACKOFF, self.setup.seed)
+                self.calls.query_staged.failed(fault.text, now, STAGE_BACKOFF, self.setup.seed);
             }
         }
     }
@@ -207,7 +207,7 @@ impl Host {
                 }
             }
             Err(fault) => {
-                self.calls.collect.failed(fault.text, now, STAGE_BACKOFF, self.setup.seed)
+                self.calls.collect.failed(fault.text, now, STAGE_BACKOFF, self.setup.seed);
             }
         }
     }

@@ -140,7 +140,7 @@ pub(super) fn check_packages(
                     host.name(),
                     missing.cause,
                     missing.remedy
-                ))
+                ));
             };
             if args.ssh.dry_run {
                 warn(", or its lists are out of date. If it stays missing,");

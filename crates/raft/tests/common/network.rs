@@ -60,7 +60,7 @@ impl Network {
 
     pub fn unblock_inbound(&self, node: &NodeId) {
         self.inbound_blocked.send_modify(|inbound_blocked| {
-            assert!(inbound_blocked.remove(node), "{node} was not blocked")
+            assert!(inbound_blocked.remove(node), "{node} was not blocked");
         });
     }
 

@@ -105,7 +105,7 @@ impl Tools {
         loop {
             match self.run("systemctl", arguments) {
                 Err(_) if started.elapsed() < SYSTEMD_RETRY_LIMIT => {
-                    thread::sleep(SYSTEMD_RETRY_INTERVAL)
+                    thread::sleep(SYSTEMD_RETRY_INTERVAL);
                 }
                 result => return result,
             }

@@ -88,7 +88,7 @@ pub fn create_trial(dir: &Path, trial: &Trial, kind: Kind, program: &Path) -> io
     let installed = dir.join(PROGRAM);
     match kind {
         Kind::Nixos => {
-            link(&fs::canonicalize(program).map_err(cannot("find", program))?, &installed)?
+            link(&fs::canonicalize(program).map_err(cannot("find", program))?, &installed)?;
         }
         Kind::Script => {
             // Install a copy, because `bin/apply` may replace or remove the original.

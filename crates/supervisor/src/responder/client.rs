@@ -80,7 +80,7 @@ pub fn retire(dir: &Path) {
         Ok(()) => tracing::info!(dir = %dir.display(), "stopped the check responder"),
         Err(error) if error.kind() == io::ErrorKind::NotFound => (),
         Err(error) => {
-            tracing::warn!(dir = %dir.display(), %error, "cannot stop the check responder")
+            tracing::warn!(dir = %dir.display(), %error, "cannot stop the check responder");
         }
     }
 }

@@ -243,7 +243,7 @@ async fn watch_reports_the_channel_releases_result() -> Result<()> {
     let server = WebServer::start().await?;
     let fixture = fleet_with_channel(&server.url()).await?;
     let publish = |path: &str, commit: &str| {
-        server.set_body(&format!(r#"{{"path":"{path}","git_rev":"{commit}"}}"#))
+        server.set_body(&format!(r#"{{"path":"{path}","git_rev":"{commit}"}}"#));
     };
     let watch = async |options: &str, result| {
         expect_exit(&fixture, &[], 0, format!("watch web {options}").trim_end(), result).await

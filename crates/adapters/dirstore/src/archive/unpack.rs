@@ -69,7 +69,7 @@ pub(super) fn unpack(
             ));
         }
         Content::Executable(program) => {
-            tree.file(Path::new("bin/serve"), 0o755, None, program).map(drop)?
+            tree.file(Path::new("bin/serve"), 0o755, None, program).map(drop)?;
         }
     }
     if target == Target::Service && ociimage::is_layout(to) {

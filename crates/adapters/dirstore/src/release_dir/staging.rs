@@ -128,9 +128,9 @@ impl ReleaseDir {
             }
             for (entry, bytes) in batch {
                 if tree.has(&entry.path) {
-                    count(*bytes)
+                    count(*bytes);
                 } else {
-                    tree.copy(source, entry, &mut count)?
+                    tree.copy(source, entry, &mut count)?;
                 }
             }
         }

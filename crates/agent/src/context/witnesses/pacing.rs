@@ -41,7 +41,7 @@ impl Pacing {
         if openssh_version(software).is_some_and(|version| (9, 8) <= version) {
             let now = Instant::now();
             self.with(host, |it| {
-                it.penalty_ends = Some(it.penalty_ends.unwrap_or(now).max(now) + PENALTY)
+                it.penalty_ends = Some(it.penalty_ends.unwrap_or(now).max(now) + PENALTY);
             });
         }
     }

@@ -106,7 +106,7 @@ fn summary(me: &HostId, rows: &[(HostId, SocketAddr, Finding)], holds: &[Forming
     for (host, address, finding) in rows {
         match finding {
             Finding::Mismatch(_) | Finding::Failed(_) if parts.len() == MAX_PROBLEMS_SHOWN => {
-                omitted += 1
+                omitted += 1;
             }
             Finding::Mismatch(problem) | Finding::Failed(problem) => {
                 parts.push(format!("{host} at {address} {problem}"));

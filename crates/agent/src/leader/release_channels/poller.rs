@@ -297,7 +297,7 @@ impl ChannelPoller {
             }
             // Another leader has read the channel since, so read it again.
             Ok((_, Reply::Refused(Refusal::Outdated { .. }))) => {
-                (self.tag, self.pending) = (None, None)
+                (self.tag, self.pending) = (None, None);
             }
             // The content stays pending, so the next poll retries it.
             Ok((_, Reply::Refused(refusal))) => debug!(%service, channel, %refusal, "not pushed"),

@@ -114,7 +114,7 @@ impl Driver {
                 info!(%from, %cluster, %last, "rebuilt the cluster from this host's data");
             }
             Err(error) => {
-                error!(%from, error = %ports::fault::Chain(error), "cannot rebuild the cluster")
+                error!(%from, error = %ports::fault::Chain(error), "cannot rebuild the cluster");
             }
         }
         // The membership is shut down, so the agent restarts even if the recovery failed.

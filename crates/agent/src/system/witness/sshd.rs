@@ -28,7 +28,7 @@ pub(super) async fn permitted(
         let settings = settings(user, address).await.unwrap_or_default();
         match lockout_setting(&settings, user, address.port()) {
             Some(setting) => {
-                problem = Some(format!("sshd does not let {user} log in: it has {setting}"))
+                problem = Some(format!("sshd does not let {user} log in: it has {setting}"));
             }
             None => permitted.extend(logins),
         }

@@ -377,7 +377,7 @@ pub(crate) async fn report_and_follow(
     let end_cursor = ended.as_ref().filter(|_| !context.json).and_then(|status| status.cursor);
     match end_cursor {
         Some(_) => {
-            services.iter().for_each(|service| context.printer.already_deployed(service, &pushed))
+            services.iter().for_each(|service| context.printer.already_deployed(service, &pushed));
         }
         None => context.printer.rollout_started(services, &pushed, until.is_some()),
     }

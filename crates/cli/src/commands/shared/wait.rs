@@ -179,7 +179,7 @@ async fn poll(
                 state.record_failure(subject, format!("no quorum: {}", status.stale_reason))?;
             }
             Err(error) if is_transient(&error) => {
-                state.record_failure(subject, error.to_string())?
+                state.record_failure(subject, error.to_string())?;
             }
             Err(error) => return Err(error.into()),
             Ok(status) => {

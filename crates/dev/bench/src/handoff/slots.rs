@@ -20,7 +20,7 @@ pub(super) fn handoffs(mut lines: Vec<Line>, rollouts: &[u64]) -> Samples {
     for Line { at, fields } in lines {
         match (fields.message.as_str(), fields.report, fields.fence, fields.rollout) {
             (REPORT_MESSAGE, Some(report), _, _) if report.starts_with("Changed") => {
-                released = Some(at)
+                released = Some(at);
             }
             (GRANT_MESSAGE, _, Some(fence), Some(rollout)) if seen_fences.insert(fence.clone()) => {
                 // The first grant of a rollout is not a handoff, because no host has freed a slot

@@ -50,7 +50,7 @@ fn describe_instances(cloud: &Cloud, params: &Params, now: Uptime) -> Result<Rep
         .filter(|instance| filters.iter().all(|filter| filter.matches(instance, now)));
     Ok(Reply::ec2("DescribeInstances", |xml| {
         xml.list("reservationSet", "item", found, |xml, instance| {
-            reservation(xml, cloud, instance, now)
+            reservation(xml, cloud, instance, now);
         });
         xml.optional_leaf("nextToken", next);
     }))
@@ -202,7 +202,7 @@ fn reservation(xml: &mut Xml, cloud: &Cloud, instance: &Instance, now: Uptime) {
     xml.leaf("ownerId", &cloud.settings.account);
     xml.node("groupSet", |_| ());
     xml.list("instancesSet", "item", [instance], |xml, instance| {
-        describe(xml, cloud, instance, now)
+        describe(xml, cloud, instance, now);
     });
 }
 

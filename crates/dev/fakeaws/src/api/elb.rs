@@ -175,7 +175,7 @@ fn load_balancers(cloud: &Cloud, params: &Params) -> Result<Reply, ApiError> {
     let (page, next) = page(&found, params)?;
     Ok(Reply::query(NAMESPACE, "DescribeLoadBalancers", |xml| {
         xml.list("LoadBalancers", "member", page, |xml, balancer| {
-            views::balancer(xml, cloud, balancer)
+            views::balancer(xml, cloud, balancer);
         });
         xml.optional_leaf("NextMarker", next);
     }))

@@ -153,7 +153,7 @@ impl World {
         };
         self.propose(host, Mutation::Enrol(enrolment), move |world, is_accepted| {
             world.update_agent(host, |agent| {
-                (agent.is_enrolled, agent.is_enrolling) = (is_accepted, false)
+                (agent.is_enrolled, agent.is_enrolling) = (is_accepted, false);
             });
             world.send_assignment(host);
         });
@@ -291,7 +291,7 @@ impl World {
                 self.schedule_for_boot(host, 20, move |world| world.step_guard(host, None));
             }
             Effect::StartGuard => {
-                self.schedule_for_boot(host, 50, move |world| world.start_guard(host))
+                self.schedule_for_boot(host, 50, move |world| world.start_guard(host));
             }
             Effect::Prepare(fence, goal) => {
                 let delay = self.latency();
@@ -371,7 +371,7 @@ impl World {
         self.schedule_for_agent(host, delay, move |world| {
             let now = world.now(host);
             world.update_agent(host, |agent| {
-                agent.machine.on_witness_result(fence, step, result, now)
+                agent.machine.on_witness_result(fence, step, result, now);
             });
         });
     }

@@ -114,7 +114,7 @@ impl World {
                 let reply_latency = world.latency();
                 if is_alive {
                     world.schedule_for_agent(host, reply_latency, move |world| {
-                        on_reply(world, is_accepted)
+                        on_reply(world, is_accepted);
                     });
                 }
             } else if is_alive {

@@ -274,7 +274,7 @@ impl World {
     ) -> Observation {
         match self.history.migrations.insert(release.clone(), fence) {
             Some(first) => {
-                self.require(first == fence, "P2", || format!("{release} migrates twice"))
+                self.require(first == fence, "P2", || format!("{release} migrates twice"));
             }
             None => {
                 self.hit("migration");

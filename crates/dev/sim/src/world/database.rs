@@ -113,7 +113,7 @@ impl World {
                         requests.push(Request::Contract);
                     }
                     HoldReason::BudgetSpent { .. } | HoldReason::MigrationFailed { .. } => {
-                        is_blocked = true
+                        is_blocked = true;
                     }
                     _ => (),
                 }

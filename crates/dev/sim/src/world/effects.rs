@@ -62,7 +62,7 @@ impl World {
             // Each host queries the balancer itself. Answers shared between hosts are not
             // simulated, because they stay valid no longer than a host's own answer.
             Effect::QueryTargetHealth { ticket, .. } => {
-                self.query_target_health(caller, instances, ticket)
+                self.query_target_health(caller, instances, ticket);
             }
             Effect::Leave { ticket, .. } => self.join_or_leave(caller, instances, ticket, false),
             Effect::Join { ticket } => self.join_or_leave(caller, instances, ticket, true),
@@ -146,7 +146,7 @@ impl World {
         if matches!(result, Ok(TargetHealth::InService)) {
             self.check_invariants(|invariants, world| {
                 instances.iter().for_each(|instance| {
-                    invariants.batches.on_reported_in_service(world, *instance)
+                    invariants.batches.on_reported_in_service(world, *instance);
                 });
                 Ok(())
             });

@@ -31,7 +31,7 @@ impl World {
         match item {
             Item::Push { service, release } => self.push(service, release),
             Item::Deploy { services, release, downtime } => {
-                self.deploy(&services, release, downtime)
+                self.deploy(&services, release, downtime);
             }
             Item::Contract { service } => self.send_request(service, Request::Contract),
             Item::Restore { service } => self.restore(service),
@@ -46,7 +46,7 @@ impl World {
             Item::Secrets { services, stage, wrong } => self.set_secret(&services, stage, wrong),
             Item::UnsetSecret { service, stage } => self.unset_secret(service, stage),
             Item::GrantSecrets { service, host, revoke } => {
-                self.grant_secrets(service, host, revoke)
+                self.grant_secrets(service, host, revoke);
             }
             Item::UrgentRollback { service } => {
                 let partners =
@@ -73,7 +73,7 @@ impl World {
                 self.break_slot(service, host);
             }
             Item::BreakMigrationLock { service, again } => {
-                self.break_migration_lock(service, again)
+                self.break_migration_lock(service, again);
             }
             Item::Exclude { service, host } => {
                 let host = self.hosts[host].name.clone();
@@ -240,7 +240,7 @@ impl World {
             Item::Throttled { service, .. } => update_count(&mut self.balancers[service].throttled),
             Item::Slow { service, .. } => update_count(&mut self.balancers[service].slow),
             Item::AnswersLost { service, .. } => {
-                update_count(&mut self.balancers[service].answers_lost)
+                update_count(&mut self.balancers[service].answers_lost);
             }
             Item::Stale { service, by, .. } => {
                 self.balancers[service].staleness_ms = if on { by.ms() } else { 0 }

@@ -134,10 +134,10 @@ impl World {
         match restored {
             Ok(restored) if restored == *self.fleet => self.fleet = Arc::new(restored),
             Ok(_) => {
-                self.record_violation("P11", "a snapshot differs from the original state".into())
+                self.record_violation("P11", "a snapshot differs from the original state".into());
             }
             Err(error) => {
-                self.record_violation("P11", format!("a snapshot cannot be read: {error}"))
+                self.record_violation("P11", format!("a snapshot cannot be read: {error}"));
             }
         }
     }

@@ -299,10 +299,10 @@ impl World {
             }
             SimEvent::Deadline { host, service, run } => self.on_deadline(host, service, run),
             SimEvent::Call { host, service, run, effect } => {
-                self.execute_effect(host, service, run, *effect)
+                self.execute_effect(host, service, run, *effect);
             }
             SimEvent::SendProposal { host, run, proposal } => {
-                self.send_proposal(host, run, proposal)
+                self.send_proposal(host, run, proposal);
             }
             SimEvent::ProposalArrives { proposal, from } => self.receive_proposal(proposal, from),
             SimEvent::ReplyArrives { proposal, run } => self.on_reply(proposal, run),

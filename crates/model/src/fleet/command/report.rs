@@ -184,7 +184,7 @@ impl ServiceContext<'_> {
                 return Err(Rejection::ServiceReportForSystem.into());
             }
             Report::CurrentRelease { release } => {
-                self.on_running_release(host, release.as_ref())?
+                self.on_running_release(host, release.as_ref())?;
             }
             Report::PhaseChanged { fence, from, to, reason } => {
                 self.on_phase_changed(host, *fence, *from, *to, reason.as_ref())?;
@@ -214,7 +214,7 @@ impl ServiceContext<'_> {
             Report::Overlap(overlap) => self.on_overlap(host, overlap)?,
             Report::MigrationStarted { fence } => self.migration_started(host, *fence)?,
             Report::MigrationEnded { fence, end, tail } => {
-                self.migration_ended(host, *fence, end, tail)?
+                self.migration_ended(host, *fence, end, tail)?;
             }
         }
         Ok(Reply::Done)

@@ -40,7 +40,7 @@ impl ServiceContext<'_> {
         );
         match state {
             MigrationState::Failed { reason, .. } => {
-                self.migration_failed(&release.id, host, &reason)
+                self.migration_failed(&release.id, host, &reason);
             }
             MigrationState::Unknown { .. } => {
                 let phase =

@@ -92,7 +92,7 @@ impl ServiceContext<'_> {
             }
             OnFailure::Rollback => self.roll_back(id, false, &Operator::default()),
             OnFailure::Pause => {
-                self.halt(id, HaltedPhase::Rolling, Halt::Failed { host: host.clone() })
+                self.halt(id, HaltedPhase::Rolling, Halt::Failed { host: host.clone() });
             }
         }
     }

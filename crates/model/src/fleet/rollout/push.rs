@@ -46,7 +46,7 @@ impl ServiceContext<'_> {
                 }
                 context.switch_to(name, |context| context.prepare_push(push))??;
                 context.switch_to(name, |it| {
-                    it.record_git_rev(&push.release.id, &push.provenance.git_rev)
+                    it.record_git_rev(&push.release.id, &push.provenance.git_rev);
                 })?;
             }
             // Services that are pushed with the same migration must share a database.

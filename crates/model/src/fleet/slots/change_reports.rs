@@ -102,11 +102,11 @@ impl ServiceContext<'_> {
         host_service.out_reason = Some(failure.reason.clone());
         match (failure.cause, &to) {
             (Cause::Release, Some(to)) => {
-                host_service.failed = Some((to.id.clone(), failure.clone()))
+                host_service.failed = Some((to.id.clone(), failure.clone()));
             }
             (Cause::Release, None) => (),
             (Cause::Infrastructure, _) => {
-                host_service.abandoned_reason = Some(failure.reason.clone())
+                host_service.abandoned_reason = Some(failure.reason.clone());
             }
         }
         let release = to.as_ref().map(|release| release.id.clone());

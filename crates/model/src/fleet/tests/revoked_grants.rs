@@ -19,7 +19,7 @@ fn grant_is_revoked_when_capacity_drops() {
         ("out", |fixture| drop(fixture.report_out(4, Cause::Infrastructure))),
         ("silent", |fixture| drop(fixture.mark_silent(4))),
         ("lower max_unavailable", |fixture| {
-            drop(fixture.submit(Request::SetPolicy { policy: policy(1) }))
+            drop(fixture.submit(Request::SetPolicy { policy: policy(1) }));
         }),
     ];
     for (case, reduce_capacity) in table {

@@ -52,7 +52,7 @@ fn form(hosts: u8, absent: &[u8]) -> Option<FormingCost> {
                         queue.push((host, Event::Initialised { cluster }, None));
                     }
                     Effect::Join { cluster, .. } => {
-                        queue.push((host, Event::Joined { cluster }, None))
+                        queue.push((host, Event::Joined { cluster }, None));
                     }
                     Effect::Persist(_) | Effect::Refuse(_) => {}
                 }

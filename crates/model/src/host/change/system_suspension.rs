@@ -98,7 +98,7 @@ impl Host {
         match request.filter(|fence| self.ledger.fence <= Some(*fence)) {
             Some(fence) if !parks && self.suspension.failure.is_none() => self.suspend(fence, now),
             None if parks => {
-                self.ledger_mut().change.iter_mut().for_each(|change| change.park = false)
+                self.ledger_mut().change.iter_mut().for_each(|change| change.park = false);
             }
             _ => (),
         }

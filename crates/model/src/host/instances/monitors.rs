@@ -148,14 +148,14 @@ impl Host {
                 match result {
                     // An unused target says nothing about its process.
                     Ok(TargetHealth::InService | TargetHealth::Unused { .. }) => {
-                        monitor.bad_readings = None
+                        monitor.bad_readings = None;
                     }
                     Ok(bad) => {
                         monitor.bad_readings =
                             Some(extend_streak(monitor.bad_readings.take(), bad.clone()));
                     }
                     Err(fault) => {
-                        monitor.health.failed(fault.text.clone(), now, BALANCER_BACKOFF, seed)
+                        monitor.health.failed(fault.text.clone(), now, BALANCER_BACKOFF, seed);
                     }
                 }
                 monitor.health.schedule(now + HEALTH_INTERVAL);

@@ -184,7 +184,7 @@ impl Host {
                 }
             }
             Err(fault) => {
-                self.calls.observe.failed(fault.text, now, KEEPER_BACKOFF, self.setup.seed)
+                self.calls.observe.failed(fault.text, now, KEEPER_BACKOFF, self.setup.seed);
             }
         }
     }

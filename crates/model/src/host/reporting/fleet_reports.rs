@@ -375,7 +375,7 @@ impl Host {
         };
         match (kind, answer) {
             (Kind::Begin(fence, first), answer) => {
-                self.on_begin_answered((fence, first), answer, took, now)
+                self.on_begin_answered((fence, first), answer, took, now);
             }
             (Kind::Queued, answer) => {
                 // During a change, the next step persists the ledger anyway, so avoid a write that

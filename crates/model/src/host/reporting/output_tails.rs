@@ -52,10 +52,10 @@ impl Host {
         let queued = self.ledger_mut().reports.iter_mut().find(|queued| queued.id == id);
         match queued.map(|queued| &mut queued.report) {
             Some(Report::Failed { failure, .. } | Report::Stuck { failure, .. }) => {
-                failure.tail = text
+                failure.tail = text;
             }
             Some(Report::Availability { tail, .. } | Report::MigrationEnded { tail, .. }) => {
-                *tail = text
+                *tail = text;
             }
             _ => {}
         }

@@ -171,10 +171,7 @@ impl FakeHost {
         match (wanted, &self.fetch, self.behaviour.stage) {
             (None, ..) => self.fetch = None,
             (Some(_), Some((id, _)), _)
-                if assignment.stage.iter().any(|release| release.id == *id) =>
-            {
-                ()
-            }
+                if assignment.stage.iter().any(|release| release.id == *id) => {}
             (Some(id), _, Some(time)) => self.fetch = Some((id.clone(), now + time)),
             (Some(id), _, None) if self.failed_fetch.as_ref() != Some(id) => {
                 self.failed_fetch = Some(id.clone());
@@ -412,7 +409,7 @@ impl FakeHost {
         let grant = self.assignment.as_ref().and_then(|assignment| assignment.change.clone());
         match (reply, grant) {
             (Reply::Done, _) if now.since(sent_at) > REPLY_TTL => {
-                self.start_request = Some((now, true))
+                self.start_request = Some((now, true));
             }
             (Reply::Done, Some(grant)) if grant.fence == *fence => {
                 self.started_fence = Some(*fence);

@@ -169,7 +169,7 @@ impl Machine {
         }
         match result {
             Ok(Some(plan)) => {
-                self.preparation = Some((fence, start_trial::Preparation::Ready(plan, None)))
+                self.preparation = Some((fence, start_trial::Preparation::Ready(plan, None)));
             }
             Ok(None) => self.end(fence, End::Changed),
             Err(reason) => self.end(fence, End::Abandoned(reason)),

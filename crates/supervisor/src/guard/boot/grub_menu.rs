@@ -37,7 +37,7 @@ impl Menu {
             let mut words = rest.split_whitespace();
             match command {
                 "menuentry" | "submenu" if line.ends_with('{') => {
-                    open_entry(&mut blocks, rest.trim_start())
+                    open_entry(&mut blocks, rest.trim_start());
                 }
                 _ if line.ends_with('{') => blocks.push(Block { name: None, children: 0 }),
                 "set" if blocks.len() == 1 => menu.set(rest.trim_start()),

@@ -83,7 +83,7 @@ async fn unobserved_exit_has_unknown_code() {
 #[tokio::test]
 async fn interrupted_migration_start_is_unknown() {
     let keeper = reopen_keeper(|record| {
-        record.push_migration(run(Stage::Spawning { session: u32::MAX, ticks: 0 }))
+        record.push_migration(run(Stage::Spawning { session: u32::MAX, ticks: 0 }));
     })
     .await;
     let observation = keeper.observation();

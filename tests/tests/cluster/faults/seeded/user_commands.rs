@@ -267,7 +267,7 @@ impl User {
                 self.run(&format!("hosts remove h{} --reason test --yes", drained + 1), 0).await?;
             }
             (Some(drained), _) => {
-                drop(self.run(&format!("hosts admit h{} --wait", drained + 1), 0).await?)
+                drop(self.run(&format!("hosts admit h{} --wait", drained + 1), 0).await?);
             }
             (None, 0) if self.hosts.len() < 4 => {
                 let new = self.fixture.fleet.add()?;

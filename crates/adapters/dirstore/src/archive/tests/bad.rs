@@ -98,7 +98,7 @@ async fn decompression_bombs_are_rejected_early() {
     let limits = Limits { entries: 3, reserve_bytes: 0, ..Limits::default() };
     let fixture = TestStore::with_limits(limits);
     let archive = archive_with(|tar| {
-        ["a", "b"].iter().for_each(|path| add(tar, path, EntryType::Regular, "", b""))
+        ["a", "b"].iter().for_each(|path| add(tar, path, EntryType::Regular, "", b""));
     });
     let error = fixture.resolve_error(&fixture.origin.put(archive)).await;
     assert_eq!(error, "contains more than 3 files and directories");
@@ -110,7 +110,7 @@ async fn truncated_or_mismatched_archive_is_rejected() {
     let whole = packed(&fixture.release());
     let source = fixture.origin.put(whole.clone());
     let put = |bytes: &[u8]| {
-        drop(fixture.origin.lock().archives.insert(source.clone(), bytes.to_vec().into()))
+        drop(fixture.origin.lock().archives.insert(source.clone(), bytes.to_vec().into()));
     };
     put(&whole[..whole.len() / 2]);
     let error = fixture.resolve_error(&source).await;

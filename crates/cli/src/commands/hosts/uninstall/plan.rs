@@ -151,7 +151,7 @@ fn targets(session: &Session, args: &Uninstall) -> Result<(Vec<Target>, Vec<Host
                 unreached.push(name);
             }
             (Err(failure), name) => {
-                results.push(Err(with_missing_host_hint(failure, name.as_ref())))
+                results.push(Err(with_missing_host_hint(failure, name.as_ref())));
             }
         }
     }

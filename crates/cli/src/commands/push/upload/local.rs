@@ -51,7 +51,7 @@ impl Local {
         let read = move || {
             let include = |path: &Path, metadata: &Metadata| folder.includes(path, metadata);
             LocalRelease::from_directory(folder.root(), &include, target, |update| {
-                progress.report(update)
+                progress.report(update);
             })
         };
         let release = blocking(read).await.map_err(|mut error| {
@@ -97,7 +97,7 @@ impl Local {
                 LocalRelease::from_layout(&path, &root, &image, |update| progress.report(update))
             }
             false => LocalRelease::from_file(&path, &root, target, &image, |update| {
-                progress.report(update)
+                progress.report(update);
             }),
         };
         let release = blocking(read).await.map_err(|mut error| {
@@ -208,7 +208,7 @@ impl Local {
 fn meter(verb: &'static str) -> Progress {
     let meter = Mutex::new(ProgressMeter::begin());
     Progress::new(move |update| {
-        meter.lock().unwrap_or_else(PoisonError::into_inner).show(verb, update)
+        meter.lock().unwrap_or_else(PoisonError::into_inner).show(verb, update);
     })
 }
 

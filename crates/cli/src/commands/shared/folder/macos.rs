@@ -126,7 +126,7 @@ pub(super) fn libraries_warning(root: &Path, entries: &Entries) -> Option<String
     {
         match format_of(&root.join(path)) {
             Some(Format::MachO) if !path.ends_with(MACOS_ONLY_LIBRARY) => {
-                for_macos.push(path.as_path())
+                for_macos.push(path.as_path());
             }
             Some(Format::Elf) => {
                 for_linux.insert(without_platform(path));

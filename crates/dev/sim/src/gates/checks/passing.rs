@@ -67,7 +67,7 @@ impl Gates {
                     self.check_gates(fleet, rollout, Some(GatePoint::Done), moment)?;
                 }
                 EventKind::AlarmFired { alarm } => {
-                    self.check_fired(applied, rollout, alarm, moment)?
+                    self.check_fired(applied, rollout, alarm, moment)?;
                 }
                 _ => (),
             }

@@ -79,7 +79,7 @@ impl World {
                     });
                 }
                 (EventKind::LevelRaised { level }, _) if *level > SUPPORTED_LEVEL => {
-                    self.check_level()
+                    self.check_level();
                 }
                 _ if !is_system => (),
                 (EventKind::Granted { to, .. }, id) => {

@@ -143,7 +143,7 @@ impl World {
                 });
             }
             _ => {
-                self.require(trial.damage.is_some(), "P12", || format!("h{host} hides its damage"))
+                self.require(trial.damage.is_some(), "P12", || format!("h{host} hides its damage"));
             }
         }
     }

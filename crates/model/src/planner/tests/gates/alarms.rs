@@ -103,7 +103,7 @@ fn comparison_that_was_never_read_holds_completion() {
         [(1, push("b", None), "b"), (1, Request::Restart, "a"), (3, downtime, "bbb")]
     {
         let mut fixture = Fixture::new(hosts, |it| {
-            it.alarms = vec![alarm("$changed > $unchanged", AlarmAction::Rollback)]
+            it.alarms = vec![alarm("$changed > $unchanged", AlarmAction::Rollback)];
         });
         let Reply::Accepted(rollout) = fixture.submit_as_operator(request) else {
             panic!("not accepted")

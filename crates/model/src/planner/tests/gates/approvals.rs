@@ -29,7 +29,7 @@ fn approvers_must_be_distinct_authenticated_non_pushers() {
 #[test]
 fn self_approval_counts_only_while_policy_allows_it() {
     let mut fixture = Fixture::new(1, |it| {
-        it.gates = vec![Gate { self_approval: true, ..approval(GatePoint::Start) }]
+        it.gates = vec![Gate { self_approval: true, ..approval(GatePoint::Start) }];
     });
     let rollout = fixture.push("b");
     fixture.approve("ann", rollout);
@@ -56,7 +56,7 @@ fn superseding_push_inherits_no_approval() {
 #[test]
 fn late_approval_does_not_count_for_the_next_gate() {
     let mut fixture = Fixture::new(3, |it| {
-        it.gates = vec![approval(GatePoint::Start), approval(GatePoint::Wave)]
+        it.gates = vec![approval(GatePoint::Start), approval(GatePoint::Wave)];
     });
     let rollout = fixture.push("b");
     fixture.approve("bob", rollout);

@@ -203,7 +203,7 @@ fn an_unsuitable_front_is_refused() {
     check(|facts| facts.caddy.caddyfile = Some("{\n admin off\n}".into()), "cannot be reloaded");
     check(
         |facts| {
-            drop(facts.files.0.insert("a.toml".into(), "service.web.balancer.kind = 'aws'".into()))
+            drop(facts.files.0.insert("a.toml".into(), "service.web.balancer.kind = 'aws'".into()));
         },
         "has a balancer",
     );
