@@ -80,7 +80,7 @@ fn unit_test_logs(folder: &Path) -> Result<Vec<Log>> {
     Ok(logs)
 }
 
-fn simulator_logs(seed: u64) -> [Log; 5] {
+fn simulator_logs(seed: u64) -> [Log; 7] {
     if seed.is_multiple_of(100) {
         eprintln!("sim: recording seed {seed}");
     }
@@ -88,6 +88,8 @@ fn simulator_logs(seed: u64) -> [Log; 5] {
         ("", world::run(&Scenario::draw(seed), false)),
         (" --gates", world::run(&Scenario::draw(seed).with_gates(), false)),
         (" --advice", world::run(&Scenario::with_advice(seed), false)),
+        (" --fast", world::run(&Scenario::draw(seed).with_fast_rollouts(), false)),
+        (" --cron", world::run(&Scenario::draw(seed).with_jobs(), false)),
         (" --systems", system::run(seed, false, false)),
         (" --systems --gates", system::run(seed, true, false)),
     ]
