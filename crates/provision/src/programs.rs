@@ -172,3 +172,20 @@ fn processor(elf: &[u8]) -> Option<&'static str> {
         _ => None,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::facts::Facts;
+
+    #[test]
+    fn agent_below_the_fleet_level_is_refused() {
+        let ssh = "h1".parse().unwrap();
+        let host = Host { ssh, requested_address: None, facts: Facts::default() };
+
+        assert!(check_level(&host, "deployinatord 0.3.0", LEVEL_4).is_err());
+        assert!(check_level(&host, "deployinatord 0.4.0 (bc1453d)", LEVEL_4).is_ok());
+        assert!(check_level(&host, "deployinatord 0.4.0 (bc1453d)", LEVEL_5).is_err());
+        assert!(check_level(&host, "deployinatord 0.5.0 (aaa284c)", LEVEL_5).is_ok());
+    }
+}
