@@ -3,7 +3,7 @@
 
 use std::{
     fs::{self, DirBuilder, File},
-    io,
+    io::{self, Write as _},
     os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
     time::{Duration, Instant},
@@ -65,17 +65,17 @@ pub(super) fn run(state_dir: &Path) -> Result<(), ResetError> {
     set_aside(state_dir, &path)
         .map_err(|source| ResetError::Move { path: path.clone(), source })?;
     let host = node.and_then(|node| host_of(node.as_str())).map_or("HOST".to_owned(), String::from);
-    println!(
-        "moved the cluster's files to {}; services, secrets and data are unchanged",
+
+    // The reset has succeeded, even if the output is closed.
+    let _ = writeln!(
+        io::stdout(),
+        "moved the cluster's files to {}; services, secrets and data are unchanged\n  \
+         next: start the agent, unless systemd does; its new log needs free disk space\n  \
+         next: follow `deployinator status`. It may ask for a recovery, or for a new grant of the \
+         secrets\n  \
+         next: if it shows a leader, but {host} stays unreachable, remove the old identity, and \
+         leave this host as it is: `deployinator hosts remove {host} --reason WHY`",
         path.display()
-    );
-    println!("  next: start the agent, unless systemd does; its new log needs free disk space");
-    println!(
-        "  next: follow `deployinator status`. It may ask for a recovery, or for a new grant of the secrets"
-    );
-    println!(
-        "  next: if it shows a leader, but {host} stays unreachable, remove the old identity, and leave this host \
-         as it is: `deployinator hosts remove {host} --reason WHY`"
     );
     Ok(())
 }

@@ -1,10 +1,10 @@
 //! Errors that keep an agent from starting. It reports the cause and the fix, and leaves state and
 //! services alone.
 
-use std::{fs, net::TcpListener, path::Path};
+use std::{fs, net::TcpListener, path::Path, process::Command};
 
 use anyhow::{Context, Result};
-use demo::{releases::Recipe, trust};
+use demo::{programs::Programs, releases::Recipe, trust};
 use tests::{AgentCommand, TestFleet, client, policy, poll_until, service_pid, web};
 
 /// A configured fleet that was never started, and the command for its first agent.
@@ -301,5 +301,22 @@ async fn duplicate_host_id_is_refused() -> Result<()> {
         service_pid(&fixture.fleet.agents[duplicate]).is_err(),
         "the duplicate must not start the service"
     );
+    Ok(())
+}
+
+#[test]
+fn reset_cluster_succeeds_with_closed_output() -> Result<()> {
+    let state = tempfile::tempdir()?;
+    fs::write(state.path().join("lock"), "")?;
+    fs::write(state.path().join("forming.json"), "damaged")?;
+    let (reader, writer) = std::io::pipe()?;
+    drop(reader);
+
+    let mut reset = Command::new(Programs::find()?.agent);
+    reset.args(["reset-cluster", "--state-dir"]).arg(state.path());
+    let output = reset.stdout(writer).output()?;
+
+    assert!(output.status.success(), "{output:?}");
+    assert!(!state.path().join("forming.json").exists());
     Ok(())
 }
