@@ -7,6 +7,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::{FEATURES, IS_ON_LINUX, MANIFEST, contents::PROGRAMS, glibc};
 use crate::{
@@ -18,6 +19,8 @@ use crate::{
 const MAN_PAGE_PACKAGES: &[&str] = if IS_ON_LINUX { &["agent", "cli"] } else { &["cli"] };
 /// Pins cargo-zigbuild and Zig, whose linker can target any glibc version.
 const ZIG: &str = "packaging/zig/requirements.txt";
+/// The highest limit of open files that every version of macOS accepts.
+const OPEN_FILES: u64 = 10_240;
 
 /// A finished build.
 pub(super) struct BuildOutput {
@@ -104,6 +107,7 @@ pub(super) fn for_linux(
     }
     let python = python::environment(shell, ZIG, &target_directory.join("packaging/zig"))?;
     add_target(triple)?;
+    raise_open_files_limit()?;
     eprintln!(
         "package: building with AWS support; the first time takes many minutes, and 9 GB of memory"
     );
@@ -173,6 +177,17 @@ fn with_native_programs(
     }))
 }
 
+/// Zig's linker opens all its inputs at once, and macOS allows only 256 open files by default.
+fn raise_open_files_limit() -> Result<()> {
+    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+    let wanted = maximum.unwrap_or(OPEN_FILES).min(OPEN_FILES);
+    if current.is_some_and(|current| current < wanted) {
+        setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum })
+            .context("raise the limit of open files")?;
+    }
+    Ok(())
+}
+
 fn add_target(triple: &str) -> Result<()> {
     if is_native(triple) {
         return Ok(());
@@ -188,6 +203,18 @@ fn add_target(triple: &str) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn child_processes_get_more_open_files() {
+        let low = Rlimit { current: Some(256), ..getrlimit(Resource::Nofile) };
+        setrlimit(Resource::Nofile, low).unwrap();
+
+        raise_open_files_limit().unwrap();
+
+        let output = Command::new("sh").args(["-c", "ulimit -n"]).output().unwrap();
+        let limit: u64 = String::from_utf8_lossy(&output.stdout).trim().parse().unwrap();
+        assert!(limit > 256, "{limit}");
+    }
 
     #[test]
     fn native_requires_same_os_and_architecture() {
