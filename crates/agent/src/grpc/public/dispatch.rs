@@ -179,7 +179,12 @@ impl Dispatcher {
         service: fn(&M) -> Option<&str>,
         handler: impl FnOnce(Incoming<M>) -> F,
     ) -> Result<Response<R>, Status> {
-        let (incoming, verified) = self.identify(call, request);
+        // Without the message, `identify` is compiled once instead of for each call.
+        let (metadata, extensions, message) = request.into_parts();
+        let (incoming, verified) =
+            self.identify(call, &Request::from_parts(metadata, extensions, ()));
+        let incoming = incoming.with_message(message);
+
         let audit = incoming.audit.clone();
         let result = match verified.and_then(|()| check_role(&incoming, service(&incoming.message)))
         {
@@ -192,9 +197,9 @@ impl Dispatcher {
 
     /// Identifies the caller. A forwarded call that needs more than the viewer role fails unless
     /// its caller signed it.
-    fn identify<M>(&self, call: Call, request: Request<M>) -> (Incoming<M>, Result<(), Status>) {
-        let mut principal = Principal::of(&request);
-        let forwarded = Forwarded::of(&request);
+    fn identify(&self, call: Call, request: &Request<()>) -> (Incoming<()>, Result<(), Status>) {
+        let mut principal = Principal::of(request);
+        let forwarded = Forwarded::of(request);
         let rules = call.rules();
         let mut subject = recorded_caller::from_extensions(
             request.extensions(),
@@ -248,7 +253,7 @@ impl Dispatcher {
                 signed,
                 forwarded,
                 audit,
-                message: request.into_inner(),
+                message: (),
             },
             verified,
         )
