@@ -29,7 +29,16 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let messages = descriptors.file.iter().flat_map(|file| &file.message_type);
     fs::write(out.join("texts.rs"), messages.map(texts).collect::<String>())?;
     derive_json(tonic_prost_build::configure(), &descriptors).compile_fds(descriptors)?;
+
+    let generated = out.join("deployinator.v1.rs");
+    fs::write(&generated, with_native_async(&fs::read_to_string(&generated)?))?;
     Ok(())
+}
+
+/// Gives the servers' traits plain `async fn`s. The lifetime bounds that `async_trait` adds defeat
+/// the compiler's cache, so it would prove anew for each method that the agent's state is `Send`.
+fn with_native_async(code: &str) -> String {
+    code.replace("#[async_trait]", "#[trait_variant::make(Send)]")
 }
 
 fn derive_json(mut builder: Builder, descriptors: &FileDescriptorSet) -> Builder {

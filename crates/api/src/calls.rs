@@ -225,22 +225,11 @@ macro_rules! operations {
 #[macro_export]
 macro_rules! serve_operations {
     ($($name:ident $message:ident $call:ident,)+) => {$(
-        /// Desugared manually, because `#[async_trait]` does not rewrite macro output.
-        fn $name<'a, 'b>(
-            &'a self,
+        async fn $name(
+            &self,
             request: ::tonic::Request<$crate::v1::$message>,
-        ) -> ::std::pin::Pin<
-            Box<
-                dyn Future<Output = Result<::tonic::Response<$crate::v1::OperateResponse>, ::tonic::Status>>
-                    + Send
-                    + 'b,
-            >,
-        >
-        where
-            'a: 'b,
-            Self: 'b,
-        {
-            Box::pin(self.serve(request.map($crate::Operation::$call)))
+        ) -> Result<::tonic::Response<$crate::v1::OperateResponse>, ::tonic::Status> {
+            self.serve(request.map($crate::Operation::$call)).await
         }
     )+};
 }

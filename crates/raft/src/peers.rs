@@ -192,7 +192,6 @@ mod tests {
     /// A peer that never responds.
     struct Unresponsive;
 
-    #[tonic::async_trait]
     impl Peer for Unresponsive {
         async fn exchange(
             &self,

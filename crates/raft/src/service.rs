@@ -39,7 +39,6 @@ impl<M: Machine> PeerService<M> {
     }
 }
 
-#[tonic::async_trait]
 impl<M: Machine> Peer for PeerService<M> {
     async fn exchange(
         &self,

@@ -38,7 +38,6 @@ struct Gate {
     offline: Arc<AtomicBool>,
 }
 
-#[tonic::async_trait]
 impl Peer for Gate {
     async fn exchange(
         &self,

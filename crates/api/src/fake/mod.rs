@@ -138,7 +138,6 @@ where
 
 type RpcResult<T> = Result<Response<T>, Status>;
 
-#[tonic::async_trait]
 impl v1::deployinator_server::Deployinator for ScriptedService {
     type WatchStream = Messages<v1::WatchResponse>;
     type EventsStream = Messages<v1::EventsResponse>;

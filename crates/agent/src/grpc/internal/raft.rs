@@ -38,7 +38,6 @@ impl Gate {
     }
 }
 
-#[tonic::async_trait]
 impl Peer for Gate {
     async fn exchange(
         &self,

@@ -41,7 +41,6 @@ fn is_known(link: &Link, host: &HostId, address: SocketAddr) -> bool {
     address != link.own_address() && (is_enrolled || link.peers().members().contains(&address))
 }
 
-#[tonic::async_trait]
 impl Reachability for ReachabilityService {
     async fn call_back(
         &self,

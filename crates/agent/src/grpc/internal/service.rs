@@ -166,7 +166,6 @@ fn malformed(field: &str, error: &serde_json::Error) -> Status {
     Status::invalid_argument(format!("malformed {field}: {error}"))
 }
 
-#[tonic::async_trait]
 impl Agent for InternalService {
     async fn propose(
         &self,

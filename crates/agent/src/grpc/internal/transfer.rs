@@ -28,7 +28,6 @@ impl TransferService {
     }
 }
 
-#[tonic::async_trait]
 impl Transfer for TransferService {
     async fn plan_upload(
         &self,

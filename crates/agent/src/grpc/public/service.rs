@@ -118,7 +118,6 @@ async fn each_redacted<
     Ok(Box::pin(handler(incoming).await?.map(move |message| message.map(&redact))))
 }
 
-#[tonic::async_trait]
 impl Deployinator for Dispatcher {
     async fn push(&self, request: Request<v1::PushRequest>) -> RpcResult<v1::PushResponse> {
         let handler = |incoming| redacted(incoming, |incoming| self.start_push(incoming));
