@@ -16,6 +16,7 @@ rustPlatform.buildRustPackage {
   src = lib.fileset.toSource {
     root = ../.;
     fileset = lib.fileset.unions [
+      ../.cargo/config.toml
       ../Cargo.lock
       ../Cargo.toml
       ../crates
