@@ -26,6 +26,8 @@ use crate::{build, metadata::Metadata, shell::Shell, sim, verify::StepResult};
 /// The list of planted bugs.
 const CATALOGUE: &str = "crates/dev/sim/mutants.toml";
 const MODEL_SOURCES: &str = "crates/model/src";
+/// The simulator and the crates that it needs.
+const COPIED_CRATES: [&str; 3] = ["crates/model", "crates/dev/checksum", "crates/dev/sim"];
 /// The workspace's lock file at the time of the last copy.
 const LOCK: &str = "Cargo.lock.copied";
 /// The environment variable that names the enabled bug.
@@ -120,7 +122,7 @@ pub(crate) fn mutants(shell: &Shell, options: &Options) -> Result<ExitCode> {
     println!("{table}");
     if !options.only.is_empty() {
         detections.iter().for_each(|(name, detection)| {
-            println!("{name}: {}{}", detection.effort, detection.trace)
+            println!("{name}: {}{}", detection.effort, detection.trace);
         });
     }
     if options.write {
@@ -223,7 +225,7 @@ fn copy(root: &Path, to: &Path, planted: &BTreeMap<PathBuf, String>) -> Result<(
         files.insert("Cargo.lock".into(), lock.clone());
         files.insert(LOCK.into(), lock);
     }
-    for folder in ["crates/model", "crates/dev/sim"] {
+    for folder in COPIED_CRATES {
         read_sources(root, Path::new(folder), &mut files)?;
     }
     files.extend(planted.clone());
@@ -252,10 +254,9 @@ fn manifest(root: &Path) -> Result<String> {
     let mut manifest: toml::Table = toml::from_str(&text).context("parse Cargo.toml")?;
     manifest.remove("patch");
     let workspace = manifest.get_mut("workspace").and_then(toml::Value::as_table_mut);
-    let members = ["crates/model", "crates/dev/sim"].map(toml::Value::from).to_vec();
-    workspace
-        .context("Cargo.toml has no [workspace]")?
-        .insert("members".to_owned(), members.into());
+    let workspace = workspace.context("Cargo.toml has no [workspace]")?;
+    workspace.insert("members".to_owned(), COPIED_CRATES.to_vec().into());
+    workspace.remove("default-members");
     toml::to_string(&manifest).context("write a Cargo.toml")
 }
 

@@ -35,10 +35,9 @@ pub(crate) fn sim(shell: &Shell, args: &[OsString]) -> Result<ExitCode> {
     Err(error).with_context(|| format!("run {}", binary.display()))
 }
 
-/// Runs the seeds that every change must pass. Uses the debug build, because optimising takes
-/// longer than the run.
+/// Runs the seeds that every change must pass.
 pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
-    let Some(binary) = build::executable_of_workspace(shell, SIM)? else {
+    let Some(binary) = executable(shell)? else {
         return Ok(StepResult::Failed { report: "the simulator was not built".to_owned() });
     };
     let mut notes = Vec::new();

@@ -14,7 +14,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use flate2::{Crc, read::GzDecoder};
+use flate2::read::GzDecoder;
 use model::{
     Revision,
     fleet::{Command, Event, Fleet, Reply, SUPPORTED_LEVEL},
@@ -84,14 +84,7 @@ impl AppliedEntry<'_> {
     }
 
     fn checksum(&self) -> u32 {
-        // Hash only the revisions of older events. They are most of the state, and earlier
-        // checksums cover their content.
-        let mut state = self.after.clone();
-        let event_revisions: Vec<Revision> =
-            state.events.drain(..).map(|event| event.revision).collect();
-        let mut crc = Crc::new();
-        crc.update(json(&(state, event_revisions, self.reply, self.events())).as_bytes());
-        crc.sum()
+        checksum::of_entry(self.after, self.reply, &self.events())
     }
 
     fn check(&self) -> Result<()> {
