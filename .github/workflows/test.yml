@@ -21,7 +21,7 @@ jobs:
         include:
           - name: tests
             runner: ubuntu-24.04
-            command: cargo test --locked --no-fail-fast
+            command: cargo test --locked --no-fail-fast --workspace
           - name: macOS
             runner: macos-15
             command: cargo test --locked --no-fail-fast --package cli

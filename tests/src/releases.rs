@@ -14,11 +14,11 @@ macro_rules! for_each_release {
 }
 
 /// Like [`for_each_release`], for tests that need only a release's recorded data. `cargo test` runs
-/// them.
+/// those of the last release, and `cargo verify` all.
 #[macro_export]
 macro_rules! for_each_recording {
     ($($tests:tt)+) => {
-        $crate::release_modules!([] [] $($tests)+);
+        $crate::release_modules!([ignore = "slow"] [] $($tests)+);
     };
 }
 

@@ -221,7 +221,7 @@ fn nested_manifest(mut old: Table, current: &Table, folder: &str) -> Result<Tabl
     let workspace =
         old.get_mut("workspace").and_then(Value::as_table_mut).context("find [workspace]")?;
     workspace.insert("dependencies".to_owned(), old_dependencies.into());
-    for key in ["members", "exclude"] {
+    for key in ["members", "default-members", "exclude"] {
         for path in workspace.get_mut(key).and_then(Value::as_array_mut).into_iter().flatten() {
             *path =
                 format!("{folder}/{}", path.as_str().context("a workspace path is not a string")?)

@@ -49,7 +49,8 @@ fn build_command(cargo: &OsStr, executable: &Path) -> Option<Command> {
     let output = executable.parent().filter(|folder| folder.ends_with("deps"))?.parent()?;
     let profile = if output.ends_with("debug") { "test".as_ref() } else { output.file_name()? };
     let mut command = Command::new(cargo);
-    command.args(["build", "--workspace", "--bins", "--exclude=sim", "--exclude=xtask"]);
+    command.args(["build", "--workspace", "--bins"]);
+    command.args(["--exclude=bench", "--exclude=sim", "--exclude=xtask"]);
     command.arg("--profile").arg(profile).arg("--target-dir").arg(output.parent()?);
     Some(command)
 }
@@ -60,7 +61,7 @@ mod tests {
 
     fn options(executable: &str) -> Option<String> {
         let command = build_command("cargo".as_ref(), executable.as_ref())?;
-        let arguments: Vec<_> = command.get_args().skip(5).map(OsStr::to_string_lossy).collect();
+        let arguments: Vec<_> = command.get_args().skip(6).map(OsStr::to_string_lossy).collect();
         Some(arguments.join(" "))
     }
 
