@@ -280,13 +280,13 @@ async fn joining_host_is_followed_and_serves_all_logs() -> Result<()> {
     shown.await
 }
 
-/// Resident memory of a process, in bytes.
+/// Resident memory of a process in bytes, without the code that it has paged in.
 fn resident_bytes(pid: u32) -> Result<u64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
     let line = status
         .lines()
-        .find_map(|line| line.strip_prefix("VmRSS:"))
-        .context("missing VmRSS line")?;
+        .find_map(|line| line.strip_prefix("RssAnon:"))
+        .context("missing RssAnon line")?;
     Ok(line.trim().trim_end_matches(" kB").parse::<u64>()? << 10)
 }
 
