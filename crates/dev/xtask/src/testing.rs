@@ -30,7 +30,7 @@ use crate::{
     verify::{Run, StepResult, Tier},
 };
 
-/// The step `test`: all that `cargo test` runs.
+/// The step `test`: all that `cargo test --workspace` runs.
 pub(crate) fn check_standard(shell: &Shell, run: &Run) -> Result<StepResult> {
     if !matches!(run.tier, Tier::Quick(_)) {
         let result =
