@@ -39,8 +39,6 @@ pub(crate) fn check(shell: &Shell, run: &Run) -> Result<StepResult> {
 fn build_clients_command(shell: &Shell) -> Command {
     let mut command =
         shell.cargo(["build", "--locked", "--tests", "-p", "aws", "-p", features::CRATE]);
-    // Without `--lib`, Cargo compiles some build dependencies differently than for the workspace,
-    // and so the SDK twice.
     command.args(["--lib", "--features", WITH_AWS]);
     command
 }

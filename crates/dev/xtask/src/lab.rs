@@ -224,7 +224,6 @@ fn print_result(attempt: &Attempt) {
     println!("{} … {verdict} ({}){figures}", attempt.test.name, seconds(attempt.took));
 }
 
-/// Without `--bins`, Cargo would compile a second variant of many dependencies.
 fn build_scenarios(shell: &Shell, profile: &str) -> Result<Vec<Program>> {
     programs::build(
         shell,

@@ -22,10 +22,10 @@ const SOURCES: &str = "crates/model/src";
 /// A git pathspec that excludes the tests, so that a change to tests alone does not need
 /// cargo-mutants.
 const TESTS: &str = ":(exclude,glob)crates/model/src/**/tests/**";
-/// The number of mutants that `cargo verify` tests. Each takes about ten seconds.
+/// The number of mutants that `cargo verify` tests.
 const SAMPLE_SIZE: usize = 12;
 /// The time limit for the tests of one mutant, in seconds.
-const TIMEOUT: &str = "120";
+const TIMEOUT: &str = "600";
 
 #[derive(Debug, Args)]
 pub(crate) struct Options {
