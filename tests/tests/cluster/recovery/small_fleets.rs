@@ -172,6 +172,44 @@ async fn reset_voter_is_recovered_from_the_second_host() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
+async fn joining_host_survives_an_unannounced_change_of_cluster() -> Result<()> {
+    let mut site = Site::start(2).await?;
+    let voter = site.fixture.leader().await?;
+    let other = site.fixture.other_than(&[voter])?;
+    let old = cluster_show(&site.fixture, voter).await?.cluster;
+
+    // Without its only voter, the old cluster can never add the host again.
+    restart_without_cluster(&mut site, voter)?;
+    let is_joining =
+        async || (cluster_show(&site.fixture, voter).await.ok()?.cluster == old).then_some(());
+    poll_until("the host begins to join the old cluster", is_joining).await?;
+
+    // Unlike a recovered cluster, one that the other host forms alone is never announced.
+    let config = &site.fixture.fleet.agents[other].config;
+    let text = fs::read_to_string(config)?.replace("bootstrap_expect = 2", "bootstrap_expect = 1");
+    let voter_entry = format!("{{ host = \"h{}\"", voter + 1);
+    let lines: Vec<&str> = text.lines().filter(|line| !line.contains(&voter_entry)).collect();
+    fs::write(config, lines.join("\n"))?;
+    restart_without_cluster(&mut site, other)?;
+
+    let log = &site.fixture.fleet.agents[voter].log;
+    let has_noticed =
+        async || fs::read_to_string(log).ok()?.contains("changed their cluster").then_some(());
+    poll_until("the host notices the new cluster", has_noticed).await?;
+    cluster_show(&site.fixture, voter).await.context("the agent should still answer")?;
+    Ok(())
+}
+
+fn restart_without_cluster(site: &mut Site, host: usize) -> Result<()> {
+    site.damage_logs(&[host])?;
+    site.fixture.fleet.kill(host)?;
+    let (code, error) = reset(site, host)?;
+    assert_eq!(code, 0, "{error}");
+    site.fixture.fleet.start(host)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn host_without_a_log_shows_its_services_and_takes_over() -> Result<()> {
     let mut site = Site::start(4).await?;
     let backup = site.fixture.dir().join("fleet.backup").display().to_string();

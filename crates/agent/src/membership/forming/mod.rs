@@ -105,6 +105,8 @@ pub(crate) struct Driver {
     refusals: Arc<Mutex<BTreeMap<HostId, String>>>,
     /// The last logged rival: a cluster recovered from the same predecessor as this host's own.
     rival: Option<ClusterId>,
+    /// The last logged cluster that peers reported while this host was joining another.
+    reported: Option<ClusterId>,
 }
 
 /// Logs each hold once, after it has lasted for `LOG_HOLD_AFTER`. Maps a hold's text to its start
@@ -178,6 +180,7 @@ impl Driver {
                 list_error: None,
                 refusals,
                 rival: None,
+                reported: None,
             },
             receiver,
         ))
@@ -352,7 +355,22 @@ impl Driver {
         via: BTreeMap<HostId, SocketAddr>,
     ) -> Result<(), FormingError> {
         self.handle.context().peers.add_referred(via.into_values());
-        let membership = join::start(&self.handle, &cluster).await?;
+        let membership = match join::start(&self.handle, &cluster).await {
+            // Peers can report a recovered cluster before this host learns that it succeeds the
+            // one that it is joining. Only `handle_successor` can switch to it.
+            Err(JoinError::AnotherCluster { ours, theirs }) => {
+                if self.reported.replace(theirs.clone()).as_ref() != Some(&theirs) {
+                    warn!(
+                        %ours, %theirs,
+                        "the other hosts changed their cluster while this host was joining; it \
+                         follows only if theirs was recovered from ours"
+                    );
+                }
+                return Ok(());
+            }
+            started => started?,
+        };
+
         // The machine repeats this effect until the host is enrolled; one waiting task is enough.
         if std::mem::replace(&mut self.joining, true) {
             return Ok(());
