@@ -1,4 +1,5 @@
-//! Starts the images that `record-image.sh` and `record-shared.sh` in `tests/released` have recorded.
+//! Starts the images that `record-image.sh` and `record-shared.sh` in `tests/released` have
+//! recorded.
 
 #[path = "../cluster/compatibility/released/recording.rs"]
 mod recording;
