@@ -73,8 +73,9 @@ pub async fn wait(
     session.progress("waiting for the cluster");
     let port = hosts.last().map_or(api::DEFAULT_PORT, |settings| settings.agent.advertise.port());
     let next = format!(
-        "allow TCP port {port} between the hosts and from this machine, and read \
-         `journalctl -t deployinatord` on the hosts; then run the same command again to resume"
+        "read `journalctl -t deployinatord` on the hosts: an agent that has stopped names the \
+         repair there. If all agents run, allow TCP port {port} between the hosts and from this \
+         machine. Then run the same command again to resume"
     );
     poll(session, ("the fleet is not ready", &next), timeout, async |client| {
         check_ready(client, hosts).await

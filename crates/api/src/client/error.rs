@@ -91,7 +91,7 @@ impl ClientError {
         match self {
             Self::Refused { next, .. } | Self::NoQuorum { next, .. } => next.clone(),
             Self::Unreachable { .. } => Some(
-                "name a running agent with --agent or DEPLOYINATOR_AGENTS; any agent of the fleet will do. If an agent has stopped, its host has the cause: `journalctl -u deployinatord`"
+                "name a running agent with --agent or DEPLOYINATOR_AGENTS; any agent of the fleet will do. If an agent has stopped, its host has the cause: `journalctl -t deployinatord`"
                     .into(),
             ),
             Self::AnswerLost { check_command, can_retry: false, .. } => {

@@ -45,8 +45,8 @@ pub use self::{
 use crate::{
     HostId, Release, ServiceName, Timestamp,
     fleet::{
-        Availability, Fleet, HANDOFF_LEVEL, HostService, LEVEL_4, Mutation, PhaseKind, Rollout,
-        RolloutPhase, Service, Step, Timer, View, supported_level,
+        Availability, Fleet, HANDOFF_LEVEL, Halt, HostService, LEVEL_4, Mutation, PhaseKind,
+        Rollout, RolloutPhase, Service, Step, Timer, View, supported_level,
     },
 };
 
@@ -224,7 +224,14 @@ impl<'a> ServicePlanner<'a> {
         if !is_rolling && self.stop_for_alarm(rollout) {
             return;
         }
-        if let Some(by) = &rollout.paused {
+        // `resume` is refused until the migration is resolved, so that hold comes first.
+        let awaits_verdict = matches!(
+            rollout.phase,
+            RolloutPhase::Halted { why: Halt::MigrationUnknown { .. }, .. }
+        );
+        if let Some(by) = &rollout.paused
+            && !awaits_verdict
+        {
             self.hold(Some(rollout), HoldReason::Paused { by: by.attribution() });
             return;
         }

@@ -90,7 +90,7 @@ pub(crate) fn folder_of(options: &GlobalOptions) -> Option<PathBuf> {
 pub(crate) fn advise_if_unreachable(mut failure: Failure, options: &GlobalOptions) -> Failure {
     if failure.is_unreachable() && folder_of(options).is_some() {
         failure.next = Some(format!(
-            "{}. To start a stopped agent: `deployinator setup HOST`; {}",
+            "{}. Once that is fixed, start the agent: `deployinator setup HOST`; {}",
             failure.next.unwrap_or_default(),
             provision::REBUILD_HINT
         ));

@@ -57,6 +57,7 @@ scenarios! {
     migration_per_host
     migration_retried
     migration_unknown
+    migration_unknown_while_paused
     next_halted
     on_failure_pause
     park

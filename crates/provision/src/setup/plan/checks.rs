@@ -46,8 +46,10 @@ pub(super) fn membership(host: &Host, planner: &Planner<'_>) -> Result<(), Failu
             format!("it has an agent's configuration or state, but not the CA of fleet {fleet}");
         let foreign = planner.hosts.iter().filter(|it| it.is_foreign(planner.ca));
         let next = format!(
-            "select its fleet with `--fleet NAME`. If you have lost that fleet's folder, take the fleet over, with its \
-             services and secrets: `deployinator ca replace {}`",
+            "select its fleet with `--fleet NAME`. If another admin has set it up, they can run this command, or give you \
+             a copy of the fleet's folder for `deployinator fleets add {fleet} --from FOLDER`. \
+             If you have lost that fleet's folder, take the fleet over, with its \
+             services and secrets: `deployinator ca replace {}`. Everyone else then needs a new invitation",
             foreign.map(|it| it.ssh.to_string()).collect::<Vec<_>>().join(" ")
         );
         return Err(host.refusal(&cause, &next));
