@@ -57,6 +57,12 @@ pub(crate) enum JoinError {
         dir: PathBuf,
         source: Box<OpenError>,
     },
+    /// The Raft file is of a cluster that this host never finished joining.
+    #[error(
+        "this host began to join cluster {ours}, but the other hosts are now in {theirs}. To join them, run this here, which keeps services, secrets and data: `deployinatord reset-cluster --state-dir {}`",
+        dir.display()
+    )]
+    Abandoned { ours: ClusterId, theirs: ClusterId, dir: PathBuf },
     /// The host's saved state could not be read or written.
     #[error(transparent)]
     Service(#[from] ServiceError),
@@ -252,6 +258,9 @@ async fn open_node(context: &Context, cluster: &ClusterId) -> Result<Node<Fleet>
                 dir: state.path().to_owned(),
                 source: source.into(),
             },
+            OpenError::OtherCluster { found, .. } if !had_file => {
+                JoinError::Abandoned { ours: found, theirs: cluster, dir: state.path().to_owned() }
+            }
             source => JoinError::Node { cluster, source },
         }
     })?;

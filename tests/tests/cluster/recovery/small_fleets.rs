@@ -197,7 +197,13 @@ async fn joining_host_survives_an_unannounced_change_of_cluster() -> Result<()> 
         async || fs::read_to_string(log).ok()?.contains("changed their cluster").then_some(());
     poll_until("the host notices the new cluster", has_noticed).await?;
     cluster_show(&site.fixture, voter).await.context("the agent should still answer")?;
-    Ok(())
+    let text = fs::read_to_string(log)?;
+    assert!(text.contains("stop this agent, run `deployinatord reset-cluster"), "{text}");
+
+    // An agent that is only restarted exits with the same hint.
+    site.fixture.fleet.stop(voter).await?;
+    site.fixture.fleet.start(voter)?;
+    site.follow_hints().await
 }
 
 fn restart_without_cluster(site: &mut Site, host: usize) -> Result<()> {

@@ -363,7 +363,10 @@ impl Driver {
                     warn!(
                         %ours, %theirs,
                         "the other hosts changed their cluster while this host was joining; it \
-                         follows only if theirs was recovered from ours"
+                         follows only if theirs was recovered from ours. Otherwise stop this agent, run \
+                         `deployinatord reset-cluster --state-dir {}`, and start it; that keeps its \
+                         services, secrets and data",
+                        self.handle.context().state.path().display()
                     );
                 }
                 return Ok(());
