@@ -72,7 +72,7 @@ pub fn no_quorum_hint(missing: &[String]) -> String {
 #[must_use]
 pub fn no_quorum(stale: &Stale) -> Status {
     let text = format!("no quorum: {}", stale.reason);
-    status(Code::Unavailable, Exit::Unavailable, text, Some(&no_quorum_hint(&stale.missing)))
+    status(Code::Unavailable, Exit::Unavailable, text, Some(&stale.hint()))
 }
 
 /// The agent has not replicated the requested rollout yet: `OUT_OF_RANGE`, exit code 69.

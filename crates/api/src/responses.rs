@@ -22,12 +22,52 @@ pub struct Stale {
 }
 
 impl Stale {
+    /// Starts the reason, which ends with the name of the host that is ahead. Clients of other
+    /// versions rely on both.
+    const OUTDATED: &str = "the only voter has stopped leading";
+
+    /// The only voter lacks entries that the host `ahead` reports.
+    #[must_use]
+    pub fn outdated_voter(voter: &str, ahead: &str) -> Self {
+        let reason =
+            format!("{}: the log of {voter} lacks changes reported by {ahead}", Self::OUTDATED);
+        Self { reason, missing: vec![voter.to_owned()] }
+    }
+
+    /// The host that is ahead of an [outdated voter](Self::outdated_voter).
+    #[must_use]
+    pub fn host_ahead(&self) -> Option<&str> {
+        self.reason.strip_prefix(Self::OUTDATED)?.rsplit(' ').next()
+    }
+
+    /// The suggested next step.
+    #[must_use]
+    pub fn hint(&self) -> String {
+        let (Some(ahead), [voter]) = (self.host_ahead(), &self.missing[..]) else {
+            return crate::refusal::no_quorum_hint(&self.missing);
+        };
+        format!(
+            "if {voter} was restored from an older disk, continue with the log of {ahead}: \
+             `deployinator cluster recover --lost {voter} --reason WHY`. To keep the log of {voter} \
+             instead, or if you distrust {ahead}, use `--lost {ahead}`. Both hosts stay in the fleet"
+        )
+    }
+
     /// Converts to the response fields `stale`, `stale_reason` and `missing`.
     #[must_use]
     pub fn fields(stale: Option<Self>) -> (bool, String, Vec<String>) {
         let is_stale = stale.is_some();
         let Self { reason, missing } = stale.unwrap_or_default();
         (is_stale, reason, missing)
+    }
+}
+
+impl v1::ClusterRecoverResponse {
+    /// Whether no host is lost, and the recovery chooses between the logs of an outdated voter and
+    /// its peer.
+    #[must_use]
+    pub fn chooses_log(&self) -> bool {
+        matches!(&self.voters[..], [voter] if voter.answers && voter.revision > 0)
     }
 }
 

@@ -30,7 +30,7 @@ use crate::{
     parts::SnapshotBuffer,
     peers::Peers,
     status,
-    store::Store,
+    store::{Restart, Store},
     transport::{Channels, Transport},
     types::{NodeInfo, Proposal, Raft, Vote},
 };
@@ -57,6 +57,8 @@ pub(crate) struct Inner<M: Machine> {
     pub(crate) contact: Contact,
     state: watch::Receiver<Arc<M>>,
     pub(crate) store: Store,
+    peers: Arc<Peers>,
+    restarts: Vec<Restart>,
     stopping: AtomicBool,
     unsupported_reason: Arc<OnceLock<String>>,
     pub(crate) parts: SnapshotBuffer<Vote<M>>,
@@ -101,11 +103,21 @@ impl<M: Machine> Node<M> {
         store: Store,
         transport: Box<dyn Transport>,
     ) -> Result<Self, OpenError> {
-        let Options { node, cluster, timers, .. } = options;
+        let Options { node, cluster, timers, restarted_at, .. } = options;
+        let restarts = match restarted_at {
+            Some(now) => store
+                .record_restart::<M>(&node, now)
+                .map_err(|source| OpenError::Unusable { path: store.path().to_owned(), source })?,
+            None => Vec::new(),
+        };
+
         let (sender, state) = watch::channel(Arc::new(M::default()));
         let unsupported_reason = Arc::new(OnceLock::new());
         let applier = Applier::new(store.clone(), sender, unsupported_reason.clone());
         let peers = Arc::new(Peers::new(node.clone(), cluster.clone(), transport, timers.clone()));
+        if !restarts.is_empty() {
+            peers.require_comparison();
+        }
         let network = Network(Arc::clone(&peers));
         let started =
             Raft::<M>::new(node.clone(), Arc::new(config), network, store.clone(), applier).await;
@@ -117,7 +129,10 @@ impl<M: Machine> Node<M> {
                 None => OpenError::Start { node, path, problem: reason(&fatal) },
             }
         })?;
-        let status = status::publish(&raft, peers);
+
+        // The status shows an empty log until openraft's task has run. It also shows any failure.
+        let _ = raft.is_initialized().await;
+        let status = status::publish(&raft, peers.clone());
         tokio::spawn(send_heartbeats(raft.clone(), status.clone(), timers.heartbeat));
         tokio::spawn(tick(raft.clone(), status.clone()));
         let contact = Contact::new();
@@ -132,6 +147,8 @@ impl<M: Machine> Node<M> {
             contact,
             state,
             store,
+            peers,
+            restarts,
             stopping,
             unsupported_reason,
             parts,
@@ -201,6 +218,29 @@ impl<M: Machine> Node<M> {
                 Err(WriteError::Change(_)) => return Err(ProposeError::Unknown { within }),
             }
         }
+    }
+
+    /// Whether this node sends `peer` nothing until [`compare_log`](Self::compare_log) accepts it.
+    #[must_use]
+    pub fn awaits_comparison(&self, peer: &NodeId) -> bool {
+        self.inner.peers.awaits_comparison(peer)
+    }
+
+    /// Returns whether this sole voter has every entry that `peer` has `applied`, and if so, allows
+    /// replication to it. `term` is that of the peer's last entry.
+    ///
+    /// Unapplied entries do not count: a leader can crash between sending and storing an entry.
+    #[must_use]
+    pub fn compare_log(&self, peer: &NodeId, term: u64, applied: Revision) -> bool {
+        let Inner { restarts, status, peers, .. } = &*self.inner;
+        let has_lost_entries =
+            restarts.iter().any(|restart| applied > restart.last && term <= restart.term);
+        // If the clock was set back, the lost entries have a term that this node has not reached.
+        if has_lost_entries || term > status.borrow().term {
+            return false;
+        }
+        peers.mark_compared(peer);
+        true
     }
 
     /// Fails if the node has stopped.
@@ -346,6 +386,54 @@ mod tests {
     #[tokio::test]
     async fn store_failure_stops_node_with_reason() {
         Runtime::scope(1, fail()).await;
+    }
+
+    #[tokio::test]
+    async fn sole_voter_recognises_entries_that_it_has_lost() {
+        Runtime::scope(1, restore()).await;
+    }
+
+    async fn restore() {
+        let dir = tempfile::TempDir::new().unwrap();
+        let file = dir.path().join("raft.redb");
+        let id: NodeId = "a".parse().unwrap();
+        let peer: NodeId = "b".parse().unwrap();
+        let run = async |now, entries| {
+            let options = Options {
+                restarted_at: Some(model::time::WallTime(now)),
+                compaction: crate::Compaction { every: 2, keep: 0 },
+                ..Options::new(id.clone(), "blue".parse().unwrap(), dir.path().to_owned())
+            };
+            let node = Node::<Tally>::open(options).await.unwrap();
+            if !node.is_initialised().await.unwrap() {
+                node.bootstrap([(id.clone(), "127.0.0.1:9".parse().unwrap())].into())
+                    .await
+                    .unwrap();
+            }
+            node.status().wait_for(|status| status.role == Role::Leader).await.unwrap();
+            for _ in 0..entries {
+                node.propose(TallyCommand::Add(1), Duration::MAX).await.unwrap();
+            }
+            let end = node.log_position().unwrap();
+            node.halt().await;
+            (node, end)
+        };
+
+        let (_, kept) = run(100, 2).await;
+        let copy = std::fs::read(&file).unwrap();
+        let (_, lost) = run(200, 2).await;
+        std::fs::write(&file, copy).unwrap();
+        let (_, reused) = run(300, 10).await;
+        let (node, _) = run(400, 1).await;
+
+        assert!(!node.compare_log(&peer, lost.term, lost.revision));
+        assert!(!node.compare_log(&peer, 900, lost.revision), "the clock was set back");
+        assert!(node.awaits_comparison(&peer));
+
+        assert!(node.compare_log(&peer, kept.term, Revision(1)), "a slow peer");
+        assert!(node.compare_log(&peer, lost.term, kept.revision), "sent, but never committed");
+        assert!(node.compare_log(&peer, reused.term, reused.revision));
+        assert!(!node.awaits_comparison(&peer));
     }
 
     async fn fail() {

@@ -2,7 +2,7 @@
 
 use std::{fmt, path::PathBuf, time::Duration};
 
-use model::ClusterId;
+use model::{ClusterId, time::WallTime};
 use openraft::{Config, SnapshotPolicy};
 
 use crate::{Dial, NodeId, plaintext};
@@ -18,6 +18,9 @@ pub struct Options {
     /// Requires the file to exist. A node that lost its file must not start, because it has lost
     /// its vote and its log.
     pub had_file: bool,
+    /// The time of this start, if it is a restart. A sole voter then sends a peer nothing until
+    /// [`Node::compare_log`](crate::Node::compare_log) has accepted it.
+    pub restarted_at: Option<WallTime>,
     pub timers: Timers,
     pub compaction: Compaction,
     /// Creates the channels to peers.
@@ -33,6 +36,7 @@ impl Options {
             cluster,
             dir,
             had_file: false,
+            restarted_at: None,
             timers: Timers::default(),
             compaction: Compaction::default(),
             dial: plaintext(),
@@ -42,12 +46,13 @@ impl Options {
 
 impl fmt::Debug for Options {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { node, cluster, dir, had_file, timers, compaction, dial: _ } = self;
+        let Self { node, cluster, dir, had_file, restarted_at, timers, compaction, dial: _ } = self;
         f.debug_struct("Options")
             .field("node", node)
             .field("cluster", cluster)
             .field("dir", dir)
             .field("had_file", had_file)
+            .field("restarted_at", restarted_at)
             .field("timers", timers)
             .field("compaction", compaction)
             .finish_non_exhaustive()

@@ -1,9 +1,9 @@
 //! The client side of peer RPCs. Every call has a timeout.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
-    sync::{Mutex, PoisonError},
+    sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
@@ -28,6 +28,8 @@ pub(crate) enum CallError {
     Failed { to: NodeId, address: SocketAddr, status: Box<Status> },
     #[error("dial {to} at {address}")]
     Dial { to: NodeId, address: SocketAddr, source: tonic::transport::Error },
+    #[error("call {to}: it has not answered since this node restarted, or has a newer log")]
+    Uncompared { to: NodeId },
     #[error("read or write a message for {to}")]
     Coding { to: NodeId, source: serde_json::Error },
 }
@@ -49,6 +51,8 @@ struct PeerTable {
     /// For each unreachable peer, the time of the first failure and whether it was logged. Only
     /// lasting failures are logged.
     silent: BTreeMap<NodeId, (Instant, bool)>,
+    /// The only peers that a restarted sole voter may call. `None` allows all.
+    compared: Option<BTreeSet<NodeId>>,
 }
 
 impl Peers {
@@ -85,11 +89,32 @@ impl Peers {
     pub(crate) fn update(&self, status: &RaftStatus) {
         self.silence.update(status, Instant::now());
         self.set_members(&status.members());
+        if status.voters.len() > 1 {
+            self.table().compared = None;
+        }
+    }
+
+    fn table(&self) -> MutexGuard<'_, PeerTable> {
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn require_comparison(&self) {
+        self.table().compared = Some(BTreeSet::new());
+    }
+
+    pub(crate) fn mark_compared(&self, peer: &NodeId) {
+        if let Some(compared) = &mut self.table().compared {
+            compared.insert(peer.clone());
+        }
+    }
+
+    pub(crate) fn awaits_comparison(&self, peer: &NodeId) -> bool {
+        self.table().compared.as_ref().is_some_and(|compared| !compared.contains(peer))
     }
 
     /// Updates the addresses of members, and forgets removed nodes.
     fn set_members(&self, addresses: &BTreeMap<NodeId, SocketAddr>) {
-        let mut table = self.table.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut table = self.table();
         if table.addresses == *addresses {
             return;
         }
@@ -100,7 +125,7 @@ impl Peers {
 
     /// Records the result of a call, and logs changes in reachability.
     fn record_result(&self, to: &NodeId, result: Result<(), &CallError>) {
-        let mut table = self.table.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut table = self.table();
         let Err(error) = result else {
             if let Some((since, true)) = table.silent.remove(to) {
                 tracing::info!(peer = %to, after_s = since.elapsed().as_secs(), "a peer is reachable again");
@@ -116,7 +141,7 @@ impl Peers {
 
     /// The address of `to` in the latest membership, or `address` if it is not listed.
     fn address_of(&self, to: &NodeId, address: SocketAddr) -> SocketAddr {
-        let table = self.table.lock().unwrap_or_else(PoisonError::into_inner);
+        let table = self.table();
         table.addresses.get(to).copied().unwrap_or(address)
     }
 
@@ -142,6 +167,10 @@ impl Peers {
         state: Bytes,
         limit: Duration,
     ) -> Result<T::Answer, CallError> {
+        if self.awaits_comparison(to) {
+            return Err(CallError::Uncompared { to: to.clone() });
+        }
+
         let coding = |source| CallError::Coding { to: to.clone(), source };
         let payload = serde_json::to_vec(message).map_err(coding)?;
         let address = self.address_of(to, address);

@@ -51,7 +51,8 @@ pub(crate) async fn run(context: Arc<Context>, link: Link, distribution: Arc<Dis
     let Context { leadership, inventory, stop, tasks, .. } = &*context;
     let silent_after = context.settings.timers.silent_after;
     let mut status = link.node().status();
-    loop {
+    let mut behind = link.behind();
+    while !link.is_outdated() {
         tokio::select! {
             () = stop.cancelled() => return,
             elected = status.wait_for(|status| status.role == Role::Leader) => if elected.is_err() { return },
@@ -70,6 +71,7 @@ pub(crate) async fn run(context: Arc<Context>, link: Link, distribution: Arc<Dis
         });
         tokio::select! {
             () = stop.cancelled() => return,
+            _ = behind.wait_for(Option::is_some) => (),
             () = tasks.run("planner".into(), |task| plan(task, &link, leadership)) => (),
             () = tasks.run("job planner".into(), |task| jobs::run(task, &link, leadership)) => (),
             () = tasks.repeat(voters::Voters::new(link.clone(), inventory.clone(), leadership.clone())) => (),

@@ -28,7 +28,7 @@ use crate::{
         address_changes::AddressChanges,
         checkpoints, enrolment,
         handle::{AgentHandle, Membership},
-        recovery::survey,
+        recovery::{outdated_voter, survey},
         status_reports,
     },
     node_id, notifications,
@@ -113,16 +113,22 @@ async fn start_membership(
     let (set_enrolled, enrolled) = watch::channel(false);
     let mut tasks = JoinSet::new();
     // In a fleet of two, this host may be the only voter, and could commit on its own even if the
-    // other host has rebuilt the cluster in the meantime. Block proposals until that has been
-    // checked.
+    // other host has rebuilt the cluster in the meantime, or has a newer log. Block proposals until
+    // that has been checked.
     if is_restart && peers.members().len() == 2 {
         let guard = link.block_proposals().await;
-        let check = survey::wait_if_replaced(context.clone(), link.cluster().clone());
+        let context = context.clone();
+        let link = link.clone();
         tasks.spawn(async move {
-            check.await;
+            survey::wait_if_replaced(context.clone(), link.cluster().clone()).await;
+            outdated_voter::compare_logs(&context, &link).await;
             drop(guard);
         });
     }
+    tasks
+        .spawn(runner.run("log comparison".into(), |_| {
+            outdated_voter::watch(context.clone(), link.clone())
+        }));
     tasks.spawn(runner.run("checkpoints".into(), |task| {
         checkpoints::save(
             task,
@@ -243,6 +249,7 @@ async fn open_node(context: &Context, cluster: &ClusterId) -> Result<Node<Fleet>
     let had_file = state.had_raft(cluster);
     let options = Options {
         had_file,
+        restarted_at: had_file.then(host::clock::wall),
         timers,
         dial,
 

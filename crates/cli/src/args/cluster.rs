@@ -39,7 +39,8 @@ pub(crate) struct Backup {
 #[derive(Debug, Args)]
 pub(crate) struct Recover {
     /// The lost voters: list every unreachable voter, and no others. With --from, list all voters
-    /// of the backup, and the unreachable voters of the agent's current cluster.
+    /// of the backup, and the unreachable voters of the agent's current cluster. If the only
+    /// voter's log is outdated, name the host whose log to discard.
     #[arg(long, required = true, value_name = "HOST", num_args = 1..)]
     pub(crate) lost: Vec<HostId>,
     /// Restore from this backup, if every voter's disk is lost.

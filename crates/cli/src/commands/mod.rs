@@ -190,11 +190,9 @@ fn stale_exit_code(stale: bool) -> u8 {
 
 /// Fails if the status is stale.
 fn check_quorum(status: &StatusResponse, action: &str) -> Result<(), Failure> {
-    if !status.stale {
-        return Ok(());
-    }
-    let text = format!("{action}: no quorum: {}", status.stale_reason);
-    Err(Failure::new(Exit::Unavailable, text, Some(&api::refusal::no_quorum_hint(&status.missing))))
+    let Some(stale) = api::MaybeStale::why_stale(status) else { return Ok(()) };
+    let text = format!("{action}: no quorum: {}", stale.reason);
+    Err(Failure::new(Exit::Unavailable, text, Some(&stale.hint())))
 }
 
 fn into_service(status: StatusResponse, service: &ServiceName) -> Option<ServiceStatus> {

@@ -60,6 +60,9 @@ pub(crate) fn describe_data_loss(preview: &ClusterRecoverResponse) -> Vec<String
             "the hosts keep their releases, secrets and policies; the history, quarantines and bans are lost"
                 .into(),
         ),
+        None if preview.chooses_log() => lines.push(format!(
+            "the log of {host} is kept, up to revision {revision}; changes that only the other log has are lost"
+        )),
         None => {
             lines.push(format!(
                 "{host} rebuilds it as of revision {revision}; the last revision known to be \

@@ -10,12 +10,7 @@ use super::paint::Paint;
 pub(super) fn banner(answer: &impl MaybeStale, paint: Paint) -> String {
     let mut text = banner_without_advice(answer, paint);
     if let Some(stale) = answer.why_stale() {
-        let _ = writeln!(
-            text,
-            "  {} {}",
-            paint.faint("next:"),
-            api::refusal::no_quorum_hint(&stale.missing)
-        );
+        let _ = writeln!(text, "  {} {}", paint.faint("next:"), stale.hint());
     }
     text
 }
@@ -27,7 +22,7 @@ pub(super) fn banner_without_advice(answer: &impl MaybeStale, paint: Paint) -> S
     let source =
         if source.is_empty() { String::new() } else { format!(" (last known state of {source})") };
     let mut text = format!("{}\n", paint.bad(&format!("STALE{source}: {}", stale.reason)));
-    if !stale.missing.is_empty() {
+    if !stale.missing.is_empty() && stale.host_ahead().is_none() {
         let _ = writeln!(text, "  missing: {}", stale.missing.join(", "));
     }
     text

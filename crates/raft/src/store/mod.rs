@@ -14,6 +14,7 @@ mod flush;
 mod log;
 mod open;
 mod pending;
+mod restarts;
 mod snapshot;
 #[cfg(test)]
 mod tests;
@@ -33,6 +34,7 @@ use crate::format::Stored;
 #[cfg(test)]
 pub(crate) use disk::Disk;
 pub use open::OpenError;
+pub(crate) use restarts::Restart;
 pub(crate) use snapshot::StoredSnapshot;
 
 /// The storage format version. Older releases reject a newer version.
@@ -53,6 +55,7 @@ const KEY_CLUSTER: &str = "cluster";
 const KEY_VOTE: &str = "vote";
 const KEY_COMMITTED: &str = "committed";
 const KEY_PURGED: &str = "purged";
+const KEY_RESTARTS: &str = "restarts";
 const KEY_SNAPSHOT_META: &str = "meta";
 const KEY_SNAPSHOT_STATE: &str = "state";
 

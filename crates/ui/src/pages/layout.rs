@@ -84,12 +84,10 @@ fn outage(page: &Page<'_>) -> Markup {
         ),
         Some(error) => ("The fleet does not answer", error.to_string(), html! {}),
         None if status.stale => {
-            let hint = super::widgets::capitalized(&api::refusal::no_quorum_hint(&status.missing));
-            (
-                "The fleet has no majority",
-                status.stale_reason.clone(),
-                advice::render_trusted(page, &hint),
-            )
+            let stale =
+                api::Stale { reason: status.stale_reason.clone(), missing: status.missing.clone() };
+            let hint = super::widgets::capitalized(&stale.hint());
+            ("The fleet has no majority", stale.reason, advice::render_trusted(page, &hint))
         }
         None => return html! {},
     };

@@ -3,4 +3,5 @@
 mod damaged_logs;
 pub(crate) mod from_backup;
 mod from_survivor;
+mod restored_voter;
 pub(crate) mod small_fleets;

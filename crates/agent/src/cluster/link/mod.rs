@@ -30,7 +30,7 @@ use crate::{
 use api::v1::agent_client::AgentClient;
 use model::{ClusterId, HostId, fleet::Fleet};
 use raft::{Node, Role};
-use tokio::time::timeout;
+use tokio::{sync::watch, time::timeout};
 use tonic::{Code, Status, transport::Channel};
 
 /// Version of the protocol between agents.
@@ -102,6 +102,7 @@ struct Inner {
     ban_lock: tokio::sync::Mutex<()>,
     /// Locked for writing while this node must commit nothing.
     proposal_lock: Arc<tokio::sync::RwLock<()>>,
+    behind: watch::Sender<Option<HostId>>,
 }
 
 impl Link {
@@ -133,6 +134,7 @@ impl Link {
                 successors: Mutex::default(),
                 ban_lock: tokio::sync::Mutex::default(),
                 proposal_lock: Arc::default(),
+                behind: watch::Sender::default(),
             }),
         }
     }
@@ -264,6 +266,20 @@ impl Link {
         let hint = refusal.metadata().get(MEMBERS_KEY).and_then(|value| value.to_str().ok());
         let addresses = hint.into_iter().flat_map(|hint| hint.split(','));
         self.inner.deps.peers.add_referred(addresses.filter_map(|address| address.parse().ok()));
+    }
+
+    /// The host that has entries which this sole voter has lost. If there is one, this agent
+    /// neither leads nor commits.
+    pub(crate) fn behind(&self) -> watch::Receiver<Option<HostId>> {
+        self.inner.behind.subscribe()
+    }
+
+    pub(crate) fn set_behind(&self, host: HostId) {
+        self.inner.behind.send_replace(Some(host));
+    }
+
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.inner.behind.borrow().is_some()
     }
 
     /// Whether this node considers itself the leader.

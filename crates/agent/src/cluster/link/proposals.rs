@@ -223,6 +223,9 @@ impl Link {
         command: &Command,
         within: Duration,
     ) -> Result<(Revision, Reply), Redirect> {
+        if self.is_outdated() {
+            return Err(Redirect::new(None, "this agent's log is outdated"));
+        }
         if self.inner.proposal_lock.try_read().is_err() {
             return Err(Redirect::new(
                 None,

@@ -45,7 +45,11 @@ use crate::{
         },
         public::{answers::service_name, dropped_folders, host_checks},
     },
-    membership::{forming::request::FormingRequest, handle::Membership, recovery::survey},
+    membership::{
+        forming::request::FormingRequest,
+        handle::Membership,
+        recovery::{outdated_voter, survey},
+    },
 };
 use host::clock;
 
@@ -242,7 +246,9 @@ impl Agent for InternalService {
         Principal::of(&request).check_is_host(&request.get_ref().host)?;
         let FollowRequest { version, cluster, host } = request.into_inner();
         let membership = self.membership(version, &cluster)?;
-        if !membership.link.is_member() {
+        // A returning learner must not get an assignment from a log that is older than its own.
+        outdated_voter::compare_logs(&membership.context, &membership.link).await;
+        if !membership.link.is_member() || membership.link.is_outdated() {
             return Err(not_member(&membership));
         }
         let host: HostId = host

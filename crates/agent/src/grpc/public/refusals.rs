@@ -25,6 +25,9 @@ pub(crate) fn behind(current: Revision, required: Revision, stale: Option<&Stale
 
 /// A proposal did not reach a leader in time.
 pub(crate) fn no_quorum(last_error: &str, stale: &Stale) -> Status {
+    if stale.host_ahead().is_some() {
+        return refusal::no_quorum(stale);
+    }
     let text = format!(
         "no majority of the voters is reachable{} (last error: {last_error})",
         missing_suffix(stale)

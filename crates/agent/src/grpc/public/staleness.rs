@@ -20,10 +20,25 @@ const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// Finds the voters that do not respond, or that have lost their log.
 pub(crate) async fn stale(membership: &Membership) -> Stale {
-    let checks = voters(membership).await.into_iter().map(|(host, address)| async move {
-        is_missing(membership, address).await.then(|| host.to_string())
-    });
-    let missing: Vec<String> = join_all(checks).await.into_iter().flatten().collect();
+    if let Some(ahead) = &*membership.link.behind().borrow() {
+        return Stale::outdated_voter(membership.link.host().as_str(), ahead.as_str());
+    }
+
+    let checks = voters(membership)
+        .await
+        .into_iter()
+        .map(|(host, address)| async move { (host, check_voter(membership, address).await) });
+    let mut missing = Vec::new();
+    for (host, state) in join_all(checks).await {
+        match state {
+            VoterState::Present => (),
+            VoterState::Missing => missing.push(host.to_string()),
+            VoterState::Behind(ahead) => {
+                return Stale::outdated_voter(host.as_str(), ahead.as_str());
+            }
+        }
+    }
+
     let reason = if missing.is_empty() {
         "no leader is known; an election may be in progress".to_owned()
     } else {
@@ -58,9 +73,15 @@ async fn voters(membership: &Membership) -> Vec<(HostId, SocketAddr)> {
     voters
 }
 
-async fn is_missing(membership: &Membership, address: SocketAddr) -> bool {
+enum VoterState {
+    Present,
+    Missing,
+    Behind(HostId),
+}
+
+async fn check_voter(membership: &Membership, address: SocketAddr) -> VoterState {
     if !responds(membership, address).await {
-        return true;
+        return VoterState::Missing;
     }
     let link = &membership.link;
     let query = survey::query_one(
@@ -71,12 +92,18 @@ async fn is_missing(membership: &Membership, address: SocketAddr) -> bool {
     );
     let Ok(Some(SurveyResponse::Log { log, .. })) = timeout(HEALTH_CHECK_TIMEOUT, query).await
     else {
-        return false;
+        return VoterState::Present;
     };
+    if let Ok(ahead) = log.behind().parse() {
+        return VoterState::Behind(ahead);
+    }
+
     // After `reset-cluster`, the host answers with a new node id, so the voter that it used to be
     // is missing.
     let raft = link.node().status().borrow().clone();
-    !raft.voters.is_empty() && raft.voters.keys().all(|node| node.as_str() != log.node)
+    let was_reset =
+        !raft.voters.is_empty() && raft.voters.keys().all(|node| node.as_str() != log.node);
+    if was_reset { VoterState::Missing } else { VoterState::Present }
 }
 
 /// Whether an agent responds. Connecting is not enough: the kernel accepts connections even for a

@@ -114,7 +114,7 @@ impl Driver {
 }
 
 /// The reason the two hosts could not authenticate each other, if that caused the failure.
-fn authentication_error(status: &Status) -> Option<String> {
+pub(crate) fn authentication_error(status: &Status) -> Option<String> {
     let mut cause = status.source();
     while let Some(error) = cause {
         if let Some(error @ (ConnectError::Unproven(_) | ConnectError::TrustError(_))) =

@@ -1,7 +1,7 @@
 //! Drives the forming state machine: exchanges questions with other hosts, and starts the
 //! [`Membership`](super::handle::Membership) once there is a cluster.
 
-mod messages;
+pub(super) mod messages;
 mod peer_refresh;
 pub(crate) mod request;
 mod switch;

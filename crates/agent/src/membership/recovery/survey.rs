@@ -7,11 +7,14 @@ use api::v1::{HeldVoter, HoldsRequest, HoldsResponse, VoterSet, agent_client::Ag
 use futures_util::{StreamExt as _, stream};
 use model::ClusterId;
 use raft::Role;
-use tokio::time::{Instant, sleep, timeout};
-use tonic::transport::Channel;
+use tokio::time::{Instant, sleep};
+use tonic::{Status, transport::Channel};
 
 use crate::{
-    cluster::{link::VERSION, successor::Successor},
+    cluster::{
+        link::{VERSION, with_timeout},
+        successor::Successor,
+    },
     context::Context,
     membership::handle::Membership,
 };
@@ -59,15 +62,23 @@ pub(crate) async fn query_one(
     address: SocketAddr,
     channel: Channel,
 ) -> Option<SurveyResponse> {
+    match ask(context, cluster, channel).await {
+        Ok(log) => Some(SurveyResponse::Log { address, log }),
+        Err(refusal) => Successor::from_status(&refusal).map(SurveyResponse::Replaced),
+    }
+}
+
+pub(super) async fn ask(
+    context: &Context,
+    cluster: &ClusterId,
+    channel: Channel,
+) -> Result<HoldsResponse, Status> {
     let question = HoldsRequest {
         version: VERSION,
         cluster: cluster.to_string(),
         name: context.settings.cluster.name.to_string(),
     };
-    match timeout(CALL_TIMEOUT, AgentClient::new(channel).holds(question)).await.ok()? {
-        Ok(log) => Some(SurveyResponse::Log { address, log: log.into_inner() }),
-        Err(refusal) => Successor::from_status(&refusal).map(SurveyResponse::Replaced),
-    }
+    Ok(with_timeout(CALL_TIMEOUT, AgentClient::new(channel).holds(question)).await?.into_inner())
 }
 
 /// Asks a few peers whether this agent's cluster was recovered while it was down.
@@ -105,10 +116,12 @@ pub(crate) fn local_response(membership: &Membership) -> HoldsResponse {
     let log_end = node
         .log_position()
         .filter(|_| status.role != Role::Stopped && membership.link.has_replica());
+    let behind = membership.link.behind().borrow().as_ref().map(ToString::to_string);
     HoldsResponse {
         host: membership.link.host().to_string(),
         cluster: membership.link.cluster().to_string(),
-        holds: log_end.is_some(),
+        holds: log_end.is_some() && behind.is_none(),
+        behind,
         term: log_end.map(|log_end| log_end.term).unwrap_or_default(),
         revision: log_end.map(|log_end| log_end.revision.0).unwrap_or_default(),
         acknowledged: status.last_applied.map(|revision| revision.0).unwrap_or_default(),

@@ -24,7 +24,10 @@ impl Keys {
         caller: &HostId,
         question: &Question,
     ) -> Option<Verdict> {
-        if !link.is_member() || !link.node().state().borrow().supports_keyring() {
+        if !link.is_member()
+            || link.is_outdated()
+            || !link.node().state().borrow().supports_keyring()
+        {
             return None;
         }
         let (wanted, result) = match question {

@@ -90,10 +90,15 @@ pub(super) async fn recover(context: &mut Context, args: Recover) -> Result<u8, 
     }
     let names: Vec<&str> = lost.iter().map(HostId::as_str).collect();
     let names = names.join(", ");
+    let (lost, assumption) = if preview.chooses_log() {
+        (format!("the log of {names}"), format!("you trust {} and its log", preview.host))
+    } else {
+        (names.clone(), format!("you cannot bring back {names}"))
+    };
     Override {
-        action: format!("rebuild cluster {} without {names}", preview.lost_cluster),
+        action: format!("rebuild cluster {} without {lost}", preview.lost_cluster),
         current_state: render::describe_data_loss(&preview),
-        assumption: format!("you cannot bring back {names}"),
+        assumption,
         risk: risk(&preview, &names),
     }
     .confirm(confirmation.yes)?;
@@ -104,6 +109,10 @@ pub(super) async fn recover(context: &mut Context, args: Recover) -> Result<u8, 
 }
 
 fn risk(preview: &ClusterRecoverResponse, names: &str) -> String {
+    if preview.chooses_log() {
+        return "all hosts move to the releases in that log, and a migration may run twice".into();
+    }
+
     let data_loss = if !preview.replaces.is_empty() {
         "changes since the backup are lost, except for adopted releases and secrets, and a migration may run twice"
     } else if preview.taken_at_ms.is_some() {

@@ -108,7 +108,7 @@ impl Site {
         Ok(())
     }
 
-    pub(super) fn state_dir(&self, host: usize) -> PathBuf {
+    pub(crate) fn state_dir(&self, host: usize) -> PathBuf {
         self.fixture.fleet.agents[host].state.clone()
     }
 

@@ -40,16 +40,31 @@ pub(super) async fn from_survivor(
     let mut addresses: BTreeSet<SocketAddr> = membership.link.peers().all().into_iter().collect();
     addresses.extend(raft.members().into_values());
     let responses = survey_agents(dispatcher, Some(&membership), &cluster, addresses).await?;
+
+    // An outdated voter counts as lost, unless the operator gives up the other log instead.
+    let outdated = responses.iter().find(|(_, log)| {
+        log.behind.is_some() && raft.voters.keys().any(|voter| voter.as_str() == log.node)
+    });
+    let kept_voter =
+        outdated.filter(|(_, log)| recovery.lost.iter().map(HostId::as_str).eq([log.behind()]));
     let best = responses.iter().filter(|(_, log)| log.holds);
     let best = best.max_by_key(|(_, log)| (log.term, log.revision, &log.host));
-    let Some((address, best)) = best else {
+    let Some((address, best)) = kept_voter.or(best) else {
         let text = format!("cannot rebuild {cluster}: no reachable agent has any of its log");
         let hint = "start the agents whose disks survived, or add --adopt: the new cluster then keeps what the hosts run. If you have a backup, restore it afterwards with --from";
         return Err(refusal::rejected(text, Some(hint)));
     };
-    let voters = voters(best, &responses);
+
+    let mut voters = voters(best, &responses);
     check_majority(&cluster, &responses)?;
-    check_lost(&cluster, &voters, &recovery.lost)?;
+    if kept_voter.is_none() {
+        check_lost(&cluster, &voters, &recovery.lost)?;
+    }
+    if let (Some((_, log)), [voter]) = (outdated, &mut voters[..]) {
+        voter.answers = true;
+        voter.revision = log.revision;
+    }
+
     if *address != membership.link.own_address() {
         return match forwarded {
             Forwarded::Direct => Ok(Survivor::Remote(*address)),
