@@ -13,7 +13,7 @@ use std::{
 };
 
 use model::{
-    ClusterId, Revision,
+    ClusterId, HostId, Revision,
     fleet::{Ban, Refusal, Ticket, Tickets},
     key::{KeyId, Owner, Verified},
     time::WallTime,
@@ -37,6 +37,19 @@ pub struct KeyringExcerpt {
     /// All bans.
     #[serde(default)]
     pub bans: BTreeSet<Ban>,
+    /// The cluster is new, and may still adopt the bans of a lost one. Those apply until then.
+    #[serde(default)]
+    pub awaits_bans: bool,
+    #[serde(default)]
+    pub voters: BTreeSet<HostId>,
+}
+
+/// The origin of a book's bans. Empty in books from before 0.6.0.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct BanSource {
+    pub cluster: Option<ClusterId>,
+    pub revision: Revision,
+    pub voters: BTreeSet<HostId>,
 }
 
 /// The local record of one key.
@@ -70,6 +83,8 @@ struct BookState {
     tls_only: bool,
     #[serde(default)]
     bans: BTreeSet<Ban>,
+    #[serde(default)]
+    ban_source: BanSource,
     /// Bans carried over from the previous cluster, because the current one may be empty and
     /// awaiting recovery.
     #[serde(default)]
@@ -116,6 +131,13 @@ impl Book {
     #[must_use]
     pub fn bans(&self) -> BTreeSet<Ban> {
         self.lock().bans.clone()
+    }
+
+    /// The fleet's bans, and their origin.
+    #[must_use]
+    pub fn bans_with_source(&self) -> (BTreeSet<Ban>, BanSource) {
+        let state = self.lock();
+        (state.bans.clone(), state.ban_source.clone())
     }
 
     /// The bans of the current and the previous cluster, which a recovery from a backup must
@@ -229,8 +251,9 @@ impl BookState {
         let mut has_changed = false;
         if self.revision <= excerpt.revision {
             (self.revision, self.tls_only) = (excerpt.revision, excerpt.tls_only);
-            has_changed = std::mem::replace(&mut self.bans, excerpt.bans.clone()) != excerpt.bans;
-            self.previous_bans.retain(|ban| !excerpt.bans.contains(ban));
+            if !excerpt.awaits_bans {
+                has_changed = self.merge_bans(excerpt);
+            }
         }
         has_changed |= before != (self.entries.len(), self.tls_only);
         for (key, verified) in excerpt.keys.iter().filter(|(_, verified)| verified.is_valid(now)) {
@@ -246,6 +269,27 @@ impl BookState {
                 has_changed = true;
             }
         }
+        has_changed
+    }
+
+    /// Returns whether the book needs saving.
+    fn merge_bans(&mut self, excerpt: &KeyringExcerpt) -> bool {
+        let KeyringExcerpt { cluster, revision, bans, voters, .. } = excerpt;
+        let is_new_cluster = self.ban_source.cluster.as_ref() != Some(cluster);
+        let has_changed = is_new_cluster || self.bans != *bans || self.ban_source.voters != *voters;
+        if is_new_cluster {
+            for ban in self.bans.difference(bans) {
+                tracing::warn!(%ban, "this cluster lacks a ban that this host knew; it no longer applies");
+            }
+        }
+
+        self.bans.clone_from(bans);
+        self.previous_bans.retain(|ban| !bans.contains(ban));
+        self.ban_source = BanSource {
+            cluster: Some(cluster.clone()),
+            revision: *revision,
+            voters: voters.clone(),
+        };
         has_changed
     }
 }
@@ -287,6 +331,8 @@ mod tests {
             keys,
             tls_only: false,
             bans: BTreeSet::new(),
+            awaits_bans: false,
+            voters: BTreeSet::new(),
         }
     }
 
@@ -333,6 +379,23 @@ mod tests {
             [ban].into(),
             "an empty cluster does not erase it"
         );
+    }
+
+    #[test]
+    fn ban_applies_while_a_new_cluster_awaits_bans() {
+        let dir = tempfile::tempdir().unwrap();
+        let book = Book::open(&dir.path().join("keys.json"), "prod");
+        let ban = Ban::Key(ONE);
+        book.merge(&KeyringExcerpt { bans: [ban.clone()].into(), ..excerpt("c1", 9, &[]) }, |_| {
+            true
+        });
+
+        book.merge(&KeyringExcerpt { awaits_bans: true, ..excerpt("c2", 1, &[]) }, |_| true);
+        assert!(book.has_ban(&ban));
+        assert_eq!(book.bans_with_source().1.revision, Revision(9));
+
+        book.merge(&excerpt("c2", 5, &[]), |_| true);
+        assert!(!book.has_ban(&ban));
     }
 
     #[test]

@@ -32,7 +32,7 @@ mod wire;
 
 pub use accept::{ClientCertificate, Identity, accept};
 pub use authority::{Address, Authority, AuthorityError, IssuedCertificate};
-pub use book::{Book, Entry, KeyringExcerpt, wall_time};
+pub use book::{BanSource, Book, Entry, KeyringExcerpt, wall_time};
 pub use connect::{ConnectError, Connector, certified_key_at, key_at};
 pub use credentials::{Credentials, Renewal, SelfSignedKey, Sources};
 pub use expiry::{CA_WARNING_PERIOD, Expiries, Expiry, WARNING_PERIOD};

@@ -5,6 +5,7 @@
 //! each plan names the revision it is based on.
 
 mod announcement;
+pub(crate) mod former_bans;
 pub(crate) mod gates;
 mod jobs;
 mod release_channels;
@@ -72,7 +73,7 @@ pub(crate) async fn run(context: Arc<Context>, link: Link, distribution: Arc<Dis
         tokio::select! {
             () = stop.cancelled() => return,
             _ = behind.wait_for(Option::is_some) => (),
-            () = tasks.run("planner".into(), |task| plan(task, &link, leadership)) => (),
+            () = tasks.run("planner".into(), |task| adopt_and_plan(task, &context, &link)) => (),
             () = tasks.run("job planner".into(), |task| jobs::run(task, &link, leadership)) => (),
             () = tasks.repeat(voters::Voters::new(link.clone(), inventory.clone(), leadership.clone())) => (),
             Some(()) = OptionFuture::from(sweep) => (),
@@ -86,6 +87,12 @@ pub(crate) async fn run(context: Arc<Context>, link: Link, distribution: Arc<Dis
         link.set_successors(Successors::default());
         inventory.set_leading(false);
         info!("this agent lost leadership");
+    }
+}
+
+async fn adopt_and_plan(task: Task, context: &Context, link: &Link) {
+    if former_bans::adopt(context, link).await {
+        plan(task, link, &context.leadership).await;
     }
 }
 

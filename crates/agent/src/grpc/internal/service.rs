@@ -20,7 +20,7 @@ use model::{
     forming::RequestMessage,
     key::KeyId,
 };
-use tls::{Expiries, Expiry};
+use tls::{Expiries, Expiry, Notary as _};
 use tokio::sync::oneshot;
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
@@ -401,7 +401,13 @@ impl Agent for InternalService {
         else {
             return Err(Status::permission_denied("key queries require TLS"));
         };
-        let KeysRequest { version, cluster, question } = request.into_inner();
+        let KeysRequest { version, cluster, question, stored_bans } = request.into_inner();
+        if stored_bans {
+            let answer = serde_json::to_vec(&trust.keys.book().bans_with_source())
+                .map_err(|error| Status::internal(error.to_string()))?;
+            return Ok(Response::new(KeysResponse { answer }));
+        }
+
         let membership = self.membership(version, &cluster)?;
         let question =
             serde_json::from_slice(&question).map_err(|error| malformed("query", &error))?;

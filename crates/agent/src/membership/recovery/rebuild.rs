@@ -46,14 +46,12 @@ pub(crate) fn create_cluster(
     let (mut fleet, last) = match backup {
         Some(Backup { header, mut fleet }) => {
             fleet.forget_keys();
-            let record = BanRecord {
-                by: Operator { reason: "kept from before the recovery".into(), ..by.clone() },
-                at: clock::wall(),
-            };
-            fleet.restore_bans(
-                context.trust.iter().flat_map(|trust| trust.keys.book().remembered_bans()),
-                &record,
-            );
+            // The empty backup of an adoption already has the newest bans.
+            if let Some(trust) = &context.trust
+                && header.revision != Revision::default()
+            {
+                fleet.restore_bans(trust.keys.book().remembered_bans(), &kept_ban_record(&by));
+            }
             (fleet, header.revision)
         }
         None => salvage(&state.raft(&from, !record.predecessors.is_empty()), &node, &from)?,
@@ -119,6 +117,11 @@ pub(crate) fn create_cluster(
     let switched = record.switched_to(Succession { cluster: cluster.clone(), predecessors });
     state_file::write(&state.forming(), &switched).map_err(RecoveryError::Record)?;
     Ok(Recovered { cluster, last_revision: last })
+}
+
+pub(crate) fn kept_ban_record(by: &Operator) -> BanRecord {
+    let by = Operator { reason: "kept from before the recovery".into(), ..by.clone() };
+    BanRecord { by, at: clock::wall() }
 }
 
 fn salvage(

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use model::{
     HostId,
-    fleet::{Fleet, KeyChange, Mutation, Refusal, Reply, Ticket},
+    fleet::{Fleet, KeyChange, LEVEL_3, Mutation, Refusal, Reply, Ticket},
     key::{KeyId, Verified},
 };
 use tls::KeyringExcerpt;
@@ -76,7 +76,17 @@ pub(super) fn excerpt(
         keys: keys.map(|(key, known)| (*key, known.clone())).collect(),
         tls_only: fleet.keyring.tls_only,
         bans: fleet.keyring.bans.keys().cloned().collect(),
+        awaits_bans: awaits_bans(fleet),
+        voters: link.voter_hosts(),
     }
+}
+
+/// Whether this cluster is new, and may not have adopted the bans of a lost one yet. Its leader
+/// adopts them at fleet level 3, so a higher level proves that it has finished.
+pub(crate) fn awaits_bans(fleet: &Fleet) -> bool {
+    fleet.level <= LEVEL_3
+        && !fleet.has_history()
+        && fleet.present().all(|(_, host)| host.level > LEVEL_3)
 }
 
 /// Commits a key that this agent has verified. Returns `None` if it has lost leadership.

@@ -31,7 +31,7 @@ use ports::fault::Chain;
 use tls::{Binding, Book, Credentials, Entry, Identity, Notary, NotaryFuture, Proof};
 use tracing::{info, warn};
 
-pub(crate) use self::{queries::Question, sync::maintain};
+pub(crate) use self::{answers::awaits_bans, queries::Question, sync::maintain};
 use host::clock;
 
 /// Claims that identify a CI job in the audit trail.

@@ -82,8 +82,12 @@ impl Keys {
             Question::Register { .. } | Question::Renew(_) => (link.leader(), VERIFY_TIMEOUT),
         };
         let question = serde_json::to_vec(question).ok()?;
-        let request =
-            KeysRequest { version: VERSION, cluster: link.cluster().to_string(), question };
+        let request = KeysRequest {
+            version: VERSION,
+            cluster: link.cluster().to_string(),
+            question,
+            stored_bans: false,
+        };
         while let Some(address) = first.take().or_else(|| queue.pop_front()) {
             // Only members may answer for the fleet, even if a redirect names another host.
             if !untried.remove(&address) {

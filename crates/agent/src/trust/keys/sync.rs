@@ -46,6 +46,10 @@ async fn follow_keyring(trust: &Trust, link: &Link) {
                 continue;
             }
             let before = merged.replace(fleet.keyring.clone());
+            if answers::awaits_bans(&fleet) {
+                // The wait can end without a change of the keyring.
+                merged = None;
+            }
             if is_due || before.is_none_or(|before| !Arc::ptr_eq(&before, &fleet.keyring)) {
                 keys.book.merge(&answers::excerpt(link, &fleet, |_, _| true), |_| true);
             }

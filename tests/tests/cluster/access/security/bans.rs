@@ -168,7 +168,6 @@ async fn ban_survives_recovery_from_older_backup() -> Result<()> {
     fixture.fleet.wait_until_formed().await?;
     let empty = cluster_show(&fixture, 0).await?.cluster;
     ensure!(empty != old);
-    wait_for_exit(&fixture, &bob, 0, "status", (0, "")).await?;
     run_ok(&fixture, &[0], &format!("cluster recover --from {file} --lost h1 --reason fire --yes"))
         .await?;
     wait_for_new_cluster(&fixture, 0, &empty).await?;
@@ -184,6 +183,93 @@ async fn ban_is_refused_without_tls() -> Result<()> {
     expect_exit(&fixture, &[], 0, "ban add --person ann", (5, "would have no effect"))
         .await
         .map(drop)
+}
+
+fn lose_log(fixture: &mut TestFleet, host: usize) -> Result<()> {
+    if fixture.fleet.agents[host].is_running() {
+        fixture.fleet.kill(host)?;
+    }
+    let state = &fixture.fleet.agents[host].state;
+    std::fs::remove_dir_all(state.join("raft"))?;
+    for file in ["identity.json", "forming.json"] {
+        std::fs::remove_file(state.join(file))?;
+    }
+    Ok(())
+}
+
+/// Bans ann, and then bob's key instead. `outdated` is left stopped, and knows only the first ban.
+async fn change_bans_without(
+    fixture: &mut TestFleet,
+    outdated: usize,
+    bob: &Environment,
+) -> Result<()> {
+    let ann = person(fixture, "ann", "ann")?;
+    let key = key_of(fixture, bob).await?;
+    let leader = fixture.leader().await?;
+    wait_for_exit(fixture, &[], leader, "ban add --person ann", (0, "")).await?;
+    wait_for_exit(fixture, &ann, outdated, "status", (5, "is banned")).await?;
+    fixture.fleet.stop(outdated).await?;
+
+    run_ok(fixture, &[leader], "ban lift --person ann").await?;
+    run_ok(fixture, &[leader], &format!("ban add --key {key} --reason laptop")).await?;
+    let book = fixture.fleet.agents[leader].state.join("tls/keys.json");
+    let is_saved = async || std::fs::read_to_string(&book).ok()?.contains(&key).then_some(());
+    poll_until("the leader saves the ban", is_saved).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn adoption_keeps_only_the_voters_bans() -> Result<()> {
+    let mut fixture = start_fleet(TestFleet::headless(2, "")?).await?;
+    let voter = fixture.leader().await?;
+    let other = 1 - voter;
+    let bob = person(&fixture, "bob", "bob")?;
+    let key = key_of(&fixture, &bob).await?;
+    change_bans_without(&mut fixture, other, &bob).await?;
+
+    lose_log(&mut fixture, voter)?;
+    lose_log(&mut fixture, other)?;
+    fixture.fleet.start_all()?;
+    let list = poll_until("the ban is adopted", async || {
+        assert_ne!(run_cli_with(&fixture, &bob, &[voter], "whoami").await.ok()?.0, 0);
+        run_ok(&fixture, &[voter], "ban list").await.ok().filter(|list| list.contains("adopted"))
+    })
+    .await?;
+    ensure!(!list.contains("person ann"), "{list}");
+    wait_for_exit(&fixture, &bob, other, "status", (5, "is banned")).await?;
+
+    // The other host misses the lifting, and the voter begins a new term.
+    fixture.fleet.stop(other).await?;
+    run_ok(&fixture, &[voter], &format!("ban lift --key {key}")).await?;
+    fixture.fleet.stop(voter).await?;
+    fixture.fleet.start_all()?;
+    wait_for_exit(&fixture, &bob, other, "status", (0, "")).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn outdated_host_adopts_the_bans_of_a_former_voter() -> Result<()> {
+    let mut fixture = start_fleet(TestFleet::headless(4, "")?).await?;
+    let names: Vec<String> =
+        cluster_show(&fixture, 0).await?.voters.into_iter().map(|voter| voter.host).collect();
+    let voters = names.iter().map(|name| fixture.number(name)).collect::<Result<Vec<_>>>()?;
+    let survivor = fixture.other_than(&voters)?;
+    let leader = fixture.leader().await?;
+    let bob = person(&fixture, "bob", "bob")?;
+    change_bans_without(&mut fixture, survivor, &bob).await?;
+
+    voters.iter().try_for_each(|voter| lose_log(&mut fixture, *voter))?;
+    fixture.fleet.start(survivor)?;
+    fixture.fleet.start(leader)?;
+    let lost: Vec<String> =
+        names.into_iter().filter(|name| *name != fixture.fleet.agents[leader].host).collect();
+    let adopt = format!("cluster recover --adopt --lost {} --reason lost --yes", lost.join(" "));
+    wait_for_exit(&fixture, &[], survivor, &format!("{adopt} --dry-run"), (0, "")).await?;
+    run_ok(&fixture, &[survivor], &adopt).await?;
+
+    expect_exit(&fixture, &bob, survivor, "status", (5, "is banned")).await?;
+    let list = run_ok(&fixture, &[survivor], "ban list").await?;
+    ensure!(!list.contains("person ann"), "{list}");
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -20,12 +20,13 @@ use super::{
 use crate::{
     context::Context,
     grpc::public::dispatch::Dispatcher,
+    leader::former_bans,
     membership::{
         handle::Membership,
         local_view::adopt_own_host,
         recovery::{
             backup::{Backup, Voter},
-            survey,
+            rebuild, survey,
             types::RecoveryRequest,
         },
     },
@@ -40,7 +41,11 @@ pub(super) async fn from_hosts(
 ) -> Result<(ClusterRecoverResponse, RecoveryRequest), Status> {
     let settings = &dispatcher.context().settings;
     let cluster = dispatcher.membership()?.link.cluster().clone();
-    let empty = Backup::empty(settings.cluster.name.as_str(), cluster, settings.agent.host.clone());
+    let mut empty =
+        Backup::empty(settings.cluster.name.as_str(), cluster, settings.agent.host.clone());
+    let bans = former_bans::newest(dispatcher.context(), BTreeSet::new()).await;
+    empty.fleet.restore_bans(bans, &rebuild::kept_ban_record(&recovery.by));
+
     let (response, request) = from_backup(dispatcher, recovery, empty).await?;
     Ok((ClusterRecoverResponse { taken_at_ms: None, ..response }, request))
 }
