@@ -56,11 +56,13 @@ impl Notice {
     /// The prefix of a host's notice about a full disk. It must not change: notices are passed on
     /// as plain text, also between versions, and are recognised by this prefix.
     pub const FULL_DISK: &str = "has a full disk";
+    /// The prefix of a notice about a quarantined or unrecorded release. It must not change either.
+    pub const WRONG_RELEASE: &str = "serves a wrong release";
 
     /// Whether this notice makes `status --check` fail.
     #[must_use]
     pub fn is_alarming(&self) -> bool {
-        self.text.starts_with(Self::FULL_DISK)
+        self.text.starts_with(Self::FULL_DISK) || self.text.starts_with(Self::WRONG_RELEASE)
     }
 }
 

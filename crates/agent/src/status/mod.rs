@@ -12,6 +12,7 @@ mod removals;
 pub(crate) mod response;
 pub(crate) mod silent_balancers;
 pub(crate) mod system;
+mod wrong_releases;
 
 use std::time::Duration;
 

@@ -56,6 +56,8 @@ pub(crate) fn status_of(
     let profiles = view.as_ref().map(|view| view.profiles.present(fleet)).unwrap_or_default();
     let removals = super::removals::list(fleet, view.as_ref());
     let outages = view.iter().flat_map(|view| super::silent_balancers::outages(fleet, view));
+    let wrong_releases =
+        view.iter().flat_map(|view| super::wrong_releases::notices(fleet, view, only));
     Ok(v1::StatusResponse {
         cluster: link.cluster().to_string(),
         leader: raft.leader.as_ref().and_then(|leader| host_of(leader.as_str())).map(Into::into),
@@ -74,6 +76,7 @@ pub(crate) fn status_of(
             .iter()
             .flat_map(|view| profiles.notices(fleet, &view.expired))
             .chain(outages.map(|outage| outage.notice()))
+            .chain(wrong_releases)
             .chain(api::secret_notices(fleet))
             .chain(super::adoption::notices(fleet))
             .chain(super::removals::notices(&removals))

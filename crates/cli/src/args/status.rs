@@ -11,7 +11,8 @@ pub(crate) struct Status {
     /// Show one line per host, even in a large fleet.
     #[arg(long)]
     pub(crate) all: bool,
-    /// Exit with 1 if a service is down or degraded, or a disk is full.
+    /// Exit with 1 if a service is down or degraded, a host serves a wrong release, or a disk is
+    /// full.
     #[arg(long)]
     pub(crate) check: bool,
     /// Keep the status up to date. A pipe gets only the changes.

@@ -70,3 +70,25 @@ async fn no_op_command_fails_only_when_service_is_down() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn quarantined_release_fails_the_check_until_its_rollback() -> Result<()> {
+    let fixture = TestFleet::formed(2).await?;
+    fixture.serve(&Recipe::good("release-1")).await?;
+    fixture.set_policy("on_failure = 'pause'\nwave_soak = '0s'").await?;
+    // The release starts on one host only.
+    let prelude = format!("mkdir '{}' || exit 3", fixture.dir().join("started").display());
+    let source = fixture.release(&Recipe { prelude, ..Recipe::good("release-2") })?;
+    expect_exit(&fixture, &[], 0, &format!("push {source} --wait"), (3, "")).await?;
+    wait_for_output(&fixture, "status", "serves a wrong release of web").await?;
+    expect_exit(&fixture, &[], 0, "status --check", (1, "is quarantined")).await?;
+
+    run_ok(&fixture, &[0], "abort").await?;
+    tests::poll_until("the rollback ends", async || {
+        let status = run_ok(&fixture, &[0], "status").await.ok()?;
+        assert!(!status.contains("wrong release"), "{status}");
+        status.contains("web  running").then_some(())
+    })
+    .await
+}
