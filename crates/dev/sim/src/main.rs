@@ -86,8 +86,12 @@ struct Arguments {
     #[arg(long, conflicts_with_all = ["systems", "rate"])]
     fast: bool,
     /// Adds scheduled jobs, wrong wall clocks and recoveries.
-    #[arg(long, conflicts_with_all = ["systems", "advice", "gates", "basic", "rate"])]
+    #[arg(long, conflicts_with_all = ["systems", "advice", "basic", "rate"])]
     cron: bool,
+    /// Adds lost logs, adoptions, restores, and the removal and reuse of a service. Its seeds are
+    /// unrelated to the others.
+    #[arg(long, conflicts_with_all = ["systems", "advice", "databases", "basic", "rate"])]
+    recoveries: bool,
     /// Plays incidents with a modelled database, and an operator who only follows advice. Their
     /// seeds are unrelated to the others.
     #[arg(long, conflicts_with_all = ["databases", "systems", "gates", "rate"])]
@@ -99,7 +103,7 @@ struct Arguments {
     #[arg(long)]
     keep_going: bool,
     /// Prints how often each case occurred. A missing case is a failure from 2000 seeds on, or
-    /// from 500 with --gates, --advice or --cron.
+    /// from 500 with --gates, --advice, --cron or --recoveries.
     #[arg(long)]
     coverage: bool,
     /// Measures fault-free rollouts per second on one core, with this many hosts.
@@ -113,11 +117,19 @@ struct Arguments {
 
 impl Arguments {
     fn scenario(&self, seed: u64) -> Scenario {
-        let draw = if self.basic { Scenario::draw_basic } else { Scenario::draw };
-        let scenario = if self.advice { Scenario::with_advice(seed) } else { draw(seed) };
+        let scenario = if self.advice {
+            Scenario::with_advice(seed)
+        } else if self.basic {
+            Scenario::draw_basic(seed)
+        } else if self.recoveries {
+            Scenario::draw_small(seed)
+        } else {
+            Scenario::draw(seed)
+        };
         let scenario = if self.gates { scenario.with_gates() } else { scenario };
         let scenario = if self.fast { scenario.with_fast_rollouts() } else { scenario };
         let scenario = if self.cron { scenario.with_jobs() } else { scenario };
+        let scenario = if self.recoveries { scenario.with_recoveries() } else { scenario };
         match &self.items {
             Some(items) => scenario.with_only_items(items),
             None => scenario,
@@ -260,7 +272,9 @@ fn search(arguments: &Arguments) -> ExitCode {
         print_progress(&next, arguments.from, end, began, &totals);
     });
     let totals = totals.into_inner().unwrap_or_else(PoisonError::into_inner);
-    let names = if arguments.gates {
+    let names = if arguments.recoveries {
+        world::recoveries::NAMES
+    } else if arguments.gates {
         gates::NAMES
     } else if arguments.advice {
         world::advice::NAMES
@@ -282,11 +296,12 @@ fn search(arguments: &Arguments) -> ExitCode {
                 totals.rollouts,
                 began.elapsed().as_secs()
             );
-            let min_seeds = if arguments.gates || arguments.advice || arguments.cron {
-                gates::MIN_SEEDS
-            } else {
-                coverage::MIN_SEEDS
-            };
+            let min_seeds =
+                if arguments.gates || arguments.advice || arguments.cron || arguments.recoveries {
+                    gates::MIN_SEEDS
+                } else {
+                    coverage::MIN_SEEDS
+                };
             if arguments.coverage {
                 check_coverage(&totals.coverage, names, seeds_run >= min_seeds)
             } else {
@@ -391,6 +406,7 @@ fn report(seed: u64, violation: &Violation, arguments: &Arguments) {
     }
     let flags = [
         (arguments.basic, " --basic"),
+        (arguments.recoveries, " --recoveries"),
         (arguments.gates, " --gates"),
         (arguments.advice, " --advice"),
         (arguments.fast, " --fast"),

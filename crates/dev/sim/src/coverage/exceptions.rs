@@ -41,6 +41,10 @@ pub(crate) enum Exception {
     LostStart,
     NoJobHost,
     UnfitJobRelease,
+    ResolvedEarly,
+    NoWitness,
+    AbsentHost,
+    Discarded,
 }
 
 labels! {
@@ -78,6 +82,10 @@ labels! {
     Exception::LostStart => "P24: recovery with a wrong clock",
     Exception::NoJobHost => "P24: no host for a job",
     Exception::UnfitJobRelease => "P24: unfit or quarantined release",
+    Exception::ResolvedEarly => "P24: running migration was resolved",
+    Exception::NoWitness => "recoveries: no witness had joined",
+    Exception::AbsentHost => "recoveries: host had not joined",
+    Exception::Discarded => "recoveries: discarded by a person",
 }
 
 impl Coverage {

@@ -48,6 +48,8 @@ pub(crate) enum Group {
     Advice,
     /// The events of `--cron`.
     Job,
+    /// The events of `--recoveries`.
+    Recovery,
     /// Events of `--gates` that need not occur: a short run may miss them, and some exist only in
     /// the service simulation or only in the system simulation.
     Rare,
@@ -77,6 +79,7 @@ impl Group {
             Self::Gate => "gate",
             Self::Advice => "advice",
             Self::Job => "job",
+            Self::Recovery => "recovery",
             Self::Rare => "gate (rare)",
             Self::Exception => "exception",
         }

@@ -6,10 +6,10 @@ use super::Group;
 /// Cases that coverage does not require, with the reason: they cannot occur here, or need too many
 /// seeds.
 pub(crate) const UNMET: &[(Group, &str, &str)] = &[
-    (Group::Command, "give way", "clusters that are rebuilt are not simulated"),
+    (Group::Command, "give way", NO_RECOVERIES),
     (Group::Step, "swap in", "about once in 2000 seeds"),
-    (Group::Request, "remove", "simulated hosts keep their services"),
-    (Group::Report, "removal", "simulated hosts keep their services"),
+    (Group::Request, "remove", NO_RECOVERIES),
+    (Group::Report, "removal", NO_RECOVERIES),
     (Group::Request, "reboot", NO_SYSTEMS),
     (Group::Request, "allow level", NO_SYSTEMS),
     (Group::Report, "system", NO_SYSTEMS),
@@ -33,6 +33,7 @@ pub(crate) const UNMET: &[(Group, &str, &str)] = &[
     (Group::Request, "job", NO_JOBS),
     (Group::Report, "job", NO_JOBS),
     (Group::Item, "job", NO_JOBS),
+    (Group::Item, "recovery", NO_RECOVERIES),
     (Group::Hold, "job_running", NO_JOBS),
     (Group::Hold, "job_host_silent", NO_JOBS),
     (Group::Command, "outbox", "no host sends notifications"),
@@ -48,7 +49,7 @@ pub(crate) const UNMET: &[(Group, &str, &str)] = &[
     (Group::Hold, "unsigned", "no host requires signatures"),
     (Group::Refusal, "agent too old", "all agents are of one build"),
     (Group::Refusal, "budget", AVOIDED_BY_PLANNER),
-    (Group::Refusal, "gives way", "clusters that are rebuilt are not simulated"),
+    (Group::Refusal, "gives way", NO_RECOVERIES),
     (Group::Refusal, "host not free", "once in 2000 seeds"),
     (Group::Refusal, "migration locked", AVOIDED_BY_PLANNER),
     (Group::Refusal, "no free slot", AVOIDED_BY_PLANNER),
@@ -76,8 +77,9 @@ pub(crate) const UNMET: &[(Group, &str, &str)] = &[
 
 const NO_SYSTEMS: &str = "system releases are simulated only with --systems";
 const NO_GATES: &str = "gates are simulated only with --gates";
-const NO_ADVICE: &str = "recoveries are simulated only with --advice";
+const NO_ADVICE: &str = "database incidents are simulated only with --advice";
 const NO_JOBS: &str = "jobs are simulated only with --cron";
+const NO_RECOVERIES: &str = "lost logs and removals are simulated only with --recoveries";
 const NO_TLS: &str = "connections and their keys are not simulated";
 
 const AVOIDED_BY_PLANNER: &str =

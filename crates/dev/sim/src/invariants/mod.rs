@@ -27,6 +27,7 @@ pub(crate) mod p22_no_dead_end;
 mod p23_secrets;
 pub(crate) mod p24_jobs;
 mod recorded;
+pub(crate) mod recoveries;
 pub(crate) mod rollbacks;
 mod soaks;
 mod users;
@@ -132,7 +133,8 @@ pub(crate) struct Invariants {
     waits: p10_reasons::Waits,
     acknowledgements: p11_acknowledged::Acknowledgements,
     secrets: p23_secrets::Secrets,
-    jobs: p24_jobs::Jobs,
+    pub(crate) jobs: p24_jobs::Jobs,
+    pub(crate) facts: recoveries::Facts,
     soaks: soaks::Soaks,
     pub(crate) users: users::Users,
 }
@@ -154,6 +156,7 @@ impl Invariants {
             acknowledgements: p11_acknowledged::Acknowledgements::default(),
             secrets: p23_secrets::Secrets::default(),
             jobs: p24_jobs::Jobs::default(),
+            facts: recoveries::Facts::default(),
             soaks: soaks::Soaks::default(),
             users: users::Users::default(),
         }
@@ -163,9 +166,18 @@ impl Invariants {
     pub(crate) fn on_entry(&mut self, world: &World, applied: &AppliedEntry<'_>) -> Verdict {
         self.overrides.on_entry(world, applied);
         self.soaks.on_entry(world, applied);
+        self.migrate_once.on_entry(world, applied)?;
+        if world.scenario.has_recoveries {
+            self.facts.on_entry(world, applied)?;
+        }
+        self.jobs.on_entry(world, &self.facts, applied)?;
+        if world.recoveries.has_gap {
+            p09_staged_first::on_entry(world, applied)?;
+            return recorded::check_grants(applied);
+        }
+
         self.outages.on_entry(applied, &self.downtime);
         self.capacity.on_entry(world, &self.outages, applied)?;
-        self.migrate_once.on_entry(world, applied)?;
         p05_evidence::on_entry(world, &self.outages, applied)?;
         self.failed.on_entry(world, applied)?;
         p07_joiners::on_entry(world, applied)?;
@@ -173,7 +185,6 @@ impl Invariants {
         self.waits.on_entry(world, applied)?;
         self.acknowledgements.on_entry(applied)?;
         self.intent.on_entry(applied)?;
-        self.jobs.on_entry(world, applied)?;
         recorded::on_entry(applied)?;
         rollbacks::on_entry(applied, |rollback| {
             world
@@ -224,6 +235,9 @@ impl Invariants {
     ) -> Verdict {
         p03_gate::check_start(world, &self.migrate_once, host, service, release)?;
         self.secrets.check_start(world, (host, service), release, fence)?;
+        if world.recoveries.has_gap {
+            return self.facts.check_start(world, host, service, release);
+        }
         self.failed.check_start(world, host, service, release, fence)
     }
 
@@ -234,8 +248,24 @@ impl Invariants {
         instance: Instance,
         release: &ReleaseId,
     ) -> Verdict {
+        self.facts.record_spawn(instance.service, release);
+        self.check_running(world, instance, release, None)
+    }
+
+    /// Checks a process against its database. `starting` is the grant of a task that is about to
+    /// start.
+    fn check_running(
+        &self,
+        world: &World,
+        instance: Instance,
+        release: &ReleaseId,
+        starting: Option<Fence>,
+    ) -> Verdict {
         if self.overrides.was_untracked(instance) {
             return Ok(());
+        }
+        if world.recoveries.has_gap {
+            return self.facts.check_running(world, instance, release, starting);
         }
         p21_safe_advice::check_running(world, instance, release)?;
         self.floor.check_running(world, instance, release)?;
@@ -251,7 +281,10 @@ impl Invariants {
         fence: Fence,
         task: Task,
     ) -> Verdict {
-        self.migrate_once.check_start(world, instance, release, fence, task)?;
+        if !world.recoveries.has_gap {
+            self.migrate_once.check_start(world, instance, release, fence, task)?;
+        }
+        self.facts.check_task_start(world, fence)?;
         p23_secrets::check_present(world, instance.host, instance.service, release)?;
         self.backups.check_start(world, instance, release, task)?;
         self.floor.on_task_start(release, fence, task);
@@ -262,7 +295,7 @@ impl Invariants {
         {
             self.jobs.check_running(
                 world,
-                (&self.floor, &self.downtime),
+                (&self.floor, &self.downtime, &self.facts),
                 job,
                 Some((task, fence)),
             )?;
@@ -271,7 +304,9 @@ impl Invariants {
             .scenario
             .sharing_database(instance.service)
             .flat_map(|service| world.processes(service));
-        processes.try_for_each(|(instance, release)| self.check_spawn(world, instance, release))
+        processes.try_for_each(|(instance, release)| {
+            self.check_running(world, instance, release, Some(fence))
+        })
     }
 
     /// A program under the migration lock has really succeeded.
@@ -295,7 +330,7 @@ impl Invariants {
     pub(crate) fn check_job_start(&self, world: &World, process: &JobProcess) -> Verdict {
         p23_secrets::check_present(world, process.host, process.service, &process.run.release)?;
         self.jobs.check_start(world, process)?;
-        self.jobs.check_running(world, (&self.floor, &self.downtime), process, None)
+        self.jobs.check_running(world, (&self.floor, &self.downtime, &self.facts), process, None)
     }
 
     /// A host has just stored the end of a change.
@@ -329,6 +364,9 @@ impl Invariants {
     /// The run has settled.
     pub(crate) fn check_settled(&mut self, world: &World) -> Verdict {
         p13_no_gap::check_settled(world)?;
+        if world.recoveries.has_gap {
+            return Ok(());
+        }
         p11_acknowledged::check_settled(world)
     }
 }

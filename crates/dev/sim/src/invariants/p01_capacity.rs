@@ -179,6 +179,9 @@ impl Capacity {
         overrides: &Overrides,
         instance: Instance,
     ) -> Verdict {
+        if world.recoveries.has_gap {
+            return Ok(());
+        }
         let Instance { host, service, .. } = instance;
         let counts = |host: HostIndex| {
             let record = world.fleet.hosts.get(&world.hosts[host].name);

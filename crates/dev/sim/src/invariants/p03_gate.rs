@@ -21,6 +21,7 @@ pub(crate) fn check_start(
     // If a restore has undone the migration, a host that already has the release may still restart
     // it. The module `recorded` checks that no other host gets the release.
     if !migrations.was_undone(&release.id)
+        && !world.recoveries.has_gap
         && !state.as_ref().is_some_and(model::fleet::MigrationState::allows_start)
     {
         let state = state.map_or_else(|| "not known".to_owned(), |state| state.to_string());

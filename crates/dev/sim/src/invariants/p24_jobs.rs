@@ -10,14 +10,17 @@ use model::{
     Fence, JobName, Release, ServiceName,
     definition::Schedule,
     fleet::{
-        Fleet, JobReport, JobRun, JobTrigger, Lock, Mutation, Obstacle, Report, Request, Rollout,
-        Task,
+        Fleet, JobReport, JobRun, JobStep, JobTrigger, Lock, Mutation, Obstacle, Reply, Report,
+        Request, Rollout, Task,
     },
-    planner::{HoldReason, jobs::MAX_CLOCK_SKEW_MS},
+    planner::{
+        HoldReason,
+        jobs::{JobPlan, MAX_CLOCK_SKEW_MS},
+    },
     time::WallTime,
 };
 
-use super::{AppliedEntry, Verdict, downtime::Downtime, p14_floor::Floor};
+use super::{AppliedEntry, Verdict, downtime::Downtime, p14_floor::Floor, recoveries::Facts};
 use crate::{
     ServiceIndex,
     coverage::Exception,
@@ -33,6 +36,18 @@ pub(crate) struct Jobs {
     broken_locks: BTreeSet<Fence>,
     /// The true time at which each schedule was first deployed.
     deployed: BTreeMap<(ServiceName, JobName, Schedule), WallTime>,
+    /// The latest time that was started, skipped or passed over by a new schedule.
+    handled: BTreeMap<(ServiceName, JobName), WallTime>,
+    /// The services that have defined each job, by its command.
+    homes: BTreeMap<Vec<String>, BTreeSet<ServiceName>>,
+    /// The runs whose host had not joined a new cluster when that allowed another start.
+    unseen_runs: BTreeSet<Fence>,
+}
+
+/// Jobs of one name are really the same job only if they have the same command.
+pub(super) fn command_of(run: &JobRun) -> &[String] {
+    let mut jobs = run.release.definition.iter().flat_map(|definition| &definition.jobs);
+    jobs.find(|job| job.name == run.job).map_or(&[], |job| &job.command)
 }
 
 fn violation(run: &JobRun, text: &str) -> Verdict {
@@ -66,7 +81,12 @@ impl Jobs {
         world.exempts(exception, self.broken_locks.contains(&fence))
     }
 
-    pub(crate) fn on_entry(&mut self, world: &World, applied: &AppliedEntry<'_>) -> Verdict {
+    pub(crate) fn on_entry(
+        &mut self,
+        world: &World,
+        facts: &Facts,
+        applied: &AppliedEntry<'_>,
+    ) -> Verdict {
         if let Some(Request::BreakGrant { lock: Lock::Job(_) | Lock::Migration, fence }) =
             applied.request()
         {
@@ -75,6 +95,18 @@ impl Jobs {
         for job in world.services.iter().flat_map(|name| applied.after.defined_jobs(name)) {
             let key = (job.service.clone(), job.name.clone(), job.schedule.clone());
             self.deployed.entry(key).or_insert_with(|| world.true_wall());
+            if !self.homes.get(&job.command).is_some_and(|homes| homes.contains(&job.service)) {
+                self.homes.entry(job.command.clone()).or_default().insert(job.service.clone());
+            }
+        }
+        if let Mutation::Job {
+            service,
+            job,
+            step: JobStep::Skip { due: time } | JobStep::Reschedule { now: time, .. },
+        } = applied.mutation
+            && *applied.reply == Reply::Done
+        {
+            self.record_handled(service, job, *time);
         }
         if let Mutation::Report {
             service, report: Report::Job(JobReport::Start { job, .. }), ..
@@ -84,17 +116,67 @@ impl Jobs {
                 applied.after.services[service].jobs.get(job).and_then(|it| it.running())
             && applied.before.services[service].jobs[job].running().is_none()
         {
-            self.check_service(world, number, run)?;
+            if let JobTrigger::Due(due) = run.trigger {
+                self.record_handled(service, job, due);
+            }
+            let unseen = world.running_jobs().filter(|it| facts.is_absent(it.host, it.service));
+            self.unseen_runs.extend(unseen.map(|process| process.run.fence));
+
+            facts.check_job_release(world, number, run)?;
+            self.check_service(world, facts, number, run)?;
             self.check_due_time(world, service, run)?;
         }
         Ok(())
     }
 
-    fn check_service(&self, world: &World, number: ServiceIndex, run: &JobRun) -> Verdict {
+    fn record_handled(&mut self, service: &ServiceName, job: &JobName, time: WallTime) {
+        let handled = self.handled.entry((service.clone(), job.clone())).or_default();
+        *handled = time.max(*handled);
+    }
+
+    /// A due time that has not started stays due, or the job shows why it waits. `wall` is the
+    /// leader's clock.
+    pub(crate) fn check_forecasts(&self, world: &World, plan: &JobPlan, wall: WallTime) -> Verdict {
+        for ((service, name), forecast) in &plan.forecasts {
+            if forecast.wait.is_some() || forecast.next.is_some_and(|next| next <= wall) {
+                continue;
+            }
+            let Some(job) = world.fleet.defined_jobs(service).find(|job| job.name == *name) else {
+                continue;
+            };
+            let record = world.fleet.services[service].jobs.get(name);
+            if record.is_none_or(|record| record.schedule.as_ref() != Some(&job.schedule)) {
+                continue;
+            }
+
+            let homes = self.homes.get(&job.command).into_iter().flatten();
+            let handled = homes.filter_map(|home| self.handled.get(&(home.clone(), name.clone())));
+            if handled.max().copied() < due_times(&job.schedule, wall).latest {
+                return Err((
+                    "P24",
+                    format!("the job {name} of {service} misses a due time without a reason"),
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_service(
+        &self,
+        world: &World,
+        facts: &Facts,
+        number: ServiceIndex,
+        run: &JobRun,
+    ) -> Verdict {
         let Some(service) = world.service_record(number) else { return Ok(()) };
-        if tasks(world, number)
-            .any(|(_, fence)| !self.is_lock_broken(world, Exception::BrokenMigrationLock, fence))
-        {
+        let is_migrating = if world.recoveries.has_gap {
+            facts.is_migrating(world, number, &run.release)
+        } else {
+            tasks(world, number).any(|(_, fence)| {
+                !self.is_lock_broken(world, Exception::BrokenMigrationLock, fence)
+            })
+        };
+        if is_migrating {
             violation(run, "starts during a migration")
         } else if service.stopped.is_some() {
             violation(run, "starts during a stop")
@@ -133,7 +215,9 @@ impl Jobs {
         if world.jobs.opted_out.contains(&(process.host, process.service)) {
             return violation(run, "starts on a host that has opted out");
         }
-        for other in world.jobs.processes.iter().filter(|other| other.run.job == run.job) {
+        for other in
+            world.jobs.processes.iter().filter(|other| command_of(&other.run) == command_of(run))
+        {
             if let JobTrigger::Due(due) = run.trigger
                 && other.run.trigger == run.trigger
                 && !may_repeat(world, &other.run, due)
@@ -142,6 +226,8 @@ impl Jobs {
             }
             let fences = [other.run.fence, run.fence];
             if other.ends_at > world.at
+                && !world
+                    .exempts(Exception::AbsentHost, self.unseen_runs.contains(&other.run.fence))
                 && !fences
                     .iter()
                     .any(|it| self.is_lock_broken(world, Exception::BrokenJobLock, *it))
@@ -157,7 +243,7 @@ impl Jobs {
     pub(crate) fn check_running(
         &self,
         world: &World,
-        (floor, downtime): (&Floor, &Downtime),
+        (floor, downtime, facts): (&Floor, &Downtime, &Facts),
         process: &JobProcess,
         starting: Option<(Task, Fence)>,
     ) -> Verdict {
@@ -165,7 +251,14 @@ impl Jobs {
         let mut exclusive = tasks(world, process.service)
             .chain(starting)
             .filter(|(task, fence)| *task == Task::Contract || downtime.covers_migration(*fence));
-        let verdict = if exclusive
+        let verdict = if world.recoveries.has_gap {
+            let instance = Instance::first(process.host, process.service);
+            let fence = starting.map(|(_, fence)| fence);
+            match facts.check_running(world, instance, &run.release.id, fence) {
+                Ok(()) => return Ok(()),
+                Err((_, text)) => violation(run, &format!("does not fit its database: {text}")),
+            }
+        } else if exclusive
             .any(|(_, fence)| !self.is_lock_broken(world, Exception::BrokenMigrationLock, fence))
         {
             violation(run, "runs during a contract, or the migration of a downtime")
@@ -207,14 +300,16 @@ pub(crate) fn check_plan(leader: &Leader, fleet: &Fleet) -> Verdict {
 /// A job that could run, and has not run on schedule since the faults ended.
 pub(crate) fn overdue_job(world: &World) -> Option<&JobName> {
     let faults_ended_at = world.scenario.end_time();
-    let has_run = |job: &JobName| {
+    let has_run = |command: &[String]| {
         let mut recent =
             world.jobs.processes.iter().filter(|process| process.started_at > faults_ended_at);
-        recent.any(|it| it.run.job == *job && matches!(it.run.trigger, JobTrigger::Due(_)))
+        recent.any(|it| {
+            command_of(&it.run) == command && matches!(it.run.trigger, JobTrigger::Due(_))
+        })
     };
     world.services.iter().enumerate().find_map(|(number, name)| {
         let release = world.service_record(number)?.last_completed()?;
-        let job = release.jobs(name).find(|job| !has_run(&job.name))?;
+        let job = release.jobs(name).find(|job| !has_run(&job.command))?;
         (!cannot_run(world, number, release)).then_some(&job.name)
     })
 }

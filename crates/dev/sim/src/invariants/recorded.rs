@@ -16,6 +16,13 @@ pub(crate) fn on_entry(applied: &AppliedEntry<'_>) -> Verdict {
         if let Some(previous) = before.services.get(name) {
             check_migrations(previous, service, mutation).map_err(|text| ("P2", text))?;
         }
+    }
+    check_grants(applied)
+}
+
+pub(crate) fn check_grants(applied: &AppliedEntry<'_>) -> Verdict {
+    let AppliedEntry { before, after, .. } = applied;
+    for (name, service) in &after.services {
         for (host, host_service) in after.hosts_declaring(name) {
             let previous = before.hosts.get(host).and_then(|record| record.services.get(name));
             let previous_fence =

@@ -52,6 +52,7 @@ impl Scenario {
             has_gates: false,
             has_advice: false,
             has_jobs: false,
+            has_recoveries: false,
             original_numbers: Vec::new(),
         };
         scenario.items = items(&mut rng, &scenario);
@@ -112,6 +113,7 @@ impl Scenario {
             has_gates: false,
             has_advice: false,
             has_jobs: false,
+            has_recoveries: false,
             original_numbers: Vec::new(),
         }
     }

@@ -91,6 +91,8 @@ pub(crate) enum Item {
     Incident(super::Incident),
     /// An event of `--cron`.
     Job(super::JobEvent),
+    /// An event of `--recoveries`.
+    Recovery(super::RecoveryEvent),
     /// A new host comes up.
     Join,
     /// An agent dies, and is started again.
@@ -259,6 +261,7 @@ impl Item {
             Self::During { work, service, after, disruption } => {
                 ARMED_FOR_MS + after.ms() + disruption.to_item(*work, *service, 0).duration_ms()
             }
+            Self::Recovery(event) => event.duration_ms(),
             _ => 0,
         }
     }
@@ -301,6 +304,7 @@ labels! {
     Item::Gates { .. } => "gates",
     Item::Incident(_) => "incident",
     Item::Job(_) => "job",
+    Item::Recovery(_) => "recovery",
     Item::Join => "a host joins",
     Item::AgentDies { .. } => "an agent dies",
     Item::AgentDiesAt { .. } => "an agent dies at an effect",

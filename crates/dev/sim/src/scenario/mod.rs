@@ -12,6 +12,7 @@ mod fast;
 mod gates;
 mod item;
 mod jobs;
+mod recoveries;
 mod secrets;
 
 use std::{ops::Range, time::Duration};
@@ -24,6 +25,7 @@ pub(crate) use self::item::{
     ARMED_FOR_MS, DISRUPTIONS, Disruption, ITEMS, Item, Millis, Work, disruption_label, item_label,
 };
 pub(crate) use self::jobs::JobEvent;
+pub(crate) use self::recoveries::{Loss, OTHER_RELEASE, RecoveryEvent, Reuse};
 use crate::{HostIndex, ServiceIndex, SimTime};
 
 #[derive(Debug, Clone)]
@@ -48,6 +50,8 @@ pub(crate) struct Scenario {
     pub(crate) has_advice: bool,
     /// Whether it runs with `--cron`.
     pub(crate) has_jobs: bool,
+    /// Whether it runs with `--recoveries`.
+    pub(crate) has_recoveries: bool,
 }
 
 #[derive(Debug, Clone)]

@@ -8,7 +8,9 @@ use model::{
     host::{Answer, Event, Host, Ledger},
 };
 
-use super::{Keeper, MAX_INSTANCES, Origin, SimEvent, World, jobs::JobAgent};
+use super::{
+    Keeper, MAX_INSTANCES, Origin, SimEvent, World, jobs::JobAgent, recoveries::CheckpointFile,
+};
 use crate::{HostIndex, SimTime, clock::Clock};
 
 /// The time between a host's status reports to the leader.
@@ -49,6 +51,8 @@ pub(crate) struct HostSim {
     /// The number of effects until its agent crashes, and the downtime in milliseconds.
     pub(crate) planned_crash: Option<(u32, u64)>,
     pub(crate) disks: Vec<Disk>,
+    /// Written only with `--recoveries`.
+    pub(super) checkpoints: CheckpointFile,
     /// Releases that were ever staged here, for each service.
     pub(crate) ever_staged: Vec<std::collections::BTreeSet<ReleaseId>>,
     pub(crate) keepers: Vec<[Keeper; MAX_INSTANCES]>,
@@ -78,6 +82,8 @@ pub(crate) struct Disk {
     pub(crate) corrupted: std::collections::BTreeSet<ReleaseId>,
     /// The versions of the secrets.
     pub(crate) secrets: std::collections::BTreeSet<model::Fence>,
+    /// The values of the secrets.
+    pub(crate) batches: std::collections::BTreeSet<model::secrets::BatchId>,
 }
 
 /// One run of an agent.
@@ -92,6 +98,10 @@ pub(crate) struct Agent {
     sequence: u64,
     /// The revision of its latest assignment.
     pub(crate) view: Option<Revision>,
+    /// The fleet level of that assignment.
+    pub(super) level: u32,
+    /// It declares its services only once the fleet has this level.
+    pub(super) awaited_level: Option<u32>,
     pub(super) jobs: JobAgent,
 }
 
@@ -136,6 +146,7 @@ impl World {
             removed: false,
             is_delivery_pending: false,
             planned_crash: None,
+            checkpoints: CheckpointFile::default(),
             disks: vec![Disk::default(); services],
             ever_staged: vec![std::collections::BTreeSet::new(); services],
             keepers: (0..services).map(|_| Default::default()).collect(),
@@ -178,6 +189,8 @@ impl World {
             enrolling: false,
             sequence: 0,
             view: None,
+            level: 0,
+            awaited_level: None,
             jobs: JobAgent::default(),
         });
         let run = node.run_count;
@@ -230,7 +243,7 @@ impl World {
             },
         );
         let node = &self.hosts[host];
-        let enrolment = Enrolment {
+        let mut enrolment = Enrolment {
             host: node.name.clone(),
             state: node.state.clone(),
             address: ([10, 0, 0, u8::try_from(host % 250).unwrap_or(0)], 7100).into(),
@@ -243,6 +256,9 @@ impl World {
             holdings: Default::default(),
             system: None,
         };
+        if self.scenario.has_recoveries {
+            self.add_disk(host, &mut enrolment);
+        }
         if let Some(agent) = &mut self.hosts[host].agent {
             agent.enrolling = true;
         }
@@ -331,7 +347,7 @@ impl World {
             self.schedule(500, SimEvent::DeliverState { host });
         }
         let fleet = stale.unwrap_or_else(|| self.fleet.clone());
-        let assignment = fleet.assignment(&self.hosts[host].name);
+        let mut assignment = fleet.assignment(&self.hosts[host].name);
         let is_own_record =
             assignment.state.as_ref().is_none_or(|state| *state == self.hosts[host].state);
         // Below level 5, the fleet does not record `beside_fallback` and `jobs = false`. Once the
@@ -354,13 +370,15 @@ impl World {
             return;
         }
         agent.view = Some(assignment.revision);
+        agent.level = assignment.level;
         let mut hooks =
             self.services.iter().enumerate().filter(|(it, _)| self.scenario.backs_up(host, *it));
         let is_hook_unknown = hooks.any(|(_, name)| assignment.without_backup.contains(name));
         let needs_enrolment = !agent.enrolling
             && (assignment.needs_enrolment(&proposer, agent.enrolment_revision)
                 || is_hook_unknown
-                || is_key_unknown);
+                || is_key_unknown
+                || agent.awaited_level.is_some_and(|level| assignment.level >= level));
         if assignment.enrolled && is_own_record && needs_enrolment {
             self.enrol(host);
         }
@@ -373,7 +391,12 @@ impl World {
             }
             return;
         }
-        agent.jobs.assigned.clone_from(&assignment.jobs);
+        if self.scenario.has_recoveries {
+            self.save_checkpoints(host, &mut assignment);
+        }
+        if let Some(agent) = &mut self.hosts[host].agent {
+            agent.jobs.assigned.clone_from(&assignment.jobs);
+        }
         self.assign(host, assignment);
     }
 

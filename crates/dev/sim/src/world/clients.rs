@@ -62,7 +62,9 @@ impl World {
         if self.proposals[proposal].done {
             return;
         }
-        if tries >= MAX_TRIES && !self.settling {
+        let is_misdirected = self.scenario.has_recoveries
+            && self.is_misdirected(&self.proposals[proposal].command.mutation);
+        if is_misdirected || tries >= MAX_TRIES && !self.settling {
             // The client gives up.
             self.proposals[proposal].done = true;
             return;

@@ -408,6 +408,7 @@ impl World {
         });
         self.spawn_migration(caller.instance, &release.id, fence, task);
         self.trigger_fault(caller.instance.host, caller.instance.service, Work::Migration);
+        self.trigger_loss();
         Ok(self.observation(caller.instance))
     }
 

@@ -6,7 +6,7 @@ use model::{
 };
 
 use super::Instance;
-use crate::{HostIndex, ServiceIndex};
+use crate::{HostIndex, ServiceIndex, scenario::RecoveryEvent};
 
 /// An event in the simulator's queue.
 #[derive(Debug)]
@@ -145,6 +145,8 @@ pub(crate) enum SimEvent {
     },
     /// The operator acts on holds.
     OperatorRound,
+    /// The next step of a recovery or removal.
+    Recovery(RecoveryEvent),
 }
 
 /// A proposed command and its reply.

@@ -95,6 +95,7 @@ impl World {
             Item::Unquarantine { service } => self.unquarantine(service),
             Item::Incident(incident) => self.incident(incident),
             Item::Job(event) => self.on_job_event(event),
+            Item::Recovery(event) => self.on_recovery_event(event),
             Item::Gates { action, seed } => self.apply_gate_action(action, seed),
             other => self.inject_fault(&other),
         }
@@ -328,13 +329,15 @@ impl World {
         let node = &mut self.hosts[host];
         node.state = format!("{}, built anew", node.state);
         node.disks.fill(Disk::default());
+        node.checkpoints = Default::default();
         for (keeper, ever_staged) in node.keepers.iter_mut().zip(&mut node.ever_staged) {
             *keeper = keeper.each_ref().map(super::Keeper::without_record);
             ever_staged.clear();
         }
         self.trace(|| format!("h{host} is rebuilt"));
-        self.check_invariants(|invariants, _| {
+        self.check_invariants(|invariants, world| {
             invariants.migrate_once.forget_host(host);
+            invariants.facts.on_deleted(host, 0..world.services.len());
             Ok(())
         });
     }
@@ -355,12 +358,10 @@ impl World {
     /// Whether the host still has its disk, and a majority of the voters' disks would remain
     /// without it.
     fn can_lose_host(&self, host: HostIndex) -> bool {
-        let has_disk = |host: HostIndex| {
-            !self.hosts[host].terminated && self.hosts[host].removal_delay.is_none()
-        };
         let voters = self.voters();
-        let remaining = voters.iter().filter(|voter| **voter != host && has_disk(**voter)).count();
-        has_disk(host) && voters.len() < 2 * remaining
+        let remaining =
+            voters.iter().filter(|voter| **voter != host && self.has_disk(**voter)).count();
+        self.has_disk(host) && voters.len() < 2 * remaining
     }
 
     /// Terminates a host permanently, unless it is the last one or is needed for a majority.
@@ -381,7 +382,13 @@ impl World {
         self.trace(|| "all faults end".to_owned());
         self.settling = true;
         self.armed_faults.clear();
-        self.settle_deadline = self.at + super::settling::SETTLE_LIMIT_MS;
+        self.abandon_removal();
+        self.settle_deadline = self.at
+            + if std::env::var_os("SHORT").is_some() {
+                900_000
+            } else {
+                super::settling::SETTLE_LIMIT_MS
+            };
         self.network.heal();
         for balancer in &mut self.balancers {
             balancer.throttled = 0;

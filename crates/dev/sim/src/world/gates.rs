@@ -66,6 +66,9 @@ impl World {
     }
 
     pub(super) fn check_gated_plan(&mut self, index: usize, plan: &Plan) {
+        if self.recoveries.has_gap {
+            return;
+        }
         let leader = &self.leaders[index];
         let Some(gates) = self.gates.as_mut().filter(|_| leader.is_leader()) else { return };
         let planning = Planning {
@@ -79,6 +82,9 @@ impl World {
     }
 
     pub(super) fn check_gated_entry(&mut self, applied: &AppliedEntry<'_>) {
+        if self.recoveries.has_gap {
+            return;
+        }
         let Some(gates) = &mut self.gates else { return };
         if let Mutation::Report { host, service, .. } = applied.mutation
             && let Some(node) = self.hosts.iter().find(|node| node.name == *host)

@@ -403,7 +403,10 @@ impl World {
             leader.successors.add_to(&mut command.mutation);
         }
         let reply = self.commit(&command);
-        let needs_no_reply = matches!(self.proposals[proposal].origin, Origin::Detached);
+        // Without a reply, a host repeats its report until the run ends. The known seeds of the other
+        // modes depend on that.
+        let needs_no_reply = matches!(self.proposals[proposal].origin, Origin::Detached)
+            && !self.scenario.has_recoveries;
         if needs_no_reply || !self.network.can_send(leader, from) || self.should_drop_message() {
             return;
         }

@@ -53,6 +53,9 @@ impl World {
         run: u64,
         event: Event,
     ) {
+        if !self.is_declared(service) {
+            return;
+        }
         let now = self.hosts[host].clock.read(self.at);
         let node = &mut self.hosts[host];
         if node.run_count != run {

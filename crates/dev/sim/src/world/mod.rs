@@ -15,6 +15,7 @@ mod keeper;
 mod leader;
 mod machines;
 mod network;
+pub(crate) mod recoveries;
 mod secrets;
 mod settling;
 mod stores;
@@ -114,6 +115,7 @@ pub(crate) struct World {
     pub(crate) on_call: advice::OnCallOperator,
     pub(crate) secrets: secrets::SecretsState,
     pub(crate) jobs: jobs::Jobs,
+    pub(crate) recoveries: recoveries::Recoveries,
     /// Releases whose process or migration has failed because of an injected fault.
     pub(crate) killed: BTreeSet<(ServiceIndex, ReleaseId)>,
     /// The triggered faults that are armed, each with its expiry.
@@ -142,14 +144,17 @@ type Slot = usize;
 pub(crate) fn run(scenario: &Scenario, with_trace: bool) -> RunResult {
     let mut world = World::new(scenario.clone(), with_trace);
     let events = world.run_events();
-    let mode_coverage = if scenario.has_advice {
+    let mut coverage = if scenario.has_recoveries {
+        world.recoveries.coverage
+    } else if let Some(gates) = world.gates {
+        gates.coverage
+    } else if scenario.has_advice {
         world.on_call.coverage
     } else if scenario.has_jobs {
         world.jobs.coverage
     } else {
         world.coverage
     };
-    let mut coverage = world.gates.map_or(mode_coverage, |gates| gates.coverage);
     coverage.merge(world.exceptions.get_mut());
     RunResult {
         violation: world.violation,
@@ -197,6 +202,7 @@ impl World {
             on_call: advice::OnCallOperator::default(),
             secrets: secrets::SecretsState::default(),
             jobs: jobs::Jobs::default(),
+            recoveries: recoveries::Recoveries::default(),
             armed_faults: Vec::new(),
             settling: false,
             settle_deadline: 0,
@@ -331,6 +337,7 @@ impl World {
             }
             SimEvent::OperatorRound if self.scenario.has_advice => self.follow_advice(),
             SimEvent::OperatorRound => self.operator_round(),
+            SimEvent::Recovery(event) => self.on_recovery_event(event),
         }
     }
 

@@ -74,7 +74,12 @@ impl World {
         let is_member = |host: &HostIndex| {
             let node = &self.hosts[*host];
             match self.fleet.hosts.get(&node.name) {
+                // `cluster recover` has removed the identity that the host had before its reset.
+                Some(record) if self.recoveries.lost_clusters > 0 && record.departed.is_some() => {
+                    self.has_disk(*host)
+                }
                 Some(record) => record.departed.is_none() && record.state == node.state,
+                None if self.recoveries.lost_clusters > 0 => self.has_disk(*host),
                 None => *host < self.scenario.hosts,
             }
         };

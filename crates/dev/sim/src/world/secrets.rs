@@ -22,7 +22,7 @@ pub(crate) struct SecretsState {
     untested: BTreeSet<(ServiceIndex, BatchId)>,
     /// The values in each environment file that a host has written.
     files: BTreeMap<(ServiceIndex, Fence), Vec<BatchId>>,
-    revoked: BTreeSet<(ServiceIndex, HostId)>,
+    pub(super) revoked: BTreeSet<(ServiceIndex, HostId)>,
     /// The releases that have exited because of an untested value.
     pub(crate) failed_untested: BTreeSet<(ServiceIndex, ReleaseId)>,
 }
@@ -153,6 +153,9 @@ impl World {
                 self.secrets.files.insert((number, version.id), values.collect());
             }
             self.hosts[host].disks[number].secrets.extend(&stored.versions);
+            let entries = versions.iter().flat_map(|version| version.entries.values());
+            self.hosts[host].disks[number].batches =
+                entries.map(|entry| entry.batch.clone()).collect();
             self.submit(
                 host,
                 Origin::Detached,

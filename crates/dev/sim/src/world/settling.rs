@@ -42,6 +42,9 @@ impl World {
             self.resolve_database_holds();
         }
         self.resolve_gate_holds();
+        if self.scenario.has_recoveries {
+            self.resolve_recovery_holds();
+        }
         // Some holds show only while a window is open. Shift the rounds, so that they do not always
         // find it closed.
         let drift = if self.gates.is_some() { 1100 } else { 0 };

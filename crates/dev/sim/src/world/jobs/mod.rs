@@ -220,7 +220,13 @@ impl World {
             wall: self.wall(host),
             calendar: &|schedule, now| Ok(due_times(schedule, now)),
         };
-        for mutation in planner.plan().mutations {
+        let plan = planner.plan();
+        if leader.is_leader() && self.scenario.has_recoveries {
+            self.check_invariants(|invariants, world| {
+                invariants.jobs.check_forecasts(world, &plan, world.wall(host))
+            });
+        }
+        for mutation in plan.mutations {
             let Mutation::Job { service, job, .. } = &mutation else { continue };
             self.submit_once(host, Topic::Step(service.clone(), job.clone()), mutation);
         }
