@@ -1,4 +1,4 @@
-//! The table that says which requests may replace or end the active rollout.
+//! The rules that say which requests may replace or end the active rollout.
 
 use super::progress::{Impact, MigrationStage};
 use crate::{
@@ -41,139 +41,188 @@ pub(in crate::fleet) enum Admission {
 }
 
 impl View<'_> {
-    /// Decides whether and when a claim may replace or end `active`. The first matching row
-    /// applies.
+    /// Decides whether and when a claim may replace or end `active`.
     pub(in crate::fleet) fn admit(&self, active: &Rollout, claim: Claim) -> Admission {
-        use Admission::{AfterStaging, Now, Queue};
-        use Claim::{Abort, JointPush, Push, Queued, QueuedRollback, Revert, Staged, Stop};
-
-        let progress = self.progress(active);
         let is_stalled = self.is_stalled_rollback(active);
-        // A push of a release that was already deployed, as from a retried CI job, fixes nothing.
-        // So it may replace a blocked rollback only if that rollback has halted.
-        let is_retry =
-            self.service.next().and_then(|next| next.target.as_ref()).is_some_and(|to| {
-                self.service.retreats.contains_key(&to.id) || self.service.is_behind(to)
-            });
+        match claim {
+            Claim::Push => self.admit_push(active, is_stalled),
+            Claim::JointPush => self.admit_joint_push(active, is_stalled),
+            Claim::Queued => self.admit_queued(active, is_stalled),
+            Claim::QueuedRollback => self.admit_queued_rollback(active, is_stalled),
+            Claim::Staged => self.admit_staged(active, is_stalled),
+            Claim::Revert => self.admit_revert(active, is_stalled),
+            Claim::Abort => self.admit_abort(active, is_stalled),
+            Claim::Stop => self.admit_stop(active),
+        }
+    }
+
+    /// The ordinary push stages and then replaces `active`, or queues if `active` does not yield.
+    fn admit_push(&self, active: &Rollout, is_stalled: bool) -> Admission {
+        // A wrong secret would fail the push, and its release would be blamed.
+        if self.is_testing_secrets(active) {
+            return Admission::Queue;
+        }
+
+        let yields = self.yields_to(active, Claim::Push, is_stalled);
+        // Replacing the active rollout at once would restart the monitoring of its armed alarms,
+        // which guard hosts that are already updated.
+        if self.level >= LEVEL_4 && !active.gating.armed.is_empty() && yields {
+            return Admission::AfterStaging;
+        }
+        // Otherwise both pushes would run when the gates open.
+        if self.is_before_gates(active) && active.joint.is_empty() {
+            return Admission::Now;
+        }
+
+        if yields { Admission::AfterStaging } else { Admission::Queue }
+    }
+
+    fn admit_joint_push(&self, active: &Rollout, is_stalled: bool) -> Admission {
+        if self.is_testing_secrets(active) {
+            return Admission::Queue;
+        }
+
         let is_paused = active.paused.is_some();
-        let is_joint = !active.joint.is_empty();
-        let is_unstarted = progress.is_preparing
-            && progress.migration != MigrationStage::Locked
-            && !progress.is_down_for_migration;
-        let is_before_gates = is_unstarted
-            && self.push_members(active).any(|member| self.is_gated(member))
-            && self
-                .push_members(active)
-                .all(|member| self.progress(member).is_preparing && member.paused.is_none());
-        let is_interruptible = self.is_interruptible(active);
-        // Only another rollout can take over a stuck host, so a rollout that has one may never end
-        // by itself.
-        let is_stuck = self.level >= LEVEL_4
-            && !active.is_protected()
-            && self.push_members(active).any(|member| self.has_stuck_host(member));
+        if self.is_before_gates(active)
+            || (self.is_interruptible(active)
+                && !is_paused
+                && self.needs_takeover(active, is_stalled))
+            || (!is_paused && self.queued_members(active).next().is_some())
+        {
+            Admission::Now
+        } else if self.level >= LEVEL_4 {
+            Admission::Queue
+        } else {
+            busy(active, &format!("{} in {}", active.phase.label(), active.service))
+        }
+    }
+
+    fn admit_queued(&self, active: &Rollout, is_stalled: bool) -> Admission {
+        let waits = self.next_awaits_secrets(active)
+            || (is_stalled && self.next_waits_as_retry(active))
+            || !self.yields_to(active, Claim::Queued, is_stalled);
+        if waits { Admission::Queue } else { Admission::AfterStaging }
+    }
+
+    fn admit_queued_rollback(&self, active: &Rollout, is_stalled: bool) -> Admission {
+        if is_stalled && self.next_waits_as_retry(active) {
+            return Admission::Queue;
+        }
+        if self.yields_to(active, Claim::QueuedRollback, is_stalled) {
+            return Admission::AfterStaging;
+        }
+
+        // A gate can hold a push for days, but must not delay a rollback.
+        let may_wait_at_gate = active.paused.is_none()
+            && self.companions(active).into_iter().any(|other| self.is_gated(other));
+        let replaces = may_wait_at_gate
+            && (self.is_interruptible(active)
+                || (self.is_unstarted(active) && active.phase == RolloutPhase::Migrating)
+                || self.is_due_migration_frozen(active));
+        if replaces { Admission::Now } else { Admission::Queue }
+    }
+
+    fn admit_staged(&self, active: &Rollout, is_stalled: bool) -> Admission {
+        if self.next_awaits_secrets(active) || !self.yields_to(active, Claim::Staged, is_stalled) {
+            return busy(active, active.phase.label());
+        }
+        // A pause applies to the service, so another push does not end it.
+        if active.paused.is_some() { busy(active, "paused") } else { Admission::Now }
+    }
+
+    fn admit_revert(&self, active: &Rollout, is_stalled: bool) -> Admission {
+        let waits = self.progress(active).is_down_for_migration
+            || (active.is_undo() && !is_stalled && active.paused.is_none())
+            || self.is_restarting_partners(active);
+        if waits { Admission::Queue } else { Admission::Now }
+    }
+
+    fn admit_abort(&self, active: &Rollout, is_stalled: bool) -> Admission {
+        if active.is_undo() {
+            busy(active, "a roll back, which cannot be aborted")
+        } else if active.is_protected() && !is_stalled && active.paused.is_none() {
+            busy(active, "a rollback")
+        } else if self.progress(active).is_down_for_migration {
+            busy(active, "migrating, and the old release must not start meanwhile")
+        } else {
+            Admission::Now
+        }
+    }
+
+    fn admit_stop(&self, active: &Rollout) -> Admission {
+        // A gate must not delay maintenance.
+        let waits_at_gate = self.is_before_gates(active)
+            && (self.progress(active).impact == Impact::None || active.gating.awaits_start);
+        if waits_at_gate { Admission::Now } else { busy(active, active.phase.label()) }
+    }
+
+    /// Whether a new rollout may replace `active` once it has staged.
+    fn yields_to(&self, active: &Rollout, claim: Claim, is_stalled: bool) -> bool {
         // Replacing only one rollout of a joint push rolls the others back.
-        let is_whole = !is_joint || (claim != Push && self.is_replaced_whole(active));
-        let yields = is_interruptible
+        let is_whole =
+            active.joint.is_empty() || (claim != Claim::Push && self.is_replaced_whole(active));
+        self.is_interruptible(active)
             && (is_whole
                 || active.is_halted()
                 || is_stalled
-                || is_stuck
-                || self.must_yield_in_part(active));
-        let has_gated_companion =
-            || self.companions(active).into_iter().any(|other| self.is_gated(other));
-        let is_migration_frozen = || {
-            progress.migration == MigrationStage::Due
-                && !progress.is_down_for_migration
-                && self
-                    .companions(active)
-                    .into_iter()
-                    .any(|member| self.migration_freeze(member).is_some())
+                || self.is_stuck_push(active)
+                || self.must_yield_in_part(active))
+    }
+
+    fn needs_takeover(&self, active: &Rollout, is_stalled: bool) -> bool {
+        // Replace a blocked rollback only without gates: it may recover, while gates could hold the
+        // push for days.
+        self.is_stuck_push(active)
+            || self.push_members(active).any(Rollout::is_halted)
+            || (is_stalled && self.freeze.is_none() && !self.service.policy.is_gated())
+    }
+
+    /// Only another rollout can take over a stuck host, so a rollout that has one may never end.
+    fn is_stuck_push(&self, active: &Rollout) -> bool {
+        self.level >= LEVEL_4
+            && !active.is_protected()
+            && self.push_members(active).any(|member| self.has_stuck_host(member))
+    }
+
+    fn is_unstarted(&self, active: &Rollout) -> bool {
+        let progress = self.progress(active);
+        progress.is_preparing
+            && progress.migration != MigrationStage::Locked
+            && !progress.is_down_for_migration
+    }
+
+    fn is_before_gates(&self, active: &Rollout) -> bool {
+        self.is_unstarted(active)
+            && self.push_members(active).any(|member| self.is_gated(member))
+            && self
+                .push_members(active)
+                .all(|member| self.progress(member).is_preparing && member.paused.is_none())
+    }
+
+    fn is_due_migration_frozen(&self, active: &Rollout) -> bool {
+        let progress = self.progress(active);
+        progress.migration == MigrationStage::Due
+            && !progress.is_down_for_migration
+            && self
+                .companions(active)
+                .into_iter()
+                .any(|member| self.migration_freeze(member).is_some())
+    }
+
+    /// Pushes wait for a change of secrets. The exception is a queued push of an earlier good
+    /// release, if a window or an alarm could delay that change.
+    fn next_awaits_secrets(&self, active: &Rollout) -> bool {
+        self.is_testing_secrets(active) && !(self.is_next_exempt() && self.is_gated(active))
+    }
+
+    /// A push of a release that was already deployed, as from a retried CI job, fixes nothing. So
+    /// it may replace a blocked rollback only if that rollback has halted.
+    fn next_waits_as_retry(&self, rollback: &Rollout) -> bool {
+        let Some(to) = self.service.next().and_then(|next| next.target.as_ref()) else {
+            return false;
         };
-        // Pushes wait for a change of secrets. The exception is a queued push of an earlier good
-        // release, if a window or an alarm could delay that change.
-        let awaits_secrets = self.is_testing_secrets(active)
-            && (claim == Push
-                || claim == JointPush
-                || !(self.is_next_exempt() && self.is_gated(active)));
-        let busy = |phase: &str| {
-            Admission::Refuse(Refusal::Busy { rollout: active.id, phase: phase.to_owned() })
-        };
-
-        match claim {
-            Revert
-                if progress.is_down_for_migration
-                    || (active.is_undo() && !is_stalled && !is_paused) =>
-            {
-                Queue
-            }
-            Revert if self.is_restarting_partners(active) => Queue,
-            Revert => Now,
-
-            // A wrong secret would fail the push, and its release would be blamed.
-            Push | JointPush | Queued if awaits_secrets => Queue,
-            Staged if awaits_secrets => busy(active.phase.label()),
-
-            Queued | QueuedRollback if is_stalled && is_retry && !active.is_halted() => Queue,
-            // Replacing the active rollout at once would restart the monitoring of its armed
-            // alarms, which guard hosts that are already updated.
-            Push if self.level >= LEVEL_4 && !active.gating.armed.is_empty() && yields => {
-                AfterStaging
-            }
-            // Otherwise both pushes would run when the gates open.
-            Push if is_before_gates && !is_joint => Now,
-            Push | Queued | QueuedRollback if yields => AfterStaging,
-            Push | Queued => Queue,
-
-            // A gate can hold a push for days, but must not delay a rollback.
-            QueuedRollback if is_paused || !has_gated_companion() => Queue,
-            QueuedRollback if is_interruptible => Now,
-            QueuedRollback if is_unstarted && active.phase == RolloutPhase::Migrating => Now,
-            QueuedRollback if is_migration_frozen() => Now,
-            QueuedRollback => Queue,
-
-            Staged if !yields => busy(active.phase.label()),
-            // A pause applies to the service, so another push does not end it.
-            Staged if is_paused => busy("paused"),
-            Staged => Now,
-
-            JointPush if is_before_gates => Now,
-            JointPush
-                if is_interruptible
-                    && !is_paused
-                    && (is_stuck || self.push_members(active).any(Rollout::is_halted)) =>
-            {
-                Now
-            }
-            // Replace a blocked rollback only without gates: it may recover, while gates could hold
-            // the push for days.
-            JointPush
-                if is_interruptible
-                    && !is_paused
-                    && is_stalled
-                    && self.freeze.is_none()
-                    && !self.service.policy.is_gated() =>
-            {
-                Now
-            }
-            JointPush if !is_paused && self.queued_members(active).next().is_some() => Now,
-            JointPush if self.level >= LEVEL_4 => Queue,
-            JointPush => busy(&format!("{} in {}", active.phase.label(), active.service)),
-
-            Abort if active.is_undo() => busy("a roll back, which cannot be aborted"),
-            Abort if active.is_protected() && !is_stalled && !is_paused => busy("a rollback"),
-            Abort if progress.is_down_for_migration => {
-                busy("migrating, and the old release must not start meanwhile")
-            }
-            Abort => Now,
-
-            // A gate must not delay maintenance.
-            Stop if is_before_gates
-                && (progress.impact == Impact::None || active.gating.awaits_start) =>
-            {
-                Now
-            }
-            Stop => busy(active.phase.label()),
-        }
+        let is_retry = self.service.retreats.contains_key(&to.id) || self.service.is_behind(to);
+        is_retry && !rollback.is_halted()
     }
 
     /// Whether the rollout pushes `release` to one service, and has neither stopped a host nor
@@ -291,6 +340,7 @@ impl View<'_> {
                     )
             })
             .collect();
+
         // Before the rolling phase, one blocked host blocks the whole rollout.
         let can_continue =
             member.phase == RolloutPhase::Rolling && (is_changing || blocked.contains(&false));
@@ -331,11 +381,15 @@ impl Fleet {
 }
 
 impl ServiceContext<'_> {
-    /// Fails if the admission table refuses the claim.
+    /// Fails if `admit` refuses the claim.
     pub(super) fn check_claim(&self, active: &Rollout, claim: Claim) -> Result<(), Refusal> {
         match self.view().admit(active, claim) {
             Admission::Refuse(refusal) => Err(refusal),
             Admission::Now | Admission::AfterStaging | Admission::Queue => Ok(()),
         }
     }
+}
+
+fn busy(active: &Rollout, phase: &str) -> Admission {
+    Admission::Refuse(Refusal::Busy { rollout: active.id, phase: phase.to_owned() })
 }

@@ -40,33 +40,38 @@ impl ServiceContext<'_> {
         self.atomically(|context| {
             let names: Vec<ServiceName> =
                 [context.name].into_iter().chain(&push.options.also).cloned().collect();
-            for (at, name) in names.iter().enumerate() {
-                if names[..at].contains(name) {
-                    return Err(Rejection::DuplicateService { service: name.clone() }.into());
-                }
-                context.switch_to(name, |context| context.prepare_push(push))??;
-                context.switch_to(name, |it| {
-                    it.record_git_rev(&push.release.id, &push.provenance.git_rev);
-                })?;
-            }
-            // Services that are pushed with the same migration must share a database.
-            for name in push
-                .options
-                .also
-                .iter()
-                .filter(|_| push.release.migrates || push.release.generation() > 0)
-            {
-                context.share_with(name)?;
-            }
+            context.prepare_services(push, &names)?;
+
             if context.is_legacy_rollback(push, &names) {
                 return context.start_rollback(&names, push.release, push.by);
             }
-            let Some(rollout) = context.find_joinable(push, &names)? else {
-                return context.accept(push, &names).map(Reply::Accepted);
-            };
-            context.record_pusher(rollout, push.by);
-            Ok(Reply::Joined(rollout))
+            if let Some(rollout) = context.find_joinable(push, &names)? {
+                context.record_pusher(rollout, push.by);
+                return Ok(Reply::Joined(rollout));
+            }
+
+            context.accept(push, &names).map(Reply::Accepted)
         })
+    }
+
+    fn prepare_services(&mut self, push: &Push<'_>, names: &[ServiceName]) -> Result<(), Refusal> {
+        for (at, name) in names.iter().enumerate() {
+            if names[..at].contains(name) {
+                return Err(Rejection::DuplicateService { service: name.clone() }.into());
+            }
+            self.switch_to(name, |context| context.prepare_push(push))??;
+            self.switch_to(name, |context| {
+                context.record_git_rev(&push.release.id, &push.provenance.git_rev);
+            })?;
+        }
+
+        // Services that are pushed with the same migration must share a database.
+        if push.release.migrates || push.release.generation() > 0 {
+            for name in &push.options.also {
+                self.share_with(name)?;
+            }
+        }
+        Ok(())
     }
 
     /// Whether this push is really a rollback from an older client. Any caller can write the reason
@@ -115,6 +120,7 @@ impl ServiceContext<'_> {
             }
             .into());
         }
+
         if let Some(policy) = policy {
             self.set_policy(policy, by)?;
         }
@@ -144,10 +150,11 @@ impl ServiceContext<'_> {
             };
             existing.push(self.switch_to(name, find_existing)??);
         }
-        let Some(id) = existing[0].filter(|_| existing.iter().all(|other| *other == existing[0]))
-        else {
+        let Some(id) = existing[0] else { return Ok(None) };
+        if existing.iter().any(|other| *other != Some(id)) {
             return Ok(None);
-        };
+        }
+
         let target = self.service.rollouts.get(&id).and_then(|it| it.target.as_ref());
         let is_ignored = |target: &Release| {
             target.schema != push.release.schema
@@ -166,6 +173,31 @@ impl ServiceContext<'_> {
     }
 
     fn accept(&mut self, push: &Push<'_>, names: &[ServiceName]) -> Result<RolloutId, Refusal> {
+        let release = push.release;
+        let downtime = self.check_migration_plan(push, names)?;
+        let claim = if names.len() == 1 { Claim::Push } else { Claim::JointPush };
+
+        // Check admission for all services first, because replacing one rollout of a joint push
+        // changes the result for the others.
+        let displaced = names
+            .iter()
+            .map(|name| self.switch_to(name, |context| context.displaced_by(claim, release))?);
+        let displaced: Vec<Option<RolloutId>> = displaced.collect::<Result<_, _>>()?;
+        let displaced = self.keep_pushes_whole(names, &displaced);
+
+        let id = self.begin_push(push, names, downtime, displaced[0])?;
+        for (name, displaced) in names.iter().zip(displaced).skip(1) {
+            self.switch_to(name, |context| context.begin_push(push, names, downtime, displaced))??;
+        }
+        Ok(id)
+    }
+
+    /// Checks that the database allows the release, and returns the push's downtime.
+    fn check_migration_plan(
+        &self,
+        push: &Push<'_>,
+        names: &[ServiceName],
+    ) -> Result<Downtime, Refusal> {
         let view = self.view();
         let release = push.release;
         let forced = push.options.downtime;
@@ -180,40 +212,40 @@ impl ServiceContext<'_> {
             forced,
             ..Downtime::default()
         };
+
         self.check_no_contract_skipped(release)?;
         if will_migrate || !release.migrates {
             self.check_tolerated(release, if downtime.requested { names } else { &[] })?;
         }
-        let (joint, claim) =
-            if names.len() == 1 { (&[][..], Claim::Push) } else { (names, Claim::JointPush) };
-        // Check admission for all services first, because replacing one rollout of a joint push
-        // changes the result for the others.
-        let displaced = names
-            .iter()
-            .map(|name| self.switch_to(name, |context| context.displaced_by(claim, release))?);
-        let displaced: Vec<Option<RolloutId>> = displaced.collect::<Result<_, _>>()?;
-        let displaced = self.keep_pushes_whole(names, &displaced);
-        let begin = |context: &mut Self, displaced| {
-            let mut stored = release.clone();
-            // Voters below fleet level 4 do not know the digest, so clear it to keep all replicas
-            // equal.
-            if let Some(schema) = stored.schema.as_mut().filter(|_| context.level < LEVEL_4) {
-                schema.contract_digest = ContractDigest::default();
-            }
-            let id = context.enqueue(stored, RolloutKind::Push, push.by);
-            let warnings = context.push_warnings(release, names);
-            let rollout = context.rollout_mut(id)?;
-            rollout.warnings = warnings;
-            (rollout.provenance, rollout.downtime, rollout.joint) =
-                (push.provenance.clone(), downtime, joint.to_vec());
-            if let Some(older) = displaced {
-                context.supersede(older, id);
-            }
-            Ok::<_, Refusal>(id)
-        };
-        let id = begin(self, displaced[0])?;
-        for (name, displaced) in names.iter().zip(displaced).skip(1) {
-            self.switch_to(name, |context| begin(context, displaced))??;
+        Ok(downtime)
+    }
+
+    fn begin_push(
+        &mut self,
+        push: &Push<'_>,
+        names: &[ServiceName],
+        downtime: Downtime,
+        displaced: Option<RolloutId>,
+    ) -> Result<RolloutId, Refusal> {
+        let mut stored = push.release.clone();
+        // Voters below fleet level 4 do not know the digest, so clear it to keep all replicas
+        // equal.
+        if let Some(schema) = stored.schema.as_mut()
+            && self.level < LEVEL_4
+        {
+            schema.contract_digest = ContractDigest::default();
+        }
+
+        let id = self.enqueue(stored, RolloutKind::Push, push.by);
+        let warnings = self.push_warnings(push.release, names);
+        let rollout = self.rollout_mut(id)?;
+        rollout.warnings = warnings;
+        rollout.provenance = push.provenance.clone();
+        rollout.downtime = downtime;
+        rollout.joint = if names.len() == 1 { Vec::new() } else { names.to_vec() };
+
+        if let Some(older) = displaced {
+            self.supersede(older, id);
         }
         Ok(id)
     }
@@ -247,6 +279,7 @@ impl ServiceContext<'_> {
         {
             return Err(Rejection::RollingBack { rollout: active.id }.into());
         }
+
         match self.view().admit(active, claim) {
             Admission::Now => Ok(Some(active.id)),
             // Replace an unstarted push of the same release to one service: it may be waiting for
