@@ -119,6 +119,7 @@ impl<M: Machine> Node<M> {
             peers.require_comparison();
         }
         let network = Network(Arc::clone(&peers));
+
         let started =
             Raft::<M>::new(node.clone(), Arc::new(config), network, store.clone(), applier).await;
         let raft = started.map_err(|fatal| {

@@ -262,6 +262,7 @@ impl ReleaseStore for Store {
         if !Path::new(source).is_absolute() {
             return Err(invalid("must be the absolute path of a directory".into()));
         }
+
         let release_dir = Arc::clone(&self.release_dir);
         let path = PathBuf::from(source);
         let resolved = tokio::task::spawn_blocking(move || release_dir.resolve(&path)).await;

@@ -77,6 +77,7 @@ async fn from_members(link: &Link, sender: &watch::Sender<Arc<Assignment>>) {
                 break;
             }
         }
+
         if !has_followed {
             link.set_relay(None);
         }
@@ -152,7 +153,7 @@ fn preferred_members(link: &Link, followed: SocketAddr) -> Vec<SocketAddr> {
         .members()
         .into_iter()
         .filter(|other| *other != leader && Some(*other) != preferred);
-    let other = others.choose(&mut rand::rng()).filter(|_| followed == leader);
+    let other = if followed == leader { others.choose(&mut rand::rng()) } else { None };
     preferred.into_iter().chain(other).collect()
 }
 

@@ -84,9 +84,10 @@ impl Distribution {
             return Some(format!("{} does not run {service}", self.link.host()));
         }
         let allowed = sources::check(&settings, service, &release.upload_source(), true);
-        allowed.is_err().then(|| {
-            format!("{} does not list \"{}\"", sources::key(service), config::UPLOAD_SOURCE)
-        })
+        if allowed.is_ok() {
+            return None;
+        }
+        Some(format!("{} does not list \"{}\"", sources::key(service), config::UPLOAD_SOURCE))
     }
 
     /// Determines the parts of a release that this host lacks.
@@ -105,6 +106,7 @@ impl Distribution {
                 ..Default::default()
             });
         }
+
         let (service, release) = key;
         let info = self.describe(&service, LEADER_TIMEOUT).await?;
         let pushed_before = info.pushed.contains_key(&release).then(|| release.clone());
@@ -118,6 +120,7 @@ impl Distribution {
         let missing = store.missing(&release, &bases, &closure.collect::<Vec<_>>()).await;
         let missing = missing.map_err(|error| not_a_release(&error))?;
         let modes = store.modes(&release).await;
+
         let has_copy = match &missing {
             Some(Missing::StorePaths(paths)) => paths.is_empty(),
             Some(Missing::Files(base)) if bases.contains(&release) => {
@@ -130,6 +133,7 @@ impl Distribution {
             // are damaged or gone.
             self.outdate_seed(&(service.clone(), release));
         }
+
         let plan =
             PlanUploadResponse { host: self.link.host().to_string(), modes, ..Default::default() };
         Ok(match missing {
@@ -173,6 +177,7 @@ impl Distribution {
         if self.keep_seeding(&key) {
             return Ok(self.complete(key, &request.also, request.bytes).await);
         }
+
         let digest = request
             .sha256
             .try_into()
@@ -188,6 +193,7 @@ impl Distribution {
                 manifest.and_then(|it| self.announce(&id.0, it, &upload.spool, announced.take()));
             announced.iter().for_each(|parcel| parcel.extend_to(offset));
         }
+
         if offset == upload.bytes {
             drop(timeout(IMPORT_WAIT, upload.result.subscribe().wait_for(Option::is_some)).await);
         }
@@ -243,6 +249,7 @@ impl Distribution {
             *lock(&upload.last_used) = Instant::now();
             return Ok(upload.clone());
         }
+
         let ((service, _), _) = id;
         let others = uploads.iter().filter(|(((other, _), _), _)| other == service);
         if others.clone().count() >= MAX_UPLOADS_PER_SERVICE {
@@ -254,6 +261,7 @@ impl Distribution {
             };
             uploads.remove(&oldest.filter(|(idle, _)| *idle > EVICTION_AGE).ok_or_else(busy)?.1);
         }
+
         let upload = Arc::new(Upload {
             spool: Spool::create(self.context.state.path(), bytes)
                 .map_err(|error| self.disk_failure(&error))?,
@@ -264,6 +272,7 @@ impl Distribution {
             result: watch::Sender::new(None),
         });
         uploads.insert(id.clone(), upload.clone());
+
         let this = self.clone();
         let watched = Arc::downgrade(&upload);
         self.context.tasks.spawn("upload expiry", async move {
@@ -291,12 +300,14 @@ impl Distribution {
         if upload.bytes < end {
             return Err(refusal::rejected("the upload is larger than announced", None));
         }
+
         if let Err(error) = upload.spool.write(offset, data).await {
             lock(&self.uploads).remove(id);
             return Err(self.disk_failure(&error));
         }
         *received = end;
         lock(&upload.announced).iter().for_each(|parcel| parcel.extend_to(end));
+
         if end == upload.bytes {
             let this = self.clone();
             let id = id.clone();
@@ -328,6 +339,7 @@ impl Distribution {
             ResolveSourceError::Fault(fault) => self.host_failure(&Chain(&fault).to_string()),
         })?;
         let uploaded = imported.release.map_err(|error| not_a_release(&error))?;
+
         // If the release was pushed before, the fleet assumes that this host has it, so no rollout
         // would stage it again. Restore a damaged or missing copy now.
         if bases.contains(release)
@@ -336,6 +348,7 @@ impl Distribution {
             let staged = store.stage(&uploaded, &Progress::ignored()).await;
             staged.map_err(|fault| self.host_failure(&Chain(&fault).to_string()))?;
         }
+
         // If the release was pushed before, the upload may omit files that this host already had.
         // Other hosts then need a fresh export.
         let content = if imported.suits_other_hosts && !bases.contains(release) {

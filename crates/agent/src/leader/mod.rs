@@ -63,6 +63,7 @@ pub(crate) async fn run(context: Arc<Context>, link: Link, distribution: Arc<Dis
             tokio::time::sleep(Duration::from_millis(50)).await;
             continue;
         }
+
         // The benchmarks parse this message.
         info!("this agent leads");
         leadership.begin(Sightings::new(silent_after, clock::now()));
@@ -83,6 +84,7 @@ pub(crate) async fn run(context: Arc<Context>, link: Link, distribution: Arc<Dis
             () = notifications::run(&context, &link) => (),
             () = tasks.run("channels".into(), |_| release_channels::run(&link, leadership, &context, &distribution)) => (),
         }
+
         leadership.end();
         link.set_successors(Successors::default());
         inventory.set_leading(false);
@@ -110,6 +112,7 @@ async fn plan(task: Task, link: &Link, leadership: &Leadership) {
         link.set_successors(successors);
         let throttle = Throttle::after_scan(&fleet);
         drop(fleet);
+
         let mut error = None;
         for mutation in mutations {
             // After a stall, hundreds of hosts may look silent, but report again before their
@@ -129,6 +132,7 @@ async fn plan(task: Task, link: &Link, leadership: &Leadership) {
                 wake = wake.into_iter().chain([clock::now() + UNCOMMITTED_PAUSE]).min();
             }
         }
+
         task.record(error);
         throttle.wait().await;
         wait(&mut state, &mut status, &leadership.replan, wake).await;

@@ -130,6 +130,7 @@ pub async fn run(
         suspensions,
         stop,
     } = deps;
+
     let world = worlds.first.clone();
     let worlds = Arc::new(worlds);
     let (event_tx, mut events) = mpsc::unbounded_channel();
@@ -145,6 +146,7 @@ pub async fn run(
     requests.mark_changed();
     let mut next = Event::Booted;
     let mut last_warning = None;
+
     'events: loop {
         // Recheck the settings on a grant: the configuration files may have changed since the last
         // prestart check.
@@ -161,6 +163,7 @@ pub async fn run(
                     .into(),
             );
         }
+
         let is_restoring = machine.ledger().returning;
         failures
             .send_modify(|counts| counts.record(&next, sighting.borrow().as_ref(), is_restoring));
@@ -203,6 +206,7 @@ pub async fn run(
                 }
             }
         }
+
         if settings.should_stop_machine(machine.ledger(), ReloadPoint::AfterEvent) {
             break;
         }
@@ -216,6 +220,7 @@ pub async fn run(
             last_warning = Some(clock::now());
             warn!(%service, why = status.problem, restarts = status.restarts, "the service is down on this host");
         }
+
         status.health.serving = Some(worlds.serving(&machine));
         status.staging_progress = world.staging.of(status.staging.as_ref());
         let urgent_fields = |status: &Sighting| {
@@ -230,6 +235,7 @@ pub async fn run(
         if before.as_ref().map(urgent_fields) != sighting.borrow().as_ref().map(urgent_fields) {
             phase_changed.notify_one();
         }
+
         next = tokio::select! {
             () = stop.cancelled() => break,
             () = settings.changed() => Event::DeadlinePassed,
@@ -266,6 +272,7 @@ pub async fn run(
             }
         };
     }
+
     // Command probes are killed with their tasks. Requests already sent to the keeper continue.
     running.shutdown().await;
     Ok(())

@@ -180,7 +180,9 @@ impl Fleet {
         writer: &mut EventWriter,
     ) -> Result<Reply, Refusal> {
         let ticket = command.mutation.by().and_then(|by| by.caller.as_ref()?.ticket.as_ref());
-        if let Some(ticket) = ticket.filter(|_| self.supports_keyring()) {
+        if let Some(ticket) = ticket
+            && self.supports_keyring()
+        {
             self.calls.check("signed call", ticket)?;
             Arc::make_mut(&mut self.calls).mark_used(ticket.clone());
         }

@@ -172,6 +172,7 @@ impl Host {
             let end = MigrationEnd::Unknown { reason };
             return Some(Report::MigrationEnded { fence: grant.fence, end, tail: "".into() });
         }
+
         if entry.state != MigrationProgress::Ended {
             return None;
         }
@@ -207,6 +208,7 @@ impl Host {
             _ if !is_caught_up => return,
             _ => return self.set_migration_state(MigrationProgress::Ended, now),
         };
+
         // This migration has no record, so any running migration is a different one.
         let waits_for = if self.is_migration_running() {
             Some("another migration still runs here".to_owned())
@@ -226,6 +228,7 @@ impl Host {
             let reason = format!("not started within {}: {why}", format_duration(limit));
             return self.end_migration(MigrationEnd::NotStarted { reason }, now);
         }
+
         self.migration.blocked_by = waits_for;
         if self.migration.blocked_by.is_some() {
             return;

@@ -126,7 +126,8 @@ impl Host {
         match &self.ledger.change {
             Some(change) if change.phase.is_updating() => None,
             Some(change) => self.target(change),
-            None => self.ledger.serving.as_ref().filter(|_| self.ledger.returning),
+            None if self.ledger.returning => self.ledger.serving.as_ref(),
+            None => None,
         }
     }
 

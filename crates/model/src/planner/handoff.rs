@@ -51,6 +51,7 @@ impl ServicePlanner<'_> {
         {
             return;
         }
+
         let mut assumed = rollout.clone();
         for part in assumed.parts.values_mut().filter(|part| part.state == PartState::Changing) {
             part.state = PartState::Changed;
@@ -65,6 +66,7 @@ impl ServicePlanner<'_> {
             self.now,
         );
         scratch.next_wave(&assumed, later);
+
         for step in scratch.steps {
             match step {
                 Step::StartWave { hosts, .. } => self.next.wave = hosts,

@@ -16,6 +16,7 @@ impl ServicePlanner<'_> {
         if !is_ready {
             return;
         }
+
         let pending = rollout.parts.iter().filter(|(_, part)| part.state == PartState::Pending);
         let (silent, hosts): (Vec<&HostId>, Vec<&HostId>) =
             pending.map(|(host, _)| host).partition(|host| self.is_silent(host));
@@ -28,6 +29,7 @@ impl ServicePlanner<'_> {
             }
             return;
         }
+
         let done = hosts.iter().all(|host| self.service.migration(target, host).allows_start());
         if done {
             self.steps.push(Step::EndMigrating { rollout: rollout.id });
@@ -36,6 +38,7 @@ impl ServicePlanner<'_> {
         if !self.is_unblocked(Some(rollout), self.check_migrator(rollout)) {
             return;
         }
+
         let eligible: Vec<&HostId> = hosts
             .iter()
             .copied()
@@ -91,17 +94,20 @@ impl ServicePlanner<'_> {
         if self.is_migration_frozen(rollout) || !self.is_responsive(rollout, host) {
             return;
         }
+
         // A migration must be compatible with the release in service, but may break an older one
         // that is still retiring.
         let retiring = self.members().find_map(|(other, host_service)| {
             let shares = other == host || self.service.policy.migrate == MigratePer::Fleet;
             let counts = shares && host_service.excluded.is_none() && !self.is_silent(other);
-            let release = host_service.overlap.retiring.as_ref().filter(|_| counts)?;
+            let release =
+                if counts { host_service.overlap.retiring.as_ref()? } else { return None };
             Some(HoldReason::Retiring { host: other.clone(), release: release.clone() })
         });
         if let Some(why) = retiring {
             return self.hold(rollout, why);
         }
+
         let granted = self.steps.iter().find_map(|step| match step {
             Step::GrantMigration { host, .. } => Some(host.clone()),
             _ => None,

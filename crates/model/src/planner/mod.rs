@@ -68,26 +68,9 @@ pub struct Plan {
 pub fn plan(fleet: &Fleet, sightings: &Sightings, now: Timestamp) -> Plan {
     let mut plan = Plan { wake: sightings.next_silence(fleet, now), ..Plan::default() };
     let index = HostIndex::new(fleet, sightings, now);
-    for host in &index.silent {
-        let host_services =
-            fleet.hosts.get(host).into_iter().flat_map(|host| host.services.values());
-        if host_services
-            .into_iter()
-            .any(|host_service| host_service.availability != Availability::Unknown)
-        {
-            plan.mutations.push(Mutation::MarkSilent { host: host.clone() });
-        }
-    }
-    if let Some(level) = fleet.present().map(|(_, host)| host.level.min(supported_level())).min()
-        && fleet.level < level
-        && let level = level.min(fleet.level_limit())
-        && fleet.level < level
-    {
-        match sightings.awaits_voters(fleet, now) {
-            Some(deadline) => plan.wake = earliest(plan.wake, Some(deadline)),
-            None => plan.mutations.push(Mutation::RaiseLevel { level }),
-        }
-    }
+    mark_silent_hosts(&mut plan, fleet, &index);
+    plan_level_raise(&mut plan, fleet, sightings, now);
+
     let planner =
         |(name, service)| ServicePlanner::new(fleet, name, service, sightings, &index, now);
     let mut planners: Vec<ServicePlanner> = fleet.services.iter().map(planner).collect();
@@ -99,12 +82,13 @@ pub fn plan(fleet: &Fleet, sightings: &Sightings, now: Timestamp) -> Plan {
         let service = planner.service;
         plan.wake = earliest(plan.wake, planner.wake);
         plan.holds.extend(planner.take_holds());
-        if let Some(active) = service
-            .active
-            .filter(|_| fleet.level >= HANDOFF_LEVEL && !planner.next.hosts.is_empty())
+        if let Some(active) = service.active
+            && fleet.level >= HANDOFF_LEVEL
+            && !planner.next.hosts.is_empty()
         {
             plan.successors.0.insert(name.clone(), (active, planner.next));
         }
+
         // A rollback that was deferred starts when the next log entry is applied, so propose even
         // an empty plan.
         let awaits_undo = service.active().is_some_and(|active| {
@@ -118,10 +102,37 @@ pub fn plan(fleet: &Fleet, sightings: &Sightings, now: Timestamp) -> Plan {
             });
         }
     }
+
     // Drains go last, because they modify their services and would invalidate those services'
     // plans.
     plan.mutations.extend(drains);
     plan
+}
+
+fn plan_level_raise(plan: &mut Plan, fleet: &Fleet, sightings: &Sightings, now: Timestamp) {
+    if let Some(level) = fleet.present().map(|(_, host)| host.level.min(supported_level())).min()
+        && fleet.level < level
+        && let level = level.min(fleet.level_limit())
+        && fleet.level < level
+    {
+        match sightings.awaits_voters(fleet, now) {
+            Some(deadline) => plan.wake = earliest(plan.wake, Some(deadline)),
+            None => plan.mutations.push(Mutation::RaiseLevel { level }),
+        }
+    }
+}
+
+fn mark_silent_hosts(plan: &mut Plan, fleet: &Fleet, index: &HostIndex<'_>) {
+    for host in &index.silent {
+        let host_services =
+            fleet.hosts.get(host).into_iter().flat_map(|host| host.services.values());
+        if host_services
+            .into_iter()
+            .any(|host_service| host_service.availability != Availability::Unknown)
+        {
+            plan.mutations.push(Mutation::MarkSilent { host: host.clone() });
+        }
+    }
 }
 
 fn earliest(one: Option<Timestamp>, other: Option<Timestamp>) -> Option<Timestamp> {
@@ -220,6 +231,7 @@ impl<'a> ServicePlanner<'a> {
                 why.unwrap_or_else(|| HoldReason::Stopped { by: by.attribution() }),
             );
         }
+
         let is_rolling = rollout.phase == RolloutPhase::Rolling && rollout.paused.is_none();
         if !is_rolling && self.stop_for_alarm(rollout) {
             return;
@@ -235,6 +247,7 @@ impl<'a> ServicePlanner<'a> {
             self.hold(Some(rollout), HoldReason::Paused { by: by.attribution() });
             return;
         }
+
         match &rollout.phase {
             RolloutPhase::Staging => self.stage(rollout, true),
             RolloutPhase::Migrating => self.migrate(rollout),

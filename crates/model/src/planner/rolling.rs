@@ -32,6 +32,7 @@ impl<'a> ServicePlanner<'a> {
         if !self.is_unblocked(Some(rollout), self.view.check_turn(rollout).and(above_floor)) {
             return;
         }
+
         let wave = rollout.waves.checked_sub(1);
         let pending = |in_wave: bool| {
             let open = rollout.parts.iter().filter(|(_, part)| part.state == PartState::Pending);
@@ -113,6 +114,7 @@ impl<'a> ServicePlanner<'a> {
         let reuses_canary = rollout.waves == 0
             && self.service.policy.is_gated()
             && !self.service.is_exempt(rollout);
+
         hosts.sort_by_cached_key(|host| {
             let host_service = self.host_service(host);
             let serves = host_service
@@ -149,6 +151,7 @@ impl<'a> ServicePlanner<'a> {
             self.finish(rollout);
             return;
         }
+
         let mut candidates: Vec<&HostId> = self
             .in_order(rollout, later.clone())
             .into_iter()
@@ -166,6 +169,7 @@ impl<'a> ServicePlanner<'a> {
         if self.service.policy.order == HostOrder::Zone && rollout.has_canary() {
             self.keep_first_zone(&mut candidates);
         }
+
         let canaries = self.system_canaries(rollout, &candidates);
         let size = match rollout.waves {
             _ if canaries.is_some() => Some(self.service.policy.canary.get()),
@@ -179,17 +183,20 @@ impl<'a> ServicePlanner<'a> {
         };
         let candidates = canaries.unwrap_or(candidates);
         let size = size.map_or(usize::MAX, |size| size as usize);
+
         // Later waves wait for every host of this wave. Unless this is the last wave, it must not
         // include a host that has not reported and may be down.
         let unreported = candidates.iter().find(|host| !self.sightings.has_reported(host)).copied();
         let reported_count =
             candidates.iter().filter(|host| self.sightings.has_reported(host)).count();
-        if let Some(unreported) =
-            unreported.filter(|_| reported_count < size && size < candidates.len())
+        if let Some(unreported) = unreported
+            && reported_count < size
+            && size < candidates.len()
         {
             self.is_responsive(Some(rollout), unreported);
             return;
         }
+
         let hosts: Vec<&HostId> = candidates.into_iter().take(size).collect();
         let wave: Vec<HostId> = hosts.iter().copied().cloned().collect();
         let advance = self.view.wave_advance(rollout, &wave);
@@ -215,6 +222,7 @@ impl<'a> ServicePlanner<'a> {
         // Hosts that change together go first, because their grants would revoke those of the other
         // hosts.
         hosts.sort_by_key(|(_, together)| !together);
+
         let mut free_overlaps = self.free_overlaps(rollout);
         for (host, together) in hosts {
             // No hold is recorded for this wait, because the new host's change already has one.
@@ -249,7 +257,8 @@ impl<'a> ServicePlanner<'a> {
     /// rollback needs this limit: it puts all hosts into one wave, so that no host delays the
     /// others, but must still respect the policy's wave size.
     fn free_overlaps(&self, rollout: &Rollout) -> usize {
-        let limit = rollout.wave_size(&self.service.policy).filter(|_| !rollout.has_canary());
+        let limit =
+            if rollout.has_canary() { None } else { rollout.wave_size(&self.service.policy) };
         let Some(limit) = limit else { return usize::MAX };
         let is_overlapping = |(host, host_service): &(&HostId, &HostService)| {
             host_service.change.as_ref().is_some_and(|it| it.pace.together)
@@ -350,6 +359,7 @@ impl<'a> ServicePlanner<'a> {
         if !self.budget.record_refusal(rollout.map(|rollout| rollout.id), exceeded) {
             return false;
         }
+
         let why = match exceeded {
             CapacityLimit::Slots => {
                 let holders = self.budget.holders.clone();

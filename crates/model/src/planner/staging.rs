@@ -21,6 +21,7 @@ impl ServicePlanner<'_> {
         if let Some(why) = self.wrong_system(&hosts, target) {
             return self.steps.push(Step::Halt { rollout: rollout.id, why });
         }
+
         let missing: Vec<&HostId> =
             hosts.iter().copied().filter(|host| !self.is_staged(host, target)).collect();
         let (silent, fetching): (Vec<&HostId>, Vec<&HostId>) =
@@ -32,6 +33,7 @@ impl ServicePlanner<'_> {
         for host in &unsigned {
             self.hold(Some(rollout), self.why_not_staged(host, target));
         }
+
         let may_end = may_end && unsigned.is_empty();
         if may_end && fetching.is_empty() && !self.may_start(rollout) {
             return;
@@ -56,6 +58,7 @@ impl ServicePlanner<'_> {
         if hosts.is_empty() {
             self.hold_until(Some(rollout), HoldReason::NoHosts, Some(left));
         }
+
         // A half-finished edit of the configuration must not delay a rollback.
         let agrees = rollout.is_rollback() || self.configurations_agree(rollout);
         let expired = left.is_zero();
@@ -71,17 +74,21 @@ impl ServicePlanner<'_> {
         } else if may_end && agrees && !hosts.is_empty() && (missing.is_empty() || expired) {
             // A host may be dropped only after its silence is committed.
             let dropped = if expired { all_silent } else { Vec::new() };
-            let is_silence_committed = dropped.iter().all(|host| {
-                self.host_service(host)
-                    .is_some_and(|host_service| host_service.availability == Availability::Unknown)
-            });
-            let is_queued = self.service.next == Some(rollout.id);
-            if is_queued && let Err(obstacle) = self.view.check_joint_takeover(rollout) {
-                self.hold(Some(rollout), HoldReason::Blocked { obstacle });
-            } else if is_silence_committed {
-                let dropped = dropped.into_iter().cloned().collect();
-                self.steps.push(Step::EndStaging { rollout: rollout.id, dropped });
-            }
+            self.propose_end_of_staging(rollout, dropped);
+        }
+    }
+
+    fn propose_end_of_staging(&mut self, rollout: &Rollout, dropped: Vec<&HostId>) {
+        let is_silence_committed = dropped.iter().all(|host| {
+            self.host_service(host)
+                .is_some_and(|host_service| host_service.availability == Availability::Unknown)
+        });
+        let is_queued = self.service.next == Some(rollout.id);
+        if is_queued && let Err(obstacle) = self.view.check_joint_takeover(rollout) {
+            self.hold(Some(rollout), HoldReason::Blocked { obstacle });
+        } else if is_silence_committed {
+            let dropped = dropped.into_iter().cloned().collect();
+            self.steps.push(Step::EndStaging { rollout: rollout.id, dropped });
         }
     }
 
@@ -137,6 +144,7 @@ impl ServicePlanner<'_> {
                     .collect(),
             ),
         ];
+
         for (key, values) in keys {
             if values.windows(2).any(|pair| pair[0].1 != pair[1].1) {
                 self.hold(

@@ -76,6 +76,7 @@ impl Keeper {
         if let Some(reply) = self.check_running(Writer::Service, &launch)? {
             return Ok(reply);
         }
+
         self.kill_remaining(Writer::Service)
             .await
             .map_err(|e| Reply::fault("clear what an earlier process left", &e))?;
@@ -92,6 +93,7 @@ impl Keeper {
             note: None,
             kill_mode,
         });
+
         let started = self.start_run(Writer::Service);
         if let Err(refusal) = &started {
             // A failed exec leaves the service stopped. Any other fault restores the previous
@@ -121,6 +123,7 @@ impl Keeper {
                 fence: launch.fence,
             });
         }
+
         self.check_not_exiting(&launch)?;
         self.kill_remaining(Writer::Migration)
             .await
@@ -129,6 +132,7 @@ impl Keeper {
         *self.newest_fence(Writer::Migration) = Some(launch.fence);
         let before = self.record.migrations.clone();
         self.record.push_migration(Run { launch, stage: Stage::Spawning { session: 0, ticks: 0 } });
+
         let started = self.start_run(Writer::Migration);
         if started.is_err() {
             self.record.migrations = before;
@@ -201,6 +205,7 @@ impl Keeper {
             stopping.waiting.extend(reply);
             return;
         }
+
         if slot.alive {
             slot.begin_stop(deadline, reply);
             if let Err(error) = self.send_stop_signal(writer) {
@@ -208,6 +213,7 @@ impl Keeper {
             }
             return;
         }
+
         if let Err(error) = self.kill_remaining(writer).await {
             send_reply(reply, Reply::fault("clear what an earlier process left", &error));
             return;
@@ -226,9 +232,10 @@ impl Keeper {
             .run(writer)
             .map_or(Signal::TERM, |run| signal_number(run.launch.options.stop_signal));
         let slot = self.slot(writer);
-        match slot.identity.filter(|_| slot.alive && self.kill_mode(writer) == KillMode::Mixed) {
-            Some(main) => processes::signal(main, signal),
-            None => self.signal(writer, signal).map(drop),
+        let only_main = slot.alive && self.kill_mode(writer) == KillMode::Mixed;
+        match slot.identity {
+            Some(main) if only_main => processes::signal(main, signal),
+            _ => self.signal(writer, signal).map(drop),
         }
     }
 
@@ -254,7 +261,9 @@ impl Keeper {
 
     fn retire(&mut self) -> Result<Reply, Reply> {
         for writer in [Writer::Service, Writer::Migration] {
-            if let Some(run) = self.run(writer).filter(|_| self.slot(writer).is_busy()) {
+            if let Some(run) = self.run(writer)
+                && self.slot(writer).is_busy()
+            {
                 return Err(Reply::Occupied {
                     release: run.launch.release.clone(),
                     fence: run.launch.fence,
@@ -268,9 +277,10 @@ impl Keeper {
     /// Returns the current state if this launch is already running, or `Occupied` if a different
     /// one is.
     fn check_running(&self, writer: Writer, launch: &Launch) -> Result<Option<Reply>, Reply> {
-        let Some(run) = self.run(writer).filter(|_| self.slot(writer).is_busy()) else {
+        let Some(run) = self.run(writer) else { return Ok(None) };
+        if !self.slot(writer).is_busy() {
             return Ok(None);
-        };
+        }
         let same = (run.launch.fence, &run.launch.release) == (launch.fence, &launch.release);
         if same && self.slot(writer).stopping.is_none() {
             return Ok(Some(self.observation_reply()));

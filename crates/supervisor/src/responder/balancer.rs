@@ -31,6 +31,7 @@ impl Balancer for ResponderClient {
         let attempted = describe_action("read the checks of", target);
         let target_port = target.address.port();
         let report = self.call(&attempted, Action::Report).await?;
+
         // After `port` is reconfigured, the process that is about to be stopped still listens on
         // the old port.
         let old_ports = report.targets.iter().filter(|(port, _)| {
@@ -51,15 +52,17 @@ impl Balancer for ResponderClient {
             self.call(&attempted, Action::Forget(*port)).await?;
         }
         let Some((port, progress)) = remaining else { return Ok(TargetHealth::Absent) };
+
         // Checks that name no target pass while any instance is admitted, so this drain would never
         // finish. `check` rejects that setup during staging, but a restart skips staging.
         let is_partial = report.targets.values().any(|other| *other == TargetState::InService);
-        if let Some(reason) = self
-            .unnamed_checks_error(&report)
-            .filter(|_| *progress == TargetState::Falling && is_partial)
+        if let Some(reason) = self.unnamed_checks_error(&report)
+            && *progress == TargetState::Falling
+            && is_partial
         {
             return Ok(TargetHealth::Unused { reason });
         }
+
         Ok(match progress {
             _ if self.is_adopting(&report) && progress.awaits_checks() => TargetHealth::InService,
             TargetState::Unchecked { .. } => {
@@ -133,12 +136,13 @@ impl ResponderClient {
     /// Returns an error message if instances must drain separately, but a balancer's checks do not
     /// name their target.
     fn unnamed_checks_error(&self, report: &Report) -> Option<String> {
-        (self.options.needs_names && !report.coverage.unnamed.is_empty()).then(|| {
-            format!(
-                "{}, which instances_at_once needs; {SEE_SNIPPET}",
-                describe_unnamed_checks(&report.coverage)
-            )
-        })
+        if !self.options.needs_names || report.coverage.unnamed.is_empty() {
+            return None;
+        }
+        Some(format!(
+            "{}, which instances_at_once needs; {SEE_SNIPPET}",
+            describe_unnamed_checks(&report.coverage)
+        ))
     }
 
     /// Whether the target refuses connections.
@@ -211,6 +215,7 @@ impl ResponderClient {
                  there; {SEE_SNIPPET}"
             )
         });
+
         let advice = [
             (true, USE_HTTP),
             (
@@ -236,7 +241,7 @@ fn describe_action(verb: &str, target: &Target) -> String {
 fn rejected_senders(report: &Report, listed: bool) -> Option<String> {
     let rejections = report.rejections.iter().filter(|it| it.listed == listed);
     let senders: Vec<_> = rejections.map(|it| format!("{} {}", it.source, it.cause)).collect();
-    (!senders.is_empty()).then(|| senders.join("; "))
+    if senders.is_empty() { None } else { Some(senders.join("; ")) }
 }
 
 fn describe_unnamed_checks(coverage: &Coverage) -> String {

@@ -143,6 +143,7 @@ impl TargetGroups {
                 target_label(target, &description)
             )
         };
+
         let request = self.client.describe_target_health().target_group_arn(&group_state.group.arn);
         let request = request.targets(description.clone()).send();
         let response = self.api.call(Action::DescribeTargetHealth, request).await;
@@ -193,6 +194,7 @@ impl TargetGroups {
         if let Some((_, drain)) = cached.filter(|(at, _)| at.elapsed() < DELAY_TTL) {
             return Ok(drain);
         }
+
         let attributes = self.attributes(group_state).await?;
         let value = attributes.get(DELAY_ATTRIBUTE).map_or("", String::as_str);
         let Some(seconds) = value.parse().ok().filter(|seconds| *seconds <= DELAY_LIMIT_SECS)
@@ -206,11 +208,12 @@ impl TargetGroups {
                 message,
             ));
         };
+
         let mut drain = Duration::from_secs(seconds);
         if is_network {
             drain = drain.max(self.network_drain);
             if let Some(warning) = connection_termination_warning(&group_state.group, &attributes)
-                .filter(|_| cached.is_none())
+                && cached.is_none()
             {
                 warn!("{warning}");
             }
@@ -277,6 +280,7 @@ impl TargetGroups {
                 group_state.group.name
             )
         };
+
         let call = self.client.deregister_targets().target_group_arn(&group_state.group.arn);
         match self
             .api

@@ -76,6 +76,7 @@ impl Link {
         let mut last_hint = None;
         let mut last = "no agent was tried".to_owned();
         let mut maybe_accepted = false;
+
         loop {
             let remaining = deadline.saturating_duration_since(Instant::now());
             if remaining.is_zero() {
@@ -98,6 +99,7 @@ impl Link {
                 Ok(result) => return Ok(result),
                 Err(redirect) => redirect,
             };
+
             maybe_accepted |= redirect.maybe_accepted;
             last = redirect.why;
             match redirect.leader.filter(|leader| *leader != self.inner.deps.own_address) {
@@ -152,10 +154,12 @@ impl Link {
         hint: Option<SocketAddr>,
         within: Duration,
     ) -> Result<(Revision, Reply), Redirect> {
-        let relay = self.relay().filter(|_| matches!(command.mutation, Mutation::Report { .. }));
+        let is_report = matches!(command.mutation, Mutation::Report { .. });
+        let relay = if is_report { self.relay() } else { None };
         if let Some(address) = hint.or(relay) {
             return self.submit_to(address, command, warrant, within).await;
         }
+
         let mut last_error = Redirect::new(None, "no other agent is known");
         if self.is_member() {
             match self.propose_locally(command, within).await {
@@ -164,6 +168,7 @@ impl Link {
                 response => return response,
             }
         }
+
         let deadline = Instant::now() + within;
         let known_leader = self.leader().filter(|leader| *leader != self.inner.deps.own_address);
         let others = self.trusted_peers().into_iter();
@@ -232,6 +237,7 @@ impl Link {
                 "this agent is checking whether its cluster was replaced",
             ));
         }
+
         let mut _ban_guard = None;
         if let Mutation::Ban { ban, .. } = &command.mutation {
             _ban_guard = Some(self.inner.ban_lock.lock().await);
@@ -248,6 +254,7 @@ impl Link {
                 return Ok((fleet.revision, Reply::Refused(refusal)));
             }
         }
+
         let mut command = command.clone();
         self.inner
             .successors

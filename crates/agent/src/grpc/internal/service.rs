@@ -114,7 +114,8 @@ impl InternalService {
         let reports: ServiceReports = serde_json::from_slice(&sighting.sightings)
             .map_err(|error| malformed("status report", &error))?;
         let clock_ms = sighting.clock_ms;
-        let ahead_ms = clock_ms.checked_signed_diff(clock::wall().0).filter(|_| clock_ms != 0);
+        let ahead_ms =
+            if clock_ms == 0 { None } else { clock_ms.checked_signed_diff(clock::wall().0) };
         let expiry = |ms| (ms != 0).then(|| Expiry(UNIX_EPOCH + Duration::from_millis(ms)));
         let profile = HostProfile {
             keys: key.into_iter().collect(),
@@ -180,16 +181,20 @@ impl Agent for InternalService {
         let membership = self.membership(request.version, &request.cluster)?;
         let mut command: Command = serde_json::from_slice(&request.command)
             .map_err(|error| malformed("command", &error))?;
+
         let reporter =
             if let Mutation::Report { host, .. } = &command.mutation { Some(host) } else { None };
         // A member that relays a report has already checked its sender.
-        let relayed = reporter
-            .filter(|_| !request.may_relay && self.relay(&membership).may_relay(&principal));
+        let is_relayed = reporter.is_some()
+            && !request.may_relay
+            && self.relay(&membership).may_relay(&principal);
+        let relayed = if is_relayed { reporter } else { None };
         check_proposer(
             &relayed.cloned().map_or_else(|| principal.clone(), Principal::Host),
             &command,
             &membership,
         )?;
+
         if let Some(relay) = self.active_relay(&membership, request.may_relay && reporter.is_some())
         {
             let request = ProposeRequest { may_relay: false, ..request };
@@ -198,6 +203,7 @@ impl Agent for InternalService {
         if !membership.link.is_member() {
             return Err(not_member(&membership));
         }
+
         let fleet = membership.link.node().state().borrow().clone();
         let context = self.backend.handle.context();
         let mut allowed = fleet.check_proposer(&command);
@@ -219,6 +225,7 @@ impl Agent for InternalService {
                 request.warrant.as_ref(),
             );
         }
+
         let (revision, reply) = match allowed {
             Ok(()) => {
                 // Drop the snapshot before waiting, or each pending call would keep a copy of the
@@ -283,6 +290,7 @@ impl Agent for InternalService {
             .chain([&sighting.roles, &sighting.host])
             .map(|text| text.len() + 2);
         let fits = sighting.sightings.len() + texts.sum::<usize>() <= MAX_STATUS_BYTES;
+
         if let Some(relay) = self.active_relay(&membership, sighting.may_relay && fits) {
             relay.enqueue(sighting);
             let leader =

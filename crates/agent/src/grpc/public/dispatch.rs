@@ -208,6 +208,7 @@ impl Dispatcher {
         let mut warrant = warrant::from_metadata(request.metadata());
         let mut signed = None;
         let mut verified = Ok(());
+
         let is_forwarded = forwarded != Forwarded::Direct
             && call.is_forwarded()
             && matches!(principal, Principal::Host(_) | Principal::Plaintext);
@@ -240,6 +241,7 @@ impl Dispatcher {
                 _ => None,
             };
         }
+
         let caller = subject.caller.clone();
         let key = subject.key;
         let audit = Audit::new(rules.name, subject, Role::Viewer < rules.role);

@@ -33,6 +33,7 @@ impl Dispatcher {
         self.check_pushed_policy(&push).await?;
         let release = self.resolve_release(&incoming, &push).await?;
         let warnings = self.check_on_hosts(&push, &release).await?;
+
         let membership = self.membership()?;
         let mut unshared = Vec::new();
         for service in push.services() {
@@ -43,13 +44,17 @@ impl Dispatcher {
                 unshared.push(service.clone());
             }
         }
+
         let services: Vec<String> = push.services().map(ToString::to_string).collect();
         let mutation = push.into_mutation(release.clone());
         let mut response =
             self.start_rollout(incoming.with_message(mutation), Some(release.clone())).await?;
-        for service in unshared.iter().filter(|_| response.joined) {
-            check_joined(&membership, service, RolloutId(response.rollout), &release)?;
+        if response.joined {
+            for service in &unshared {
+                check_joined(&membership, service, RolloutId(response.rollout), &release)?;
+            }
         }
+
         self.add_warnings(&mut response, &services).await;
         response.warnings.extend(warnings.all());
         response.job_changes = warnings.job_changes;

@@ -131,6 +131,7 @@ impl Dispatcher {
             forward,
             limit: max_wait.min(rules.timeout / 2),
         };
+
         match rules.served_by {
             ServedBy::Receiver => return local(membership, Source::Local).await,
             ServedBy::Member => {
@@ -141,6 +142,7 @@ impl Dispatcher {
             }
             ServedBy::Leader | ServedBy::LeaderOrStale => (),
         }
+
         let handover_deadline = Instant::now() + HANDOVER_TIMEOUT.min(forwarder.limit);
         if let Some(view) = self.confirmed_view(&membership, forwarder.limit).await {
             return local(membership, Source::Leader(view)).await;
@@ -154,6 +156,7 @@ impl Dispatcher {
         if let Some(answer) = from_leader {
             return answer;
         }
+
         let has_fresh_answer = matches!(&other, Some(Ok(other)) if !other.is_stale());
         if incoming.forwarded == Forwarded::Direct && !has_fresh_answer {
             let new_leader =
@@ -166,6 +169,7 @@ impl Dispatcher {
                 Ok(None) | Err(_) => (),
             }
         }
+
         let has_replica = membership.link.has_replica();
         match other {
             // A stale response is better than none, and the newest is best.
@@ -178,6 +182,7 @@ impl Dispatcher {
             Some(Err(refused)) if !has_replica => return Err(refused),
             _ => (),
         }
+
         let stale = stale(&membership).await;
         if needs_leader {
             return Err(refusals::no_quorum("no leader answers", &stale));

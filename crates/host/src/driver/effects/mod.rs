@@ -244,6 +244,7 @@ impl World {
             .map_err(|error| ProbeError::NotRun(Chain(&error).to_string()))?;
         let observation =
             observation.as_ref().map(|observation| observation.side(self.context.side));
+
         let running = observation
             .and_then(|observation| self.definitions.running(observation, &self.selected))
             .or_else(|| self.definitions.front());
@@ -252,7 +253,9 @@ impl World {
             .and_then(|(_, definition)| definition.readiness)
             .unwrap_or(self.readiness);
         let prober = self.prober_of(running.as_ref()).map_err(ProbeError::NotRun)?;
-        if let Some(observation) = observation.filter(|_| readiness == Readiness::Notify) {
+        if let Some(observation) = observation
+            && readiness == Readiness::Notify
+        {
             self.report_readiness(observation, prober.as_ref().map(|(_, spec)| spec)).await;
             let masked = |status: &str| self.mask().excerpt(status);
             if self.selected.is_all() {
@@ -263,6 +266,7 @@ impl World {
                     .try_for_each(|(_, process)| convert::readiness(process, masked))?;
             }
         }
+
         let Some((prober, spec)) = &prober else { return Ok(()) };
         self.check_foreign_listeners()?;
         let Err(failure) = prober.probe(spec, self.address).await else { return Ok(()) };
@@ -336,6 +340,7 @@ impl World {
         };
         let root = with_timeout(STAGE_TIMEOUT, "verify the release", verified).await;
         let root = root.map_err(|error| Denied::Fault(convert::fault(&error)))?;
+
         let launch = self
             .prepare_launch(fence, release, root, purpose)
             .await

@@ -188,7 +188,7 @@ impl Assignment {
         release: &Release,
         is_idle: bool,
     ) -> Option<bool> {
-        (self.enrolled || !is_idle).then(|| !self.is_below_floor(service, release))
+        if self.enrolled || !is_idle { Some(!self.is_below_floor(service, release)) } else { None }
     }
 
     /// Whether the host must enrol again, after agent process `by` enrolled it at revision `since`.

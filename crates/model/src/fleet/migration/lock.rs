@@ -46,6 +46,7 @@ impl ServiceContext<'_> {
         if let Some(lock) = &self.service.migration_lock {
             return Err(refuse(format!("{} has the lock", lock.host)));
         }
+
         let host_service = self.host(host)?;
         if host_service.excluded.is_some() {
             return Err(Refusal::HostNotFree { host: host.clone(), state: "excluded".into() });
@@ -57,17 +58,21 @@ impl ServiceContext<'_> {
             MigrationState::Never => (),
             state => return Err(refuse(format!("it is {}", state.label()))),
         }
+
         // If a new host migrates the completed release during a restart, the restart's start gates
         // do not apply.
-        let starting = rollout.filter(|_| {
-            !self.is_last_completed(&release.id) || self.service.is_migration_undone(&release)
-        });
-        starting.map_or(Ok(()), |id| self.check_gates(id, Advance::Start))?;
+        let is_gated =
+            !self.is_last_completed(&release.id) || self.service.is_migration_undone(&release);
+        let starting = if is_gated { rollout } else { None };
+        if let Some(id) = starting {
+            self.check_gates(id, Advance::Start)?;
+        }
         if let Some(freeze) =
             starting.and_then(|id| self.view().migration_freeze(self.rollout(id).ok()?))
         {
             return Err(freeze.refusal());
         }
+
         let is_granted = self.lock_for(Task::Migrate, host, &release, backed_up)?;
         if let Some(id) = starting {
             self.mark_started(id);
@@ -75,6 +80,7 @@ impl ServiceContext<'_> {
         if !is_granted {
             return Ok(());
         }
+
         self.commit_downtime(&release);
         self.accept_missing_backup(&release.id);
         let per = self.service.policy.migrate;
@@ -138,6 +144,7 @@ impl ServiceContext<'_> {
         let started = self.service.has_started(&lock);
         self.service.migration_lock = None;
         let tail = output.clone();
+
         let state = match end {
             // The host has reported both started and not started, so the result is unknown and
             // needs an operator's verdict.

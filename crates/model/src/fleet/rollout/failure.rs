@@ -56,6 +56,7 @@ impl ServiceContext<'_> {
             }
             return;
         };
+
         self.quarantine(&bad_release.id, Some(id), &format!("failed on {host}: {reason}"));
         // If a new push of the same release has superseded this one, that push fails too.
         let Some(active) = self.rollout_to(&bad_release.id) else { return };

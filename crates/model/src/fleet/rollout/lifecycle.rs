@@ -58,6 +58,7 @@ impl ServiceContext<'_> {
             overlap_test: OverlapTest::Pending,
             target,
         };
+
         let release = rollout.target.as_ref().map(|release| release.id.clone());
         self.service.rollouts.insert(id, Arc::new(rollout));
         self.emit(Some(id), None, EventKind::RolloutBegan { release, why: kind, by: by.clone() });
@@ -77,8 +78,8 @@ impl ServiceContext<'_> {
             let mut targets =
                 self.service.rollouts.values().filter_map(|rollout| rollout.target.as_ref());
             let is_referenced = targets.any(|target| target.has_same_code(&pruned));
-            if let Some(migrations) =
-                self.service.migrations.get_mut(&pruned.id).filter(|_| !is_referenced)
+            if let Some(migrations) = self.service.migrations.get_mut(&pruned.id)
+                && !is_referenced
             {
                 Arc::make_mut(migrations).discard_output();
             }
@@ -147,6 +148,7 @@ impl ServiceContext<'_> {
                 state: part.state.label().into(),
             });
         }
+
         let failed = rollout.parts.values().any(|part| part.state == PartState::Failed);
         if failed && rollout.is_undo() {
             return Err(Rejection::HostsNotRestored.into());
@@ -155,6 +157,7 @@ impl ServiceContext<'_> {
         if !rollout.is_proven() && !rollout.is_undo() {
             return Err(Rejection::NoHostChanged.into());
         }
+
         self.view().check_completes(rollout)?;
         self.check_gates(id, Advance::Done)?;
         self.for_joint(id, |context| {
@@ -170,6 +173,7 @@ impl ServiceContext<'_> {
         if self.level >= LEVEL_4 && *outcome == Outcome::Completed {
             self.service.update_retreats(id);
         }
+
         let at = self.writer.at;
         let Ok(rollout) = self.rollout_mut(id) else { return };
         rollout.phase = RolloutPhase::Ended { outcome: outcome.clone() };
@@ -177,6 +181,7 @@ impl ServiceContext<'_> {
         let kind = rollout.kind;
         let target = rollout.target.clone();
         self.emit(Some(id), None, EventKind::RolloutEnded { outcome: outcome.clone() });
+
         if *outcome == Outcome::Completed {
             self.record_completion(id, kind, target);
         }
@@ -185,6 +190,7 @@ impl ServiceContext<'_> {
                 self.service.rollouts.get(&cause).is_some_and(|cause| cause.before.is_none());
             self.finish(cause, &outcome_after_rollback(outcome, aborted, is_first_release));
         }
+
         if self.service.active == Some(id) {
             self.service.active = None;
             self.reset_setbacks();

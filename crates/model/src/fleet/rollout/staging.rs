@@ -59,6 +59,7 @@ impl ServiceContext<'_> {
         self.check_gates(id, Advance::Start)?;
         let rollout = self.rollout(id)?;
         let target = rollout.target.clone();
+
         let mut has_hosts = false;
         for (host, part) in &rollout.parts {
             if part.state == PartState::Dropped {
@@ -84,9 +85,23 @@ impl ServiceContext<'_> {
         if !has_hosts {
             return Err(Rejection::NoHostsLeft.into());
         }
+
         if self.service.active != Some(id) {
             self.take_over(id)?;
         }
+        self.drop_silent_hosts(id, dropped);
+
+        self.review_downtime(id);
+        let migrates = self.rollout(id)?.downtime.requested
+            || target.is_some_and(|target| {
+                self.has_to_migrate(id, &target) || self.view().check_contracted(&target).is_err()
+            });
+        self.set_phase(id, if migrates { RolloutPhase::Migrating } else { RolloutPhase::Rolling });
+        self.halt_on_unknown_migration(id);
+        Ok(())
+    }
+
+    fn drop_silent_hosts(&mut self, id: RolloutId, dropped: &[HostId]) {
         for host in dropped {
             if self.part(id, host).is_none_or(|part| part == PartState::Dropped) {
                 continue;
@@ -98,14 +113,6 @@ impl ServiceContext<'_> {
                 EventKind::Dropped { reason: "silent until the staging deadline".into() },
             );
         }
-        self.review_downtime(id);
-        let migrates = self.rollout(id)?.downtime.requested
-            || target.is_some_and(|target| {
-                self.has_to_migrate(id, &target) || self.view().check_contracted(&target).is_err()
-            });
-        self.set_phase(id, if migrates { RolloutPhase::Migrating } else { RolloutPhase::Rolling });
-        self.halt_on_unknown_migration(id);
-        Ok(())
     }
 
     /// P9: clears the staged flag of releases that hosts need not keep, as those can be

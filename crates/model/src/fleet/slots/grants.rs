@@ -111,6 +111,7 @@ impl ServiceContext<'_> {
         if self.service.is_down() {
             return Err(Rejection::DownForMigration.into());
         }
+
         let part = self.service.active.and_then(|active| self.part(active, host));
         // A gate can hold the rollout for days, and a new host must serve meanwhile.
         let view = self.view();
@@ -127,6 +128,7 @@ impl ServiceContext<'_> {
                 state: "part of the rollout under way".into(),
             });
         }
+
         self.check_not_stopped()?;
         self.give_slot(
             host,
@@ -186,6 +188,7 @@ impl ServiceContext<'_> {
         if let Some(to) = &to {
             self.check_release(host, to)?;
         }
+
         if self.name.is_system() {
             return self.give_host_slot(host, purpose, to);
         }
@@ -226,6 +229,7 @@ impl ServiceContext<'_> {
         let compares_ports = host_service.declaration.beside_fallback
             && !order.replaces()
             && rollout.is_some_and(Rollout::tests_overlap);
+
         let host_service = self.host_mut(host)?;
         let from = host_service.current.clone();
         let phase = PhaseKind::Granted;
@@ -243,6 +247,7 @@ impl ServiceContext<'_> {
             pace,
             compares_ports,
         });
+
         self.emit(purpose.rollout(), Some(host), EventKind::Granted { fence, to: release });
         if pace.together {
             self.revoke_over_budget();

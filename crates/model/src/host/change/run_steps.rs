@@ -18,32 +18,23 @@ impl Host {
     /// Begins a change whose grant was just confirmed. From here on, the change does not depend on
     /// the fleet.
     pub(crate) fn begin(&mut self, grant: ChangeGrant, for_system: bool, now: Timestamp) {
-        // A registration can take effect late, so a host that has tried to join counts as
-        // registered regardless of what the balancer reports. A stuck host may have joined
-        // earlier.
-        let has_joined = match &self.ledger.change {
-            Some(Change { phase: Phase::Stuck { step, .. }, .. }) => Step::Starting <= *step,
-            Some(Change { phase: Phase::Aborting { .. }, .. }) => true,
-            Some(change) => {
-                change.phase.step().is_some_and(|step| step.first_undo_step() == Step::Leaving)
-            }
-            None => grant.from.is_some(),
-        };
-        let registered =
-            self.setup.has_balancer && (has_joined || self.calls.action.is_outstanding());
+        let registered = self.may_be_registered_at(&grant);
         let order = self.order_of(&grant);
-        let rejoins = self.reusable_fence(&grant).filter(|_| !order.replaces());
+        let rejoins = if order.replaces() { None } else { self.reusable_fence(&grant) };
         if order.replaces() {
             self.retire_leftover_side(now);
         } else {
             self.begin_overlap(now);
         }
+
         let phase = match rejoins {
             Some(_) => Phase::Updating { step: Step::Starting },
             None => Phase::first(registered && order.replaces()),
         };
-        let batches = self.plan_batches(&grant).filter(|_| order.replaces());
+        let planned = self.plan_batches(&grant);
+        let batches = if order.replaces() { planned } else { None };
         self.monitors.clear();
+
         let ledger = self.ledger_mut();
         ledger.fence = Some(grant.fence);
         ledger.returning = false;
@@ -64,10 +55,27 @@ impl Host {
             batches,
             for_system,
         });
+
         match rejoins {
             Some(_) => self.proceed(Outcome::Done, now),
             None => self.enter_step(now),
         }
+    }
+
+    fn may_be_registered_at(&self, grant: &ChangeGrant) -> bool {
+        // A registration can take effect late, so a host that has tried to join counts as
+        // registered regardless of what the balancer reports. A stuck host may have joined
+        // earlier.
+        let has_joined = match &self.ledger.change {
+            Some(Change { phase: Phase::Stuck { step, .. }, .. }) => Step::Starting <= *step,
+            Some(Change { phase: Phase::Aborting { .. }, .. }) => true,
+            Some(change) => {
+                change.phase.step().is_some_and(|step| step.first_undo_step() == Step::Leaving)
+            }
+            None => grant.from.is_some(),
+        };
+
+        self.setup.has_balancer && (has_joined || self.calls.action.is_outstanding())
     }
 
     /// Resumes after an agent restart, from the ledger and the observed processes.
@@ -78,6 +86,7 @@ impl Host {
         let Some(change) = &self.ledger.change else { return self.resume_steady(now) };
         (self.wait.prior_elapsed, self.wait.drain_limit) = (change.elapsed, change.drain_limit);
         self.wait.stalls = StallState::resumed(change.stalls, now);
+
         let wanted = match &change.phase {
             Phase::Aborting { .. } => change.from.as_ref().map(|release| (release, None)),
             _ => self.target(change).map(|release| (release, change.required_fence())),
@@ -86,6 +95,7 @@ impl Host {
         let exit_observed =
             matches!(liveness, Some(Liveness::Exited(Exit::Code(_) | Exit::Signal(_))));
         let stuck = matches!(change.phase, Phase::Stuck { .. });
+
         match (change.phase.step(), liveness) {
             (Some(Step::Starting), Some(Liveness::Running)) => self.wait.acted_at = Some(now),
             (Some(Step::Starting), Some(Liveness::Exited(_))) if exit_observed && !stuck => {
@@ -148,6 +158,7 @@ impl Host {
         let mut reported_phase = change.reported_phase;
         let tail = Some((change.process_fence(), false));
         let was_stuck = matches!(change.phase, Phase::Stuck { .. });
+
         if let Outcome::Failed(failure) = outcome {
             if change.phase.is_updating() {
                 self.push_report(Report::Failed { fence, failure: failure.clone() }, tail, now);
@@ -162,6 +173,7 @@ impl Host {
             self.push_report(Report::Parked { fence }, None, now);
             reported_phase = PhaseKind::Parked;
         }
+
         if should_report(reported_phase, kind) {
             let reason = match &phase {
                 Phase::Aborting { reason } => Some(reason.clone()),
@@ -174,6 +186,7 @@ impl Host {
             );
             reported_phase = kind;
         }
+
         let phase = self.reverse_overlap(change, phase, now);
         if let Some(change) = &mut self.ledger_mut().change {
             change.rejoins.take_if(|_| phase.step() == Some(Step::Starting));
@@ -190,13 +203,14 @@ impl Host {
         ledger.change = None;
         ledger.returning = false;
         ledger.sides.take_if(|sides| sides.front == Side::A && sides.other.is_none());
+
         let report = match ending {
             Ending::Changed => {
                 ledger.serve(change.goal);
                 Report::Changed { fence }
             }
             Ending::Reverted => {
-                ledger.serving = change.from.filter(|_| revert_path.restores());
+                ledger.serving = if revert_path.restores() { change.from } else { None };
                 Report::Reverted { fence }
             }
             Ending::Abandoned(reason) => {
@@ -208,6 +222,7 @@ impl Host {
                 Report::Abandoned { fence, reason }
             }
         };
+
         let is_queued =
             self.ledger.reports.iter().any(|it| matches!(it.report, Report::Overlap(_)));
         if !change.order.replaces()
@@ -274,8 +289,8 @@ impl Host {
             Some(Step::Leaving) => {
                 // A host can stay parked for a long time, so its release is verified when it is
                 // admitted.
-                let next =
-                    self.target(change).filter(|_| !change.park).map(|release| release.id.clone());
+                let target = if change.park { None } else { self.target(change) };
+                let next = target.map(|release| release.id.clone());
                 has_balancer.then_some(Effect::Leave { ticket, next })
             }
             Some(Step::Stopping) => {

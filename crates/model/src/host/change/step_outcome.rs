@@ -179,19 +179,18 @@ impl Host {
             return None;
         }
         if matches!(change.phase, Phase::Updating { .. }) {
-            let state =
-                match self.latest.target_health.as_ref().filter(|_| self.wait.health_query_ok) {
-                    Some(target_health) => {
-                        format!("the balancer says {}", describe_target_health(target_health))
-                    }
-                    None => self
-                        .calls
-                        .target_health
-                        .fault()
-                        .or(self.calls.action.fault())
-                        .unwrap_or("no answer from the balancer")
-                        .to_owned(),
-                };
+            let state = match &self.latest.target_health {
+                Some(target_health) if self.wait.health_query_ok => {
+                    format!("the balancer says {}", describe_target_health(target_health))
+                }
+                _ => self
+                    .calls
+                    .target_health
+                    .fault()
+                    .or(self.calls.action.fault())
+                    .unwrap_or("no answer from the balancer")
+                    .to_owned(),
+            };
             return Some(Outcome::GaveUp(format!(
                 "the drain was not over at its deadline of {}: {state}",
                 format_duration(limit)
@@ -217,7 +216,10 @@ impl Host {
     }
 
     fn check_denial(&self, change: &Change) -> Option<Outcome> {
-        let denial = self.wait.denied.as_ref().filter(|_| !change.is_stuck())?;
+        if change.is_stuck() {
+            return None;
+        }
+        let denial = self.wait.denied.as_ref()?;
         let cause = if denial.caused_by_release { Cause::Release } else { Cause::Infrastructure };
         Some(change.failed(cause, denial.reason.clone()))
     }
@@ -283,8 +285,8 @@ impl Host {
         now: Timestamp,
     ) -> Option<Outcome> {
         let limit = self.policy().deadlines.healthy;
-        let since = call.failing_since().filter(|_| !change.is_stuck())?;
-        if now.since(since) < limit {
+        let since = call.failing_since()?;
+        if change.is_stuck() || now.since(since) < limit {
             return None;
         }
         let why = call.fault().unwrap_or("no answer");
@@ -298,11 +300,8 @@ impl Host {
     pub(crate) fn probe_error_deadline(&self) -> Option<Timestamp> {
         let change = self.ledger.change.as_ref().filter(|change| !change.is_stuck())?;
         let probes = matches!(change.phase.step(), Some(Step::Probing | Step::Soaking));
-        self.calls
-            .probe
-            .failing_since()
-            .filter(|_| probes)
-            .map(|since| since + self.policy().deadlines.healthy)
+        let since = self.calls.probe.failing_since()?;
+        if probes { Some(since + self.policy().deadlines.healthy) } else { None }
     }
 
     fn check_unconfirmed(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
@@ -341,10 +340,10 @@ impl Host {
         if !(self.wait.health_query_ok && self.wait.acted_at.is_some()) {
             // Balancer API errors do not count against the release. If the new port is rejected
             // permanently, fail the step while the old side still serves.
-            return self
-                .check_denial(change)
-                .filter(|_| self.other_serves() && change.rejoins.is_none());
+            let may_fail = self.other_serves() && change.rejoins.is_none();
+            return if may_fail { self.check_denial(change) } else { None };
         }
+
         let target_health = self.latest.target_health.as_ref()?;
         if *target_health == TargetHealth::InService {
             return Some(Outcome::Done);
@@ -354,6 +353,7 @@ impl Host {
         if !timed_out || change.is_stuck() || self.needs_final_check(change, now) {
             return None;
         }
+
         let stalls = &self.wait.stalls;
         let health_text = describe_target_health(target_health);
         let stall_suffix = stalls.suffix();
@@ -365,6 +365,32 @@ impl Host {
     }
 
     fn evaluate_soaking(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
+        if let Some(failed) = self.check_soak_failure(change, now) {
+            return Some(failed);
+        }
+
+        let stalls = &self.wait.stalls;
+        let deadlines = &self.policy().deadlines;
+        let healthy =
+            !self.setup.probe || (self.wait.probe_passes > 0 && self.calls.probe.fault().is_none());
+        // Require a reading from the end of the soak. Earlier ones may be stale, even from before
+        // the host deregistered.
+        let has_final_reading = !self.setup.has_balancer
+            || self.wait.checked_after(self.wait.read_at, self.policy().soak);
+        if self.has_soaked(now) && healthy && has_final_reading && self.is_in_service() {
+            let is_proven = !self.is_first_overlap() || self.has_outlived_other(now);
+            return (!self.other_is_registered() && is_proven).then_some(Outcome::Done);
+        }
+
+        let timeout = self.policy().soak + deadlines.healthy.max(deadlines.join);
+        if stalls.is_unstable_for(timeout, now) && !change.is_stuck() {
+            let reason = format!("the soak does not come to an end{}", stalls.suffix());
+            return Some(change.failed(Cause::Infrastructure, reason));
+        }
+        self.check_failing_call(change, &self.calls.probe, PROBE_NOT_RUN, now)
+    }
+
+    fn check_soak_failure(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
         let stalls = &self.wait.stalls;
         let deadlines = &self.policy().deadlines;
         if self.wait.probe_failures >= SOAK_PROBE_FAILURES
@@ -379,6 +405,7 @@ impl Host {
                 reason,
             ));
         }
+
         let flaps =
             self.wait.total_not_in_service >= SOAK_BAD_READINGS_TOTAL && !self.is_in_service();
         if (flaps || self.wait.not_in_service >= SOAK_BAD_READINGS)
@@ -395,22 +422,7 @@ impl Host {
                 change.failed(stalls.attribute(target_health.cause(), deadlines.join, now), reason),
             );
         }
-        let healthy =
-            !self.setup.probe || (self.wait.probe_passes > 0 && self.calls.probe.fault().is_none());
-        // Require a reading from the end of the soak. Earlier ones may be stale, even from before
-        // the host deregistered.
-        let has_final_reading = !self.setup.has_balancer
-            || self.wait.checked_after(self.wait.read_at, self.policy().soak);
-        if self.has_soaked(now) && healthy && has_final_reading && self.is_in_service() {
-            let is_proven = !self.is_first_overlap() || self.has_outlived_other(now);
-            return (!self.other_is_registered() && is_proven).then_some(Outcome::Done);
-        }
-        let timeout = self.policy().soak + deadlines.healthy.max(deadlines.join);
-        if stalls.is_unstable_for(timeout, now) && !change.is_stuck() {
-            let reason = format!("the soak does not come to an end{}", stalls.suffix());
-            return Some(change.failed(Cause::Infrastructure, reason));
-        }
-        self.check_failing_call(change, &self.calls.probe, PROBE_NOT_RUN, now)
+        None
     }
 
     pub(crate) fn has_soaked(&self, now: Timestamp) -> bool {
@@ -442,6 +454,7 @@ impl Host {
                 }
             }
         }
+
         if !self.setup.has_balancer {
             return Some(Outcome::Done);
         }

@@ -121,6 +121,7 @@ impl Host {
                 ledger.reports.remove(*at);
             }
         }
+
         ledger.last_report.0 += 1;
         let id = ledger.last_report;
         ledger.reports.push_back(PendingReport { id, report });
@@ -147,6 +148,7 @@ impl Host {
             now < *reported + RETRY_DELAY && !topic.is_resolved(assigned)
         });
         self.read_tails();
+
         if self.reports.in_flight.is_some() {
             return;
         }
@@ -158,6 +160,7 @@ impl Host {
             }
             return;
         }
+
         if self.latest.observed.is_none() {
             return;
         }
@@ -192,6 +195,7 @@ impl Host {
             Some(_) => None,
             None => self.next_correction(),
         };
+
         if let Some((report, kind)) = next {
             // The report is not persisted, so its id need not be either.
             self.ledger.last_report.0 += 1;
@@ -213,7 +217,7 @@ impl Host {
             .change
             .as_ref()
             .is_none_or(|change| matches!(change.phase, Phase::Stuck { .. } | Phase::Parked));
-        (is_new && free).then(|| grant.clone())
+        if is_new && free { Some(grant.clone()) } else { None }
     }
 
     /// The grant for which a request to begin is due now.
@@ -225,7 +229,7 @@ impl Host {
     /// Whether the grant's release is staged or not needed. Also true until the store has
     /// responded, so that the host waits.
     fn may_have_release(&self, grant: &ChangeGrant) -> bool {
-        let needed = grant.to.as_ref().filter(|_| !grant.park);
+        let needed = if grant.park { None } else { grant.to.as_ref() };
         self.latest.staged.is_none() || needed.is_none_or(|release| self.is_staged(&release.id))
     }
 
@@ -244,7 +248,7 @@ impl Host {
             .filter(|(confirmed, _)| *confirmed == fence)
             .map_or(grant.phase, |(_, reported)| reported);
         let order = self.order_of(grant);
-        let old = grant.from.as_ref().filter(|_| !order.replaces());
+        let old = if order.replaces() { None } else { grant.from.as_ref() };
         let reason = old.map(|old| format!("beside {}", old.id));
         (
             Report::PhaseChanged { fence, from: reported, to: order.first(), reason },
@@ -257,26 +261,26 @@ impl Host {
     fn next_correction(&mut self) -> Option<(Report, Kind)> {
         let (_, assigned) = self.assigned.as_ref()?;
         let unreported = |topic: &Topic| !self.reports.reported.contains_key(topic);
-        if let Some(report) =
-            self.lost_change_report(assigned).filter(|_| unreported(&Topic::Ended))
+        if let Some(report) = self.lost_change_report(assigned)
+            && unreported(&Topic::Ended)
         {
             return Some((report, Kind::Correction(Topic::Ended)));
         }
-        if let Some(report) =
-            self.lost_migration_report().filter(|_| unreported(&Topic::MigrationEnded))
+        if let Some(report) = self.lost_migration_report()
+            && unreported(&Topic::MigrationEnded)
         {
             return Some((report, Kind::Correction(Topic::MigrationEnded)));
         }
+
         let steady =
             self.ledger.change.is_none() && assigned.change.is_none() && !assigned.held_by_system;
         if steady && assigned.current != self.ledger.serving && unreported(&Topic::Runs) {
             let report = Report::CurrentRelease { release: self.ledger.serving.clone() };
             return Some((report, Kind::Correction(Topic::Runs)));
         }
-        if let Some(availability) = self
-            .watch
-            .availability
-            .filter(|availability| steady && *availability != assigned.availability)
+        if let Some(availability) = self.watch.availability
+            && steady
+            && availability != assigned.availability
             && unreported(&Topic::Availability)
         {
             return Some((
@@ -284,6 +288,7 @@ impl Host {
                 Kind::Correction(Topic::Availability),
             ));
         }
+
         // A stuck host that has lost its slot would otherwise stay recorded as silent.
         if let Some(Phase::Stuck { failure, .. }) =
             self.ledger.change.as_ref().map(|change| &change.phase)
@@ -301,6 +306,13 @@ impl Host {
             };
             return Some((report, Kind::Correction(Topic::Availability)));
         }
+
+        self.next_staging_correction()
+    }
+
+    fn next_staging_correction(&mut self) -> Option<(Report, Kind)> {
+        let (_, assigned) = self.assigned.as_ref()?;
+        let unreported = |topic: &Topic| !self.reports.reported.contains_key(topic);
         let newly_staged = assigned.stage.iter().map(|release| &release.id).filter(|id| {
             !assigned.staged.contains(*id)
                 && self.is_staged(id)
@@ -323,6 +335,7 @@ impl Host {
             let kind = Kind::Correction(Topic::NotStaged(release.clone()));
             return Some((Report::NotStaged { release, reason }, kind));
         }
+
         let (_, assigned) = self.assigned.as_ref()?;
         let wanted = |id: &ReleaseId| assigned.stage.iter().any(|release| release.id == *id);
         let mut failed = self.staging.failed.iter_mut();
@@ -415,6 +428,7 @@ impl Host {
             self.reports.confirmed = None;
             return;
         }
+
         self.reports.refused = None;
         self.reports.confirmed = Some((fence, first));
         let grant = self.grant_to_begin().filter(|grant| grant.fence == fence && !grant.revert);

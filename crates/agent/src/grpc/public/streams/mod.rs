@@ -95,6 +95,7 @@ fn local_events(
             find_service(&fleet, service)?;
         }
     }
+
     let (sender, stream) = Sender::stream();
     let from = request.after.unwrap_or_default();
     let resumed = request.after.is_some();
@@ -124,10 +125,13 @@ async fn send_events(
     let mut resumed = resumed;
     let replica = Replica::of(membership);
     let mut checks = tokio::time::interval(REPLICA_CHECK_INTERVAL);
+
     loop {
         let NewEvents { gap, events, revision } =
             NewEvents::since(&state.borrow_and_update(), cursor);
-        if let Some(gap) = gap.filter(|_| resumed) {
+        if let Some(gap) = gap
+            && resumed
+        {
             sender.send(v1::EventsResponse { item: Some(events_response::Item::Gap(gap)) }).await?;
         }
         // From here on the stream must be complete, so a reader that falls behind is sent a gap.
@@ -140,6 +144,7 @@ async fn send_events(
             }
         }
         cursor = cursor.max(Cursor::end_of(revision));
+
         if !follow {
             return Ok(());
         }
@@ -199,8 +204,8 @@ fn cursor_of(event: &Event) -> Cursor {
 
 fn gap(fleet: &Fleet, cursor: Cursor) -> Option<Gap> {
     let lost = cursor.revision < fleet.last_evicted.0;
-    let first = fleet.events.front().filter(|_| lost)?;
-    Some(Gap { resumes_at: Some(cursor_of(first)) })
+    let first = fleet.events.front()?;
+    if lost { Some(Gap { resumes_at: Some(cursor_of(first)) }) } else { None }
 }
 
 pub(crate) async fn watch(
@@ -256,6 +261,7 @@ async fn find_rollout(
         (Some(id), newest) => newest.map_or(id.0, |newest| newest.revision.max(id.0)),
         (None, newest) => newest?.revision,
     };
+
     let _ = tokio::time::timeout(
         CATCH_UP_TIMEOUT,
         state.wait_for(|fleet| required <= fleet.revision.0),
@@ -269,6 +275,7 @@ async fn find_rollout(
         let stale = if has_leader { None } else { Some(stale(membership).await) };
         return Err(refusals::behind(fleet.revision, Revision(required), stale.as_ref()));
     }
+
     let record = find_service(&fleet, service)?;
     let found = match id {
         Some(id) => record.rollouts.get(&id).map(|rollout| rollout.id),
@@ -293,7 +300,7 @@ impl Watcher {
     async fn run(&self, mut cursor: Cursor) -> Result<(), Disconnected> {
         let mut state = self.membership.link.node().state();
         let is_joint = self.services.len() > 1;
-        let only = self.services.first().filter(|_| !is_joint);
+        let only = if is_joint { None } else { self.services.first() };
         let dispatcher = self.dispatcher.clone();
         let service = only.map(ToString::to_string);
         let fetch = move || {
@@ -307,6 +314,7 @@ impl Watcher {
             only.cloned(),
             fetch,
         );
+
         if is_joint {
             // The client must know the services before their events arrive.
             let revision = state.borrow().revision;
@@ -314,6 +322,7 @@ impl Watcher {
         }
         let mut checks = tokio::time::interval(REPLICA_CHECK_INTERVAL);
         let replica = Replica::of(&self.membership);
+
         loop {
             let (NewEvents { gap, events, revision }, ended) = {
                 let fleet = state.borrow_and_update();
@@ -333,6 +342,7 @@ impl Watcher {
                 }
             }
             cursor = cursor.max(Cursor::end_of(revision));
+
             if was_gap || ended.is_some() {
                 let latest = statuses.latest(revision).await;
                 self.send_status(latest).await?;

@@ -41,6 +41,7 @@ pub(super) async fn before_upload(
         }
         return Ok(None);
     }
+
     // The hosts may be able to read a directory that this user cannot.
     if args.exclude.is_empty() && root.read_dir().is_err() {
         return Ok(None);
@@ -54,6 +55,7 @@ pub(super) async fn before_upload(
         let next = "omit --no-upload, or push a directory that has only the release's files";
         return Err(Failure::new(Exit::Rejected, text, Some(next)));
     }
+
     // With --no-upload the hosts use their own copy, which may be another build.
     if !args.no_upload {
         folder.check_commands(&format!("push {source}"))?;

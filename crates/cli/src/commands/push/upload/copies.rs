@@ -45,6 +45,7 @@ impl Upload {
             if required <= present {
                 return Ok(());
             }
+
             self.check_not_ended(rollout).await?;
             if present > 0 || !copies.as_ref().is_ok_and(|copies| !copies.offered) {
                 last_seen = Instant::now();
@@ -54,6 +55,7 @@ impl Upload {
                 (idle, last_seen, uploads) = (Duration::ZERO, Instant::now(), uploads + 1);
                 continue;
             }
+
             if let Some(meter) = &mut meter {
                 meter.show_message(&format!("{present} of {required} hosts have the release"));
             }
@@ -76,7 +78,8 @@ impl Upload {
         let Some(rollout) = history.rollouts.iter().find(|rollout| rollout.id == id.0) else {
             return Ok(());
         };
-        match rollout.exit_code().filter(|_| rollout.ended_ms.is_some()).and_then(Exit::from_code) {
+        let exit_code = if rollout.ended_ms.is_some() { rollout.exit_code() } else { None };
+        match exit_code.and_then(Exit::from_code) {
             None | Some(Exit::Done) => Ok(()),
             Some(exit) => {
                 let text = format!(

@@ -35,6 +35,7 @@ pub(in crate::commands::push) async fn open(
     } else {
         None
     };
+
     let manifest = args.manifest.as_deref().map(read_manifest).transpose()?;
     let scratch = Scratch::new().map_err(scratch_failure)?;
     let path = match &source.kind {
@@ -48,13 +49,16 @@ pub(in crate::commands::push) async fn open(
             None,
         ));
     }
+
     let options =
         ImageOptions { selection: Selection { tag, platform: platform.clone() }, manifest };
     let local =
         Local::unpack(&source.name, path, ports::store::Target::Service, options, scratch).await?;
-    let Some(root) = local.unpacked().filter(|_| local.id.is_image()) else {
+    let image_root = if local.id.is_image() { local.unpacked() } else { None };
+    let Some(root) = image_root else {
         return refuse_image_flags(source, args).map(|()| local);
     };
+
     let status = status?;
     fleet_level::check_at_least(LEVEL_4, &status, "a container image")?;
     let built_for = Config::read(&root).unwrap_or_default().architecture;
@@ -72,6 +76,7 @@ pub(in crate::commands::push) async fn open(
         );
         return Err(Failure::new(Exit::Rejected, text, Some(&next)));
     }
+
     if args.manifest.is_none()
         && Path::new(manifest::FILE).exists()
         && !root.join(manifest::FILE).exists()

@@ -124,8 +124,8 @@ impl Local {
 
     /// The directory into which an archive was unpacked.
     pub(in crate::commands::push) fn unpacked(&self) -> Option<PathBuf> {
-        let scratch = self.scratch.as_ref().filter(|_| matches!(self.kind, Kind::Files(_)))?;
-        Some(scratch.path().join(UNPACKED))
+        let Kind::Files(_) = self.kind else { return None };
+        Some(self.scratch.as_ref()?.path().join(UNPACKED))
     }
 
     /// Warns if the hosts have this release with other permissions.

@@ -68,28 +68,14 @@ pub(super) async fn deliver(
     opened: Option<Local>,
     args: &Push,
 ) -> Result<Delivery, Failure> {
+    check_source_flags(services, source, args)?;
     let is_closure = source.kind == SourceKind::StorePath;
-    // The flag is also accepted for an image in the Nix store.
-    if args.nix_key.is_some() && !is_store_path(source.path()) {
-        let text = format!("push {source}: --nix-key is for a Nix store path");
-        return Err(Failure::new(Exit::Usage, text, Some("omit it")));
-    }
     let is_image = matches!(source.kind, SourceKind::Image(_));
-    let is_service = !services[0].is_system();
-    if is_image && (args.no_upload || !is_service) {
-        let text = format!(
-            "push {source}: a container image can only be uploaded, and only for a service"
-        );
-        return Err(Failure::new(
-            Exit::Usage,
-            text,
-            Some("push it to a service, without --no-upload"),
-        ));
-    }
-    let may_be_image = is_image || (is_service && source.kind == SourceKind::File);
+    let may_be_image = is_image || (!services[0].is_system() && source.kind == SourceKind::File);
     if !may_be_image {
         image::refuse_image_flags(source, args)?;
     }
+
     let folder = checks::before_upload(client, source, args).await?;
     if args.no_upload || source.kind == SourceKind::Url {
         return Ok(Delivery::InPlace);
@@ -109,6 +95,7 @@ pub(super) async fn deliver(
         }
         (None, None) => Local::open(&source.name, Target::of(&services[0])).await,
     };
+
     let local = match local {
         Ok(local) => Arc::new(local),
         Err(failure) if args.nix_key.is_some() || has_rules || is_image => return Err(failure),
@@ -130,6 +117,7 @@ pub(super) async fn deliver(
             };
         }
     };
+
     let root = local.unpacked().unwrap_or_else(|| source.path().to_owned());
     super::admission::check_local(client, services, &root, args).await?;
     if let Some(root) = local.unpacked() {
@@ -141,6 +129,7 @@ pub(super) async fn deliver(
         image::warn_of_lost_manifest(client, services, &local).await;
         return deliver_required(client, services, local, "a container image", args).await;
     }
+
     let mut uploads = Vec::new();
     for service in services {
         let mut upload = Upload::new(client, service, source.name.clone(), local.clone(), args);
@@ -154,6 +143,7 @@ pub(super) async fn deliver(
         }
         uploads.push(upload);
     }
+
     let delivery = run_all(uploads, &local).await?;
     if let Delivery::NotUploaded { why, .. } = &delivery
         && has_rules
@@ -166,6 +156,31 @@ pub(super) async fn deliver(
         render::warn(&changes);
     }
     Ok(delivery)
+}
+
+fn check_source_flags(
+    services: &[ServiceName],
+    source: &Source,
+    args: &Push,
+) -> Result<(), Failure> {
+    // The flag is also accepted for an image in the Nix store.
+    if args.nix_key.is_some() && !is_store_path(source.path()) {
+        let text = format!("push {source}: --nix-key is for a Nix store path");
+        return Err(Failure::new(Exit::Usage, text, Some("omit it")));
+    }
+    let is_image = matches!(source.kind, SourceKind::Image(_));
+    let is_service = !services[0].is_system();
+    if is_image && (args.no_upload || !is_service) {
+        let text = format!(
+            "push {source}: a container image can only be uploaded, and only for a service"
+        );
+        return Err(Failure::new(
+            Exit::Usage,
+            text,
+            Some("push it to a service, without --no-upload"),
+        ));
+    }
+    Ok(())
 }
 
 /// Uploads a release that the hosts cannot get in any other way. `description` names its kind in
@@ -209,6 +224,7 @@ async fn run_all(mut uploads: Vec<Upload>, local: &Local) -> Result<Delivery, Fa
         is_shared = upload.is_shared;
         upload.also.clear();
     }
+
     if let Some(plan) = plans.iter().find(|plan| !plan.modes.is_empty()) {
         local.warn_of_modes(plan);
     }
@@ -219,6 +235,7 @@ async fn run_all(mut uploads: Vec<Upload>, local: &Local) -> Result<Delivery, Fa
             why.map_or(Delivery::InPlace, |why| Delivery::NotUploaded { why, local: Some(id) })
         );
     }
+
     for (upload, first) in uploads.iter_mut().zip(&plans) {
         upload.force = true;
         if first.in_place
@@ -335,12 +352,14 @@ impl Upload {
             force: self.force,
             whole: self.local.is_packed(),
         };
+
         let mut attempts = 0;
         loop {
             let plan = self.client.plan_upload(&request).await?;
             if plan.in_place || self.is_shared {
                 return Ok(plan);
             }
+
             let (parcel, parts) = self.local.pack(&plan).await?;
             let service = request.service.clone();
             let release = request.release.clone();

@@ -80,6 +80,7 @@ pub(super) async fn send(
     let mut chunk_bytes = 0;
     let mut round_trip = Duration::MAX;
     let mut resumed_at = None;
+
     loop {
         request.data = read(parcel, request.offset, chunk_bytes.min(bytes - request.offset))?;
         let send_hashes = replicate && chunk_bytes == 0;
@@ -94,6 +95,7 @@ pub(super) async fn send(
                 continue;
             }
         };
+
         (last_response_at, request.offset) = (Instant::now(), response.offset.min(bytes));
         let resumed_at = *resumed_at.get_or_insert(request.offset);
         if response.complete {
