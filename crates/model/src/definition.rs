@@ -10,14 +10,14 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ApplicationName, JobName, Release, ServiceName, fleet::LEVEL_5};
+use crate::{ApplicationName, JobName, Release, ServiceName, fleet::since};
 
 /// The keys that were added after release 0.4.0. Older agents cannot read a file that has one.
 pub const NEW_KEYS: &[NewKey] = &[
-    NewKey { path: "name", level: LEVEL_5, line: None },
-    NewKey { path: "service.container", level: LEVEL_5, line: None },
-    NewKey { path: "service.assets", level: LEVEL_5, line: None },
-    NewKey { path: "job", level: LEVEL_5, line: None },
+    NewKey { path: "name", level: since::APPLICATIONS, line: None },
+    NewKey { path: "service.container", level: since::CONTAINER_AND_ASSETS, line: None },
+    NewKey { path: "service.assets", level: since::CONTAINER_AND_ASSETS, line: None },
+    NewKey { path: "job", level: since::JOBS, line: None },
 ];
 
 /// A key of `deployinator.toml` that needs a fleet level.

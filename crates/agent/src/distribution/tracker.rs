@@ -10,7 +10,7 @@ use std::{
 use model::{
     HostId, Release, ReleaseId, ServiceName,
     distribution_tree::{self, TREES},
-    fleet::{Fleet, LEVEL_3},
+    fleet::{Fleet, since},
 };
 use rand::seq::SliceRandom as _;
 use serde::{Deserialize, Serialize};
@@ -157,7 +157,7 @@ impl Tracker {
     ) -> Result<Vec<u8>, Status> {
         // Check each host's level instead of the fleet level, which lags for a moment in a newly
         // formed cluster.
-        if let Some((host, _)) = fleet.present().find(|(_, host)| host.level < LEVEL_3) {
+        if let Some((host, _)) = fleet.present().find(|(_, host)| host.level < since::UPLOADS) {
             return Err(Status::unimplemented(format!("the agent on {host} is older than 0.3.0")));
         }
         self.offers.retain(|_, offer| offer.renewed.elapsed() < OFFER_LIFETIME);

@@ -2,11 +2,12 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use host::{ledger, state_file::FileError};
 use model::{
     ServiceName,
     fleet::{
-        Assignment, Declaration, Enrolment, LEVEL_3, LEVEL_4, LEVEL_5, Mutation, Refusal, Reply,
-        UnsupportedLevel, supported_level,
+        Assignment, Declaration, Enrolment, Mutation, Refusal, Reply, UnsupportedLevel, since,
+        supported_level,
     },
     host::Ledger,
 };
@@ -21,7 +22,6 @@ use crate::{
     services::{self, RunningServices},
     tasks::Task,
 };
-use host::{ledger, state_file::FileError};
 
 const AWAITS_ADOPTION: &str = "this host has services from another cluster; this one adopts them once all of its agents support fleet level 5";
 /// Pause between enrolment attempts.
@@ -140,12 +140,15 @@ pub(crate) async fn enrol(
             };
         let awaits_adoption = !enrolment.holdings.is_empty()
             && context.predecessors.is_empty()
-            && assignments.borrow().level < LEVEL_5;
+            && assignments.borrow().level < since::ADOPTION;
         let enrolment = if awaits_adoption { without_services(enrolment) } else { enrolment };
         // The fleet ignores each of these fields below the given level, so enrol again once it
         // reaches that level.
         let fields = declarations.values().flat_map(|it| {
-            [(it.notifies, LEVEL_4), (it.beside_fallback || it.declines_jobs, LEVEL_5)]
+            [
+                (it.notifies, since::WARNINGS),
+                (it.beside_fallback || it.declines_jobs, since::FAST_ROLLOUTS),
+            ]
         });
         let dropped =
             fields.filter(|(is_set, level)| *is_set && assignments.borrow().level < *level);
@@ -169,7 +172,7 @@ pub(crate) async fn enrol(
                 info!("{AWAITS_ADOPTION}");
                 task.record(Some(AWAITS_ADOPTION));
                 let is_ready = |assignment: &Arc<Assignment>| {
-                    assignment.level >= LEVEL_5
+                    assignment.level >= since::ADOPTION
                         || assignment.needs_enrolment(link.proposer(), revision)
                 };
                 if assignments.wait_for(is_ready).await.is_err() {
@@ -183,7 +186,7 @@ pub(crate) async fn enrol(
                 let must_enrol_again = |assignment: &Arc<Assignment>| {
                     // Below level 3, the fleet dropped these parts of the enrolment.
                     let lacks_backup = assignment.without_backup.iter().cloned().any(backs_up);
-                    let lacks_system = assignment.level >= LEVEL_3
+                    let lacks_system = assignment.level >= since::SYSTEMS
                         && assignment.system.is_none()
                         && context.settings.system.is_some();
                     (revision <= assignment.revision && (lacks_backup || lacks_system))

@@ -18,7 +18,7 @@ use std::{sync::Arc, time::Duration};
 use config::{Notify, NotifyEvent, Settings};
 use futures_util::future::{join, join_all};
 use host::clock;
-use model::fleet::{Assignment, LEVEL_3, Message, Mutation, OutboxChange, Reply};
+use model::fleet::{Assignment, Message, Mutation, OutboxChange, Reply, since};
 use tokio::{sync::watch, time::sleep};
 use tracing::warn;
 
@@ -39,7 +39,7 @@ const DIRECT_RETRY_PAUSE: Duration = Duration::from_secs(2);
 pub(crate) async fn run(context: &Context, link: &Link) {
     // Wait for fleet level 3: a voter with an older agent would stop at the first log entry that
     // changes the outbox.
-    if link.node().state().wait_for(|fleet| fleet.level >= LEVEL_3).await.is_ok() {
+    if link.node().state().wait_for(|fleet| fleet.level >= since::NOTIFICATIONS).await.is_ok() {
         let queueing =
             context.tasks.run("notifications".into(), |task| queueing::run(task, context, link));
         join(queueing, deliver_to_all(context, link)).await;
@@ -84,7 +84,7 @@ pub(crate) async fn warn_below_level(
     let is_enrolled = assignments.changed().await.is_ok();
     // A new cluster needs this long to raise its level.
     sleep(2 * context.settings.timers.silent_after).await;
-    if has_targets && is_enrolled && assignments.borrow().level < LEVEL_3 {
+    if has_targets && is_enrolled && assignments.borrow().level < since::NOTIFICATIONS {
         warn!("this host {LEVEL_NOTICE}");
     }
 }

@@ -8,7 +8,7 @@ use std::{fs, path::Path, sync::Arc, time::Duration};
 use config::Settings;
 use model::{
     Policy, ServiceName,
-    fleet::{LEVEL_5, Mutation, Operator, Reply, Request, Rights},
+    fleet::{Mutation, Operator, Reply, Request, Rights, since},
 };
 use ports::fault::Chain;
 use tokio::time::sleep;
@@ -83,7 +83,7 @@ async fn propose(
     if !is_new || !link.voter_hosts().contains(link.host()) {
         return Ok(Progress::Done);
     }
-    if fleet.level < LEVEL_5 {
+    if fleet.level < since::FIRST_POLICIES {
         return Ok(Progress::Waiting);
     }
     let failed = |why: String| format!("service.{service}.first_policy: {why}");

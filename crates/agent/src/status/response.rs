@@ -8,7 +8,7 @@ use model::{
     Fence, HostId, ServiceName,
     fleet::{
         Availability, Change, Fleet, HostService, MigrationState, PhaseKind, Purpose, Rollout,
-        Service,
+        Service, since,
     },
     host::{Health, Probe, Sighting},
     planner::{TimedHold, gate_statuses},
@@ -144,7 +144,7 @@ fn service_status(
         mixed: service.mixed,
         rollback_target: service
             .rollback_target()
-            .filter(|_| fleet.level >= model::fleet::LEVEL_4)
+            .filter(|_| fleet.level >= since::REVERTS)
             .cloned()
             .map(Into::into),
         rolled_back: rolled_back(service),

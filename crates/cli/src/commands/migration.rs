@@ -7,7 +7,7 @@ use api::{
         RetryMigrationRequest, ServiceStatus, StatusResponse, Verdict,
     },
 };
-use model::{Revision, ServiceName, fleet::LEVEL_4};
+use model::{Revision, ServiceName, fleet::since};
 
 use super::{
     Context,
@@ -90,7 +90,7 @@ async fn retry(context: &mut Context, args: Retry) -> Result<u8, Failure> {
     let service =
         context.database_service(service, |service| has_release(service, &release)).await?;
     let status = context.client.status(Some(&service)).await?;
-    fleet_level::check_at_least(LEVEL_4, &status, "this command")?;
+    fleet_level::check_at_least(since::MIGRATION_RETRIES, &status, "this command")?;
     let migrations =
         || status.services.iter().flat_map(|service_status| &service_status.migrations);
     let hint = format!("list the migrations: `deployinator migration show --service {service}`");

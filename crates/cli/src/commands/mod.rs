@@ -51,7 +51,7 @@ use api::{
 };
 use model::{
     ServiceName,
-    fleet::{LEVEL_3, Operator},
+    fleet::{Operator, since},
 };
 
 use self::shared::{connection, session};
@@ -202,7 +202,8 @@ fn into_service(status: StatusResponse, service: &ServiceName) -> Option<Service
 /// Returns the precondition that ties a request to this status, or `None` below fleet level 3.
 fn precondition(status: &StatusResponse, service: &ServiceName) -> Option<Basis> {
     let active = status.service(service.as_str())?.active.as_ref().map(|active| active.id);
-    (status.fleet_level >= LEVEL_3).then_some(Basis { revision: status.revision, active })
+    (status.fleet_level >= since::PRECONDITIONS)
+        .then_some(Basis { revision: status.revision, active })
 }
 
 fn operator(by: OperatorArgs) -> Operator {

@@ -6,7 +6,7 @@ use api::{
     Exit, Operation,
     v1::{AfterCanary, SetPolicyRequest},
 };
-use model::{Policy, RolloutId, ServiceName, fleet::LEVEL_5, policy::DEFAULTS};
+use model::{Policy, RolloutId, ServiceName, fleet::since, policy::DEFAULTS};
 
 use super::{
     Context, operator,
@@ -133,7 +133,7 @@ impl PolicyFile {
     ) -> Result<(), Failure> {
         if self.policy.after_canary != DEFAULTS.after_canary {
             return fleet_level::check_at_least(
-                LEVEL_5,
+                since::FAST_ROLLOUTS,
                 &context.client.status(None).await?,
                 "the policy key after_canary",
             );

@@ -13,10 +13,7 @@ use api::{
         StatusResponse,
     },
 };
-use model::{
-    RolloutId, ServiceName,
-    fleet::{LEVEL_4, LEVEL_5},
-};
+use model::{self, RolloutId, ServiceName, fleet::since};
 
 use super::{
     Context, check_quorum, operator, precondition,
@@ -64,10 +61,14 @@ pub(super) async fn run(context: &mut Context, args: Rollback) -> Result<u8, Fai
     };
     let mut snapshot = Snapshot::read(context, &services).await?;
     if with_staged_secrets {
-        fleet_level::check_at_least(LEVEL_5, &snapshot.status, "--with-staged-secrets")?;
+        fleet_level::check_at_least(
+            since::ORDERED_SECRETS,
+            &snapshot.status,
+            "--with-staged-secrets",
+        )?;
     }
     if urgent {
-        fleet_level::check_at_least(LEVEL_5, &snapshot.status, "--urgent")?;
+        fleet_level::check_at_least(since::FAST_ROLLOUTS, &snapshot.status, "--urgent")?;
     }
     let mut request = RevertRequest {
         service: services[0].to_string(),
@@ -263,7 +264,7 @@ impl Snapshot {
     }
 
     fn is_legacy(&self) -> bool {
-        self.status.fleet_level < LEVEL_4
+        self.status.fleet_level < since::REVERTS
     }
 
     /// Resolves `--from` or `--to` to an id. If a git revision has several builds, `--from` means

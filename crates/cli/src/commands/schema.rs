@@ -4,7 +4,7 @@ use api::{
     Exit, Operation,
     v1::{Release, ServiceStatus, SetSchemaRequest},
 };
-use model::fleet::LEVEL_4;
+use model::fleet::since;
 
 use super::{
     Context, into_service,
@@ -33,7 +33,7 @@ async fn set(context: &mut Context, args: SchemaSet) -> Result<u8, Failure> {
     let status = context.client.status(Some(&service)).await?;
     fleet_level::check(&status, "a minimum schema version")?;
     if args.backup.is_some() {
-        fleet_level::check_at_least(LEVEL_4, &status, "--backup")?;
+        fleet_level::check_at_least(since::DATABASE_HISTORY, &status, "--backup")?;
     }
     let current = into_service(status, &service).unwrap_or_default();
     let (prompt, request) = match args.backup {
@@ -50,7 +50,9 @@ async fn set(context: &mut Context, args: SchemaSet) -> Result<u8, Failure> {
     let after = context.client.status(None).await.unwrap_or_default();
     let database_services = database_services(&current);
     let steps = after.services.iter().filter(|it| {
-        after.fleet_level >= LEVEL_4 && !after.stale && database_services.contains(&it.service)
+        after.fleet_level >= since::DATABASE_HISTORY
+            && !after.stale
+            && database_services.contains(&it.service)
     });
     let steps: Vec<String> =
         steps.filter_map(|after| next_step(after, &current, args.backup.is_some())).collect();

@@ -11,7 +11,7 @@ use std::{
 };
 
 use api::{Client, Exit, v1};
-use model::{Revision, ServiceName, fleet::LEVEL_4, secrets};
+use model::{Revision, ServiceName, fleet::since, secrets};
 
 use super::{
     Context, check_quorum, operator,
@@ -70,7 +70,7 @@ async fn services(
     is_mutation: bool,
 ) -> Result<Vec<ServiceName>, Failure> {
     let status = context.client.status(None).await?;
-    fleet_level::check_at_least(LEVEL_4, &status, "this command")?;
+    fleet_level::check_at_least(since::SECRETS, &status, "this command")?;
     if is_mutation {
         check_quorum(&status, "change the secrets")?;
     }
@@ -111,7 +111,11 @@ async fn list(context: &mut Context, selection: SecretsOf) -> Result<u8, Failure
     let is_project =
         application::defined_in(Path::new(".")).is_ok_and(|defined| !defined.is_empty());
     let names = if selection.service.is_empty() && !is_project {
-        fleet_level::check_at_least(LEVEL_4, &context.client.status(None).await?, "this command")?;
+        fleet_level::check_at_least(
+            since::SECRETS,
+            &context.client.status(None).await?,
+            "this command",
+        )?;
         Vec::new()
     } else {
         services(context, selection, false).await?

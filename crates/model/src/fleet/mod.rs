@@ -22,6 +22,7 @@ mod rollback;
 mod rollout;
 mod secrets;
 mod service;
+pub mod since;
 mod slots;
 mod stored_text;
 mod system;
@@ -105,7 +106,7 @@ use self::{
     command::deduplication::Proposals,
     context::{EventWriter, ServiceContext},
 };
-pub(crate) use self::{gates::Advance, slots::grants::HANDOFF_LEVEL, view::View};
+pub(crate) use self::{gates::Advance, view::View};
 use crate::{ClusterId, HostId, Incarnation, Revision, ServiceName};
 
 /// The replicated state of the fleet.
@@ -164,7 +165,7 @@ impl Fleet {
         }
         let mut writer = EventWriter::new(revision, self.incarnation, command.at);
         let reply = self.dispatch_once(command, &mut writer).unwrap_or_else(Reply::Refused);
-        let reply = if self.level >= LEVEL_4 { reply } else { reply.without_codes() };
+        let reply = if self.level >= since::REFUSAL_CODES { reply } else { reply.without_codes() };
         self.review_queues(&mut writer);
         self.propagate_joint_failures(&mut writer);
         self.append_events(writer);

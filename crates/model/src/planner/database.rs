@@ -6,8 +6,8 @@ use super::{HoldReason, ServicePlanner};
 use crate::{
     HostId, Release, ServiceName,
     fleet::{
-        Contract, LEVEL_3, MigrationState, Obstacle, PhaseKind, Rollout, RolloutPhase, Step, Task,
-        Timer,
+        Contract, MigrationState, Obstacle, PhaseKind, Rollout, RolloutPhase, Step, Task, Timer,
+        since,
     },
     policy::MigratePer,
 };
@@ -37,7 +37,7 @@ impl ServicePlanner<'_> {
                 && self.sightings.has_reported(host)
                 && !self.is_silent(host)
         });
-        if let Some((host, _)) = stopped.filter(|_| self.fleet.level >= LEVEL_3) {
+        if let Some((host, _)) = stopped.filter(|_| self.fleet.level >= since::DATABASES) {
             self.steps.push(Step::SwapIn {
                 rollout: rollout.id,
                 host: host.clone(),

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::{HoldReason, ServicePlanner};
 use crate::{
     HostId,
-    fleet::{Fleet, HostService, LEVEL_3, Mutation, Step},
+    fleet::{Fleet, HostService, Mutation, Step, since},
 };
 
 /// Plans the drains that cover several services of a host. Each host gets all the slots that it
@@ -46,7 +46,9 @@ impl ServicePlanner<'_> {
             } else if host_service.parked.is_none() || host_service.change.is_some() {
                 // The host is not being drained, already has its slot, or must finish another
                 // change first.
-            } else if self.fleet.level >= LEVEL_3 && self.fleet.awaiting_drain(host).len() > 1 {
+            } else if self.fleet.level >= since::MAINTENANCE
+                && self.fleet.awaiting_drain(host).len() > 1
+            {
                 self.joint_drains.push(host.clone());
             } else if self.may_leave(host, host_service) && self.reserve_capacity(None, host, slots)
             {

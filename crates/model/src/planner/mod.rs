@@ -45,8 +45,8 @@ pub use self::{
 use crate::{
     HostId, Release, ServiceName, Timestamp,
     fleet::{
-        Availability, Fleet, HANDOFF_LEVEL, Halt, HostService, LEVEL_4, Mutation, PhaseKind,
-        Rollout, RolloutPhase, Service, Step, Timer, View, supported_level,
+        Availability, Fleet, Halt, HostService, Mutation, PhaseKind, Rollout, RolloutPhase,
+        Service, Step, Timer, View, since, supported_level,
     },
 };
 
@@ -83,7 +83,7 @@ pub fn plan(fleet: &Fleet, sightings: &Sightings, now: Timestamp) -> Plan {
         plan.wake = earliest(plan.wake, planner.wake);
         plan.holds.extend(planner.take_holds());
         if let Some(active) = service.active
-            && fleet.level >= HANDOFF_LEVEL
+            && fleet.level >= since::HANDOFF
             && !planner.next.hosts.is_empty()
         {
             plan.successors.0.insert(name.clone(), (active, planner.next));
@@ -92,7 +92,7 @@ pub fn plan(fleet: &Fleet, sightings: &Sightings, now: Timestamp) -> Plan {
         // A rollback that was deferred starts when the next log entry is applied, so propose even
         // an empty plan.
         let awaits_undo = service.active().is_some_and(|active| {
-            fleet.level >= LEVEL_4 && planner.view.ended_member(active).is_some()
+            fleet.level >= since::QUEUED_JOINT_PUSHES && planner.view.ended_member(active).is_some()
         });
         if !planner.steps.is_empty() || awaits_undo {
             plan.mutations.push(Mutation::Plan {

@@ -9,7 +9,7 @@ use api::{
 use atomicfile::{PRIVATE, PUBLIC};
 use model::{
     ServiceName,
-    fleet::{LEVEL_4, LEVEL_5, Operator},
+    fleet::{Operator, since},
 };
 use tokio::time::{Instant, sleep_until};
 
@@ -208,7 +208,7 @@ async fn grant_secrets(
 ) -> Result<(), Failure> {
     let pending = &session.local.record.pending_grants;
     let client = &session.client;
-    if client.status(None).await?.fleet_level < LEVEL_4 {
+    if client.status(None).await?.fleet_level < since::SECRETS {
         return Ok(());
     }
     let services = client.secrets(None).await?.services;
@@ -252,7 +252,7 @@ async fn set_policies(
                 .status(None)
                 .await
                 .map_err(|error| Failure::from(error).text)?;
-            if status.fleet_level >= LEVEL_5 {
+            if status.fleet_level >= since::FIRST_POLICIES {
                 Ok(status)
             } else {
                 Err(format!("it is at level {}", status.fleet_level))

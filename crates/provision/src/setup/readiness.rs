@@ -1,7 +1,7 @@
 //! Finds what a fleet still lacks once all of its hosts have joined.
 
 use api::{Exit, Failure, v1::StatusResponse};
-use model::{ReleaseId, ServiceName, fleet::LEVEL_4};
+use model::{ReleaseId, ServiceName, fleet::since};
 
 use super::plan::{Findings, HostPlan, Plan};
 use crate::{Session, collect_all, options::Setup};
@@ -19,7 +19,7 @@ pub(super) async fn check(
     let mut gaps: Vec<Failure> = plan.without_front.iter().map(without_front).collect();
     gaps.extend(findings.missing_files.iter().map(|text| Failure::new(Exit::Failed, text, None)));
     gaps.extend(named.iter().filter_map(|host| without_runc(host, &status, findings)));
-    if status.fleet_level >= LEVEL_4 && !named.is_empty() {
+    if status.fleet_level >= since::SECRETS && !named.is_empty() {
         for service in
             session.client.secrets(None).await?.services.iter().filter(|it| !it.secrets.is_empty())
         {

@@ -3,7 +3,7 @@
 mod backup;
 
 use api::{ClientError, Exit, Failure, v1};
-use model::fleet::LEVEL_4;
+use model::fleet::since;
 
 pub(super) use self::backup::Backup;
 use super::Summary;
@@ -93,7 +93,7 @@ pub(super) async fn finish(
     summary: &mut Summary,
 ) -> Result<(), Failure> {
     let status = session.client.status(None).await?;
-    let secrets = match status.fleet_level >= LEVEL_4 {
+    let secrets = match status.fleet_level >= since::SECRETS {
         true => wait_for_secret_reports(session, args).await?,
         false => Vec::new(),
     };

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use model::{
     HostId, ServiceName,
-    fleet::{Fleet, HostService, LEVEL_3},
+    fleet::{Fleet, HostService, LEVEL_3, since},
     key::KeyId,
     planner::jobs::MAX_CLOCK_SKEW_MS,
     time::WallTime,
@@ -120,7 +120,7 @@ impl HostProfile {
     }
 
     fn notification_notices(&self, level: u32, targets: &BTreeSet<&String>) -> Vec<String> {
-        if level < LEVEL_3 {
+        if level < since::NOTIFICATIONS {
             return self
                 .notify_targets
                 .first()

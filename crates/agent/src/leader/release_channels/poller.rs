@@ -4,11 +4,12 @@ use std::{sync::Arc, time::Duration};
 
 use api::v1;
 use channel::Pointer;
+use host::store::sources;
 use model::{
     Backoff, ServiceName,
     fleet::{
-        ChannelReading, ChannelState, LEVEL_3, LEVEL_4, Mutation, Operator, Refusal, Reply,
-        Request, ResolvedContent,
+        ChannelReading, ChannelState, Mutation, Operator, Refusal, Reply, Request, ResolvedContent,
+        since,
     },
     output::redact,
 };
@@ -31,7 +32,6 @@ use crate::{
     leader::PROPOSAL_TIMEOUT,
     tasks::Task,
 };
-use host::store::sources;
 
 /// Longer than an HTTP channel's own timeout, so that its error is reported, which names the step
 /// that took too long.
@@ -244,14 +244,16 @@ impl ChannelPoller {
             Ok(_) if let Some(key) = new_key.filter(|key| level < key.level) => {
                 format!("{source}: {}", key.refusal("upgrade all agents"))
             }
-            Ok(release) if release.definition.is_some() && level < LEVEL_4 => {
+            Ok(release) if release.definition.is_some() && level < since::DEFINITIONS => {
                 format!(
-                    "{source} defines its services, which needs fleet level {LEVEL_4}: upgrade all agents"
+                    "{source} defines its services, which needs fleet level {}: upgrade all agents",
+                    since::DEFINITIONS
                 )
             }
-            Ok(release) if release.schema.is_some() && level < LEVEL_3 => {
+            Ok(release) if release.schema.is_some() && level < since::DATABASES => {
                 format!(
-                    "{source} has a deployinator.toml, which needs fleet level {LEVEL_3}: upgrade all agents"
+                    "{source} has a deployinator.toml, which needs fleet level {}: upgrade all agents",
+                    since::DATABASES
                 )
             }
             Ok(release) => {

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 
 use model::{
     ClusterId, HostId, Revision,
-    fleet::{Fleet, SUPPORTED_LEVEL},
+    fleet::{Fleet, SUPPORTED_LEVEL, since},
     time::WallTime,
 };
 use raft::{Checksum, NodeId};
@@ -75,7 +75,7 @@ impl Backup {
             state_checksum: String::new(),
         };
         let mut fleet = Fleet::default();
-        fleet.level = model::fleet::LEVEL_5;
+        fleet.level = since::ADOPTION;
         Self { header, fleet }
     }
 }

@@ -10,7 +10,7 @@ use api::{Client, Exit, v1::PushRequest};
 use model::{
     ApplicationName, Release, ServiceName,
     definition::{NEW_KEYS, NewKey},
-    fleet::{LEVEL_5, Rejection, Warning},
+    fleet::{Rejection, Warning, since},
 };
 
 use crate::{
@@ -98,7 +98,7 @@ pub(super) async fn confirm_naming(
             && application::owners(&status, name).is_empty()
     };
     let unnamed: Vec<&ServiceName> = services.iter().filter(is_unnamed).collect();
-    if status.fleet_level < LEVEL_5 || unnamed.is_empty() {
+    if status.fleet_level < since::APPLICATIONS || unnamed.is_empty() {
         return Ok(Vec::new());
     }
     let release = match client.preview_push(push.clone()).await {

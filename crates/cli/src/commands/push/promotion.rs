@@ -6,7 +6,7 @@ use api::{
     Client, Exit,
     v1::{Provenance, Release, ServiceStatus},
 };
-use model::{ReleaseId, ServiceName, StageProgress, fleet::LEVEL_4};
+use model::{ReleaseId, ServiceName, StageProgress, fleet::since};
 
 use super::upload::{Local, scratch_failure};
 use crate::{
@@ -48,7 +48,7 @@ impl Promotion {
     async fn read(client: Client, fleet: &str, named: &[ServiceName]) -> Result<Self, Failure> {
         let status = client.status(None).await?;
         check_quorum(&status, "read the serving release")?;
-        fleet_level::check_at_least(LEVEL_4, &status, "a promotion")?;
+        fleet_level::check_at_least(since::DEFINITIONS, &status, "a promotion")?;
         let services = match application::deployed(&status) {
             _ if !named.is_empty() => named.to_vec(),
             Some(services) => services,

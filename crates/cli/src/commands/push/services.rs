@@ -7,7 +7,7 @@ use api::{
     Exit,
     v1::{PushRequest, StatusResponse},
 };
-use model::{ServiceName, fleet::LEVEL_4};
+use model::{ServiceName, fleet::since};
 
 use super::{Local, Origin, upload::image, wait_for_fetch};
 use crate::{
@@ -66,7 +66,11 @@ pub(super) async fn choose(
         }
         return Ok(services);
     }
-    fleet_level::check_at_least(LEVEL_4, &status, "a release that defines its services")?;
+    fleet_level::check_at_least(
+        since::DEFINITIONS,
+        &status,
+        "a release that defines its services",
+    )?;
     if named.is_empty() {
         application::with_hosts(&defined, &status)
     } else {
@@ -101,7 +105,7 @@ async fn in_archive_or_cache(
             .unpacked()
             .map_or(Ok(Vec::new()), |root| in_directory(&root.to_string_lossy()));
     }
-    if source.path().exists() || status.fleet_level < LEVEL_4 {
+    if source.path().exists() || status.fleet_level < since::DEFINITIONS {
         return Ok(Vec::new());
     }
     // Only an agent can read the release, so ask for a push preview. A preview needs a service: try

@@ -8,7 +8,7 @@ use api::{
 };
 use model::{
     Role, ServiceName,
-    fleet::{LEVEL_5, Rejection},
+    fleet::{Rejection, since},
     orphan_notice,
 };
 use provision::join;
@@ -40,7 +40,7 @@ impl<'a> Plan<'a> {
         }
         let status = context.client.status(None).await?;
         check_quorum(&status, "remove")?;
-        fleet_level::check_at_least(LEVEL_5, &status, "remove")?;
+        fleet_level::check_at_least(since::REMOVALS, &status, "remove")?;
         application::check_owner(&status, &args.services)?;
         let mut plan = Self { args, status, effects: Vec::new() };
         plan.check_role(context).await?;

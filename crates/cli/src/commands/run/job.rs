@@ -8,7 +8,7 @@ use api::{
 };
 use model::{
     JobName, ServiceName,
-    fleet::{JobWait, LEVEL_5, Operator},
+    fleet::{JobWait, Operator, since},
 };
 use provision::join;
 use tokio::time::{Instant, sleep, timeout};
@@ -95,7 +95,7 @@ async fn find_service(
     let named = args.service_arg.name();
     let mut status = context.client.status(named.as_ref()).await?;
     check_quorum(&status, "run a job")?;
-    fleet_level::check_at_least(LEVEL_5, &status, "run --job")?;
+    fleet_level::check_at_least(since::JOBS, &status, "run --job")?;
     // Another application may have a job of the same name.
     if named.is_some() || !application::project_services()?.is_empty() {
         let selected = context.services(named).await?;

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     HostId,
     fleet::{
-        EventKind, Fleet, LEVEL_4, Operator, Refusal, Rejection, Reply, context::EventWriter,
+        EventKind, Fleet, Operator, Refusal, Rejection, Reply, context::EventWriter, since,
         stored_text,
     },
     ids::InvalidId,
@@ -125,8 +125,12 @@ impl Fleet {
             },
         );
         self.revoke_banned_approvals();
-        for name in
-            self.services.keys().filter(|_| self.level >= LEVEL_4).cloned().collect::<Vec<_>>()
+        for name in self
+            .services
+            .keys()
+            .filter(|_| self.level >= since::STRICT_APPROVALS)
+            .cloned()
+            .collect::<Vec<_>>()
         {
             self.context(&name, writer)?.revoke_held_grants();
         }

@@ -3,15 +3,14 @@
 //!
 //! The leader runs these checks before it appends to the log. Replicas trust committed entries.
 
-use crate::fleet::{Caller, Command, Evidence, Fleet, Mutation, Operator, Refusal, Report, Rights};
-
-/// The first fleet level that records callers, and requires them on forwarded requests.
-const CALLERS_LEVEL: u32 = 2;
+use crate::fleet::{
+    Caller, Command, Evidence, Fleet, Mutation, Operator, Refusal, Report, Rights, since,
+};
 
 impl Fleet {
     /// Returns `by` without the fields that are not stored in the state.
     pub(in crate::fleet) fn stored_operator(&self, by: &Operator) -> Operator {
-        let caller = by.caller.clone().filter(|_| self.level >= CALLERS_LEVEL);
+        let caller = by.caller.clone().filter(|_| self.level >= since::CALLERS);
         let caller = caller.map(|caller| Box::new(Caller { ticket: None, ..*caller }));
         Operator { caller, rights: Rights::default(), ..by.clone() }
     }
@@ -26,7 +25,7 @@ impl Fleet {
         if let Mutation::Key(_) | Mutation::RequireTls { .. } = command.mutation {
             self.check_supports_keyring()?;
         }
-        if self.level < CALLERS_LEVEL {
+        if self.level < since::CALLERS {
             return Ok(());
         }
         let proposer = command.proposer.split_once('/').map_or("", |(host, _)| host);

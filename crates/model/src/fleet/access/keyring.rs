@@ -15,13 +15,11 @@ use crate::{
     HostId,
     fleet::{
         Ban, BanRecord, EventKind, Evidence, Fleet, Operator, Refusal, Rejection, Reply, Ticket,
-        Tickets, context::EventWriter,
+        Tickets, context::EventWriter, since,
     },
     key::{KeyId, Owner, Verified},
 };
 
-/// The first fleet level with a keyring and signed forwarded calls.
-const KEYRING_LEVEL: u32 = 2;
 /// The key limit per role, user or issuer. A caller that exceeds it evicts only its own keys.
 const MAX_KEYS_PER_ORIGIN: usize = 128;
 /// The key limit for all people and CI jobs together.
@@ -96,7 +94,7 @@ impl Fleet {
     /// Whether all agents support the keyring and signed calls.
     #[must_use]
     pub fn supports_keyring(&self) -> bool {
-        self.level >= KEYRING_LEVEL
+        self.level >= since::KEYRING
     }
 
     /// Forces every key to be verified again, because a backup may contain keys that have since

@@ -11,13 +11,11 @@ use crate::{
     HostId, ReleaseId, ServiceName,
     fleet::{
         Caller, EventKind, Fleet, Operator, Refusal, Rejection, Reply, Report, Service,
-        context::ServiceContext,
+        context::ServiceContext, since,
     },
     signature::{MAX_REQUIRED_SIGNERS, Signature},
 };
 
-/// The first fleet level at which the log may contain signatures.
-pub(in crate::fleet) const SIGNATURES_LEVEL: u32 = 2;
 /// The maximum number of signatures per release.
 pub const SIGNATURES_KEPT: usize = 3 * MAX_REQUIRED_SIGNERS;
 
@@ -40,7 +38,7 @@ impl Fleet {
         service: &ServiceName,
         report: &Report,
     ) {
-        if self.level < SIGNATURES_LEVEL || !matches!(report, Report::NotStaged { .. }) {
+        if self.level < since::SIGNATURES || !matches!(report, Report::NotStaged { .. }) {
             return;
         }
         if let Some(wanted) = self.services.get(service).map(Service::wanted_releases)

@@ -8,8 +8,8 @@ use std::{
 use crate::{
     HostId, Release, ReleaseId, ServiceName,
     fleet::{
-        Assignment, ChangeGrant, Fleet, HostService, LEVEL_3, LEVEL_5, MigrationGrant, Purpose,
-        Service, ServiceAssignment, TaskStep, slots::overlap::OVERLAP_LEVEL,
+        Assignment, ChangeGrant, Fleet, HostService, MigrationGrant, Purpose, Service,
+        ServiceAssignment, TaskStep, since,
     },
 };
 
@@ -54,7 +54,7 @@ impl Fleet {
             .filter_map(|name| self.services.get(name))
             .flat_map(rollback_targets);
         let without_backup = record.services.iter().filter(|(_, host_service)| {
-            self.level >= LEVEL_3 && !host_service.declaration.backs_up
+            self.level >= since::DATABASES && !host_service.declaration.backs_up
         });
         let floor = |name: &ServiceName| {
             Some((name.clone(), self.services.get(name)?.database.floor.generation))
@@ -71,7 +71,7 @@ impl Fleet {
             summaries: record
                 .services
                 .keys()
-                .filter(|_| self.level >= LEVEL_5)
+                .filter(|_| self.level >= since::ADOPTION)
                 .filter_map(summary)
                 .collect(),
             removals: self.assigned_removals(host),
@@ -87,7 +87,7 @@ impl Fleet {
             revision: self.revision,
             completed: rollback_targets.map(|release| release.id.clone()).collect(),
             spares: self.spares(&record.services),
-            level: if self.level >= LEVEL_3 { self.level } else { 0 },
+            level: if self.level >= since::ASSIGNED_LEVEL { self.level } else { 0 },
             system: record
                 .system()
                 .map(|host_service| host_service.system.as_deref().cloned().unwrap_or_default()),
@@ -161,7 +161,8 @@ impl Fleet {
     ) -> Vec<(ServiceName, Release)> {
         let mut spares = Vec::new();
         for (name, host_service) in services {
-            let Some(service) = self.services.get(name).filter(|_| self.level >= LEVEL_3) else {
+            let Some(service) = self.services.get(name).filter(|_| self.level >= since::UPLOADS)
+            else {
                 continue;
             };
             let wanted = service.wanted_releases();
@@ -266,7 +267,7 @@ impl Fleet {
             soak.length(policy.soak, next.map(|release| release.soak(name)).unwrap_or_default());
         Some(ServiceAssignment {
             signatures: signatures.collect(),
-            overlap: (self.level >= OVERLAP_LEVEL).then(|| host_service.overlap.clone()),
+            overlap: (self.level >= since::OVERLAP).then(|| host_service.overlap.clone()),
             falls_back: self.falls_back(host, name),
             keep,
             stage: wanted.into_iter().cloned().collect(),

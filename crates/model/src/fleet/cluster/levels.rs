@@ -1,4 +1,4 @@
-//! Fleet levels, which version the behaviour of `apply`.
+//! Fleet levels, which version the behaviour of `apply`. [`since`] names their rules.
 //!
 //! Guarantees: all replicas apply an entry under the same rules. New rules take effect at the entry
 //! that raises the level, which is refused until every present host supports it. Older agents
@@ -8,29 +8,21 @@ use crate::{
     HostId,
     definition::NewKey,
     fleet::{
-        ChannelReading, EventKind, Fleet, HANDOFF_LEVEL, Lock, Mutation, Refusal, Rejection, Reply,
-        Report, Request, ResolvedContent, access::signatures::SIGNATURES_LEVEL,
-        context::EventWriter, slots::overlap::OVERLAP_LEVEL, supported_level,
+        ChannelReading, EventKind, Fleet, Lock, Mutation, Refusal, Rejection, Reply, Report,
+        Request, ResolvedContent, context::EventWriter, since, supported_level,
     },
 };
 
 /// The highest fleet level that this release supports. Increment it in each release that changes
 /// `apply`.
 pub const SUPPORTED_LEVEL: u32 = 5;
-/// The level of release 0.3.0. Its rules: requests with a [basis](crate::fleet::Basis), `stop` and
-/// `start`, drains of several services at once, first overlaps, bans, gates, and the changes that
-/// name this constant.
+/// The level of release 0.3.0.
 pub const LEVEL_3: u32 = 3;
 
-/// The level of release 0.4.0. Its rules: the request `Revert`, intents and retreats, gates that
-/// apply until a host begins, refusal codes, the database's history, queued joint pushes, secrets,
-/// and the changes that name this constant.
+/// The level of release 0.4.0.
 pub const LEVEL_4: u32 = 4;
 
-/// The level of release 0.5.0. Its rules: a push whose migration waits for other releases yields to
-/// a newer push, a push waits for a change of secrets, a rollback can apply staged secrets or be
-/// urgent, `after_canary`, `beside_fallback`, first policies, adoption, application names, jobs,
-/// and the changes that name this constant.
+/// The level of release 0.5.0.
 pub const LEVEL_5: u32 = 5;
 
 /// The fleet level is higher than this build supports.
@@ -104,45 +96,47 @@ impl Mutation {
             Self::Request { request: Request::Push { options, .. }, .. }
                 if options.rename_from.is_some() =>
             {
-                Some(("renames of an application", LEVEL_5))
+                Some(("renames of an application", since::APPLICATIONS))
             }
             Self::Request { request: Request::Revert(revert), .. }
                 if revert.with_staged_secrets =>
             {
-                Some(("rollbacks with staged secrets", LEVEL_5))
+                Some(("rollbacks with staged secrets", since::ORDERED_SECRETS))
             }
             Self::Request { request: Request::Revert(revert), .. } if revert.urgent => {
-                Some(("urgent rollbacks", LEVEL_5))
+                Some(("urgent rollbacks", since::FAST_ROLLOUTS))
             }
             Self::Request {
                 request: Request::SetPolicy { policy } | Request::Push { policy: Some(policy), .. },
                 ..
             } if !crate::is_default(&policy.after_canary) => {
-                Some(("policies with after_canary", LEVEL_5))
+                Some(("policies with after_canary", since::FAST_ROLLOUTS))
             }
             Self::Request { request: Request::SetFirstPolicy { .. }, .. } => {
-                Some(("first policies", LEVEL_5))
+                Some(("first policies", since::FIRST_POLICIES))
             }
             Self::Job { .. }
             | Self::Request {
                 request: Request::RunJob { .. } | Request::BreakGrant { lock: Lock::Job(_), .. },
                 ..
             }
-            | Self::Report { report: Report::Job(_), .. } => Some(("jobs", LEVEL_5)),
+            | Self::Report { report: Report::Job(_), .. } => Some(("jobs", since::JOBS)),
             Self::Request { request: Request::Remove(_), .. }
             | Self::Report { report: Report::Removal { .. }, .. } => {
-                Some(("removals of services", LEVEL_5))
+                Some(("removals of services", since::REMOVALS))
             }
-            Self::Request { request: Request::Revert(_), .. } => Some(("calls of Revert", LEVEL_4)),
+            Self::Request { request: Request::Revert(_), .. } => {
+                Some(("calls of Revert", since::REVERTS))
+            }
             Self::Request {
                 request: Request::ChangeSecrets(_) | Request::GrantSecrets(_), ..
             }
-            | Self::Report { report: Report::Secrets(_), .. } => Some(("secrets", LEVEL_4)),
+            | Self::Report { report: Report::Secrets(_), .. } => Some(("secrets", since::SECRETS)),
             Self::Request { request: Request::RecordRestore { .. }, .. } => {
-                Some(("listed backups", LEVEL_4))
+                Some(("listed backups", since::DATABASE_HISTORY))
             }
             Self::Request { request: Request::RetryMigration { .. }, .. } => {
-                Some(("retries of a deployment's migration", LEVEL_4))
+                Some(("retries of a deployment's migration", since::MIGRATION_RETRIES))
             }
             Self::Request {
                 request:
@@ -153,42 +147,44 @@ impl Mutation {
                     }),
                 ..
             } if release.definition.is_some() => {
-                Some(("releases that define their services", LEVEL_4))
+                Some(("releases that define their services", since::DEFINITIONS))
             }
             Self::Request { service, .. } | Self::Report { service, .. } if service.is_system() => {
-                Some(("system releases", LEVEL_3))
+                Some(("system releases", since::SYSTEMS))
             }
             Self::Request { request: Request::Reboot(_) | Request::AllowLevel, .. }
-            | Self::Report { report: Report::System(_), .. } => Some(("system releases", LEVEL_3)),
+            | Self::Report { report: Report::System(_), .. } => {
+                Some(("system releases", since::SYSTEMS))
+            }
             Self::Enrol(enrolment)
                 if enrolment.declares.keys().any(crate::ServiceName::is_system) =>
             {
-                Some(("system releases", LEVEL_3))
+                Some(("system releases", since::SYSTEMS))
             }
             Self::Request { request, .. } if let Some(feature) = request.level_3_feature() => {
                 Some((feature, LEVEL_3))
             }
             Self::Request { request: Request::Sign { .. }, .. } => {
-                Some(("signatures", SIGNATURES_LEVEL))
+                Some(("signatures", since::SIGNATURES))
             }
             Self::Request {
                 request: Request::SetPolicy { policy } | Request::Push { policy: Some(policy), .. },
                 ..
-            } => (!policy.beside).then_some(("policies with beside = false", OVERLAP_LEVEL)),
+            } => (!policy.beside).then_some(("policies with beside = false", since::OVERLAP)),
             Self::Request { request: Request::Stop | Request::Start, .. } => {
-                Some(("stop and start", LEVEL_3))
+                Some(("stop and start", since::MAINTENANCE))
             }
-            Self::Freeze { .. } | Self::Thaw { .. } => Some(("freeze and thaw", LEVEL_3)),
-            Self::Outbox(_) => Some(("notifications", LEVEL_3)),
-            Self::Ban { .. } | Self::LiftBan { .. } => Some(("bans", LEVEL_3)),
+            Self::Freeze { .. } | Self::Thaw { .. } => Some(("freeze and thaw", since::GATES)),
+            Self::Outbox(_) => Some(("notifications", since::NOTIFICATIONS)),
+            Self::Ban { .. } | Self::LiftBan { .. } => Some(("bans", since::BANS)),
             Self::DrainHost { .. } | Self::ParkHost { .. } => {
-                Some(("drains of several services at once", LEVEL_3))
+                Some(("drains of several services at once", since::MAINTENANCE))
             }
             Self::Report { report: Report::Overlap(_), .. } => {
-                Some(("overlapping releases", OVERLAP_LEVEL))
+                Some(("overlapping releases", since::OVERLAP))
             }
             Self::Report { report: Report::HandedOff { .. }, .. } => {
-                Some(("handoffs", HANDOFF_LEVEL))
+                Some(("handoffs", since::HANDOFF))
             }
             _ => None,
         }
@@ -265,9 +261,9 @@ impl Fleet {
         if self.level_limit() < level {
             return Err(Rejection::SystemBelowLevel.into());
         }
-        let reaches_level_4 = self.level < LEVEL_4 && level >= LEVEL_4;
+        let begins_lineage = self.level < since::REVERTS && level >= since::REVERTS;
         self.level = level;
-        if reaches_level_4 {
+        if begins_lineage {
             for service in self.services.values_mut().filter(|service| !service.rollouts.is_empty())
             {
                 service.derive_lineage();

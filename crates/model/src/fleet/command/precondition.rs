@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Revision, RolloutId,
-    fleet::{LEVEL_3, Refusal, context::ServiceContext},
+    fleet::{Refusal, context::ServiceContext, since},
 };
 
 /// A request's precondition: the state of the service's rollouts that the caller saw.
@@ -24,7 +24,7 @@ impl ServiceContext<'_> {
         let newer =
             self.service.rollouts.keys().next_back().filter(|newest| basis.revision.0 < newest.0);
         let actual = match (newer, basis.active) {
-            _ if self.level < LEVEL_3 => return Ok(()),
+            _ if self.level < since::PRECONDITIONS => return Ok(()),
             (Some(newer), _) => format!("changed: {newer} has begun"),
             (None, active) if active == self.service.active => return Ok(()),
             (None, _) => "changed: the rollout under way has ended".to_owned(),

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     HostId, Release, RolloutId,
     fleet::{
-        Advance, Availability, Change, HostService, LEVEL_3, MigrationState, Part, PartState,
-        Purpose, Refusal, Rejection, Rollout, RolloutPhase, Service, context::ServiceContext,
+        Advance, Availability, Change, HostService, MigrationState, Part, PartState, Purpose,
+        Refusal, Rejection, Rollout, RolloutPhase, Service, context::ServiceContext, since,
     },
 };
 
@@ -162,7 +162,7 @@ impl ServiceContext<'_> {
         let rollout = self.rollout(id)?;
         let pending_in_wave =
             Part { wave: Some(rollout.waves.saturating_sub(1)), state: PartState::Pending };
-        if self.level < LEVEL_3
+        if self.level < since::DATABASES
             || rollout.phase != RolloutPhase::Rolling
             || rollout.parts.get(replaces) != Some(&pending_in_wave)
             || !rollout.may_swap_in(host, self.host(host)?)

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{Floor, Task};
 use crate::{
     HostId, Release, ReleaseId, Revision, ServiceName,
-    fleet::{LEVEL_4, MigrationLock, MigrationState, Service, View, context::ServiceContext},
+    fleet::{MigrationLock, MigrationState, Service, View, context::ServiceContext, since},
     policy::MigratePer,
     time::WallTime,
 };
@@ -201,7 +201,7 @@ impl View<'_> {
 
 impl ServiceContext<'_> {
     pub(in crate::fleet) fn update_history(&mut self, update: impl Fn(&mut History)) {
-        if self.level >= LEVEL_4 {
+        if self.level >= since::DATABASE_HISTORY {
             self.update_database(|database| update(&mut database.history));
         }
     }
@@ -253,7 +253,9 @@ impl ServiceContext<'_> {
         release: &Release,
         state: &MigrationState,
     ) {
-        if self.level < LEVEL_4 || self.service.migrates_per(release) == MigratePer::Host {
+        if self.level < since::DATABASE_HISTORY
+            || self.service.migrates_per(release) == MigratePer::Host
+        {
             return;
         }
         let program = self.program(task, release);

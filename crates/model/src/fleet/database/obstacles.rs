@@ -9,8 +9,8 @@ use super::{Program, Task};
 use crate::{
     HostId, JobName, Release, ReleaseId, ServiceName,
     fleet::{
-        Availability, HostService, LEVEL_5, MigrationState, Migrations, PhaseKind, Purpose,
-        Refusal, Rejection, Rollout, RolloutKind, RolloutPhase, Service,
+        Availability, HostService, MigrationState, Migrations, PhaseKind, Purpose, Refusal,
+        Rejection, Rollout, RolloutKind, RolloutPhase, Service, since,
         view::{NamedService, View},
     },
 };
@@ -294,7 +294,8 @@ impl<'a> View<'a> {
         }
         // A joint push that is still queued for another service is no companion, but its
         // `--downtime` still applies.
-        let is_forced = self.level >= LEVEL_5 && stopping.is_some_and(|it| it.downtime.forced);
+        let is_forced =
+            self.level >= since::YIELDING_PUSHES && stopping.is_some_and(|it| it.downtime.forced);
         if has_downtime && (service.policy.downtime || is_forced) {
             self.check_hosts(entry, |_, _| true)?;
         }

@@ -9,8 +9,8 @@ use super::{Backup, Floor, Obstacle, Task};
 use crate::{
     Release, ReleaseId, Revision,
     fleet::{
-        EventKind, Halt, HaltedPhase, LEVEL_4, MigrationState, Migrations, Operator, Outcome,
-        Refusal, Rejection, Reply, Rollout, RolloutPhase, Service, context::ServiceContext,
+        EventKind, Halt, HaltedPhase, MigrationState, Migrations, Operator, Outcome, Refusal,
+        Rejection, Reply, Rollout, RolloutPhase, Service, context::ServiceContext, since,
     },
     policy::MigratePer,
 };
@@ -149,7 +149,7 @@ impl ServiceContext<'_> {
                 _ => !is_undone(&failed.release, failed.generation),
             });
         });
-        if self.level >= LEVEL_4 {
+        if self.level >= since::DATABASE_HISTORY {
             let undone = self
                 .service
                 .migrations
@@ -168,7 +168,7 @@ impl ServiceContext<'_> {
         self.for_self_and_partners(|context| {
             context.service.contract.take_if(|contract| generation < contract.release.generation());
             context.reset_migrations(|id, migrations| is_undone(id, migrations.generation));
-            if context.level >= LEVEL_4 && context.service.stopped.is_some() {
+            if context.level >= since::DATABASE_HISTORY && context.service.stopped.is_some() {
                 context.end_rollouts_for_restore();
             }
         });
@@ -262,7 +262,7 @@ impl ServiceContext<'_> {
                 (MigrationState::Never, true, Revision::default());
             undone.push(id.clone());
         }
-        if self.level >= LEVEL_4 {
+        if self.level >= since::DATABASE_HISTORY {
             self.service.mark_ahead(|_, release| undone.contains(&release.id));
             self.cancel_contract_if_ahead();
         }
@@ -326,7 +326,7 @@ impl ServiceContext<'_> {
     /// Accepts a requested release without `bin/migrate`, unless a restore has undone a migration
     /// that it needs.
     pub(in crate::fleet) fn accept_unmigrated(&mut self, release: &Release) -> Result<(), Refusal> {
-        if self.level < LEVEL_4 || release.migrates {
+        if self.level < since::DATABASE_HISTORY || release.migrates {
             return Ok(());
         }
         let db_generation = self.view().generation();

@@ -12,7 +12,7 @@ use crate::{
         Part::{Then, Time},
         Remedy, advice,
     },
-    fleet::{LEVEL_4, MigrationState, Outcome, Rollout, Service, View},
+    fleet::{MigrationState, Outcome, Rollout, Service, View, since},
 };
 
 /// The restore that lets a release run again.
@@ -220,7 +220,7 @@ impl View<'_> {
                     .active()
                     .is_some_and(|it| !service.may_undo(it) || is_too_old(it.target.as_ref()))
         };
-        self.level >= LEVEL_4
+        self.level >= since::DATABASE_HISTORY
             && self.database_services().any(|(_, service)| is_broken(service))
             && self.database_services().all(|(_, service)| service.migration_lock.is_none())
     }
@@ -277,8 +277,8 @@ impl View<'_> {
             service.last_completed().filter(is_good).or_else(|| service.rollback_target())?;
         let is_irreversible = service.active().is_some_and(|active| active.downtime.irreversible);
         match service.allows(target) {
-            true if self.level < LEVEL_4 => None,
-            false if self.level < LEVEL_4 => Some(RevertPath::Legacy {
+            true if self.level < since::DATABASE_HISTORY => None,
+            false if self.level < since::DATABASE_HISTORY => Some(RevertPath::Legacy {
                 generation: target.generation(),
                 backup: service.floor_backup_for(target),
             }),

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use crate::fleet::{Event, EventKind, Fleet, LEVEL_3, context::EventWriter};
+use crate::fleet::{Event, EventKind, Fleet, context::EventWriter, since};
 
 /// The number of events to retain. A watcher that resumes from an older one is told of the gap.
 pub const EVENTS_KEPT: usize = 2000;
@@ -21,7 +21,7 @@ impl Event {
 impl Fleet {
     pub(in crate::fleet) fn append_events(&mut self, writer: EventWriter) {
         self.record_endings(&writer);
-        let may_flood = self.level >= LEVEL_3 && writer.events.iter().any(Event::is_flap);
+        let may_flood = self.level >= since::FLAP_LIMIT && writer.events.iter().any(Event::is_flap);
         self.events.extend(writer.events.into_iter().map(Arc::new));
         if may_flood {
             self.prune_flaps();

@@ -4,8 +4,8 @@ use super::Advance;
 use crate::{
     Policy, RolloutId,
     fleet::{
-        EventKind, Halt, HaltedPhase, LEVEL_4, Operator, Outcome, PartState, Refusal, Rejection,
-        Rollout, RolloutKind, RolloutPhase, View, context::ServiceContext,
+        EventKind, Halt, HaltedPhase, Operator, Outcome, PartState, Refusal, Rejection, Rollout,
+        RolloutKind, RolloutPhase, View, context::ServiceContext, since,
     },
     policy::AlarmAction,
 };
@@ -33,7 +33,7 @@ impl View<'_> {
     pub(crate) fn reaction(&self, rollout: &Rollout, name: &str) -> Option<Reaction> {
         let is_armed = rollout.gating.armed.contains(name) && !rollout.has_opened(name);
         let is_rolling = rollout.phase == RolloutPhase::Rolling;
-        let is_guarded = if self.level >= LEVEL_4 {
+        let is_guarded = if self.level >= since::STRICT_GATES {
             self.service.active == Some(rollout.id)
         } else {
             is_rolling && rollout.paused.is_none()
@@ -145,7 +145,7 @@ impl ServiceContext<'_> {
 
     /// Disarms inherited alarms, because the downtime itself makes them fire.
     pub(in crate::fleet) fn disarm_for_downtime(&mut self, id: RolloutId) {
-        if self.level >= LEVEL_4 {
+        if self.level >= since::STRICT_GATES {
             self.for_companions(id, |context, id| {
                 if let Ok(rollout) = context.rollout_mut(id) {
                     rollout.gating.armed.clear();

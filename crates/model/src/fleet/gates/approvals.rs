@@ -8,8 +8,8 @@ use super::Advance;
 use crate::{
     RolloutId,
     fleet::{
-        Ban, EventKind, Fleet, LEVEL_4, Operator, Refusal, Rejection, Reply, Request, Rollout,
-        RolloutKind, RolloutPhase, context::ServiceContext,
+        Ban, EventKind, Fleet, Operator, Refusal, Rejection, Reply, Request, Rollout, RolloutKind,
+        RolloutPhase, context::ServiceContext, since,
     },
     policy::{FREEZE, Gate},
 };
@@ -56,7 +56,7 @@ impl Rollout {
 impl Fleet {
     /// Revokes the approvals that banned people have given to open rollouts.
     pub(in crate::fleet) fn revoke_banned_approvals(&mut self) {
-        if self.level < LEVEL_4 {
+        if self.level < since::STRICT_APPROVALS {
             return;
         }
         let is_banned = |approval: &Approval| {
@@ -82,10 +82,9 @@ impl Fleet {
         request: &Request,
         by: &Operator,
     ) -> Result<(), Refusal> {
-        match by
-            .person()
-            .filter(|_| self.level >= LEVEL_4 && matches!(request, Request::Approve { .. }))
-        {
+        match by.person().filter(|_| {
+            self.level >= since::STRICT_APPROVALS && matches!(request, Request::Approve { .. })
+        }) {
             Some(person) if self.keyring.bans.contains_key(&Ban::Person(person.into())) => {
                 Err(Rejection::Banned { person: person.into() }.into())
             }
@@ -98,7 +97,9 @@ impl ServiceContext<'_> {
     /// Counts a person whose push has joined an open rollout as its pusher, also for approvals
     /// already given.
     pub(in crate::fleet) fn record_pusher(&mut self, id: RolloutId, by: &Operator) {
-        let Some(person) = by.person().filter(|_| self.level >= LEVEL_4) else { return };
+        let Some(person) = by.person().filter(|_| self.level >= since::STRICT_APPROVALS) else {
+            return;
+        };
         // A rollout that has ended needs no record.
         let _ = self.for_joint(id, |context| {
             let rollout = context.rollout_mut(id)?;

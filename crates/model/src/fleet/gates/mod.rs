@@ -16,11 +16,12 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{approvals::Approval, freeze::Freeze, rights::Rights};
 use super::{
-    Availability, Change, HostService, LEVEL_4, Operator, PartState, Rollout, RolloutKind,
-    RolloutPhase, Service, View,
+    Availability, Change, HostService, Operator, PartState, Rollout, RolloutKind, RolloutPhase,
+    Service, View,
 };
 use crate::{
     HostId, Release,
+    fleet::since,
     policy::{FREEZE, Gate, GatePoint},
 };
 
@@ -178,8 +179,9 @@ impl<'a> View<'a> {
         // During a downtime, windows and alarms are skipped so that stopped hosts return sooner. If
         // only a partner is down, that applies only to the active rollout, because the
         // partner's hosts do not wait for a queued one.
-        let is_urgent =
-            service.is_down() || service.active == Some(rollout.id) || self.level < LEVEL_4;
+        let is_urgent = service.is_down()
+            || service.active == Some(rollout.id)
+            || self.level < since::STRICT_GATES;
         match advance {
             Advance::Start
                 if is_urgent
@@ -192,8 +194,8 @@ impl<'a> View<'a> {
                 let is_running = |other: &&Rollout| {
                     other.gating.started && other.phase == RolloutPhase::Migrating
                 };
-                let is_new =
-                    self.level >= LEVEL_4 && !self.companions(rollout).iter().any(is_running);
+                let is_new = self.level >= since::STRICT_GATES
+                    && !self.companions(rollout).iter().any(is_running);
                 Conditions {
                     unapproved,
                     freeze: freeze.filter(|_| is_new),
@@ -213,7 +215,7 @@ impl<'a> View<'a> {
     /// The freeze that blocks the migration of a rollout that is past its start gates, for example
     /// after its backup.
     pub(crate) fn migration_freeze(&self, rollout: &Rollout) -> Option<&'a Freeze> {
-        self.conditions(rollout, Advance::Turn).freeze.filter(|_| self.level >= LEVEL_4)
+        self.conditions(rollout, Advance::Turn).freeze.filter(|_| self.level >= since::STRICT_GATES)
     }
 
     /// Whether hosts of the rollout's service run a release that has yet to pass the gates, without

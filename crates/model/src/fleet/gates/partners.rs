@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use crate::{
     ServiceName,
-    fleet::{LEVEL_4, Refusal, Reply, Request, Rights, Service, View, context::ServiceContext},
+    fleet::{Refusal, Reply, Request, Rights, Service, View, context::ServiceContext, since},
     policy::ContractAfter,
 };
 
@@ -58,7 +58,7 @@ impl ServiceContext<'_> {
         rights: Rights,
         apply: impl FnOnce(&mut Self) -> Result<Reply, Refusal>,
     ) -> Result<Reply, Refusal> {
-        if self.level < LEVEL_4
+        if self.level < since::STRICT_GATES
             || rights.is_operator
             || !matches!(request, Request::Push { .. } | Request::Revert(_))
         {

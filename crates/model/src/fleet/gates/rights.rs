@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Policy, ServiceName,
     fleet::{
-        LEVEL_4, Mutation, Refusal, Rejection, Request, Rollout, Service, context::ServiceContext,
+        Mutation, Refusal, Rejection, Request, Rollout, Service, context::ServiceContext, since,
     },
 };
 
@@ -124,7 +124,7 @@ impl ServiceContext<'_> {
         // Alarms do not apply during a rollback, so a deployer must not interrupt one that takes
         // canary hosts off an unapproved release.
         let removes_canary = |rollout: &Rollout| {
-            self.level >= LEVEL_4
+            self.level >= since::STRICT_GATES
                 && is_gated(&rollout.service)
                 && !view.is_gated(rollout)
                 && view.has_canaries(rollout)

@@ -3,9 +3,7 @@
 use super::Advance;
 use crate::{
     HostId, RolloutId,
-    fleet::{
-        LEVEL_3, LEVEL_4, Refusal, Rejection, Rollout, RolloutPhase, View, context::ServiceContext,
-    },
+    fleet::{Refusal, Rejection, Rollout, RolloutPhase, View, context::ServiceContext, since},
 };
 
 impl View<'_> {
@@ -65,7 +63,7 @@ impl ServiceContext<'_> {
     /// Records that the rollout and its companions have passed their start gates, so that those
     /// gates no longer block them.
     pub(in crate::fleet) fn mark_started(&mut self, id: RolloutId) {
-        if self.level < LEVEL_3
+        if self.level < since::GATES
             || self
                 .rollout(id)
                 .is_ok_and(|it| it.gating.started || (it.waves > 1 && !it.gating.awaits_start))
@@ -88,7 +86,7 @@ impl ServiceContext<'_> {
     /// gates might never overlap.
     pub(in crate::fleet) fn pass_start(&mut self, id: RolloutId) -> Result<(), Refusal> {
         let rollout = self.rollout(id)?;
-        let is_due = self.level >= LEVEL_3
+        let is_due = self.level >= since::GATES
             && rollout.phase == RolloutPhase::Rolling
             && rollout.paused.is_none()
             && self.view().progress(rollout).next == Advance::Start;
@@ -107,7 +105,7 @@ impl ServiceContext<'_> {
         id: RolloutId,
         is_held: bool,
     ) -> Result<(), Refusal> {
-        if self.level < LEVEL_4 {
+        if self.level < since::STRICT_GATES {
             return Err(Rejection::NotAtStart { rollout: id }.into());
         }
         self.rollout_mut(id)?.gating.is_held = is_held;
@@ -124,7 +122,10 @@ impl ServiceContext<'_> {
     /// Revokes the grants of a wave that no host has begun, so that the planner checks the gates of
     /// a new policy.
     pub(in crate::fleet) fn recheck_first_grants(&mut self) {
-        let Some(active) = self.service.active().filter(|_| self.level >= LEVEL_4) else { return };
+        let Some(active) = self.service.active().filter(|_| self.level >= since::STRICT_GATES)
+        else {
+            return;
+        };
         if (active.gating.awaits_start || active.gating.awaits_wave) && self.view().is_gated(active)
         {
             self.revoke_unstarted(active.id);

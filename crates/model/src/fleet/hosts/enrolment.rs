@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Fence, HostId, Incarnation, Release, ServiceName,
     fleet::{
-        Declaration, EventKind, Evidence, Fleet, Holdings, Host, HostService, LEVEL_3, LEVEL_4,
-        LEVEL_5, PhaseKind, Refusal, Reply, context::EventWriter,
+        Declaration, EventKind, Evidence, Fleet, Holdings, Host, HostService, PhaseKind, Refusal,
+        Reply, context::EventWriter, since,
     },
 };
 
@@ -51,8 +51,11 @@ pub struct Enrolment {
 
 impl Enrolment {
     fn declarations(&self, level: u32) -> BTreeMap<ServiceName, Declaration> {
-        let system =
-            self.system.clone().filter(|_| level >= LEVEL_3).map(|it| (ServiceName::system(), it));
+        let system = self
+            .system
+            .clone()
+            .filter(|_| level >= since::SYSTEMS)
+            .map(|it| (ServiceName::system(), it));
         self.declares.clone().into_iter().chain(system).collect()
     }
 }
@@ -128,7 +131,7 @@ impl Fleet {
             let lock = services.get(name).and_then(|service| service.migration_lock.as_ref());
             lock.is_some_and(|lock| lock.host == *host)
         };
-        let forgets_parked = self.level >= LEVEL_3;
+        let forgets_parked = self.level >= since::MAINTENANCE;
         let stays = |name: &ServiceName, host_service: &HostService| {
             let changes = host_service
                 .change
@@ -148,10 +151,10 @@ impl Fleet {
             // Clear the fields that voters at this fleet level may not know, so that all replicas
             // store the same state. The host enrols again when the level has risen.
             host_service.declaration = Declaration {
-                backs_up: declaration.backs_up && self.level >= LEVEL_3,
-                notifies: declaration.notifies && self.level >= LEVEL_4,
-                beside_fallback: declaration.beside_fallback && self.level >= LEVEL_5,
-                declines_jobs: declaration.declines_jobs && self.level >= LEVEL_5,
+                backs_up: declaration.backs_up && self.level >= since::DATABASES,
+                notifies: declaration.notifies && self.level >= since::WARNINGS,
+                beside_fallback: declaration.beside_fallback && self.level >= since::FAST_ROLLOUTS,
+                declines_jobs: declaration.declines_jobs && self.level >= since::JOBS,
                 ..declaration.clone()
             };
             self.services.entry(name.clone()).or_default().cancel_removal(host);
@@ -159,7 +162,7 @@ impl Fleet {
         for service in self.services.values_mut() {
             service.changed = writer.revision;
         }
-        if self.level >= LEVEL_5 && !enrolment.holdings.is_empty() {
+        if self.level >= since::ADOPTION && !enrolment.holdings.is_empty() {
             self.adopt(host, &enrolment.holdings, *ledger_incarnation, writer);
         }
         let before = migrated_before

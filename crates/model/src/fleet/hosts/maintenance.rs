@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use crate::{
     HostId, Release, ServiceName,
     fleet::{
-        EventKind, Fleet, HostService, LEVEL_4, Operator, PartState, PhaseKind, Purpose, Refusal,
-        Reply, Service,
+        EventKind, Fleet, HostService, Operator, PartState, PhaseKind, Purpose, Refusal, Reply,
+        Service,
         context::{EventWriter, ServiceContext},
+        since,
     },
 };
 
@@ -135,8 +136,9 @@ impl ServiceContext<'_> {
     fn drop_outdated_release(&mut self, host: &HostId) -> Result<(), Refusal> {
         let service = &*self.service;
         let host_service = self.host(host)?;
-        let Some(completed) =
-            service.last_completed().filter(|_| self.level >= LEVEL_4 && !service.mixed)
+        let Some(completed) = service
+            .last_completed()
+            .filter(|_| self.level >= since::OUTDATED_GRANTS && !service.mixed)
         else {
             return Ok(());
         };
@@ -265,7 +267,9 @@ impl ServiceContext<'_> {
             self.service.last_completed().filter(|it| self.service.is_migration_undone(it));
         let is_rollback_target = |it: &Release| {
             let is_restored = match self.level {
-                LEVEL_4.. => !self.service.is_ahead(it) && !self.is_last_completed(&it.id),
+                since::DATABASE_HISTORY.. => {
+                    !self.service.is_ahead(it) && !self.is_last_completed(&it.id)
+                }
                 _ => it.generation() <= self.service.database.floor.generation || it.migrates,
             };
             self.service.release(&it.id).is_some() && !self.service.will_migrate(it) && is_restored

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use crate::{
     ReleaseId,
     fleet::{
-        EventKind, LEVEL_3, LEVEL_4, MigrationState, Operator, Refusal, Rejection, Reply, Task,
-        Verdict, context::ServiceContext, stored_text,
+        EventKind, MigrationState, Operator, Refusal, Rejection, Reply, Task, Verdict,
+        context::ServiceContext, since, stored_text,
     },
 };
 
@@ -24,7 +24,7 @@ impl ServiceContext<'_> {
             return self.resolve_contract(release, verdict, by).unwrap_or(Err(refusal));
         }
         self.for_partners(|partner| drop(partner.resolve_migration(release, verdict, by)));
-        if verdict == Verdict::Succeeded && had_failed && self.level >= LEVEL_4 {
+        if verdict == Verdict::Succeeded && had_failed && self.level >= since::MIGRATION_RETRIES {
             self.resume_after_migration(release, by)?;
         }
         Ok(Reply::Done)
@@ -44,7 +44,7 @@ impl ServiceContext<'_> {
             MigrationState::Unknown { .. } => true,
             MigrationState::Failed { .. } => {
                 verdict == Verdict::Retry
-                    || (verdict == Verdict::Succeeded && self.level >= LEVEL_4)
+                    || (verdict == Verdict::Succeeded && self.level >= since::MIGRATION_RETRIES)
             }
             _ => false,
         };
@@ -91,7 +91,11 @@ impl ServiceContext<'_> {
     /// The reason stored for a migration that an operator has declared failed. It is replicated
     /// state, so its wording must not change.
     pub(in crate::fleet) fn verdict_reason(&self, by: &Operator) -> String {
-        let name = if self.level >= LEVEL_3 { by.attribution() } else { by.name.clone() };
+        let name = if self.level >= since::ATTRIBUTED_VERDICTS {
+            by.attribution()
+        } else {
+            by.name.clone()
+        };
         format!("{name} said so")
     }
 }

@@ -3,8 +3,8 @@
 use crate::{
     ReleaseId, RolloutId,
     fleet::{
-        LEVEL_4, MigrationState, Operator, PushOptions, Refusal, Rejection, Reply, Rollout,
-        RolloutKind, Service, Verdict, View, context::ServiceContext, rollout::push::Push,
+        MigrationState, Operator, PushOptions, Refusal, Rejection, Reply, Rollout, RolloutKind,
+        Service, Verdict, View, context::ServiceContext, rollout::push::Push, since,
     },
 };
 
@@ -20,7 +20,8 @@ impl View<'_> {
     /// The rollout's release, if its migration has failed and `RetryMigration` is available.
     pub(crate) fn retryable_migration<'r>(&self, rollout: &'r Rollout) -> Option<&'r ReleaseId> {
         let target = &rollout.target.as_ref()?.id;
-        (self.level >= LEVEL_4 && self.service.has_failed_migration(target)).then_some(target)
+        (self.level >= since::MIGRATION_RETRIES && self.service.has_failed_migration(target))
+            .then_some(target)
     }
 }
 

@@ -3,8 +3,8 @@
 use crate::{
     Release, ReleaseId, RolloutId,
     fleet::{
-        Availability, Halt, HaltedPhase, LEVEL_3, MigrationState, PartState, Refusal, Rollout,
-        RolloutPhase, context::ServiceContext,
+        Availability, Halt, HaltedPhase, MigrationState, PartState, Refusal, Rollout, RolloutPhase,
+        context::ServiceContext, since,
     },
 };
 
@@ -12,7 +12,7 @@ impl ServiceContext<'_> {
     /// Whether the rollout needs the *migrating* phase. Entering it needlessly would suggest a
     /// schema change.
     pub(in crate::fleet) fn has_to_migrate(&self, id: RolloutId, target: &Release) -> bool {
-        let Some(rollout) = self.rollout(id).ok().filter(|_| self.level >= LEVEL_3) else {
+        let Some(rollout) = self.rollout(id).ok().filter(|_| self.level >= since::DATABASES) else {
             return target.migrates;
         };
         let mut pending = rollout.parts.iter().filter(|(_, part)| part.state == PartState::Pending);

@@ -3,14 +3,14 @@
 use crate::{
     Release, ReleaseId, RolloutId, ServiceName,
     fleet::{
-        Fleet, LEVEL_3, LEVEL_4, Operator, Outcome, PhaseKind, Provenance, PushOptions, Refusal,
-        Rejection, Reply, Retreat, Revert, RevertAction, RevertInput, RevertPlan, RolloutKind,
-        View,
+        Fleet, Operator, Outcome, PhaseKind, Provenance, PushOptions, Refusal, Rejection, Reply,
+        Retreat, Revert, RevertAction, RevertInput, RevertPlan, RolloutKind, View,
         context::ServiceContext,
         rollout::{
             admission::{Admission, Claim},
             push::Push,
         },
+        since,
     },
 };
 
@@ -242,14 +242,16 @@ impl ServiceContext<'_> {
         {
             let id = active.id;
             // Aborting a manual rollback would roll forward again.
-            if active.is_undo() || (self.level >= LEVEL_3 && active.kind == RolloutKind::Rollback) {
+            if active.is_undo()
+                || (self.level >= since::JOINED_ROLLBACKS && active.kind == RolloutKind::Rollback)
+            {
                 return Ok(Reply::Joined(id));
             }
             return self.abort_all(&names, id, by).map(Reply::Accepted);
         }
         let release =
             self.service.legacy_rollback_target().cloned().ok_or(Refusal::NothingBefore)?;
-        if self.level >= LEVEL_4 {
+        if self.level >= since::REVERTS {
             // Older CLIs compute this target themselves, and use this request for `--to` too. So
             // the target must not change, even if it is a release that was rolled back.
             let to = self.service.is_rejected(&release.id).then_some(release.id);

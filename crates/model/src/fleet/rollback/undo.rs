@@ -5,8 +5,8 @@ use std::sync::Arc;
 use crate::{
     HostId, RolloutId,
     fleet::{
-        Host, LEVEL_3, Operator, PartState, PhaseKind, RolloutKind, RolloutPhase,
-        context::ServiceContext,
+        Host, Operator, PartState, PhaseKind, RolloutKind, RolloutPhase, context::ServiceContext,
+        since,
     },
 };
 
@@ -76,7 +76,7 @@ impl ServiceContext<'_> {
         let Some(part) = self.initial_parts(target.as_ref(), kind).remove(host) else { return };
         let change = self.host(host).ok().and_then(|host_service| host_service.change.as_ref());
         let has_slot = change.is_some_and(|change| change.purpose.rollout() == Some(id));
-        if self.level >= LEVEL_3 && has_slot && part.state == PartState::Pending {
+        if self.level >= since::RETURNING_HOSTS && has_slot && part.state == PartState::Pending {
             // The host was excluded during its change, which is still in progress.
             self.set_part(id, host, PartState::Changing);
         } else if let Ok(rollout) = self.rollout_mut(id) {

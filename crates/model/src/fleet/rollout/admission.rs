@@ -4,8 +4,8 @@ use super::progress::{Impact, MigrationStage};
 use crate::{
     Release, ServiceName,
     fleet::{
-        Fleet, LEVEL_4, LEVEL_5, MigrationState, MissingSecrets, PartState, Refusal, Rejection,
-        Rollout, RolloutKind, RolloutPhase, View, context::ServiceContext,
+        Fleet, MigrationState, MissingSecrets, PartState, Refusal, Rejection, Rollout, RolloutKind,
+        RolloutPhase, View, context::ServiceContext, since,
     },
 };
 
@@ -66,7 +66,7 @@ impl View<'_> {
         let yields = self.yields_to(active, Claim::Push, is_stalled);
         // Replacing the active rollout at once would restart the monitoring of its armed alarms,
         // which guard hosts that are already updated.
-        if self.level >= LEVEL_4 && !active.gating.armed.is_empty() && yields {
+        if self.level >= since::STRICT_GATES && !active.gating.armed.is_empty() && yields {
             return Admission::AfterStaging;
         }
         // Otherwise both pushes would run when the gates open.
@@ -90,7 +90,7 @@ impl View<'_> {
             || (!is_paused && self.queued_members(active).next().is_some())
         {
             Admission::Now
-        } else if self.level >= LEVEL_4 {
+        } else if self.level >= since::QUEUED_JOINT_PUSHES {
             Admission::Queue
         } else {
             busy(active, &format!("{} in {}", active.phase.label(), active.service))
@@ -179,7 +179,7 @@ impl View<'_> {
 
     /// Only another rollout can take over a stuck host, so a rollout that has one may never end.
     fn is_stuck_push(&self, active: &Rollout) -> bool {
-        self.level >= LEVEL_4
+        self.level >= since::STUCK_TAKEOVER
             && !active.is_protected()
             && self.push_members(active).any(|member| self.has_stuck_host(member))
     }
@@ -255,7 +255,7 @@ impl View<'_> {
     /// P22: whether the push's migration waits for other releases to be replaced. Only a newer push
     /// can replace them, so queueing that push behind this one would deadlock.
     fn is_blocked(&self, rollout: &Rollout) -> bool {
-        self.level >= LEVEL_5 && self.awaits_other_release(rollout)
+        self.level >= since::YIELDING_PUSHES && self.awaits_other_release(rollout)
     }
 
     /// Whether a blocked joint push must yield to a push that covers only some of its services. It
@@ -299,7 +299,7 @@ impl View<'_> {
         let is_held = |member: &Rollout| {
             member.gating.is_held || self.check_gates(member, self.progress(member).next).is_err()
         };
-        self.level >= LEVEL_5
+        self.level >= since::ORDERED_SECRETS
             && rollout.changes_secrets()
             && !self.push_members(rollout).any(|member| self.is_stalled(member) || is_held(member))
     }
@@ -309,7 +309,7 @@ impl View<'_> {
     }
 
     fn is_stalled_rollback(&self, rollout: &Rollout) -> bool {
-        self.level >= LEVEL_4
+        self.level >= since::REVERTS
             && rollout.is_protected()
             && self.push_members(rollout).any(|member| self.is_stalled(member))
     }
@@ -355,7 +355,7 @@ impl View<'_> {
         let mut active = self.all.iter().filter_map(|(_, service)| service.active());
         match refusal {
             Refusal::Busy { rollout, .. }
-                if self.level >= LEVEL_4
+                if self.level >= since::REVERTS
                     && active.any(|active| active.id == rollout && active.is_protected()) =>
             {
                 Rejection::RollingBack { rollout }.into()

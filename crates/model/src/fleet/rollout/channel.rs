@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Release, ReleaseId, Revision, ServiceName,
     fleet::{
-        EventKind, LEVEL_3, Obstacle, Operator, Provenance, PushOptions, Refusal, Rejection, Reply,
-        Rollout, RolloutKind, Service, context::ServiceContext, rollout::push::Push,
+        EventKind, Obstacle, Operator, Provenance, PushOptions, Refusal, Rejection, Reply, Rollout,
+        RolloutKind, Service, context::ServiceContext, rollout::push::Push, since,
     },
 };
 
@@ -241,7 +241,9 @@ impl ServiceContext<'_> {
             ResolvedContent::Unusable { .. } => None,
         };
         let channels = &mut self.service.channels;
-        let before = channels.get(&reading.channel).filter(|_| retryable && self.level >= LEVEL_3);
+        let before = channels
+            .get(&reading.channel)
+            .filter(|_| retryable && self.level >= since::HANDLED_CHANNELS);
         let last_handled = before.and_then(|it| {
             if it.retryable { it.last_handled.clone() } else { Some(it.fingerprint.clone()) }
         });

@@ -8,9 +8,10 @@ use super::admission::{Admission, Claim};
 use crate::{
     RolloutId, ServiceName,
     fleet::{
-        Availability, Fleet, Halt, HaltedPhase, LEVEL_4, Obstacle, Operator, Outcome, PartState,
-        Refusal, Rollout, RolloutPhase, Service, View,
+        Availability, Fleet, Halt, HaltedPhase, Obstacle, Operator, Outcome, PartState, Refusal,
+        Rollout, RolloutPhase, Service, View,
         context::{EventWriter, ServiceContext},
+        since,
     },
 };
 
@@ -191,10 +192,10 @@ impl ServiceContext<'_> {
             self.finish(
                 id,
                 &replaced
-                    .filter(|_| self.level >= LEVEL_4 && is_untouched)
+                    .filter(|_| self.level >= since::QUEUED_JOINT_PUSHES && is_untouched)
                     .unwrap_or(Outcome::Failed),
             );
-        } else if self.level >= LEVEL_4
+        } else if self.level >= since::QUEUED_JOINT_PUSHES
             && self.service.rollouts.contains_key(&self.new_rollout_id())
         {
             // A rollout's id is its log revision, and this entry has already begun a rollout. So

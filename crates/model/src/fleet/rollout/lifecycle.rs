@@ -5,9 +5,9 @@ use std::sync::Arc;
 use crate::{
     Release, RolloutId,
     fleet::{
-        Advance, COMPLETED_KEPT, Downtime, EventKind, Gating, Halt, HaltedPhase, Host, LEVEL_4,
-        Operator, Outcome, OverlapTest, PartState, Provenance, ROLLOUTS_KEPT, Refusal, Rejection,
-        Rollout, RolloutKind, RolloutPhase, RolloutSecrets, Timer, context::ServiceContext,
+        Advance, COMPLETED_KEPT, Downtime, EventKind, Gating, Halt, HaltedPhase, Host, Operator,
+        Outcome, OverlapTest, PartState, Provenance, ROLLOUTS_KEPT, Refusal, Rejection, Rollout,
+        RolloutKind, RolloutPhase, RolloutSecrets, Timer, context::ServiceContext, since,
     },
 };
 
@@ -51,7 +51,7 @@ impl ServiceContext<'_> {
             reboot: None,
             gating: Gating::default(),
             quarantines: None,
-            intent: (self.level >= LEVEL_4).then(|| kind.into()),
+            intent: (self.level >= since::REVERTS).then(|| kind.into()),
             warnings: Vec::new(),
             secrets: RolloutSecrets::default(),
             urgent: false,
@@ -170,7 +170,7 @@ impl ServiceContext<'_> {
     /// undid.
     pub(in crate::fleet) fn finish(&mut self, id: RolloutId, outcome: &Outcome) {
         self.revoke_unstarted(id);
-        if self.level >= LEVEL_4 && *outcome == Outcome::Completed {
+        if self.level >= since::REVERTS && *outcome == Outcome::Completed {
             self.service.update_retreats(id);
         }
 

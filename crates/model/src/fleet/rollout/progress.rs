@@ -3,8 +3,8 @@
 use crate::{
     RolloutId,
     fleet::{
-        Advance, Halt, HaltedPhase, HostService, LEVEL_4, PartState, Rollout, RolloutPhase,
-        Service, Task, View, context::ServiceContext,
+        Advance, Halt, HaltedPhase, HostService, PartState, Rollout, RolloutPhase, Service, Task,
+        View, context::ServiceContext, since,
     },
 };
 
@@ -64,7 +64,9 @@ impl View<'_> {
             next,
             is_preparing: match rollout.phase {
                 RolloutPhase::Staging | RolloutPhase::Migrating => !rollout.gating.started,
-                RolloutPhase::Rolling => self.level >= LEVEL_4 && next == Advance::Start,
+                RolloutPhase::Rolling => {
+                    self.level >= since::STRICT_GATES && next == Advance::Start
+                }
                 _ => false,
             },
             impact: self.impact(service, rollout),

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     ReleaseId,
-    fleet::{LEVEL_5, Service, context::ServiceContext},
+    fleet::{Service, context::ServiceContext, since},
 };
 
 /// The number of digits in a SHA-1, Git's shortest full hash.
@@ -86,7 +86,7 @@ impl ServiceContext<'_> {
     /// Records a release's git revision, even if the push deploys nothing. That happens when a user
     /// commits changes that are already deployed, and pushes again.
     pub(super) fn record_git_rev(&mut self, release: &ReleaseId, git_rev: &str) {
-        if self.level < LEVEL_5 || git_rev.is_empty() {
+        if self.level < since::GIT_REVS || git_rev.is_empty() {
             return;
         }
         let is_dirty = |git_rev: &str| git_rev.ends_with(Provenance::DIRTY);

@@ -6,8 +6,8 @@ use super::admission::{Admission, Claim};
 use crate::{
     ApplicationName, ContractDigest, Policy, Release, RolloutId, ServiceName,
     fleet::{
-        Downtime, LEVEL_4, Operator, Provenance, Refusal, Rejection, Reply, RolloutKind,
-        context::ServiceContext, database::per_host_refusal,
+        Downtime, Operator, Provenance, Refusal, Rejection, Reply, RolloutKind,
+        context::ServiceContext, database::per_host_refusal, since,
     },
     policy::MigratePer,
 };
@@ -87,7 +87,7 @@ impl ServiceContext<'_> {
                 service.is_behind(release) && !service.will_migrate(release)
             })
         };
-        self.level >= LEVEL_4
+        self.level >= since::REVERTS
             && by.marks_legacy_rollback(release)
             && !options.downtime
             && names.iter().all(is_behind)
@@ -231,7 +231,7 @@ impl ServiceContext<'_> {
         // Voters below fleet level 4 do not know the digest, so clear it to keep all replicas
         // equal.
         if let Some(schema) = stored.schema.as_mut()
-            && self.level < LEVEL_4
+            && self.level < since::DATABASE_HISTORY
         {
             schema.contract_digest = ContractDigest::default();
         }

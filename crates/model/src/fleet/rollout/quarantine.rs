@@ -11,8 +11,8 @@ use super::progress::Impact;
 use crate::{
     HostId, ReleaseId, RolloutId,
     fleet::{
-        Ambiguity, Change, EventKind, LEVEL_4, LEVEL_5, MigrationState, Operator, Outcome, Refusal,
-        Rejection, Reply, RolloutKind, context::ServiceContext,
+        Ambiguity, Change, EventKind, MigrationState, Operator, Outcome, Refusal, Rejection, Reply,
+        RolloutKind, context::ServiceContext, since,
     },
 };
 
@@ -109,7 +109,8 @@ impl ServiceContext<'_> {
             && !service.quarantine.contains_key(&from.id)
             && service.fits(from);
         let is_blamed = service.quarantine.get(&to.id).is_some_and(|it| it.rollout == Some(id));
-        if self.level >= LEVEL_5 && is_rollback && both_failed && is_blamed {
+        if self.level >= since::CLEARED_ROLLBACK_TARGETS && is_rollback && both_failed && is_blamed
+        {
             let by = Operator {
                 reason: format!("{} fails on {host} too", from.id),
                 ..Operator::default()
@@ -201,7 +202,7 @@ impl ServiceContext<'_> {
             self.quarantine(&target.id, Some(rollout.id), &reason(by));
         } else if let Some(id) = self.service.active {
             let target = self.rollout(id)?.target.as_ref();
-            if self.level >= LEVEL_4
+            if self.level >= since::REVERTS
                 && target.is_some_and(|target| self.is_last_completed(&target.id))
             {
                 return Err(Rejection::AmbiguousQuarantine(Ambiguity::NothingLeft).into());
@@ -225,7 +226,7 @@ impl ServiceContext<'_> {
         let next = self
             .service
             .next
-            .filter(|_| self.level >= LEVEL_4 && !self.is_last_completed(&before.id));
+            .filter(|_| self.level >= since::REVERTS && !self.is_last_completed(&before.id));
         let queued = next.and_then(|next| self.rollout_mut(next).ok()?.quarantines.take());
         if let Some(reason) = own_reason.or(queued) {
             self.quarantine(&before.id, Some(id), &reason);
@@ -274,7 +275,7 @@ impl ServiceContext<'_> {
         let mut open = [self.service.active(), self.service.next()].into_iter().flatten();
         let pending = open
             .find_map(|rollout| rollout.quarantines.as_ref())
-            .filter(|_| self.level >= LEVEL_4 && self.is_last_completed(release));
+            .filter(|_| self.level >= since::REVERTS && self.is_last_completed(release));
         match self.service.quarantine.get(release).map(|quarantine| &quarantine.reason).or(pending)
         {
             Some(reason) => {

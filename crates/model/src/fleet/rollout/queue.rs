@@ -5,9 +5,10 @@ use super::admission::{Admission, Claim};
 use crate::{
     Release, RolloutId,
     fleet::{
-        EventKind, Fleet, LEVEL_3, LEVEL_4, Operator, Outcome, PartState, PhaseKind, Refusal,
-        RolloutKind, RolloutPhase,
+        EventKind, Fleet, Operator, Outcome, PartState, PhaseKind, Refusal, RolloutKind,
+        RolloutPhase,
         context::{EventWriter, ServiceContext},
+        since,
     },
 };
 
@@ -22,7 +23,7 @@ impl ServiceContext<'_> {
         }
         let Some(active) = self.service.active() else {
             let all_on_target = self.members().all(|(_, host_service)| {
-                let has_failed = self.level >= LEVEL_4
+                let has_failed = self.level >= since::STUCK_TAKEOVER
                     && host_service.change.as_ref().is_some_and(|change| {
                         matches!(change.phase, PhaseKind::Reverting | PhaseKind::Stuck)
                     });
@@ -56,7 +57,7 @@ impl ServiceContext<'_> {
         if self.service.active.is_none() {
             self.service.active = Some(id);
         } else if let Some(older) = self.service.next.replace(id) {
-            if self.level >= LEVEL_4 {
+            if self.level >= since::REVERTS {
                 self.inherit_quarantine(older, id);
             }
             self.finish(older, &Outcome::Superseded { by: id });
@@ -114,7 +115,7 @@ impl ServiceContext<'_> {
     pub(in crate::fleet) fn supersede(&mut self, old: RolloutId, new: RolloutId) {
         self.inherit_downtime(old, new);
         self.inherit_secrets(old, new);
-        if self.level >= LEVEL_4 {
+        if self.level >= since::REVERTS {
             self.inherit_alarms(old, new);
             self.inherit_quarantine(old, new);
             if self.rollout(new).is_ok_and(|new| new.is_protected()) {
@@ -150,7 +151,7 @@ impl ServiceContext<'_> {
         self.reset_setbacks();
         let rollout = self.rollout(id)?;
         let mut fresh_parts = self.initial_parts(rollout.target.as_ref(), rollout.kind);
-        let drops_absent = self.level >= LEVEL_3;
+        let drops_absent = self.level >= since::RETURNING_HOSTS;
         for (host, part) in &mut self.rollout_mut(id)?.parts {
             if let Some(fresh) =
                 fresh_parts.remove(host).filter(|_| part.state != PartState::Dropped)
@@ -186,7 +187,7 @@ impl Fleet {
         let queued = self
             .services
             .iter()
-            .filter(|(_, service)| self.level >= LEVEL_4 && service.next.is_some());
+            .filter(|(_, service)| self.level >= since::REVERTS && service.next.is_some());
         for name in queued.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
             if let Ok(mut context) = self.context(&name, writer) {
                 context.start_staging_next();

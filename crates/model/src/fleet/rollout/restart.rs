@@ -3,14 +3,14 @@
 use crate::{
     Fence, RolloutId,
     fleet::{
-        LEVEL_4, Operator, Refusal, Rejection, Reply, Rollout, RolloutKind, View,
-        context::ServiceContext,
+        Operator, Refusal, Rejection, Reply, Rollout, RolloutKind, View, context::ServiceContext,
+        since,
     },
 };
 
 impl View<'_> {
     pub(in crate::fleet) fn is_stuck_restart(&self, active: &Rollout) -> bool {
-        self.level >= LEVEL_4
+        self.level >= since::STUCK_TAKEOVER
             && active.kind == RolloutKind::Restart
             && active.paused.is_none()
             && self.service.next.is_none()
@@ -23,7 +23,7 @@ impl View<'_> {
         let is_good = |it: &crate::Release| {
             service.allows(it) && !service.is_migration_undone(it) && !service.is_rejected(&it.id)
         };
-        self.level >= LEVEL_4
+        self.level >= since::STUCK_TAKEOVER
             && !self.name.is_system()
             && !service.mixed
             && service.stopped.is_none()

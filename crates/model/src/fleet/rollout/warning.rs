@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     ApplicationName, Release, ReleaseId, RolloutId, ServiceName,
-    fleet::{Declaration, LEVEL_4, LEVEL_5, Service, View, context::ServiceContext},
+    fleet::{Declaration, Service, View, context::ServiceContext, since},
     host::format_duration,
     policy::MigratePer,
     secrets,
@@ -211,7 +211,7 @@ impl ServiceContext<'_> {
 
     /// The warnings for this service's part of a push to the services `pushed`.
     pub(super) fn push_warnings(&self, release: &Release, pushed: &[ServiceName]) -> Vec<Warning> {
-        if self.level < LEVEL_4 {
+        if self.level < since::WARNINGS {
             return Vec::new();
         }
         let view = self.view();
@@ -242,8 +242,10 @@ impl ServiceContext<'_> {
                     names: secrets::list(service.secrets.staged.keys()),
                 }
             }),
-            service.active().filter(|it| self.level >= LEVEL_5 && it.changes_secrets()).map(
-                |change| {
+            service
+                .active()
+                .filter(|it| self.level >= since::ORDERED_SECRETS && it.changes_secrets())
+                .map(|change| {
                     let edits =
                         service.secrets.edits_of(change.target.as_ref().and_then(|it| it.secrets));
                     let names = secrets::list(edits.keys());
@@ -252,8 +254,7 @@ impl ServiceContext<'_> {
                         rollout: change.id,
                         names,
                     }
-                },
-            ),
+                }),
         ];
         let without_hosts = release
             .services()

@@ -3,8 +3,8 @@
 use crate::{
     HostId, RolloutId,
     fleet::{
-        Advance, Availability, EventKind, LEVEL_4, Part, PartState, Refusal, RolloutPhase,
-        context::ServiceContext,
+        Advance, Availability, EventKind, Part, PartState, Refusal, RolloutPhase,
+        context::ServiceContext, since,
     },
 };
 
@@ -18,7 +18,7 @@ impl ServiceContext<'_> {
         self.check_wave_gates(id, hosts)?;
         let view = self.view();
         let rollout = self.rollout(id)?;
-        let rechecks = self.level >= LEVEL_4 && !rollout.is_rollback();
+        let rechecks = self.level >= since::STRICT_GATES && !rollout.is_rollback();
         let awaits_start = rechecks && view.progress(rollout).next == Advance::Start;
         let awaits_wave = rechecks && view.wave_advance(rollout, hosts) == Advance::Wave;
         let is_proven = rollout.is_proven();

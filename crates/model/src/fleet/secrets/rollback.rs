@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Fence, Release, RolloutId, ServiceName,
     fleet::{
-        LEVEL_5, Outcome, Refusal, Rejection, Reply, Rollout, RolloutKind, Service, Warning,
-        context::ServiceContext,
+        Outcome, Refusal, Rejection, Reply, Rollout, RolloutKind, Service, Warning,
+        context::ServiceContext, since,
     },
 };
 
@@ -71,7 +71,7 @@ impl ServiceContext<'_> {
     ) {
         let changed: BTreeSet<String> =
             self.service.secrets.edits_of(version).into_keys().collect();
-        if self.level >= LEVEL_5
+        if self.level >= since::ORDERED_SECRETS
             && !changed.is_empty()
             && let Some(rollout) = self.service.rollouts.get_mut(&id)
         {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::{Edits, Secrets};
 use crate::{
     Fence, HostId, Release, RolloutId,
-    fleet::{LEVEL_5, Refusal, Rollout, RolloutKind, context::ServiceContext},
+    fleet::{Refusal, Rollout, RolloutKind, context::ServiceContext, since},
     secrets::{Entries, StoredSecrets, Version},
 };
 
@@ -77,7 +77,8 @@ impl ServiceContext<'_> {
     /// The changes of secrets that a push takes over if it supersedes `old`. From fleet level 5 on,
     /// there are none unless a host has run with the new values and no host has failed.
     fn inheritable_edits(&self, old: &Rollout) -> Edits {
-        let is_proven = self.level < LEVEL_5 || (old.is_proven() && old.failures.is_empty());
+        let is_proven =
+            self.level < since::ORDERED_SECRETS || (old.is_proven() && old.failures.is_empty());
         let target = old.target.as_ref().filter(|_| old.changes_secrets() && is_proven);
         target.map(|target| self.service.secrets.edits_of(target.secrets)).unwrap_or_default()
     }

@@ -4,8 +4,8 @@ use crate::{
     Fence, HostId, RolloutId,
     fleet::{
         Availability, Cause, Change, ChangeOutcome, EventKind, Failure, Halt, HaltedPhase,
-        HostService, LEVEL_3, LEVEL_4, Order, OverlapTest, PartState, PhaseKind, Purpose, Refusal,
-        RolloutPhase, context::ServiceContext,
+        HostService, Order, OverlapTest, PartState, PhaseKind, Purpose, Refusal, RolloutPhase,
+        context::ServiceContext, since,
     },
 };
 
@@ -35,8 +35,8 @@ impl ServiceContext<'_> {
         to: PhaseKind,
         reason: Option<&String>,
     ) -> Result<(), Refusal> {
-        let is_restart =
-            self.level >= LEVEL_4 && (from, to) == (PhaseKind::Parked, PhaseKind::Starting);
+        let is_restart = self.level >= since::OUTDATED_GRANTS
+            && (from, to) == (PhaseKind::Parked, PhaseKind::Starting);
         let change = self.change_of(host, fence)?;
         if change.phase != from
             || (change.pace.together && to == PhaseKind::Draining)
@@ -153,7 +153,7 @@ impl ServiceContext<'_> {
         // counts after maintenance, or if a release has since completed.
         host_service.counted &=
             host_service.current.is_some() || change.purpose.rollout().is_none() || has_completed;
-        if self.level >= LEVEL_3 && change.purpose == Purpose::Converge {
+        if self.level >= since::RETURNING_HOSTS && change.purpose == Purpose::Converge {
             // A drained host that is re-admitted while its release is quarantined ends up without a
             // release.
             self.reopen_part(host, change.to.as_ref());
@@ -254,7 +254,7 @@ impl ServiceContext<'_> {
         change.phase = PhaseKind::Stuck;
         let purpose = change.purpose;
         let from = change.from.as_ref().map(|release| release.id.clone());
-        let records_stuck = self.level >= LEVEL_4 && !self.name.is_system();
+        let records_stuck = self.level >= since::STUCK_TAKEOVER && !self.name.is_system();
         let host_service = self.host_mut(host)?;
         host_service.was_stuck = records_stuck;
         host_service.availability = Availability::Out;

@@ -3,14 +3,11 @@
 use crate::{
     HostId, Release, RolloutId,
     fleet::{
-        Advance, Availability, Change, EventKind, HostService, LEVEL_5, MigrationState, Order,
-        Pace, PartState, PhaseKind, Purpose, Refusal, Rejection, Rollout, RolloutPhase, Soak, View,
-        context::ServiceContext,
+        Advance, Availability, Change, EventKind, HostService, MigrationState, Order, Pace,
+        PartState, PhaseKind, Purpose, Refusal, Rejection, Rollout, RolloutPhase, Soak, View,
+        context::ServiceContext, since,
     },
 };
-
-/// The first fleet level at which a slot can be granted in the same log entry that frees it.
-pub(crate) const HANDOFF_LEVEL: u32 = 2;
 
 impl Rollout {
     /// Whether the host has had its turn, and so gets no further grant.
@@ -143,7 +140,7 @@ impl ServiceContext<'_> {
         self.check_park(host)?;
         // A stop replaces the grant of a stuck host. A suspended rollout would wait forever for
         // that change to end.
-        if self.level >= LEVEL_5
+        if self.level >= since::STOPPED_STUCK_HOSTS
             && let Some(id) =
                 self.host(host)?.change.as_ref().and_then(|stuck| stuck.purpose.rollout())
             && self.service.active == Some(id)

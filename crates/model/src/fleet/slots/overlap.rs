@@ -8,13 +8,10 @@ use serde::{Deserialize, Serialize};
 use crate::{
     HostId, Release, ReleaseId,
     fleet::{
-        Availability, Change, EventKind, HostService, LEVEL_3, OverlapTest, PhaseKind, Refusal,
-        Rollout, Service, View, context::ServiceContext,
+        Availability, Change, EventKind, HostService, OverlapTest, PhaseKind, Refusal, Rollout,
+        Service, View, context::ServiceContext, since,
     },
 };
-
-/// The first fleet level at which releases may overlap on a host.
-pub(in crate::fleet) const OVERLAP_LEVEL: u32 = 2;
 
 /// The order of a change's steps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -145,7 +142,7 @@ impl ServiceContext<'_> {
     pub(super) fn is_first_overlap(&self, host_service: &HostService, order: Order) -> bool {
         let is_unproven =
             host_service.overlap.port.is_some_and(|port| !self.service.overlapped.contains(&port));
-        self.level >= LEVEL_3 && order == Order::Trial && is_unproven
+        self.level >= since::FIRST_OVERLAP && order == Order::Trial && is_unproven
     }
 
     /// Records that the service can run twice with the host's second port, if the finished change
@@ -192,7 +189,7 @@ impl ServiceContext<'_> {
             Some(release.as_ref()?.id.clone())
         });
         self.touch();
-        if self.level < LEVEL_3 {
+        if self.level < since::FIRST_OVERLAP {
             // A warm release kept running until the new one was in service, which shows that
             // overlaps work on this port.
             self.service.overlapped.extend(reported.port.filter(|_| reported.warm));

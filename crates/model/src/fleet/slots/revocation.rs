@@ -4,9 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::{
     HostId, Release, RolloutId, ServiceName,
-    fleet::{
-        Change, ChangeOutcome, EventKind, LEVEL_4, PhaseKind, Purpose, context::ServiceContext,
-    },
+    fleet::{Change, ChangeOutcome, EventKind, PhaseKind, Purpose, context::ServiceContext, since},
 };
 
 impl ServiceContext<'_> {
@@ -39,7 +37,8 @@ impl ServiceContext<'_> {
                     .is_some_and(|to| (&to.id, to.secrets) != (&completed.id, completed.secrets))
         };
         let hosts = self.members().filter(|(_, host_service)| {
-            self.level >= LEVEL_4 && host_service.change.as_ref().is_some_and(is_outdated)
+            self.level >= since::OUTDATED_GRANTS
+                && host_service.change.as_ref().is_some_and(is_outdated)
         });
         for host in hosts.map(|(host, _)| host.clone()).collect::<Vec<_>>() {
             self.revoke(&host);

@@ -13,7 +13,7 @@ pub use self::{
 };
 use super::{GateWait, HoldReason, ServicePlanner};
 use crate::{
-    fleet::{Advance, LEVEL_4, Obstacle, Rollout, RolloutPhase, Step},
+    fleet::{Advance, Obstacle, Rollout, RolloutPhase, Step, since},
     policy::GatePoint,
 };
 
@@ -145,7 +145,7 @@ impl ServicePlanner<'_> {
     /// Updates the replicated flag that says whether a gate holds the active rollout before the
     /// first host of a wave.
     pub(super) fn record_held(&mut self) {
-        let is_idle = self.fleet.level >= LEVEL_4 && self.steps.is_empty();
+        let is_idle = self.fleet.level >= since::STRICT_GATES && self.steps.is_empty();
         let Some(active) = self.service.active().filter(|active| {
             is_idle && (active.has_changed_no_host() || active.gating.awaits_wave)
         }) else {

@@ -8,7 +8,7 @@ use std::{
 
 use crate::{
     HostId, RolloutId, ServiceName, Timestamp,
-    fleet::{Fleet, HostService, LEVEL_4, PartState, Rollout, RolloutPhase},
+    fleet::{Fleet, HostService, PartState, Rollout, RolloutPhase, since},
     planner::Sightings,
     policy::{Alarm, CHANGED, UNCHANGED, Window},
 };
@@ -74,7 +74,7 @@ impl AlarmQuery {
             reads_other_release(rollout, alarm) && rollout.has_changed_no_host() && !is_armed;
         let is_earlier_canary = |host_service: &HostService| {
             is_armed
-                && fleet.level >= LEVEL_4
+                && fleet.level >= since::STRICT_GATES
                 && !service.mixed
                 && !host_service.is_out()
                 && service.runs_unapproved(host_service)

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use api::{Exit, Failure};
-use model::{Policy, ServiceName, fleet::LEVEL_5};
+use model::{Policy, ServiceName, fleet::since};
 
 use super::{HostPlan, Planner};
 use crate::facts::version_number;
@@ -32,7 +32,7 @@ impl Planner<'_> {
     /// Whether the fleet is at level 5, or will be once it has formed.
     pub(super) fn has_level_5(&self) -> bool {
         let mut versions = self.hosts.iter().filter_map(|host| host.facts.version.as_deref());
-        let level_suffices = !self.record.formed || self.status.fleet_level >= LEVEL_5;
+        let level_suffices = !self.record.formed || self.status.fleet_level >= since::FAST_ROLLOUTS;
         level_suffices && versions.all(supports_fast_rollouts) && !self.findings.has_old_programs
     }
 

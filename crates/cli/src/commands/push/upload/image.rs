@@ -4,7 +4,7 @@ use std::{fs, path::Path};
 
 use api::{Client, Exit};
 use dirstore::ImageOptions;
-use model::{ServiceName, fleet::LEVEL_4};
+use model::{ServiceName, fleet::since};
 use ociimage::{Config, Platform, Selection};
 
 use super::local::{Local, scratch_failure};
@@ -60,7 +60,7 @@ pub(in crate::commands::push) async fn open(
     };
 
     let status = status?;
-    fleet_level::check_at_least(LEVEL_4, &status, "a container image")?;
+    fleet_level::check_at_least(since::DEFINITIONS, &status, "a container image")?;
     let built_for = Config::read(&root).unwrap_or_default().architecture;
     if !platform.can_run(&built_for) {
         let built_for = format!("linux/{}", built_for.escape_debug());

@@ -1,0 +1,103 @@
+//! The fleet level from which each rule applies. Code compares the level with these names.
+//!
+//! A released row never changes. See "Changing what `apply` does" in `docs/ARCHITECTURE.md`.
+
+// Release 0.2.0
+
+/// Requests record their authenticated caller.
+pub const CALLERS: u32 = 2;
+/// Verified keys are replicated, and forwarded calls are signed.
+pub const KEYRING: u32 = 2;
+/// The log carries signatures of releases.
+pub const SIGNATURES: u32 = 2;
+/// The entry that frees a slot can grant it again.
+pub const HANDOFF: u32 = 2;
+/// A new release can start beside the old one.
+pub const OVERLAP: u32 = 2;
+
+// Release 0.3.0
+
+/// A request can name the state that its caller saw.
+pub const PRECONDITIONS: u32 = 3;
+/// `stop`, `start`, and drains of several services at once.
+pub const MAINTENANCE: u32 = 3;
+/// Schema versions, backups, downtime and joint pushes.
+pub const DATABASES: u32 = 3;
+/// Approvals, windows, alarms and freezes.
+pub const GATES: u32 = 3;
+/// People, hosts and keys can be banned.
+pub const BANS: u32 = 3;
+/// Releases of `@system`.
+pub const SYSTEMS: u32 = 3;
+/// Hosts pass releases to each other.
+pub const UPLOADS: u32 = 3;
+/// The leader queues notifications.
+pub const NOTIFICATIONS: u32 = 3;
+/// A second port is proven only when the old process has exited.
+pub const FIRST_OVERLAP: u32 = 3;
+/// A rollout checks drained and excluded hosts again when they return.
+pub const RETURNING_HOSTS: u32 = 3;
+/// A second rollback joins the first.
+pub const JOINED_ROLLBACKS: u32 = 3;
+/// A channel remembers its last handled content during an error.
+pub const HANDLED_CHANNELS: u32 = 3;
+/// Availability events have their own limit.
+pub const FLAP_LIMIT: u32 = 3;
+/// A verdict on a migration names its verified caller.
+pub const ATTRIBUTED_VERDICTS: u32 = 3;
+/// Assignments carry the fleet level.
+pub const ASSIGNED_LEVEL: u32 = 3;
+
+// Release 0.4.0
+
+/// Replies carry a `Rejection` instead of its text.
+pub const REFUSAL_CODES: u32 = 4;
+/// `Revert`, intents and retreats. Pushes do not interrupt a rollback.
+pub const REVERTS: u32 = 4;
+/// Gates apply until a host begins, and alarms stay armed across pushes.
+pub const STRICT_GATES: u32 = 4;
+/// Neither a banned person nor any pusher counts as an approver.
+pub const STRICT_APPROVALS: u32 = 4;
+/// Backups, restores and due contracts are recorded.
+pub const DATABASE_HISTORY: u32 = 4;
+/// A failed migration can be retried, or resolved as succeeded.
+pub const MIGRATION_RETRIES: u32 = 4;
+/// A joint push can wait in its services' queues.
+pub const QUEUED_JOINT_PUSHES: u32 = 4;
+/// A later rollout takes over a stuck host.
+pub const STUCK_TAKEOVER: u32 = 4;
+/// A returning host does not start a release that was replaced.
+pub const OUTDATED_GRANTS: u32 = 4;
+/// Releases define their services, and can be images or promoted.
+pub const DEFINITIONS: u32 = 4;
+/// Versions and grants of secrets.
+pub const SECRETS: u32 = 4;
+/// A push records its warnings.
+pub const WARNINGS: u32 = 4;
+
+// Release 0.5.0
+
+/// Hosts save checkpoints, which a new cluster adopts.
+pub const ADOPTION: u32 = 5;
+/// A release names its application.
+pub const APPLICATIONS: u32 = 5;
+/// The keys `container` and `assets` of a service's definition.
+pub const CONTAINER_AND_ASSETS: u32 = 5;
+/// Scheduled jobs.
+pub const JOBS: u32 = 5;
+/// A service can be removed.
+pub const REMOVALS: u32 = 5;
+/// A host's configuration can supply a service's first policy.
+pub const FIRST_POLICIES: u32 = 5;
+/// `after_canary`, `beside_fallback` and urgent rollbacks.
+pub const FAST_ROLLOUTS: u32 = 5;
+/// A push waits for a change of secrets, and a rollback can apply staged ones.
+pub const ORDERED_SECRETS: u32 = 5;
+/// A push whose migration waits for other releases yields to a newer push.
+pub const YIELDING_PUSHES: u32 = 5;
+/// A rollout updates a stuck host again after a stop.
+pub const STOPPED_STUCK_HOSTS: u32 = 5;
+/// A rollback's target leaves quarantine if the release that it replaces fails too.
+pub const CLEARED_ROLLBACK_TARGETS: u32 = 5;
+/// Git revisions outlast the history.
+pub const GIT_REVS: u32 = 5;
