@@ -134,10 +134,10 @@ impl ServiceView<'_> {
     fn releases(&self) -> impl Iterator<Item = &Release> {
         self.fleet.services.get(self.name).into_iter().flat_map(|service| {
             service
-                .rollouts
+                .rollouts()
                 .values()
                 .filter_map(|rollout| rollout.target.as_ref())
-                .chain(&service.completed)
+                .chain(service.completed())
         })
     }
 }

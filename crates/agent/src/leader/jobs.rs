@@ -51,9 +51,9 @@ pub(super) async fn run(task: Task, link: &Link, leadership: &Leadership) {
 
 fn plan(leadership: &Leadership, fleet: &Fleet) -> Option<JobPlan> {
     let mut services = fleet.services.iter();
-    if services
-        .all(|(name, service)| service.jobs.is_empty() && fleet.defined_jobs(name).next().is_none())
-    {
+    if services.all(|(name, service)| {
+        service.jobs().is_empty() && fleet.defined_jobs(name).next().is_none()
+    }) {
         return None;
     }
     // Plan with copies instead of under the lock, because looking up a time zone may read a file.

@@ -1,11 +1,11 @@
 //! The state of this host alone, for use while no agent has the cluster's state.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use host::{clock, state_file::FileError};
 use model::{
     Revision,
-    fleet::{Command, Enrolment, Fleet, Mutation, supported_level},
+    fleet::{Command, Enrolment, Fleet, Mutation, StoredService, supported_level},
 };
 
 use super::{checkpoints, enrolment::enrolment, handle::Membership};
@@ -37,9 +37,10 @@ pub(crate) fn local_view(context: &Context, membership: &Membership) -> Result<F
     let mut fleet = adopt_own_host(context)?;
     fleet.level = 0;
     for service in fleet.services.values_mut() {
-        service.adoption = None;
-        service.migrations.clear();
-        service.contract = None;
+        let stored = std::mem::take(service).into();
+        *service =
+            StoredService { adoption: None, migrations: BTreeMap::new(), contract: None, ..stored }
+                .into();
     }
     for (name, host_service) in
         fleet.hosts.values_mut().flat_map(|host| &mut Arc::make_mut(host).services)

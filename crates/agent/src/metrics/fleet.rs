@@ -56,10 +56,10 @@ pub(super) fn collect(
     out.with("problem", "plaintext").count(catalog::MISCONFIGURED_HOSTS, &status.plaintext);
     out.with("problem", "roles").count(catalog::MISCONFIGURED_HOSTS, &status.other_roles);
     out.with("problem", "clock").count(catalog::MISCONFIGURED_HOSTS, &status.wrong_clocks);
-    out.set(catalog::FROZEN, fleet.freeze.is_some());
+    out.set(catalog::FROZEN, fleet.freeze().is_some());
     out.set_ms(
         catalog::FROZEN_FOR,
-        fleet.freeze.as_ref().map_or(0, |it| clock::wall().0.saturating_sub(it.at.0)),
+        fleet.freeze().map_or(0, |it| clock::wall().0.saturating_sub(it.at.0)),
     );
     notifications(out, &fleet.outbox);
 
@@ -138,7 +138,7 @@ fn history(out: &mut Scope<'_>, service: &Service) {
     // Skip the automatic rollback of a failed push: it ends as `completed`, which would look like a
     // successful release.
     let requested =
-        service.rollouts.values().filter(|it| !matches!(it.kind, RolloutKind::RollbackOf { .. }));
+        service.rollouts().values().filter(|it| !matches!(it.kind, RolloutKind::RollbackOf { .. }));
     let mut last = None;
     for rollout in requested {
         let (Some(outcome), Some(ended)) = (rollout.outcome(), rollout.ended) else { continue };

@@ -37,7 +37,7 @@ fn ended(fleet: &Fleet, ending: &EndedRollout) -> Option<Message> {
     let service = &ending.service;
     let id = ending.rollout;
     let services = outcome::services(fleet, service, id);
-    let rollout = fleet.services.get(service).and_then(|it| it.rollouts.get(&id));
+    let rollout = fleet.services.get(service).and_then(|it| it.rollouts().get(&id));
     let mut message = Message {
         kind: NotifyEvent::Ended.label().into(),
         rollout: Some(id),

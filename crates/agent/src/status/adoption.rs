@@ -40,7 +40,7 @@ pub(super) fn notices(fleet: &Fleet) -> Vec<Notice> {
                  `deployinator policy show --service {name}`"
             ));
         }
-        let mut states = service.migrations.values().flat_map(|known| known.states());
+        let mut states = service.migrations().values().flat_map(|known| known.states());
         if states.any(|(_, state)| matches!(state, MigrationState::Unknown { .. })) {
             add(format!(
                 "some migrations of {name} have an unknown result, and do not run again until you decide: \

@@ -44,7 +44,7 @@ pub(super) fn next_step(
         (Outcome::Superseded { by }, _) => {
             // A push to another service can supersede a joint push that has not started.
             let has_successor = |name: &&_| {
-                fleet.services.get(*name).is_some_and(|it| it.rollouts.contains_key(by))
+                fleet.services.get(*name).is_some_and(|it| it.rollouts().contains_key(by))
             };
             let service =
                 [service].into_iter().chain(&rollout.joint).find(has_successor).unwrap_or(service);

@@ -17,9 +17,9 @@ pub(super) fn database(
     service: &Service,
 ) -> Option<v1::Database> {
     let Database { mut partners, floor, contracted, last_backup, history } =
-        service.database.clone();
+        service.database().clone();
     partners.retain(|name| {
-        fleet.services.get(name).is_some_and(|it| !it.is_removed || it.contract.is_some())
+        fleet.services.get(name).is_some_and(|it| !it.is_removed() || it.contract().is_some())
     });
     let hosts = [name].into_iter().chain(&partners).flat_map(|name| fleet.hosts_declaring(name));
     let backup_hosts: BTreeSet<_> = hosts
@@ -34,7 +34,7 @@ pub(super) fn database(
         backups: history.backups.iter().map(|it| backup(it)).collect(),
         failed: history.unfinished.failed.iter().map(program).collect(),
         due_contracts: due.map(program).collect(),
-        ahead: service.ahead.iter().map(ToString::to_string).collect(),
+        ahead: service.ahead().iter().map(ToString::to_string).collect(),
         only_backup_host: backup_hosts
             .first()
             .filter(|_| backup_hosts.len() == 1)
@@ -76,7 +76,7 @@ fn backup(backup: &Backup) -> v1::DatabaseBackup {
 
 fn contract(context: &Context, fleet: &Fleet, name: &ServiceName) -> Option<v1::PendingContract> {
     let service = fleet.services.get(name)?;
-    let contract = service.contract.as_ref()?;
+    let contract = service.contract()?;
     // Use the leader's timer. The replicated `contract.waited` lags by up to a minute, which would
     // overstate how long a rollback is still possible.
     let waited = context.leadership.sightings().map_or(Duration::ZERO, |(sightings, now)| {

@@ -25,7 +25,7 @@ pub(super) fn list(
 ) -> Vec<v1::JobStatus> {
     let describe = |job: &JobName| {
         let defined = fleet.defined_jobs(name).find(|it| it.name == *job);
-        let record = service.jobs.get(job).cloned().unwrap_or_default();
+        let record = service.jobs().get(job).cloned().unwrap_or_default();
         let forecast = view.and_then(|view| view.jobs.get(&(name.clone(), job.clone())));
         let wait = forecast.and_then(|it| it.wait.as_ref()).filter(|_| record.lock.is_none());
         let overdue = record.lock.as_ref().and_then(|run| overdue_lock(run, name, clock::wall()));
@@ -45,12 +45,12 @@ pub(super) fn list(
             next_ms: forecast.and_then(|it| it.next).map(|at| at.0),
             stalled: overdue.is_some()
                 || forecast
-                    .is_some_and(|it| is_stalled(it, service.active.is_some(), clock::wall())),
+                    .is_some_and(|it| is_stalled(it, service.active_id().is_some(), clock::wall())),
             blocked_by: overdue.or_else(|| wait.map(ToString::to_string)),
         }
     };
     let locked =
-        service.jobs.iter().filter(|(_, record)| record.lock.is_some()).map(|(job, _)| job);
+        service.jobs().iter().filter(|(_, record)| record.lock.is_some()).map(|(job, _)| job);
     let jobs: BTreeSet<_> = fleet.defined_jobs(name).map(|job| &job.name).chain(locked).collect();
     jobs.into_iter().map(describe).collect()
 }

@@ -29,7 +29,7 @@ pub(crate) fn services(fleet: &Fleet, service: &ServiceName, id: RolloutId) -> V
         RolloutKind::RollbackOf { rollout, .. } => rollout,
         _ => rollout.id,
     };
-    let all = || fleet.services.values().filter_map(|record| record.rollouts.get(&id));
+    let all = || fleet.services.values().filter_map(|record| record.rollouts().get(&id));
     let Some(own) = all().find(|rollout| rollout.service == *service) else {
         return vec![service.clone()];
     };
@@ -47,7 +47,7 @@ pub(crate) fn combined(fleet: &Fleet, services: &[ServiceName], id: RolloutId) -
     }
     // A busy service may have dropped its finished rollout from the history.
     let is_kept = |name: &&ServiceName| {
-        fleet.services.get(*name).is_some_and(|it| it.rollouts.contains_key(&id))
+        fleet.services.get(*name).is_some_and(|it| it.rollouts().contains_key(&id))
     };
     let per_service: Vec<_> =
         services.iter().filter(is_kept).map(|name| (name, for_service(fleet, name, id))).collect();
@@ -82,7 +82,7 @@ pub(crate) fn combined(fleet: &Fleet, services: &[ServiceName], id: RolloutId) -
 /// One service's result: the outcome of the rollout and of any rollback that it caused, or a halt
 /// that awaits an operator. `None` while there is no result yet.
 fn for_service(fleet: &Fleet, service: &ServiceName, id: RolloutId) -> Option<Ended> {
-    let rollouts = &fleet.services.get(service)?.rollouts;
+    let rollouts = fleet.services.get(service)?.rollouts();
     let rollout = rollouts.get(&id)?;
     let caused = |other: &&Arc<Rollout>| matches!(other.kind, RolloutKind::RollbackOf { rollout, .. } if rollout == id);
     let rollback = rollouts.values().find(caused);
@@ -189,7 +189,7 @@ fn untouched<'a>(events: impl Iterator<Item = (&'a str, &'a EventKind)>) -> Vec<
 
 fn quarantined(fleet: &Fleet, rollout: &Rollout) -> Option<String> {
     let target = rollout.target.as_ref()?;
-    Some(fleet.services.get(&rollout.service)?.quarantine.get(&target.id)?.reason.clone())
+    Some(fleet.services.get(&rollout.service)?.quarantine().get(&target.id)?.reason.clone())
 }
 
 /// The last output of the backup or migration that halted the rollout.
@@ -199,7 +199,7 @@ fn halting_output(fleet: &Fleet, rollout: &Rollout) -> Option<String> {
     let state = match &rollout.phase {
         RolloutPhase::Halted { why: Halt::BackupFailed { .. }, .. } => {
             let shares_database = |name: &ServiceName| {
-                *name == rollout.service || record.database.partners.contains(name)
+                *name == rollout.service || record.database().partners.contains(name)
             };
             let mut events = fleet
                 .events
@@ -215,7 +215,7 @@ fn halting_output(fleet: &Fleet, rollout: &Rollout) -> Option<String> {
                 _ => None,
             })?
         }
-        RolloutPhase::Halted { .. } => &record.migrations.get(target)?.fleet,
+        RolloutPhase::Halted { .. } => &record.migrations().get(target)?.fleet,
         _ => return None,
     };
     match state {

@@ -8,7 +8,7 @@ use crate::cluster::leadership::LeaderView;
 pub(super) fn list(fleet: &Fleet, view: Option<&LeaderView>) -> Vec<v1::Removal> {
     let mut all = Vec::new();
     for (name, service) in &fleet.services {
-        for (host, removal) in &service.removals {
+        for (host, removal) in service.removals() {
             let (error, kept) = match removal.state.clone() {
                 RemovalState::Pending => (None, Vec::new()),
                 RemovalState::Failed { reason } => (Some(reason), Vec::new()),
@@ -22,9 +22,8 @@ pub(super) fn list(fleet: &Fleet, view: Option<&LeaderView>) -> Vec<v1::Removal>
                 silent: view.is_some_and(|view| view.silent.contains_key(host)),
                 kept,
                 application: service
-                    .data_owner
-                    .as_ref()
-                    .filter(|_| service.is_removed)
+                    .data_owner()
+                    .filter(|_| service.is_removed())
                     .map(ToString::to_string),
             });
         }

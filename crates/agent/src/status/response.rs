@@ -48,7 +48,7 @@ pub(crate) fn status_of(
     let services = fleet
         .services
         .iter()
-        .filter(|(name, service)| only.map_or(!service.is_removed, |only| only == *name));
+        .filter(|(name, service)| only.map_or(!service.is_removed(), |only| only == *name));
     let (mut system, services): (Vec<_>, Vec<_>) = services
         .map(|(name, service)| service_status(context, fleet, name, service, view.as_ref()))
         .partition(v1::ServiceStatus::is_system);
@@ -85,7 +85,7 @@ pub(crate) fn status_of(
         fleet_level: fleet.level,
         platform: host::images::platform(),
         dynamic_inventory: !matches!(context.settings.inventory, config::Inventory::Static { .. }),
-        freeze: fleet.freeze.clone().map(Into::into),
+        freeze: fleet.freeze().cloned().map(Into::into),
     })
 }
 
@@ -100,7 +100,7 @@ fn service_status(
         view.iter().flat_map(|view| &view.holds).filter(|timed| timed.hold.service == *name);
     let holders =
         fleet.hosts_declaring(name).filter(|(_, host_service)| host_service.change.is_some());
-    let quarantine = service.quarantine.iter().map(|(release, why)| v1::Quarantine {
+    let quarantine = service.quarantine().iter().map(|(release, why)| v1::Quarantine {
         release: release.to_string(),
         reason: why.reason.clone(),
         rollout: why.rollout.map(|rollout| rollout.0),
@@ -108,7 +108,7 @@ fn service_status(
     let with_gates = |rollout: &Rollout| {
         // Only the leader has readings of windows and alarms. Copy them only if needed: it is
         // costly in a large fleet.
-        let has_gates = view.is_some() && (service.policy.is_gated() || fleet.freeze.is_some());
+        let has_gates = view.is_some() && (service.policy.is_gated() || fleet.freeze().is_some());
         let readings = has_gates.then(|| context.leadership.sightings()).flatten();
         let gates = readings
             .iter()
@@ -134,14 +134,14 @@ fn service_status(
             limit: fleet.max_unavailable(name),
             holders: holders.map(|(host, _)| host.to_string()).collect(),
         }),
-        migration_lock: service.migration_lock.as_ref().map(|lock| v1::MigrationLock {
+        migration_lock: service.migration_lock().map(|lock| v1::MigrationLock {
             host: lock.host.to_string(),
             fence: Some(lock.fence.into()),
             release: Some(lock.release.clone().into()),
             granted_at_ms: granted_at_ms(fleet, lock.fence),
             program: lock.task.to_string(),
         }),
-        mixed: service.mixed,
+        mixed: service.is_mixed(),
         rollback_target: service
             .rollback_target()
             .filter(|_| fleet.level >= since::REVERTS)
@@ -153,9 +153,9 @@ fn service_status(
             .and_then(|release| service.git_rev(&release.id))
             .map(Into::into),
         database: database(context, fleet, name, service),
-        stopped: service.stopped.clone().map(Into::into),
+        stopped: service.stopped().cloned().map(Into::into),
         last_good_push: service
-            .rollouts
+            .rollouts()
             .values()
             .rfind(|it| {
                 it.kind == model::fleet::RolloutKind::Push
@@ -165,7 +165,7 @@ fn service_status(
         channel: channel(fleet, name, service, view),
         jobs: super::jobs::list(fleet, name, service, view),
         unreported_job_hosts: service
-            .unreported_job_hosts
+            .unreported_job_hosts()
             .iter()
             .map(ToString::to_string)
             .collect(),
@@ -173,7 +173,7 @@ fn service_status(
 }
 
 fn rolled_back(service: &Service) -> Vec<String> {
-    let mut retreats: Vec<_> = service.retreats.iter().collect();
+    let mut retreats: Vec<_> = service.retreats().iter().collect();
     retreats.sort_by_key(|(_, retreat)| std::cmp::Reverse(retreat.rollout));
     retreats.into_iter().map(|(release, _)| release.to_string()).collect()
 }
@@ -194,7 +194,7 @@ fn channel(
     view: Option<&LeaderView>,
 ) -> Option<v1::Channel> {
     let url = followed_channel(fleet, name)?;
-    let state = service.channels.get(&url);
+    let state = service.channels().get(&url);
     let content = view.and_then(|view| view.channel_contents.get(name));
     let content = content
         .filter(|content| state.is_some_and(|state| state.fingerprint == content.fingerprint));
@@ -231,7 +231,7 @@ fn granted_at_ms(fleet: &Fleet, fence: Fence) -> Option<u64> {
 }
 
 fn migrations(service: &Service) -> Vec<v1::Migration> {
-    let known = service.migrations.iter().flat_map(|(release, known)| {
+    let known = service.migrations().iter().flat_map(|(release, known)| {
         known.states().map(move |(host, state)| (release, host, state))
     });
     known

@@ -30,7 +30,7 @@ pub(crate) fn level_blocker(fleet: &Fleet) -> Option<String> {
         return None;
     }
     let name = ServiceName::system();
-    let is_changing = fleet.services.get(&name)?.active.is_some()
+    let is_changing = fleet.services.get(&name)?.active_id().is_some()
         || fleet.hosts_declaring(&name).any(|(_, it)| it.change.is_some());
     let why = if is_changing {
         "a system change is in progress"

@@ -45,8 +45,8 @@ fn problem(
 
     // An excluded host on a quarantined release already degrades its service.
     let is_exempt = name.is_system()
-        || service.is_removed
-        || service.stopped.is_some()
+        || service.is_removed()
+        || service.stopped().is_some()
         || record.parked.is_some()
         || record.excluded.is_some();
     let is_changing = record.change.is_some() || report.phase != PhaseKind::Steady;
@@ -67,7 +67,7 @@ fn problem(
     }
 
     let rolls_back = service.active().into_iter().chain(service.next()).any(Rollout::is_rollback);
-    if rolls_back || !service.quarantine.contains_key(running) {
+    if rolls_back || !service.quarantine().contains_key(running) {
         return None;
     }
     Some(format!(

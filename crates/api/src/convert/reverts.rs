@@ -99,7 +99,7 @@ fn kept_secrets(request: &Revert, plan: &RevertPlan<'_>) -> Vec<String> {
     let RevertAction::RollBack(target) = plan.action else { return Vec::new() };
     let service = plan.input.service;
     let is_replaced =
-        |name: &str| request.with_staged_secrets && service.secrets.staged.contains_key(name);
+        |name: &str| request.with_staged_secrets && service.secrets.staged().contains_key(name);
     service
         .secrets_changed_since(target)
         .into_iter()
@@ -121,7 +121,7 @@ fn secrets_warning(plan: &RevertPlan<'_>, kept: &[String]) -> Option<String> {
 }
 
 fn staged_secrets(request: &Revert, plan: &RevertPlan<'_>) -> Option<String> {
-    let staged = &plan.input.service.secrets.staged;
+    let staged = plan.input.service.secrets.staged();
     (request.with_staged_secrets && !staged.is_empty() && plan.action != RevertAction::Nothing)
         .then(|| {
             format!(
@@ -197,7 +197,7 @@ fn summary(RevertPlan { input, action, from, quarantine }: &RevertPlan<'_>) -> O
         RevertAction::RollBack(to) => {
             let from = from
                 .as_ref()
-                .filter(|from| input.service.active.is_none() || input.running.contains(from))
+                .filter(|from| input.service.active_id().is_none() || input.running.contains(from))
                 .map(|from| format!(" from {from}"))
                 .unwrap_or_default();
             format!("{service} rolls back{from} to {}", to.id)
@@ -217,7 +217,7 @@ fn skipped_warnings(request: &Revert, plan: &RevertPlan<'_>) -> Vec<String> {
         format!(
             "skipping {id}, which is quarantined ({}). If it is good: `deployinator quarantine lift {id} --service {service} \
              --reason WHY`, and roll back with `--to {id}`",
-            plan.input.service.quarantine[id].reason
+            plan.input.service.quarantine()[id].reason
         )
     };
     plan.skipped().into_iter().filter(is_candidate).map(describe).collect()
@@ -283,14 +283,14 @@ fn already_undone(input: &RevertInput<'_>) -> Option<String> {
 /// The migrations that ran after `target` was first pushed, oldest first.
 fn crossed_migrations(service: &Service, target: &Release) -> Vec<v1::CrossedMigration> {
     let mut first_rollouts: Vec<(&Release, &Rollout)> = Vec::new();
-    for rollout in service.rollouts.values() {
+    for rollout in service.rollouts().values() {
         let is_new =
             |release: &&Release| first_rollouts.iter().all(|(known, _)| known.id != release.id);
         first_rollouts
             .extend(rollout.target.as_ref().filter(is_new).map(|release| (release, &**rollout)));
     }
     // If the target predates the retained history, every migration in the history counts.
-    let oldest = service.rollouts.values().next().and_then(|oldest| oldest.before.as_ref());
+    let oldest = service.rollouts().values().next().and_then(|oldest| oldest.before.as_ref());
     let predates = oldest.is_some_and(|before| before.id == target.id);
     let pushed = first_rollouts
         .iter()
@@ -303,14 +303,15 @@ fn crossed_migrations(service: &Service, target: &Release) -> Vec<v1::CrossedMig
         .filter_map(|(release, rollout)| {
             // An earlier push of the release may have been dropped before its migration.
             let mut attempts = service
-                .rollouts
+                .rollouts()
                 .values()
                 .map(AsRef::as_ref)
                 .filter(|other| other.target.as_ref().is_some_and(|it| it.id == release.id));
             let rollout = attempts
                 .find(|attempt| attempt.gating.started || attempt.waves > 0)
                 .unwrap_or(rollout);
-            let mut states = service.migrations.get(&release.id)?.states().map(|(_, state)| state);
+            let mut states =
+                service.migrations().get(&release.id)?.states().map(|(_, state)| state);
             let state = states.find(|state| {
                 !matches!(state, MigrationState::Never | MigrationState::NotNeeded)
             })?;

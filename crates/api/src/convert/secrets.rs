@@ -106,10 +106,10 @@ pub fn service_secrets(fleet: &Fleet, name: &ServiceName) -> Option<v1::ServiceS
     let service = fleet.services.get(name)?;
     let secrets = &service.secrets;
     let current: Edits =
-        secrets.entries(secrets.current).into_iter().map(|(name, it)| (name, Some(it))).collect();
+        secrets.entries(secrets.current()).into_iter().map(|(name, it)| (name, Some(it))).collect();
     let target = service.active().and_then(|active| active.target.as_ref());
     let rolling = target.map(|target| secrets.edits_of(target.secrets)).unwrap_or_default();
-    let mut staged = secrets.staged.clone();
+    let mut staged = secrets.staged().clone();
     staged.retain(|name, edit| rolling.get(name) != Some(edit));
     let mut listed = Vec::new();
     for (state, edits) in [("current", current), ("rolling_out", rolling), ("staged", staged)] {
@@ -126,7 +126,7 @@ pub fn service_secrets(fleet: &Fleet, name: &ServiceName) -> Option<v1::ServiceS
         host: host.to_string(),
         address: fleet.hosts.get(host).map(|record| record.address.to_string()).unwrap_or_default(),
         granted: secrets.is_granted(host)
-            && !fleet.keyring.bans.contains_key(&Ban::Host(host.clone())),
+            && !fleet.keyring.bans().contains_key(&Ban::Host(host.clone())),
         complete: secrets.is_complete_on(host, host_service),
         silent: host_service.availability == Availability::Unknown,
         excluded: host_service.excluded.is_some(),
@@ -140,8 +140,8 @@ pub fn service_secrets(fleet: &Fleet, name: &ServiceName) -> Option<v1::ServiceS
         service: name.to_string(),
         secrets: listed,
         hosts: hosts.collect(),
-        future_hosts: secrets.all_hosts,
-        in_use: secrets.is_used() || secrets.all_hosts || !secrets.granted.is_empty(),
+        future_hosts: secrets.is_granted_to_all(),
+        in_use: secrets.is_used() || secrets.is_granted_to_all() || !secrets.granted().is_empty(),
         outdated: secrets.is_outdated(),
     })
 }
@@ -165,7 +165,7 @@ pub fn secret_notices(fleet: &Fleet) -> Vec<v1::Notice> {
         });
         let ahead = hosts().filter(|(_, host_service)| {
             secrets.is_outdated()
-                && host_service.current.as_ref().is_some_and(|it| secrets.current < it.secrets)
+                && host_service.current.as_ref().is_some_and(|it| secrets.current() < it.secrets)
         });
         notices.push(v1::Notice {
             hosts: ahead.map(|(host, _)| host.to_string()).collect(),

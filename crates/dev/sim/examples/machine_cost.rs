@@ -50,7 +50,7 @@ impl Fixture {
             while fixture.advance_to_soak(&service) {
                 fixture.finish_changes(&service);
             }
-            let last = fixture.fleet.services[&service].rollouts.values().next_back().unwrap();
+            let last = fixture.fleet.services[&service].rollouts().values().next_back().unwrap();
             assert!(matches!(last.phase, RolloutPhase::Ended { .. }), "{:?}", last.phase);
         }
         fixture

@@ -14,13 +14,17 @@ use model::{
     fleet::{Fleet, Mutation, Refusal, Reply, RolloutPhase},
 };
 
-pub(crate) use self::exceptions::{EXCEPTIONS, Exception};
-pub(crate) use self::names::{ALL, ELECTED, Group, effect_label, hold_label, phase_label};
-use self::names::{
-    command_label, halt_label, outcome_label, refusal_label, report_label, request_label,
-    rollout_label, step_label,
+pub(crate) use self::{
+    exceptions::{EXCEPTIONS, Exception},
+    names::{ALL, ELECTED, Group, effect_label, hold_label, phase_label},
 };
-use self::unmet::UNMET;
+use self::{
+    names::{
+        command_label, halt_label, outcome_label, refusal_label, report_label, request_label,
+        rollout_label, step_label,
+    },
+    unmet::UNMET,
+};
 
 /// With at least this many seeds, a coverage gap is a failure.
 pub(crate) const MIN_SEEDS: u64 = 2000;
@@ -154,7 +158,7 @@ fn phase(fleet: &Fleet, id: RolloutId) -> Option<&RolloutPhase> {
     fleet
         .services
         .values()
-        .find_map(|service| service.rollouts.get(&id))
+        .find_map(|service| service.rollouts().get(&id))
         .map(|rollout| &rollout.phase)
 }
 

@@ -139,13 +139,13 @@ impl ServiceContext<'_> {
     }
 
     pub(super) fn rollout(&self, id: RolloutId) -> Result<&Rollout, Refusal> {
-        let open = self.service.rollouts.get(&id).filter(|rollout| rollout.outcome().is_none());
+        let open = self.service.rollouts().get(&id).filter(|rollout| rollout.outcome().is_none());
         open.map(|rollout| &**rollout).ok_or(Refusal::NoRollout)
     }
 
     pub(super) fn rollout_mut(&mut self, id: RolloutId) -> Result<&mut Rollout, Refusal> {
-        let open = self.service.rollouts.get_mut(&id).filter(|rollout| rollout.outcome().is_none());
-        open.map(Arc::make_mut).ok_or(Refusal::NoRollout)
+        self.rollout(id)?;
+        self.service.rollouts.get_mut(id).ok_or(Refusal::NoRollout)
     }
 }
 

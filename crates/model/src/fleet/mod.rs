@@ -16,8 +16,8 @@ mod event;
 mod gates;
 mod hosts;
 mod jobs;
-mod migration;
-mod removal;
+mod presence;
+mod releases;
 mod rollback;
 mod rollout;
 mod secrets;
@@ -41,7 +41,6 @@ pub use self::{
     access::{
         bans::{Ban, BanRecord},
         keyring::{KeyChange, Keyring},
-        signatures::{SIGNATURES_KEPT, Submission},
         tickets::{Ticket, Tickets},
     },
     assignment::{Assignment, ChangeGrant, MigrationGrant, ServiceAssignment, TaskStep},
@@ -65,6 +64,7 @@ pub use self::{
     database::{
         BACKUPS_KEPT, Backup, Contract, Database, Downtime, Floor, History, Obstacle, Program,
         Recovery, Restore, RevertPath, Task, Unfinished,
+        migration::{MigrationLock, MigrationState, Migrations, Verdict},
     },
     event::{
         ChangeOutcome, Event, EventKind,
@@ -77,24 +77,26 @@ pub use self::{
     gates::{Approval, Freeze, Gating, Rights},
     hosts::{Availability, Declaration, Host, HostService, enrolment::Enrolment},
     jobs::{AssignedJobs, Job, JobEnd, JobReport, JobResult, JobRun, JobStep, JobTrigger, JobWait},
-    migration::{MigrationLock, MigrationState, Migrations, Verdict},
-    removal::{AssignedRemoval, Removal, RemovalRequest, RemovalState},
+    presence::removal::{AssignedRemoval, Removal, RemovalRequest, RemovalState},
+    releases::{
+        channel::{CHANNELS_KEPT, ChannelReading, ChannelState, ResolvedContent},
+        lineage::Retreat,
+        provenance::Provenance,
+        quarantine::Quarantine,
+        signatures::{SIGNATURES_KEPT, Submission},
+    },
     rollback::{
         intent::Intent,
-        lineage::Retreat,
         plan::{Ambiguity, Revert, RevertAction, RevertInput, RevertPlan},
     },
     rollout::{
         EXIT_HALTED, Outcome, Part, PartState, Rollout, RolloutKind, RolloutPhase, Timer,
-        channel::{CHANNELS_KEPT, ChannelReading, ChannelState, ResolvedContent},
         halt::{Halt, HaltedPhase},
-        provenance::Provenance,
         push::PushOptions,
-        quarantine::Quarantine,
         warning::Warning,
     },
     secrets::{Edits, MissingSecrets, RolloutSecrets, Secrets, SecretsChange, SecretsGrant},
-    service::{COMPLETED_KEPT, ROLLOUTS_KEPT, Service},
+    service::{COMPLETED_KEPT, ROLLOUTS_KEPT, Service, StoredService},
     slots::{
         Change, PhaseKind, Purpose,
         fallback::OverlapTest,
@@ -105,6 +107,7 @@ pub use self::{
 use self::{
     command::deduplication::Proposals,
     context::{EventWriter, ServiceContext},
+    gates::freeze::FreezeState,
 };
 pub(crate) use self::{gates::Advance, view::View};
 use crate::{ClusterId, HostId, Incarnation, Revision, ServiceName};
@@ -142,9 +145,8 @@ pub struct Fleet {
     pub replaced_by: Option<ClusterId>,
     #[serde(default, skip_serializing_if = "Keyring::is_empty")]
     pub keyring: Arc<Keyring>,
-    /// Set while the fleet is frozen.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub freeze: Option<Freeze>,
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    freeze: FreezeState,
     /// Undelivered notifications.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub outbox: Arc<Outbox>,
@@ -281,7 +283,7 @@ impl Fleet {
             others,
             hosts: &mut self.hosts,
             level: self.level,
-            freeze: self.freeze.as_ref(),
+            freeze: self.freeze.current(),
             writer,
         })
     }

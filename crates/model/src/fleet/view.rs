@@ -26,7 +26,7 @@ impl Fleet {
             all: self.services.iter().collect(),
             hosts: &self.hosts,
             level: self.level,
-            freeze: self.freeze.as_ref(),
+            freeze: self.freeze.current(),
         }
     }
 }
@@ -54,10 +54,9 @@ impl<'a> View<'a> {
 
     /// This service and its partners.
     pub(crate) fn database_services(&self) -> impl Iterator<Item = NamedService<'a>> {
-        self.all
-            .iter()
-            .copied()
-            .filter(|(name, _)| *name == self.name || self.service.database.partners.contains(name))
+        self.all.iter().copied().filter(|(name, _)| {
+            *name == self.name || self.service.database().partners.contains(name)
+        })
     }
 
     pub(super) fn members(

@@ -152,8 +152,8 @@ impl ServicePlanner<'_> {
     }
 
     pub(super) fn plan_contract(&mut self) {
-        let Some(contract) = &self.service.contract else { return };
-        let lock = self.service.migration_lock.as_ref();
+        let Some(contract) = self.service.contract() else { return };
+        let lock = self.service.migration_lock();
         match &contract.state {
             state @ (MigrationState::Failed { reason, .. }
             | MigrationState::Unknown { reason, .. }) => {
@@ -166,7 +166,7 @@ impl ServicePlanner<'_> {
             {
                 self.hold(None, self.why_locked(&lock.host));
             }
-            _ if self.is_due(contract) && lock.is_none() && self.service.stopped.is_none() => {
+            _ if self.is_due(contract) && lock.is_none() && self.service.stopped().is_none() => {
                 self.grant_contract(&contract.release);
             }
             _ => (),

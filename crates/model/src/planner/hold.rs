@@ -56,7 +56,7 @@ impl Hold {
         let service = view.name;
         let state = view.service;
         let migrates =
-            |host: &HostId| state.migration_lock.as_ref().is_some_and(|lock| lock.host == *host);
+            |host: &HostId| state.migration_lock().is_some_and(|lock| lock.host == *host);
         let why = match why {
             // The migration lock is force-released with a different command than a slot.
             HoldReason::HostSilent { host, holds_slot: true } if migrates(&host) => {
@@ -67,7 +67,7 @@ impl Hold {
             } => HoldReason::SchemaMismatch { obstacle, recovery: view.recovery().into() },
             why => why,
         };
-        let is_active = |rollout: &Rollout| state.active == Some(rollout.id);
+        let is_active = |rollout: &Rollout| state.active_id() == Some(rollout.id);
         let abortable = rollout.is_some_and(|rollout| {
             is_active(rollout) && !rollout.is_protected() && !view.lacks_revert_path(rollout)
         });
@@ -98,7 +98,7 @@ impl Hold {
                 recovery: view.recovery().into(),
             },
             _ => {
-                let quarantined = target.filter(|target| state.quarantine.contains_key(*target));
+                let quarantined = target.filter(|target| state.quarantine().contains_key(*target));
                 HoldReason::Halted {
                     reason: halt.to_string(),
                     quarantined: quarantined.cloned(),

@@ -63,9 +63,9 @@ impl JobPlanner<'_> {
         let mut plan = JobPlan::default();
         for (name, service) in &self.fleet.services {
             let defined = self.fleet.defined_jobs(name).map(|job| &job.name);
-            for job in defined.chain(service.jobs.keys()).collect::<BTreeSet<_>>() {
+            for job in defined.chain(service.jobs().keys()).collect::<BTreeSet<_>>() {
                 let view = self.fleet.view(name, service);
-                let record = service.jobs.get(job).cloned().unwrap_or_default();
+                let record = service.jobs().get(job).cloned().unwrap_or_default();
                 let forecast = self.forecast(&view, job, &record);
                 if let Some(step) = self.step(&view, job, &record, &forecast) {
                     plan.mutations.push(Mutation::Job {
@@ -183,7 +183,7 @@ impl ServicePlanner<'_> {
     /// Records a hold for each silent host that keeps a job from starting.
     pub(super) fn hold_lost_jobs(&mut self) {
         let service = self.service;
-        for run in service.jobs.values().filter_map(|job| job.running()) {
+        for run in service.jobs().values().filter_map(|job| job.running()) {
             if self.is_silent(&run.host) {
                 let obstacle = Obstacle::JobHostSilent {
                     service: self.name.clone(),
@@ -193,7 +193,7 @@ impl ServicePlanner<'_> {
                 self.hold(None, HoldReason::Blocked { obstacle });
             }
         }
-        for host in &service.unreported_job_hosts {
+        for host in service.unreported_job_hosts() {
             if self.is_silent(host) {
                 let obstacle =
                     Obstacle::JobsUnreported { service: self.name.clone(), host: host.clone() };

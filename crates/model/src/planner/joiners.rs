@@ -11,10 +11,11 @@ impl ServicePlanner<'_> {
     /// rollout's canary wave has soaked and no gate holds it, such hosts are added to the
     /// rollout instead.
     pub(super) fn plan_joiners(&mut self) {
-        let idle_release = self.service.last_completed().filter(|_| self.service.active.is_none());
+        let idle_release =
+            self.service.last_completed().filter(|_| self.service.active_id().is_none());
         let schema_check =
             idle_release.map_or(Ok(()), |completed| self.service.check_not_ahead(completed));
-        if !self.is_unblocked(None, schema_check) || self.service.stopped.is_some() {
+        if !self.is_unblocked(None, schema_check) || self.service.stopped().is_some() {
             return;
         }
         let active = self
@@ -32,7 +33,7 @@ impl ServicePlanner<'_> {
             || self.steps.iter().any(|step| matches!(step, Step::StopHost { .. }));
         // After a database restore, joiners must wait: they would migrate it again while the other
         // hosts roll back.
-        let is_restored = self.service.active.is_some()
+        let is_restored = self.service.active_id().is_some()
             && self.service.last_completed().is_some_and(|it| self.service.is_migration_undone(it));
         let is_held = self.service.active().is_some_and(|active| self.is_held(active));
         let is_progressing = !(stalled || is_held);
@@ -58,13 +59,15 @@ impl ServicePlanner<'_> {
             // below reports its hold.
             let is_stranded = host_service.current.is_none()
                 && idle_release.is_some_and(|completed| !self.service.allows(completed));
-            let keeps_release =
-                self.service.mixed && host_service.counted && !needs_new_release && !is_stranded;
+            let keeps_release = self.service.is_mixed()
+                && host_service.counted
+                && !needs_new_release
+                && !is_stranded;
             let is_skipped = keeps_release || is_down || is_restored;
             let Some(wanted) = self.service.last_completed().filter(|_| !is_skipped) else {
                 if let Some(behind) = self
                     .service
-                    .active
+                    .active_id()
                     .filter(|_| needs_new_release || host_service.current.is_none())
                 {
                     self.hold(None, HoldReason::Queued { behind });
@@ -137,7 +140,7 @@ impl ServicePlanner<'_> {
     fn is_down_and_quarantined(&self, host_service: &HostService) -> bool {
         let current = host_service.current_id();
         host_service.availability == Availability::Out
-            && current.is_some_and(|current| self.service.quarantine.contains_key(current))
+            && current.is_some_and(|current| self.service.quarantine().contains_key(current))
     }
 
     /// The unfinished hosts of the current wave, which joiners would have to wait for.

@@ -39,7 +39,7 @@ impl ServicePlanner<'_> {
     pub(super) fn maintain(&mut self) {
         let slots = self.budget.limit;
         for (host, host_service) in self.members() {
-            if self.service.stopped.is_some() {
+            if self.service.stopped().is_some() {
                 if host_service.awaits_stop() && self.may_leave(host, host_service) {
                     self.steps.push(Step::Park { host: host.clone() });
                 }

@@ -79,7 +79,7 @@ impl ServicePlanner<'_> {
     /// The hold for the holder of the migration lock.
     pub(super) fn why_locked(&self, host: &HostId) -> HoldReason {
         let host = host.clone();
-        let task = self.service.migration_lock.as_ref().map(|lock| lock.task).unwrap_or_default();
+        let task = self.service.migration_lock().map(|lock| lock.task).unwrap_or_default();
         match task {
             _ if self.is_silent(&host) => HoldReason::HostSilent { host, holds_slot: true },
             Task::Migrate => HoldReason::Migrating { host },
@@ -88,7 +88,7 @@ impl ServicePlanner<'_> {
     }
 
     fn grant_lock(&mut self, rollout: Option<&Rollout>, host: &HostId, release: &Release) {
-        if let Some(lock) = &self.service.migration_lock {
+        if let Some(lock) = self.service.migration_lock() {
             return self.hold(rollout, self.why_locked(&lock.host));
         }
         if self.is_migration_frozen(rollout) || !self.is_responsive(rollout, host) {
@@ -144,7 +144,7 @@ impl ServicePlanner<'_> {
     /// Records a hold for each migration with an unknown result. Returns whether there are any.
     pub(super) fn hold_unknown_migrations(&mut self, rollout: &Rollout) -> bool {
         let Some(target) = &rollout.target else { return false };
-        let Some(migrations) = self.service.migrations.get(&target.id) else { return false };
+        let Some(migrations) = self.service.migrations().get(&target.id) else { return false };
         let mut any = false;
         for (_, state) in migrations.states() {
             if let MigrationState::Unknown { host, .. } = state {

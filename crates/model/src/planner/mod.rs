@@ -82,7 +82,7 @@ pub fn plan(fleet: &Fleet, sightings: &Sightings, now: Timestamp) -> Plan {
         let service = planner.service;
         plan.wake = earliest(plan.wake, planner.wake);
         plan.holds.extend(planner.take_holds());
-        if let Some(active) = service.active
+        if let Some(active) = service.active_id()
             && fleet.level >= since::HANDOFF
             && !planner.next.hosts.is_empty()
         {
@@ -216,7 +216,7 @@ impl<'a> ServicePlanner<'a> {
     }
 
     fn advance(&mut self, rollout: &Rollout) {
-        if let Some(by) = &self.service.stopped {
+        if let Some(by) = self.service.stopped() {
             let why = match &rollout.phase {
                 RolloutPhase::Halted { why, .. } => {
                     Some(Hold::for_halt(self.fleet, self.service, rollout, why).why)
@@ -265,7 +265,7 @@ impl<'a> ServicePlanner<'a> {
     }
 
     fn advance_next(&mut self, next: &Rollout) {
-        let behind = self.service.active.unwrap_or(next.id);
+        let behind = self.service.active_id().unwrap_or(next.id);
         let may_supersede = self.view.may_stage_next();
         let paused = self.service.active().and_then(|active| active.paused.as_ref());
         match paused {
@@ -313,7 +313,7 @@ impl<'a> ServicePlanner<'a> {
     /// Records a hold while a new leader waits for first status reports, which takes at most
     /// `silent_after`.
     fn hold_for_first_reports(&mut self) {
-        if self.service.active.is_none() {
+        if self.service.active_id().is_none() {
             return;
         }
         let left = self.sightings.first_report_wait(self.members().map(|(host, _)| host), self.now);

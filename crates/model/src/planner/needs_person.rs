@@ -110,10 +110,9 @@ impl ServicePlanner<'_> {
             Obstacle::ContractPending { service, .. } => {
                 self.fleet.services.get(service).is_some_and(|service| {
                     let due_in = service
-                        .contract
-                        .as_ref()
+                        .contract()
                         .and_then(|contract| contract.due_in(&service.policy, contract.waited));
-                    due_in.is_none() || service.stopped.is_some()
+                    due_in.is_none() || service.stopped().is_some()
                 })
             }
         }
@@ -213,7 +212,7 @@ impl ServicePlanner<'_> {
                     Err(Obstacle::OtherService { service: first }) => {
                         first == *self.name
                             && name != self.name
-                            && self.service.migration_lock.is_none()
+                            && self.service.migration_lock().is_none()
                     }
                     stop => {
                         matches!(
@@ -240,7 +239,7 @@ impl ServicePlanner<'_> {
                     .hosts_declaring(name)
                     .filter(|(_, it)| it.is_stuck() && it.counts_toward_capacity());
                 host_service.excluded.is_some()
-                    || service.mixed
+                    || service.is_mixed()
                     || (host_service.counts_toward_capacity()
                         && self.fleet.max_unavailable(name) as usize <= stuck.count())
                     || service

@@ -127,7 +127,7 @@ pub(super) fn preview_with_limit(
         }
     };
     let start = start(&fleet.services[service], &sandbox.fleet, service, rollout, accepted);
-    let replaces = fleet.services[service].next.filter(|next| accepted && *next != rollout);
+    let replaces = fleet.services[service].next_id().filter(|next| accepted && *next != rollout);
     let forecast = sandbox.initial_forecast(release, rollout, start, replaces);
     let gates = sandbox
         .rollout(rollout)
@@ -153,11 +153,12 @@ fn start(
     rollout: RolloutId,
     accepted: bool,
 ) -> Start {
-    match before.active {
+    match before.active_id() {
         _ if !accepted => Start::Joins { rollout },
         None => Start::Now,
         Some(active)
-            if after.may_stage_next(service) || after.services[service].active == Some(rollout) =>
+            if after.may_stage_next(service)
+                || after.services[service].active_id() == Some(rollout) =>
         {
             Start::Supersedes { rollout: active }
         }
@@ -193,7 +194,7 @@ impl Sandbox<'_> {
     }
 
     fn rollout(&self, id: RolloutId) -> Option<&Rollout> {
-        self.service().rollouts.get(&id).map(|rollout| &**rollout)
+        self.service().rollouts().get(&id).map(|rollout| &**rollout)
     }
 
     /// The parts of the forecast that are known before the simulation runs.

@@ -105,7 +105,7 @@ impl<'a> ServicePlanner<'a> {
     /// they have to wait anyway.
     fn in_order<'h>(&self, rollout: &Rollout, mut hosts: Vec<&'h HostId>) -> Vec<&'h HostId> {
         let failed = match rollout.kind {
-            RolloutKind::RollbackOf { rollout, .. } => self.service.rollouts.get(&rollout),
+            RolloutKind::RollbackOf { rollout, .. } => self.service.rollouts().get(&rollout),
             _ => None,
         };
         let failed = failed.and_then(|failed| failed.target.as_ref());

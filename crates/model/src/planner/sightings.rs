@@ -163,7 +163,7 @@ impl Sightings {
         self.readings.observe(fleet, now);
         let mut wanted = BTreeSet::new();
         for (name, service) in &fleet.services {
-            if let Some(contract) = &service.contract {
+            if let Some(contract) = service.contract() {
                 let key = (name.clone(), contract.rollout, Timer::Contract);
                 wanted.insert(key.clone());
                 self.stopwatches.entry(key).or_insert(Stopwatch::new(contract.waited, Some(now)));

@@ -83,7 +83,7 @@ impl ServicePlanner<'_> {
             self.host_service(host)
                 .is_some_and(|host_service| host_service.availability == Availability::Unknown)
         });
-        let is_queued = self.service.next == Some(rollout.id);
+        let is_queued = self.service.next_id() == Some(rollout.id);
         if is_queued && let Err(obstacle) = self.view.check_joint_takeover(rollout) {
             self.hold(Some(rollout), HoldReason::Blocked { obstacle });
         } else if is_silence_committed {

@@ -94,7 +94,7 @@ impl ServicePlanner<'_> {
                     // rollback.
                     && !self.is_held_at_gate(active)
             });
-            let stops = service.stopped.is_some() && host_service.awaits_stop();
+            let stops = service.stopped().is_some() && host_service.awaits_stop();
             if rolls
                 || stops
                 || host_service.is_busy(host, service)

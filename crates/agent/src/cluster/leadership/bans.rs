@@ -31,12 +31,12 @@ impl Leadership {
         let is_usable = |host: &&HostId| {
             reachable.contains(*host)
                 && !self.is_silent(host)
-                && !fleet.keyring.bans.keys().any(|ban| matches_host(ban, host))
+                && !fleet.keyring.bans().keys().any(|ban| matches_host(ban, host))
         };
         let remaining =
             voters.iter().filter(is_usable).filter(|host| !matches_host(ban, host)).count();
         if matches!(ban, Ban::Person(_))
-            || fleet.keyring.bans.contains_key(ban)
+            || fleet.keyring.bans().contains_key(ban)
             || voters.len() < 2 * remaining
         {
             return Ok(());

@@ -8,6 +8,7 @@ use api::{
     v1::Warrant,
     warrant::{LIFETIME, Signed},
 };
+use host::clock;
 use model::{
     HostId, Release, Role, ServiceName,
     fleet::{Ban, Caller, Fleet, Mutation, Refusal, Request},
@@ -19,7 +20,6 @@ use tonic::{Code, Status};
 
 use super::{audit::Subject, principal::Principal, scope};
 use crate::{context::Context, trust::roles::Person};
-use host::clock;
 
 /// An authorised mutation, ready for the Raft log.
 struct AuthorisedMutation {
@@ -173,7 +173,7 @@ fn signer(context: &Context, fleet: &Fleet, warrant: &Warrant) -> Result<(Signed
         );
     }
     let is_banned =
-        |ban: &Ban| fleet.keyring.bans.contains_key(ban) || trust.keys.book().has_ban(ban);
+        |ban: &Ban| fleet.keyring.bans().contains_key(ban) || trust.keys.book().has_ban(ban);
     if is_banned(&Ban::Key(signed.key)) {
         return Err(format!("key {} is banned", signed.key));
     }
@@ -246,7 +246,7 @@ fn matching_release(fleet: &Fleet, mutation: &Mutation, push: &Push) -> Option<R
     let source = push.source.as_str();
     let targets = |service: &ServiceName| {
         let rollouts =
-            fleet.services.get(service).into_iter().flat_map(|known| known.rollouts.values());
+            fleet.services.get(service).into_iter().flat_map(|known| known.rollouts().values());
         rollouts.filter_map(|rollout| rollout.target.as_ref())
     };
     let is_match = if source.contains('/') {

@@ -55,7 +55,7 @@ impl Dispatcher {
             let (stale, stale_reason, missing) = Stale::fields(source.into_parts().1);
             let bans = fleet
                 .keyring
-                .bans
+                .bans()
                 .iter()
                 .map(|(ban, record)| self.describe(&fleet, ban, record))
                 .collect();
@@ -113,14 +113,14 @@ impl Dispatcher {
 fn pending(fleet: &Fleet, person: &str) -> Vec<String> {
     let is_theirs = |by: &Operator| by.person() == Some(person);
     let mut lines = Vec::new();
-    if fleet.freeze.as_ref().is_some_and(|freeze| is_theirs(&freeze.by)) {
+    if fleet.freeze().is_some_and(|freeze| is_theirs(&freeze.by)) {
         lines.push("froze the fleet; to end that: `deployinator thaw`".to_owned());
     }
     for (name, service) in &fleet.services {
         for rollout in [service.active(), service.next()].into_iter().flatten() {
             let remedy = match rollout {
                 _ if rollout.is_rollback() => "it is a rollback".to_owned(),
-                _ if service.next == Some(rollout.id) => {
+                _ if service.next_id() == Some(rollout.id) => {
                     "it is queued, and a newer push replaces it".to_owned()
                 }
                 _ => format!("to stop it: `deployinator abort --service {name}`"),
@@ -136,7 +136,7 @@ fn pending(fleet: &Fleet, person: &str) -> Vec<String> {
                 ));
             }
         }
-        if service.stopped.as_ref().is_some_and(is_theirs) {
+        if service.stopped().is_some_and(is_theirs) {
             lines.push(format!("stopped {name}; to end that: `deployinator start {name}`"));
         }
         for (host, host_service) in fleet.hosts_declaring(name) {
@@ -151,7 +151,7 @@ fn pending(fleet: &Fleet, person: &str) -> Vec<String> {
                 ));
             }
         }
-        let signatures = service.signatures.values().flat_map(|signatures| signatures.iter());
+        let signatures = service.signatures().values().flat_map(|signatures| signatures.iter());
         if signatures.flat_map(|signature| &signature.caller).any(|caller| caller.name == person) {
             lines.push(format!(
                 "signed releases of {name}; the signatures count until the hosts no longer list the key"

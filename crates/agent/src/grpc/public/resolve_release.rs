@@ -8,13 +8,13 @@ use std::{
 
 use api::{Call, Push, refusal, v1};
 use dirstore::Archive;
+use host::store::{HostStore, sources};
 use model::{Release, ReleaseId, RolloutId, ServiceName, fleet::Refusal};
 use ports::ReleaseStore as _;
 use tonic::Status;
 
 use super::dispatch::{Dispatcher, Incoming};
 use crate::{distribution::refusal::not_a_release, membership::handle::Membership};
-use host::store::{HostStore, sources};
 
 /// How long to wait for an archive before reporting progress to the caller.
 const FETCH_WAIT: Duration = Duration::from_secs(1);
@@ -157,7 +157,7 @@ pub(crate) fn check_joined(
     release: &Release,
 ) -> Result<(), Status> {
     let fleet = membership.link.node().state().borrow().clone();
-    let joined = fleet.services.get(service).and_then(|known| known.rollouts.get(&rollout));
+    let joined = fleet.services.get(service).and_then(|known| known.rollouts().get(&rollout));
     let source = joined.and_then(|joined| Some(&joined.target.as_ref()?.source));
     let source =
         source.filter(|source| **source != release.source && Archive::is_url(&release.source));

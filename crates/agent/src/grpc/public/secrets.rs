@@ -32,7 +32,9 @@ impl Dispatcher {
             }
             let is_listed = |name: &&ServiceName| {
                 !name.is_system()
-                    && only.as_ref().map_or(!fleet.services[*name].is_removed, |only| only == *name)
+                    && only
+                        .as_ref()
+                        .map_or(!fleet.services[*name].is_removed(), |only| only == *name)
             };
             let services = fleet
                 .services

@@ -135,7 +135,7 @@ pub(super) async fn run(
 /// immediately if there has been a rollout before.
 async fn wait_for_hosts(state: &mut watch::Receiver<Arc<Fleet>>, expected: usize) {
     let is_ready = |fleet: &Arc<Fleet>| {
-        let rolled_out = fleet.services.values().any(|service| !service.rollouts.is_empty());
+        let rolled_out = fleet.services.values().any(|service| !service.rollouts().is_empty());
         // Skip hosts that declare no services: they may be waiting for the cluster to adopt their
         // existing ones.
         rolled_out

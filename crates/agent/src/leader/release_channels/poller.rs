@@ -145,7 +145,7 @@ impl ChannelPoller {
             .borrow()
             .services
             .get(&self.service)
-            .is_some_and(|it| it.stopped.is_some());
+            .is_some_and(|it| it.stopped().is_some());
         let Some(bytes) = self.pending.clone().filter(|_| !is_stopped) else { return Ok(()) };
         let fingerprint = channel::fingerprint(&bytes);
         // A backup stores the channel's URL without its token, so also look for a record under the
@@ -214,7 +214,7 @@ impl ChannelPoller {
     fn recorded_for(&self, url: &str) -> Option<ChannelState> {
         let state = self.link.node().state();
         let fleet = state.borrow();
-        fleet.services.get(&self.service)?.channels.get(url).cloned()
+        fleet.services.get(&self.service)?.channels().get(url).cloned()
     }
 
     /// Resolves the release that the pointer names. An invalid or unavailable release is returned

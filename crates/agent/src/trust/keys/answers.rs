@@ -75,7 +75,7 @@ pub(super) fn excerpt(
         revision: fleet.revision,
         keys: keys.map(|(key, known)| (*key, known.clone())).collect(),
         tls_only: fleet.keyring.tls_only,
-        bans: fleet.keyring.bans.keys().cloned().collect(),
+        bans: fleet.keyring.bans().keys().cloned().collect(),
         awaits_bans: awaits_bans(fleet),
         voters: link.voter_hosts(),
     }

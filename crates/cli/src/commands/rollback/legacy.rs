@@ -18,6 +18,7 @@ use model::{
     fleet::{
         Downtime, Gating, Halt, HaltedPhase, MigrationState, Migrations, Operator, Outcome,
         Provenance, Quarantine, Revert, RevertInput, Rollout, RolloutKind, RolloutPhase, Service,
+        StoredService,
     },
     policy::MigratePer,
     system::Reboot,
@@ -302,7 +303,7 @@ fn service(service_status: &v1::ServiceStatus, history: &v1::HistoryResponse) ->
         .filter_map(rollout);
     let quarantined =
         service_status.quarantine.iter().filter_map(|entry| entry.release.parse().ok());
-    let mut service = Service {
+    let mut service = StoredService {
         rollouts: rollouts.map(|rollout| (rollout.id, Arc::new(rollout))).collect(),
         active: id(&service_status.active),
         next: id(&service_status.next),
@@ -310,7 +311,7 @@ fn service(service_status: &v1::ServiceStatus, history: &v1::HistoryResponse) ->
             .map(|release| (release, Quarantine { rollout: None, reason: String::new() }))
             .collect(),
         mixed: service_status.mixed,
-        ..Service::default()
+        ..StoredService::default()
     };
     service.policy.downtime = service_status.effective_policy().downtime;
     if let Some(database) = &service_status.database {
@@ -341,6 +342,8 @@ fn service(service_status: &v1::ServiceStatus, history: &v1::HistoryResponse) ->
         service.completed.retain(|known| known.id != target.id);
         service.completed.push(target);
     }
+
+    let mut service = Service::from(service);
     service.derive_lineage();
     service
 }

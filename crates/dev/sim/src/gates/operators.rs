@@ -131,9 +131,9 @@ impl Action {
             return Vec::new();
         };
         let mut by = operator(["ann", "bob", "ci"][rng.index(3)]);
-        let rollout = service.next.filter(|_| rng.one_in(2)).or(service.active);
-        let index = rng.index(service.rollouts.len());
-        let release = service.rollouts.values().nth(index).and_then(|it| it.target.clone());
+        let rollout = service.next_id().filter(|_| rng.one_in(2)).or(service.active_id());
+        let index = rng.index(service.rollouts().len());
+        let release = service.rollouts().values().nth(index).and_then(|it| it.target.clone());
         let gate = random_gate(&mut rng, service);
         let request = match self {
             Self::FollowHolds => return remedies(holds),
@@ -208,13 +208,18 @@ fn push(release: Release, policy: Option<Policy>, also: Vec<ServiceName>) -> Req
 /// A release from the history, most often one that has completed.
 fn random_release(rng: &mut Rng, service: &Service) -> Option<Release> {
     if rng.one_in(3) {
-        return service.rollouts.values().nth(rng.index(service.rollouts.len()))?.target.clone();
+        return service
+            .rollouts()
+            .values()
+            .nth(rng.index(service.rollouts().len()))?
+            .target
+            .clone();
     }
-    service.completed.get(rng.index(service.completed.len())).cloned()
+    service.completed().get(rng.index(service.completed().len())).cloned()
 }
 
 fn random_partners(rng: &mut Rng, service: &Service) -> Vec<ServiceName> {
-    service.database.partners.iter().filter(|_| rng.one_in(2)).cloned().collect()
+    service.database().partners.iter().filter(|_| rng.one_in(2)).cloned().collect()
 }
 
 fn random_rollback(rng: &mut Rng, service: &Service, by: &mut Operator) -> Request {

@@ -50,9 +50,12 @@ pub(crate) fn on_entry(world: &World, applied: &AppliedEntry<'_>) -> Verdict {
             .is_some_and(|(host, service)| world.scenario.backs_up(host, service))
     };
     for (name, service) in &applied.after.services {
-        let mut sharing = service.database.partners.iter().chain([name]);
+        let mut sharing = service.database().partners.iter().chain([name]);
         if let Some(lock) = applied.new_lock(name).filter(|lock| !backs_up(&lock.host, name))
-            && service.migrations.get(&lock.release.id).is_none_or(|it| it.per == MigratePer::Fleet)
+            && service
+                .migrations()
+                .get(&lock.release.id)
+                .is_none_or(|it| it.per == MigratePer::Fleet)
             && sharing.any(|name| {
                 applied
                     .after
@@ -66,7 +69,7 @@ pub(crate) fn on_entry(world: &World, applied: &AppliedEntry<'_>) -> Verdict {
             ));
         }
         let Some(before) = applied.before.services.get(name) else { continue };
-        let Some(lock) = before.migration_lock.as_ref().filter(|lock| lock.task.is_backup()) else {
+        let Some(lock) = before.migration_lock().filter(|lock| lock.task.is_backup()) else {
             continue;
         };
         let succeeded = matches!(
@@ -76,10 +79,10 @@ pub(crate) fn on_entry(world: &World, applied: &AppliedEntry<'_>) -> Verdict {
                 ..
             }
         );
-        if succeeded || service.migration_lock.as_ref() == Some(lock) {
+        if succeeded || service.migration_lock() == Some(lock) {
             continue;
         }
-        if before.quarantine != service.quarantine {
+        if before.quarantine() != service.quarantine() {
             return Err(("P6", format!("a failed backup quarantines {}", lock.release.id)));
         }
         let continues = service.active().is_some_and(|it| {

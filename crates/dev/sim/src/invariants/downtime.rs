@@ -49,7 +49,7 @@ pub(super) fn is_stop(service: &Service, change: &Change) -> bool {
 
 fn has_migrated(service: &Service, release: &ReleaseId) -> bool {
     service
-        .migrations
+        .migrations()
         .get(release)
         .is_some_and(|it| it.per == MigratePer::Host || it.fleet == MigrationState::Succeeded)
 }
@@ -69,7 +69,7 @@ impl Downtime {
     pub(crate) fn inherit_on_retry(&mut self, applied: &AppliedEntry<'_>) {
         let Some(Request::RetryMigration { release }) = applied.request() else { return };
         let rollouts =
-            applied.before.services.values().flat_map(|service| service.rollouts.values());
+            applied.before.services.values().flat_map(|service| service.rollouts().values());
         let pushes =
             rollouts.filter(|it| it.target.as_ref().is_some_and(|target| target.id == *release));
         if let Some(has_flag) = pushes.filter_map(|it| self.requested.get(&it.id).copied()).max() {
@@ -82,7 +82,7 @@ impl Downtime {
         if let (Mutation::Request { service, .. }, Some(request), Reply::Accepted(id)) =
             (applied.mutation, applied.request(), applied.reply)
             && let Some(rollout) = services[service]
-                .rollouts
+                .rollouts()
                 .get(id)
                 .filter(|it| it.kind == RolloutKind::Push && id.0 == applied.after.revision.0)
         {
@@ -98,7 +98,7 @@ impl Downtime {
         self.down.retain(|_, down| {
             services
                 .values()
-                .any(|it| it.migration_lock.as_ref().is_some_and(|lock| lock.fence == down.fence))
+                .any(|it| it.migration_lock().is_some_and(|lock| lock.fence == down.fence))
         });
         let lock = services
             .keys()
@@ -118,7 +118,7 @@ impl Downtime {
                 .filter(|_| active.kind == RolloutKind::Push);
             // A joint push stops nothing while it is queued. Until then, another service's policy
             // does not bind this one.
-            let is_queued = services.values().any(|other| other.next == Some(active.id));
+            let is_queued = services.values().any(|other| other.next_id() == Some(active.id));
             let must_be_down =
                 requested.is_some_and(|has_flag| has_flag || service.policy.downtime || !is_queued);
             if let Some(lock) = lock.filter(|lock| lock.release.id == target.id && must_be_down) {
@@ -195,7 +195,7 @@ impl Downtime {
         else {
             return Ok(());
         };
-        let is_requested = service.rollouts.range(*since..).any(|(_, it)| {
+        let is_requested = service.rollouts().range(*since..).any(|(_, it)| {
             let is_automatic = matches!(it.kind, RolloutKind::RollbackOf { aborted: false, .. });
             !is_automatic && it.target.as_ref().is_some_and(|target| target.id == *release)
                 || it.outcome() == Some(&Outcome::Aborted)

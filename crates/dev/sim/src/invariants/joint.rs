@@ -10,12 +10,12 @@ pub(crate) fn on_entry(world: &World, applied: &AppliedEntry<'_>) -> Verdict {
     let AppliedEntry { before, after, .. } = applied;
 
     for (name, service) in &after.services {
-        for rollout in service.rollouts.values().filter(|it| !it.joint.is_empty()) {
+        for rollout in service.rollouts().values().filter(|it| !it.joint.is_empty()) {
             let id = rollout.id;
             // An entry can begin only one rollout of a service, so the undo waits for the next
             // entry that is not a duplicate.
             let is_deferred = || {
-                service.rollouts.keys().any(|new| new.0 == after.revision.0)
+                service.rollouts().keys().any(|new| new.0 == after.revision.0)
                     || before.services == after.services
             };
             let mut grants = after
@@ -24,8 +24,8 @@ pub(crate) fn on_entry(world: &World, applied: &AppliedEntry<'_>) -> Verdict {
             let mut must_have_rolled = grants.any(|change| change.purpose == Purpose::Rollout(id));
             for other in &rollout.joint {
                 must_have_rolled &= other != name;
-                let problem = match after.services[other].rollouts.get(&id) {
-                    None if service.active == Some(id) => "has no such rollout",
+                let problem = match after.services[other].rollouts().get(&id) {
+                    None if service.active_id() == Some(id) => "has no such rollout",
                     Some(it)
                         if must_have_rolled
                             && !has_rolled(it)
@@ -36,7 +36,7 @@ pub(crate) fn on_entry(world: &World, applied: &AppliedEntry<'_>) -> Verdict {
                     }
                     Some(it) if has_completed(rollout) && !has_completed(it) => "has not completed",
                     Some(it)
-                        if service.active == Some(id)
+                        if service.active_id() == Some(id)
                             && is_over(it)
                             && !world.exempts(Exception::DeferredUndo, is_deferred()) =>
                     {

@@ -102,13 +102,13 @@ impl AppliedEntry<'_> {
     fn follows_deferred_undo(&self) -> bool {
         let services = &self.before.services;
         services.values().filter_map(|service| service.active()).any(|active| {
-            active.joint.iter().any(|other| services[other].active != Some(active.id))
+            active.joint.iter().any(|other| services[other].active_id() != Some(active.id))
         })
     }
 
     /// The migration lock that this entry has granted.
     pub(crate) fn new_lock(&self, service: &ServiceName) -> Option<&MigrationLock> {
-        let lock = self.after.services.get(service)?.migration_lock.as_ref();
+        let lock = self.after.services.get(service)?.migration_lock();
         lock.filter(|lock| lock.fence.revision == self.after.revision)
     }
 

@@ -33,7 +33,7 @@ impl Outages {
         self.track_tasks(applied);
         self.track_requests(applied);
         // A push after a restore also ends a stop.
-        self.stops.retain(|name, _| applied.after.services[name].stopped.is_some());
+        self.stops.retain(|name, _| applied.after.services[name].stopped().is_some());
     }
 
     pub(crate) fn is_stopped(&self, name: &ServiceName) -> bool {
@@ -57,14 +57,17 @@ impl Outages {
         for (name, service) in &applied.after.services {
             // The newest push may already have ended, because a higher floor drops it from the
             // queue.
-            let recent =
-                [service.active, service.next, service.rollouts.keys().next_back().copied()];
+            let recent = [
+                service.active_id(),
+                service.next_id(),
+                service.rollouts().keys().next_back().copied(),
+            ];
             for id in recent.into_iter().flatten().filter(|id| downtime.was_requested(*id)) {
                 self.downtimes.entry((name.clone(), id)).or_default();
             }
-            let previous = applied.before.services.get(name).and_then(|before| before.active);
-            let replaced = previous.and_then(|id| service.rollouts.get(&id));
-            if let Some((replaced, active)) = replaced.zip(service.active)
+            let previous = applied.before.services.get(name).and_then(|before| before.active_id());
+            let replaced = previous.and_then(|id| service.rollouts().get(&id));
+            if let Some((replaced, active)) = replaced.zip(service.active_id())
                 && replaced.id != active
                 && matches!(replaced.outcome(), None | Some(Outcome::Superseded { .. }))
                 && let Some(&lacks_schema) = self.downtimes.get(&(name.clone(), replaced.id))
@@ -107,7 +110,7 @@ impl Outages {
                     .any(|(name, service)| self.may_need_restore(name, service));
                 self.stops
                     .entry(name.clone())
-                    .or_insert(fleet.services[name].active.filter(|_| may_need_restore));
+                    .or_insert(fleet.services[name].active_id().filter(|_| may_need_restore));
             }
             Some(Request::SetSchema { .. } | Request::RecordRestore { .. }) => {
                 self.restored.extend(with_partners(fleet, name).map(|(name, _)| name.clone()));
@@ -115,7 +118,7 @@ impl Outages {
                     .after
                     .services
                     .values()
-                    .map(|service| service.database.floor.generation);
+                    .map(|service| service.database().floor.generation);
                 self.floor = floors.max().unwrap_or_default();
             }
             Some(Request::ResolveMigration {
@@ -124,7 +127,7 @@ impl Outages {
             }) => {
                 // The operator declares that a task has succeeded, possibly one that started before
                 // a restore.
-                let floor = &applied.after.services[name].database.floor;
+                let floor = &applied.after.services[name].database().floor;
                 if floor.raised_by.as_ref() == Some(release) {
                     self.floor = self.floor.max(floor.generation);
                 }
@@ -155,6 +158,6 @@ fn with_partners<'a>(
     fleet: &'a Fleet,
     name: &'a ServiceName,
 ) -> impl Iterator<Item = (&'a ServiceName, &'a Service)> {
-    let partners = &fleet.services[name].database.partners;
+    let partners = &fleet.services[name].database().partners;
     partners.iter().chain([name]).map(|name| (name, &fleet.services[name]))
 }

@@ -65,7 +65,7 @@ impl Overrides {
                     .before
                     .services
                     .get(name)
-                    .is_some_and(|it| it.quarantine.contains_key(release))
+                    .is_some_and(|it| it.quarantine().contains_key(release))
             };
             let services =
                 world.services.iter().enumerate().filter(|(_, name)| was_quarantined(*name));

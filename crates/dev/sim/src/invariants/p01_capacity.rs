@@ -66,7 +66,7 @@ impl Capacity {
                 self.record_unbudgeted(world, applied, number)?;
             }
             self.record_known_out(world, applied, name);
-            if service.stopped.is_some() {
+            if service.stopped().is_some() {
                 if !outages.is_stopped(name) {
                     return Err(("P1", format!("{name} is stopped without a request")));
                 }
@@ -267,7 +267,7 @@ fn check_stopped(
             change.phase == PhaseKind::Granted && change.purpose != Purpose::Park
         })
     };
-    if service.migration_lock.as_ref().is_some_and(|lock| lock.fence.revision == fleet.revision) {
+    if service.migration_lock().is_some_and(|lock| lock.fence.revision == fleet.revision) {
         return Err(format!("a program may start for {name}, which is stopped"));
     }
     // A stop for a restore suspends the rollout.
@@ -368,7 +368,7 @@ fn check_slots(
     let mut recent = service
         .active()
         .into_iter()
-        .chain(service.rollouts.values().next_back().map(AsRef::as_ref));
+        .chain(service.rollouts().values().next_back().map(AsRef::as_ref));
     let was_stopped = (host_service.availability == Availability::Out
         || host_service.current.is_none())
         && recent

@@ -90,7 +90,7 @@ impl MigrateOnce {
             }
             Request::BreakMigrationLock | Request::BreakGrant { lock: Lock::Migration, .. } => {
                 let before = applied.before.services.get(&world.services[service]);
-                let lock = before.and_then(|before| before.migration_lock.as_ref());
+                let lock = before.and_then(|before| before.migration_lock());
                 self.broken_locks.extend(lock.map(|lock| (service, lock.fence)));
             }
             _ => (),
@@ -101,7 +101,7 @@ impl MigrateOnce {
     fn key(world: &World, host: HostIndex, service: ServiceIndex, release: &ReleaseId) -> Key {
         let record = world.fleet.services.get(&world.services[service]);
         let per = record
-            .and_then(|record| record.migrations.get(release))
+            .and_then(|record| record.migrations().get(release))
             .map_or(MigratePer::Fleet, |record| record.per);
         (
             world.scenario.sharing_database(service).start,

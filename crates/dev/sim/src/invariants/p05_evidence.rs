@@ -48,9 +48,8 @@ pub(crate) fn on_entry(world: &World, outages: &Outages, applied: &AppliedEntry<
                 format!("{host} loses the slot of fence {} by {mutation:?}", change.fence),
             ));
         }
-        let Some(lock) = &service.migration_lock else { continue };
-        let lock_after =
-            after.services.get(name).and_then(|service| service.migration_lock.as_ref());
+        let Some(lock) = service.migration_lock() else { continue };
+        let lock_after = after.services.get(name).and_then(|service| service.migration_lock());
         if lock_after != Some(lock) && !frees_migration(mutation, lock) {
             return Err(("P5", format!("{} loses the migration lock by {mutation:?}", lock.host)));
         }

@@ -35,8 +35,8 @@ impl FailedStaysFailed {
         for (name, service) in &applied.after.services {
             let Some(number) = world.service_number(name) else { continue };
             let before = applied.before.services.get(name);
-            for (release, quarantine) in &service.quarantine {
-                if before.is_some_and(|before| before.quarantine.contains_key(release)) {
+            for (release, quarantine) in service.quarantine() {
+                if before.is_some_and(|before| before.quarantine().contains_key(release)) {
                     continue;
                 }
                 self.quarantine_revision.insert((number, release.clone()), applied.after.revision);
@@ -52,13 +52,14 @@ impl FailedStaysFailed {
             }
             if let Some(before) = before {
                 for release in before
-                    .quarantine
+                    .quarantine()
                     .keys()
-                    .filter(|release| !service.quarantine.contains_key(*release))
+                    .filter(|release| !service.quarantine().contains_key(*release))
                 {
                     self.quarantine_revision.remove(&(number, release.clone()));
-                    let rollout =
-                        before.quarantine[release].rollout.and_then(|id| before.rollouts.get(&id));
+                    let rollout = before.quarantine()[release]
+                        .rollout
+                        .and_then(|id| before.rollouts().get(&id));
                     let is_target = rollout.is_some_and(|it| it.is_rollback());
                     if applied.unquarantined() != Some(release)
                         && !world.exempts(
@@ -78,7 +79,7 @@ impl FailedStaysFailed {
             }
             let rolling_back =
                 |rollout: &&Arc<Rollout>| matches!(rollout.phase, RolloutPhase::RollingBack { .. });
-            for rollout in service.rollouts.values().filter(rolling_back) {
+            for rollout in service.rollouts().values().filter(rolling_back) {
                 self.rolling_back
                     .entry((number, rollout.id))
                     .or_insert((applied.after.revision, world.at));
@@ -87,7 +88,7 @@ impl FailedStaysFailed {
                 let quarantined = active
                     .target
                     .as_ref()
-                    .is_some_and(|it| service.quarantine.contains_key(&it.id));
+                    .is_some_and(|it| service.quarantine().contains_key(&it.id));
                 let stopped = matches!(
                     active.phase,
                     RolloutPhase::Halted { during: HaltedPhase::Rolling, .. }
@@ -100,7 +101,7 @@ impl FailedStaysFailed {
                 }
             }
             let last = service.last_completed().map(|release| &release.id);
-            if let Some(last) = last.filter(|last| service.quarantine.contains_key(*last)) {
+            if let Some(last) = last.filter(|last| service.quarantine().contains_key(*last)) {
                 return Err((
                     "P6",
                     format!("{last} is the release for new hosts, but quarantined"),
@@ -187,7 +188,7 @@ fn rolling_back(
     let change = record
         .and_then(|host_service| host_service.change.as_ref())
         .filter(|change| change.fence == fence);
-    let rollouts = world.fleet.services.get(name).map(|service| &service.rollouts);
+    let rollouts = world.fleet.services.get(name).map(|service| service.rollouts());
     let rollout = rollouts?.get(&change?.purpose.rollout()?)?;
     matches!(rollout.phase, RolloutPhase::RollingBack { .. }).then_some(rollout.id)
 }

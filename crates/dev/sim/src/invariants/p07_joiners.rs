@@ -19,12 +19,12 @@ pub(crate) fn on_entry(world: &World, applied: &AppliedEntry<'_>) -> Verdict {
         let previous = before.services.get(name);
         let last = service.last_completed();
         if last != previous.and_then(|previous| previous.last_completed()) {
-            let proven = service.rollouts.values().rev().find(|rollout| {
+            let proven = service.rollouts().values().rev().find(|rollout| {
                 rollout.outcome() == Some(&Outcome::Completed) && rollout.target.as_ref() == last
             });
             // A stopped service only stores new secrets, for its next start.
             let is_stored = previous.is_some_and(|previous| {
-                previous.stopped.is_some()
+                previous.stopped().is_some()
                     && previous.last_completed().map(|it| &it.id) == last.map(|it| &it.id)
             });
             if !proven.is_some_and(|rollout| rollout.is_proven())
@@ -51,7 +51,7 @@ pub(crate) fn on_entry(world: &World, applied: &AppliedEntry<'_>) -> Verdict {
             }
         }
         if let Some(updated) = service.active()
-            && let Some(old) = previous.and_then(|previous| previous.rollouts.get(&updated.id))
+            && let Some(old) = previous.and_then(|previous| previous.rollouts().get(&updated.id))
         {
             check_no_early_joiner(world, before, old, updated)?;
         }

@@ -11,7 +11,7 @@ pub(crate) fn on_entry(world: &World, applied: &AppliedEntry<'_>) -> Verdict {
         let Some(number) = world.service_number(name) else { continue };
         let Some(rollout) = service.active() else { continue };
         let previous =
-            applied.before.services.get(name).and_then(|before| before.rollouts.get(&rollout.id));
+            applied.before.services.get(name).and_then(|before| before.rollouts().get(&rollout.id));
         let left_staging = previous.is_some_and(|previous| previous.phase == RolloutPhase::Staging)
             && matches!(rollout.phase, RolloutPhase::Migrating | RolloutPhase::Rolling);
         let Some(target) = rollout.target.as_ref().filter(|_| left_staging) else { continue };

@@ -107,7 +107,7 @@ impl Waits {
             };
             let service = &applied.after.services[name];
             let needs_soak =
-                applied.before.services[name].rollouts.get(&id).is_some_and(|rollout| {
+                applied.before.services[name].rollouts().get(&id).is_some_and(|rollout| {
                     // The last wave soaks only if the policy has alarms.
                     let is_last = !rollout.parts.values().any(|it| it.state == PartState::Pending);
                     rollout.has_canary() && !(is_last && service.policy.alarms.is_empty())
@@ -140,7 +140,7 @@ impl Waits {
         let at = world.at;
         let paused = rollout.paused.is_some();
         let id = rollout.id;
-        let previous = before.rollouts.get(&id).map(|previous| &previous.phase);
+        let previous = before.rollouts().get(&id).map(|previous| &previous.phase);
         if rollout.phase == RolloutPhase::Staging {
             if previous != Some(&RolloutPhase::Staging) {
                 self.staging.insert((rollout.service.clone(), id), Stopwatch::new(at));

@@ -72,8 +72,8 @@ pub(crate) fn check_settled(world: &World) -> Verdict {
     for pushed in &world.pushes {
         let Some(acknowledged) = pushed.acknowledged else { continue };
         let service = &world.fleet.services[&world.services[pushed.service]];
-        let oldest = service.rollouts.keys().next();
-        match service.rollouts.get(&acknowledged) {
+        let oldest = service.rollouts().keys().next();
+        match service.rollouts().get(&acknowledged) {
             None if oldest.is_some_and(|oldest| acknowledged < *oldest) => (),
             None => {
                 return Err((

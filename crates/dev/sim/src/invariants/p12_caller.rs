@@ -22,7 +22,7 @@ pub(crate) fn on_entry(
         else {
             continue;
         };
-        let Some(rollout) = service.rollouts.get(&id) else { continue };
+        let Some(rollout) = service.rollouts().get(&id) else { continue };
         check_exit_code(outcome)?;
         check_outcome(world, overrides, number, service, rollout, outcome)?;
     }
@@ -130,7 +130,7 @@ fn check_outcome(
     outcome: &Outcome,
 ) -> Verdict {
     let quarantined =
-        rollout.target.as_ref().is_some_and(|target| service.quarantine.contains_key(&target.id));
+        rollout.target.as_ref().is_some_and(|target| service.quarantine().contains_key(&target.id));
     let target = rollout.target.as_ref();
     let unquarantined =
         target.is_some_and(|target| overrides.was_unquarantined(number, &target.id));
@@ -195,7 +195,7 @@ fn check_outcome(
                 .joint
                 .iter()
                 .chain([&rollout.service])
-                .any(|it| world.fleet.services[it].rollouts.contains_key(by)) =>
+                .any(|it| world.fleet.services[it].rollouts().contains_key(by)) =>
         {
             Err(("P12", format!("{} is superseded by {by}, which does not exist", rollout.id)))
         }

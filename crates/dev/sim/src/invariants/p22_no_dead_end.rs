@@ -18,9 +18,9 @@ pub(crate) fn has_recovered(world: &World, holds: &[Hold]) -> bool {
         && (0..world.services.len()).all(|number| {
             let mut hosts = (0..world.hosts.len()).filter(|host| !world.hosts[*host].terminated);
             world.service_record(number).is_some_and(|service| {
-                service.active.is_none()
-                    && service.stopped.is_none()
-                    && (service.completed.is_empty()
+                service.active_id().is_none()
+                    && service.stopped().is_none()
+                    && (service.completed().is_empty()
                         || hosts.all(|host| world.is_in_service(host, number)))
             })
         })

@@ -113,8 +113,8 @@ impl Jobs {
         } = applied.mutation
             && let Some(number) = world.service_number(service)
             && let Some(run) =
-                applied.after.services[service].jobs.get(job).and_then(|it| it.running())
-            && applied.before.services[service].jobs[job].running().is_none()
+                applied.after.services[service].jobs().get(job).and_then(|it| it.running())
+            && applied.before.services[service].jobs()[job].running().is_none()
         {
             if let JobTrigger::Due(due) = run.trigger {
                 self.record_handled(service, job, due);
@@ -144,7 +144,7 @@ impl Jobs {
             let Some(job) = world.fleet.defined_jobs(service).find(|job| job.name == *name) else {
                 continue;
             };
-            let record = world.fleet.services[service].jobs.get(name);
+            let record = world.fleet.services[service].jobs().get(name);
             if record.is_none_or(|record| record.schedule.as_ref() != Some(&job.schedule)) {
                 continue;
             }
@@ -178,7 +178,7 @@ impl Jobs {
         };
         if is_migrating {
             violation(run, "starts during a migration")
-        } else if service.stopped.is_some() {
+        } else if service.stopped().is_some() {
             violation(run, "starts during a stop")
         } else if service.active().is_some_and(|active| active.downtime.stopped) {
             violation(run, "starts during a downtime")
@@ -287,7 +287,7 @@ pub(crate) fn check_plan(leader: &Leader, fleet: &Fleet) -> Verdict {
             | Obstacle::JobsUnreported { .. } = obstacle
             && let Some(id) = hold.rollout
             && fleet.services[&hold.service]
-                .rollouts
+                .rollouts()
                 .get(&id)
                 .is_some_and(|it| Rollout::is_rollback(it))
         {
@@ -329,7 +329,7 @@ fn cannot_run(world: &World, number: ServiceIndex, release: &Release) -> bool {
     });
     let is_unfit = !service.allows(release)
         || service.is_ahead(release)
-        || service.quarantine.contains_key(&release.id);
+        || service.quarantine().contains_key(&release.id);
     world.exempts(Exception::NoJobHost, !has_host)
         || world.exempts(Exception::UnfitJobRelease, is_unfit)
         || world.exempts(Exception::ClocksAhead, world.jobs.was_majority_ahead)

@@ -43,8 +43,8 @@ pub(crate) fn check_grants(applied: &AppliedEntry<'_>) -> Verdict {
 /// A migration never restarts automatically.
 fn check_migrations(before: &Service, after: &Service, mutation: &Mutation) -> Result<(), String> {
     let mut running = 0;
-    for (release, migration) in &after.migrations {
-        let previous = before.migrations.get(release);
+    for (release, migration) in after.migrations() {
+        let previous = before.migrations().get(release);
         running += migration
             .states()
             .filter(|(_, state)| matches!(state, MigrationState::Running { .. }))
@@ -64,12 +64,11 @@ fn check_migrations(before: &Service, after: &Service, mutation: &Mutation) -> R
             }
         }
     }
-    if running
-        != usize::from(after.migration_lock.as_ref().is_some_and(|lock| lock.task == Task::Migrate))
+    if running != usize::from(after.migration_lock().is_some_and(|lock| lock.task == Task::Migrate))
     {
         return Err(format!(
             "{running} migrations run, and the lock is {:?}",
-            after.migration_lock
+            after.migration_lock()
         ));
     }
     Ok(())
@@ -136,7 +135,7 @@ fn check_grant(
         return Err(("P10", format!("{host} was given a slot, though it is excluded or drained")));
     }
     let Some(to) = &change.to else { return Ok(()) };
-    if service.quarantine.contains_key(&to.id) {
+    if service.quarantine().contains_key(&to.id) {
         return Err(("P6", format!("{host} was given a slot for {}, which is quarantined", to.id)));
     }
     if !service.migration(to, host).allows_start() {

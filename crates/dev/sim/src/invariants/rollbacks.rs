@@ -20,8 +20,8 @@ pub(crate) fn on_entry(
     let AppliedEntry { before, after, mutation, reply, .. } = applied;
     if matches!(reply, Reply::Refused(_))
         && !applied.follows_deferred_undo()
-        && (&before.services, &before.hosts, &before.freeze)
-            != (&after.services, &after.hosts, &after.freeze)
+        && (&before.services, &before.hosts, before.freeze())
+            != (&after.services, &after.hosts, after.freeze())
     {
         return Err(("P12", format!("a refused command changes the fleet: {mutation:?}")));
     }
@@ -31,7 +31,8 @@ pub(crate) fn on_entry(
         if matches!(event.kind, EventKind::RolloutBegan { .. }) && !begun.insert(name) {
             return Err(("P11", format!("two rollouts of {name} begin as {id}")));
         }
-        let rollback = |id| before.services[name].rollouts.get(&id).filter(|old| !old.has_canary());
+        let rollback =
+            |id| before.services[name].rollouts().get(&id).filter(|old| !old.has_canary());
         let is_violation = match &event.kind {
             EventKind::RolloutBegan {
                 why: RolloutKind::RollbackOf { rollout, aborted: true },
@@ -43,7 +44,7 @@ pub(crate) fn on_entry(
                 })
             }
             EventKind::RolloutEnded { outcome: Outcome::Superseded { by } } => {
-                let rollouts = &after.services[name].rollouts;
+                let rollouts = after.services[name].rollouts();
                 // One plan can halt a rollback and replace it.
                 let mut events =
                     after.events.iter().rev().take_while(|other| other.revision == after.revision);
@@ -75,17 +76,17 @@ fn is_blocked(fleet: &Fleet, rollback: &Rollout) -> bool {
     rollback.joint.iter().chain([&rollback.service]).any(|name| {
         let service = &fleet.services[name];
         let Some((member, target)) =
-            service.rollouts.get(&rollback.id).zip(rollback.target.as_ref())
+            service.rollouts().get(&rollback.id).zip(rollback.target.as_ref())
         else {
             return false;
         };
         let mut contracts = service
-            .database
+            .database()
             .partners
             .iter()
             .chain([name])
-            .flat_map(|name| &fleet.services[name].contract);
-        let unfinished = &service.database.history.unfinished.contracts;
+            .flat_map(|name| fleet.services[name].contract());
+        let unfinished = &service.database().history.unfinished.contracts;
         member.is_halted()
             || contracts.any(|contract| contract.release.generation() < target.generation())
             || !service.allows(target)

@@ -29,7 +29,7 @@ pub(super) fn for_service(fleet: &Fleet, name: &ServiceName, service: &Service) 
         let others = fleet.services.keys().filter(|other| *other != name && !other.is_system());
         requests.extend([push(&new, Vec::new()), push(&new, others.cloned().collect())]);
     }
-    let steps = service.active.into_iter().chain(service.next).flat_map(|rollout| {
+    let steps = service.active_id().into_iter().chain(service.next_id()).flat_map(|rollout| {
         [
             Step::EndStaging { rollout, dropped: Vec::new() },
             Step::EndMigrating { rollout },
@@ -37,7 +37,7 @@ pub(super) fn for_service(fleet: &Fleet, name: &ServiceName, service: &Service) 
             Step::Complete { rollout },
         ]
     });
-    let alarms = service.active.into_iter().flat_map(|rollout| {
+    let alarms = service.active_id().into_iter().flat_map(|rollout| {
         service
             .policy
             .alarms

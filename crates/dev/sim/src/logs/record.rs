@@ -190,7 +190,7 @@ fn refusal_kind(refusal: &Refusal) -> variants::Variant {
 fn release_behaviours(applied: &AppliedEntry<'_>) -> Vec<String> {
     let describe = |event: &Event| {
         let rollout =
-            applied.after.services.get(event.service.as_ref()?)?.rollouts.get(&event.rollout?)?;
+            applied.after.services.get(event.service.as_ref()?)?.rollouts().get(&event.rollout?)?;
         let target = rollout.target.as_ref()?;
         let features = [target.definition.is_some(), target.secrets.is_some()];
         Some(json(&(
@@ -210,8 +210,8 @@ fn rollout_state_key(fleet: &Fleet, service: &Service) -> String {
         active.joint.is_empty(),
         active.gating.started || active.waves > 0,
         active.downtime.stopped,
-        service.migration_lock.is_some(),
-        service.policy.is_gated() || fleet.freeze.is_some(),
+        service.migration_lock().is_some(),
+        service.policy.is_gated() || fleet.freeze().is_some(),
     ];
     let phase = match &active.phase {
         RolloutPhase::Halted { during, .. } => variants::variant_of(during),

@@ -101,7 +101,12 @@ pub(crate) fn run(seed: u64, has_gates: bool, with_trace: bool) -> RunResult {
     RunResult {
         violation: world.violation,
         coverage: world.gates.map_or(world.coverage, |gates| gates.coverage),
-        rollouts: world.fleet.services.values().map(|service| service.rollouts.len() as u64).sum(),
+        rollouts: world
+            .fleet
+            .services
+            .values()
+            .map(|service| service.rollouts().len() as u64)
+            .sum(),
         entries: world.fleet.revision.0,
         events: world.events,
         duration_ms: world.at,

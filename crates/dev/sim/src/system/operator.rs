@@ -300,7 +300,8 @@ impl World {
     /// hosts were drained, or repaired at the console. New hosts then fail on that system.
     fn recover_from_bad_system(&mut self) {
         let system = &self.fleet.services[&self.system];
-        let Some(completed) = system.last_completed().filter(|_| system.active.is_none()) else {
+        let Some(completed) = system.last_completed().filter(|_| system.active_id().is_none())
+        else {
             return;
         };
         let mut systems =
@@ -338,7 +339,7 @@ impl World {
             requests.extend(
                 drained.map(|(host, _)| (name.clone(), Request::Admit { host: host.clone() })),
             );
-            requests.extend(service.stopped.iter().map(|_| (name.clone(), Request::Start)));
+            requests.extend(service.stopped().into_iter().map(|_| (name.clone(), Request::Start)));
             let Some(active) = service.active() else { continue };
             let request = match &active.phase {
                 RolloutPhase::Halted { why: Halt::MigrationUnknown { .. }, .. } => {
@@ -392,7 +393,7 @@ impl World {
         };
         self.cluster.is_idle
             && self.leader().is_some()
-            && self.fleet.services.values().all(|service| service.active.is_none())
+            && self.fleet.services.values().all(|service| service.active_id().is_none())
             && (0..self.nodes.len())
                 .all(|host| self.nodes[host].power == Power::Terminated || is_host_idle(host))
     }

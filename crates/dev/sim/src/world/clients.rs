@@ -134,7 +134,7 @@ impl World {
     /// Two operators decide from the same status, and their requests arrive in any order.
     pub(super) fn race(&mut self, service: ServiceIndex, abort: bool) {
         let name = self.services[service].clone();
-        let active = self.fleet.services.get(&name).and_then(|record| record.active);
+        let active = self.fleet.services.get(&name).and_then(|record| record.active_id());
         let basis = Some(Basis { revision: self.fleet.revision, active });
         let second = if abort { Request::Abort { leave: false } } else { Request::Rollback };
         for (operator, request) in [("ann", Request::Rollback), ("bob", second)] {
@@ -155,7 +155,7 @@ impl World {
         }
         let record = self.fleet.services.get(&self.services[service]);
         let before = record
-            .and_then(|record| record.channels.get(CHANNEL))
+            .and_then(|record| record.channels().get(CHANNEL))
             .map(|reading| reading.fingerprint.clone());
         let (fingerprint, content) = match release
             .map(|release| self.scenario.service(service).releases[release].release())
@@ -210,7 +210,7 @@ impl World {
     /// An operator breaks the migration lock that the status shows now.
     pub(super) fn break_migration_lock(&mut self, service: ServiceIndex, retry: bool) {
         let record = self.fleet.services.get(&self.services[service]);
-        let lock = record.and_then(|record| record.migration_lock.as_ref());
+        let lock = record.and_then(|record| record.migration_lock());
         if let Some((fence, release)) = lock.map(|lock| (lock.fence, lock.release.id.clone())) {
             let delay = self.send_after_think_time(
                 service,
@@ -244,7 +244,7 @@ impl World {
             _ => Verdict::Retry,
         };
         let record = self.fleet.services.get(&self.services[service]);
-        let last = record.and_then(|record| record.migrations.keys().next_back().cloned());
+        let last = record.and_then(|record| record.migrations().keys().next_back().cloned());
         if let Some(release) = last {
             self.send_request(service, Request::ResolveMigration { release, verdict });
         }
@@ -253,7 +253,7 @@ impl World {
     pub(super) fn unquarantine(&mut self, service: ServiceIndex) {
         let record = self.fleet.services.get(&self.services[service]);
         let quarantined: Vec<ReleaseId> =
-            record.map(|record| record.quarantine.keys().cloned().collect()).unwrap_or_default();
+            record.map(|record| record.quarantine().keys().cloned().collect()).unwrap_or_default();
         for release in quarantined {
             self.send_request(service, Request::ReleaseQuarantine { release });
         }

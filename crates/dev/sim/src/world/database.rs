@@ -46,7 +46,7 @@ impl World {
     pub(super) fn restore(&mut self, service: ServiceIndex) {
         let previous = self
             .service_record(service)
-            .and_then(|it| it.completed.iter().nth_back(usize::from(it.active.is_none())));
+            .and_then(|it| it.completed().iter().nth_back(usize::from(it.active_id().is_none())));
         let Some(generation) = previous.map(Release::generation) else { return };
         let newest = self
             .service_record(service)
@@ -98,7 +98,7 @@ impl World {
             let mut requests = Vec::new();
             let mut is_blocked = false;
             for hold in self.holds(service) {
-                is_blocked |= hold.rollout == record.active && needs_operator(&hold.why);
+                is_blocked |= hold.rollout == record.active_id() && needs_operator(&hold.why);
                 match &hold.why {
                     HoldReason::ContractFailed { release, .. } => {
                         let verdict = if round.is_multiple_of(2) {
@@ -166,10 +166,9 @@ impl World {
             || (0..self.services.len()).all(|service| {
                 self.service_record(service).is_none_or(|record| {
                     let is_due = record
-                        .contract
-                        .as_ref()
+                        .contract()
                         .is_some_and(|it| it.due_in(&record.policy, it.waited).is_some());
-                    record.migration_lock.is_none() && (!is_due || self.is_held(service))
+                    record.migration_lock().is_none() && (!is_due || self.is_held(service))
                 })
             })
     }

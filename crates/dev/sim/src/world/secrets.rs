@@ -77,10 +77,9 @@ impl World {
     /// After the faults, the operator grants all hosts access to the secrets again.
     pub(super) fn restore_grants(&mut self) {
         for service in 0..self.services.len() {
-            if self
-                .service_record(service)
-                .is_some_and(|record| record.secrets.is_used() && !record.secrets.all_hosts)
-            {
+            if self.service_record(service).is_some_and(|record| {
+                record.secrets.is_used() && !record.secrets.is_granted_to_all()
+            }) {
                 self.grant_all_hosts(service);
             }
         }
@@ -100,7 +99,7 @@ impl World {
             ) => {
                 for name in also.iter().chain([service]) {
                     let before = &applied.before.services[name];
-                    if *stage || before.stopped.is_some() || before.last_completed().is_none() {
+                    if *stage || before.stopped().is_some() || before.last_completed().is_none() {
                         self.secrets
                             .untested
                             .extend(self.service_number(name).map(|it| (it, batch.clone())));
@@ -134,7 +133,7 @@ impl World {
                 continue;
             };
             let versions =
-                if record.secrets.is_granted(&name) { &record.secrets.versions[..] } else { &[] };
+                if record.secrets.is_granted(&name) { &record.secrets.versions()[..] } else { &[] };
             let stored = StoredSecrets {
                 versions: versions.iter().map(|version| version.id).collect(),
                 ..StoredSecrets::default()

@@ -80,7 +80,8 @@ impl World {
         let Some(service) = self.fleet.services.get(&self.services[number]) else {
             return Vec::new();
         };
-        let mut requests: Vec<Request> = service.stopped.iter().map(|_| Request::Start).collect();
+        let mut requests: Vec<Request> =
+            service.stopped().into_iter().map(|_| Request::Start).collect();
         for rollout in [service.active(), service.next()].into_iter().flatten() {
             let target = rollout.target.as_ref().map(|target| target.id.clone());
             match &rollout.phase {
@@ -121,7 +122,7 @@ impl World {
             );
             let lacks_hosts = service.active().is_some_and(model::fleet::Rollout::has_no_hosts);
             if host_service.excluded.is_some()
-                && (lacks_hosts || service.active.is_none() && !is_faulty)
+                && (lacks_hosts || service.active_id().is_none() && !is_faulty)
             {
                 requests.push(Request::Include { host: host.clone() });
             }
@@ -136,7 +137,7 @@ impl World {
                     self.target_health(instance) == TargetHealth::Absent && self.serves(instance)
                 })
             });
-            let is_idle = service.active.is_none()
+            let is_idle = service.active_id().is_none()
                 && host_service.change.is_none()
                 && host_service.parked.is_none();
             if is_idle
@@ -178,8 +179,9 @@ impl World {
 
     pub(super) fn is_settled(&self) -> bool {
         let services = (0..self.services.len()).all(|service| {
-            self.service_record(service)
-                .is_none_or(|recorded| recorded.active.is_none() && recorded.stopped.is_none())
+            self.service_record(service).is_none_or(|recorded| {
+                recorded.active_id().is_none() && recorded.stopped().is_none()
+            })
         });
         services
             && self.is_database_settled()
@@ -241,7 +243,7 @@ impl World {
             || (desired.is_some() && failed == desired.map(|desired| &desired.id))
             || is_migration_blocked
             || self.awaits_newer_release(number)
-            || service.mixed;
+            || service.is_mixed();
         let is_healthy = recorded.current.as_ref().is_none_or(|current| {
             let is_faulty = self.release_spec(number, &current.id).defect_on(host).is_some();
             is_faulty

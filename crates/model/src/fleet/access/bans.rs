@@ -4,15 +4,15 @@
 //! A ban releases no locks, because the banned host may still be working. The fleet state does not
 //! list the Raft voters, so it is the leader that checks that a ban preserves the quorum.
 
-use std::{fmt, str::FromStr, sync::Arc};
+use std::{collections::BTreeMap, fmt, str::FromStr, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
     HostId,
     fleet::{
-        EventKind, Fleet, Operator, Refusal, Rejection, Reply, context::EventWriter, since,
-        stored_text,
+        EventKind, Fleet, Keyring, Operator, Refusal, Rejection, Reply, context::EventWriter,
+        since, stored_text,
     },
     ids::InvalidId,
     key::KeyId,
@@ -98,6 +98,18 @@ pub struct BanRecord {
     pub at: WallTime,
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(transparent)]
+pub(super) struct Bans {
+    records: BTreeMap<Ban, BanRecord>,
+}
+
+impl Keyring {
+    pub fn bans(&self) -> &BTreeMap<Ban, BanRecord> {
+        &self.bans.records
+    }
+}
+
 impl Fleet {
     pub(in crate::fleet) fn ban(
         &mut self,
@@ -105,15 +117,16 @@ impl Fleet {
         by: &Operator,
         writer: &mut EventWriter,
     ) -> Result<Reply, Refusal> {
-        if self.keyring.bans.contains_key(ban) {
+        if self.keyring.bans.records.contains_key(ban) {
             return Ok(Reply::Done);
         }
-        if self.keyring.bans.len() >= BANS_LIMIT {
+        if self.keyring.bans.records.len() >= BANS_LIMIT {
             return Err(Rejection::TooManyBans { limit: BANS_LIMIT }.into());
         }
         let by = self.stored_operator(by);
         Arc::make_mut(&mut self.keyring)
             .bans
+            .records
             .insert(ban.clone(), BanRecord { by: by.clone(), at: writer.at });
         writer.emit(
             None,
@@ -143,8 +156,8 @@ impl Fleet {
         by: &Operator,
         writer: &mut EventWriter,
     ) -> Reply {
-        if self.keyring.bans.contains_key(ban) {
-            Arc::make_mut(&mut self.keyring).bans.remove(ban);
+        if self.keyring.bans.records.contains_key(ban) {
+            Arc::make_mut(&mut self.keyring).bans.records.remove(ban);
             let action = format!("ban of {} lifted", stored_text::ban_text(ban));
             writer.emit(
                 None,
@@ -158,8 +171,9 @@ impl Fleet {
 
     /// Adds bans that were issued after the restored backup was taken.
     pub fn restore_bans(&mut self, bans: impl IntoIterator<Item = Ban>, record: &BanRecord) {
+        let Bans { records } = &mut Arc::make_mut(&mut self.keyring).bans;
         for ban in bans {
-            Arc::make_mut(&mut self.keyring).bans.entry(ban).or_insert_with(|| record.clone());
+            records.entry(ban).or_insert_with(|| record.clone());
         }
         self.revoke_banned_approvals();
     }

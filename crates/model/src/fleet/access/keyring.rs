@@ -11,11 +11,12 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
+use super::bans::Bans;
 use crate::{
     HostId,
     fleet::{
-        Ban, BanRecord, EventKind, Evidence, Fleet, Operator, Refusal, Rejection, Reply, Ticket,
-        Tickets, context::EventWriter, since,
+        EventKind, Evidence, Fleet, Operator, Refusal, Rejection, Reply, Ticket, Tickets,
+        context::EventWriter, since,
     },
     key::{KeyId, Owner, Verified},
 };
@@ -35,8 +36,8 @@ pub struct Keyring {
     /// An admin has disabled plaintext. Overrides `transport.insecure`.
     pub tls_only: bool,
     /// People, hosts and keys that every agent refuses.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub bans: BTreeMap<Ban, BanRecord>,
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub(super) bans: Bans,
     tokens: Tickets,
 }
 

@@ -3,5 +3,4 @@
 pub(super) mod bans;
 mod callers;
 pub(super) mod keyring;
-pub(super) mod signatures;
 pub(super) mod tickets;

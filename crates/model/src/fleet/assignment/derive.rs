@@ -28,7 +28,7 @@ impl Service {
 
 /// The possible targets of `rollback`, oldest first.
 fn rollback_targets(service: &Service) -> impl DoubleEndedIterator<Item = &Release> {
-    service.completed.iter().filter(|release| !service.quarantine.contains_key(&release.id))
+    service.completed().iter().filter(|release| !service.quarantine().contains_key(&release.id))
 }
 
 /// An uploaded release whose rollout waits behind another one.
@@ -57,7 +57,7 @@ impl Fleet {
             self.level >= since::DATABASES && !host_service.declaration.backs_up
         });
         let floor = |name: &ServiceName| {
-            Some((name.clone(), self.services.get(name)?.database.floor.generation))
+            Some((name.clone(), self.services.get(name)?.database().floor.generation))
         };
         let secrets = record.services.iter().filter_map(|(name, host_service)| {
             let secrets = &self.services.get(name)?.secrets;
@@ -106,18 +106,18 @@ impl Fleet {
         let same_for_all = self.level == before.level
             && self.services.keys().eq(before.services.keys())
             && services().all(|(new, old)| {
-                (&new.policy, &new.completed, &new.signatures, &new.stopped)
-                    == (&old.policy, &old.completed, &old.signatures, &old.stopped)
-                    && new.quarantine.keys().eq(old.quarantine.keys())
-                    && new.database.floor == old.database.floor
-                    && new.ahead == old.ahead
+                (&new.policy, new.completed(), new.signatures(), new.stopped())
+                    == (&old.policy, old.completed(), old.signatures(), old.stopped())
+                    && new.quarantine().keys().eq(old.quarantine().keys())
+                    && new.database().floor == old.database().floor
+                    && new.ahead() == old.ahead()
                     && new.secrets == old.secrets
                     && new.wanted_releases() == old.wanted_releases()
                     && queued_upload(new) == queued_upload(old)
                     && new.summary(self.incarnation) == old.summary(before.incarnation)
             });
         let removals =
-            self.services.values().chain(before.services.values()).flat_map(|it| &it.removals);
+            self.services.values().chain(before.services.values()).flat_map(|it| it.removals());
         let mut hosts: BTreeSet<_> =
             removals.filter(|(_, it)| !it.is_done()).map(|(host, _)| host).collect();
         for name in self.services.keys() {
@@ -145,10 +145,10 @@ impl Fleet {
         hosts.extend(earlier.map(|(removed, _)| removed));
         let locks = services()
             .filter(|(new, old)| {
-                (&new.migration_lock, &new.migrations, &new.contract)
-                    != (&old.migration_lock, &old.migrations, &old.contract)
+                (new.migration_lock(), new.migrations(), new.contract())
+                    != (old.migration_lock(), old.migrations(), old.contract())
             })
-            .flat_map(|(new, old)| [&new.migration_lock, &old.migration_lock]);
+            .flat_map(|(new, old)| [new.migration_lock(), old.migration_lock()]);
         hosts.extend(locks.flatten().map(|lock| &lock.host));
         hosts.extend(self.job_hosts_changed_since(before));
         hosts
@@ -214,18 +214,16 @@ impl Fleet {
         let host_service = self.hosts.get(host)?.services.get(name)?;
         let service = self.services.get(name)?;
         let wanted = service.wanted_releases();
-        let migrate =
-            service.migration_lock.as_ref().filter(|lock| lock.host == *host).map(|lock| {
-                let raises_floor =
-                    service.database.floor.generation < lock.task.floor(&lock.release);
-                let step = TaskStep { task: lock.task, backed_up: lock.backed_up, raises_floor };
-                MigrationGrant {
-                    fence: lock.fence,
-                    release: lock.release.clone(),
-                    started: service.has_started(lock),
-                    step,
-                }
-            });
+        let migrate = service.migration_lock().filter(|lock| lock.host == *host).map(|lock| {
+            let raises_floor = service.database().floor.generation < lock.task.floor(&lock.release);
+            let step = TaskStep { task: lock.task, backed_up: lock.backed_up, raises_floor };
+            MigrationGrant {
+                fence: lock.fence,
+                release: lock.release.clone(),
+                started: service.has_started(lock),
+                step,
+            }
+        });
         // A service that is admitted during a system change stays down until the change ends.
         let is_system_changing =
             !name.is_system() && self.hosts.get(host)?.system_change().is_some();
@@ -237,7 +235,7 @@ impl Fleet {
                     to: change.to.clone(),
                     from: change.from.clone(),
                     fallback: change.from.as_ref().is_some_and(|from| {
-                        !service.quarantine.contains_key(&from.id) && service.fits(from)
+                        !service.quarantine().contains_key(&from.id) && service.fits(from)
                     }),
                     park: change.purpose == Purpose::Park || is_system_changing,
                     revert: change.revert,
@@ -250,7 +248,7 @@ impl Fleet {
             );
         let missing = wanted.iter().filter(|release| !host_service.staged.contains(&release.id));
         let signatures = missing.filter_map(|release| {
-            let submissions = service.signatures.get(&release.id)?;
+            let submissions = service.signatures().get(&release.id)?;
             Some((
                 release.id.clone(),
                 submissions.iter().map(|submission| submission.signature.clone()).collect(),

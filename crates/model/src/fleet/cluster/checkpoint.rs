@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Fence, Incarnation, Policy, Release, ReleaseId, Revision, ServiceName,
-    fleet::{Assignment, ChannelState, Edits, Floor, MigrationState, Service},
+    fleet::{Assignment, ChannelState, Edits, Floor},
     host::{Ledger, Phase},
     secrets::{BatchId, Version},
     system,
@@ -73,39 +73,6 @@ pub struct Holdings {
     pub is_parked: bool,
     /// The batches of secrets of which the host has values.
     pub batches: BTreeSet<BatchId>,
-}
-
-impl Service {
-    pub(in crate::fleet) fn summary(&self, incarnation: Incarnation) -> Summary {
-        let open = self.active().into_iter().chain(self.next());
-        let undone = self.migrations.iter().filter(|(_, migrations)| {
-            migrations.undone && migrations.fleet != MigrationState::Succeeded
-        });
-        let completed: Vec<Release> =
-            self.previous_in_use().into_iter().chain(self.last_completed()).cloned().collect();
-        let targets: Vec<Release> = open.filter_map(|rollout| rollout.target.clone()).collect();
-        let git_rev =
-            |release: &Release| Some((release.id.clone(), self.git_rev(&release.id)?.to_owned()));
-        Summary {
-            incarnation,
-            policy: self.policy.clone(),
-            git_revs: completed.iter().chain(&targets).filter_map(git_rev).collect(),
-            completed,
-            targets,
-            is_stalled: self
-                .active()
-                .is_some_and(|active| active.paused.is_some() || active.is_halted()),
-            floor: self.database.floor.clone(),
-            contracted: self.database.contracted,
-            partners: self.database.partners.clone(),
-            undone: undone.map(|(release, _)| release.clone()).collect(),
-            ahead: self.ahead.clone(),
-            secrets: self.secrets.current,
-            staged_secrets: self.secrets.staged.clone(),
-            channels: self.channels.clone(),
-            is_stopped: self.stopped.is_some(),
-        }
-    }
 }
 
 impl Assignment {

@@ -264,11 +264,15 @@ impl Fleet {
         let begins_lineage = self.level < since::REVERTS && level >= since::REVERTS;
         self.level = level;
         if begins_lineage {
-            for service in self.services.values_mut().filter(|service| !service.rollouts.is_empty())
+            for service in
+                self.services.values_mut().filter(|service| !service.rollouts().is_empty())
             {
                 service.derive_lineage();
                 service.mark_ahead(|service, release| {
-                    service.migrations.get(&release.id).is_some_and(|migrations| migrations.undone)
+                    service
+                        .migrations()
+                        .get(&release.id)
+                        .is_some_and(|migrations| migrations.undone)
                         && service.will_migrate(release)
                 });
                 service.changed = writer.revision;

@@ -5,21 +5,16 @@
 //! may have started become unknown (P2). New fences are higher than any that the old cluster can
 //! have issued.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ClusterId, Fence, HostId, Incarnation, Release, ReleaseId, Revision, ServiceName,
+    ClusterId, HostId, Incarnation, Revision, ServiceName,
     fleet::{
-        Availability, EventKind, Evidence, Fleet, MigrationState, Migrations, Operator, PartState,
-        PhaseKind, RolloutPhase, Task,
+        Availability, EventKind, Evidence, Fleet, Operator, PartState, PhaseKind, RolloutPhase,
         context::{EventWriter, ServiceContext},
     },
-    policy::MigratePer,
     time::WallTime,
 };
 
@@ -102,27 +97,15 @@ fn first_revision_after(last: Revision) -> Revision {
 impl ServiceContext<'_> {
     fn rebuild(&mut self, from: &Predecessor) {
         self.touch();
-        // Cancel unfinished removals: the lost part of the log may have added the service again,
-        // with new data. Keep finished removals, which delete nothing more and record which
-        // data is left.
-        self.service.removals.retain(|_, removal| removal.is_done());
+        self.service.presence.cancel_pending_removals();
         self.mark_hosts_unknown();
         let granted = self
             .service
             .active()
             .filter(|active| active.parts.values().any(|part| part.state == PartState::Changing));
         self.on_host_begun(granted.map(|active| active.id));
-        self.assume_lock_used();
         self.reset_jobs_after_recovery();
-        for release in self.migrating_releases() {
-            self.mark_release_migrations_unknown(&release, from);
-        }
-        let next = self.service.next().and_then(|next| next.target.as_ref());
-        let in_use: Vec<Release> =
-            self.service.wanted_releases().into_iter().chain(next).cloned().collect();
-        for release in in_use {
-            self.presume_applied(&release);
-        }
+        self.recover_database(from);
         self.pause_after_recovery(from);
     }
 
@@ -146,81 +129,6 @@ impl ServiceContext<'_> {
             };
             self.emit(None, Some(host), kind);
         }
-    }
-
-    /// P2: marks the lock's task as started. In the lost log, the lock may have been used or given
-    /// to another host.
-    fn assume_lock_used(&mut self) {
-        let Some(lock) = self.service.migration_lock.clone() else { return };
-        let state = MigrationState::Running { host: lock.host.clone(), started: true };
-        if lock.task == Task::Contract {
-            self.set_contract_state(state);
-        } else if let Some(migrations) =
-            self.service.migrations.get_mut(&lock.release.id).filter(|_| lock.task == Task::Migrate)
-        {
-            Arc::make_mut(migrations).set(&lock.host, state);
-        }
-    }
-
-    /// All known releases with a migration. Includes those of ended rollouts, which may have been
-    /// pushed again.
-    fn migrating_releases(&self) -> Vec<Release> {
-        let targets = self.service.rollouts.values().filter_map(|rollout| rollout.target.as_ref());
-        let releases = targets.chain(&self.service.completed).filter(|release| release.migrates);
-        let releases: BTreeMap<&ReleaseId, &Release> =
-            releases.map(|release| (&release.id, release)).collect();
-        releases.into_values().cloned().collect()
-    }
-
-    /// P2: marks the release's unstarted migrations as unknown, because they may have started in
-    /// the lost log.
-    fn mark_release_migrations_unknown(&mut self, release: &Release, from: &Predecessor) {
-        let reason = format!(
-            "the cluster was rebuilt from what {} knew; it may have been started since",
-            from.host
-        );
-        let hosts: Vec<HostId> = self.members().map(|(host, _)| host.clone()).collect();
-        for host in &hosts {
-            self.mark_migration_unknown(release, host, &reason);
-        }
-    }
-
-    /// P2: marks a migration as unknown if a host reports a grant from another incarnation that is
-    /// not recorded here.
-    pub(in crate::fleet) fn reconcile_migration_grant(
-        &mut self,
-        host: &HostId,
-        fence: Fence,
-        release: &Release,
-    ) {
-        let migrations = self.service.migrations.get(&release.id);
-        let is_recorded = migrations.is_some_and(|migrations| {
-            migrations.per == MigratePer::Fleet || migrations.hosts.contains_key(host)
-        });
-        if is_recorded || fence.incarnation == self.writer.fence().incarnation {
-            return;
-        }
-        let reason =
-            format!("{host} was granted it under fence {fence}, before this cluster was rebuilt");
-        if self.service.migration(release, host) == MigrationState::Never {
-            self.presume_applied(release);
-        }
-        self.mark_migration_unknown(release, host, &reason);
-    }
-
-    fn mark_migration_unknown(&mut self, release: &Release, host: &HostId, reason: &str) {
-        if self.service.migration(release, host) != MigrationState::Never {
-            return;
-        }
-        let per = self.service.policy.migrate;
-        self.service
-            .migrations
-            .entry(release.id.clone())
-            .or_insert_with(|| Migrations::for_release(release, per).into());
-        let host_id = host.clone();
-        let reason = reason.to_owned();
-        let state = MigrationState::Unknown { host: host_id, reason, tail: "".into() };
-        self.set_migration_state(release, host, state);
     }
 
     /// Pauses the active rollout, so that an operator can inspect the fleet before resuming or

@@ -22,11 +22,11 @@ impl ServiceContext<'_> {
     /// voters ignore it.
     pub(in crate::fleet) fn check_basis(&self, basis: Basis) -> Result<(), Refusal> {
         let newer =
-            self.service.rollouts.keys().next_back().filter(|newest| basis.revision.0 < newest.0);
+            self.service.rollouts().keys().next_back().filter(|newest| basis.revision.0 < newest.0);
         let actual = match (newer, basis.active) {
             _ if self.level < since::PRECONDITIONS => return Ok(()),
             (Some(newer), _) => format!("changed: {newer} has begun"),
-            (None, active) if active == self.service.active => return Ok(()),
+            (None, active) if active == self.service.active_id() => return Ok(()),
             (None, _) => "changed: the rollout under way has ended".to_owned(),
         };
         Err(Refusal::Outdated {

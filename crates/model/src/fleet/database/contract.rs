@@ -50,7 +50,7 @@ impl ServiceContext<'_> {
         let generation = release.generation();
         let is_waiting = |it: &Contract| it.state == MigrationState::Never;
         let has_contract = release.has_contract();
-        self.service.contract.take_if(|it| {
+        self.service.database.contract.take_if(|it| {
             generation < it.release.generation() || (!has_contract && is_waiting(it))
         });
         if !has_contract {
@@ -58,12 +58,12 @@ impl ServiceContext<'_> {
         }
         if !has_contract
             || self.service.is_migration_undone(release)
-            || generation <= self.service.database.contracted
+            || generation <= self.service.database().contracted
         {
             return;
         }
         self.record_due_contract(release);
-        if let Some(contract) = &mut self.service.contract {
+        if let Some(contract) = &mut self.service.database.contract {
             // A failed contract is fixed by pushing a new release of the same generation.
             if contract.release.generation() == generation
                 && !matches!(contract.state, MigrationState::Running { .. })
@@ -76,18 +76,15 @@ impl ServiceContext<'_> {
         let mut partner_has_contract = false;
         self.for_partners(|partner| {
             let takes_over = backs_up && !partner.view().has_backup_hosts(partner.name);
-            partner.service.contract.take_if(|it| {
+            partner.service.database.contract.take_if(|it| {
                 takes_over && is_waiting(it) && it.release.generation() == generation
             });
-            partner_has_contract |= partner
-                .service
-                .contract
-                .as_ref()
-                .is_some_and(|it| it.release.generation() == generation);
+            partner_has_contract |=
+                partner.service.contract().is_some_and(|it| it.release.generation() == generation);
         });
         let release = release.clone();
         let state = MigrationState::Never;
-        self.service.contract = (!partner_has_contract).then_some(Contract {
+        self.service.database.contract = (!partner_has_contract).then_some(Contract {
             release,
             rollout,
             state,
@@ -102,8 +99,8 @@ impl ServiceContext<'_> {
         let name = self.name;
         let is_own = |due: &Program| due.generation == generation && due.service == *name;
         let is_push =
-            self.service.rollouts.get(&rollout).is_some_and(|it| it.kind == RolloutKind::Push);
-        if is_push && self.service.database.history.unfinished.contracts.iter().any(is_own) {
+            self.service.rollouts().get(&rollout).is_some_and(|it| it.kind == RolloutKind::Push);
+        if is_push && self.service.database().history.unfinished.contracts.iter().any(is_own) {
             self.update_history(|history| history.unfinished.contracts.retain(|due| !is_own(due)));
         }
     }
@@ -119,7 +116,7 @@ impl ServiceContext<'_> {
         let skipped = newest.filter(|it| {
             it.has_contract()
                 && self.service.allows(it)
-                && self.service.database.contracted < it.generation()
+                && self.service.database().contracted < it.generation()
                 && it.generation() < release.generation()
         });
         match (self.view().check_contracted(release), skipped) {
@@ -138,11 +135,8 @@ impl ServiceContext<'_> {
     ) -> Result<(), Refusal> {
         self.check_not_stopped()?;
         self.freeze.map_or(Ok(()), |freeze| Err(freeze.refusal()))?;
-        let contract = self
-            .service
-            .contract
-            .as_ref()
-            .filter(|contract| contract.state == MigrationState::Never);
+        let contract =
+            self.service.contract().filter(|contract| contract.state == MigrationState::Never);
         let release = contract.ok_or_else(nothing_to_contract)?.release.clone();
         if !self.service.is_staged(host, self.host(host)?, &release) {
             return Err(Refusal::NotStaged { host: host.clone(), release: release.id });
@@ -160,7 +154,7 @@ impl ServiceContext<'_> {
     }
 
     pub(in crate::fleet) fn set_contract_state(&mut self, state: MigrationState) {
-        let Some(contract) = &mut self.service.contract else { return };
+        let Some(contract) = &mut self.service.database.contract else { return };
         let release = contract.release.clone();
         if state != MigrationState::Succeeded {
             contract.state = state;
@@ -170,6 +164,7 @@ impl ServiceContext<'_> {
                 drop(
                     partner
                         .service
+                        .database
                         .contract
                         .take_if(|other| other.release.generation() == release.generation()),
                 );
@@ -188,6 +183,7 @@ impl ServiceContext<'_> {
         self.for_self_and_partners(|context| {
             context
                 .service
+                .database
                 .contract
                 .take_if(|contract| contract.release.generation() <= generation);
             context.prune_staged();
@@ -198,7 +194,7 @@ impl ServiceContext<'_> {
         &mut self,
         waited: Duration,
     ) -> Result<(), Refusal> {
-        self.service.contract.as_mut().ok_or_else(nothing_to_contract)?.waited = waited;
+        self.service.database.contract.as_mut().ok_or_else(nothing_to_contract)?.waited = waited;
         self.touch();
         Ok(())
     }
@@ -206,7 +202,7 @@ impl ServiceContext<'_> {
     /// Skips the remaining delay of the contract on this service's database.
     pub(in crate::fleet) fn request_contract(&mut self, by: &Operator) -> Result<Reply, Refusal> {
         let mut result = Err(nothing_to_contract());
-        self.for_self_and_partners(|context| match &mut context.service.contract {
+        self.for_self_and_partners(|context| match &mut context.service.database.contract {
             Some(Contract {
                 state: state @ (MigrationState::Failed { .. } | MigrationState::Unknown { .. }),
                 release,
@@ -246,8 +242,7 @@ impl ServiceContext<'_> {
         };
         let generation = self
             .service
-            .contract
-            .as_ref()
+            .contract()
             .filter(|it| it.release.id == *release && is_open(it))?
             .release
             .generation();
@@ -267,7 +262,7 @@ impl ServiceContext<'_> {
             }
             Verdict::Retry => MigrationState::Never,
         };
-        self.service.contract.as_mut()?.requested = true;
+        self.service.database.contract.as_mut()?.requested = true;
         let action = format!("resolve the contract as {}", stored_text::verdict_text(verdict));
         self.emit(None, None, EventKind::OperatorAction { action, by: by.clone() });
         self.emit(
@@ -295,7 +290,7 @@ impl ServiceContext<'_> {
             || self
                 .view()
                 .database_services()
-                .any(|(_, service)| service.contract.as_ref().is_some_and(is_known))
+                .any(|(_, service)| service.contract().is_some_and(is_known))
         {
             return;
         }
@@ -303,7 +298,7 @@ impl ServiceContext<'_> {
         let reason = "the cluster was rebuilt, and it may have run before".into();
         let rollout = RolloutId(self.writer.revision.0);
         let state = MigrationState::Unknown { host, reason, tail: "".into() };
-        self.service.contract = Some(Contract {
+        self.service.database.contract = Some(Contract {
             release: release.clone(),
             rollout,
             state: state.clone(),

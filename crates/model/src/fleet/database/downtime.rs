@@ -92,7 +92,7 @@ impl Service {
     /// no limit for hosts that a downtime has stopped, so they all start together, even if a
     /// drained host holds the only slot.
     pub(crate) fn converge_slots(&self, host_service: &HostService, max_unavailable: u32) -> u32 {
-        let newest = self.rollouts.values().next_back().map(AsRef::as_ref);
+        let newest = self.rollouts().values().next_back().map(AsRef::as_ref);
         let had_downtime = self.active().into_iter().chain(newest).any(|it| it.downtime.requested);
         if had_downtime && host_service.current.is_none() { u32::MAX } else { max_unavailable }
     }
@@ -100,7 +100,7 @@ impl Service {
     /// Whether an earlier run of the migration needs an operator's verdict. No host is stopped
     /// until the verdict is given.
     pub(crate) fn awaits_verdict(&self, release: &Release) -> bool {
-        self.migrations.get(&release.id).is_some_and(|it| {
+        self.migrations().get(&release.id).is_some_and(|it| {
             matches!(it.fleet, MigrationState::Failed { .. } | MigrationState::Unknown { .. })
         })
     }
@@ -127,7 +127,7 @@ impl ServiceContext<'_> {
         id: RolloutId,
         host: &HostId,
     ) -> Result<(), Refusal> {
-        if self.service.active != Some(id)
+        if self.service.active_id() != Some(id)
             || !self.service.is_stopping()
             || !self.host(host)?.awaits_stop()
         {
@@ -147,7 +147,7 @@ impl ServiceContext<'_> {
         self.disarm_for_downtime(id);
         self.rollout_mut(id)?.downtime.stopped = true;
         // All hosts will stop, so the fleet is no longer mixed.
-        self.service.mixed = false;
+        self.service.rollouts.end_mixed();
         self.record_slot(host, Purpose::Converge, None)?;
         self.revoke_over_budget();
         Ok(())
@@ -263,7 +263,7 @@ impl ServiceContext<'_> {
     /// Transfers the stopped hosts of `from` to the rollout that replaces it.
     pub(in crate::fleet) fn inherit_downtime(&mut self, from: RolloutId, to: RolloutId) {
         let Downtime { stopped, irreversible, .. } =
-            self.service.rollouts.get(&from).map(|it| it.downtime).unwrap_or_default();
+            self.service.rollouts().get(&from).map(|it| it.downtime).unwrap_or_default();
         if let Ok(Rollout { downtime, .. }) = self.rollout_mut(to) {
             *downtime = Downtime { stopped, irreversible, ..*downtime };
         }

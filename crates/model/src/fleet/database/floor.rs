@@ -14,7 +14,7 @@ impl Service {
         if self.allows(release) {
             return Ok(());
         }
-        let floor = self.database.floor.generation;
+        let floor = self.database().floor.generation;
         let backup = self.floor_backup_for(release);
         let restore = Some(self.restore_for(release)).filter(|restore| restore.backup.is_some());
         let backup = restore
@@ -69,24 +69,24 @@ impl ServiceContext<'_> {
 
     pub(super) fn update_database(&mut self, update: impl Fn(&mut Database)) {
         self.for_self_and_partners(|context| {
-            update(&mut context.service.database);
+            update(&mut context.service.database.shared);
             context.touch();
         });
     }
 
     pub(in crate::fleet) fn set_floor(&mut self, floor: &Floor) {
         self.for_self_and_partners(|context| {
-            if context.service.database.floor == *floor {
+            if context.service.database().floor == *floor {
                 return;
             }
-            context.service.database.floor = floor.clone();
+            context.service.database.shared.floor = floor.clone();
             context.emit(
-                context.service.active,
+                context.service.active_id(),
                 None,
                 EventKind::Floor { generation: floor.generation },
             );
             // A contract below the floor could never run, and would block every later push.
-            context.service.contract.take_if(|it| {
+            context.service.database.contract.take_if(|it| {
                 it.release.generation() < floor.generation
                     && !matches!(it.state, MigrationState::Running { .. })
             });
@@ -107,7 +107,7 @@ impl ServiceContext<'_> {
         raised_by: &Release,
         backup: Option<String>,
     ) -> Option<Floor> {
-        let before = Some(self.service.database.floor.clone())
+        let before = Some(self.service.database().floor.clone())
             .filter(|floor| floor.generation < generation)?;
         self.set_floor(&Floor { generation, raised_by: Some(raised_by.id.clone()), backup });
         Some(before)
@@ -120,7 +120,7 @@ impl ServiceContext<'_> {
         if release.migrates {
             self.raise_floor(schema.tolerates, release, None);
         }
-        if schema.contracts && self.service.database.contracted < schema.generation {
+        if schema.contracts && self.service.database().contracted < schema.generation {
             self.raise_floor(schema.generation, release, None);
             self.mark_contract_unknown(release);
         }

@@ -134,7 +134,7 @@ fn add_once(programs: &mut Vec<Program>, new: &Program) {
 impl Service {
     /// The backups that `release` works with, oldest first.
     pub(super) fn backups_for(&self, release: &Release) -> impl Iterator<Item = &Arc<Backup>> {
-        self.database.history.backups.iter().filter(|backup| {
+        self.database().history.backups.iter().filter(|backup| {
             let has_migration =
                 !self.will_migrate(release) && !self.needs_migration_after(release, backup.id);
             backup.is_usable()
@@ -153,7 +153,7 @@ impl Service {
     /// without `bin/migrate` may depend on any migration that ran before the release was first
     /// pushed.
     pub(super) fn needs_migration_after(&self, release: &Release, since: Revision) -> bool {
-        let mut later = self.migrations.iter().filter(|(_, migrations)| {
+        let mut later = self.migrations().iter().filter(|(_, migrations)| {
             since < migrations.ended && migrations.fleet == MigrationState::Succeeded
         });
         if release.migrates {
@@ -162,7 +162,7 @@ impl Service {
         let is_release =
             |other: &Option<Release>| other.as_ref().is_some_and(|other| other.id == release.id);
         let first =
-            self.rollouts.values().find(|it| is_release(&it.target) || is_release(&it.before));
+            self.rollouts().values().find(|it| is_release(&it.target) || is_release(&it.before));
         first.filter(|first| !is_release(&first.before)).is_some_and(|first| {
             later.any(|(_, migrations)| {
                 migrations.ended.0 < first.id.0 && migrations.generation <= release.generation()
@@ -174,14 +174,14 @@ impl Service {
 impl View<'_> {
     /// The newest generation that is known to work with the database.
     pub(crate) fn generation(&self) -> u32 {
-        let floor = Some(&self.service.database.floor).filter(|floor| floor.raised_by.is_none());
+        let floor = Some(&self.service.database().floor).filter(|floor| floor.raised_by.is_none());
         let migrated = self
             .service
-            .migrations
+            .migrations()
             .values()
             .filter(|migrations| migrations.fleet == MigrationState::Succeeded);
         let completed = self.database_services().flat_map(|(_, service)| {
-            service.completed.iter().filter(|release| !service.is_migration_undone(release))
+            service.completed().iter().filter(|release| !service.is_migration_undone(release))
         });
         let generations = migrated
             .map(|migrations| migrations.generation)
@@ -191,7 +191,7 @@ impl View<'_> {
 
     /// A due contract that would never run if the database moved on to `release`.
     pub(crate) fn skipped_contract(&self, release: &Release) -> Option<&Program> {
-        let database = &self.service.database;
+        let database = self.service.database();
         database.history.unfinished.contracts.iter().find(|due| {
             (database.floor.generation..release.generation()).contains(&due.generation)
                 && self.generation() <= due.generation
@@ -220,7 +220,7 @@ impl ServiceContext<'_> {
             return;
         }
         let view = self.view();
-        let database = &self.service.database;
+        let database = self.service.database();
         let task =
             if lock.task == Task::BackupForContract { Task::Contract } else { Task::Migrate };
         let backup = Arc::new(Backup {
@@ -275,7 +275,7 @@ impl ServiceContext<'_> {
             return;
         }
         self.for_self_and_partners(|context| {
-            if let Some(migrations) = context.service.migrations.get_mut(&release.id) {
+            if let Some(migrations) = context.service.database.migrations.get_mut(&release.id) {
                 Arc::make_mut(migrations).ended = context.writer.revision;
             }
         });
@@ -287,7 +287,7 @@ impl ServiceContext<'_> {
 
     /// Records that the database has reached the release's generation, so that its contract is due.
     pub(in crate::fleet) fn record_due_contract(&mut self, release: &Release) {
-        if release.has_contract() && self.service.database.contracted < release.generation() {
+        if release.has_contract() && self.service.database().contracted < release.generation() {
             let program = self.program(Task::Contract, release);
             self.update_history(|history| {
                 history.unfinished.contracts.retain(|due| due.generation != program.generation);
@@ -301,7 +301,7 @@ impl ServiceContext<'_> {
         let generation = self.view().generation();
         let fits =
             |it: &&Release| it.generation() == generation && !self.service.is_migration_undone(it);
-        if let Some(release) = self.service.completed.iter().rfind(fits).cloned() {
+        if let Some(release) = self.service.completed().iter().rfind(fits).cloned() {
             self.record_due_contract(&release);
         }
     }

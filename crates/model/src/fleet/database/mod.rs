@@ -7,10 +7,13 @@ mod contract;
 mod downtime;
 mod floor;
 mod history;
+pub(super) mod migration;
 mod obstacles;
+mod recovery;
 mod restore;
 mod revert_path;
 mod sharing;
+pub(super) mod state;
 mod tasks;
 
 use serde::{Deserialize, Serialize};

@@ -154,13 +154,13 @@ impl<'a> View<'a> {
             return if release.migrates { Ok(()) } else { self.service.check_not_ahead(release) };
         }
         let generation = release.generation();
-        let floor = self.service.database.floor.generation;
+        let floor = self.service.database().floor.generation;
         Err(Obstacle::BelowFloor { release: release.id.clone(), generation, floor })
     }
 
     pub(crate) fn check_contracted(&self, release: &Release) -> Result<(), Obstacle> {
         let pending = |(name, service): NamedService<'_>| {
-            let generation = service.contract.as_ref()?.release.generation();
+            let generation = service.contract()?.release.generation();
             (generation < release.generation())
                 .then(|| Obstacle::ContractPending { service: name.clone(), generation })
         };
@@ -196,7 +196,7 @@ impl<'a> View<'a> {
         let id_of = |rollout: &Rollout| rollout.target.as_ref().map(|target| target.id.clone());
         // Look up the rollout's own service, because this view also checks the gates of partners'
         // rollouts.
-        let partners = &self.service_of(rollout).database.partners;
+        let partners = &self.service_of(rollout).database().partners;
         let is_companion = |other: &&Rollout| {
             let is_same_push = other.id == rollout.id
                 && (other.service == rollout.service || rollout.joint.contains(&other.service));
@@ -259,7 +259,7 @@ impl<'a> View<'a> {
         companions: &[&Rollout],
     ) -> Result<(), Obstacle> {
         if let Some((name, _)) =
-            self.database_services().find(|(_, service)| service.migration_lock.is_some())
+            self.database_services().find(|(_, service)| service.migration_lock().is_some())
         {
             return Err(Obstacle::OtherService { service: name.clone() });
         }
@@ -288,7 +288,7 @@ impl<'a> View<'a> {
                 && it.target.as_ref().is_some_and(|target| target.id == release.id)
         });
         if name != self.name
-            && (service.migration_lock.is_some() || (stopping.is_some() && !has_downtime))
+            && (service.migration_lock().is_some() || (stopping.is_some() && !has_downtime))
         {
             return Err(Obstacle::OtherService { service: name.clone() });
         }
@@ -312,7 +312,7 @@ impl<'a> View<'a> {
         };
         let view =
             View { name: &rollout.service, service: self.service_of(rollout), ..self.clone() };
-        if view.database_services().any(|(_, service)| service.migration_lock.is_some()) {
+        if view.database_services().any(|(_, service)| service.migration_lock().is_some()) {
             return false;
         }
         let has_downtime = rollout.downtime.requested;
@@ -336,7 +336,7 @@ impl<'a> View<'a> {
         let active = self.service.active();
         let has_downtime = active.is_some_and(|it| it.downtime.requested);
         let is_rollback = active.is_some_and(|it| it.is_undo() || it.kind == RolloutKind::Rollback);
-        let raises_floor = release.tolerates() > self.service.database.floor.generation;
+        let raises_floor = release.tolerates() > self.service.database().floor.generation;
         if task == Task::Contract || (!is_rollback && (has_downtime || raises_floor)) {
             self.database_services().try_for_each(|entry| self.check_jobs_ended(entry))?;
         }
@@ -350,7 +350,7 @@ impl<'a> View<'a> {
             return self.database_services().try_for_each(|entry @ (name, service)| {
                 self.check_service(entry, release.generation())?;
                 let is_older = |it: &Release| it.generation() < release.generation();
-                let is_busy = service.migration_lock.is_some()
+                let is_busy = service.migration_lock().is_some()
                     || service.next().and_then(|it| it.target.as_ref()).is_some_and(is_older);
                 if is_busy { Err(Obstacle::OtherService { service: name.clone() }) } else { Ok(()) }
             });
@@ -379,7 +379,7 @@ impl Service {
     /// P14: whether the release is at or above the floor.
     #[must_use]
     pub fn allows(&self, release: &Release) -> bool {
-        self.database.floor.generation <= release.generation()
+        self.database().floor.generation <= release.generation()
     }
 
     /// Whether the release has a migration for the whole fleet that has not succeeded.
@@ -388,13 +388,13 @@ impl Service {
         let has_run = |migrations: &Arc<Migrations>| {
             migrations.states().any(|(_, state)| *state == MigrationState::Succeeded)
         };
-        release.migrates && !self.migrations.get(&release.id).is_some_and(has_run)
+        release.migrates && !self.migrations().get(&release.id).is_some_and(has_run)
     }
 
     /// Whether `schema set` has undone a migration that this completed release needs.
     pub(crate) fn is_migration_undone(&self, release: &Release) -> bool {
         let is_undone =
-            self.migrations.get(&release.id).is_some_and(|migrations| migrations.undone);
+            self.migrations().get(&release.id).is_some_and(|migrations| migrations.undone);
         self.is_ahead(release)
             || ((release.generation() > 0 || is_undone) && self.will_migrate(release))
     }
@@ -405,8 +405,8 @@ impl Service {
     }
 
     pub(in crate::fleet) fn known_releases(&self) -> impl Iterator<Item = &Release> {
-        self.completed
+        self.completed()
             .iter()
-            .chain(self.rollouts.values().filter_map(|rollout| rollout.target.as_ref()))
+            .chain(self.rollouts().values().filter_map(|rollout| rollout.target.as_ref()))
     }
 }

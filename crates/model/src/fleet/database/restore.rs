@@ -10,7 +10,8 @@ use crate::{
     Release, ReleaseId, Revision,
     fleet::{
         EventKind, Halt, HaltedPhase, MigrationState, Migrations, Operator, Outcome, Refusal,
-        Rejection, Reply, Rollout, RolloutPhase, Service, context::ServiceContext, since,
+        Rejection, Reply, Rollout, RolloutPhase, Service, context::ServiceContext,
+        database::state::DatabaseState, since,
     },
     policy::MigratePer,
 };
@@ -19,7 +20,7 @@ impl Service {
     /// Whether a restore has undone a migration that the release needs.
     #[must_use]
     pub fn is_ahead(&self, release: &Release) -> bool {
-        self.ahead.contains(&release.id)
+        self.ahead().contains(&release.id)
     }
 
     /// Whether the release is neither too old for the database nor ahead of it.
@@ -41,16 +42,16 @@ impl Service {
         let ahead = self
             .known_releases()
             .filter(|release| self.is_ahead(release) || is_ahead(self, release));
-        self.ahead = ahead.map(|release| release.id.clone()).collect();
+        self.database.ahead = ahead.map(|release| release.id.clone()).collect();
     }
 
     /// Clears the *ahead* mark of the releases that the successful migration of `migrated` makes
     /// usable again.
     pub(super) fn catch_up_with(&mut self, migrated: &Release) {
         let is_covered = |it: &Release| !it.migrates && it.generation() <= migrated.generation();
-        let mut ahead = std::mem::take(&mut self.ahead);
+        let mut ahead = std::mem::take(&mut self.database.ahead);
         ahead.retain(|id| *id != migrated.id && !self.release(id).is_none_or(is_covered));
-        self.ahead = ahead;
+        self.database.ahead = ahead;
     }
 }
 
@@ -62,7 +63,7 @@ impl ServiceContext<'_> {
         by: &Operator,
     ) -> Result<Reply, Refusal> {
         let backup =
-            self.service.database.history.backups.iter().find(|backup| backup.id == id).cloned();
+            self.service.database().history.backups.iter().find(|backup| backup.id == id).cloned();
         let backup = backup
             .ok_or_else(|| Rejection::UnknownBackup { service: self.name.clone(), backup: id })?;
         self.check_restore(backup.floor.generation, |_, _| false)?;
@@ -86,8 +87,9 @@ impl ServiceContext<'_> {
         self.rewind(backup.generation, Some(id), is_undone);
         self.for_self_and_partners(|context| {
             let service = &mut *context.service;
-            service.is_restored = service.stopped.is_some() && service.active.is_none();
-            service.contract.take_if(|it| {
+            service.database.is_restored =
+                service.stopped().is_some() && service.active_id().is_none();
+            service.database.contract.take_if(|it| {
                 it.state != MigrationState::Never || it.release.generation() <= backup.contracted
             });
             context.reset_migrations(is_undone);
@@ -115,7 +117,7 @@ impl ServiceContext<'_> {
     ) -> Result<Reply, Refusal> {
         let is_recorded = |id| {
             self.service
-                .migrations
+                .migrations()
                 .get(id)
                 .is_some_and(|migrations| migrations.per == MigratePer::Fleet)
         };
@@ -152,7 +154,7 @@ impl ServiceContext<'_> {
         if self.level >= since::DATABASE_HISTORY {
             let undone = self
                 .service
-                .migrations
+                .migrations()
                 .iter()
                 .filter(|(id, migrations)| is_undone(id, migrations.generation));
             let since = undone
@@ -166,9 +168,13 @@ impl ServiceContext<'_> {
             );
         }
         self.for_self_and_partners(|context| {
-            context.service.contract.take_if(|contract| generation < contract.release.generation());
+            context
+                .service
+                .database
+                .contract
+                .take_if(|contract| generation < contract.release.generation());
             context.reset_migrations(|id, migrations| is_undone(id, migrations.generation));
-            if context.level >= since::DATABASE_HISTORY && context.service.stopped.is_some() {
+            if context.level >= since::DATABASE_HISTORY && context.service.stopped().is_some() {
                 context.end_rollouts_for_restore();
             }
         });
@@ -186,7 +192,7 @@ impl ServiceContext<'_> {
         let is_running = |it: &&Rollout| it.is_undo() || (it.paused.is_none() && !it.is_halted());
         let view = self.view();
         for entry @ (name, service) in view.database_services() {
-            if let Some(lock) = &service.migration_lock {
+            if let Some(lock) = service.migration_lock() {
                 return Err(Rejection::MigrationLockHeld {
                     host: lock.host.clone(),
                     service: name.clone(),
@@ -195,7 +201,7 @@ impl ServiceContext<'_> {
             }
             // A running rollout would immediately migrate the restored database.
             if let Some(active) = service.active().filter(is_running)
-                && service.stopped.is_none()
+                && service.stopped().is_none()
                 && active
                     .target
                     .as_ref()
@@ -207,7 +213,7 @@ impl ServiceContext<'_> {
                     phase: active.phase.label().into(),
                 });
             }
-            if self.service.database.floor.generation < floor {
+            if self.service.database().floor.generation < floor {
                 view.check_service(entry, floor)?;
             }
         }
@@ -222,7 +228,7 @@ impl ServiceContext<'_> {
         since: Option<Revision>,
         is_undone: impl Fn(&ReleaseId, &Migrations) -> bool,
     ) {
-        let undone = self.service.migrations.iter().filter(|(id, migrations)| {
+        let undone = self.service.migrations().iter().filter(|(id, migrations)| {
             migrations.fleet == MigrationState::Succeeded && is_undone(id, migrations)
         });
         let undone: Vec<_> =
@@ -254,8 +260,12 @@ impl ServiceContext<'_> {
     /// recovery a missing record would be recreated from a host's report of the old run.
     fn reset_migrations(&mut self, is_undone: impl Fn(&ReleaseId, &Migrations) -> bool) {
         let mut undone = Vec::new();
-        for (id, migrations) in
-            self.service.migrations.iter_mut().filter(|(id, migrations)| is_undone(id, migrations))
+        for (id, migrations) in self
+            .service
+            .database
+            .migrations
+            .iter_mut()
+            .filter(|(id, migrations)| is_undone(id, migrations))
         {
             let migrations = Arc::make_mut(migrations);
             (migrations.fleet, migrations.undone, migrations.ended) =
@@ -285,7 +295,7 @@ impl ServiceContext<'_> {
     /// that has failed or whose result is unknown is kept until an operator resolves it,
     /// because the backup may contain its effects (P2).
     pub(super) fn cancel_contract_if_ahead(&mut self) {
-        let Service { contract, ahead, .. } = &mut *self.service;
+        let DatabaseState { contract, ahead, .. } = &mut self.service.database;
         contract.take_if(|it| it.state == MigrationState::Never && ahead.contains(&it.release.id));
     }
 
@@ -293,15 +303,20 @@ impl ServiceContext<'_> {
     fn reinstate_migrations(&mut self, backup: &Backup) {
         let service = &mut *self.service;
         for (id, migrations) in
-            service.migrations.iter_mut().filter(|(id, _)| backup.undone.contains(id))
+            service.database.migrations.iter_mut().filter(|(id, _)| backup.undone.contains(id))
         {
             let migrations = Arc::make_mut(migrations);
             (migrations.fleet, migrations.ended) =
                 (MigrationState::Succeeded, self.writer.revision);
-            service.ahead.remove(id);
+            service.database.ahead.remove(id);
         }
-        for listed in
-            service.database.history.backups.iter_mut().filter(|listed| listed.id == backup.id)
+        for listed in service
+            .database
+            .shared
+            .history
+            .backups
+            .iter_mut()
+            .filter(|listed| listed.id == backup.id)
         {
             Arc::make_mut(listed).is_abandoned = false;
         }
@@ -320,7 +335,7 @@ impl ServiceContext<'_> {
         for id in open.filter(|it| !continues(it)).map(|it| it.id).collect::<Vec<_>>() {
             self.finish(id, &Outcome::Aborted);
         }
-        self.service.mixed = false;
+        self.service.rollouts.end_mixed();
     }
 
     /// Accepts a requested release without `bin/migrate`, unless a restore has undone a migration
@@ -330,7 +345,7 @@ impl ServiceContext<'_> {
             return Ok(());
         }
         let db_generation = self.view().generation();
-        let mut undone = self.service.migrations.values().filter(|migrations| migrations.undone);
+        let mut undone = self.service.migrations().values().filter(|migrations| migrations.undone);
         let is_missing = |migrations: &Migrations| {
             db_generation < migrations.generation
                 || (self.service.is_ahead(release) && migrations.fleet != MigrationState::Succeeded)
@@ -340,7 +355,7 @@ impl ServiceContext<'_> {
         }) {
             return Err(Obstacle::Restored { release: release.id.clone() }.into());
         }
-        if self.service.ahead.remove(&release.id) {
+        if self.service.database.ahead.remove(&release.id) {
             self.touch();
         }
         Ok(())

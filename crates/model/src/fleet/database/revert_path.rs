@@ -132,8 +132,8 @@ impl Restore {
 
 impl Service {
     fn sharing_names(&self) -> Vec<ServiceName> {
-        let partners = &self.database.partners;
-        let own_name = self.rollouts.values().next().map(|rollout| &rollout.service);
+        let partners = &self.database().partners;
+        let own_name = self.rollouts().values().next().map(|rollout| &rollout.service);
         let own_name = own_name
             .or_else(|| self.adoption.as_ref()?.service.as_ref())
             .filter(|_| !partners.is_empty());
@@ -145,24 +145,24 @@ impl Service {
         let generation = release.generation();
         let is_name_reused = backup.as_ref().is_some_and(|chosen| {
             let mut later =
-                self.database.history.backups.iter().filter(|other| chosen.id < other.id);
+                self.database().history.backups.iter().filter(|other| chosen.id < other.id);
             chosen.name.is_some() && later.any(|other| other.name == chosen.name)
         });
         let has_completed = |it: &&Arc<Rollout>| {
             it.outcome() == Some(&Outcome::Completed)
                 && it.target.as_ref().is_some_and(|to| to.id == release.id)
         };
-        let since = self.rollouts.values().rfind(has_completed).map(|rollout| rollout.id.0);
+        let since = self.rollouts().values().rfind(has_completed).map(|rollout| rollout.id.0);
         // If no rollout has been evicted from the history yet, a completed release without a
         // rollout must have been adopted from a lost cluster.
-        let adopted_at = self.completed.iter().position(|it| it.id == release.id);
-        let adopted_at = adopted_at.filter(|_| self.rollouts.len() < crate::fleet::ROLLOUTS_KEPT);
+        let adopted_at = self.completed().iter().position(|it| it.id == release.id);
+        let adopted_at = adopted_at.filter(|_| self.rollouts().len() < crate::fleet::ROLLOUTS_KEPT);
         let is_later = |id: &ReleaseId, ended: u64| match (since, adopted_at) {
             (Some(since), _) => ended > since,
-            (None, Some(at)) => ended > 0 || self.completed[at..].iter().any(|it| it.id == *id),
+            (None, Some(at)) => ended > 0 || self.completed()[at..].iter().any(|it| it.id == *id),
             (None, None) => false,
         };
-        let later = self.migrations.iter().filter(|(id, migrations)| {
+        let later = self.migrations().iter().filter(|(id, migrations)| {
             backup.is_none()
                 && migrations.fleet != MigrationState::Never
                 && **id != release.id
@@ -189,8 +189,8 @@ impl Service {
     /// The name of the backup taken when the floor was last raised, unless the history lists that
     /// backup. It suits only a release whose generation is just below the floor.
     pub(super) fn floor_backup_for(&self, release: &Release) -> Option<String> {
-        let floor = &self.database.floor;
-        let mut listed = self.database.history.backups.iter();
+        let floor = &self.database().floor;
+        let mut listed = self.database().history.backups.iter();
         let is_listed = listed.any(|it| {
             it.name == floor.backup && Some(&it.before.release) == floor.raised_by.as_ref()
         });
@@ -222,7 +222,7 @@ impl View<'_> {
         };
         self.level >= since::DATABASE_HISTORY
             && self.database_services().any(|(_, service)| is_broken(service))
-            && self.database_services().all(|(_, service)| service.migration_lock.is_none())
+            && self.database_services().all(|(_, service)| service.migration_lock().is_none())
     }
 
     pub(crate) fn recovery(&self) -> Recovery {
@@ -253,12 +253,12 @@ impl View<'_> {
             may_resume: target.is_some_and(|target| {
                 retry.is_none()
                     && service.allows(target)
-                    && !service.quarantine.contains_key(&target.id)
+                    && !service.quarantine().contains_key(&target.id)
             }),
             may_abort: halted.is_some_and(|halted| !halted.is_protected()) && members().all(fits),
-            is_stopped: service.stopped.is_some(),
+            is_stopped: service.stopped().is_some(),
             is_unproven: service
-                .database
+                .database()
                 .history
                 .backups
                 .iter()
@@ -271,7 +271,7 @@ impl View<'_> {
         let service = self.service;
         let is_good = |it: &&Release| {
             !service.is_migration_undone(it)
-                && (service.active.is_none() || !service.is_rejected(&it.id))
+                && (service.active_id().is_none() || !service.is_rejected(&it.id))
         };
         let target =
             service.last_completed().filter(is_good).or_else(|| service.rollback_target())?;

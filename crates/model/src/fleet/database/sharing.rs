@@ -14,7 +14,7 @@ pub(in crate::fleet) fn per_host_refusal(service: &ServiceName) -> Refusal {
 
 impl ServiceContext<'_> {
     pub(in crate::fleet) fn for_partners(&mut self, mut work: impl FnMut(&mut Self)) {
-        for name in self.service.database.partners.clone() {
+        for name in self.service.database().partners.clone() {
             let _ = self.switch_to(&name, &mut work);
         }
     }
@@ -32,7 +32,7 @@ impl ServiceContext<'_> {
     ) -> Result<(), Refusal> {
         work(self)?;
         self.service
-            .database
+            .database()
             .partners
             .clone()
             .iter()
@@ -51,7 +51,7 @@ impl ServiceContext<'_> {
         let shares = policy
             .schema_of
             .as_ref()
-            .map_or(!self.service.database.partners.is_empty(), |other| other != self.name);
+            .map_or(!self.service.database().partners.is_empty(), |other| other != self.name);
         if policy.migrate == MigratePer::Host
             && (has_schema || is_planned || shares || policy.downtime)
         {
@@ -69,7 +69,7 @@ impl ServiceContext<'_> {
         let locked = names
             .iter()
             .filter_map(|name| view.find_service(name))
-            .find(|(_, it)| it.migration_lock.is_some());
+            .find(|(_, it)| it.migration_lock().is_some());
         locked.map_or(Ok(()), |(name, _)| {
             Err(Rejection::MigrationRunning { service: name.clone() }.into())
         })
@@ -79,7 +79,7 @@ impl ServiceContext<'_> {
     /// records.
     fn detach(&mut self) -> Result<(), Refusal> {
         let name = self.name;
-        let partners = &self.service.database.partners;
+        let partners = &self.service.database().partners;
         // If all services use one policy file, the database owner's `schema_of` names the owner
         // itself. Do not detach it then.
         let is_owner = self
@@ -94,50 +94,57 @@ impl ServiceContext<'_> {
         }
         self.check_unlocked(&partners.iter().chain([name]).cloned().collect())?;
         self.update_database(|database| database.partners.retain(|partner| partner != name));
-        self.service.database.partners.clear();
+        self.service.database.shared.partners.clear();
         Ok(())
     }
 
     /// Merges this service's database with that of `other`. All partners get the higher floor and
     /// every known migration result.
     pub(in crate::fleet) fn share_with(&mut self, other: &ServiceName) -> Result<(), Refusal> {
-        if self.service.database.partners.contains(other) {
+        if self.service.database().partners.contains(other) {
             return Ok(());
         }
         let theirs = self.switch_to(other, |context| context.service.clone())?;
         if theirs.policy.migrate == MigratePer::Host {
             return Err(per_host_refusal(other));
         }
-        let ours = &self.service.database;
+        let ours = self.service.database();
         let view = self.view();
         let names: BTreeSet<_> = ours
             .partners
             .iter()
-            .chain(&theirs.database.partners)
+            .chain(&theirs.database().partners)
             .chain([self.name, other])
             .cloned()
             .collect();
         self.check_unlocked(&names)?;
         let floor =
-            std::cmp::max_by_key(&ours.floor, &theirs.database.floor, |floor| floor.generation)
+            std::cmp::max_by_key(&ours.floor, &theirs.database().floor, |floor| floor.generation)
                 .clone();
         names
             .iter()
             .filter_map(|name| view.find_service(name))
             .try_for_each(|entry| view.check_service(entry, floor.generation))?;
-        let contracted = ours.contracted.max(theirs.database.contracted);
-        let history = ours.history.merged(&theirs.database.history);
-        let mut records: Vec<_> =
-            theirs.migrations.into_iter().chain(self.service.migrations.clone()).collect();
+        let contracted = ours.contracted.max(theirs.database().contracted);
+        let history = ours.history.merged(&theirs.database().history);
+        let mut records: Vec<_> = theirs
+            .database
+            .migrations
+            .into_iter()
+            .chain(self.service.migrations().clone())
+            .collect();
         records.retain(|(_, migrations)| migrations.fleet != MigrationState::Never);
         for name in &names {
             self.switch_to(name, |context| {
                 let service = &mut *context.service;
-                service.database.partners =
+                service.database.shared.partners =
                     names.iter().filter(|partner| *partner != name).cloned().collect();
                 for (id, migrations) in &records {
-                    let own =
-                        service.migrations.entry(id.clone()).or_insert_with(|| migrations.clone());
+                    let own = service
+                        .database
+                        .migrations
+                        .entry(id.clone())
+                        .or_insert_with(|| migrations.clone());
                     if own.per == MigratePer::Fleet && own.fleet == MigrationState::Never {
                         *own = migrations.clone();
                     }
@@ -150,7 +157,7 @@ impl ServiceContext<'_> {
         // A contract that has run for one partner must not run again for another.
         self.for_self_and_partners(|context| {
             if let Some(contract) =
-                context.service.contract.as_ref().filter(|it| it.state != MigrationState::Never)
+                context.service.contract().filter(|it| it.state != MigrationState::Never)
             {
                 context.set_contract_state(contract.state.clone());
             }
@@ -175,7 +182,7 @@ impl ServiceContext<'_> {
                 MigrationState::Running { .. } | MigrationState::Succeeded
             );
             if *state != MigrationState::Never && !is_settled {
-                let migrations = partner.service.migrations.entry(release.id.clone());
+                let migrations = partner.service.database.migrations.entry(release.id.clone());
                 migrations.or_insert_with(|| {
                     Arc::new(Migrations::for_release(release, MigratePer::Fleet))
                 });

@@ -94,10 +94,10 @@ impl ServiceContext<'_> {
             );
         } else {
             // Raise the floor at grant time, because a failed run may be partly applied.
-            let backup = self.service.database.last_backup.clone().filter(|_| backed_up);
+            let backup = self.service.database().last_backup.clone().filter(|_| backed_up);
             lock.floor_before = self.raise_floor(task.floor(&lock.release), &lock.release, backup);
         }
-        Ok(self.service.migration_lock.insert(lock).task == task)
+        Ok(self.service.database.lock.insert(lock).task == task)
     }
 
     pub(in crate::fleet) fn emit_task(&mut self, lock: &MigrationLock, state: MigrationState) {
@@ -120,7 +120,8 @@ impl ServiceContext<'_> {
         state: MigrationState,
         output: &str,
     ) {
-        let is_own_floor = self.service.database.floor.raised_by.as_ref() == Some(&lock.release.id);
+        let is_own_floor =
+            self.service.database().floor.raised_by.as_ref() == Some(&lock.release.id);
         if let Some(floor) =
             lock.floor_before.as_ref().filter(|_| state == MigrationState::Never && is_own_floor)
         {
@@ -138,7 +139,7 @@ impl ServiceContext<'_> {
             }
             // The contract was cancelled or replaced during its backup.
             _ if lock.task == Task::BackupForContract
-                && self.service.contract.as_ref().is_none_or(|it| {
+                && self.service.contract().is_none_or(|it| {
                     it.release.id != lock.release.id || it.state != MigrationState::Never
                 }) => {}
             MigrationState::Failed { reason, .. } | MigrationState::Unknown { reason, .. } => {

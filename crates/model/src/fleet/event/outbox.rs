@@ -296,7 +296,7 @@ impl Fleet {
             };
             // An automatic rollback ends together with the push that caused it, whose outcome
             // covers both.
-            let record = self.services.get(service).and_then(|it| it.rollouts.get(&rollout));
+            let record = self.services.get(service).and_then(|it| it.rollouts().get(&rollout));
             if self.outbox.wants_endings() && !record.is_some_and(|it| it.is_undo()) {
                 let outbox = Arc::make_mut(&mut self.outbox);
                 outbox.endings.push_back(EndedRollout {

@@ -34,7 +34,7 @@ impl View<'_> {
         let is_armed = rollout.gating.armed.contains(name) && !rollout.has_opened(name);
         let is_rolling = rollout.phase == RolloutPhase::Rolling;
         let is_guarded = if self.level >= since::STRICT_GATES {
-            self.service.active == Some(rollout.id)
+            self.service.active_id() == Some(rollout.id)
         } else {
             is_rolling && rollout.paused.is_none()
         };
@@ -63,7 +63,7 @@ impl View<'_> {
         }
         // `resume` restarts such a rollout from staging, so do not halt it while a migration is
         // running.
-        (!rollout.is_halted() && self.service.migration_lock.is_none())
+        (!rollout.is_halted() && self.service.migration_lock().is_none())
             .then_some(Reaction::Halt(HaltedPhase::Staging, halt))
     }
 }
@@ -108,7 +108,7 @@ impl ServiceContext<'_> {
             policy.alarms.iter().find(|it| it.name == name).map(|it| it.source.clone())
         };
         let old = self.service.policy.clone();
-        if let Some(rollout) = self.service.active.and_then(|id| self.rollout_mut(id).ok()) {
+        if let Some(rollout) = self.service.active_id().and_then(|id| self.rollout_mut(id).ok()) {
             rollout.gating.armed.retain(|name| source(&old, name) == source(new, name));
             rollout.gating.compared.retain(|name| rollout.gating.armed.contains(name));
         }

@@ -62,11 +62,11 @@ impl Fleet {
         let is_banned = |approval: &Approval| {
             !approval.is_revoked
                 && approval.by.person().is_some_and(|person| {
-                    self.keyring.bans.contains_key(&Ban::Person(person.into()))
+                    self.keyring.bans().contains_key(&Ban::Person(person.into()))
                 })
         };
         for service in self.services.values_mut() {
-            let open = service.rollouts.values_mut().filter(|rollout| rollout.outcome().is_none());
+            let open = service.rollouts.open_mut();
             for rollout in open.filter(|rollout| rollout.gating.approvals.iter().any(is_banned)) {
                 for approval in &mut Arc::make_mut(rollout).gating.approvals {
                     approval.is_revoked |= is_banned(approval);
@@ -85,7 +85,7 @@ impl Fleet {
         match by.person().filter(|_| {
             self.level >= since::STRICT_APPROVALS && matches!(request, Request::Approve { .. })
         }) {
-            Some(person) if self.keyring.bans.contains_key(&Ban::Person(person.into())) => {
+            Some(person) if self.keyring.bans().contains_key(&Ban::Person(person.into())) => {
                 Err(Rejection::Banned { person: person.into() }.into())
             }
             _ => Ok(()),
@@ -190,7 +190,7 @@ impl ServiceContext<'_> {
     }
 
     fn rollout_at_gates(&self, id: RolloutId) -> Result<&Rollout, Refusal> {
-        let problem = match self.service.rollouts.get(&id) {
+        let problem = match self.service.rollouts().get(&id) {
             None => Rejection::UnknownRollout { service: self.name.clone(), rollout: id },
             Some(it)
                 if matches!(
@@ -266,7 +266,7 @@ impl ServiceContext<'_> {
         let is_pusher = |other: &Rollout| {
             other.by.person() == Some(person) || other.gating.pushers.contains(person)
         };
-        match self.service.rollouts.values().rfind(|it| is_pusher(it) && is_same(it)) {
+        match self.service.rollouts().values().rfind(|it| is_pusher(it) && is_same(it)) {
             Some(own) => {
                 Err(Rejection::SelfApproval { person: person.into(), rollout: own.id }.into())
             }

@@ -25,7 +25,24 @@ impl Freeze {
     }
 }
 
+/// Whether the fleet is frozen.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[serde(transparent)]
+pub(in crate::fleet) struct FreezeState {
+    current: Option<Freeze>,
+}
+
+impl FreezeState {
+    pub(in crate::fleet) fn current(&self) -> Option<&Freeze> {
+        self.current.as_ref()
+    }
+}
+
 impl Fleet {
+    pub fn freeze(&self) -> Option<&Freeze> {
+        self.freeze.current()
+    }
+
     /// Freezes the fleet. If it is already frozen, replaces the reason and keeps the original start
     /// time.
     pub(in crate::fleet) fn begin_freeze(
@@ -38,11 +55,11 @@ impl Fleet {
         if by.reason.trim().is_empty() {
             return Err(Refusal::ReasonMissing);
         }
-        if self.freeze.as_ref().is_some_and(|freeze| freeze.by == by) {
+        if self.freeze().is_some_and(|freeze| freeze.by == by) {
             return Ok(Reply::Done);
         }
-        let at = self.freeze.as_ref().map_or(writer.at, |freeze| freeze.at);
-        self.freeze = Some(Freeze { by: by.clone(), at });
+        let at = self.freeze().map_or(writer.at, |freeze| freeze.at);
+        self.freeze.current = Some(Freeze { by: by.clone(), at });
         writer.emit(None, None, None, EventKind::OperatorAction { action: "freeze".into(), by });
         for name in self.services.keys().cloned().collect::<Vec<ServiceName>>() {
             let mut context = self.context(&name, writer)?;
@@ -53,7 +70,7 @@ impl Fleet {
     }
 
     pub(in crate::fleet) fn thaw(&mut self, by: &Operator, writer: &mut EventWriter) -> Reply {
-        if self.freeze.take().is_some() {
+        if self.freeze.current.take().is_some() {
             writer.emit(
                 None,
                 None,
@@ -63,11 +80,7 @@ impl Fleet {
             for service in self.services.values_mut() {
                 service.changed = writer.revision;
                 // Clear the freeze overrides, so that they do not apply to the next freeze.
-                for rollout in service
-                    .rollouts
-                    .values_mut()
-                    .filter(|it| it.outcome().is_none() && it.has_opened(FREEZE))
-                {
+                for rollout in service.rollouts.open_mut().filter(|it| it.has_opened(FREEZE)) {
                     Arc::make_mut(rollout).gating.opened.remove(FREEZE);
                 }
             }

@@ -5,7 +5,7 @@
 
 mod alarms;
 mod approvals;
-mod freeze;
+pub(super) mod freeze;
 mod partners;
 mod rights;
 mod steps;
@@ -112,7 +112,7 @@ impl Service {
             RolloutKind::Restart => false,
             RolloutKind::Push => rollout.target.as_ref().is_some_and(|target| {
                 self.has_completed(target)
-                    && !self.retreats.contains_key(&target.id)
+                    && !self.retreats().contains_key(&target.id)
                     && !self.is_migration_undone(target)
                     && !rollout.downtime.requested
             }),
@@ -120,7 +120,7 @@ impl Service {
     }
 
     fn has_completed(&self, release: &Release) -> bool {
-        self.completed.iter().any(|it| it.id == release.id)
+        self.completed().iter().any(|it| it.id == release.id)
     }
 
     /// Whether the host runs, or is changing to, a release that has yet to pass the gates.
@@ -131,7 +131,7 @@ impl Service {
 
     pub(in crate::fleet) fn is_unapproved(&self, release: &Release) -> bool {
         let is_current = self.last_completed().is_some_and(|current| current.id == release.id);
-        !self.has_completed(release) || (self.retreats.contains_key(&release.id) && !is_current)
+        !self.has_completed(release) || (self.retreats().contains_key(&release.id) && !is_current)
     }
 
     /// Whether a pending host counts as unchanged in an alarm's comparison. A host on a superseded
@@ -180,7 +180,7 @@ impl<'a> View<'a> {
         // only a partner is down, that applies only to the active rollout, because the
         // partner's hosts do not wait for a queued one.
         let is_urgent = service.is_down()
-            || service.active == Some(rollout.id)
+            || service.active_id() == Some(rollout.id)
             || self.level < since::STRICT_GATES;
         match advance {
             Advance::Start
@@ -225,7 +225,7 @@ impl<'a> View<'a> {
         let is_target = |host_service: &HostService| {
             service.is_exempt(rollout) && host_service.current == rollout.target
         };
-        !service.mixed
+        !service.is_mixed()
             && self.included_hosts(&rollout.service).any(|(_, host_service)| {
                 host_service.current.as_ref().is_some_and(|current| service.is_unapproved(current))
                     && !is_target(host_service)

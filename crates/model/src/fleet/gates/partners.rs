@@ -26,7 +26,7 @@ impl View<'_> {
         let effects_on = |service: &Service| {
             let sharing = || {
                 service
-                    .database
+                    .database()
                     .partners
                     .iter()
                     .filter_map(|name| Some(self.find_service(name)?.1))
@@ -35,17 +35,19 @@ impl View<'_> {
             let gated_push =
                 service.active().filter(|active| self.is_gated(active) && !service.is_down());
             PartnerEffects {
-                partners: service.database.partners.clone(),
+                partners: service.database().partners.clone(),
                 has_downtime: sharing()
-                    .any(|partner| partner.policy.downtime && !partner.is_removed),
+                    .any(|partner| partner.policy.downtime && !partner.is_removed()),
                 contract_delays: sharing().map(|partner| partner.policy.contract_after).collect(),
                 shares_outage: gated_push.is_some_and(|push| {
                     self.companions(push).iter().any(|member| member.downtime.stopped)
                 }),
             }
         };
-        let gated =
-            self.all.iter().filter(|(_, service)| service.policy.is_gated() && !service.is_removed);
+        let gated = self
+            .all
+            .iter()
+            .filter(|(_, service)| service.policy.is_gated() && !service.is_removed());
         gated.map(|(name, service)| ((*name).clone(), effects_on(service))).collect()
     }
 }

@@ -76,13 +76,13 @@ impl ServiceContext<'_> {
         other_services: &[ServiceName],
         rights: Rights,
     ) -> Result<(), Refusal> {
-        if other_services.iter().all(|name| self.service.database.partners.contains(name)) {
+        if other_services.iter().all(|name| self.service.database().partners.contains(name)) {
             return Ok(());
         }
         let view = self.view();
         let pushed =
             other_services.iter().chain([self.name]).filter_map(|name| view.find_service(name));
-        let mut sharing = pushed.flat_map(|(name, it)| it.database.partners.iter().chain([name]));
+        let mut sharing = pushed.flat_map(|(name, it)| it.database().partners.iter().chain([name]));
         match sharing
             .find(|name| view.find_service(name).is_some_and(|(_, it)| it.policy.is_gated()))
         {
@@ -174,12 +174,15 @@ impl ServiceContext<'_> {
                             "push with --downtime, because alarms cannot stop such a rollout",
                         )?;
                     }
-                    let mut partners =
-                        service.database.partners.iter().filter_map(|name| view.find_service(name));
+                    let mut partners = service
+                        .database()
+                        .partners
+                        .iter()
+                        .filter_map(|name| view.find_service(name));
                     if policy.downtime
                         && !service.policy.downtime
-                        && let Some((name, _)) =
-                            partners.find(|(_, it)| !it.policy.alarms.is_empty() && !it.is_removed)
+                        && let Some((name, _)) = partners
+                            .find(|(_, it)| !it.policy.alarms.is_empty() && !it.is_removed())
                     {
                         rights.check_operator(&format!(
                             "turn on downtime, because it also applies to {name}, which has alarms"
@@ -191,7 +194,7 @@ impl ServiceContext<'_> {
                         .filter(|_| policy.schema_of != service.policy.schema_of);
                     if let Some((name, owner)) = joined.and_then(|name| view.find_service(name))
                         && let Some(gated) =
-                            owner.database.partners.iter().chain([name]).find(|it| is_gated(it))
+                            owner.database().partners.iter().chain([name]).find(|it| is_gated(it))
                     {
                         rights.check_operator(&format!(
                             "share the database of {gated}, which has gates or alarms"

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use crate::{
-    HostId, ReleaseId, ServiceName,
+    HostId, ServiceName,
     fleet::{
-        EventKind, Evidence, Fleet, MigrationState, Migrations, PartState, Refusal, Reply,
+        EventKind, Evidence, Fleet, PartState, Refusal, Reply,
         context::{EventWriter, ServiceContext},
     },
 };
@@ -91,44 +91,19 @@ impl Fleet {
 }
 
 impl ServiceContext<'_> {
-    fn clear_host_migrations(&mut self, host: &HostId) {
-        let migrated = |migrations: &Arc<Migrations>| migrations.hosts.contains_key(host);
-        let migrations =
-            self.service.migrations.iter().filter(|(_, migrations)| migrated(migrations));
-        let releases: Vec<ReleaseId> = migrations.map(|(release, _)| release.clone()).collect();
-        for release in releases {
-            let migrations = self.service.migrations.get_mut(&release).map(Arc::make_mut);
-            let before = migrations.and_then(|migrations| migrations.hosts.remove(host));
-            if matches!(before, Some(MigrationState::Unknown { .. })) {
-                self.emit(
-                    None,
-                    Some(host),
-                    EventKind::Migration { release: release.clone(), state: MigrationState::Never },
-                );
-                self.resume_if_resolved(&release);
-            }
-        }
-    }
-
     /// Removes the host from the service's rollouts. If it holds the migration lock, the result
     /// becomes unknown.
     pub(super) fn remove_host(&mut self, host: &HostId, why: &str) {
         self.touch();
-        self.service.secrets.granted.remove(host);
-        self.service.removals.remove(host);
-        for id in [self.service.active, self.service.next].into_iter().flatten() {
+        self.service.secrets.remove_host(host);
+        self.service.presence.remove_host(host);
+        for id in [self.service.active_id(), self.service.next_id()].into_iter().flatten() {
             if self.part(id, host).is_some_and(|part| part != PartState::Dropped) {
                 self.set_part(id, host, PartState::Dropped);
                 self.emit(Some(id), Some(host), EventKind::Dropped { reason: why.to_owned() });
             }
         }
         self.revoke_after_shrinking();
-        let holds_lock =
-            self.service.migration_lock.as_ref().is_some_and(|lock| lock.host == *host);
-        if let Some(lock) = self.service.migration_lock.take_if(|_| holds_lock) {
-            let reason = "its host departed while it had the migration lock".to_owned();
-            let state = MigrationState::Unknown { host: host.clone(), reason, tail: "".into() };
-            self.task_ended(&lock, state, "");
-        }
+        self.free_migration_lock_of(host);
     }
 }

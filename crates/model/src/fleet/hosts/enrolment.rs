@@ -128,7 +128,7 @@ impl Fleet {
         // ended.
         let services = &self.services;
         let migrates = |name: &ServiceName| {
-            let lock = services.get(name).and_then(|service| service.migration_lock.as_ref());
+            let lock = services.get(name).and_then(|service| service.migration_lock());
             lock.is_some_and(|lock| lock.host == *host)
         };
         let forgets_parked = self.level >= since::MAINTENANCE;

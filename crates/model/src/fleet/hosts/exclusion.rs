@@ -13,7 +13,7 @@ impl ServiceContext<'_> {
     ) -> Result<Reply, Refusal> {
         self.host_mut(host)?.excluded = Some(by.clone());
         self.revoke(host);
-        for id in [self.service.active, self.service.next].into_iter().flatten() {
+        for id in [self.service.active_id(), self.service.next_id()].into_iter().flatten() {
             if self.part(id, host).is_some_and(|part| part != PartState::Changed) {
                 self.set_part(id, host, PartState::Dropped);
             }

@@ -1,4 +1,4 @@
-//! Takes hosts and whole services out of service for an operator, and brings them back.
+//! Takes hosts out of service for an operator, and brings them back.
 
 use std::collections::BTreeSet;
 
@@ -16,13 +16,13 @@ impl HostService {
     /// Whether an operator has drained the host or stopped the service.
     #[must_use]
     pub fn is_drained_or_stopped(&self, service: &Service) -> bool {
-        self.parked.is_some() || service.stopped.is_some()
+        self.parked.is_some() || service.stopped().is_some()
     }
 
     /// Whether the host needs a slot before it can start draining.
     pub(crate) fn awaits_drain(&self, service: &Service) -> bool {
         let has_slot = self.change.as_ref().is_some_and(|change| change.purpose == Purpose::Park);
-        self.parked.is_some() && service.stopped.is_none() && !has_slot
+        self.parked.is_some() && service.stopped().is_none() && !has_slot
     }
 
     /// Whether this host needs a grant to stop the service. That includes a stuck host, which keeps
@@ -31,16 +31,6 @@ impl HostService {
         self.change
             .as_ref()
             .map_or(self.current.is_some(), |change| change.phase == PhaseKind::Stuck)
-    }
-}
-
-impl Service {
-    /// Whether the service is stopped on a restored database that no earlier release fits, so that
-    /// a push must end the stop.
-    pub(in crate::fleet) fn needs_push_after_restore(&self) -> bool {
-        self.stopped.is_some()
-            && self.last_completed().is_some_and(|it| self.is_ahead(it))
-            && self.rollback_target().is_none_or(|it| !self.allows(it))
     }
 }
 
@@ -100,7 +90,7 @@ impl ServiceContext<'_> {
         self.host_mut(host)?.parked = Some(by.clone());
         self.revoke(host);
         // A change in progress finishes first. A pending host is dropped.
-        for id in [self.service.active, self.service.next].into_iter().flatten() {
+        for id in [self.service.active_id(), self.service.next_id()].into_iter().flatten() {
             if self.part(id, host) == Some(PartState::Pending) {
                 self.set_part(id, host, PartState::Dropped);
             }
@@ -119,7 +109,7 @@ impl ServiceContext<'_> {
         by: &Operator,
     ) -> Result<Reply, Refusal> {
         self.host_mut(host)?.parked = None;
-        if self.service.stopped.is_none() {
+        if self.service.stopped().is_none() {
             self.drop_outdated_release(host)?;
             self.return_to_service(host)?;
         }
@@ -138,7 +128,7 @@ impl ServiceContext<'_> {
         let host_service = self.host(host)?;
         let Some(completed) = service
             .last_completed()
-            .filter(|_| self.level >= since::OUTDATED_GRANTS && !service.mixed)
+            .filter(|_| self.level >= since::OUTDATED_GRANTS && !service.is_mixed())
         else {
             return Ok(());
         };
@@ -170,19 +160,19 @@ impl ServiceContext<'_> {
         };
         to.secrets != completed.secrets
             && !service.secrets.is_outdated()
-            && !service.mixed
+            && !service.is_mixed()
             && host_service.excluded.is_none()
             && host_service.failed.as_ref().is_none_or(|(id, _)| *id != completed.id)
             && service.active().is_none_or(|active| !active.has_host(host))
     }
 
     /// Converts a drained host's slot into one that restarts the service.
-    fn return_to_service(&mut self, host: &HostId) -> Result<(), Refusal> {
+    pub(in crate::fleet) fn return_to_service(&mut self, host: &HostId) -> Result<(), Refusal> {
         if self.host(host)?.change.as_ref().is_some_and(|change| change.purpose == Purpose::Park) {
             self.revoke(host);
         }
         let to = self.host(host)?.change.as_ref().and_then(|change| change.to.as_ref());
-        let is_quarantined = to.is_some_and(|to| self.service.quarantine.contains_key(&to.id));
+        let is_quarantined = to.is_some_and(|to| self.service.quarantine().contains_key(&to.id));
         let is_barred = to.is_some_and(|to| {
             self.service.keeps_down(to)
                 || !self.service.allows(to)
@@ -203,93 +193,5 @@ impl ServiceContext<'_> {
         }
         self.add_to_rollback(host);
         Ok(())
-    }
-
-    /// Marks the service as stopped. The planner then stops every host regardless of the budget, as
-    /// an exception to P1.
-    pub(in crate::fleet) fn stop(&mut self, by: &Operator) -> Result<Reply, Refusal> {
-        self.abort_for_stop()?;
-        if self.service.stopped.is_none() {
-            self.service.stopped = Some(by.clone());
-            self.emit(
-                None,
-                None,
-                EventKind::OperatorAction { action: "stop".into(), by: by.clone() },
-            );
-            let hosts: Vec<HostId> = self.members().map(|(host, _)| host.clone()).collect();
-            hosts.iter().for_each(|host| self.revoke(host));
-        }
-        Ok(Reply::Done)
-    }
-
-    /// Handles `Request::Start`. Starts the last completed release, even if that migrates a
-    /// restored database again.
-    pub(in crate::fleet) fn request_start(&mut self, by: &Operator) -> Result<Reply, Refusal> {
-        self.check_not_removed()?;
-        let service = &*self.service;
-        let ahead = service.last_completed().filter(|it| service.is_ahead(it));
-        if let Some(completed) =
-            ahead.filter(|_| service.stopped.is_some() && service.active.is_none()).cloned()
-        {
-            self.accept_unmigrated(&completed)?;
-            self.service.ahead.remove(&completed.id);
-        }
-        self.start(by);
-        Ok(Reply::Done)
-    }
-
-    /// Starts a stopped service, except on drained hosts.
-    pub(in crate::fleet) fn start(&mut self, by: &Operator) {
-        self.service.is_restored = false;
-        if self.service.stopped.take().is_some() {
-            self.emit(
-                None,
-                None,
-                EventKind::OperatorAction { action: "start".into(), by: by.clone() },
-            );
-            let hosts = self.members().filter(|(_, host_service)| host_service.parked.is_none());
-            for host in hosts.map(|(host, _)| host.clone()).collect::<Vec<_>>() {
-                let _ = self.return_to_service(&host);
-            }
-            self.revoke_over_budget();
-        }
-    }
-
-    /// Refuses a rollback or push to a stopped service, unless the request returns to an earlier
-    /// release after `schema set`. In that case the service is started here, because a separate
-    /// `start` would migrate the restored database again.
-    pub(in crate::fleet) fn start_if_restored(
-        &mut self,
-        release: Option<&Release>,
-        by: &Operator,
-    ) -> Result<(), Refusal> {
-        let undone =
-            self.service.last_completed().filter(|it| self.service.is_migration_undone(it));
-        let is_rollback_target = |it: &Release| {
-            let is_restored = match self.level {
-                since::DATABASE_HISTORY.. => {
-                    !self.service.is_ahead(it) && !self.is_last_completed(&it.id)
-                }
-                _ => it.generation() <= self.service.database.floor.generation || it.migrates,
-            };
-            self.service.release(&it.id).is_some() && !self.service.will_migrate(it) && is_restored
-        };
-        if (undone.is_some() || self.service.is_restored)
-            && self.service.active.is_none()
-            && (self.service.needs_push_after_restore() || release.is_none_or(is_rollback_target))
-        {
-            self.start(by);
-        }
-        self.check_not_stopped()
-    }
-
-    pub(in crate::fleet) fn check_not_stopped(&self) -> Result<(), Refusal> {
-        self.check_not_removed()?;
-        let Some(Operator { name, reason, .. }) = &self.service.stopped else { return Ok(()) };
-        Err(Refusal::Stopped {
-            service: self.name.clone(),
-            by: name.clone(),
-            reason: reason.clone(),
-        })
     }
 }

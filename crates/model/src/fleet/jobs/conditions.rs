@@ -81,7 +81,7 @@ impl<'a> View<'a> {
                     .zip(service.last_completed())
                     .is_some_and(|(own, other)| are_related(own, other))
         });
-        related.filter_map(move |(_, service)| service.jobs.get(job).map(AsRef::as_ref))
+        related.filter_map(move |(_, service)| service.jobs().get(job).map(AsRef::as_ref))
     }
 
     pub(crate) fn job_handled_until(&self, job: &JobName) -> WallTime {
@@ -100,9 +100,9 @@ impl<'a> View<'a> {
             service.active().is_some_and(|active| active.kind == RolloutKind::Rollback);
         if self.are_jobs_disabled() {
             Err(JobWait::Disabled)
-        } else if let Some(host) = service.unreported_job_hosts.first() {
+        } else if let Some(host) = service.unreported_job_hosts().first() {
             Err(JobWait::Unreported(host.clone()))
-        } else if service.stopped.is_some() {
+        } else if service.stopped().is_some() {
             Err(JobWait::Stopped)
         } else if self.is_in_downtime() {
             Err(JobWait::Downtime)
@@ -110,7 +110,7 @@ impl<'a> View<'a> {
             Err(JobWait::Migration)
         } else if !service.fits(release) {
             Err(JobWait::Schema)
-        } else if is_rolling_back || service.quarantine.contains_key(&release.id) {
+        } else if is_rolling_back || service.quarantine().contains_key(&release.id) {
             Err(JobWait::RolledBack)
         } else {
             Ok(release)
@@ -131,8 +131,8 @@ impl<'a> View<'a> {
     fn may_be_migrating(&self) -> bool {
         self.database_services().any(|(_, service)| {
             let target = service.active().and_then(|active| active.target.as_ref());
-            let record = target.and_then(|target| service.migrations.get(&target.id));
-            service.migration_lock.is_some()
+            let record = target.and_then(|target| service.migrations().get(&target.id));
+            service.migration_lock().is_some()
                 || record.is_some_and(|migrations| {
                     matches!(migrations.fleet, MigrationState::Unknown { .. })
                 })
@@ -154,7 +154,7 @@ impl<'a> View<'a> {
         is_allowed: impl Fn(&HostId) -> bool,
     ) -> Result<&'a HostId, JobWait> {
         let release = self.check_job(job)?;
-        let last = self.service.jobs.get(job).and_then(|record| record.last.as_ref());
+        let last = self.service.jobs().get(job).and_then(|record| record.last.as_ref());
         let rank = |host: &HostId| match last.filter(|last| last.host == *host) {
             Some(last) if matches!(last.end, JobEnd::NotStarted { .. }) => 2,
             Some(_) => 0,
@@ -178,7 +178,8 @@ impl<'a> View<'a> {
             return Err(Refusal::NotNow("the release has changed since the grant".into()));
         }
         let JobTrigger::Due(due) = run.trigger else { return Ok(()) };
-        let in_effect = self.service.jobs.get(&run.job).and_then(|record| record.schedule.as_ref());
+        let in_effect =
+            self.service.jobs().get(&run.job).and_then(|record| record.schedule.as_ref());
         if due <= self.job_handled_until(&run.job) || in_effect != self.wanted_schedule(&run.job) {
             return Err(Refusal::NotNow("the job is not due at that time".into()));
         }
@@ -192,7 +193,7 @@ impl<'a> View<'a> {
         blocks: impl Fn(&JobRun) -> bool,
     ) -> Result<(), Obstacle> {
         let Some(run) =
-            service.jobs.values().filter_map(|job| job.running()).find(|run| blocks(run))
+            service.jobs().values().filter_map(|job| job.running()).find(|run| blocks(run))
         else {
             return Ok(());
         };
@@ -215,7 +216,7 @@ impl<'a> View<'a> {
         &self,
         entry @ (name, service): NamedService<'_>,
     ) -> Result<(), Obstacle> {
-        if let Some(host) = service.unreported_job_hosts.first() {
+        if let Some(host) = service.unreported_job_hosts().first() {
             return Err(Obstacle::JobsUnreported { service: name.clone(), host: host.clone() });
         }
         self.check_no_jobs(entry, |_| true)

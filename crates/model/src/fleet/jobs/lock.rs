@@ -41,11 +41,11 @@ impl Job {
 
 impl ServiceContext<'_> {
     fn job_mut(&mut self, job: &JobName) -> &mut Job {
-        Arc::make_mut(self.service.jobs.entry(job.clone()).or_default())
+        Arc::make_mut(self.service.jobs.records.entry(job.clone()).or_default())
     }
 
     pub(in crate::fleet) fn job_lock(&self, job: &JobName) -> Option<&JobRun> {
-        self.service.jobs.get(job)?.lock.as_ref()
+        self.service.jobs().get(job)?.lock.as_ref()
     }
 
     pub(in crate::fleet) fn apply_job_step(
@@ -73,14 +73,14 @@ impl ServiceContext<'_> {
                 self.job_mut(job).abandon("its host or the service changed before the start");
             }
             JobStep::Skip { due }
-                if self.service.jobs.get(job).is_some_and(|it| *due > it.handled_until) =>
+                if self.service.jobs().get(job).is_some_and(|it| *due > it.handled_until) =>
             {
                 let record = self.job_mut(job);
                 record.handled_until = *due;
                 record.last_skipped = Some(*due);
             }
             JobStep::Forget if lock.is_none() && self.view().job_definition(job).is_none() => {
-                self.service.jobs.remove(job);
+                self.service.jobs.records.remove(job);
             }
             _ => {
                 return Err(Refusal::NotNow(
@@ -169,7 +169,7 @@ impl ServiceContext<'_> {
     }
 
     fn restore_job_locks(&mut self, host: &HostId, runs: &[JobRun]) -> Result<(), Refusal> {
-        if !self.service.unreported_job_hosts.contains(host) {
+        if !self.service.unreported_job_hosts().contains(host) {
             return Ok(());
         }
         // A job has only one lock. If another host holds it, refuse the report; the host retries
@@ -178,7 +178,7 @@ impl ServiceContext<'_> {
         if let Some(other) = locks.find(|lock| lock.host != *host) {
             return Err(JobWait::Running(other.host.clone()).into());
         }
-        self.service.unreported_job_hosts.remove(host);
+        self.service.jobs.unreported_hosts.remove(host);
         for run in runs.iter().filter(|run| run.host == *host) {
             self.record_start(run.clone());
         }
@@ -195,8 +195,8 @@ impl ServiceContext<'_> {
     }
 
     pub(in crate::fleet) fn free_job_locks_of(&mut self, host: &HostId) {
-        self.service.unreported_job_hosts.remove(host);
-        for job in self.service.jobs.values_mut() {
+        self.service.jobs.unreported_hosts.remove(host);
+        for job in self.service.jobs.records.values_mut() {
             if job.lock.as_ref().is_some_and(|run| run.host == *host) {
                 Arc::make_mut(job).abandon("its host left the fleet");
             }
@@ -211,8 +211,11 @@ impl ServiceContext<'_> {
         for host in &hosts {
             self.ask_for_running_jobs(host);
         }
-        for job in self.service.jobs.values_mut().map(Arc::make_mut) {
-            self.service.unreported_job_hosts.extend(job.lock.as_ref().map(|run| run.host.clone()));
+        for job in self.service.jobs.records.values_mut().map(Arc::make_mut) {
+            self.service
+                .jobs
+                .unreported_hosts
+                .extend(job.lock.as_ref().map(|run| run.host.clone()));
             job.abandon("the cluster was recovered");
             job.schedule = None;
         }
@@ -220,7 +223,7 @@ impl ServiceContext<'_> {
 
     pub(in crate::fleet) fn ask_for_running_jobs(&mut self, host: &HostId) {
         if self.service.known_releases().any(|release| release.jobs(self.name).next().is_some()) {
-            self.service.unreported_job_hosts.insert(host.clone());
+            self.service.jobs.unreported_hosts.insert(host.clone());
         }
     }
 }

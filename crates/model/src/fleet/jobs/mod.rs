@@ -10,6 +10,7 @@
 
 mod conditions;
 mod lock;
+pub(super) mod state;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -183,10 +184,10 @@ impl Fleet {
     pub(super) fn assigned_jobs(&self, host: &HostId) -> BTreeMap<ServiceName, AssignedJobs> {
         let mut assigned = BTreeMap::new();
         for (name, service) in &self.services {
-            let locks = service.jobs.values().filter_map(|job| job.lock.as_ref());
+            let locks = service.jobs().values().filter_map(|job| job.lock.as_ref());
             let jobs = AssignedJobs {
                 runs: locks.filter(|run| run.host == *host).cloned().collect(),
-                must_report: service.unreported_job_hosts.contains(host),
+                must_report: service.unreported_job_hosts().contains(host),
             };
             if jobs != AssignedJobs::default() {
                 assigned.insert(name.clone(), jobs);
@@ -199,9 +200,9 @@ impl Fleet {
     pub(super) fn job_hosts_changed_since<'a>(&'a self, before: &'a Self) -> BTreeSet<&'a HostId> {
         let mut hosts = BTreeSet::new();
         for service in self.services.values().chain(before.services.values()) {
-            hosts.extend(&service.unreported_job_hosts);
+            hosts.extend(service.unreported_job_hosts());
             hosts.extend(
-                service.jobs.values().filter_map(|job| job.lock.as_ref()).map(|run| &run.host),
+                service.jobs().values().filter_map(|job| job.lock.as_ref()).map(|run| &run.host),
             );
         }
         hosts.retain(|host| self.assigned_jobs(host) != before.assigned_jobs(host));

@@ -2,7 +2,6 @@
 //! rollout.
 
 pub(super) mod intent;
-pub(super) mod lineage;
 pub(super) mod plan;
 mod revert;
 mod undo;

@@ -104,7 +104,7 @@ impl<'a> RevertPlan<'a> {
         let RevertAction::RollBack(target) = self.action else { return Vec::new() };
         let passed =
             service.lineage().into_iter().rev().take_while(|release| release.id != target.id);
-        passed.filter(|release| service.quarantine.contains_key(&release.id)).collect()
+        passed.filter(|release| service.quarantine().contains_key(&release.id)).collect()
     }
 
     fn check_urgent(&self) -> Result<(), Rejection> {
@@ -139,7 +139,7 @@ impl Revert {
         // In an unchanged service, a later joint push may already be active, but waiting for the
         // others to roll back.
         let awaits_undo = |active: &Rollout| {
-            let mut others = inputs.iter().filter_map(|input| input.service.next);
+            let mut others = inputs.iter().filter_map(|input| input.service.next_id());
             active.has_changed_no_host() && others.any(|queued| queued == active.id)
         };
         let is_on_target = |service: &Service| {
@@ -205,7 +205,7 @@ fn check_joint(plans: &[RevertPlan<'_>]) -> Result<(), Rejection> {
     if has_database
         && others
             .iter()
-            .any(|other| !first.input.service.database.partners.contains(other.input.name))
+            .any(|other| !first.input.service.database().partners.contains(other.input.name))
     {
         return Err(Rejection::SeparateDatabases { services });
     }
@@ -248,11 +248,11 @@ impl<'a> RevertInput<'a> {
         let service = self.service;
         let dropped = self.dropped().map(|rollout| rollout.id);
         let last = service
-            .rollouts
+            .rollouts()
             .values()
             .rfind(|rollout| !rollout.is_undo() && Some(rollout.id) != dropped)?;
         let is_settled =
-            self.rollout().is_none() && !service.mixed && service.last_completed().is_some();
+            self.rollout().is_none() && !service.is_mixed() && service.last_completed().is_some();
         (is_settled && last.kind == RolloutKind::Push && last.outcome()?.exit_code() == 1)
             .then_some(last)
     }
@@ -291,7 +291,7 @@ impl<'a> RevertInput<'a> {
             && rollout
                 .target
                 .as_ref()
-                .is_some_and(|to| self.service.quarantine.contains_key(&to.id))
+                .is_some_and(|to| self.service.quarantine().contains_key(&to.id))
     }
 
     fn revert_from(
@@ -307,7 +307,7 @@ impl<'a> RevertInput<'a> {
         let is_completed = is_from(service.last_completed());
         if !still_runs
             && service.release(from).is_none()
-            && !service.rollouts.values().any(|old| is_from(old.before.as_ref()))
+            && !service.rollouts().values().any(|old| is_from(old.before.as_ref()))
         {
             return Err(self.unknown(from));
         }
@@ -393,7 +393,7 @@ impl<'a> RevertInput<'a> {
                 service.check_floor(target)?;
                 service.check_not_ahead(target)?;
                 if service.will_migrate(target)
-                    && (service.policy.downtime || !service.database.partners.is_empty())
+                    && (service.policy.downtime || !service.database().partners.is_empty())
                 {
                     return Err(
                         Rejection::RollbackNeedsDowntime { release: target.id.clone() }.into()
@@ -418,7 +418,7 @@ impl<'a> RevertInput<'a> {
         match (&request.from, self.rollout()) {
             (None, Some(rollout)) if rollout.is_rollback() => Err(Ambiguity::RollingBack),
             (None, Some(rollout)) if rollout.has_changed_no_host() => Err(Ambiguity::NotStarted),
-            (None, None) if self.failed_push().is_some() || self.service.mixed => {
+            (None, None) if self.failed_push().is_some() || self.service.is_mixed() => {
                 Err(Ambiguity::LastPushFailed)
             }
             _ if bad.is_none() || bad == action.target().map(|target| &target.id) => {
@@ -440,13 +440,13 @@ impl Service {
             let mut ids = self.lineage().into_iter().rev().map(|release| release.id.clone());
             let current = ids.next();
             let releases: Vec<_> = ids
-                .filter(|id| !self.quarantine.contains_key(id) && !self.ahead.contains(id))
+                .filter(|id| !self.quarantine().contains_key(id) && !self.ahead().contains(id))
                 .collect();
             match current {
                 Some(current) if !releases.is_empty() => {
                     Rejection::AllRolledBack { current, releases }.into()
                 }
-                Some(release) if self.ahead.contains(&release) => {
+                Some(release) if self.ahead().contains(&release) => {
                     Obstacle::Restored { release }.into()
                 }
                 _ => Refusal::NothingBefore,

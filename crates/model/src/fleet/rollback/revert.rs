@@ -163,13 +163,13 @@ impl ServiceContext<'_> {
         }
         self.switch_to(&names[0], |context| context.abort(false, by))??;
         let view = self.view();
-        Ok(names.iter().find_map(|name| view.find_service(name)?.1.active).unwrap_or(id))
+        Ok(names.iter().find_map(|name| view.find_service(name)?.1.active_id()).unwrap_or(id))
     }
 
     /// Aborts the queued push. Otherwise it would start after the rollback, although it is the
     /// older request.
     fn abort_queued(&mut self) {
-        if let Some(next) = self.service.next {
+        if let Some(next) = self.service.next_id() {
             self.finish(next, &Outcome::Aborted);
         }
     }

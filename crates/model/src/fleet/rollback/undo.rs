@@ -25,13 +25,13 @@ impl ServiceContext<'_> {
         self.service.record_undone_push(id, rollback);
         self.inherit_downtime(id, rollback);
         self.set_phase(id, RolloutPhase::RollingBack { by: rollback });
-        self.service.active = Some(rollback);
+        self.service.rollouts.activate(rollback);
         if let Ok(rollback) = self.rollout_mut(rollback) {
             rollback.urgent = urgent;
             rollback.overlap_test = fallback.unwrap_or_default();
         }
         self.shorten_soaks();
-        if let Some(next) = self.service.next {
+        if let Some(next) = self.service.next_id() {
             // A push does not supersede a running rollback.
             self.set_phase(next, RolloutPhase::Queued);
         }

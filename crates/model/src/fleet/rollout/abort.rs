@@ -14,7 +14,7 @@ impl ServiceContext<'_> {
         let id = self.active_id()?;
         self.for_joint(id, |context| {
             context.check_not_stopped()?;
-            if context.service.next == Some(id) {
+            if context.service.next_id() == Some(id) {
                 return Ok(());
             }
             if leave { context.check_may_leave(id) } else { context.check_may_roll_back(id) }
@@ -63,13 +63,13 @@ impl ServiceContext<'_> {
     pub(in crate::fleet) fn abort_for_stop(&mut self) -> Result<(), Refusal> {
         let Some(active) = self.service.active() else { return Ok(()) };
         let ended = match self.check_claim(active, Claim::Stop) {
-            Ok(()) => self.service.active,
+            Ok(()) => self.service.active_id(),
             // The rollout stays open until the restore is recorded, because it keeps the old
             // release from starting.
             Err(_) if self.view().may_need_restore() => None,
             Err(refusal) => return Err(refusal),
         };
-        for id in [self.service.next, ended].into_iter().flatten() {
+        for id in [self.service.next_id(), ended].into_iter().flatten() {
             self.finish(id, &Outcome::Aborted);
         }
         Ok(())
@@ -83,7 +83,7 @@ impl ServiceContext<'_> {
             None,
             EventKind::OperatorAction { action: "abort".into(), by: by.clone() },
         );
-        if self.service.next == Some(id) {
+        if self.service.next_id() == Some(id) {
             // The joint push is still queued for this service, so it has changed none of the
             // service's hosts.
             self.finish(id, &Outcome::Aborted);
@@ -91,7 +91,7 @@ impl ServiceContext<'_> {
             self.roll_back(id, true, by);
         } else {
             // A restart leaves every host on the release that it had.
-            self.service.mixed |= (touched && !restarts) || self.is_partly_rolled_back();
+            self.service.rollouts.mixed |= (touched && !restarts) || self.is_partly_rolled_back();
             self.finish(id, &Outcome::Aborted);
         }
         Ok(())

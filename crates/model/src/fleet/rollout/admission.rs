@@ -221,7 +221,7 @@ impl View<'_> {
         let Some(to) = self.service.next().and_then(|next| next.target.as_ref()) else {
             return false;
         };
-        let is_retry = self.service.retreats.contains_key(&to.id) || self.service.is_behind(to);
+        let is_retry = self.service.retreats().contains_key(&to.id) || self.service.is_behind(to);
         is_retry && !rollback.is_halted()
     }
 
@@ -270,9 +270,10 @@ impl View<'_> {
     /// Whether the push in the queue can replace all rollouts of the joint push `active`.
     fn is_replaced_whole(&self, active: &Rollout) -> bool {
         let is_replaced = |member: &Rollout| {
-            self.service_of(member).next == self.service.next && self.is_interruptible(member)
+            self.service_of(member).next_id() == self.service.next_id()
+                && self.is_interruptible(member)
         };
-        self.service.next.is_some() && self.push_members(active).all(is_replaced)
+        self.service.next_id().is_some() && self.push_members(active).all(is_replaced)
     }
 
     /// Whether a joint push is starting the hosts that it stopped. Ending it now could leave the

@@ -25,7 +25,9 @@ impl ServiceContext<'_> {
         let viable_states = [PartState::Pending, PartState::Changing, PartState::Changed];
         let cannot_succeed =
             !self.peer_states(id, host).iter().any(|state| viable_states.contains(state));
-        let Some(rollout) = self.service.rollouts.get_mut(&id).map(Arc::make_mut) else { return };
+        let Some(rollout) = self.service.rollouts.history.get_mut(&id).map(Arc::make_mut) else {
+            return;
+        };
         rollout.failures.push((host.clone(), failure.clone()));
         if tolerance < rollout.failures.len() || cannot_succeed {
             self.fail(id, host, &failure.reason);
@@ -34,7 +36,7 @@ impl ServiceContext<'_> {
 
     /// Fails a rollout because of its release.
     fn fail(&mut self, id: RolloutId, host: &HostId, reason: &str) {
-        let Some(rollout) = self.service.rollouts.get(&id) else { return };
+        let Some(rollout) = self.service.rollouts().get(&id) else { return };
         let kind = rollout.kind;
         let target = rollout.target.clone();
         let phase = rollout.phase.clone();

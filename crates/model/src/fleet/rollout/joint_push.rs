@@ -32,7 +32,7 @@ impl<'a> View<'a> {
         rollout
             .joint
             .iter()
-            .filter_map(|name| Some(&**self.find_service(name)?.1.rollouts.get(&rollout.id)?))
+            .filter_map(|name| Some(&**self.find_service(name)?.1.rollouts().get(&rollout.id)?))
     }
 
     /// The rollout itself, and the other rollouts of its joint push.
@@ -51,7 +51,8 @@ impl<'a> View<'a> {
         rollout: &Rollout,
     ) -> impl Iterator<Item = &'a Rollout> {
         self.joint_members(rollout).filter(|member| {
-            member.service != rollout.service && self.service_of(member).next == Some(member.id)
+            member.service != rollout.service
+                && self.service_of(member).next_id() == Some(member.id)
         })
     }
 
@@ -196,7 +197,7 @@ impl ServiceContext<'_> {
                     .unwrap_or(Outcome::Failed),
             );
         } else if self.level >= since::QUEUED_JOINT_PUSHES
-            && self.service.rollouts.contains_key(&self.new_rollout_id())
+            && self.service.rollouts().contains_key(&self.new_rollout_id())
         {
             // A rollout's id is its log revision, and this entry has already begun a rollout. So
             // the rollback must wait for another entry, which the planner proposes.

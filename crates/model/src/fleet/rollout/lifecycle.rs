@@ -5,8 +5,8 @@ use std::sync::Arc;
 use crate::{
     Release, RolloutId,
     fleet::{
-        Advance, COMPLETED_KEPT, Downtime, EventKind, Gating, Halt, HaltedPhase, Host, Operator,
-        Outcome, OverlapTest, PartState, Provenance, ROLLOUTS_KEPT, Refusal, Rejection, Rollout,
+        Advance, Downtime, EventKind, Gating, Halt, HaltedPhase, Host, Operator, Outcome,
+        OverlapTest, PartState, Provenance, ROLLOUTS_KEPT, Refusal, Rejection, Rollout,
         RolloutKind, RolloutPhase, RolloutSecrets, Timer, context::ServiceContext, since,
     },
 };
@@ -60,28 +60,31 @@ impl ServiceContext<'_> {
         };
 
         let release = rollout.target.as_ref().map(|release| release.id.clone());
-        self.service.rollouts.insert(id, Arc::new(rollout));
+        self.service.rollouts.history.insert(id, Arc::new(rollout));
         self.emit(Some(id), None, EventKind::RolloutBegan { release, why: kind, by: by.clone() });
         self.prune_rollouts();
         id
     }
 
     fn prune_rollouts(&mut self) {
-        while self.service.rollouts.len() > ROLLOUTS_KEPT {
-            let ended = self.service.rollouts.values().find(|rollout| rollout.outcome().is_some());
+        while self.service.rollouts().len() > ROLLOUTS_KEPT {
+            let ended =
+                self.service.rollouts().values().find(|rollout| rollout.outcome().is_some());
             let Some(oldest) = ended.map(|rollout| rollout.id) else { return };
-            let pruned =
-                self.service.rollouts.remove(&oldest).and_then(|rollout| rollout.target.clone());
+            let pruned = self
+                .service
+                .rollouts
+                .history
+                .remove(&oldest)
+                .and_then(|rollout| rollout.target.clone());
             let Some(pruned) = pruned else { continue };
             // Migration results are kept permanently, so drop their output (up to 16 KiB each) to
             // limit growth.
             let mut targets =
-                self.service.rollouts.values().filter_map(|rollout| rollout.target.as_ref());
+                self.service.rollouts().values().filter_map(|rollout| rollout.target.as_ref());
             let is_referenced = targets.any(|target| target.has_same_code(&pruned));
-            if let Some(migrations) = self.service.migrations.get_mut(&pruned.id)
-                && !is_referenced
-            {
-                Arc::make_mut(migrations).discard_output();
+            if !is_referenced {
+                self.service.database.discard_output(&pruned.id);
             }
         }
     }
@@ -187,16 +190,16 @@ impl ServiceContext<'_> {
         }
         if let RolloutKind::RollbackOf { rollout: cause, aborted } = kind {
             let is_first_release =
-                self.service.rollouts.get(&cause).is_some_and(|cause| cause.before.is_none());
+                self.service.rollouts().get(&cause).is_some_and(|cause| cause.before.is_none());
             self.finish(cause, &outcome_after_rollback(outcome, aborted, is_first_release));
         }
 
-        if self.service.active == Some(id) {
-            self.service.active = None;
+        if self.service.active_id() == Some(id) {
+            self.service.rollouts.active = None;
             self.reset_setbacks();
             self.promote_next();
-        } else if self.service.next == Some(id) {
-            self.service.next = None;
+        } else if self.service.next_id() == Some(id) {
+            self.service.rollouts.next = None;
         }
         self.prune_staged();
         self.prune_secrets();
@@ -218,17 +221,14 @@ impl ServiceContext<'_> {
 
     fn record_completion(&mut self, id: RolloutId, kind: RolloutKind, target: Option<Release>) {
         let Some(target) = target else { return };
-        self.service.mixed = false;
+        self.service.rollouts.mixed = false;
         if matches!(kind, RolloutKind::Push | RolloutKind::Rollback | RolloutKind::Restart) {
             self.schedule_contract(id, &target);
             self.revoke_outdated(&target);
-            self.service.completed.retain(|release| release.id != target.id);
             let secrets = target.secrets;
-            self.service.completed.push(target);
+            self.service.releases.complete(target);
             self.record_changed_secrets(id, secrets);
             self.adopt_secrets(secrets);
-            let surplus = self.service.completed.len().saturating_sub(COMPLETED_KEPT);
-            self.service.completed.drain(..surplus);
             self.quarantine_predecessor(id);
         }
     }

@@ -2,7 +2,6 @@
 
 mod abort;
 pub(super) mod admission;
-pub(super) mod channel;
 mod failure;
 pub(super) mod halt;
 mod joint_push;
@@ -11,13 +10,12 @@ mod lookup;
 mod ownership;
 mod participants;
 mod pause_resume;
-mod progress;
-pub(super) mod provenance;
+pub(super) mod progress;
 pub(super) mod push;
-pub(super) mod quarantine;
 mod queue;
 mod restart;
 mod staging;
+pub(super) mod state;
 pub(super) mod warning;
 mod waves;
 

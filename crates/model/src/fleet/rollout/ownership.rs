@@ -16,7 +16,7 @@ impl Service {
     pub(in crate::fleet) fn owner(&self) -> Option<&ApplicationName> {
         let open = [self.next(), self.active()].into_iter().flatten();
         let targets = open.filter_map(|rollout| rollout.target.as_ref());
-        let data_owner = self.data_owner.as_ref().filter(|_| self.completed.is_empty());
+        let data_owner = self.data_owner().filter(|_| self.completed().is_empty());
         targets.chain(self.last_completed()).find_map(Release::application).or(data_owner)
     }
 

@@ -22,7 +22,7 @@ impl ServiceContext<'_> {
         });
         let is_undo = matches!(kind, RolloutKind::RollbackOf { .. });
         let was_stopped =
-            |cause| self.service.rollouts.get(&cause).is_some_and(|it| it.downtime.stopped);
+            |cause| self.service.rollouts().get(&cause).is_some_and(|it| it.downtime.stopped);
         let restarts_all =
             matches!(kind, RolloutKind::RollbackOf { rollout, .. } if was_stopped(rollout));
         // If a restore has undone the release's migration, hosts that already run the release must
@@ -134,7 +134,7 @@ impl ServiceContext<'_> {
 
     /// Marks a changed host as pending again if `release` is not the active rollout's target.
     pub(in crate::fleet) fn reopen_part(&mut self, host: &HostId, release: Option<&Release>) {
-        if let Some(active) = self.service.active
+        if let Some(active) = self.service.active_id()
             && self.part(active, host) == Some(PartState::Changed)
             && self
                 .rollout(active)
@@ -151,7 +151,7 @@ impl ServiceContext<'_> {
         let current = host_service.current.clone();
         let serves = host_service.availability == Availability::In;
         let changing = host_service.change.is_some();
-        for id in [self.service.active, self.service.next].into_iter().flatten() {
+        for id in [self.service.active_id(), self.service.next_id()].into_iter().flatten() {
             let Ok(rollout) = self.rollout(id) else { continue };
             let open = match self.part(id, host) {
                 Some(PartState::Pending) => true,

@@ -67,7 +67,7 @@ impl ServiceContext<'_> {
                     self.check_not_quarantined(target)?;
                 }
                 if let Some(release) =
-                    target.filter(|target| self.service.quarantine.contains_key(*target))
+                    target.filter(|target| self.service.quarantine().contains_key(*target))
                 {
                     let service = self.name;
                     return Err(Rejection::TargetQuarantined {

@@ -18,7 +18,7 @@ pub(crate) struct Progress {
     /// The rollout is on its way to its first migration or host, and has not passed its start
     /// gates.
     pub(super) is_preparing: bool,
-    pub(super) impact: Impact,
+    pub(in crate::fleet) impact: Impact,
     pub(super) migration: MigrationStage,
     /// The hosts are stopped while this service or a partner migrates. Ending the rollout would
     /// restart them.
@@ -27,7 +27,7 @@ pub(crate) struct Progress {
 
 /// The effect on the hosts that a rollback would have to undo.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Impact {
+pub(in crate::fleet) enum Impact {
     None,
     /// No release has completed, and hosts still run the release of an earlier rollout. Only a
     /// rollback stops it.
@@ -55,10 +55,10 @@ impl View<'_> {
     pub(crate) fn progress(&self, rollout: &Rollout) -> Progress {
         let service = self.service_of(rollout);
         let is_migrating = |service: &Service| {
-            service.migration_lock.as_ref().is_some_and(|lock| lock.task == Task::Migrate)
+            service.migration_lock().is_some_and(|lock| lock.task == Task::Migrate)
         };
         let partners =
-            service.database.partners.iter().filter_map(|name| Some(self.find_service(name)?.1));
+            service.database().partners.iter().filter_map(|name| Some(self.find_service(name)?.1));
         let next = next_advance(rollout);
         Progress {
             next,
@@ -77,13 +77,13 @@ impl View<'_> {
     }
 
     fn migration_stage(&self, service: &Service, rollout: &Rollout) -> MigrationStage {
-        let pending = service.contract.as_ref().zip(rollout.target.as_ref());
+        let pending = service.contract().zip(rollout.target.as_ref());
         let awaits_contract = pending
             .is_some_and(|(contract, target)| contract.release.generation() < target.generation())
             || (rollout.service == *self.name
                 && rollout.target.as_ref().is_some_and(|to| self.skipped_contract(to).is_some()));
         match rollout.phase {
-            _ if service.migration_lock.is_some() => MigrationStage::Locked,
+            _ if service.migration_lock().is_some() => MigrationStage::Locked,
             RolloutPhase::Halted {
                 during: HaltedPhase::Migrating,
                 why: Halt::MigrationUnknown { .. },
@@ -102,7 +102,7 @@ impl View<'_> {
                     .as_ref()
                     .is_some_and(|change| change.purpose.rollout().is_some())
         };
-        let is_first_release = rollout.before.is_none() && !service.mixed;
+        let is_first_release = rollout.before.is_none() && !service.is_mixed();
         if rollout.waves > 0 || rollout.downtime.stopped {
             Impact::HostsChanged
         } else if is_first_release

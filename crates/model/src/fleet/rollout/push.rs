@@ -155,7 +155,7 @@ impl ServiceContext<'_> {
             return Ok(None);
         }
 
-        let target = self.service.rollouts.get(&id).and_then(|it| it.target.as_ref());
+        let target = self.service.rollouts().get(&id).and_then(|it| it.target.as_ref());
         let is_ignored = |target: &Release| {
             target.schema != push.release.schema
                 || target.definition.is_some() != push.release.definition.is_some()
@@ -206,7 +206,7 @@ impl ServiceContext<'_> {
         // A partner's policy counts too, or the first of two separate pushes would migrate while
         // that partner serves.
         let by_policy =
-            view.database_services().any(|(_, it)| it.policy.downtime && !it.is_removed);
+            view.database_services().any(|(_, it)| it.policy.downtime && !it.is_removed());
         let downtime = Downtime {
             requested: forced || (by_policy && will_migrate),
             forced,
@@ -260,7 +260,7 @@ impl ServiceContext<'_> {
         let view = self.view();
         let staying = names.iter().zip(displaced).filter(|(_, displaced)| displaced.is_none());
         let staying: Vec<RolloutId> =
-            staying.filter_map(|(name, _)| view.find_service(name)?.1.active).collect();
+            staying.filter_map(|(name, _)| view.find_service(name)?.1.active_id()).collect();
         displaced.iter().map(|id| id.filter(|id| !staying.contains(id))).collect()
     }
 
@@ -275,7 +275,7 @@ impl ServiceContext<'_> {
         // rolled-back release.
         if claim == Claim::JointPush
             && active.is_protected()
-            && self.service.retreats.contains_key(&release.id)
+            && self.service.retreats().contains_key(&release.id)
         {
             return Err(Rejection::RollingBack { rollout: active.id }.into());
         }

@@ -32,14 +32,14 @@ impl ServiceContext<'_> {
                     && !has_failed)
                     || host_service.excluded.is_some()
             });
-            let mut completed = self.service.rollouts.values().rev();
+            let mut completed = self.service.rollouts().values().rev();
             let last = completed.find(|rollout| rollout.outcome() == Some(&Outcome::Completed))?;
             return (all_on_target
                 && !self.service.is_migration_undone(release)
                 && same(last.target.as_ref()))
             .then_some(last.id);
         };
-        let moving = !active.is_undo() && self.service.next.is_none();
+        let moving = !active.is_undo() && self.service.next_id().is_none();
         (moving && same(active.target.as_ref())).then_some(active.id)
     }
 
@@ -54,9 +54,9 @@ impl ServiceContext<'_> {
         let stages = self.view().may_stage_next();
         let phase = if stages { RolloutPhase::Staging } else { RolloutPhase::Queued };
         let id = self.begin(Some(release), kind, by, phase);
-        if self.service.active.is_none() {
-            self.service.active = Some(id);
-        } else if let Some(older) = self.service.next.replace(id) {
+        if self.service.active_id().is_none() {
+            self.service.rollouts.active = Some(id);
+        } else if let Some(older) = self.service.rollouts.next.replace(id) {
             if self.level >= since::REVERTS {
                 self.inherit_quarantine(older, id);
             }
@@ -88,8 +88,8 @@ impl ServiceContext<'_> {
 
     /// Makes the queued rollout active, and recomputes its hosts and its previous release.
     pub(super) fn promote_next(&mut self) {
-        let Some(id) = self.service.next.take() else { return };
-        self.service.active = Some(id);
+        let Some(id) = self.service.rollouts.next.take() else { return };
+        self.service.rollouts.active = Some(id);
         self.update_secrets(id);
         let before = self.service.last_completed().cloned();
         let Ok(rollout) = self.rollout(id) else { return };
@@ -128,9 +128,9 @@ impl ServiceContext<'_> {
     /// Replaces the active rollout with a newer, fully staged push. Changes in progress finish, and
     /// no others start. A joint push does so in all its services at once.
     pub(super) fn take_over(&mut self, id: RolloutId) -> Result<(), Refusal> {
-        let active = self.service.active.ok_or(Refusal::NoRollout)?;
+        let active = self.service.active_id().ok_or(Refusal::NoRollout)?;
         let current = self.rollout(active)?;
-        if self.service.next != Some(id) {
+        if self.service.next_id() != Some(id) {
             return Err(Refusal::Busy { rollout: active, phase: current.phase.label().into() });
         }
         self.check_claim(current, Claim::Staged)?;
@@ -139,13 +139,13 @@ impl ServiceContext<'_> {
     }
 
     fn replace_active(&mut self, id: RolloutId) -> Result<(), Refusal> {
-        let Some(active) = self.service.active.filter(|active| *active != id) else {
+        let Some(active) = self.service.active_id().filter(|active| *active != id) else {
             return Ok(());
         };
         // Add no hosts, because staging was checked only for the current ones. Recompute their
         // states, since the old rollout may have changed them after the push.
-        self.service.next = None;
-        self.service.active = Some(id);
+        self.service.rollouts.next = None;
+        self.service.rollouts.active = Some(id);
         self.supersede(active, id);
         self.update_secrets(id);
         self.reset_setbacks();
@@ -187,7 +187,7 @@ impl Fleet {
         let queued = self
             .services
             .iter()
-            .filter(|(_, service)| self.level >= since::REVERTS && service.next.is_some());
+            .filter(|(_, service)| self.level >= since::REVERTS && service.next_id().is_some());
         for name in queued.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
             if let Ok(mut context) = self.context(&name, writer) {
                 context.start_staging_next();

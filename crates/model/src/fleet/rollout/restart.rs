@@ -13,7 +13,7 @@ impl View<'_> {
         self.level >= since::STUCK_TAKEOVER
             && active.kind == RolloutKind::Restart
             && active.paused.is_none()
-            && self.service.next.is_none()
+            && self.service.next_id().is_none()
             && self.has_stuck_host(active)
     }
 
@@ -25,8 +25,8 @@ impl View<'_> {
         };
         self.level >= since::STUCK_TAKEOVER
             && !self.name.is_system()
-            && !service.mixed
-            && service.stopped.is_none()
+            && !service.is_mixed()
+            && service.stopped().is_none()
             && service.last_completed().is_some_and(is_good)
             && service.active().is_none_or(|active| self.is_stuck_restart(active))
     }
@@ -48,7 +48,7 @@ impl ServiceContext<'_> {
         if stalled.is_none() {
             self.check_idle()?;
         }
-        self.begin_restart(stalled, by, self.service.secrets.current).map(Reply::Accepted)
+        self.begin_restart(stalled, by, self.service.secrets.current()).map(Reply::Accepted)
     }
 
     pub(in crate::fleet) fn begin_restart(

@@ -86,7 +86,7 @@ impl ServiceContext<'_> {
             return Err(Rejection::NoHostsLeft.into());
         }
 
-        if self.service.active != Some(id) {
+        if self.service.active_id() != Some(id) {
             self.take_over(id)?;
         }
         self.drop_silent_hosts(id, dropped);

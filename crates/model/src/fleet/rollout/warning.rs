@@ -107,8 +107,7 @@ impl Service {
         is_push: bool,
     ) -> Option<Warning> {
         let generation = release.generation();
-        if let Some(scheduled) =
-            self.contract.as_ref().map(|contract| contract.release.generation())
+        if let Some(scheduled) = self.contract().map(|contract| contract.release.generation())
             && (generation < scheduled
                 || (generation == scheduled && !release.has_contract() && !is_push))
         {
@@ -118,14 +117,16 @@ impl Service {
             return None;
         }
         if !release.has_contract() {
-            let mut due = self.database.history.unfinished.contracts.iter();
+            let mut due = self.database().history.unfinished.contracts.iter();
             let due = due.find(|due| due.generation == generation && due.service == *name)?;
             return Some(Warning::ContractWithdrawn { release: due.release.clone(), generation });
         }
-        let earlier =
-            self.completed.iter().rfind(|it| it.generation() == generation && it.has_contract())?;
+        let earlier = self
+            .completed()
+            .iter()
+            .rfind(|it| it.generation() == generation && it.has_contract())?;
         let release = Some(earlier.id.clone()).filter(|_| release.has_other_contract(earlier))?;
-        Some(match generation <= self.database.contracted {
+        Some(match generation <= self.database().contracted {
             true => Warning::ContractIgnored { release, generation },
             false => Warning::ContractReplaced { release, generation },
         })
@@ -134,10 +135,10 @@ impl Service {
 
 impl View<'_> {
     fn rolled_back_warning(&self, release: &Release) -> Option<Warning> {
-        let rollback = self.service.retreats.get(&release.id)?.rollout;
+        let rollback = self.service.retreats().get(&release.id)?.rollout;
         let by = self
             .service
-            .rollouts
+            .rollouts()
             .get(&rollback)
             .map(|rollback| rollback.by.clone())
             .unwrap_or_default();
@@ -155,7 +156,7 @@ impl View<'_> {
     /// they share one.
     fn not_joint_warning(&self, release: &Release, pushed: &[ServiceName]) -> Option<Warning> {
         let own = self.service;
-        let is_partner = |name| own.database.partners.contains(name);
+        let is_partner = |name| own.database().partners.contains(name);
         let same_code = self.all.iter().filter(|(name, other)| {
             let has_release = other.wanted_releases().iter().any(|wanted| wanted.id == release.id);
             let runs_same = own
@@ -217,8 +218,9 @@ impl ServiceContext<'_> {
         let view = self.view();
         let service = &*self.service;
         let migrates = pushed.first() == Some(self.name) && service.will_migrate(release);
-        let lacks_backup =
-            migrates && service.database.history.expects_backups && view.backup_service().is_none();
+        let lacks_backup = migrates
+            && service.database().history.expects_backups
+            && view.backup_service().is_none();
         let warnings = [
             service.name_warning(self.name, release),
             view.rolled_back_warning(release),
@@ -230,16 +232,16 @@ impl ServiceContext<'_> {
             service.contract_warning(self.name, release, true),
             view.short_soak_warning(release),
             service
-                .stops_first
+                .stops_first()
                 .filter(|_| {
                     service.policy.beside
                         && self.members().any(|(_, host_service)| view.may_fall_back(host_service))
                 })
                 .map(|rollout| Warning::StopsFirst { service: self.name.clone(), rollout }),
-            (!service.secrets.staged.is_empty() && service.is_unapproved(release)).then(|| {
+            (!service.secrets.staged().is_empty() && service.is_unapproved(release)).then(|| {
                 Warning::StagedSecrets {
                     service: self.name.clone(),
-                    names: secrets::list(service.secrets.staged.keys()),
+                    names: secrets::list(service.secrets.staged().keys()),
                 }
             }),
             service
@@ -266,7 +268,7 @@ impl ServiceContext<'_> {
             release.definition.is_some()
                 && release.service(name).is_none()
                 && !pushed.contains(name)
-                && view.find_service(name).is_some_and(|(_, other)| other.stopped.is_none())
+                && view.find_service(name).is_some_and(|(_, other)| other.stopped().is_none())
                 && view.members(name).any(|(_, host_service)| host_service.current.is_some())
         };
         let earlier = service.last_completed().filter(|_| pushed.first() == Some(self.name));

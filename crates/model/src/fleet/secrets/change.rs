@@ -129,7 +129,7 @@ impl ServiceContext<'_> {
         );
 
         let in_flight = self.in_flight_edits();
-        if let Some(rollout) = self.service.active.filter(|_| !in_flight.is_empty())
+        if let Some(rollout) = self.service.active_id().filter(|_| !in_flight.is_empty())
             && (change.discard_staged
                 || (!change.stage && edits.keys().any(|name| in_flight.contains_key(name))))
         {
@@ -176,7 +176,7 @@ impl ServiceContext<'_> {
             Some(name) => {
                 Err(Rejection::SecretIsStaged { service: self.name.clone(), name }.into())
             }
-            None if self.service.mixed => {
+            None if self.service.is_mixed() => {
                 Err(Rejection::SecretsWhileMixed { service: self.name.clone() }.into())
             }
             None => Ok(Some(version)),
@@ -200,10 +200,10 @@ impl ServiceContext<'_> {
         let is_lost = self.are_secrets_lost();
         match service.active() {
             Some(active) => {
-                active.kind != RolloutKind::Restart && (service.stopped.is_some() || is_lost)
+                active.kind != RolloutKind::Restart && (service.stopped().is_some() || is_lost)
             }
-            None if service.mixed => is_lost,
-            None => service.stopped.is_some() || service.last_completed().is_none(),
+            None if service.is_mixed() => is_lost,
+            None => service.stopped().is_some() || service.last_completed().is_none(),
         }
     }
 

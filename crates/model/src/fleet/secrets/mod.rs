@@ -7,6 +7,7 @@
 mod change;
 mod grants;
 mod rollback;
+mod survival;
 mod versions;
 
 use std::{
@@ -29,20 +30,20 @@ pub type Edits = BTreeMap<String, Option<Entry>>;
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct Secrets {
     /// The version of the last completed release.
-    pub current: Option<Fence>,
+    current: Option<Fence>,
     /// The current version, and those of open rollouts.
-    pub versions: Vec<Arc<Version>>,
+    versions: Vec<Arc<Version>>,
     /// The newest version so far.
-    pub latest: Option<Fence>,
+    latest: Option<Fence>,
     /// The changes that the next push of a new release applies.
-    pub staged: Edits,
-    pub granted: BTreeSet<HostId>,
+    staged: Edits,
+    granted: BTreeSet<HostId>,
     /// Every host that declares the service may have the secrets, even if it is not in `granted`.
-    pub all_hosts: bool,
+    all_hosts: bool,
     /// The newest version that a host runs with, but that was lost when the cluster was recovered.
     /// Versions older than this one may lack secrets.
     #[serde(rename = "forgotten")]
-    pub lost_version: Option<Fence>,
+    lost_version: Option<Fence>,
 }
 
 /// Why a host cannot start a release with its secrets.
@@ -65,6 +66,26 @@ pub enum MissingSecrets {
 }
 
 impl Secrets {
+    pub fn current(&self) -> Option<Fence> {
+        self.current
+    }
+
+    pub fn versions(&self) -> &[Arc<Version>] {
+        &self.versions
+    }
+
+    pub fn staged(&self) -> &Edits {
+        &self.staged
+    }
+
+    pub fn granted(&self) -> &BTreeSet<HostId> {
+        &self.granted
+    }
+
+    pub fn is_granted_to_all(&self) -> bool {
+        self.all_hosts
+    }
+
     #[must_use]
     pub fn is_granted(&self, host: &HostId) -> bool {
         self.all_hosts || self.granted.contains(host)

@@ -2,7 +2,7 @@
 //!
 //! Hosts delete old values, so an operator stages them again, and the rollback applies them.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
@@ -48,7 +48,7 @@ impl Service {
     /// The secrets that have changed together with the code since `release` last completed.
     #[must_use]
     pub fn secrets_changed_since(&self, release: &Release) -> BTreeSet<&str> {
-        let deployments = self.rollouts.values().rev().filter(|rollout| {
+        let deployments = self.rollouts().values().rev().filter(|rollout| {
             rollout.outcome() == Some(&Outcome::Completed)
                 && matches!(rollout.kind, RolloutKind::Push | RolloutKind::Rollback)
         });
@@ -73,9 +73,9 @@ impl ServiceContext<'_> {
             self.service.secrets.edits_of(version).into_keys().collect();
         if self.level >= since::ORDERED_SECRETS
             && !changed.is_empty()
-            && let Some(rollout) = self.service.rollouts.get_mut(&id)
+            && let Some(rollout) = self.service.rollouts.get_mut(id)
         {
-            Arc::make_mut(rollout).secrets.changed = changed;
+            rollout.secrets.changed = changed;
         }
     }
 
@@ -93,7 +93,7 @@ impl ServiceContext<'_> {
         };
         let view = self.view();
         let named_services = || services.iter().filter_map(|name| Some(view.find_service(name)?.1));
-        let rollouts = || named_services().filter_map(|service| service.rollouts.get(&id));
+        let rollouts = || named_services().filter_map(|service| service.rollouts().get(&id));
         if rollouts().any(|rollout| rollout.secrets.takes_staged && rollout.outcome().is_none()) {
             return Ok(());
         }

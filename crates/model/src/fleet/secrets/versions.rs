@@ -33,15 +33,6 @@ impl Secrets {
         }
     }
 
-    /// Turns the current secrets into staged changes, to make room for adopted ones.
-    pub(in crate::fleet) fn stage_current(&mut self) {
-        for (name, entry) in self.entries(self.current) {
-            self.staged.entry(name).or_insert(Some(entry));
-        }
-        self.current = None;
-        self.versions.clear();
-    }
-
     /// The version with these entries, which is created as `id` unless it exists.
     pub(super) fn version_of(&mut self, entries: Entries, id: Fence) -> Fence {
         let is_same =
@@ -147,10 +138,8 @@ impl ServiceContext<'_> {
         service.secrets.current = version;
         let entries = service.secrets.entries(version);
         service.secrets.staged.retain(|name, edit| entries.get(name) != edit.as_ref());
-        let contract = service.contract.as_mut().map(|contract| &mut contract.release);
-        for release in service.completed.last_mut().into_iter().chain(contract) {
-            release.secrets = version;
-        }
+        service.releases.use_secrets(version);
+        service.database.use_secrets(version);
         // Let hosts retry the completed release, which may have failed there because of the old
         // values.
         let completed = service.last_completed().map(|release| release.id.clone());

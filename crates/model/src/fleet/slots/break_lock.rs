@@ -3,8 +3,8 @@
 use crate::{
     Fence, HostId,
     fleet::{
-        EventKind, HostService, Lock, MigrationState, Operator, PartState, PhaseKind, Refusal,
-        Rejection, Reply, context::ServiceContext,
+        EventKind, HostService, Lock, Operator, PartState, PhaseKind, Refusal, Rejection, Reply,
+        context::ServiceContext,
     },
 };
 
@@ -19,7 +19,7 @@ impl ServiceContext<'_> {
     ) -> Result<Reply, Refusal> {
         let current_fence = match lock {
             Lock::SlotOf(host) => self.host(host)?.change.as_ref().map(|change| change.fence),
-            Lock::Migration => self.service.migration_lock.as_ref().map(|lock| lock.fence),
+            Lock::Migration => self.service.migration_lock().map(|lock| lock.fence),
             Lock::Job(job) => self.job_lock(job).map(|run| run.fence),
         };
         if current_fence != Some(fence) {
@@ -52,8 +52,8 @@ impl ServiceContext<'_> {
             }
             Lock::Migration => self
                 .service
-                .migration_lock
-                .iter()
+                .migration_lock()
+                .into_iter()
                 .map(|lock| describe(&lock.host, lock.fence))
                 .collect(),
         };
@@ -97,7 +97,7 @@ impl ServiceContext<'_> {
         let rollout = change.purpose.rollout();
         // The host must still be updated. It is already out of service, so its next slot uses none
         // of the budget. A failed host is retried only in a rollback.
-        for id in [rollout, self.service.active].into_iter().flatten() {
+        for id in [rollout, self.service.active_id()].into_iter().flatten() {
             let is_undo = self.rollout(id).is_ok_and(|rollout| rollout.is_undo());
             if is_undo && self.part(id, host) == Some(PartState::Failed) {
                 self.set_part(id, host, PartState::Changing);
@@ -106,20 +106,6 @@ impl ServiceContext<'_> {
         }
         let lock = format!("slot of {host} (fence {})", change.fence);
         self.emit(rollout, Some(host), EventKind::LockBroken { lock, by: by.clone() });
-        Ok(Reply::Done)
-    }
-
-    pub(in crate::fleet) fn break_migration_lock(
-        &mut self,
-        by: &Operator,
-    ) -> Result<Reply, Refusal> {
-        let lock = self.service.migration_lock.take();
-        let lock = lock.ok_or(Rejection::NoMigrationLock)?;
-        let name = format!("migration lock of {} (fence {})", lock.host, lock.fence);
-        self.emit(None, Some(&lock.host), EventKind::LockBroken { lock: name, by: by.clone() });
-        let reason = "the lock of its host was broken".to_owned();
-        let state = MigrationState::Unknown { host: lock.host.clone(), reason, tail: "".into() };
-        self.task_ended(&lock, state, "");
         Ok(Reply::Done)
     }
 }

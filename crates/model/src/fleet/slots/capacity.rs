@@ -72,7 +72,8 @@ impl ServiceContext<'_> {
     /// still hold when a change starts, and other hosts may have failed since the grant. A host
     /// that is already out of service keeps its grant.
     pub(in crate::fleet) fn revoke_over_budget(&mut self) {
-        while self.service.stopped.is_none() && self.max_unavailable() < self.unavailable_count() {
+        while self.service.stopped().is_none() && self.max_unavailable() < self.unavailable_count()
+        {
             let granted = self.members().filter(|(_, host_service)| {
                 host_service.counts_toward_capacity()
                     && host_service.availability != Availability::Out

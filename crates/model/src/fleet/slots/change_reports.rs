@@ -226,7 +226,7 @@ impl ServiceContext<'_> {
         host: &HostId,
         limit: u32,
     ) -> Result<(), Refusal> {
-        let is_rolling = self.service.active == Some(id)
+        let is_rolling = self.service.active_id() == Some(id)
             && self.rollout(id)?.phase == RolloutPhase::Rolling
             && !self.rollout(id)?.is_undo();
         let host_service = self.host_mut(host)?;
@@ -270,7 +270,7 @@ impl ServiceContext<'_> {
         // A rollback continues without the host. Any other rollout is left as it is: a failure of
         // its release has already been counted, and a failed revert is not that release's
         // fault.
-        for id in [purpose.rollout(), self.service.active].into_iter().flatten() {
+        for id in [purpose.rollout(), self.service.active_id()].into_iter().flatten() {
             if self.rollout(id).is_ok_and(|rollout| rollout.is_undo()) {
                 self.set_part(id, host, PartState::Failed);
             }

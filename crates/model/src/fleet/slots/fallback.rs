@@ -77,7 +77,7 @@ impl View<'_> {
         rollout: Option<&Rollout>,
     ) -> bool {
         let service_stops_first =
-            self.service.stops_first.is_some() && !rollout.is_some_and(Rollout::retests_overlap);
+            self.service.stops_first().is_some() && !rollout.is_some_and(Rollout::retests_overlap);
         (service_stops_first || rollout.is_some_and(Rollout::stops_first))
             && self.may_fall_back(host_service)
     }
@@ -112,7 +112,7 @@ impl ServiceContext<'_> {
         };
         let Some(id) = change.purpose.rollout() else { return false };
         let can_revert = change.from.as_ref().is_some_and(|from| {
-            !self.service.quarantine.contains_key(&from.id) && self.service.fits(from)
+            !self.service.quarantine().contains_key(&from.id) && self.service.fits(from)
         });
         can_revert
             && !change.order.replaces()
@@ -143,7 +143,7 @@ impl ServiceContext<'_> {
         let is_restart = rollout.kind == RolloutKind::Restart;
         let has_canary = rollout.has_canary();
         if rollout.retests_overlap() && !change.order.replaces() {
-            self.service.stops_first = None;
+            self.service.overlaps.stops_first = None;
         }
         match (result, change.order.replaces()) {
             (OverlapTest::Pending, false) => {
@@ -152,11 +152,11 @@ impl ServiceContext<'_> {
                 }
             }
             (OverlapTest::Failed, true) if has_canary => {
-                self.service.overlapped.clear();
+                self.service.overlaps.ports.clear();
                 // Two copies of one release share their writable folders, so they can fail where
                 // two releases do not.
                 if !is_restart {
-                    self.service.stops_first = Some(id);
+                    self.service.overlaps.stops_first = Some(id);
                 }
             }
             _ => (),

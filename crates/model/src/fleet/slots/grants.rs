@@ -59,7 +59,7 @@ impl ServiceContext<'_> {
         let part = rollout.parts.get(host).map(|part| (part.wave, part.state));
         let in_turn = part == Some((wave, PartState::Pending)) && wave.is_some();
         if rollout.phase != RolloutPhase::Rolling
-            || self.service.active != Some(id)
+            || self.service.active_id() != Some(id)
             || rollout.paused.is_some()
             || !in_turn
         {
@@ -109,7 +109,7 @@ impl ServiceContext<'_> {
             return Err(Rejection::DownForMigration.into());
         }
 
-        let part = self.service.active.and_then(|active| self.part(active, host));
+        let part = self.service.active_id().and_then(|active| self.part(active, host));
         // A gate can hold the rollout for days, and a new host must serve meanwhile.
         let view = self.view();
         let is_new_at_gate = self.service.active().is_some_and(|active| {
@@ -143,7 +143,7 @@ impl ServiceContext<'_> {
         if self.level >= since::STOPPED_STUCK_HOSTS
             && let Some(id) =
                 self.host(host)?.change.as_ref().and_then(|stuck| stuck.purpose.rollout())
-            && self.service.active == Some(id)
+            && self.service.active_id() == Some(id)
         {
             self.requeue_host(id, host);
         }
@@ -153,7 +153,7 @@ impl ServiceContext<'_> {
 
     pub(in crate::fleet) fn check_park(&self, host: &HostId) -> Result<(), Refusal> {
         let host_service = self.host(host)?;
-        if self.service.stopped.is_some() && host_service.awaits_stop() {
+        if self.service.stopped().is_some() && host_service.awaits_stop() {
             return Ok(());
         }
         if host_service.parked.is_none() {
@@ -266,7 +266,7 @@ impl ServiceContext<'_> {
     /// P3, P6, P9 and P14: migrated, not quarantined, staged, and not below the floor.
     fn check_release(&self, host: &HostId, release: &Release) -> Result<(), Refusal> {
         self.check_floor(release)?;
-        if let Some(quarantine) = self.service.quarantine.get(&release.id) {
+        if let Some(quarantine) = self.service.quarantine().get(&release.id) {
             return Err(Refusal::Quarantined {
                 release: release.id.clone(),
                 reason: quarantine.reason.clone(),

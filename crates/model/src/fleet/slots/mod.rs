@@ -8,6 +8,7 @@ pub(super) mod grants;
 pub(super) mod overlap;
 pub(super) mod pace;
 mod revocation;
+pub(super) mod state;
 
 use std::fmt;
 

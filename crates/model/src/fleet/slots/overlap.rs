@@ -115,8 +115,8 @@ impl View<'_> {
         // A failed trial reverts and halts, so it needs a requested rollout and a release to revert
         // to.
         let is_requested = rollout.is_some_and(|it| !it.is_undo());
-        let can_halt = is_requested && !self.service.quarantine.contains_key(&from.id);
-        let proven = self.service.overlapped.contains(&port);
+        let can_halt = is_requested && !self.service.quarantine().contains_key(&from.id);
+        let proven = self.service.overlapped_ports().contains(&port);
         let has_passed = rollout.is_some_and(|it| it.overlap_test == OverlapTest::Passed);
         if self.may_fall_back(host_service) {
             match rollout {
@@ -140,8 +140,10 @@ impl View<'_> {
 
 impl ServiceContext<'_> {
     pub(super) fn is_first_overlap(&self, host_service: &HostService, order: Order) -> bool {
-        let is_unproven =
-            host_service.overlap.port.is_some_and(|port| !self.service.overlapped.contains(&port));
+        let is_unproven = host_service
+            .overlap
+            .port
+            .is_some_and(|port| !self.service.overlapped_ports().contains(&port));
         self.level >= since::FIRST_OVERLAP && order == Order::Trial && is_unproven
     }
 
@@ -149,7 +151,7 @@ impl ServiceContext<'_> {
     /// overlapped.
     pub(super) fn mark_port_proven(&mut self, host: &HostId, change: &Change) {
         let port = self.host(host).ok().and_then(|host_service| host_service.overlap.port);
-        self.service.overlapped.extend(port.filter(|_| change.ran_twice));
+        self.service.overlaps.ports.extend(port.filter(|_| change.ran_twice));
     }
 
     /// A trial that fails before its soak makes the host's second port unproven: the service may be
@@ -170,7 +172,7 @@ impl ServiceContext<'_> {
         if let Some(port) =
             host_service.overlap.port.filter(|_| is_trial && phase < PhaseKind::Soaking)
         {
-            self.service.overlapped.remove(&port);
+            self.service.overlaps.ports.remove(&port);
         }
         Ok(())
     }
@@ -192,7 +194,7 @@ impl ServiceContext<'_> {
         if self.level < since::FIRST_OVERLAP {
             // A warm release kept running until the new one was in service, which shows that
             // overlaps work on this port.
-            self.service.overlapped.extend(reported.port.filter(|_| reported.warm));
+            self.service.overlaps.ports.extend(reported.port.filter(|_| reported.warm));
         } else if let Some(change) = &mut self.host_mut(host)?.change {
             change.ran_twice |= reported.warm && !change.order.replaces();
         }

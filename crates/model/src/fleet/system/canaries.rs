@@ -12,7 +12,7 @@ impl ServiceContext<'_> {
     /// The states of all hosts that get the same system as `host`, including `host`. For an
     /// ordinary service, of all hosts.
     pub(in crate::fleet) fn peer_states(&self, id: RolloutId, host: &HostId) -> Vec<PartState> {
-        let Some(rollout) = self.service.rollouts.get(&id) else { return Vec::new() };
+        let Some(rollout) = self.service.rollouts().get(&id) else { return Vec::new() };
         let verdict = |host| self.host(host).ok()?.verdict(rollout.target.as_ref()?);
         let own_verdict = verdict(host);
         rollout

@@ -64,7 +64,7 @@ impl HostService {
 impl Service {
     /// The releases that were pushed after `release` last completed.
     fn releases_after(&self, release: &Release) -> BTreeSet<ReleaseId> {
-        let pushes = self.rollouts.values().rev().filter(|it| !it.is_rollback());
+        let pushes = self.rollouts().values().rev().filter(|it| !it.is_rollback());
         pushes
             .take_while(|it| {
                 (it.target.as_ref(), it.outcome()) != (Some(release), Some(&Outcome::Completed))
@@ -80,7 +80,7 @@ impl Fleet {
     pub fn level_limit(&self) -> u32 {
         let name = ServiceName::system();
         let Some(system) = self.services.get(&name) else { return u32::MAX };
-        if system.active.is_some()
+        if system.active_id().is_some()
             || self.hosts_declaring(&name).any(|(_, host_service)| host_service.change.is_some())
         {
             return self.level;

@@ -255,7 +255,7 @@ impl ServiceContext<'_> {
     pub(in crate::fleet) fn on_host_lost_in_trial(&mut self, host: &HostId, rollout: RolloutId) {
         if self.rollout(rollout).is_ok_and(|it| it.is_undo()) {
             // Prevent the remaining hosts from converging on the suspect system.
-            self.service.mixed = true;
+            self.service.rollouts.leave_mixed();
             self.finish(rollout, &Outcome::RollbackFailed);
         } else {
             self.halt_for_host(

@@ -74,7 +74,7 @@ impl ServiceContext<'_> {
             });
         }
         let id = self.begin(None, RolloutKind::Restart, by, RolloutPhase::Rolling);
-        self.service.active = Some(id);
+        self.service.rollouts.activate(id);
         self.rollout_mut(id)?.reboot = Some(reboot);
         Ok(Reply::Accepted(id))
     }

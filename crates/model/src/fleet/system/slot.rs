@@ -22,7 +22,7 @@ impl HostService {
     pub(crate) fn is_busy(&self, host: &HostId, service: &Service) -> bool {
         let is_parked =
             |change: &Change| change.purpose == Purpose::Park && change.phase == PhaseKind::Parked;
-        service.migration_lock.as_ref().is_some_and(|lock| lock.host == *host)
+        service.migration_lock().is_some_and(|lock| lock.host == *host)
             || self.overlap.retiring.is_some()
             || self.change.as_ref().is_some_and(|change| !is_parked(change))
     }

@@ -13,7 +13,7 @@ fn admit_during_rollback_skips_the_aborted_release() {
     fixture.grant(2).unwrap();
     fixture.begin_change(2);
     fixture.submit(Request::Abort { leave: false });
-    assert!(fixture.service().quarantine.is_empty(), "an abort quarantines nothing");
+    assert!(fixture.service().quarantine().is_empty(), "an abort quarantines nothing");
     assert_eq!(fixture.submit(Request::Admit { host: h(1) }), Reply::Done);
     assert_eq!(fixture.host_service(1).change.as_ref().unwrap().to, None);
 }
@@ -70,7 +70,7 @@ fn admit_does_not_start_a_quarantined_release() {
     fixture.grant(2).unwrap();
     fixture.begin_change(2);
     fixture.report_failed(2);
-    assert!(fixture.service().quarantine.contains_key(&id("b")));
+    assert!(fixture.service().quarantine().contains_key(&id("b")));
     assert_eq!(fixture.submit(Request::Admit { host: h(1) }), Reply::Done);
     let change = fixture.fleet.assignment(&h(1)).services[&web()].change.clone().unwrap();
     assert_eq!((change.to, change.park), (None, false), "a failed release must not start");

@@ -61,9 +61,9 @@ fn keeps_release_rollback_target_and_policy() {
     old.deploy("b");
     old.submit(Request::SetPolicy { policy: policy(2) });
     let new = adopted([1, 2].map(|host| (host, holdings_of(&old, host))));
-    assert_eq!(new.service().completed, [release("a"), release("b")]);
+    assert_eq!(new.service().completed(), [release("a"), release("b")]);
     assert_eq!(new.service().policy, policy(2));
-    assert!(!new.service().mixed);
+    assert!(!new.service().is_mixed());
     assert_eq!(new.host_service(2).current, Some(release("b")));
     assert_eq!(new.fleet.incarnation.counter(), old.fleet.incarnation.counter() + 1);
 }
@@ -73,8 +73,8 @@ fn mixed_hosts_stay_unchanged_in_any_join_order() {
     let old = half_rolled_out();
     for order in [[1, 2], [2, 1]] {
         let new = adopted(order.map(|host| (host, holdings_of(&old, host))));
-        assert!(new.service().mixed, "{order:?}");
-        assert_eq!(new.service().completed, [release("a")], "{order:?}");
+        assert!(new.service().is_mixed(), "{order:?}");
+        assert_eq!(new.service().completed(), [release("a")], "{order:?}");
         assert!(
             new.host_service(1).counted && new.host_service(2).counted,
             "only uncounted hosts converge while mixed"
@@ -97,8 +97,8 @@ fn rollout_completes_when_the_last_host_finishes() {
     let old = half_rolled_out();
     let mut new = adopted([1, 2].map(|host| (host, holdings_of(&old, host))));
     new.report(2, Report::CurrentRelease { release: Some(release("b")) });
-    assert_eq!(new.service().completed, [release("a"), release("b")]);
-    assert!(!new.service().mixed);
+    assert_eq!(new.service().completed(), [release("a"), release("b")]);
+    assert!(!new.service().is_mixed());
 }
 
 #[test]
@@ -133,13 +133,13 @@ fn takes_the_highest_floor() {
     let mut saved = holdings_of(&old, 1);
     saved.checkpoint.summary.floor.generation = 3;
     let mut new = adopted([(1, saved), (2, holdings_of(&old, 2))]);
-    assert_eq!(new.service().database.floor.generation, 3);
+    assert_eq!(new.service().database().floor.generation, 3);
 
     let schema = Some(Schema { generation: 5, tolerates: 4, ..Schema::default() });
     let migrations = vec![(fence(1000), Release { schema, ..release("m5") })];
     join(&mut new, 3, Holdings { migrations, ..holdings_of(&old, 3) });
     assert_eq!(
-        new.service().database.floor.generation,
+        new.service().database().floor.generation,
         4,
         "a migration began after the checkpoint"
     );
@@ -150,8 +150,8 @@ fn only_hosts_with_the_values_are_granted() {
     let old = Fixture::at_newest_level(2);
     let without = Holdings { batches: [].into(), ..with_secret(holdings_of(&old, 2), 7) };
     let new = adopted([(1, with_secret(holdings_of(&old, 1), 7)), (2, without)]);
-    assert_eq!(new.service().secrets.current, Some(fence(7)));
-    assert_eq!(new.service().secrets.granted, [h(1)].into());
+    assert_eq!(new.service().secrets.current(), Some(fence(7)));
+    assert_eq!(new.service().secrets.granted(), &[h(1)].into());
 }
 
 #[test]
@@ -161,7 +161,7 @@ fn host_with_only_older_values_needs_a_grant() {
     let mut newer = with_secret(holdings_of(&old, 2), 9);
     newer.checkpoint.revision.0 += 1;
     for hosts in [[(1, older.clone()), (2, newer.clone())], [(2, newer), (1, older)]] {
-        assert_eq!(adopted(hosts).service().secrets.granted, [h(2)].into());
+        assert_eq!(adopted(hosts).service().secrets.granted(), &[h(2)].into());
     }
 }
 
@@ -169,7 +169,7 @@ fn host_with_only_older_values_needs_a_grant() {
 fn canary_of_a_paused_rollout_does_not_complete_it() {
     let mut old = half_rolled_out();
     old.submit(Request::Pause);
-    assert_eq!(adopted([(1, holdings_of(&old, 1))]).service().completed, [release("a")]);
+    assert_eq!(adopted([(1, holdings_of(&old, 1))]).service().completed(), [release("a")]);
 }
 
 #[test]
@@ -178,7 +178,7 @@ fn rolled_back_release_is_no_rollback_target() {
     old.deploy("b");
     old.submit(Request::Rollback);
     let new = adopted([(1, Holdings { running: Some(release("a")), ..holdings_of(&old, 1) })]);
-    assert_eq!(new.service().completed, [release("a")]);
+    assert_eq!(new.service().completed(), [release("a")]);
 }
 
 #[test]
@@ -189,7 +189,7 @@ fn newer_backup_keeps_staged_secrets_and_drains() {
         [("KEY".into(), Some(Entry { batch: 1.into(), by: "ann".into(), at: WallTime(0) }))].into();
     backup.terminate(1);
     backup.fleet.keep_adopted(&adopted([(1, holdings)]).fleet, fence(1000));
-    assert!(backup.service().secrets.staged.contains_key("KEY"));
+    assert!(backup.service().secrets.staged().contains_key("KEY"));
     assert!(backup.host_service(1).parked.is_some());
 }
 
@@ -200,8 +200,8 @@ fn half_applied_secret_is_staged() {
         (1, with_secret(holdings_of(&old, 1), 7)),
         (2, with_secret(holdings_of(&old, 2), 9)),
     ]);
-    assert!(new.service().mixed);
-    assert_eq!(new.service().secrets.staged["KEY"].as_ref().unwrap().batch, 9.into());
+    assert!(new.service().is_mixed());
+    assert_eq!(new.service().secrets.staged()["KEY"].as_ref().unwrap().batch, 9.into());
 }
 
 #[test]
@@ -214,7 +214,7 @@ fn cluster_with_a_history_adopts_nothing() {
         ..enrolment(2, "new")
     };
     fixture.apply(Mutation::Enrol(claim));
-    assert_eq!(fixture.fleet.services[&api].completed, []);
+    assert_eq!(fixture.fleet.services[&api].completed(), []);
     assert_eq!(fixture.fleet.services[&api].secrets, Secrets::default());
 }
 
@@ -255,5 +255,5 @@ fn older_backup_gets_the_owner_of_kept_data() {
     backup.fleet.keep_adopted(&replaced.fleet, fence(0));
     let service = backup.service();
     assert_eq!(service.owner(), Some(&"shop".parse().unwrap()));
-    assert!(service.is_removed && service.removals[&h(1)].is_done());
+    assert!(service.is_removed() && service.removals()[&h(1)].is_done());
 }

@@ -36,7 +36,7 @@ fn bans_need_level_3_and_survive_key_loss() {
     let mut fleet: Fleet = serde_json::from_str(&serde_json::to_string(&fleet).unwrap()).unwrap();
     fleet.forget_keys();
     let [person, _, key] = subjects();
-    assert_eq!(fleet.keyring.bans.keys().collect::<Vec<_>>(), [&person, &key]);
+    assert_eq!(fleet.keyring.bans().keys().collect::<Vec<_>>(), [&person, &key]);
 }
 
 #[test]

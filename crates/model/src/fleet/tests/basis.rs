@@ -4,7 +4,7 @@ use super::*;
 
 impl Fixture {
     fn basis(&self) -> Basis {
-        Basis { revision: self.fleet.revision, active: self.service().active }
+        Basis { revision: self.fleet.revision, active: self.service().active_id() }
     }
 
     fn submit_with_basis(&mut self, basis: Basis, request: Request) -> Reply {

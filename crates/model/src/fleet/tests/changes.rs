@@ -1,10 +1,11 @@
 //! One host's change, from its grant to its end.
 
-use super::*;
 use PhaseKind::{
     Aborting, Draining, Granted, Joining, Parked, Probing, Reverting, Soaking, Starting, Stopping,
     Stuck,
 };
+
+use super::*;
 
 /// `h1` has a slot for `b`.
 fn granted() -> Fixture {
@@ -84,7 +85,7 @@ fn infrastructure_failure_gives_the_host_another_turn() {
         (host_service.current_id(), host_service.availability),
         (Some(&id("a")), Availability::In)
     );
-    assert!(fixture.service().quarantine.is_empty());
+    assert!(fixture.service().quarantine().is_empty());
     fixture.grant(1).unwrap();
     fixture.finish_change(1);
     assert_eq!(fixture.host_service(1).abandoned, 0);
@@ -177,7 +178,7 @@ fn stuck_after_infrastructure_failure_holds_rollout() {
         fixture.report(1, Report::Failed { fence, failure: failure(Cause::Infrastructure) });
         fixture.report_stuck(1, revert_cause);
         assert_eq!(fixture.part(rollout, 1), PartState::Changing);
-        assert!(fixture.service().quarantine.is_empty());
+        assert!(fixture.service().quarantine().is_empty());
         assert!(fixture.rollout(rollout).failures.is_empty());
         assert_step_refused(&fixture.step(Step::EndWave { rollout }), "outdated");
     }

@@ -7,7 +7,7 @@ const CHANNEL: &str = "s3://releases/web";
 
 impl Fixture {
     fn last_fingerprint(&self) -> Option<String> {
-        self.service().channels.get(CHANNEL).map(|channel| channel.fingerprint.clone())
+        self.service().channels().get(CHANNEL).map(|channel| channel.fingerprint.clone())
     }
 
     fn follow(&mut self, fingerprint: &str, content: ResolvedContent) -> Reply {
@@ -48,10 +48,10 @@ fn new_pointer_is_pushed_once_with_provenance() {
     let reply = fixture.point_to("b");
     let rollout = fixture.active();
     assert_eq!(reply, Reply::Accepted(rollout));
-    assert_eq!(fixture.service().rollouts[&rollout].provenance.git_rev, "b");
+    assert_eq!(fixture.service().rollouts()[&rollout].provenance.git_rev, "b");
     assert_eq!(fixture.point_to("b"), Reply::Done);
-    assert_eq!(fixture.service().rollouts.len(), 2);
-    assert_eq!(fixture.service().channels[CHANNEL].release, Some(id("b")));
+    assert_eq!(fixture.service().rollouts().len(), 2);
+    assert_eq!(fixture.service().channels()[CHANNEL].release, Some(id("b")));
 }
 
 #[test]
@@ -63,9 +63,9 @@ fn unchanged_pointer_does_not_override_operators() {
     assert_eq!(fixture.point_to("b"), Reply::Done, "an operator has pushed something else");
     assert!(matches!(fixture.submit(Request::Rollback), Reply::Accepted(_)));
     assert_eq!(fixture.point_to("b"), Reply::Done, "an operator is rolling back");
-    let count = fixture.service().rollouts.len();
+    let count = fixture.service().rollouts().len();
     assert!(matches!(fixture.point_to("d"), Reply::Accepted(_)), "a new pointer is pushed");
-    assert_eq!(fixture.service().rollouts.len(), count + 1);
+    assert_eq!(fixture.service().rollouts().len(), count + 1);
 }
 
 #[test]
@@ -112,12 +112,14 @@ fn quarantined_release_is_refused_with_one_event() {
     );
     let same_release =
         ResolvedContent::Release { release: release("b"), provenance: Provenance::default() };
-    let rollouts = fixture.service().rollouts.len();
+    let rollouts = fixture.service().rollouts().len();
     for _ in 0..2 {
         assert_eq!(fixture.follow("b, of another run", same_release.clone()), Reply::Done);
-        assert_eq!((fixture.refusals(), fixture.service().rollouts.len()), (1, rollouts));
+        assert_eq!((fixture.refusals(), fixture.service().rollouts().len()), (1, rollouts));
     }
-    assert!(fixture.service().channels[CHANNEL].refused.as_ref().unwrap().contains("quarantined"));
+    assert!(
+        fixture.service().channels()[CHANNEL].refused.as_ref().unwrap().contains("quarantined")
+    );
     fixture.submit(Request::ReleaseQuarantine { release: id("b") });
     assert_eq!(
         fixture.follow("b, of another run", same_release),
@@ -133,7 +135,7 @@ fn unusable_release_is_pushed_once_usable() {
         assert_eq!((fixture.follow("b", unusable()), fixture.refusals()), (Reply::Done, 1));
     }
     assert!(matches!(fixture.point_to("b"), Reply::Accepted(_)), "it was published");
-    assert_eq!(fixture.service().channels[CHANNEL].refused, None);
+    assert_eq!(fixture.service().channels()[CHANNEL].refused, None);
     assert_eq!((fixture.follow("c", unusable()), fixture.refusals()), (Reply::Done, 2));
 }
 
@@ -148,7 +150,7 @@ fn unusable_release_is_dropped_after_a_newer_push() {
         "the refusal is recorded"
     );
     assert_eq!(fixture.service().last_completed(), Some(&release("c")));
-    assert!(!fixture.service().channels[CHANNEL].retryable);
+    assert!(!fixture.service().channels()[CHANNEL].retryable);
 }
 
 #[test]
@@ -178,8 +180,8 @@ fn channel_records_are_bounded() {
             content: unusable(),
         }));
     }
-    assert_eq!(fixture.service().channels.len(), CHANNELS_KEPT);
-    assert!(fixture.service().channels.contains_key("file:/9"));
+    assert_eq!(fixture.service().channels().len(), CHANNELS_KEPT);
+    assert!(fixture.service().channels().contains_key("file:/9"));
 }
 
 #[test]
@@ -190,6 +192,6 @@ fn unchanged_pointer_is_not_pushed_again_after_error_pages() {
     fixture.follow("maintenance", unusable());
     fixture.follow("login", unusable());
     assert_eq!(fixture.point_to("b"), Reply::Done);
-    assert_eq!(fixture.service().channels[CHANNEL].refused, None);
+    assert_eq!(fixture.service().channels()[CHANNEL].refused, None);
     assert!(matches!(fixture.point_to("c"), Reply::Accepted(_)));
 }

@@ -84,8 +84,8 @@ fn rollout_and_release_history_is_bounded() {
     for n in 0..60 {
         fixture.deploy(&format!("r{n}"));
     }
-    assert_eq!(fixture.service().rollouts.len(), ROLLOUTS_KEPT);
-    assert_eq!(fixture.service().completed.len(), COMPLETED_KEPT);
+    assert_eq!(fixture.service().rollouts().len(), ROLLOUTS_KEPT);
+    assert_eq!(fixture.service().completed().len(), COMPLETED_KEPT);
     assert_eq!(fixture.service().last_completed(), Some(&release("r59")));
 }
 

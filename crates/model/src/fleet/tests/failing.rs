@@ -108,7 +108,7 @@ fn failures_within_tolerance_do_not_roll_back() {
     let (mut fixture, rollout) = mid_rollout(Policy { failure_tolerance: 1, ..policy(1) });
     fixture.report_failed(2);
     assert_eq!(fixture.rollout(rollout).phase, RolloutPhase::Rolling);
-    assert!(fixture.service().quarantine.is_empty());
+    assert!(fixture.service().quarantine().is_empty());
     fixture.report_reverted(2);
     assert_eq!(fixture.part(rollout, 2), PartState::Failed);
     fixture.grant(3).unwrap();
@@ -137,7 +137,7 @@ fn failure_on_all_hosts_ignores_the_tolerance() {
     fixture.begin_change(1);
     fixture.report_failed(1);
     assert_rolling_back(&fixture, rollout);
-    assert!(fixture.service().quarantine.contains_key(&id("b")));
+    assert!(fixture.service().quarantine().contains_key(&id("b")));
 }
 
 #[test]
@@ -360,7 +360,7 @@ fn default_rollout_is_the_one_being_rolled_back() {
     let mut fixture = Fixture::serving(2);
     assert_eq!(
         fixture.service().default_rollout(),
-        fixture.service().rollouts.keys().next_back().copied(),
+        fixture.service().rollouts().keys().next_back().copied(),
         "the default should be the latest rollout"
     );
     let aborted = fixture.push_and_stage("b");
@@ -371,7 +371,7 @@ fn default_rollout_is_the_one_being_rolled_back() {
     assert_ne!(fixture.active(), aborted, "the rollback is active");
     assert_eq!(fixture.service().default_rollout(), Some(aborted));
     fixture.finish_rollout();
-    assert_eq!(fixture.service().active, None);
+    assert_eq!(fixture.service().active_id(), None);
     assert_eq!(fixture.service().default_rollout(), Some(aborted));
     assert_eq!(fixture.outcome(aborted).map(Outcome::exit_code), Some(1));
     fixture.submit(Request::Rollback);
@@ -391,7 +391,7 @@ fn host_failure_does_not_end_a_rollback() {
     fixture.report_failed(1);
     assert_eq!((fixture.part(rollback, 1), fixture.outcome(rollback)), (PartState::Failed, None));
     assert!(
-        !fixture.service().quarantine.contains_key(&id("a")),
+        !fixture.service().quarantine().contains_key(&id("a")),
         "a completed release should not be quarantined"
     );
 }

@@ -41,7 +41,7 @@ fn only_completed_revisions_outlast_the_history() {
 fn older_fleet_reads_revisions_from_its_rollouts() {
     let mut fixture = Fixture::serving(1);
     push_from(&mut fixture, "b", "1a2b");
-    assert!(fixture.service().git_revs.is_empty());
+    assert!(StoredService::from(fixture.service().clone()).git_revs.is_empty());
     assert_eq!(fixture.service().git_rev(&id("b")), Some("1a2b"));
     assert_eq!(fixture.service().git_rev(&id("a")), None);
 }

@@ -214,7 +214,7 @@ fn assignment_is_the_hosts_own_view() {
     fixture.grant_migration(1, "m1").unwrap();
     let view = fixture.fleet.assignment(&h(1)).services.remove(&web()).unwrap();
     assert_eq!(view.stage, [release("m1"), release("a")]);
-    let lock = fixture.service().migration_lock.clone().unwrap();
+    let lock = fixture.service().migration_lock().cloned().unwrap();
     assert_eq!(
         view.migrate,
         Some(MigrationGrant {

@@ -151,7 +151,7 @@ fn tick(fixture: &mut Fixture, at: u64) -> Option<JobRun> {
         let reply = fixture.apply(mutation);
         assert!(!matches!(reply, Reply::Refused(_)), "{reply:?}");
     }
-    fixture.service().jobs.get(&mail())?.lock.clone().filter(|run| !run.started)
+    fixture.service().jobs().get(&mail())?.lock.clone().filter(|run| !run.started)
 }
 
 fn wait_reason(fixture: &Fixture, at: u64) -> Option<JobWait> {
@@ -187,7 +187,7 @@ fn due_time_starts_once() {
     }
     let step = JobStep::Grant { host: h(2), due: minute(10), now: minute(10) };
     assert_refused(&fixture.apply(Mutation::Job { service: web(), job: mail(), step }), "not now");
-    assert_eq!(fixture.service().jobs[&mail()].last_success, Some(minute(11)));
+    assert_eq!(fixture.service().jobs()[&mail()].last_success, Some(minute(11)));
 }
 
 #[test]
@@ -197,7 +197,7 @@ fn due_time_during_a_run_is_skipped() {
     assert_refused(&fixture.submit(run_now()), "not now");
     succeed(&mut fixture, &run, 12);
     assert_eq!(tick(&mut fixture, 22), None);
-    assert_eq!(fixture.service().jobs[&mail()].last_skipped, Some(minute(20)));
+    assert_eq!(fixture.service().jobs()[&mail()].last_skipped, Some(minute(20)));
     assert!(tick(&mut fixture, 30).is_some());
 }
 
@@ -316,7 +316,7 @@ fn rollback_removes_the_job_without_waiting() {
     succeed(&mut fixture, &run, 1);
     assert_eq!(tick(&mut fixture, 20), None);
     tick(&mut fixture, 2000);
-    assert!(fixture.service().jobs.is_empty());
+    assert!(fixture.service().jobs().is_empty());
 }
 
 #[test]
@@ -350,15 +350,15 @@ fn recovery_starts_from_now_and_restores_lost_grants() {
 fn restore_over_an_adoption_keeps_job_history() {
     let (mut backup, run) = running();
     succeed(&mut backup, &run, 1);
-    let before = backup.service().jobs[&mail()].clone();
+    let before = backup.service().jobs()[&mail()].clone();
     assert!(before.last_success.is_some());
 
     let mut replaced = adoption::adopted([(1, adoption::holdings_of(&backup, 1))]);
     tick(&mut replaced, 5);
-    assert_eq!(replaced.service().jobs[&mail()].last_success, None);
+    assert_eq!(replaced.service().jobs()[&mail()].last_success, None);
 
     backup.fleet.keep_adopted(&replaced.fleet, run.fence);
-    let after = &backup.service().jobs[&mail()];
+    let after = &backup.service().jobs()[&mail()];
     assert_eq!(after.last, before.last);
     assert_eq!(after.last_success, before.last_success);
     assert_eq!(after.handled_until, before.handled_until);

@@ -145,7 +145,7 @@ fn unknown_result_halts_the_rollout() {
         let why = Halt::MigrationUnknown { host: h(1) };
         let halted = RolloutPhase::Halted { during: HaltedPhase::Migrating, why };
         assert_eq!(fixture.rollout(rollout).phase, halted, "{case}");
-        assert_eq!(fixture.service().migration_lock, None, "{case}");
+        assert_eq!(fixture.service().migration_lock(), None, "{case}");
         assert!(matches!(state(&fixture, "m1", 2), MigrationState::Unknown { .. }), "{case}");
         assert_step_refused(&fixture.grant_migration(2, "m1"), "no rollout");
         assert_refused(&fixture.submit(Request::Resume), "not now");
@@ -167,7 +167,7 @@ fn report_with_a_stale_fence_is_refused() {
     let mut fixture = Fixture::serving(2);
     fixture.push_and_stage("m1");
     fixture.grant_migration(1, "m1").unwrap();
-    let fence = fixture.service().migration_lock.as_ref().unwrap().fence;
+    let fence = fixture.service().migration_lock().unwrap().fence;
     fixture.submit(Request::BreakMigrationLock);
     fixture.submit(resolve(Verdict::Retry));
     fixture.grant_migration(1, "m1").unwrap();
@@ -177,7 +177,7 @@ fn report_with_a_stale_fence_is_refused() {
         "outdated",
     );
     assert_refused(&fixture.report(1, Report::MigrationStarted { fence }), "outdated");
-    let fence = fixture.service().migration_lock.as_ref().unwrap().fence;
+    let fence = fixture.service().migration_lock().unwrap().fence;
     assert_refused(
         &fixture.report(2, Report::MigrationEnded { fence, end, tail: "".into() }),
         "outdated",
@@ -260,7 +260,7 @@ fn failure_on_a_joiner_does_not_quarantine() {
     fixture.enrol(2);
     fixture.report_staged("m1");
     fixture.run_migration(2, "m1", failed());
-    assert!(fixture.service().quarantine.is_empty());
+    assert!(fixture.service().quarantine().is_empty());
     assert_eq!(fixture.submit(resolve(Verdict::Retry)), Reply::Done);
     assert_eq!(fixture.grant_migration(2, "m1"), Ok(()));
 }
@@ -322,7 +322,7 @@ fn result_outlives_the_pruned_output() {
         other => panic!("{name}: {other:?}"),
     };
     assert_eq!((tail("m1"), tail("m60")), (String::new(), "log".to_owned()));
-    assert!(fixture.service().quarantine.contains_key(&id("m1")));
+    assert!(fixture.service().quarantine().contains_key(&id("m1")));
 }
 
 #[test]
@@ -332,7 +332,7 @@ fn states_are_listed_per_fleet_or_per_host() {
         let mut fixture = Fixture::serving_with(2, Policy { migrate, ..policy(1) });
         fixture.push_and_stage("m1");
         fixture.grant_migration(1, "m1").unwrap();
-        let record = &fixture.service().migrations[&id("m1")];
+        let record = &fixture.service().migrations()[&id("m1")];
         assert_eq!(record.states().collect::<Vec<_>>(), [(expected.as_ref(), &running(1))]);
     }
 }

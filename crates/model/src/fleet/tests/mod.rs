@@ -39,8 +39,7 @@ mod system;
 mod waves;
 
 use super::*;
-use crate::policy::OnFailure;
-use crate::{Fence, Policy, Release, ReleaseId, RolloutId, time::WallTime};
+use crate::{Fence, Policy, Release, ReleaseId, RolloutId, policy::OnFailure, time::WallTime};
 
 /// A fleet under test, with a proposer's sequence number.
 #[derive(Debug, Clone)]
@@ -198,7 +197,7 @@ impl Fixture {
                 );
             }
             assert!(
-                service.active.is_some() || service.next.is_none(),
+                service.active_id().is_some() || service.next_id().is_none(),
                 "queued without an active rollout"
             );
         }
@@ -283,7 +282,7 @@ impl Fixture {
     }
 
     pub(super) fn rollout(&self, id: RolloutId) -> &Rollout {
-        &self.service().rollouts[&id]
+        &self.service().rollouts()[&id]
     }
 
     pub(super) fn outcome(&self, id: RolloutId) -> Option<&Outcome> {
@@ -296,7 +295,7 @@ impl Fixture {
     }
 
     pub(super) fn active(&self) -> RolloutId {
-        self.service().active.expect("a rollout should be active")
+        self.service().active_id().expect("a rollout should be active")
     }
 
     /// Reports the release as staged on every host.
@@ -437,13 +436,13 @@ impl Fixture {
     }
 
     pub(super) fn end_migration(&mut self, host: u32, end: MigrationEnd) -> Reply {
-        let fence = self.service().migration_lock.as_ref().expect("the lock should be held").fence;
+        let fence = self.service().migration_lock().expect("the lock should be held").fence;
         self.report(host, Report::MigrationEnded { fence, end, tail: "log".into() })
     }
 
     pub(super) fn run_migration(&mut self, host: u32, name: &str, end: MigrationEnd) {
         assert_eq!(self.grant_migration(host, name), Ok(()), "migration lock for h{host}");
-        let fence = self.service().migration_lock.as_ref().unwrap().fence;
+        let fence = self.service().migration_lock().unwrap().fence;
         assert_eq!(self.report(host, Report::MigrationStarted { fence }), Reply::Done);
         assert_eq!(self.end_migration(host, end), Reply::Done);
     }

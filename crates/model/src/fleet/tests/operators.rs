@@ -75,8 +75,12 @@ fn early_abort_needs_no_rollback() {
         let rollout = fixture.active();
         assert_eq!(fixture.submit(Request::Abort { leave: false }), Reply::Done, "{case}");
         assert_eq!(fixture.outcome(rollout), Some(&Outcome::Aborted), "{case}");
-        assert_eq!((fixture.service().active, fixture.service().mixed), (None, false), "{case}");
-        assert!(fixture.service().quarantine.is_empty(), "{case}");
+        assert_eq!(
+            (fixture.service().active_id(), fixture.service().is_mixed()),
+            (None, false),
+            "{case}"
+        );
+        assert!(fixture.service().quarantine().is_empty(), "{case}");
     }
 }
 
@@ -102,7 +106,7 @@ fn abort_rolls_back_and_cannot_be_aborted() {
     fixture.finish_rollout();
     assert_eq!(fixture.outcome(rollout), Some(&Outcome::Aborted));
     assert_eq!(fixture.host_service(1).current_id(), Some(&id("a")));
-    assert!(fixture.service().quarantine.is_empty());
+    assert!(fixture.service().quarantine().is_empty());
 }
 
 #[test]
@@ -110,10 +114,10 @@ fn abort_with_leave_marks_the_fleet_mixed() {
     let (mut fixture, rollout) = mid_rollout();
     fixture.submit(Request::Abort { leave: true });
     assert_eq!(fixture.outcome(rollout), Some(&Outcome::Aborted));
-    assert!(fixture.service().mixed);
+    assert!(fixture.service().is_mixed());
     fixture.finish_change(2);
     fixture.deploy("c");
-    assert!(!fixture.service().mixed);
+    assert!(!fixture.service().is_mixed());
 }
 
 #[test]
@@ -127,7 +131,7 @@ fn rollback_targets_the_previous_release() {
     fixture.step(Step::EndStaging { rollout, dropped: Vec::new() }).unwrap();
     fixture.finish_rollout();
     assert_eq!(fixture.service().last_completed(), Some(&release("a")));
-    assert!(fixture.service().quarantine.is_empty());
+    assert!(fixture.service().quarantine().is_empty());
 }
 
 #[test]
@@ -136,7 +140,10 @@ fn rollback_reverts_active_and_drops_queued_push() {
     let next = fixture.push_accepted("c");
     let Reply::Accepted(rollback) = fixture.submit(Request::Rollback) else { panic!("refused") };
     assert_eq!(fixture.rollout(rollout).phase, RolloutPhase::RollingBack { by: rollback });
-    assert_eq!((fixture.outcome(next), fixture.service().next), (Some(&Outcome::Aborted), None));
+    assert_eq!(
+        (fixture.outcome(next), fixture.service().next_id()),
+        (Some(&Outcome::Aborted), None)
+    );
     assert_eq!(fixture.submit(Request::Rollback), Reply::Joined(rollback));
 }
 
@@ -158,7 +165,7 @@ fn restart_takes_every_host_through_a_change() {
     fixture.report_failed(1);
     assert_eq!(fixture.outcome(rollout), Some(&Outcome::Failed));
     assert!(
-        fixture.service().quarantine.is_empty(),
+        fixture.service().quarantine().is_empty(),
         "a completed release should not be quarantined"
     );
     fixture.report_reverted(1);
@@ -174,7 +181,7 @@ fn aborted_restart_does_not_mark_the_fleet_mixed() {
     fixture.finish_change(1);
     assert_eq!(fixture.submit(Request::Abort { leave: true }), Reply::Done);
     assert_eq!(
-        (fixture.outcome(rollout), fixture.service().mixed),
+        (fixture.outcome(rollout), fixture.service().is_mixed()),
         (Some(&Outcome::Aborted), false)
     );
 }

@@ -139,8 +139,8 @@ fn only_a_completed_warm_overlap_proves_a_port() {
         );
         fixture
             .report(1, Report::Overlap(Overlap { port: Some(180), retiring: Some(id("a")), warm }));
-        assert!(fixture.service().overlapped.is_empty());
+        assert!(fixture.service().overlapped_ports().is_empty());
         assert_eq!(fixture.report(1, Report::Changed { fence }), Reply::Done);
-        assert_eq!(fixture.service().overlapped.contains(&180), warm);
+        assert_eq!(fixture.service().overlapped_ports().contains(&180), warm);
     }
 }

@@ -73,9 +73,9 @@ fn channel_records_the_refusal() {
         fingerprint: "c".into(),
         content,
     }));
-    assert_eq!(fixture.service().active, None);
+    assert_eq!(fixture.service().active_id(), None);
     assert!(
-        fixture.service().channels["s3://a/b"]
+        fixture.service().channels()["s3://a/b"]
             .refused
             .as_ref()
             .unwrap()

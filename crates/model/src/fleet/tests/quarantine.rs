@@ -20,7 +20,7 @@ fn quarantined() -> (Fixture, RolloutId) {
 fn failed_release_is_rolled_back_and_quarantined() {
     let (mut fixture, rollout) = quarantined();
     assert_eq!(fixture.outcome(rollout), Some(&Outcome::RolledBack));
-    assert_eq!(fixture.service().quarantine[&id("b")].rollout, Some(rollout));
+    assert_eq!(fixture.service().quarantine()[&id("b")].rollout, Some(rollout));
     assert_refused(&fixture.push("b"), "quarantined");
     assert_eq!(fixture.service().last_completed(), Some(&release("a")));
     assert!(!fixture.service().wanted_releases().contains(&&release("b")));
@@ -61,7 +61,7 @@ fn late_failure_quarantines_a_superseded_release() {
     let new = fixture.push_and_stage("c");
     assert_eq!(fixture.outcome(old), Some(&Outcome::Superseded { by: new }));
     fixture.report_failed(1);
-    assert!(fixture.service().quarantine.contains_key(&id("b")));
+    assert!(fixture.service().quarantine().contains_key(&id("b")));
     assert_eq!(fixture.rollout(new).phase, RolloutPhase::Rolling, "the newer rollout continues");
     fixture.report_reverted(1);
     fixture.finish_rollout();
@@ -80,7 +80,7 @@ fn queued_push_of_a_failed_release_fails() {
     fixture.report_failed(1);
     assert!(matches!(fixture.rollout(first).phase, RolloutPhase::RollingBack { .. }));
     assert_eq!(fixture.outcome(repeated), Some(&Outcome::Failed));
-    assert_eq!(fixture.service().next, None);
+    assert_eq!(fixture.service().next_id(), None);
 }
 
 #[test]
@@ -93,7 +93,10 @@ fn last_completed_release_is_not_quarantined() {
     fixture.begin_change(2);
     fixture.report_failed(2);
     assert_eq!(fixture.outcome(rollout), Some(&Outcome::Failed));
-    assert!(fixture.service().quarantine.is_empty(), "a quarantine would leave no rollback target");
+    assert!(
+        fixture.service().quarantine().is_empty(),
+        "a quarantine would leave no rollback target"
+    );
     fixture.report_reverted(2);
     assert_eq!(fixture.host_service(2).failed.as_ref().map(|(failed, _)| failed), Some(&id("a")));
 }
@@ -164,5 +167,5 @@ fn unstarted_repeated_push_fails_without_rollback() {
     assert_eq!(fixture.active(), repeated);
     fixture.report_failed(1);
     assert_eq!(fixture.outcome(repeated), Some(&Outcome::Failed), "there is nothing to roll back");
-    assert_eq!(fixture.service().active, None);
+    assert_eq!(fixture.service().active_id(), None);
 }

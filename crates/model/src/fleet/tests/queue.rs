@@ -21,7 +21,7 @@ fn push_to_an_unknown_service_is_refused() {
 #[test]
 fn repeated_push_joins_its_rollout() {
     let mut fixture = Fixture::serving(2);
-    let done = fixture.service().rollouts.keys().copied().next_back().unwrap();
+    let done = fixture.service().rollouts().keys().copied().next_back().unwrap();
     assert_eq!(fixture.push("a"), Reply::Joined(done), "completed");
     let active = fixture.push_and_stage("b");
     assert_eq!(fixture.push("b"), Reply::Joined(active), "under way");
@@ -190,7 +190,7 @@ fn queue_keeps_only_the_newest_push() {
     let older = fixture.push_accepted("c");
     let newer = fixture.push_accepted("d");
     assert_eq!(fixture.outcome(older), Some(&Outcome::Superseded { by: newer }));
-    assert_eq!(fixture.service().next, Some(newer));
+    assert_eq!(fixture.service().next_id(), Some(newer));
 }
 
 #[test]
@@ -237,7 +237,7 @@ fn queued_push_stages_early_and_runs_next() {
     assert_eq!(fixture.rollout(next).phase, RolloutPhase::Staging);
     fixture.enrol(3);
     fixture.finish_rollout();
-    assert_eq!((fixture.active(), fixture.service().next), (next, None));
+    assert_eq!((fixture.active(), fixture.service().next_id()), (next, None));
     assert!(fixture.rollout(next).parts.contains_key(&h(3)), "the new host takes part");
     assert_eq!(fixture.rollout(next).before, Some(release("m1")), "`before` is recomputed");
 }
@@ -290,7 +290,7 @@ fn queued_push_can_be_halted_and_resumed() {
     let next = fixture.push_accepted("c");
     let why = Halt::NotStaged { hosts: vec![(h(1), "no space".into())] };
     fixture.step(Step::Halt { rollout: next, why }).unwrap();
-    assert_eq!(fixture.service().next, Some(next));
+    assert_eq!(fixture.service().next_id(), Some(next));
     assert_eq!(fixture.submit(Request::Resume), Reply::Done);
     assert_eq!(fixture.rollout(next).phase, RolloutPhase::Staging);
     fixture.finish_rollout();

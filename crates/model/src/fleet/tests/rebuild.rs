@@ -172,7 +172,7 @@ fn availability_resets_and_slots_stay_held() {
     assert_eq!(fixture.host_service(1).availability, Availability::In);
     fixture.terminate(2);
     assert_eq!(
-        fixture.service().rollouts[&fixture.active()].parts[&h(2)].state,
+        fixture.service().rollouts()[&fixture.active()].parts[&h(2)].state,
         PartState::Dropped
     );
 }

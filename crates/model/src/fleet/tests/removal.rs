@@ -52,18 +52,18 @@ fn removal_keeps_floor_migrations_quarantines_and_policy() {
     fixture.submit(Request::Quarantine { release: id("a") });
     fixture.submit(Request::SetPolicy { policy: policy(3) });
     undeclare(&mut fixture, 1);
-    fixture.fleet.services.get_mut(&web()).unwrap().database.floor.generation = 2;
+    fixture.fleet.services.get_mut(&web()).unwrap().edit(|web| web.database.floor.generation = 2);
     let before = fixture.service().clone();
-    assert!(!before.migrations.is_empty() && !before.quarantine.is_empty());
+    assert!(!before.migrations().is_empty() && !before.quarantine().is_empty());
 
     assert_eq!(remove(&mut fixture, &[]), Reply::Done);
     assert_eq!(fixture.fleet.listed_services().count(), 0);
     fixture.enrol(1);
     let after = fixture.service();
-    assert!(!after.is_removed && after.stopped.is_none() && after.completed.is_empty());
-    assert_eq!(after.database, before.database);
-    assert_eq!(after.migrations, before.migrations);
-    assert_eq!(after.quarantine, before.quarantine);
+    assert!(!after.is_removed() && after.stopped().is_none() && after.completed().is_empty());
+    assert_eq!(after.database(), before.database());
+    assert_eq!(after.migrations(), before.migrations());
+    assert_eq!(after.quarantine(), before.quarantine());
     assert_eq!(after.policy, before.policy);
 }
 
@@ -90,7 +90,7 @@ fn report_ends_only_its_own_removal() {
         assert!(has_pending_removal(&fixture, 1));
         fixture.report(1, Report::Removal { id, state: RemovalState::Done { kept: Vec::new() } });
     }
-    assert!(fixture.service().removals.is_empty());
+    assert!(fixture.service().removals().is_empty());
 }
 
 /// Removes the service from all hosts. Only `h1` finishes, and keeps a folder.
@@ -109,5 +109,5 @@ fn recovery_keeps_only_finished_removals() {
     assert!(has_pending_removal(&fixture, 2));
     rebuild::rebuild_cluster(&mut fixture);
     assert!(!has_pending_removal(&fixture, 2));
-    assert!(fixture.service().removals[&h(1)].is_done());
+    assert!(fixture.service().removals()[&h(1)].is_done());
 }

@@ -168,7 +168,7 @@ fn rollback_continues_after_a_host_migration_fails() {
             RolloutPhase::Rolling,
             "{end:?}: the other hosts should still roll back"
         );
-        assert!(!fixture.service().quarantine.contains_key(&id("m1")), "{end:?}");
+        assert!(!fixture.service().quarantine().contains_key(&id("m1")), "{end:?}");
     }
 }
 
@@ -188,10 +188,10 @@ fn late_report_does_not_blame_the_next_release() {
     };
     assert_eq!(fixture.report(1, unhealthy("a")), Reply::Done);
     assert!(
-        fixture.service().quarantine.is_empty(),
+        fixture.service().quarantine().is_empty(),
         "the report is about release a, so b should not be quarantined"
     );
     assert_eq!(fixture.rollout(rollout).phase, RolloutPhase::Rolling);
     assert_eq!(fixture.report(1, unhealthy("b")), Reply::Done);
-    assert!(fixture.service().quarantine.contains_key(&id("b")));
+    assert!(fixture.service().quarantine().contains_key(&id("b")));
 }

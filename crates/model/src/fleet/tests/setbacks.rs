@@ -28,7 +28,7 @@ fn repeated_setbacks_halt_without_quarantine() {
         fixture.rollout(rollout).phase,
         RolloutPhase::Halted { during: HaltedPhase::Rolling, why }
     );
-    assert!(fixture.service().quarantine.is_empty());
+    assert!(fixture.service().quarantine().is_empty());
     assert!(fixture.grant(1).is_err(), "a halted rollout grants nothing");
     // An operator has fixed the host.
     assert_eq!(fixture.submit(Request::Resume), Reply::Done);

@@ -51,10 +51,10 @@ fn signatures_are_kept_once_and_only_for_releases_in_use() {
     }
     fixture.submit(sign("b", "x"));
     fixture.submit(sign("b", "x"));
-    assert_eq!(fixture.service().signatures[&id("b")].len(), 1);
+    assert_eq!(fixture.service().signatures()[&id("b")].len(), 1);
     fixture.submit(Request::Abort { leave: false });
     fixture.submit(sign("a", "x"));
-    assert_eq!(fixture.service().signatures.keys().collect::<Vec<_>>(), [&id("a")]);
+    assert_eq!(fixture.service().signatures().keys().collect::<Vec<_>>(), [&id("a")]);
 }
 
 #[test]

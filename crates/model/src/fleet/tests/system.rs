@@ -292,7 +292,7 @@ fn failure_on_all_hosts_ignores_the_tolerance() {
     let fence = fixture.fence(1);
     let end = End::Failed(failure(Cause::Release));
     fixture.apply(report(1, SystemReport::Ended { fence, end, state, serving: [web()].into() }));
-    assert!(fixture.fleet.services[&ServiceName::system()].quarantine.contains_key(&id("s")));
+    assert!(fixture.fleet.services[&ServiceName::system()].quarantine().contains_key(&id("s")));
 }
 
 #[test]

@@ -79,7 +79,7 @@ impl<'a> GateCheck<'a> {
     /// The reasons why this rollout, or another that stops and migrates together with it, cannot
     /// take its next step.
     pub(in crate::planner) fn current_waits(&self) -> Vec<GateWait> {
-        if self.fleet.freeze.is_none()
+        if self.fleet.freeze().is_none()
             && !self.fleet.services.values().any(|it| it.policy.is_gated())
         {
             return Vec::new();

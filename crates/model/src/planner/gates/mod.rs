@@ -186,7 +186,7 @@ impl ServicePlanner<'_> {
     /// that shares the database. If so, records the holds. Windows do not apply to a contract
     /// that an operator has requested.
     pub(super) fn is_contract_held(&mut self) -> bool {
-        let is_timed = self.service.contract.as_ref().is_some_and(|contract| !contract.requested);
+        let is_timed = self.service.contract().is_some_and(|contract| !contract.requested);
         let gates = self
             .view
             .database_services()
@@ -202,8 +202,8 @@ impl ServicePlanner<'_> {
             });
         let waits: Vec<_> = self
             .fleet
-            .freeze
-            .iter()
+            .freeze()
+            .into_iter()
             .map(|freeze| (check::freeze_wait(freeze), None))
             .chain(windows)
             .collect();

@@ -75,7 +75,7 @@ impl AlarmQuery {
         let is_earlier_canary = |host_service: &HostService| {
             is_armed
                 && fleet.level >= since::STRICT_GATES
-                && !service.mixed
+                && !service.is_mixed()
                 && !host_service.is_out()
                 && service.runs_unapproved(host_service)
         };

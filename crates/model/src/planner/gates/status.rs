@@ -85,8 +85,8 @@ pub fn gate_statuses(
     }
     let policy = &check.service.policy;
     let freeze = fleet
-        .freeze
-        .iter()
+        .freeze()
+        .into_iter()
         .map(|freeze| (FREEZE, None, (GateState::Closed, freeze_wait(freeze).to_string())));
     let gates =
         policy.gates.iter().map(|gate| (gate.name.as_str(), Some(gate.at), check.gate_state(gate)));

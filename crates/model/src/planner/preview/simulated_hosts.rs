@@ -66,7 +66,7 @@ impl Sandbox<'_> {
             absent.map(|release| (host.clone(), Report::Staged { release: release.id.clone() }))
         });
         let secrets = &self.service().secrets;
-        let all: BTreeSet<_> = secrets.versions.iter().map(|version| version.id).collect();
+        let all: BTreeSet<_> = secrets.versions().iter().map(|version| version.id).collect();
         let fetched = self.responsive_hosts().filter_map(|(host, host_service)| {
             let will_fetch = secrets.is_granted(host)
                 && host_service.secrets.fetch_error.is_none()
@@ -90,7 +90,7 @@ impl Sandbox<'_> {
     pub(super) fn end_jobs(&mut self) -> bool {
         let mut ended = false;
         for (name, service) in &self.fleet.services.clone() {
-            for run in service.jobs.values().filter_map(|job| job.running()) {
+            for run in service.jobs().values().filter_map(|job| job.running()) {
                 let report = Report::Job(JobReport::Ended {
                     job: run.job.clone(),
                     fence: run.fence,
@@ -123,8 +123,7 @@ impl Sandbox<'_> {
 
     /// Completes the task of the migration lock's holder. Returns whether there was one.
     pub(super) fn migrate(&mut self) -> bool {
-        let lock =
-            self.service().migration_lock.as_ref().filter(|lock| !self.silent.contains(&lock.host));
+        let lock = self.service().migration_lock().filter(|lock| !self.silent.contains(&lock.host));
         let Some(lock) = lock else { return false };
         let host = lock.host.clone();
         let fence = lock.fence;
@@ -171,7 +170,7 @@ impl Sandbox<'_> {
         if self.change_systems() {
             return true;
         }
-        let quarantine = &self.service().quarantine;
+        let quarantine = self.service().quarantine();
         let mut reports = Vec::new();
         for (host, host_service) in
             self.responsive_hosts().filter(|(_, host_service)| will_finish(host_service))

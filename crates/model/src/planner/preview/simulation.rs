@@ -107,8 +107,7 @@ impl Simulation<'_> {
 
     fn record_migrations(&mut self, grants: &[HostId]) {
         let mut services = self.sandbox.others.iter().chain([&self.sandbox.service]);
-        let lock =
-            services.find_map(|name| self.sandbox.fleet.services[*name].migration_lock.as_ref());
+        let lock = services.find_map(|name| self.sandbox.fleet.services[*name].migration_lock());
         let Some(lock) = lock.filter(|lock| lock.release.id == self.preview.forecast.release.id)
         else {
             return;

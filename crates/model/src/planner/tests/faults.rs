@@ -69,7 +69,7 @@ impl Walk {
     pub(super) fn propose_random_steps(&mut self) {
         let Some(host) = self.random_host() else { return };
         let service = &self.harness.fleet.services[&self.web];
-        let rollouts: Vec<RolloutId> = service.rollouts.keys().rev().take(3).copied().collect();
+        let rollouts: Vec<RolloutId> = service.rollouts().keys().rev().take(3).copied().collect();
         if rollouts.is_empty() {
             return;
         }

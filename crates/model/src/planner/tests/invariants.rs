@@ -36,7 +36,7 @@ impl Snapshot {
                     )
                 })
                 .collect(),
-            lock: service.and_then(|service| service.migration_lock.clone()),
+            lock: service.and_then(|service| service.migration_lock().cloned()),
             migrations: service.map(migrations).unwrap_or_default(),
             completed: service
                 .and_then(|service| service.last_completed().map(|release| release.id.clone())),
@@ -128,17 +128,17 @@ impl Snapshot {
             }
         }
         if let Some(lock) = &self.lock
-            && service.migration_lock.as_ref() != Some(lock)
+            && service.migration_lock() != Some(lock)
             && !frees_migration(mutation, lock)
         {
             return Err(format!("P5: {} lost the migration lock by {mutation:?}", lock.host));
         }
         let running =
             after.values().filter(|state| matches!(state, MigrationState::Running { .. })).count();
-        if running != usize::from(service.migration_lock.is_some()) {
+        if running != usize::from(service.migration_lock().is_some()) {
             return Err(format!(
                 "P2: {running} migrations run, the lock is {:?}",
-                service.migration_lock
+                service.migration_lock()
             ));
         }
         Ok(())
@@ -152,7 +152,7 @@ impl Snapshot {
     ) -> Result<(), String> {
         let last = service.last_completed().map(|release| &release.id);
         if last != self.completed.as_ref() {
-            let proven = service.rollouts.values().rev().find(|rollout| {
+            let proven = service.rollouts().values().rev().find(|rollout| {
                 rollout.outcome() == Some(&Outcome::Completed)
                     && rollout.target.as_ref().map(|target| &target.id) == last
             });
@@ -160,12 +160,12 @@ impl Snapshot {
                 return Err(format!("P7: {last:?} completed, but no host has it"));
             }
         }
-        if let Some(last) = last.filter(|last| service.quarantine.contains_key(*last)) {
+        if let Some(last) = last.filter(|last| service.quarantine().contains_key(*last)) {
             return Err(format!("P6: the last completed release {last} is quarantined"));
         }
         let Some(active) = service.active() else { return Ok(()) };
         let target = active.target.as_ref().map(|target| &target.id);
-        let is_quarantined = target.is_some_and(|target| service.quarantine.contains_key(target));
+        let is_quarantined = target.is_some_and(|target| service.quarantine().contains_key(target));
         let stopped =
             matches!(active.phase, RolloutPhase::Halted { during: HaltedPhase::Rolling, .. });
         if is_quarantined && !stopped {
@@ -211,7 +211,7 @@ fn migrations(service: &Service) -> BTreeMap<(ReleaseId, Option<HostId>), Migrat
             record.states().map(|(host, state)| ((release.clone(), host.cloned()), state.clone()));
         states.collect::<Vec<_>>()
     };
-    service.migrations.iter().flat_map(entries).collect()
+    service.migrations().iter().flat_map(entries).collect()
 }
 
 /// Checks a new grant against promises P1 (capacity), P3 (migrated first), P6 (quarantine) and P9
@@ -246,7 +246,7 @@ fn check_grant(
         return Err(format!("{host} got a slot although it is excluded or drained"));
     }
     let Some(to) = change.to.as_ref().filter(|_| !park) else { return Ok(()) };
-    if service.quarantine.contains_key(&to.id) {
+    if service.quarantine().contains_key(&to.id) {
         return Err(format!("P6: {host} got a slot for the quarantined {}", to.id));
     }
     if !service.migration(to, host).allows_start() {

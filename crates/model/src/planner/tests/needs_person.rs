@@ -21,7 +21,7 @@ fn needs_person(name: &str, commands: &str) -> bool {
 fn healthy_rollout_never_needs_a_person() {
     for setup in ["policy wave_soak=5s", "host h2 sick\nhost h3 sick\nhost h4 sick\nadvance 1s"] {
         let mut harness = run_commands(&format!("fleet hosts=4 running=r1\n{setup}\npush m2"));
-        while harness.fleet.services.values().any(|service| service.active.is_some()) {
+        while harness.fleet.services.values().any(|service| service.active_id().is_some()) {
             harness.run_until_idle();
             assert!(
                 harness.holds.iter().all(|(hold, _)| !hold.needs_person),

@@ -203,10 +203,11 @@ fn preview_matches_the_actual_rollout() {
                         panic!("not accepted")
                     };
                     let until = now + std::time::Duration::from_secs(7200);
-                    while harness.fleet.services[&web].active.is_some() && harness.now < until {
+                    while harness.fleet.services[&web].active_id().is_some() && harness.now < until
+                    {
                         harness.step(until);
                     }
-                    let actual = &harness.fleet.services[&web].rollouts[&rollout];
+                    let actual = &harness.fleet.services[&web].rollouts()[&rollout];
                     let context = format!("{fleet}push {name}\n{}", self::render(&predicted));
                     assert_eq!(
                         predicted_order(&predicted),

@@ -110,7 +110,7 @@ impl Leader {
                 self.report(host, Report::Changed { fence: *fence });
             }
         }
-        let last = self.fleet.services[&self.web].rollouts.values().next_back().unwrap();
+        let last = self.fleet.services[&self.web].rollouts().values().next_back().unwrap();
         assert!(matches!(last.phase, RolloutPhase::Ended { .. }), "{:?}", last.phase);
     }
 }
@@ -154,5 +154,5 @@ fn state_copy_shares_unchanged_records() {
     assert_eq!(copied, [&host]);
     let old = &before.services[&leader.web];
     let new = &after.services[&leader.web];
-    assert!(old.rollouts.keys().all(|id| Arc::ptr_eq(&old.rollouts[id], &new.rollouts[id])));
+    assert!(old.rollouts().keys().all(|id| Arc::ptr_eq(&old.rollouts()[id], &new.rollouts()[id])));
 }

@@ -246,7 +246,8 @@ impl Script {
         loop {
             self.harness.run_until_idle();
             self.log_new_holds();
-            let idle = self.harness.fleet.services.values().all(|service| service.active.is_none());
+            let idle =
+                self.harness.fleet.services.values().all(|service| service.active_id().is_none());
             if (to_end && idle) || until <= self.harness.now {
                 return;
             }
@@ -318,7 +319,7 @@ impl Script {
     fn status(&mut self, out: &mut String) {
         for name in &self.services {
             let service = &self.harness.fleet.services[name];
-            let last = service.rollouts.values().rev().take(2).collect::<Vec<_>>();
+            let last = service.rollouts().values().rev().take(2).collect::<Vec<_>>();
             for rollout in last.into_iter().rev() {
                 let code = match (rollout.outcome(), &rollout.phase) {
                     (Some(outcome), _) => format!(", exit code {}", outcome.exit_code()),

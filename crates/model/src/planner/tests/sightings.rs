@@ -105,8 +105,10 @@ fn timer_resumes_from_committed_time_and_pauses() {
     let (mut harness, host, web) = harness();
     let rollout = push_release(&mut harness, &web);
     let service = harness.fleet.services.get_mut(&web).unwrap();
-    let open = service.rollouts.get_mut(&rollout).unwrap();
-    std::sync::Arc::make_mut(open).elapsed.push((Timer::Staging, 7000));
+    service.edit(|service| {
+        let open = service.rollouts.get_mut(&rollout).unwrap();
+        std::sync::Arc::make_mut(open).elapsed.push((Timer::Staging, 7000));
+    });
     let mut sightings = Sightings::new(SILENT_AFTER, at(0));
     sightings.record_report(&host, at(0));
     sightings.observe(&harness.fleet, at(0));
@@ -146,7 +148,7 @@ fn long_wait_is_committed_from_time_to_time() {
     harness.actors[0].behaviour.stage = None;
     let rollout = push_release(&mut harness, &web);
     while harness.step(at(35)) {}
-    let committed = harness.fleet.services[&web].rollouts[&rollout].elapsed(Timer::Staging);
+    let committed = harness.fleet.services[&web].rollouts()[&rollout].elapsed(Timer::Staging);
     assert_eq!(committed, secs(30));
 }
 

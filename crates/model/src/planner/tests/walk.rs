@@ -232,7 +232,7 @@ impl Walk {
         let now = self.harness.now;
         self.harness.sightings.observe(&self.harness.fleet, now);
         let plan = plan(&self.harness.fleet, &self.harness.sightings, now);
-        let has_rollout = self.harness.fleet.services[&self.web].active.is_some();
+        let has_rollout = self.harness.fleet.services[&self.web].active_id().is_some();
         let service = &self.harness.fleet.services[&self.web];
         assert!(
             !has_rollout || !plan.mutations.is_empty() || !plan.holds.is_empty(),
@@ -335,7 +335,7 @@ impl Walk {
                 rollout.id, rollout.kind, rollout.phase, rollout.parts
             )
         };
-        let rollouts: Vec<String> = service.rollouts.values().map(describe).collect();
+        let rollouts: Vec<String> = service.rollouts().values().map(describe).collect();
         assert!(
             idle,
             "the fleet did not settle: {holds:#?}\n{rollouts:#?}\n{:#?}",
@@ -346,7 +346,7 @@ impl Walk {
     fn is_settled(&self) -> bool {
         let service = &self.harness.fleet.services[&self.web];
         let wanted = service.last_completed();
-        service.active.is_none()
+        service.active_id().is_none()
             && self.harness.fleet.hosts_declaring(&self.web).all(|(_, host_service)| {
                 let failed = host_service.failed.as_ref().map(|(release, _)| release);
                 // If no release has completed, a host keeps the release that an exclusion or a
@@ -354,7 +354,7 @@ impl Walk {
                 let has_converged = wanted.is_none()
                     || host_service.current.as_ref() == wanted
                     || (wanted.is_some() && failed == wanted.map(|wanted| &wanted.id))
-                    || service.mixed;
+                    || service.is_mixed();
                 host_service.change.is_none() && has_converged
             })
     }

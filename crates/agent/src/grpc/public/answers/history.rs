@@ -18,7 +18,7 @@ pub(in crate::grpc) fn history(
     let fleet = membership.link.node().state().borrow().clone();
     let service = find_service(&fleet, service)?;
     let limit = if limit == 0 { usize::MAX } else { limit as usize };
-    let rollouts = service.rollouts.values().rev().take(limit);
+    let rollouts = service.rollouts().values().rev().take(limit);
     let (stale, stale_reason, missing) = Stale::fields(source.into_parts().1);
     Ok(v1::HistoryResponse {
         rollouts: rollouts.map(|rollout| Rollout::clone(rollout).into()).collect(),

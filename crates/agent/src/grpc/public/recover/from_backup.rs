@@ -237,7 +237,8 @@ async fn other_cluster(
             Some("use one of its voters: `deployinator cluster show` lists them"),
         ));
     }
-    if let Some((service, _)) = fleet.services.iter().find(|(_, known)| !known.rollouts.is_empty())
+    if let Some((service, _)) =
+        fleet.services.iter().find(|(_, known)| !known.rollouts().is_empty())
     {
         let text = format!(
             "cannot rebuild {lost}: this agent is in another cluster, {ours}, in which {service} was rolled out"

@@ -10,6 +10,7 @@ use api::{
     refusal,
     v1::{self, ClusterRecoverRequest, ClusterRecoverResponse},
 };
+use host::state_file;
 use model::{
     HostId,
     fleet::{Fleet, Mutation, Operator},
@@ -31,7 +32,6 @@ use crate::membership::{
         types::{Recovered, RecoveryError},
     },
 };
-use host::state_file;
 
 mod evidence;
 mod from_backup;
@@ -149,12 +149,12 @@ fn unusable(error: &backup::ReadError) -> Status {
 
 fn active_rollouts(fleet: &Fleet) -> Vec<v1::PausedRollout> {
     let active = |(service, known): (&model::ServiceName, &model::fleet::Service)| {
-        Some(v1::PausedRollout { service: service.to_string(), rollout: known.active?.0 })
+        Some(v1::PausedRollout { service: service.to_string(), rollout: known.active_id()?.0 })
     };
     fleet.services.iter().filter(|(name, _)| !name.is_system()).filter_map(active).collect()
 }
 
 fn active_system_rollout(fleet: &Fleet) -> Option<v1::PausedRollout> {
-    let rollout = fleet.services.get(&model::ServiceName::system())?.active?.0;
+    let rollout = fleet.services.get(&model::ServiceName::system())?.active_id()?.0;
     Some(v1::PausedRollout { service: api::SYSTEM.into(), rollout })
 }

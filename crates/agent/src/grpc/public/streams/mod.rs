@@ -278,7 +278,7 @@ async fn find_rollout(
 
     let record = find_service(&fleet, service)?;
     let found = match id {
-        Some(id) => record.rollouts.get(&id).map(|rollout| rollout.id),
+        Some(id) => record.rollouts().get(&id).map(|rollout| rollout.id),
         None => record.default_rollout(),
     };
     found.ok_or_else(|| match id {

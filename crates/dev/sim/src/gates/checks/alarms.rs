@@ -30,7 +30,7 @@ fn compares_hosts(alarm: &Alarm) -> bool {
 fn can_act(service: &Service, rollout: &Rollout, alarm: &Alarm) -> bool {
     let has_migrated = |release: &model::Release| {
         service
-            .migrations
+            .migrations()
             .get(&release.id)
             .is_none_or(|migration| migration.fleet == MigrationState::Succeeded)
     };
@@ -40,7 +40,7 @@ fn can_act(service: &Service, rollout: &Rollout, alarm: &Alarm) -> bool {
             .as_ref()
             .is_some_and(|before| service.allows(before) && has_migrated(before));
     rollout.phase == RolloutPhase::Rolling
-        || (!rollout.is_halted() && service.migration_lock.is_none())
+        || (!rollout.is_halted() && service.migration_lock().is_none())
         || (alarm.then == AlarmAction::Rollback && can_revert)
 }
 
@@ -65,7 +65,7 @@ impl Gates {
         let name = &old.service;
         let record = self.record.rollout(old);
         // A push to another service can supersede a joint push that has not started.
-        let Some(successor) = applied.after.services[name].rollouts.get(&new) else { return };
+        let Some(successor) = applied.after.services[name].rollouts().get(&new) else { return };
         let mut running = fleet
             .hosts_declaring(name)
             .filter_map(|(_, host_service)| host_service.current.as_ref());
@@ -174,7 +174,7 @@ impl Gates {
             .rollout(rollout)
             .predecessors
             .iter()
-            .filter_map(|id| service.rollouts.get(id));
+            .filter_map(|id| service.rollouts().get(id));
         let was_quiet = earlier.map(AsRef::as_ref).chain([rollout]).any(|watched| {
             watched.waves > 0 && (compares_hosts(alarm) || self.sources.was_quiet(watched, alarm))
         });
@@ -187,7 +187,7 @@ impl Gates {
         }
         // A newer push can supersede the halted rollout in the same log entry.
         let is_halted = matches!(
-            service.rollouts[&id].phase,
+            service.rollouts()[&id].phase,
             RolloutPhase::Halted { .. }
                 | RolloutPhase::Ended { outcome: Outcome::Superseded { .. } }
         );

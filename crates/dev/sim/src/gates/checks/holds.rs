@@ -8,7 +8,8 @@ use std::time::Duration;
 use model::{
     Revision, ServiceName,
     fleet::{
-        Availability, Command, Fleet, MigrationState, Mutation, PartState, Rollout, Service, Step,
+        Availability, Command, Fleet, MigrationState, Mutation, Operator, PartState, Rollout,
+        Service, Step, StoredService,
     },
     planner::{self, GateWait, Hold, HoldReason, Plan, SystemWait, WindowReading},
     time::WallTime,
@@ -37,7 +38,7 @@ impl Gates {
             let HoldReason::Gate { wait } = &hold.why else { continue };
             self.hit(wait_label(wait));
             let service = &fleet.services[&hold.service];
-            let rollout = hold.rollout.map(|id| &*service.rollouts[&id]);
+            let rollout = hold.rollout.map(|id| &*service.rollouts()[&id]);
             let is_accurate = match (rollout, wait) {
                 (Some(rollout), _) => self.is_accurate(service, rollout, wait, *ends_in, planning),
                 (None, GateWait::Frozen { .. }) => self.record.is_frozen,
@@ -56,13 +57,13 @@ impl Gates {
             if self.record.checked_holds.insert((hold.clone(), rollout.map_or(0, |it| it.waves))) {
                 check_remedies(fleet, planning, hold, wait)?;
             }
-            if let Some(active) = rollout.filter(|it| service.active == Some(it.id)) {
+            if let Some(active) = rollout.filter(|it| service.active_id() == Some(it.id)) {
                 self.check_not_stranded(fleet, active, wait)?;
                 self.check_new_hosts(fleet, planning, plan, &hold.service)?;
                 let is_queued =
                     service.next().is_some_and(|it| is_rollback(&self.record, service, it))
                         && !fleet.may_stage_next(&hold.service)
-                        && service.migration_lock.is_none()
+                        && service.migration_lock().is_none()
                         && plan.mutations.is_empty();
                 require(!is_queued, "P19", || {
                     format!("a rollback is queued behind {}: {wait}", active.id)
@@ -157,7 +158,9 @@ impl Gates {
             return Ok(());
         }
         let mut copy = fleet.clone();
-        copy.services.entry(name.clone()).and_modify(|it| (it.active, it.next) = (None, None));
+        copy.services.entry(name.clone()).and_modify(|service| {
+            *service = StoredService { active: None, next: None, ..service.clone().into() }.into();
+        });
         let without_rollout = planning.plan(&copy);
         require(!starts_host(&without_rollout), "P19", || {
             format!("a new host of {name} waits for a gate")
@@ -167,7 +170,7 @@ impl Gates {
 
 /// A push that has to migrate again does not count as a rollback.
 fn is_rollback(record: &Record, service: &Service, rollout: &Rollout) -> bool {
-    let migration = rollout.target.as_ref().and_then(|it| service.migrations.get(&it.id));
+    let migration = rollout.target.as_ref().and_then(|it| service.migrations().get(&it.id));
     record.is_rollback(rollout)
         && (!rollout.has_canary()
             || migration.is_none_or(|it| it.fleet == MigrationState::Succeeded))
@@ -222,15 +225,17 @@ fn check_exempt_work(
             || fleet.hosts_declaring(name).any(|(_, host_service)| {
                 host_service.change.is_none()
                     && (host_service.parked.is_some()
-                        || service.stopped.is_some()
-                        || host_service.current.is_none() && service.active.is_none())
+                        || service.stopped().is_some()
+                        || host_service.current.is_none() && service.active_id().is_none())
             })
     });
     if !may_have_work {
         return Ok(());
     }
     let mut copy = fleet.clone();
-    copy.freeze = None;
+    let mutation = Mutation::Thaw { by: Operator::default() };
+    let thaw = Command { proposer: "thaw".into(), sequence: 1, at: WallTime(0), mutation };
+    copy.apply(copy.revision, &thaw);
     for service in copy.services.values_mut() {
         (service.policy.gates, service.policy.alarms) = Default::default();
     }

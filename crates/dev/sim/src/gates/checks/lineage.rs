@@ -97,7 +97,8 @@ impl Gates {
         let services = &applied.after.services;
         let names = also.iter().chain([service]);
         for name in names.filter(|name| services[*name].changed == applied.after.revision) {
-            if services[name].rollouts.get(id).is_some_and(|rollout| rollout.outcome().is_none()) {
+            if services[name].rollouts().get(id).is_some_and(|rollout| rollout.outcome().is_none())
+            {
                 let history = self.record.histories.entry(name.clone()).or_default();
                 history.rolled_back.insert(from.clone());
                 history.rejected.insert(from.clone());
@@ -109,7 +110,7 @@ impl Gates {
         self.record_joined_rollback(applied);
         for event in new_events(applied.after) {
             let Some((name, id)) = event.service.as_ref().zip(event.rollout) else { continue };
-            let rollouts = &applied.after.services[name].rollouts;
+            let rollouts = applied.after.services[name].rollouts();
             let Some(rollout) = rollouts.get(&id) else { continue };
             let Some(Release { id: target, .. }) = &rollout.target else { continue };
             let history = self.record.histories.entry(name.clone()).or_default();

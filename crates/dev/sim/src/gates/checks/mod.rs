@@ -154,9 +154,9 @@ fn closed_contract_gate<'a>(
     moment: PlanTime,
 ) -> Option<&'a Gate> {
     let service = &fleet.services[name];
-    service.contract.as_ref().filter(|contract| !contract.requested)?;
+    service.contract().filter(|contract| !contract.requested)?;
     let sharing =
-        service.database.partners.iter().map(|partner| &fleet.services[partner]).chain([service]);
+        service.database().partners.iter().map(|partner| &fleet.services[partner]).chain([service]);
     let mut gates = sharing
         .filter(|service| service.changed <= moment.revision)
         .flat_map(|service| &service.policy.gates);

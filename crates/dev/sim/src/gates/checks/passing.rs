@@ -27,7 +27,7 @@ impl Gates {
         for event in new_events(applied.after) {
             let Some((name, id)) = event.service.as_ref().zip(event.rollout) else { continue };
             let record = self.record.entry(name, id);
-            let Some(rollout) = fleet.services[name].rollouts.get(&id) else { continue };
+            let Some(rollout) = fleet.services[name].rollouts().get(&id) else { continue };
             match &event.kind {
                 EventKind::RolloutPhaseChanged { phase: RolloutPhase::Staging } => {
                     record.has_started = false;
@@ -52,7 +52,7 @@ impl Gates {
                 EventKind::HostPhaseChanged { from: PhaseKind::Granted, .. }
                 | EventKind::HostSettled { end: ChangeOutcome::Changed, .. }
                 | EventKind::HostFailed { .. }
-                    if fleet.services[name].active == Some(id)
+                    if fleet.services[name].active_id() == Some(id)
                         && event
                             .host
                             .as_ref()

@@ -41,7 +41,7 @@ impl Gates {
         let before = &applied.before.services[name];
         let after = &applied.after.services[name];
         if before.policy != after.policy {
-            if let Some(id) = before.active {
+            if let Some(id) = before.active_id() {
                 self.hit("gates change in a rollout");
                 let unchanged_alarms = || {
                     after.policy.alarms.iter().filter(|alarm| before.policy.alarms.contains(alarm))
@@ -56,7 +56,7 @@ impl Gates {
             })?;
         }
         let require_quarantined = |release: &ReleaseId| {
-            require(after.quarantine.contains_key(release), "P6", || {
+            require(after.quarantine().contains_key(release), "P6", || {
                 format!("{request:?} leaves {release} usable")
             })
         };
@@ -72,7 +72,7 @@ impl Gates {
             Request::RollbackAndQuarantine if let Some(release) = pushed_release(before) => {
                 require_quarantined(release)?;
             }
-            Request::RollbackAndQuarantine if let Some(id) = after.active => {
+            Request::RollbackAndQuarantine if let Some(id) = after.active_id() => {
                 self.record.entry(name, id).pending_quarantine =
                     before.last_completed().map(|it| it.id.clone());
             }
@@ -113,7 +113,7 @@ impl Gates {
     /// Records a push. A caller whose push joins an existing rollout counts as one of its pushers,
     /// and so is no longer an independent approver.
     fn record_push(&mut self, applied: &AppliedEntry<'_>, name: &ServiceName, by: &Operator) {
-        let rollouts = &applied.after.services[name].rollouts;
+        let rollouts = applied.after.services[name].rollouts();
         match applied.reply {
             Reply::Accepted(id) if rollouts[id].kind == RolloutKind::Rollback => {
                 self.hit("rollback as a push");
@@ -152,11 +152,11 @@ impl Gates {
         for name in revert.also.iter().chain([first]) {
             let before = &applied.before.services[name];
             let after = &applied.after.services[name];
-            if before.rollouts.values().next_back().is_some_and(|last| !last.has_canary()) {
+            if before.rollouts().values().next_back().is_some_and(|last| !last.has_canary()) {
                 self.hit("repeated rollback");
             }
             let rollout = match applied.reply {
-                Reply::Accepted(id) | Reply::Joined(id) => after.rollouts.get(id),
+                Reply::Accepted(id) | Reply::Joined(id) => after.rollouts().get(id),
                 _ => None,
             };
             if revert.to.is_some() && rollout.is_some_and(|rollout| rollout.has_canary()) {
@@ -170,7 +170,7 @@ impl Gates {
                 (Some(bad), Some(rollout)) if Some(bad) == current => {
                     self.record.entry(name, rollout.id).pending_quarantine = Some(bad.clone());
                 }
-                (Some(bad), _) => require(after.quarantine.contains_key(bad), "P6", || {
+                (Some(bad), _) => require(after.quarantine().contains_key(bad), "P6", || {
                     format!("{revert:?} leaves {bad} usable")
                 })?,
                 (None, _) => (),
@@ -187,7 +187,7 @@ impl Gates {
         id: RolloutId,
         by: &Operator,
     ) {
-        let rollouts = &applied.after.services[name].rollouts;
+        let rollouts = applied.after.services[name].rollouts();
         let rollout = &rollouts[&id];
         let mut pushes = rollouts.values().filter(|it| {
             it.id == id
@@ -226,7 +226,7 @@ impl Gates {
                 Some(id),
             ) = (&event.kind, &event.service, event.rollout)
                 && let Some(bad) = self.record.entry(name, id).pending_quarantine.take()
-                && applied.after.services[name].rollouts[by]
+                && applied.after.services[name].rollouts()[by]
                     .target
                     .as_ref()
                     .is_some_and(|target| target.id != bad)
@@ -238,11 +238,13 @@ impl Gates {
             else {
                 continue;
             };
-            let before = &applied.before.services[name].quarantine;
-            let added =
-                applied.after.services[name].quarantine.keys().find(|it| !before.contains_key(*it));
+            let before = applied.before.services[name].quarantine();
+            let added = applied.after.services[name]
+                .quarantine()
+                .keys()
+                .find(|it| !before.contains_key(*it));
             let current = applied.after.services[name].last_completed().map(|release| &release.id);
-            let queued = applied.before.services[name].next.and_then(|next| {
+            let queued = applied.before.services[name].next_id().and_then(|next| {
                 self.record
                     .entry(name, next)
                     .pending_quarantine
@@ -263,7 +265,7 @@ fn pushed_release(service: &Service) -> Option<&ReleaseId> {
     let active = service.active()?;
     let target = match active.kind {
         RolloutKind::Rollback => return None,
-        RolloutKind::RollbackOf { rollout, .. } => &service.rollouts[&rollout].target,
+        RolloutKind::RollbackOf { rollout, .. } => &service.rollouts()[&rollout].target,
         RolloutKind::Push | RolloutKind::Restart => &active.target,
     };
     target.as_ref().map(|target| &target.id)

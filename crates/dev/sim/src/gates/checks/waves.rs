@@ -16,7 +16,7 @@ pub(super) fn check(fleet: &Fleet, planning: &Planning<'_>, plan: &Plan) -> Verd
         for step in steps {
             let Step::StartWave { rollout: id, hosts } = step else { continue };
             let policy = &fleet.services[name].policy;
-            let rollout = &fleet.services[name].rollouts[id];
+            let rollout = &fleet.services[name].rollouts()[id];
             if !rollout.has_canary() {
                 continue;
             }

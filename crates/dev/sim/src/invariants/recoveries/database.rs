@@ -129,7 +129,7 @@ impl Facts {
         }
 
         let migrations =
-            world.service_record(service).and_then(|it| it.migrations.get(&release.id));
+            world.service_record(service).and_then(|it| it.migrations().get(&release.id));
         TaskRun {
             lock: lock.clone(),
             instance: Instance::first(world.names[&lock.host], service),
@@ -270,7 +270,7 @@ pub(super) fn check_separation(world: &World, applied: &AppliedEntry<'_>) -> Ver
     for (service, name) in world.services.iter().enumerate() {
         if let Some(record) = world.service_record(service)
             && let Some(own) = record.last_completed()
-            && let Some(other) = &record.database.floor.raised_by
+            && let Some(other) = &record.database().floor.raised_by
             && world.database_of(service, &own.id) != world.database_of(service, other)
         {
             return Err((

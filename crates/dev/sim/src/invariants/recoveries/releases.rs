@@ -20,10 +20,10 @@ pub(super) struct Completion {
 impl Facts {
     pub(super) fn record_releases(&mut self, world: &World, applied: &AppliedEntry<'_>) {
         match applied.mutation {
-            Mutation::Freeze { .. } if applied.before.freeze != applied.after.freeze => {
+            Mutation::Freeze { .. } if applied.before.freeze() != applied.after.freeze() => {
                 self.freeze = (0..world.services.len()).map(Trail::new).collect();
             }
-            Mutation::Thaw { .. } if applied.after.freeze.is_none() => self.freeze.clear(),
+            Mutation::Thaw { .. } if applied.after.freeze().is_none() => self.freeze.clear(),
             _ => (),
         }
 
@@ -33,7 +33,7 @@ impl Facts {
             else {
                 continue;
             };
-            let (old, new) = (&before.quarantine, &after.quarantine);
+            let (old, new) = (before.quarantine(), after.quarantine());
             self.quarantines.retain(|(id, trail)| {
                 trail.service != service || old.contains_key(id) == new.contains_key(id)
             });
@@ -41,10 +41,10 @@ impl Facts {
             self.quarantines.extend(added.map(|id| (id.clone(), Trail::new(service))));
 
             let has_completed =
-                before.active.and_then(|id| after.rollouts.get(&id)).is_some_and(|rollout| {
-                    rollout.outcome() == Some(&model::fleet::Outcome::Completed)
-                });
-            if has_completed || after.is_removed {
+                before.active_id().and_then(|id| after.rollouts().get(&id)).is_some_and(
+                    |rollout| rollout.outcome() == Some(&model::fleet::Outcome::Completed),
+                );
+            if has_completed || after.is_removed() {
                 self.completions.retain(|(_, trail)| trail.service != service);
                 self.completions.extend(after.last_completed().cloned().map(|release| {
                     (Completion { release, requested: BTreeSet::new() }, Trail::new(service))
@@ -63,13 +63,13 @@ impl Facts {
         for (release, trail) in &self.quarantines {
             let record = world.service_record(trail.service);
             if trail.is_known
-                && record.is_some_and(|it| !it.quarantine.contains_key(release))
+                && record.is_some_and(|it| !it.quarantine().contains_key(release))
                 && trail.binds(world)
             {
                 return Err(("P6", format!("the quarantine of {release} was lost with the log")));
             }
         }
-        if world.fleet.freeze.is_none()
+        if world.fleet.freeze().is_none()
             && self.freeze.iter().any(|trail| trail.is_known && trail.binds(world))
         {
             return Err(("P19", "the freeze was lost with the log".into()));

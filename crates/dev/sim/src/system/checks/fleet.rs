@@ -84,9 +84,9 @@ impl World {
                 _ if !is_system => (),
                 (EventKind::Granted { to, .. }, id) => {
                     let system = &self.fleet.services[&self.system];
-                    let reboots = id.is_some_and(|id| system.rollouts[&id].reboot.is_some());
+                    let reboots = id.is_some_and(|id| system.rollouts()[&id].reboot.is_some());
                     let is_quarantined = !reboots
-                        && to.as_ref().is_some_and(|to| system.quarantine.contains_key(to));
+                        && to.as_ref().is_some_and(|to| system.quarantine().contains_key(to));
                     self.require(!is_quarantined, "P6", || {
                         "a quarantined system is granted".into()
                     });
@@ -126,8 +126,7 @@ impl World {
                         format!("{host} holds only one of the slots of @system and {name}"),
                     ));
                 }
-                let lock =
-                    system.and_then(|_| self.fleet.services[name].migration_lock.as_ref())?;
+                let lock = system.and_then(|_| self.fleet.services[name].migration_lock())?;
                 (lock.host == *host)
                     .then(|| ("P2", format!("{host} changes its system while it migrates {name}")))
             },
@@ -160,7 +159,7 @@ impl World {
 
     fn check_level(&mut self) {
         self.hit("higher level");
-        let is_idle = self.fleet.services[&self.system].active.is_none()
+        let is_idle = self.fleet.services[&self.system].active_id().is_none()
             && self
                 .fleet
                 .present()
@@ -181,7 +180,7 @@ impl World {
     /// Promise P12 (outcomes): every host that took part runs and boots the system, or has
     /// rebooted. After a rollback, no host runs the failed system.
     fn check_completed(&mut self, id: RolloutId) {
-        let rollouts = &self.fleet.services[&self.system].rollouts;
+        let rollouts = self.fleet.services[&self.system].rollouts();
         let rollout = &rollouts[&id];
         let failed = match rollout.kind {
             RolloutKind::RollbackOf { rollout, .. } => rollouts[&rollout].target.as_ref(),
@@ -245,7 +244,7 @@ impl World {
         }
         let unexplained = self.fleet.services.iter().find(|(name, service)| {
             self.cluster.is_idle
-                && service.active.is_some()
+                && service.active_id().is_some()
                 && holds.iter().all(|hold| hold.service != **name)
         });
         self.report_violation(
@@ -271,7 +270,7 @@ impl World {
                 system.last_completed().is_none_or(|it| host_service.current.as_ref() == Some(it));
             let is_held = self.cluster.holds.iter().any(|hold| hold.service == self.system);
             !((matches_record || node.has_drifted || node.ledger.damaged)
-                && (is_current || system.mixed || is_held))
+                && (is_current || system.is_mixed() || is_held))
         });
         self.report_violation(
             offender

@@ -46,7 +46,7 @@ impl World {
         let services: Vec<_> =
             only.map_or_else(|| self.scenario.sharing_database(0).collect(), |only| vec![only]);
         // CI does not know about rollbacks and restores.
-        let completed = self.service_record(services[0]).into_iter().flat_map(|it| &it.completed);
+        let completed = self.service_record(services[0]).into_iter().flat_map(|it| it.completed());
         let base = completed.map(Release::generation).max().unwrap_or_default();
         build.is_next_generation |= base == 0;
         build.migrates |= build.is_next_generation;
@@ -61,10 +61,10 @@ impl World {
         else {
             return;
         };
-        let partners = record.database.partners.clone();
+        let partners = record.database().partners.clone();
         let current = record.last_completed().map_or(0, Release::generation);
         let to = record
-            .completed
+            .completed()
             .iter()
             .rfind(|it| is_far && it.generation() < current)
             .map(|it| it.id.clone());

@@ -124,8 +124,8 @@ impl World {
                 hold.needs_person
                     && matches!(hold.why, HoldReason::NoHosts | HoldReason::Blocked { .. })
             });
-            let should_include =
-                is_needed || self.service_record(service).is_some_and(|it| it.active.is_none());
+            let should_include = is_needed
+                || self.service_record(service).is_some_and(|it| it.active_id().is_none());
             for (host, _) in fleet
                 .hosts_declaring(name)
                 .filter(|(_, host_service)| should_include && host_service.excluded.is_some())
@@ -137,7 +137,7 @@ impl World {
 
     /// Whether `stop --wait` returns.
     fn has_stopped(&self, service: ServiceIndex) -> bool {
-        self.service_record(service).is_some_and(|record| record.migration_lock.is_none())
+        self.service_record(service).is_some_and(|record| record.migration_lock().is_none())
             && self.fleet.hosts_declaring(&self.services[service]).all(|(_, host_service)| {
                 host_service.change.as_ref().map_or(host_service.current.is_none(), |change| {
                     change.phase == PhaseKind::Parked
@@ -154,7 +154,7 @@ impl World {
             let is_restored = holds
                 .iter()
                 .any(|hold| hold.service == *name && hold.why.name() == "database_restored");
-            if service.stopped.is_some() && !is_restored {
+            if service.stopped().is_some() && !is_restored {
                 choices.push((None, vec![Remedy::Start(name.clone())]));
             }
         }
@@ -274,7 +274,7 @@ impl World {
             return None;
         };
         let service = &self.fleet.services[&hold.service];
-        let rollout = &service.rollouts[&hold.rollout?];
+        let rollout = &service.rollouts()[&hold.rollout?];
         Some((rollout.target.clone()?, rollout.downtime.requested))
     }
 

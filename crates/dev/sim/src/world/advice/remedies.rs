@@ -179,7 +179,7 @@ impl World {
 
     /// The verdict of an operator who inspects the database.
     fn true_verdict(&mut self, service: ServiceIndex, id: &ReleaseId) -> Verdict {
-        let contract = self.service_record(service).and_then(|it| it.contract.as_ref());
+        let contract = self.service_record(service).and_then(|it| it.contract());
         let data = &self.storage.data;
         match contract.filter(|it| it.release.id == *id && it.state != MigrationState::Never) {
             Some(it) if data.contracted.contains(&it.release.generation()) => Verdict::Succeeded,

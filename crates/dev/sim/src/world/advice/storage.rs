@@ -91,8 +91,8 @@ impl Storage {
     /// Gives a backup the id under which a log entry has listed it.
     pub(crate) fn assign_backup_id(&mut self, before: &Fleet, after: &Fleet) {
         for (name, service) in &before.services {
-            if let Some(lock) = &service.migration_lock
-                && let Some(backup) = after.services[name].database.history.backups.last()
+            if let Some(lock) = service.migration_lock()
+                && let Some(backup) = after.services[name].database().history.backups.last()
                 && backup.id == after.revision
                 && let Some(data) = self.unreported.remove(&lock.fence)
             {

@@ -105,7 +105,7 @@ impl World {
             JobEvent::BreakLocks { service } => {
                 let jobs = self
                     .service_record(service)
-                    .map(|record| record.jobs.clone())
+                    .map(|record| record.jobs().clone())
                     .unwrap_or_default();
                 for run in jobs.values().filter_map(|job| job.lock.as_ref()) {
                     self.send_request(

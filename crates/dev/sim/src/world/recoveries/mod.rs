@@ -243,7 +243,7 @@ impl World {
             if service.active().is_some_and(|it| it.is_halted() && it.downtime.irreversible) {
                 self.hit_recovery("loss during a halted downtime");
             }
-            if !service.quarantine.is_empty() {
+            if !service.quarantine().is_empty() {
                 self.hit_recovery("loss with a quarantine");
             }
         }

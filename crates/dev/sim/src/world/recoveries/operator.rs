@@ -24,7 +24,7 @@ impl World {
     /// Resolves what `migration show` lists as unknown, as the guide says to after a recovery.
     fn resolve_unknown_migrations(&mut self, service: ServiceIndex) {
         let Some(record) = self.service_record(service) else { return };
-        let unknown = record.migrations.iter().filter(|(_, migrations)| {
+        let unknown = record.migrations().iter().filter(|(_, migrations)| {
             migrations.states().any(|(_, state)| matches!(state, MigrationState::Unknown { .. }))
         });
         for release in unknown.map(|(release, _)| release.clone()).collect::<Vec<_>>() {

@@ -82,8 +82,8 @@ impl World {
 
     fn stop_for_removal(&mut self, service: ServiceIndex) {
         let Some(record) = self.service_record(service) else { return };
-        let is_idle = record.active.is_none() && record.migration_lock.is_none();
-        if record.stopped.is_none() {
+        let is_idle = record.active_id().is_none() && record.migration_lock().is_none();
+        if record.stopped().is_none() {
             return self.send_request(service, Request::Stop);
         }
 

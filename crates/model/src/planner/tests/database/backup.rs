@@ -19,7 +19,7 @@ fn failed_backup_halts_without_quarantine() {
     fixture.enrol(1, WEB, true);
     fixture.failing_action = "h1 before_migrate";
     assert_eq!(fixture.submit(WEB, push(plain_release("m"))), "h1 before_migrate");
-    assert_eq!((fixture.phase(WEB), fixture.service(WEB).quarantine.len()), ("halted", 0));
+    assert_eq!((fixture.phase(WEB), fixture.service(WEB).quarantine().len()), ("halted", 0));
     fixture.failing_action = "";
     assert_eq!(
         fixture.submit(WEB, Request::Resume),

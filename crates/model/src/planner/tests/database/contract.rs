@@ -65,7 +65,7 @@ fn failure_needs_a_verdict_and_quarantines_nothing() {
     fixture.failing_action = "h1 bin/contract";
     fixture.submit(WEB, Request::Contract);
     fixture.assert_held("contract_failed");
-    assert_eq!((fixture.floor(), fixture.service(WEB).quarantine.len()), (1, 0));
+    assert_eq!((fixture.floor(), fixture.service(WEB).quarantine().len()), (1, 0));
     fixture.expect_refusal(WEB, Request::Contract);
     fixture.failing_action = "";
     assert_eq!(fixture.submit(WEB, resolve("m1", Verdict::Retry)), "h1 bin/contract");
@@ -99,7 +99,7 @@ fn hotfix_can_withdraw_the_contract() {
     fixture.submit(WEB, push(contract_release("b")));
     assert_eq!(fixture.submit(WEB, push(schema_release(2, 1))), "");
     assert!(fixture.submit(WEB, push(schema_release(1, 0))).ends_with("h2 m1"));
-    assert_eq!(fixture.service(WEB).contract, None);
+    assert_eq!(fixture.service(WEB).contract(), None);
 }
 
 #[test]

@@ -137,7 +137,8 @@ fn adoption_during_staging_does_not_start_downtime() {
     fixture.harness.submit(&name(WORKER), Request::Exclude { host: h(3) });
     fixture.harness.submit(&name(WORKER), Request::Include { host: h(3) });
     let planned_at = fixture.service(WORKER).changed;
-    let steps = vec![Step::Adopt { rollout: fixture.service(WORKER).active.unwrap(), host: h(3) }];
+    let steps =
+        vec![Step::Adopt { rollout: fixture.service(WORKER).active_id().unwrap(), host: h(3) }];
     let reply = fixture.harness.apply(Mutation::Plan { service: name(WORKER), planned_at, steps });
     assert_eq!((reply, fixture.phase(WORKER)), (Reply::Planned(vec![Ok(())]), "staging"));
     assert_eq!(fixture.run(), "h3 stops, h3 bin/migrate, h3 m");

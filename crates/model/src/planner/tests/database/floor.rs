@@ -14,7 +14,7 @@ fn release_below_floor_is_refused_until_schema_set() {
         backup: Some("web.dump".into()),
         restore: Some(
             Restore {
-                backup: fixture.service(WEB).database.history.backups.first().cloned(),
+                backup: fixture.service(WEB).database().history.backups.first().cloned(),
                 ..Restore::default()
             }
             .into(),
@@ -132,7 +132,7 @@ fn silent_excluded_host_holds_the_migration() {
         planned_at: fixture.service(WEB).changed,
         steps,
     });
-    assert_eq!(fixture.service(WEB).migration_lock, None);
+    assert_eq!(fixture.service(WEB).migration_lock(), None);
     fixture.harness.apply(Mutation::Depart { host: h(2), evidence: Evidence::Terminated });
     assert_eq!(fixture.run(), "h1 bin/migrate, h1 m2");
 }
@@ -310,5 +310,5 @@ fn unmigrated_push_is_refused_while_stopped_for_restore() {
     );
     assert_eq!(fixture.expect_refusal(WEB, push(later)).label(), "stopped");
     fixture.submit(WEB, push(plain_release("a")));
-    assert_eq!(fixture.service(WEB).stopped, None);
+    assert_eq!(fixture.service(WEB).stopped(), None);
 }

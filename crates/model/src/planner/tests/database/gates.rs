@@ -15,7 +15,7 @@ fn gated(service: &str, at: GatePoint) -> Fixture {
 
 fn approve(fixture: &mut Fixture, service: &str) -> String {
     let request =
-        Request::Approve { rollout: fixture.service(service).active.unwrap(), gate: None };
+        Request::Approve { rollout: fixture.service(service).active_id().unwrap(), gate: None };
     assert_eq!(
         fixture.harness.apply(Mutation::Request {
             service: name(service),
@@ -112,7 +112,7 @@ fn new_host_does_not_let_a_push_bypass_a_freeze() {
     fixture.hanging_action = "h4 m1";
     fixture.enrol(4, WEB, false);
     assert_eq!(fixture.submit(WEB, push(plain_release("m2"))), "");
-    assert!(fixture.service(WEB).next.is_some());
+    assert!(fixture.service(WEB).next_id().is_some());
 }
 
 #[test]
@@ -154,7 +154,7 @@ fn push_does_not_replace_a_rollout_during_shared_downtime() {
     fixture.run();
     fixture.hanging_action = "h1 bin/migrate";
     fixture.run();
-    assert!(fixture.service(WEB).migration_lock.is_some());
+    assert!(fixture.service(WEB).migration_lock().is_some());
     assert_eq!(fixture.submit("wiki", push(plain_release("b"))), "");
 }
 
@@ -205,8 +205,10 @@ fn freeze_holds_the_fix_of_a_failed_downtime() {
     fixture.harness.apply(Mutation::Freeze { by: person("olga") });
     assert_eq!(fixture.submit(WEB, push(plain_release("m2"))), "");
     fixture.assert_held("frozen");
-    let open =
-        Request::OpenGate { rollout: fixture.service(WEB).next.unwrap(), gate: "freeze".into() };
+    let open = Request::OpenGate {
+        rollout: fixture.service(WEB).next_id().unwrap(),
+        gate: "freeze".into(),
+    };
     assert_eq!(fixture.submit(WEB, open), "h1 bin/migrate, h1 m2, h2 m2");
 }
 
@@ -221,7 +223,7 @@ fn earlier_release_replaces_a_push_frozen_after_its_backup() {
     fixture.run();
     fixture.assert_held("frozen");
     assert_eq!(fixture.submit(WEB, push(plain_release("a"))), "");
-    assert_eq!(fixture.service(WEB).active, None);
+    assert_eq!(fixture.service(WEB).active_id(), None);
 }
 
 #[test]

@@ -12,7 +12,14 @@ fn revert() -> Request {
 }
 
 fn backups(fixture: &Fixture) -> Vec<Backup> {
-    fixture.service(WEB).database.history.backups.iter().map(|backup| (**backup).clone()).collect()
+    fixture
+        .service(WEB)
+        .database()
+        .history
+        .backups
+        .iter()
+        .map(|backup| (**backup).clone())
+        .collect()
 }
 
 fn remedies(fixture: &Fixture) -> Vec<Remedy> {
@@ -68,7 +75,7 @@ fn advice_restores_first_backup_after_failed_fixes() {
         assert_eq!(fixture.submit(WEB, Request::RecordRestore { backup: first }), "");
         assert_eq!(fixture.submit(WEB, Request::Start), "h1 a, h2 a");
         assert_eq!(fixture.submit(WORKER, Request::Start), "h3 a");
-        assert_eq!(fixture.service(WEB).database.history.unfinished, Unfinished::default());
+        assert_eq!(fixture.service(WEB).database().history.unfinished, Unfinished::default());
     }
 }
 
@@ -305,8 +312,8 @@ fn schema_set_or_new_backup_clears_the_restore_record() {
         fixture.submit(WEB, push(plain_release("m1")));
         let backup = backups(&fixture)[0].id;
         fixture.submit(WEB, Request::RecordRestore { backup });
-        assert_eq!(fixture.service(WEB).database.history.restored, Some(backup));
+        assert_eq!(fixture.service(WEB).database().history.restored, Some(backup));
         fixture.submit(WEB, request);
-        assert_eq!(fixture.service(WEB).database.history.restored, None);
+        assert_eq!(fixture.service(WEB).database().history.restored, None);
     }
 }

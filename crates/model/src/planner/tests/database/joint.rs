@@ -15,7 +15,7 @@ fn joint_push_migrates_once_and_rolls_in_order() {
     fixture.hanging_action = "";
     fixture.run();
     assert_eq!([fixture.phase(WEB), fixture.phase(WORKER)], ["completed"; 2]);
-    assert_eq!(fixture.service(WEB).database.partners, [name(WORKER)]);
+    assert_eq!(fixture.service(WEB).database().partners, [name(WORKER)]);
 }
 
 #[test]
@@ -27,7 +27,7 @@ fn failure_rolls_all_back_and_quarantines_in_one_service() {
         "h1 b, h2 b, h3 b, h1 a, h2 a"
     );
     assert_eq!([fixture.phase(WEB), fixture.phase(WORKER)], ["rolled back"; 2]);
-    assert_eq!([WEB, WORKER].map(|it| fixture.service(it).quarantine.len()), [0, 1]);
+    assert_eq!([WEB, WORKER].map(|it| fixture.service(it).quarantine().len()), [0, 1]);
 }
 
 #[test]
@@ -139,12 +139,12 @@ fn newer_joint_push_supersedes_without_rollback() {
     let mut fixture = Fixture::new();
     fixture.hanging_action = "h1 b";
     fixture.submit(WEB, push_with(plain_release("b"), &[WORKER], false));
-    let older = fixture.service(WEB).active.unwrap();
+    let older = fixture.service(WEB).active_id().unwrap();
     fixture.submit(WEB, push_with(plain_release("c"), &[WORKER], false));
-    let newer = fixture.service(WEB).active.unwrap();
+    let newer = fixture.service(WEB).active_id().unwrap();
     for service in [WEB, WORKER] {
         assert_eq!(
-            fixture.service(service).rollouts[&older].outcome(),
+            fixture.service(service).rollouts()[&older].outcome(),
             Some(&Outcome::Superseded { by: newer })
         );
     }
@@ -157,10 +157,10 @@ fn joint_push_supersedes_only_once_fully_staged() {
     let mut fixture = Fixture::new();
     fixture.hanging_action = "h1 b";
     fixture.submit(WEB, push_with(plain_release("b"), &[WORKER], false));
-    let older = fixture.service(WEB).active;
+    let older = fixture.service(WEB).active_id();
     fixture.harness.silent.insert(h(3));
     fixture.submit(WEB, push_with(plain_release("c"), &[WORKER], false));
-    assert_eq!([WEB, WORKER].map(|it| fixture.service(it).active), [older; 2]);
+    assert_eq!([WEB, WORKER].map(|it| fixture.service(it).active_id()), [older; 2]);
     fixture.assert_held("other_service");
 }
 
@@ -190,7 +190,7 @@ fn joint_push_waits_while_one_service_is_busy() {
     // A push to `worker` alone replaces the joint push in its queue. That supersedes the joint push
     // for `web` too.
     fixture.submit(WORKER, push(plain_release("c")));
-    let last = fixture.service(WEB).rollouts.values().last().unwrap();
+    let last = fixture.service(WEB).rollouts().values().last().unwrap();
     assert!(matches!(last.outcome(), Some(Outcome::Superseded { .. })), "{last:?}");
 }
 
@@ -210,10 +210,13 @@ fn aborting_a_half_queued_push_spares_the_active_one() {
     fixture.enrol(4, "cron", false);
     fixture.hanging_action = "h4 b";
     fixture.submit("cron", push(plain_release("b")));
-    let first = fixture.service("cron").active;
+    let first = fixture.service("cron").active_id();
     fixture.harness.submit(&name(WEB), push_with(plain_release("c"), &["cron"], false));
     fixture.submit(WEB, ABORT);
-    assert_eq!((fixture.service("cron").active, fixture.service("cron").next), (first, None));
+    assert_eq!(
+        (fixture.service("cron").active_id(), fixture.service("cron").next_id()),
+        (first, None)
+    );
 }
 
 #[test]

@@ -198,13 +198,13 @@ impl Fixture {
     }
 
     fn floor(&self) -> u32 {
-        self.service(WEB).database.floor.generation
+        self.service(WEB).database().floor.generation
     }
 
     /// The phase of the newest rollout that was requested.
     fn phase(&self, service: &str) -> &'static str {
         let service = self.service(service);
-        service.rollouts[&service.default_rollout().unwrap()].phase.label()
+        service.rollouts()[&service.default_rollout().unwrap()].phase.label()
     }
 
     #[track_caller]
@@ -324,7 +324,8 @@ impl Fixture {
 
     /// Ends the hanging task of `web`.
     fn end_task(&mut self, end: MigrationEnd) {
-        let MigrationLock { host, fence, .. } = self.service(WEB).migration_lock.clone().unwrap();
+        let MigrationLock { host, fence, .. } =
+            self.service(WEB).migration_lock().cloned().unwrap();
         self.harness.apply(Mutation::Report {
             host,
             service: name(WEB),

@@ -46,9 +46,9 @@ fn downtime_policy_holds_the_migration_of_a_partner() {
 fn service_leaves_a_database_by_naming_itself() {
     let mut fixture = Fixture::partners();
     fixture.submit(WEB, set_policy(|it| it.schema_of = Some(name(WEB))));
-    assert_eq!(fixture.service(WEB).database.partners, [name(WORKER)]);
+    assert_eq!(fixture.service(WEB).database().partners, [name(WORKER)]);
     fixture.submit(WORKER, set_policy(|it| it.schema_of = Some(name(WORKER))));
-    assert_eq!(fixture.service(WEB).database.partners, []);
+    assert_eq!(fixture.service(WEB).database().partners, []);
 }
 
 #[test]

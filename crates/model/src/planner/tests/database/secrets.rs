@@ -39,8 +39,8 @@ impl Fixture {
     #[track_caller]
     fn secret_names(&self) -> String {
         let secrets = &self.service(WEB).secrets;
-        assert_eq!([self.version_on(1), self.version_on(2)], [secrets.current; 2]);
-        secrets.entries(secrets.current).into_keys().collect()
+        assert_eq!([self.version_on(1), self.version_on(2)], [secrets.current(); 2]);
+        secrets.entries(secrets.current()).into_keys().collect()
     }
 }
 
@@ -66,8 +66,8 @@ fn failed_change_rolls_all_back_without_quarantine() {
     assert_eq!((fixture.secret_names(), fixture.version_on(3)), ("A".into(), before));
     assert_eq!([fixture.phase(WEB), fixture.phase(WORKER)], ["rolled back"; 2]);
     assert!(
-        fixture.service(WORKER).quarantine.is_empty()
-            && fixture.service(WEB).secrets.versions.len() == 1
+        fixture.service(WORKER).quarantine().is_empty()
+            && fixture.service(WEB).secrets.versions().len() == 1
     );
 }
 
@@ -82,7 +82,7 @@ fn staged_change_ships_with_push_and_survives_rollback() {
     fixture.submit(WEB, push(plain_release("b")));
     assert_eq!(fixture.submit(WEB, Request::Revert(Revert::default())), "h1 a, h2 a");
     assert_eq!(
-        (fixture.secret_names(), fixture.service(WEB).secrets.staged.len()),
+        (fixture.secret_names(), fixture.service(WEB).secrets.staged().len()),
         ("ABC".into(), 0)
     );
 }
@@ -155,8 +155,10 @@ fn change_unblocks_rollback_whose_secrets_are_outdated() {
     let mut fixture = Fixture::with_secrets();
     fixture.submit(WEB, push(plain_release("b")));
     let secrets = &mut fixture.harness.fleet.services.get_mut(&name(WEB)).unwrap().secrets;
-    secrets.lost_version =
-        secrets.current.map(|it| Fence { revision: fixture.harness.fleet.revision, ..it });
+    let lost = secrets.current().map(|it| Fence { revision: fixture.harness.fleet.revision, ..it });
+    let mut stored = serde_json::to_value(&*secrets).unwrap();
+    stored["forgotten"] = serde_json::to_value(lost).unwrap();
+    *secrets = serde_json::from_value(stored).unwrap();
     assert_eq!(fixture.submit(WEB, Request::Revert(Revert::default())), "");
     assert_eq!(fixture.submit(WEB, set_secret("B", &[], false)), "h1 a, h2 a");
     assert_eq!(fixture.secret_names(), "AB");
@@ -175,7 +177,7 @@ fn queued_push_does_not_inherit_a_failed_change() {
         fixture.run();
         assert_eq!(fixture.phase(WEB), "completed");
         assert_eq!(fixture.secret_names(), "A");
-        assert!(fixture.service(WEB).secrets.staged.is_empty());
+        assert!(fixture.service(WEB).secrets.staged().is_empty());
     }
 }
 
@@ -186,12 +188,14 @@ fn superseding_push_inherits_only_proven_values() {
         fixture.hanging_action = hanging_action;
         fixture.submit(WEB, set_secret("B", &[], false));
         let web = fixture.harness.fleet.services.get_mut(&name(WEB)).unwrap();
-        let change = web.active.unwrap();
-        std::sync::Arc::make_mut(web.rollouts.get_mut(&change).unwrap()).phase =
-            RolloutPhase::Halted {
-                during: HaltedPhase::Rolling,
-                why: Halt::Alarm { alarm: "errors".into() },
-            };
+        let change = web.active_id().unwrap();
+        web.edit(|web| {
+            std::sync::Arc::make_mut(web.rollouts.get_mut(&change).unwrap()).phase =
+                RolloutPhase::Halted {
+                    during: HaltedPhase::Rolling,
+                    why: Halt::Alarm { alarm: "errors".into() },
+                };
+        });
         fixture.submit(WEB, push(plain_release("b")));
         let push = fixture.service(WEB).active().unwrap();
         assert!(push.warnings.iter().any(|it| matches!(it, Warning::PendingSecrets { .. })));

@@ -20,7 +20,7 @@ fn late_alarm_rolls_canary_back_without_quarantine() {
         assert_eq!(fixture.holds(), [("alarm_firing", false)]);
         assert_eq!(fixture.wait(30), "aaa");
         assert_eq!(
-            (fixture.phase(rollout), fixture.service().quarantine.len()),
+            (fixture.phase(rollout), fixture.service().quarantine().len()),
             ("rolled back", 0)
         );
     }
@@ -128,7 +128,7 @@ fn second_canary_does_not_count_as_a_comparison() {
     );
     assert_eq!(fixture.wait(200), "bb");
     assert_eq!(
-        (fixture.phase(rollout), fixture.service().rollouts[&rollout].waves),
+        (fixture.phase(rollout), fixture.service().rollouts()[&rollout].waves),
         ("rolling", 2)
     );
     assert!(fixture.holds().contains(&("alarm_unknown", true)), "{:?}", fixture.holds());
@@ -183,6 +183,6 @@ fn changed_hosts_query_firing_early_holds_the_start() {
         fixture.alarm = Some(reading);
         let rollout = fixture.push("b");
         assert_eq!(fixture.wait(120), releases);
-        assert_eq!(fixture.service().active, Some(rollout));
+        assert_eq!(fixture.service().active_id(), Some(rollout));
     }
 }

@@ -156,6 +156,6 @@ impl Fixture {
     }
 
     fn phase(&self, id: RolloutId) -> &str {
-        self.service().rollouts[&id].phase.label()
+        self.service().rollouts()[&id].phase.label()
     }
 }

@@ -8,7 +8,7 @@ use super::*;
 fn waves(fixture: &mut Fixture) -> Vec<u32> {
     let rollout = fixture.push("b");
     fixture.wait(120);
-    fixture.service().rollouts[&rollout].parts.values().map(|part| part.wave.unwrap()).collect()
+    fixture.service().rollouts()[&rollout].parts.values().map(|part| part.wave.unwrap()).collect()
 }
 
 #[test]

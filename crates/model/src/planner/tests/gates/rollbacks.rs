@@ -49,7 +49,7 @@ fn freeze_blocks_returning_to_a_rolled_back_release() {
                 assert!(warning.contains(&format!("from b in {rollback} by olga")), "{warning}");
                 fixture.harness.apply(Mutation::Thaw { by: person("olga") });
                 assert_eq!(fixture.wait(60), "bb");
-                assert!(fixture.service().retreats.is_empty());
+                assert!(fixture.service().retreats().is_empty());
             }
         }
     }
@@ -205,12 +205,12 @@ fn quarantine_needs_operator_and_refuses_pushes_at_once() {
         ..Revert::default()
     });
     assert_refused(&fixture.submit(person("ann"), request.clone()), "role operator");
-    assert_eq!(fixture.service().active, None);
+    assert_eq!(fixture.service().active_id(), None);
     fixture.submit_as_operator(request);
     assert_refused(&fixture.submit_as_operator(push("c", None)), "quarantined");
     fixture.submit_as_operator(revert(None, Some("b")));
     assert_eq!(fixture.wait(60), "bb");
-    assert!(fixture.service().quarantine.contains_key(&release("c").id));
+    assert!(fixture.service().quarantine().contains_key(&release("c").id));
 }
 
 #[test]
@@ -272,9 +272,9 @@ fn queued_request_quarantines_release_that_it_named() {
         ..Revert::default()
     }));
     assert_eq!(fixture.wait(45), "cc");
-    fixture.approve("bob", fixture.service().active.unwrap());
+    fixture.approve("bob", fixture.service().active_id().unwrap());
     assert_eq!(fixture.wait(45), "bb");
-    assert!(fixture.service().quarantine.keys().eq([&release("a").id]));
+    assert!(fixture.service().quarantine().keys().eq([&release("a").id]));
 }
 
 #[test]

@@ -127,7 +127,7 @@ fn freeze_override_applies_to_one_rollout() {
     assert_eq!(fixture.holds(), [("frozen", true)]);
     fixture.harness.apply(Mutation::Thaw { by: person("olga") });
     fixture.wait(60);
-    assert_eq!(fixture.service().active, None);
+    assert_eq!(fixture.service().active_id(), None);
 }
 
 #[test]
@@ -144,7 +144,7 @@ fn rollback_ignores_gates_alarms_and_freezes() {
         fixture.harness.apply(Mutation::Freeze { by: person("olga") });
         fixture.submit(person("ann"), request);
         assert_eq!(fixture.wait(60), "aa");
-        assert_eq!(fixture.service().active, None);
+        assert_eq!(fixture.service().active_id(), None);
     }
 }
 
@@ -168,7 +168,10 @@ fn rollback_does_not_quarantine_an_unstarted_push() {
         &fixture.submit_as_operator(Request::RollbackAndQuarantine),
         "has not deployed b",
     );
-    assert_eq!((fixture.service().active, fixture.service().quarantine.len()), (Some(rollout), 0));
+    assert_eq!(
+        (fixture.service().active_id(), fixture.service().quarantine().len()),
+        (Some(rollout), 0)
+    );
 }
 
 #[test]
@@ -189,7 +192,7 @@ fn system_change_does_not_wait_for_a_gated_wave() {
     fixture.harness.apply(Mutation::Thaw { by: person("olga") });
     fixture.wait(5);
     assert_eq!(
-        (fixture.phase(rollout), fixture.service().rollouts[&rollout].waves),
+        (fixture.phase(rollout), fixture.service().rollouts()[&rollout].waves),
         ("rolling", 0)
     );
     assert!(fixture.holds().contains(&("gate_approval", true)), "{:?}", fixture.holds());

@@ -11,7 +11,7 @@ use crate::{
 impl Service {
     pub(in crate::fleet) fn has_failed_migration(&self, release: &ReleaseId) -> bool {
         let mut states =
-            self.migrations.get(release).into_iter().flat_map(|migrations| migrations.states());
+            self.migrations().get(release).into_iter().flat_map(|migrations| migrations.states());
         states.any(|(_, state)| matches!(state, MigrationState::Failed { .. }))
     }
 }
@@ -72,11 +72,11 @@ impl ServiceContext<'_> {
     /// Pushes the release again, if it is the service's latest push and that has failed.
     fn repeat_push(&mut self, release: &ReleaseId, by: &Operator) -> Result<(), Refusal> {
         let Some(failed) =
-            self.latest_request().and_then(|id| self.service.rollouts.get(&id)).cloned()
+            self.latest_request().and_then(|id| self.service.rollouts().get(&id)).cloned()
         else {
             return Ok(());
         };
-        if self.service.is_removed {
+        if self.service.is_removed() {
             return Ok(());
         }
         let is_open = self.rollout_with(release).is_some();
@@ -91,9 +91,9 @@ impl ServiceContext<'_> {
         for name in &failed.joint {
             // Skip a service whose rollout is still open: it halted instead of rolling back, and
             // was just resumed.
-            if self
-                .switch_to(name, |it| it.rollout_with(release).is_some() || it.service.is_removed)?
-            {
+            if self.switch_to(name, |it| {
+                it.rollout_with(release).is_some() || it.service.is_removed()
+            })? {
                 continue;
             }
             names.push(name.clone());
@@ -123,7 +123,7 @@ impl ServiceContext<'_> {
 
     /// The newest push or requested rollback.
     fn latest_request(&self) -> Option<RolloutId> {
-        let mut rollouts = self.service.rollouts.values();
+        let mut rollouts = self.service.rollouts().values();
         rollouts
             .rfind(|it| matches!(it.kind, RolloutKind::Push | RolloutKind::Rollback))
             .map(|it| it.id)

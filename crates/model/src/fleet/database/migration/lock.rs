@@ -6,8 +6,8 @@ use std::sync::Arc;
 use crate::{
     Fence, HostId, Release, ReleaseId, RolloutId,
     fleet::{
-        Advance, EventKind, MigrationEnd, MigrationLock, MigrationState, Migrations, Refusal,
-        RolloutPhase, Service, Task, context::ServiceContext,
+        Advance, EventKind, MigrationEnd, MigrationLock, MigrationState, Migrations, Operator,
+        Refusal, Rejection, Reply, RolloutPhase, Service, Task, context::ServiceContext,
     },
 };
 
@@ -17,10 +17,10 @@ impl Service {
     pub(in crate::fleet) fn has_started(&self, lock: &MigrationLock) -> bool {
         let state = match lock.task {
             Task::Migrate => self
-                .migrations
+                .migrations()
                 .get(&lock.release.id)
                 .map(|migrations| migrations.state_for(&lock.host)),
-            Task::Contract => self.contract.as_ref().map(|contract| &contract.state),
+            Task::Contract => self.contract().map(|contract| &contract.state),
             Task::BackupForMigrate | Task::BackupForContract => None,
         };
         matches!(state, Some(MigrationState::Running { started: true, .. }))
@@ -40,10 +40,10 @@ impl ServiceContext<'_> {
         let (release, rollout) = self.migratable(release)?;
         let refuse =
             |reason: String| Refusal::MigrationLocked { release: release.id.clone(), reason };
-        if self.service.quarantine.contains_key(&release.id) {
+        if self.service.quarantine().contains_key(&release.id) {
             return Err(refuse("it is quarantined".into()));
         }
-        if let Some(lock) = &self.service.migration_lock {
+        if let Some(lock) = self.service.migration_lock() {
             return Err(refuse(format!("{} has the lock", lock.host)));
         }
 
@@ -84,7 +84,7 @@ impl ServiceContext<'_> {
         self.commit_downtime(&release);
         self.accept_missing_backup(&release.id);
         let per = self.service.policy.migrate;
-        let migrations = self.service.migrations.entry(release.id.clone());
+        let migrations = self.service.database.migrations.entry(release.id.clone());
         let migrations =
             migrations.or_insert_with(|| Arc::new(Migrations::for_release(&release, per)));
         let state = MigrationState::Running { host: host.clone(), started: false };
@@ -122,7 +122,7 @@ impl ServiceContext<'_> {
             self.emit_task(&lock, state);
             return Ok(());
         }
-        if let Some(migrations) = self.service.migrations.get_mut(&release) {
+        if let Some(migrations) = self.service.database.migrations.get_mut(&release) {
             if *migrations.state_for(host) == state {
                 return Ok(());
             }
@@ -142,7 +142,7 @@ impl ServiceContext<'_> {
     ) -> Result<(), Refusal> {
         let lock = self.lock_of(host, fence)?.clone();
         let started = self.service.has_started(&lock);
-        self.service.migration_lock = None;
+        self.service.database.lock = None;
         let tail = output.clone();
 
         let state = match end {
@@ -174,8 +174,31 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
+    pub(in crate::fleet) fn break_migration_lock(
+        &mut self,
+        by: &Operator,
+    ) -> Result<Reply, Refusal> {
+        let lock = self.service.database.lock.take();
+        let lock = lock.ok_or(Rejection::NoMigrationLock)?;
+        let name = format!("migration lock of {} (fence {})", lock.host, lock.fence);
+        self.emit(None, Some(&lock.host), EventKind::LockBroken { lock: name, by: by.clone() });
+        let reason = "the lock of its host was broken".to_owned();
+        let state = MigrationState::Unknown { host: lock.host.clone(), reason, tail: "".into() };
+        self.task_ended(&lock, state, "");
+        Ok(Reply::Done)
+    }
+
+    /// Frees the lock of a host that has left the service. The result becomes unknown.
+    pub(in crate::fleet) fn free_migration_lock_of(&mut self, host: &HostId) {
+        if let Some(lock) = self.service.database.lock.take_if(|lock| lock.host == *host) {
+            let reason = "its host departed while it had the migration lock".to_owned();
+            let state = MigrationState::Unknown { host: host.clone(), reason, tail: "".into() };
+            self.task_ended(&lock, state, "");
+        }
+    }
+
     fn lock_of(&self, host: &HostId, fence: Fence) -> Result<&MigrationLock, Refusal> {
-        let lock = self.service.migration_lock.as_ref();
+        let lock = self.service.migration_lock();
         let actual =
             lock.map_or("free".to_owned(), |lock| format!("{} at fence {}", lock.host, lock.fence));
         lock.filter(|lock| lock.host == *host && lock.fence == fence).ok_or_else(|| {

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use crate::{
     HostId, Release, ReleaseId,
     fleet::{
-        EventKind, Halt, HaltedPhase, MigrationState, Outcome, PartState, Rollout, RolloutPhase,
-        context::ServiceContext,
+        EventKind, Halt, HaltedPhase, MigrationState, Migrations, Outcome, PartState, Rollout,
+        RolloutPhase, context::ServiceContext,
     },
 };
 
@@ -29,7 +29,7 @@ impl ServiceContext<'_> {
         host: &HostId,
         state: MigrationState,
     ) {
-        if let Some(migrations) = self.service.migrations.get_mut(&release.id) {
+        if let Some(migrations) = self.service.database.migrations.get_mut(&release.id) {
             Arc::make_mut(migrations).set(host, state.clone());
         }
         let id = self.rollout_to(&release.id).map(|rollout| rollout.id);
@@ -56,6 +56,25 @@ impl ServiceContext<'_> {
             _ => (),
         }
         self.start_staging_next();
+    }
+
+    pub(in crate::fleet) fn clear_host_migrations(&mut self, host: &HostId) {
+        let migrated = |migrations: &Arc<Migrations>| migrations.hosts.contains_key(host);
+        let migrations =
+            self.service.migrations().iter().filter(|(_, migrations)| migrated(migrations));
+        let releases: Vec<ReleaseId> = migrations.map(|(release, _)| release.clone()).collect();
+        for release in releases {
+            let migrations = self.service.database.migrations.get_mut(&release).map(Arc::make_mut);
+            let before = migrations.and_then(|migrations| migrations.hosts.remove(host));
+            if matches!(before, Some(MigrationState::Unknown { .. })) {
+                self.emit(
+                    None,
+                    Some(host),
+                    EventKind::Migration { release: release.clone(), state: MigrationState::Never },
+                );
+                self.resume_if_resolved(&release);
+            }
+        }
     }
 
     /// P6: quarantines a release whose migration failed, even if its rollout has since been

@@ -1,6 +1,6 @@
 //! Build metadata of a pushed release.
 
-use std::fmt;
+use std::{collections::BTreeSet, fmt};
 
 use serde::{Deserialize, Serialize};
 
@@ -70,7 +70,7 @@ impl Service {
         // Pushes from before fleet level 5 are not in `git_revs`, so fall back to the rollout
         // history.
         let in_history = || {
-            self.rollouts
+            self.rollouts()
                 .values()
                 .filter(|rollout| {
                     rollout.target.as_ref().is_some_and(|target| target.id == *release)
@@ -78,29 +78,28 @@ impl Service {
                 .map(|rollout| &rollout.provenance.git_rev)
                 .rfind(|git_rev| !git_rev.is_empty())
         };
-        self.git_revs.get(release).or_else(in_history).map(String::as_str)
+        self.releases.git_revs.get(release).or_else(in_history).map(String::as_str)
     }
 }
 
 impl ServiceContext<'_> {
     /// Records a release's git revision, even if the push deploys nothing. That happens when a user
     /// commits changes that are already deployed, and pushes again.
-    pub(super) fn record_git_rev(&mut self, release: &ReleaseId, git_rev: &str) {
+    pub(in crate::fleet) fn record_git_rev(&mut self, release: &ReleaseId, git_rev: &str) {
         if self.level < since::GIT_REVS || git_rev.is_empty() {
             return;
         }
         let is_dirty = |git_rev: &str| git_rev.ends_with(Provenance::DIRTY);
-        let known = self.service.git_revs.get(release);
+        let known = self.service.releases.git_revs.get(release);
         // Never replace a clean revision with a dirty one. The release's files are the same, so the
         // clean one is exact.
         if known.is_some_and(|known| known == git_rev || (is_dirty(git_rev) && !is_dirty(known))) {
             return;
         }
-        let Service { git_revs, rollouts, completed, .. } = &mut *self.service;
-        git_revs.retain(|id, _| {
-            let targets = rollouts.values().filter_map(|rollout| rollout.target.as_ref());
-            completed.iter().chain(targets).any(|kept| kept.id == *id)
-        });
+        let kept: BTreeSet<ReleaseId> =
+            self.service.known_releases().map(|release| release.id.clone()).collect();
+        let git_revs = &mut self.service.releases.git_revs;
+        git_revs.retain(|id, _| kept.contains(id));
         git_revs.insert(release.clone(), git_rev.to_owned());
         self.touch();
     }

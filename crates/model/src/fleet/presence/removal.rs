@@ -11,8 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     HostId, Release, ReleaseId, Revision, ServiceName,
     fleet::{
-        EventKind, Fleet, MigrationState, Operator, Refusal, Rejection, Reply, Secrets, Service,
-        context::ServiceContext,
+        EventKind, Fleet, Operator, Refusal, Rejection, Reply, Service, context::ServiceContext,
     },
     secrets::list,
 };
@@ -68,10 +67,10 @@ impl Removal {
 impl Service {
     /// Makes a service that a host declares again usable, and cancels the deletion of its files
     /// there.
-    pub(super) fn cancel_removal(&mut self, host: &HostId) {
-        self.removals.remove(host);
-        if std::mem::take(&mut self.is_removed) {
-            self.stopped = None;
+    pub(in crate::fleet) fn cancel_removal(&mut self, host: &HostId) {
+        self.presence.removals.remove(host);
+        if std::mem::take(&mut self.presence.is_removed) {
+            self.presence.stopped = None;
         }
     }
 
@@ -83,12 +82,12 @@ impl Service {
 impl Fleet {
     /// The services that have not been removed, including `@system`.
     pub fn listed_services(&self) -> impl Iterator<Item = (&ServiceName, &Service)> {
-        self.services.iter().filter(|(_, service)| !service.is_removed)
+        self.services.iter().filter(|(_, service)| !service.is_removed())
     }
 
     /// Checks that the named hosts exist. Adds a record for an unknown service, which may date from
     /// a cluster whose log was lost, so that its files can be deleted.
-    pub(super) fn prepare_removal(
+    pub(in crate::fleet) fn prepare_removal(
         &mut self,
         name: &ServiceName,
         request: &RemovalRequest,
@@ -104,18 +103,18 @@ impl Fleet {
         Ok(())
     }
 
-    pub(super) fn assigned_removals(
+    pub(in crate::fleet) fn assigned_removals(
         &self,
         host: &HostId,
     ) -> BTreeMap<ServiceName, AssignedRemoval> {
         let mut assigned = BTreeMap::new();
         for (name, service) in &self.services {
-            let Some(removal) = service.removals.get(host).filter(|it| !it.is_done()) else {
+            let Some(removal) = service.removals().get(host).filter(|it| !it.is_done()) else {
                 continue;
             };
-            let pushed = service.rollouts.values().filter_map(|rollout| rollout.target.as_ref());
+            let pushed = service.rollouts().values().filter_map(|rollout| rollout.target.as_ref());
             let releases =
-                pushed.chain(&service.completed).map(|release| release.id.clone()).collect();
+                pushed.chain(service.completed()).map(|release| release.id.clone()).collect();
             let keep = self.releases_needed_on(host);
             assigned
                 .insert(name.clone(), AssignedRemoval { removal: removal.clone(), releases, keep });
@@ -126,7 +125,7 @@ impl Fleet {
     fn releases_needed_on(&self, host: &HostId) -> BTreeSet<ReleaseId> {
         let Some(record) = self.hosts.get(host) else { return BTreeSet::new() };
         let own = record.services.keys().filter_map(|name| self.services.get(name));
-        let completed = own.flat_map(|service| &service.completed);
+        let completed = own.flat_map(|service| service.completed());
         // Keep the targets of all services' open rollouts, because this host may have the only copy
         // of an upload.
         let pushed = self.services.values().flat_map(Service::open_targets);
@@ -137,7 +136,7 @@ impl Fleet {
 }
 
 impl ServiceContext<'_> {
-    pub(super) fn remove(
+    pub(in crate::fleet) fn remove(
         &mut self,
         request: &RemovalRequest,
         by: &Operator,
@@ -156,7 +155,7 @@ impl ServiceContext<'_> {
         let is_last = self.members().next().is_none();
         if is_last {
             self.check_no_contract()?;
-            self.clear_deployment(by);
+            self.service.remove(by);
         }
         let removal = Removal {
             id: self.writer.revision,
@@ -166,6 +165,7 @@ impl ServiceContext<'_> {
         let present =
             self.hosts.iter().filter(|(_, host)| host.departed.is_none()).map(|(host, _)| host);
         self.service
+            .presence
             .removals
             .extend(present.filter(is_selected).map(|host| (host.clone(), removal.clone())));
         let scope = if is_last {
@@ -185,49 +185,34 @@ impl ServiceContext<'_> {
         Ok(Reply::Done)
     }
 
-    /// Marks the service as removed, and clears its deployment state. Keeps the policy, the
-    /// history, and everything that protects the database (P2, P6, P14).
-    fn clear_deployment(&mut self, by: &Operator) {
-        let service = &mut *self.service;
-        service.contract.take_if(|it| it.state == MigrationState::Never);
-        service.data_owner = service.owner().cloned();
-        service.is_removed = true;
-        service.stopped = Some(by.clone());
-        service.completed.clear();
-        service.git_revs.clear();
-        service.secrets = Secrets::default();
-        service.signatures.clear();
-        service.channels.clear();
-        service.overlapped.clear();
-        service.stops_first = None;
-        service.adoption = None;
-        service.mixed = false;
-        service.is_restored = false;
-    }
-
     /// Refuses the removal while a contract is pending and other services share the database. They
     /// would wait forever, because no host could run the contract.
     fn check_no_contract(&self) -> Result<(), Rejection> {
-        let partners = &self.service.database.partners;
+        let partners = &self.service.database().partners;
         let is_awaited = self
             .hosts
             .values()
             .any(|host| partners.iter().any(|it| host.services.contains_key(it)));
-        if self.service.contract.is_some() && is_awaited {
+        if self.service.contract().is_some() && is_awaited {
             return Err(Rejection::RemovalBeforeContract { service: self.name.clone() });
         }
         Ok(())
     }
 
-    pub(super) fn check_not_removed(&self) -> Result<(), Refusal> {
-        if self.service.is_removed {
+    pub(in crate::fleet) fn check_not_removed(&self) -> Result<(), Refusal> {
+        if self.service.is_removed() {
             return Err(Rejection::ServiceRemoved { service: self.name.clone() }.into());
         }
         Ok(())
     }
 
-    pub(super) fn on_removal(&mut self, host: &HostId, id: Revision, state: &RemovalState) {
-        let removals = &mut self.service.removals;
+    pub(in crate::fleet) fn on_removal(
+        &mut self,
+        host: &HostId,
+        id: Revision,
+        state: &RemovalState,
+    ) {
+        let removals = &mut self.service.presence.removals;
         let Some(removal) = removals.get_mut(host).filter(|it| it.id == id && !it.is_done()) else {
             return;
         };
@@ -235,8 +220,8 @@ impl ServiceContext<'_> {
         if matches!(state, RemovalState::Done { kept } if kept.is_empty()) {
             removals.remove(host);
         }
-        if removals.is_empty() && self.service.is_removed {
-            self.service.data_owner = None;
+        if removals.is_empty() && self.service.is_removed() {
+            self.service.presence.data_owner = None;
         }
     }
 }

@@ -23,10 +23,10 @@ pub struct Retreat {
 
 impl Service {
     /// All known completed releases, ordered by their last completion.
-    pub(super) fn lineage(&self) -> Vec<&Release> {
+    pub(in crate::fleet) fn lineage(&self) -> Vec<&Release> {
         let mut releases = Vec::new();
         for release in
-            self.completions().filter_map(|rollout| rollout.target.as_ref()).chain(&self.completed)
+            self.completions().filter_map(|rollout| rollout.target.as_ref()).chain(self.completed())
         {
             releases.retain(|known: &&Release| known.id != release.id);
             releases.push(release);
@@ -35,7 +35,7 @@ impl Service {
     }
 
     fn completions(&self) -> impl Iterator<Item = &Arc<Rollout>> {
-        self.rollouts
+        self.rollouts()
             .values()
             .filter(|rollout| rollout.outcome() == Some(&Outcome::Completed) && !rollout.is_undo())
     }
@@ -43,7 +43,7 @@ impl Service {
     /// Whether a requested rollback has replaced this release.
     #[must_use]
     pub fn is_rejected(&self, release: &ReleaseId) -> bool {
-        self.retreats.get(release).is_some_and(|retreat| retreat.is_rejected)
+        self.retreats().get(release).is_some_and(|retreat| retreat.is_rejected)
     }
 
     /// Whether moving to this release is a rollback.
@@ -56,7 +56,7 @@ impl Service {
     pub fn rollback_target(&self) -> Option<&Release> {
         // If the loss of the cluster's log interrupted a push, roll back that push: return to the
         // completed release.
-        let is_new = |target: &Release| self.completed.iter().all(|known| known.id != target.id);
+        let is_new = |target: &Release| self.completed().iter().all(|known| known.id != target.id);
         if self.awaits_choice()
             && self.adoption.iter().flat_map(|it| &it.checkpoint.summary.targets).any(is_new)
         {
@@ -65,7 +65,7 @@ impl Service {
         let mut earlier =
             self.lineage().into_iter().rev().skip(1).filter(|release| !self.is_ahead(release));
         earlier.find(|release| {
-            !self.is_rejected(&release.id) && !self.quarantine.contains_key(&release.id)
+            !self.is_rejected(&release.id) && !self.quarantine().contains_key(&release.id)
         })
     }
 
@@ -73,48 +73,49 @@ impl Service {
     /// was rolled back.
     #[must_use]
     pub fn legacy_rollback_target(&self) -> Option<&Release> {
-        self.completed
+        self.completed()
             .iter()
             .rev()
             .skip(1)
-            .find(|release| !self.quarantine.contains_key(&release.id))
+            .find(|release| !self.quarantine().contains_key(&release.id))
     }
 
     /// Records that `rollback` takes the hosts off the release of the unfinished rollout `push`.
     pub(in crate::fleet) fn record_undone_push(&mut self, push: RolloutId, rollback: RolloutId) {
         let push = self
-            .rollouts
+            .rollouts()
             .get(&push)
             .filter(|push| push.intent == Some(Intent::Deploy) && !push.has_changed_no_host());
         let is_kept = |release: &Release| {
-            let target = self.rollouts.get(&rollback).and_then(|rollback| rollback.target.as_ref());
+            let target =
+                self.rollouts().get(&rollback).and_then(|rollback| rollback.target.as_ref());
             target.into_iter().chain(self.last_completed()).any(|kept| kept.id == release.id)
         };
         if let Some(release) =
             push.and_then(|push| push.target.as_ref()).filter(|release| !is_kept(release))
         {
             // A second rollback from the same release shows that the first was intended.
-            let is_rejected = self.retreats.contains_key(&release.id);
+            let is_rejected = self.retreats().contains_key(&release.id);
             self.record_retreat(release.id.clone(), Retreat { rollout: rollback, is_rejected });
         }
     }
 
-    pub(super) fn record_retreat(&mut self, release: ReleaseId, retreat: Retreat) {
+    pub(in crate::fleet) fn record_retreat(&mut self, release: ReleaseId, retreat: Retreat) {
         if !self.is_rejected(&release) {
-            self.retreats.insert(release, retreat);
+            self.releases.retreats.insert(release, retreat);
         }
         // Forget releases that have left the history. A push of such a release counts as new, so
         // gates apply anyway.
-        let mut retreats = std::mem::take(&mut self.retreats);
+        let mut retreats = std::mem::take(&mut self.releases.retreats);
         retreats.retain(|release, _| self.release(release).is_some());
-        self.retreats = retreats;
+        self.releases.retreats = retreats;
     }
 
     /// Updates the retreats for a rollout that is about to complete.
     pub(in crate::fleet) fn update_retreats(&mut self, id: RolloutId) {
         let lineage: Vec<ReleaseId> =
             self.lineage().into_iter().map(|release| release.id.clone()).collect();
-        if let Some(rollout) = self.rollouts.get(&id).cloned() {
+        if let Some(rollout) = self.rollouts().get(&id).cloned() {
             self.record_retreats_of(&rollout, &lineage);
         }
     }
@@ -129,6 +130,7 @@ impl Service {
         };
         let is_rollback = rollout.is_rollback();
         let goes_forward = self
+            .releases
             .retreats
             .remove(&target.id)
             .is_some_and(|retreat| retreat.is_rejected || !is_rollback);
@@ -136,7 +138,7 @@ impl Service {
             return;
         }
         let predates_history = is_rollback
-            && (rollout.kind == RolloutKind::Rollback || self.rollouts.len() >= ROLLOUTS_KEPT);
+            && (rollout.kind == RolloutKind::Rollback || self.rollouts().len() >= ROLLOUTS_KEPT);
         let passed = match lineage.iter().position(|release| *release == target.id) {
             Some(position) => &lineage[position + 1..],
             None if predates_history => lineage,
@@ -182,7 +184,9 @@ impl Service {
                 rollout.kind = RolloutKind::Rollback;
             }
             rollout.intent = Some(Intent::from(rollout.kind));
-            self.rollouts.insert(rollout.id, Arc::new(rollout));
+            if let Some(stored) = self.rollouts.get_mut(rollout.id) {
+                *stored = rollout;
+            }
         }
     }
 }

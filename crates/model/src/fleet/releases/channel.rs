@@ -74,7 +74,7 @@ impl Service {
         let is_requested = |rollout: &Rollout| {
             !matches!(rollout.kind, RolloutKind::RollbackOf { aborted: false, .. })
         };
-        self.rollouts.iter().any(|(id, rollout)| at.0 < id.0 && is_requested(rollout))
+        self.rollouts().iter().any(|(id, rollout)| at.0 < id.0 && is_requested(rollout))
     }
 }
 
@@ -84,7 +84,7 @@ impl ServiceContext<'_> {
         reading: &ChannelReading,
         by: &Operator,
     ) -> Result<Reply, Refusal> {
-        let stored = self.service.channels.get(&reading.channel);
+        let stored = self.service.channels().get(&reading.channel);
         let same = stored.filter(|state| state.fingerprint == reading.fingerprint);
         if let Some(state) = same {
             let is_superseded = self.service.has_request_since(state.at);
@@ -179,7 +179,7 @@ impl ServiceContext<'_> {
         let mut others = release.services().filter_map(|it| view.find_service(&it.name));
         let found = others.find(|(name, other)| {
             let state = other
-                .channels
+                .channels()
                 .get(&reading.channel)
                 .filter(|state| state.fingerprint == reading.fingerprint);
             *name != self.name
@@ -240,7 +240,7 @@ impl ServiceContext<'_> {
             ResolvedContent::Release { release, .. } => Some(release.id.clone()),
             ResolvedContent::Unusable { .. } => None,
         };
-        let channels = &mut self.service.channels;
+        let channels = &mut self.service.releases.channels;
         let before = channels
             .get(&reading.channel)
             .filter(|_| retryable && self.level >= since::HANDLED_CHANNELS);

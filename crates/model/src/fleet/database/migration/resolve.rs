@@ -37,7 +37,7 @@ impl ServiceContext<'_> {
         by: &Operator,
     ) -> Result<Reply, Refusal> {
         let verdict_text = self.verdict_reason(by);
-        let migrations = self.service.migrations.get_mut(release).map(Arc::make_mut);
+        let migrations = self.service.database.migrations.get_mut(release).map(Arc::make_mut);
         let migrations = migrations
             .ok_or_else(|| Rejection::MigrationNeverStarted { release: release.clone() })?;
         let is_resolvable = |state: &MigrationState| match state {

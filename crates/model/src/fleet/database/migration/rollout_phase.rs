@@ -47,7 +47,7 @@ impl ServiceContext<'_> {
             |(_, state): (_, &MigrationState)| matches!(state, MigrationState::Unknown { .. });
         if self
             .service
-            .migrations
+            .migrations()
             .get(release)
             .is_some_and(|migrations| migrations.states().any(unknown))
         {

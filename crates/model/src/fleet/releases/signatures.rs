@@ -68,13 +68,13 @@ impl ServiceContext<'_> {
         let open = [self.service.active(), self.service.next()].into_iter().flatten();
         let in_use = open.flat_map(|rollout| [&rollout.target, &rollout.before]).flatten();
         let in_use: BTreeSet<ReleaseId> =
-            in_use.chain(&self.service.completed).map(|release| release.id.clone()).collect();
+            in_use.chain(self.service.completed()).map(|release| release.id.clone()).collect();
         if !in_use.contains(release) {
             return Err(Rejection::NothingToSign { release: release.clone() }.into());
         }
-        self.service.signatures.retain(|id, _| in_use.contains(id));
+        self.service.releases.signatures.retain(|id, _| in_use.contains(id));
         let submissions =
-            Arc::make_mut(self.service.signatures.entry(release.clone()).or_default());
+            Arc::make_mut(self.service.releases.signatures.entry(release.clone()).or_default());
         let agent = proposer.split('/').next().unwrap_or_default().to_owned();
         let new = Submission { signature: signature.clone(), caller: by.caller.clone(), agent };
         if submissions.contains(&new) {

@@ -3,16 +3,13 @@
 //! The last completed release is never quarantined, because new hosts and failed changes depend on
 //! it.
 
-use std::sync::Arc;
-
 use serde::{Deserialize, Serialize};
 
-use super::progress::Impact;
 use crate::{
     HostId, ReleaseId, RolloutId,
     fleet::{
-        Ambiguity, Change, EventKind, MigrationState, Operator, Outcome, Refusal, Rejection, Reply,
-        RolloutKind, context::ServiceContext, since,
+        Ambiguity, Change, EventKind, Operator, Outcome, Refusal, Rejection, Reply, RolloutKind,
+        context::ServiceContext, rollout::progress::Impact, since,
     },
 };
 
@@ -36,10 +33,11 @@ impl ServiceContext<'_> {
         rollout: Option<RolloutId>,
         reason: &str,
     ) {
-        if self.service.quarantine.contains_key(release) {
+        if self.service.quarantine().contains_key(release) {
             return;
         }
         self.service
+            .releases
             .quarantine
             .insert(release.clone(), Quarantine { rollout, reason: reason.to_owned() });
         self.emit(
@@ -67,16 +65,10 @@ impl ServiceContext<'_> {
         release: &ReleaseId,
         by: &Operator,
     ) -> Result<Reply, Refusal> {
-        if self.service.quarantine.remove(release).is_none() {
+        if self.service.releases.quarantine.remove(release).is_none() {
             return Err(Rejection::NotQuarantined { release: release.clone() }.into());
         }
-        if let Some(migrations) = self.service.migrations.get_mut(release).map(Arc::make_mut) {
-            let states =
-                std::iter::once(&mut migrations.fleet).chain(migrations.hosts.values_mut());
-            for state in states.filter(|state| matches!(state, MigrationState::Failed { .. })) {
-                *state = MigrationState::Never;
-            }
-        }
+        self.service.database.allow_retry(release);
         let hosts: Vec<HostId> = self.members().map(|(host, _)| host.clone()).collect();
         for host in hosts {
             let host_service = self.host_mut(&host)?;
@@ -104,11 +96,11 @@ impl ServiceContext<'_> {
         };
         let service = &*self.service;
         let is_rollback =
-            service.rollouts.get(&id).is_some_and(|it| it.kind == RolloutKind::Rollback);
+            service.rollouts().get(&id).is_some_and(|it| it.kind == RolloutKind::Rollback);
         let both_failed = host_service.failed.as_ref().is_some_and(|(failed, _)| *failed == to.id)
-            && !service.quarantine.contains_key(&from.id)
+            && !service.quarantine().contains_key(&from.id)
             && service.fits(from);
-        let is_blamed = service.quarantine.get(&to.id).is_some_and(|it| it.rollout == Some(id));
+        let is_blamed = service.quarantine().get(&to.id).is_some_and(|it| it.rollout == Some(id));
         if self.level >= since::CLEARED_ROLLBACK_TARGETS && is_rollback && both_failed && is_blamed
         {
             let by = Operator {
@@ -125,7 +117,7 @@ impl ServiceContext<'_> {
         release: &ReleaseId,
         by: &Operator,
     ) -> Result<Reply, Refusal> {
-        if self.service.quarantine.contains_key(release) {
+        if self.service.quarantine().contains_key(release) {
             return Ok(Reply::Done);
         }
         let active = self
@@ -163,9 +155,9 @@ impl ServiceContext<'_> {
     ) -> Result<Reply, Refusal> {
         let in_progress = self
             .service
-            .active
+            .active_id()
             .and(self.service.default_rollout())
-            .and_then(|id| self.service.rollouts.get(&id))
+            .and_then(|id| self.service.rollouts().get(&id))
             .cloned();
         let leaves_completed =
             self.service.active().is_none_or(|active| active.kind == RolloutKind::Rollback);
@@ -200,7 +192,7 @@ impl ServiceContext<'_> {
                 .into());
             }
             self.quarantine(&target.id, Some(rollout.id), &reason(by));
-        } else if let Some(id) = self.service.active {
+        } else if let Some(id) = self.service.active_id() {
             let target = self.rollout(id)?.target.as_ref();
             if self.level >= since::REVERTS
                 && target.is_some_and(|target| self.is_last_completed(&target.id))
@@ -215,8 +207,8 @@ impl ServiceContext<'_> {
 
     /// Quarantines the previous release if the rollout asked for that. Called on completion, when
     /// hosts no longer need that release.
-    pub(super) fn quarantine_predecessor(&mut self, id: RolloutId) {
-        let Some(rollout) = self.service.rollouts.get(&id) else { return };
+    pub(in crate::fleet) fn quarantine_predecessor(&mut self, id: RolloutId) {
+        let Some(rollout) = self.service.rollouts().get(&id) else { return };
         let (own_reason, Some(before)) = (rollout.quarantines.clone(), rollout.before.clone())
         else {
             return;
@@ -225,7 +217,7 @@ impl ServiceContext<'_> {
         // that rollout's `before` is about to change.
         let next = self
             .service
-            .next
+            .next_id()
             .filter(|_| self.level >= since::REVERTS && !self.is_last_completed(&before.id));
         let queued = next.and_then(|next| self.rollout_mut(next).ok()?.quarantines.take());
         if let Some(reason) = own_reason.or(queued) {
@@ -246,7 +238,7 @@ impl ServiceContext<'_> {
                 self.rollout_mut(*id)?.quarantines = Some(reason(by));
                 self.touch();
                 if let Some(retry) =
-                    self.rollout_with(release).filter(|id| self.service.next == Some(*id))
+                    self.rollout_with(release).filter(|id| self.service.next_id() == Some(*id))
                 {
                     self.finish(retry, &Outcome::Failed);
                 }
@@ -256,7 +248,7 @@ impl ServiceContext<'_> {
         }
     }
 
-    pub(super) fn inherit_quarantine(&mut self, old: RolloutId, new: RolloutId) {
+    pub(in crate::fleet) fn inherit_quarantine(&mut self, old: RolloutId, new: RolloutId) {
         let pending = self.rollout(old).ok().and_then(|old| old.quarantines.clone());
         let targets_current = self
             .rollout(new)
@@ -271,12 +263,20 @@ impl ServiceContext<'_> {
     }
 
     /// Refuses a release that is quarantined, or that will be when a rollback completes.
-    pub(super) fn check_not_quarantined(&self, release: &ReleaseId) -> Result<(), Refusal> {
+    pub(in crate::fleet) fn check_not_quarantined(
+        &self,
+        release: &ReleaseId,
+    ) -> Result<(), Refusal> {
         let mut open = [self.service.active(), self.service.next()].into_iter().flatten();
         let pending = open
             .find_map(|rollout| rollout.quarantines.as_ref())
             .filter(|_| self.level >= since::REVERTS && self.is_last_completed(release));
-        match self.service.quarantine.get(release).map(|quarantine| &quarantine.reason).or(pending)
+        match self
+            .service
+            .quarantine()
+            .get(release)
+            .map(|quarantine| &quarantine.reason)
+            .or(pending)
         {
             Some(reason) => {
                 Err(Refusal::Quarantined { release: release.clone(), reason: reason.clone() })

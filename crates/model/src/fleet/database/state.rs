@@ -1,0 +1,148 @@
+//! What a service knows about its database.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use crate::{
+    Fence, ReleaseId,
+    fleet::{
+        Contract, Database, MigrationLock, MigrationState, Migrations, Service, Summary,
+        service::{Merge, stored_as},
+    },
+};
+
+/// The state of a service's database, its migrations and its contract.
+#[derive(Debug, Clone, PartialEq, Default)]
+pub(in crate::fleet) struct DatabaseState {
+    pub(super) shared: Database,
+    /// Migration records by release. Kept permanently, so that no migration starts twice.
+    pub(super) migrations: BTreeMap<ReleaseId, Arc<Migrations>>,
+    pub(super) lock: Option<MigrationLock>,
+    /// The pending `bin/contract`.
+    pub(super) contract: Option<Contract>,
+    /// The releases that need a migration which a restore has undone. Recorded from fleet level 4
+    /// on.
+    pub(super) ahead: BTreeSet<ReleaseId>,
+    /// A restore was recorded during the current stop, and outside a rollout. A rollback may then
+    /// end the stop.
+    pub(super) is_restored: bool,
+}
+
+stored_as!(DatabaseState {
+    shared: database,
+    migrations: migrations,
+    lock: migration_lock,
+    contract: contract,
+    ahead: ahead,
+    is_restored: is_restored
+});
+
+impl Service {
+    pub fn database(&self) -> &Database {
+        &self.database.shared
+    }
+
+    pub fn migrations(&self) -> &BTreeMap<ReleaseId, Arc<Migrations>> {
+        &self.database.migrations
+    }
+
+    pub fn migration_lock(&self) -> Option<&MigrationLock> {
+        self.database.lock.as_ref()
+    }
+
+    pub fn contract(&self) -> Option<&Contract> {
+        self.database.contract.as_ref()
+    }
+
+    pub fn ahead(&self) -> &BTreeSet<ReleaseId> {
+        &self.database.ahead
+    }
+
+    pub fn is_restored(&self) -> bool {
+        self.database.is_restored
+    }
+}
+
+impl DatabaseState {
+    /// Drops the output of a release's failed migrations.
+    pub(in crate::fleet) fn discard_output(&mut self, release: &ReleaseId) {
+        if let Some(migrations) = self.migrations.get_mut(release) {
+            Arc::make_mut(migrations).discard_output();
+        }
+    }
+
+    /// Allows a release's failed migrations to run again.
+    pub(in crate::fleet) fn allow_retry(&mut self, release: &ReleaseId) {
+        let Some(migrations) = self.migrations.get_mut(release).map(Arc::make_mut) else { return };
+        let states = std::iter::once(&mut migrations.fleet).chain(migrations.hosts.values_mut());
+        for state in states.filter(|state| matches!(state, MigrationState::Failed { .. })) {
+            *state = MigrationState::Never;
+        }
+    }
+
+    /// Records an operator's decision to start a release that is ahead of the restored database.
+    pub(in crate::fleet) fn allow_ahead(&mut self, release: &ReleaseId) {
+        self.ahead.remove(release);
+    }
+
+    pub(in crate::fleet) fn end_stop(&mut self) {
+        self.is_restored = false;
+    }
+
+    /// Sets the version of the secrets that the pending contract runs with.
+    pub(in crate::fleet) fn use_secrets(&mut self, version: Option<Fence>) {
+        if let Some(contract) = &mut self.contract {
+            contract.release.secrets = version;
+        }
+    }
+
+    pub(in crate::fleet) fn checkpoint(&self, summary: &mut Summary) {
+        let Self { shared, migrations, lock: _, contract: _, ahead, is_restored: _ } = self;
+        let Database { partners, floor, contracted, last_backup: _, history: _ } = shared;
+        let undone = migrations
+            .iter()
+            .filter(|(_, record)| record.undone && record.fleet != MigrationState::Succeeded);
+
+        summary.partners.clone_from(partners);
+        summary.floor.clone_from(floor);
+        summary.contracted = *contracted;
+        summary.undone = undone.map(|(release, _)| release.clone()).collect();
+        summary.ahead.clone_from(ahead);
+    }
+
+    /// `shared`, `migrations` and `contract` take the evidence of every host: see `recovery.rs`.
+    pub(in crate::fleet) fn adopt(&mut self, summary: &Summary) {
+        let Self { shared: _, migrations: _, lock: _, contract: _, ahead, is_restored: _ } = self;
+        ahead.clone_from(&summary.ahead);
+    }
+
+    /// `shared` and `contract` concern the partners too: see `merge_database`.
+    pub(in crate::fleet) fn merge(&mut self, adopted: &Self, merge: Merge) {
+        let Self { shared: _, migrations, lock: _, contract: _, ahead, is_restored: _ } = self;
+        if !merge.is_newer {
+            return;
+        }
+
+        if !merge.is_partial {
+            ahead.clone_from(&adopted.ahead);
+        }
+        for (release, record) in &adopted.migrations {
+            let is_unknown =
+                record.states().all(|(_, state)| matches!(state, MigrationState::Unknown { .. }));
+            let restored = migrations.get(release);
+            let is_same =
+                restored.is_some_and(|it| it.fleet == record.fleet && it.hosts == record.hosts);
+            if restored.is_none() || record.undone || !(is_unknown || is_same) {
+                migrations.insert(release.clone(), record.clone());
+            }
+        }
+    }
+
+    pub(in crate::fleet) fn remove(&mut self) {
+        let Self { shared: _, migrations: _, lock: _, contract, ahead: _, is_restored } = self;
+        contract.take_if(|contract| contract.state == MigrationState::Never);
+        *is_restored = false;
+    }
+}

@@ -1,0 +1,70 @@
+//! A service's jobs.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use crate::{
+    HostId, JobName,
+    fleet::{
+        Job, Service,
+        service::{Merge, stored_as},
+    },
+};
+
+/// The records of a service's jobs.
+#[derive(Debug, Clone, PartialEq, Default)]
+pub(in crate::fleet) struct Jobs {
+    pub(super) records: BTreeMap<JobName, Arc<Job>>,
+    /// The hosts that may still be running jobs whose grants were lost when the cluster was
+    /// recovered.
+    pub(super) unreported_hosts: BTreeSet<HostId>,
+}
+
+stored_as!(Jobs { records: jobs, unreported_hosts: unreported_job_hosts });
+
+impl Service {
+    pub fn jobs(&self) -> &BTreeMap<JobName, Arc<Job>> {
+        &self.jobs.records
+    }
+
+    pub fn unreported_job_hosts(&self) -> &BTreeSet<HostId> {
+        &self.jobs.unreported_hosts
+    }
+}
+
+impl Jobs {
+    /// Runs are too frequent to save.
+    pub(in crate::fleet) fn checkpoint(&self) {
+        let Self { records: _, unreported_hosts: _ } = self;
+    }
+
+    /// Schedules restart from the current time, and hosts report their running jobs.
+    pub(in crate::fleet) fn adopt(&self) {
+        let Self { records: _, unreported_hosts: _ } = self;
+    }
+
+    /// The adopted records began without any history, so the log's history is kept.
+    pub(in crate::fleet) fn merge(&mut self, adopted: &Self, merge: Merge) {
+        let Self { records, unreported_hosts: _ } = self;
+        if !merge.is_adopted {
+            return;
+        }
+
+        for (name, newer) in &adopted.records {
+            let Job { schedule: _, handled_until, lock, last, last_success, last_skipped } =
+                Arc::make_mut(records.entry(name.clone()).or_default());
+            lock.clone_from(&newer.lock);
+            *last = newer.last.clone().or(last.take());
+            *handled_until = newer.handled_until.max(*handled_until);
+            *last_success = newer.last_success.max(*last_success);
+            *last_skipped = newer.last_skipped.max(*last_skipped);
+        }
+    }
+
+    /// The records stay, so that no due time starts twice if the service returns.
+    pub(in crate::fleet) fn remove(&self) {
+        let Self { records: _, unreported_hosts: _ } = self;
+    }
+}

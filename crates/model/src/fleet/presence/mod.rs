@@ -1,0 +1,104 @@
+//! Whether a service is running, stopped or removed.
+
+pub(super) mod removal;
+mod stop;
+
+use std::collections::BTreeMap;
+
+use crate::{
+    ApplicationName, HostId,
+    fleet::{
+        Operator, Removal, Service, Summary,
+        service::{Merge, stored_as},
+    },
+};
+
+/// A service's stop or removal.
+#[derive(Debug, Clone, PartialEq, Default)]
+pub(in crate::fleet) struct Presence {
+    /// The operator who stopped the service. No host runs it while this is set.
+    stopped: Option<Operator>,
+    /// An admin has removed the service, and no host has declared it since.
+    is_removed: bool,
+    /// The application whose data stayed on the hosts when the service was removed. Relevant until
+    /// a release completes.
+    data_owner: Option<ApplicationName>,
+    /// After the service's removal: the hosts that must still delete its files, or that have kept
+    /// some of them.
+    removals: BTreeMap<HostId, Removal>,
+}
+
+stored_as!(Presence {
+    stopped: stopped,
+    is_removed: is_removed,
+    data_owner: data_owner,
+    removals: removals
+});
+
+impl Service {
+    pub fn stopped(&self) -> Option<&Operator> {
+        self.presence.stopped.as_ref()
+    }
+
+    pub fn is_removed(&self) -> bool {
+        self.presence.is_removed
+    }
+
+    pub fn data_owner(&self) -> Option<&ApplicationName> {
+        self.presence.data_owner.as_ref()
+    }
+
+    pub fn removals(&self) -> &BTreeMap<HostId, Removal> {
+        &self.presence.removals
+    }
+}
+
+impl Presence {
+    pub(in crate::fleet) fn remove_host(&mut self, host: &HostId) {
+        self.removals.remove(host);
+    }
+
+    pub(in crate::fleet) fn checkpoint(&self, summary: &mut Summary) {
+        let Self { stopped, is_removed: _, data_owner: _, removals: _ } = self;
+        summary.is_stopped = stopped.is_some();
+    }
+
+    pub(in crate::fleet) fn adopt(
+        &mut self,
+        summary: &Summary,
+        before: Option<&Summary>,
+        by: &Operator,
+    ) {
+        let Self { stopped, is_removed: _, data_owner: _, removals: _ } = self;
+        if summary.is_stopped && before.is_none_or(|before| !before.is_stopped) {
+            *stopped = Some(by.clone());
+        }
+    }
+
+    /// Cancels unfinished removals: the lost part of the log may have added the service again, with
+    /// new data. Finished ones delete nothing more, and record which data is left.
+    pub(in crate::fleet) fn cancel_pending_removals(&mut self) {
+        self.removals.retain(|_, removal| removal.is_done());
+    }
+
+    /// `is_deployed` says whether the log has a deployment, which then undoes a removal.
+    pub(in crate::fleet) fn merge(&mut self, adopted: &Self, merge: Merge, is_deployed: bool) {
+        let Self { stopped, is_removed, data_owner, removals } = self;
+        removals
+            .extend(adopted.removals.clone().into_iter().filter(|(_, removal)| removal.is_done()));
+        if adopted.data_owner.is_some() {
+            data_owner.clone_from(&adopted.data_owner);
+        }
+        if merge.is_newer || (adopted.is_removed && !is_deployed) {
+            *is_removed = adopted.is_removed;
+            stopped.clone_from(&adopted.stopped);
+        }
+    }
+
+    pub(in crate::fleet) fn remove(&mut self, owner: Option<ApplicationName>, by: &Operator) {
+        let Self { stopped, is_removed, data_owner, removals: _ } = self;
+        *stopped = Some(by.clone());
+        *is_removed = true;
+        *data_owner = owner;
+    }
+}

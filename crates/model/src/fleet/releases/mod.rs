@@ -1,0 +1,161 @@
+//! What a service knows about its releases.
+
+pub(super) mod channel;
+pub(super) mod lineage;
+pub(super) mod provenance;
+pub(super) mod quarantine;
+pub(super) mod signatures;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use crate::{
+    Fence, Release, ReleaseId, Revision,
+    fleet::{
+        COMPLETED_KEPT, ChannelState, Quarantine, Retreat, Service, Submission, Summary,
+        service::{Merge, stored_as},
+    },
+};
+
+/// A service's good and bad releases, and where they came from.
+#[derive(Debug, Clone, PartialEq, Default)]
+pub(in crate::fleet) struct Releases {
+    /// Completed releases, oldest first, without duplicates.
+    completed: Vec<Release>,
+    quarantine: BTreeMap<ReleaseId, Quarantine>,
+    /// The releases that the service has gone back from. Recorded from fleet level 4 on.
+    retreats: BTreeMap<ReleaseId, Retreat>,
+    /// Signatures of the releases that are in use or have completed, oldest first.
+    signatures: BTreeMap<ReleaseId, Arc<Vec<Submission>>>,
+    /// The git revisions of releases, which outlast the history of their pushes. Recorded from
+    /// fleet level 5 on.
+    git_revs: BTreeMap<ReleaseId, String>,
+    /// The state of each channel, by address.
+    channels: BTreeMap<String, ChannelState>,
+}
+
+stored_as!(Releases {
+    completed: completed,
+    quarantine: quarantine,
+    retreats: retreats,
+    signatures: signatures,
+    git_revs: git_revs,
+    channels: channels
+});
+
+impl Service {
+    pub fn completed(&self) -> &[Release] {
+        &self.releases.completed
+    }
+
+    pub fn quarantine(&self) -> &BTreeMap<ReleaseId, Quarantine> {
+        &self.releases.quarantine
+    }
+
+    pub fn retreats(&self) -> &BTreeMap<ReleaseId, Retreat> {
+        &self.releases.retreats
+    }
+
+    pub fn signatures(&self) -> &BTreeMap<ReleaseId, Arc<Vec<Submission>>> {
+        &self.releases.signatures
+    }
+
+    pub fn channels(&self) -> &BTreeMap<String, ChannelState> {
+        &self.releases.channels
+    }
+}
+
+impl Releases {
+    /// Makes `release` the last completed one.
+    pub(in crate::fleet) fn complete(&mut self, release: Release) {
+        self.completed.retain(|known| known.id != release.id);
+        self.completed.push(release);
+        let surplus = self.completed.len().saturating_sub(COMPLETED_KEPT);
+        self.completed.drain(..surplus);
+    }
+
+    /// Sets the version of the secrets that the last completed release runs with.
+    pub(in crate::fleet) fn use_secrets(&mut self, version: Option<Fence>) {
+        if let Some(release) = self.completed.last_mut() {
+            release.secrets = version;
+        }
+    }
+
+    /// Chooses the completed releases from the adopted checkpoint and from what the hosts run.
+    pub(in crate::fleet) fn adopt_completed(
+        &mut self,
+        summary: &Summary,
+        running: &BTreeSet<Release>,
+    ) {
+        self.completed.clone_from(&summary.completed);
+        let Some(release) = running.first() else { return };
+
+        // An interrupted rollout counts as completed if it has reached every host, and needs no
+        // gate and no contract.
+        let is_fully_deployed = running.len() == 1
+            && summary.targets.first() == Some(release)
+            && !summary.is_stalled
+            && !summary.policy.is_gated()
+            && !release.has_contract();
+        if summary.completed.is_empty() || is_fully_deployed {
+            // A release that was being rolled back must not become the rollback target.
+            let position = self.completed.iter().position(|completed| completed.id == release.id);
+            self.completed.truncate(position.unwrap_or(usize::MAX));
+            self.completed.push(release.clone());
+        }
+    }
+
+    /// Needs the summary's `targets`.
+    pub(in crate::fleet) fn checkpoint(&self, service: &Service, summary: &mut Summary) {
+        let Self { completed, quarantine: _, retreats: _, signatures: _, git_revs: _, channels } =
+            self;
+        summary.completed =
+            service.previous_in_use().into_iter().chain(completed.last()).cloned().collect();
+        for release in summary.completed.iter().chain(&summary.targets) {
+            if let Some(git_rev) = service.git_rev(&release.id) {
+                summary.git_revs.insert(release.id.clone(), git_rev.to_owned());
+            }
+        }
+        summary.channels.clone_from(channels);
+    }
+
+    /// `completed` also depends on the hosts: see [`Self::adopt_completed`].
+    pub(in crate::fleet) fn adopt(&mut self, summary: &Summary, revision: Revision) {
+        let Self { completed: _, quarantine: _, retreats: _, signatures: _, git_revs, channels } =
+            self;
+        git_revs.clone_from(&summary.git_revs);
+        // A channel's old content must not be pushed again: it may have failed, or been rolled
+        // back.
+        channels.clone_from(&summary.channels);
+        channels.values_mut().for_each(|channel| channel.at = revision);
+    }
+
+    pub(in crate::fleet) fn merge(&mut self, adopted: &Self, merge: Merge) {
+        let Self { completed, quarantine, retreats, signatures: _, git_revs, channels } = self;
+        if !merge.is_newer {
+            return;
+        }
+
+        for release in &adopted.completed {
+            completed.retain(|known| known.id != release.id);
+            completed.push(release.clone());
+            quarantine.remove(&release.id);
+            retreats.remove(&release.id);
+        }
+        git_revs.extend(adopted.git_revs.clone());
+        if !merge.is_partial {
+            channels.clone_from(&adopted.channels);
+            channels.values_mut().for_each(|channel| channel.at = merge.revision);
+        }
+    }
+
+    pub(in crate::fleet) fn remove(&mut self) {
+        let Self { completed, quarantine: _, retreats: _, signatures, git_revs, channels } = self;
+        completed.clear();
+        signatures.clear();
+        git_revs.clear();
+        channels.clear();
+    }
+}
