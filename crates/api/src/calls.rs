@@ -137,6 +137,7 @@ table! {
     ClusterBootstrap       Admin     Receiver       Idempotent  true    5
     ClusterBackup          Admin     LeaderOrStale  ReadOnly    false   60
     ClusterRecover         Admin     Receiver       Never       true    60
+    ClusterChoose          Admin     Leader         Never       true    10
     RequireTls             Admin     Leader         Idempotent  false   10
     RaiseLevel             Admin     Leader         Idempotent  true    5
     AddBan                 Admin     Leader         Idempotent  false   10
@@ -212,6 +213,7 @@ macro_rules! operations {
             admit_host HostRequest AdmitHost,
             remove_host RemoveHostRequest RemoveHost,
             remove_service RemoveServiceRequest RemoveService,
+            cluster_choose ClusterChooseRequest ClusterChoose,
             require_tls RequireTlsRequest RequireTls,
             raise_level RaiseLevelRequest RaiseLevel,
             add_ban BanRequest AddBan,

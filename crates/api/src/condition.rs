@@ -4,7 +4,7 @@ use std::fmt;
 
 use crate::{
     Call,
-    v1::{Availability, HostPhase, HostStatus, Notice, RolloutWord, ServiceStatus},
+    v1::{Availability, Hold, HostPhase, HostStatus, Notice, RolloutWord, ServiceStatus},
 };
 
 /// A service's overall health.
@@ -14,7 +14,8 @@ pub enum Condition {
     Ok,
     /// An operator has stopped the service.
     Stopped,
-    /// Some expected hosts are out of service, or an excluded one serves a quarantined release.
+    /// Some expected hosts are out of service, an excluded one serves a quarantined release, or a
+    /// disk is ahead of the log.
     Degraded,
     /// No instance serves on any host.
     Down,
@@ -117,7 +118,8 @@ impl ServiceStatus {
         let remaining_instances =
             out.filter_map(|host| host.health.as_ref()?.serving).fold(0, u32::saturating_add);
         let condition = match (failing, serving) {
-            _ if self.stopped.is_some() => Condition::Stopped,
+            (0, _) if self.disk_ahead().is_some() => Condition::Degraded,
+            _ if self.stopped.is_some() && self.disk_ahead().is_none() => Condition::Stopped,
             _ if none_serves && self.hosts.is_empty() => Condition::Down,
             (0, _) if self.excluded_on_quarantined().next().is_none() => Condition::Ok,
             (0, _) => Condition::Degraded,
@@ -125,6 +127,12 @@ impl ServiceStatus {
             _ => Condition::Degraded,
         };
         Capacity { condition, serving, expected: hosts.len(), remaining_instances }
+    }
+
+    /// The hold of a host whose disk is ahead of the cluster's log.
+    #[must_use]
+    pub fn disk_ahead(&self) -> Option<&Hold> {
+        self.holds.iter().find(|hold| hold.name == "disk_ahead")
     }
 
     /// Whether the host cannot start the service until an operator grants it the secrets.
@@ -159,7 +167,11 @@ impl ServiceStatus {
         let hosts = || self.hosts.iter().filter(|host| host.excluded.is_none());
         let serving = hosts().filter(is_healthy).count();
         let expected = hosts().count();
-        let condition = if serving == expected { Condition::Ok } else { Condition::Degraded };
+        let condition = if serving == expected && self.disk_ahead().is_none() {
+            Condition::Ok
+        } else {
+            Condition::Degraded
+        };
         Capacity { condition, serving, expected, remaining_instances: 0 }
     }
 

@@ -75,6 +75,9 @@ impl Operation {
             }
             Self::OpenGate(it) => (&it.service, format!("open gate {} of {}", it.gate, it.service)),
             Self::Freeze(_) => return (None, "freeze the fleet".into()),
+            Self::ClusterChoose(it) => {
+                return (None, format!("choose {}", it.host.as_deref().unwrap_or("the log")));
+            }
             Self::Thaw(_) => return (None, "thaw the fleet".into()),
             Self::AddQuarantine(it) => {
                 (&it.service, format!("quarantine {} of {}", it.release, it.service))
@@ -159,6 +162,7 @@ impl TryFrom<Operation> for Mutation {
                 )
             }
             Operation::Freeze(it) => Ok(Self::Freeze { by: parse_operator(it.by)? }),
+            Operation::ClusterChoose(it) => choose(it),
             Operation::Thaw(it) => Ok(Self::Thaw { by: parse_operator(it.by)? }),
             Operation::Contract(it) => service_mutation(&it.service, it.by, Request::Contract),
             Operation::SetSchema(it) => set_schema(it),
@@ -287,6 +291,14 @@ fn sign(wire: v1::SignRequest) -> Result<Mutation, Invalid> {
         wire.by,
         Request::Sign { release: parse_id("release", &wire.release)?, signature },
     )
+}
+
+fn choose(request: v1::ClusterChooseRequest) -> Result<Mutation, Invalid> {
+    if request.log == request.host.is_some() {
+        return Err(Invalid::new("host", "set either this or log"));
+    }
+    let disk = request.host.map(|host| parse_id("host", &host)).transpose()?;
+    Ok(Mutation::Choose { disk, by: parse_operator(request.by)? })
 }
 
 fn drain_services(wire: v1::DrainServicesRequest) -> Result<Mutation, Invalid> {

@@ -62,6 +62,8 @@ pub enum Remedy {
     Approve(RolloutId, ServiceName),
     /// Override the named gate or alarm, or the freeze, for one rollout.
     OpenGate(String, RolloutId, ServiceName),
+    /// Continue from a host's disk, or from the log.
+    Choose(Option<HostId>),
     /// End the freeze.
     Thaw,
 }
@@ -195,6 +197,8 @@ impl fmt::Display for Remedy {
                 write!(f, "grant the secrets of {service} to {host}")
             }
             Self::ImportSecrets(service) => write!(f, "import the secrets of {service}"),
+            Self::Choose(Some(host)) => write!(f, "choose the disk of {host}"),
+            Self::Choose(None) => f.write_str("choose the log"),
             Self::Thaw => f.write_str("thaw"),
             Self::Admit(host) => write!(f, "admit {host}"),
             Self::Exclude(host, None) => write!(f, "exclude {}", host_name(host)),

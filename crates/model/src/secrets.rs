@@ -147,6 +147,9 @@ pub struct StoredSecrets {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct AssignedSecrets {
     pub is_granted: bool,
+    /// An operator has revoked the grant. Recorded from fleet level 6 on.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub is_revoked: bool,
     pub current: Option<Fence>,
     pub versions: Vec<Arc<Version>>,
     pub staged: Entries,

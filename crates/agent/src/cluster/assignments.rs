@@ -3,13 +3,16 @@
 use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
 
 use api::v1::{FollowRequest, FollowResponse};
-use model::{Backoff, fleet::Assignment};
+use host::clock;
+use model::{
+    Backoff,
+    fleet::{Assignment, Mutation, Reply, Report},
+};
 use rand::seq::IteratorRandom as _;
 use tokio::{sync::watch, time::timeout};
 use tonic::Streaming;
 
 use crate::cluster::link::{Link, VERSION};
-use host::clock;
 
 /// Backoff between rounds over the members.
 const BACKOFF: Backoff = Backoff { first: Duration::from_millis(300), max: Duration::from_secs(2) };
@@ -21,21 +24,35 @@ const REBALANCE_INTERVAL: Duration = Duration::from_secs(5);
 /// timeout period.
 pub(crate) const STREAM_TIMEOUT: Duration = Duration::from_secs(6);
 
+/// After this many outdated assignments in a row, the host asks whether the log has gone back.
+const OUTDATED_LIMIT: u32 = 3;
+
+struct Publisher {
+    assignment: watch::Sender<Arc<Assignment>>,
+    /// Stops the agent.
+    failed: watch::Sender<Option<String>>,
+}
+
 /// Publishes this host's assignment until all receivers are dropped.
-pub(crate) async fn assignments(link: Link, sender: watch::Sender<Arc<Assignment>>) {
+pub(crate) async fn assignments(
+    link: Link,
+    sender: watch::Sender<Arc<Assignment>>,
+    failed: watch::Sender<Option<String>>,
+) {
+    let sender = Publisher { assignment: sender, failed };
     loop {
         if link.is_member() {
             from_replica(&link, &sender).await;
         } else {
             from_members(&link, &sender).await;
         }
-        if sender.is_closed() {
+        if sender.assignment.is_closed() {
             return;
         }
     }
 }
 
-async fn from_replica(link: &Link, sender: &watch::Sender<Arc<Assignment>>) {
+async fn from_replica(link: &Link, sender: &Publisher) {
     link.set_relay(None);
     let mut state = link.node().state();
     // The cluster can drop this node without notifying it, which leaves the replica stale.
@@ -54,9 +71,9 @@ async fn from_replica(link: &Link, sender: &watch::Sender<Arc<Assignment>>) {
 
 /// Follows any agent that answers. Backs off if none does, because all other hosts are retrying
 /// too.
-async fn from_members(link: &Link, sender: &watch::Sender<Arc<Assignment>>) {
+async fn from_members(link: &Link, sender: &Publisher) {
     let mut retries = 0;
-    while !link.is_member() && !sender.is_closed() {
+    while !link.is_member() && !sender.assignment.is_closed() {
         let mut has_followed = false;
         let round = link.round_addresses(link.peers().follow_order(link.host()));
         for address in round.into_iter().filter(|address| *address != link.own_address()) {
@@ -87,7 +104,7 @@ async fn from_members(link: &Link, sender: &watch::Sender<Arc<Assignment>>) {
 
 /// Follows a member until its stream ends or this node becomes a member. Returns whether the member
 /// answered.
-async fn follow(link: &Link, address: SocketAddr, sender: &watch::Sender<Arc<Assignment>>) -> bool {
+async fn follow(link: &Link, address: SocketAddr, sender: &Publisher) -> bool {
     let Some((first, stream)) = open(link, address).await else { return false };
     handle_response(link, address, first, sender);
     let mut followed = (address, stream);
@@ -127,7 +144,7 @@ async fn open(
 async fn preferred_stream(
     link: &Link,
     followed: SocketAddr,
-    sender: &watch::Sender<Arc<Assignment>>,
+    sender: &Publisher,
 ) -> (SocketAddr, Streaming<FollowResponse>) {
     loop {
         clock::tick(REBALANCE_INTERVAL).await;
@@ -161,25 +178,45 @@ async fn read(
     link: &Link,
     address: SocketAddr,
     mut stream: Streaming<FollowResponse>,
-    sender: &watch::Sender<Arc<Assignment>>,
+    sender: &Publisher,
 ) {
+    let mut outdated = 0;
     while !link.is_member()
         && let Some(response) = next(&mut stream).await
     {
-        handle_response(link, address, response, sender);
+        let is_current = handle_response(link, address, response, sender);
+        outdated = if is_current { 0 } else { outdated + 1 };
+        if outdated == OUTDATED_LIMIT && has_log_gone_back(link, sender).await {
+            // Every part of a running agent ignores revisions below the highest that it has seen.
+            let why = "the cluster's log has gone back, as after a restore of the voters' disks; start this agent again to compare its disk with that log";
+            sender.failed.send_replace(Some(why.into()));
+        }
     }
+}
+
+/// Whether a new entry gets a revision that this host has seen before. The entry changes nothing.
+async fn has_log_gone_back(link: &Link, sender: &Publisher) -> bool {
+    let seen = sender.assignment.borrow().clone();
+    let Some(service) = seen.trails.keys().next().cloned() else { return false };
+    let probe = Mutation::Report {
+        host: link.host().clone(),
+        service,
+        report: Report::Disk(Box::default()),
+    };
+    matches!(link.propose(probe, STREAM_TIMEOUT).await, Ok((revision, Reply::Done)) if revision <= seen.revision)
 }
 
 async fn next(stream: &mut Streaming<FollowResponse>) -> Option<FollowResponse> {
     timeout(STREAM_TIMEOUT, stream.message()).await.ok()?.ok()?
 }
 
+/// Returns false if the assignment is outdated.
 fn handle_response(
     link: &Link,
     address: SocketAddr,
     response: FollowResponse,
-    sender: &watch::Sender<Arc<Assignment>>,
-) {
+    sender: &Publisher,
+) -> bool {
     let FollowResponse { assignment, members, member_hosts, relays, is_large } = response;
     let members: BTreeSet<SocketAddr> =
         members.iter().filter_map(|member| member.parse().ok()).collect();
@@ -189,17 +226,20 @@ fn handle_response(
     link.set_large(is_large);
     match serde_json::from_slice::<Assignment>(&assignment) {
         Ok(assignment) => publish(link, sender, assignment),
-        Err(error) => tracing::warn!(
-            %address,
-            %error,
-            "cannot parse this host's assignment; keeping the previous one. Install the deployinatord version that the voters run"
-        ),
+        Err(error) => {
+            tracing::warn!(
+                %address,
+                %error,
+                "cannot parse this host's assignment; keeping the previous one. Install the deployinatord version that the voters run"
+            );
+            true
+        }
     }
 }
 
 /// Publishes `assignment` unless a newer revision was already seen: members can lag behind each
 /// other.
-fn publish(link: &Link, sender: &watch::Sender<Arc<Assignment>>, assignment: Assignment) {
+fn publish(link: &Link, sender: &Publisher, assignment: Assignment) -> bool {
     // If another host has taken over this name, this host is unknown to the fleet and gets an empty
     // assignment.
     let is_own = link.is_own_state(assignment.state.as_deref());
@@ -208,11 +248,9 @@ fn publish(link: &Link, sender: &watch::Sender<Arc<Assignment>>, assignment: Ass
     } else {
         Assignment { revision: assignment.revision, ..Assignment::default() }
     };
-    sender.send_if_modified(|current| {
-        let newer = current.revision <= assignment.revision && **current != assignment;
-        if newer {
-            *current = Arc::new(assignment);
-        }
-        newer
-    });
+    let is_current = sender.assignment.borrow().revision <= assignment.revision;
+    if is_current && **sender.assignment.borrow() != assignment {
+        sender.assignment.send_replace(Arc::new(assignment));
+    }
+    is_current
 }

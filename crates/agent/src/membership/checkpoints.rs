@@ -1,7 +1,11 @@
-//! Saves the checkpoints of this host's services, and reads its holdings: the state that a new
-//! cluster can adopt.
+//! Saves the checkpoints of this host's services, and compares them with the log. Reads its
+//! holdings: the state that a new cluster can adopt.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use host::{
     clock, ledger,
@@ -10,26 +14,18 @@ use host::{
 };
 use model::{
     ClusterId, ServiceName,
-    fleet::{Assignment, Checkpoint, Holdings},
+    fleet::{Assignment, Checkpoint, Checkpoints, Holdings, Mutation, Report, since},
 };
 use ports::fault::Chain;
-use serde::{Deserialize, Serialize};
-use tokio::{sync::watch, time::sleep};
+use tokio::{sync::watch, task::JoinSet, time::sleep};
 use tracing::warn;
 
-use crate::{context::Context, tasks::Task};
+use crate::{cluster::link::Link, context::Context, tasks::Task};
 
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
-#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
-struct CheckpointFile {
-    /// The last cluster that knew this host's services, if its id is known.
-    cluster: Option<ClusterId>,
-    services: BTreeMap<ServiceName, Checkpoint>,
-}
-
 /// A damaged file counts as missing, because the ledgers have the most important facts too.
-fn load(context: &Context) -> Option<CheckpointFile> {
+fn load(context: &Context) -> Option<Checkpoints> {
     state_file::read(&context.state.checkpoints()).unwrap_or_else(|_| {
         warn!(file = %context.state.checkpoints().display(), "cannot read the checkpoints; they will be replaced");
         None
@@ -51,7 +47,7 @@ pub(super) fn prepare_to_join(context: &Context) -> Result<(), FileError> {
         })?;
     }
     if load(context).is_none() && !holdings(context)?.is_empty() {
-        state_file::write_private(&context.state.checkpoints(), &CheckpointFile::default())?;
+        state_file::write_private(&context.state.checkpoints(), &Checkpoints::default())?;
     }
     Ok(())
 }
@@ -60,7 +56,7 @@ pub(super) fn prepare_to_join(context: &Context) -> Result<(), FileError> {
 /// agent. The host needs the record to recognise its cluster after `reset-cluster`.
 pub(super) fn record_cluster(context: &Context, cluster: &ClusterId) {
     if load(context).is_none() {
-        let saved = CheckpointFile { cluster: Some(cluster.clone()), ..CheckpointFile::default() };
+        let saved = Checkpoints { cluster: Some(cluster.clone()), ..Checkpoints::default() };
         // Ignore the error: the `save` task writes the file again, and reports a failure.
         let _ = state_file::write_private(&context.state.checkpoints(), &saved);
     }
@@ -78,7 +74,22 @@ pub(super) fn holdings_for(
 }
 
 pub(super) fn holdings(context: &Context) -> Result<BTreeMap<ServiceName, Holdings>, FileError> {
-    let mut saved = load(context).unwrap_or_default().services;
+    let mut all = read_holdings(context, load(context).unwrap_or_default())?;
+    all.retain(|_, service_holdings| !service_holdings.is_empty());
+    Ok(all)
+}
+
+/// The fleet level that a new cluster needs to adopt this host's checkpoints.
+pub(crate) fn level(context: &Context) -> u32 {
+    let saved = load(context).unwrap_or_default().services;
+    saved.values().map(Checkpoint::level).max().unwrap_or(since::ADOPTION)
+}
+
+fn read_holdings(
+    context: &Context,
+    saved: Checkpoints,
+) -> Result<BTreeMap<ServiceName, Holdings>, FileError> {
+    let mut saved = saved.services;
     let mut all = BTreeMap::new();
     for name in context.configuration.settings().services.keys() {
         let path = context.state.service_path(name);
@@ -94,55 +105,65 @@ pub(super) fn holdings(context: &Context) -> Result<BTreeMap<ServiceName, Holdin
         saved.remove(&system),
     );
     all.insert(system, service_holdings);
-    all.retain(|_, service_holdings| !service_holdings.is_empty());
     Ok(all)
 }
 
-/// Saves the checkpoints whenever they change.
-pub(super) async fn save(
+/// Saves the checkpoints of each `received` assignment, and then passes it on, without the services
+/// for which this host's disk is ahead of the log.
+pub(super) async fn run(
     task: Task,
     context: Arc<Context>,
-    cluster: ClusterId,
-    mut assignments: watch::Receiver<Arc<Assignment>>,
+    link: Link,
+    mut received: watch::Receiver<Arc<Assignment>>,
+    obeyed: watch::Sender<Arc<Assignment>>,
 ) {
-    let mut saved = load(&context).unwrap_or_default();
+    let mut checkpoints = load(&context).unwrap_or_default();
+    let mut saved = checkpoints.clone();
+    let mut reports = JoinSet::new();
     loop {
-        let assignment = assignments.borrow_and_update().clone();
-        let updated = saved.updated(&cluster, &assignment);
-        let mut error = None;
-        if updated != saved {
-            match state_file::write_private(&context.state.checkpoints(), &updated) {
-                Ok(()) => saved = updated,
-                Err(cause) => error = Some(Chain(&cause).to_string()),
+        let mut assignment = Assignment::clone(&received.borrow_and_update());
+        let unreported = checkpoints.receive(link.cluster(), &mut assignment);
+
+        // A full disk must not keep the host from its assignment.
+        let mut result = Ok(());
+        if checkpoints != saved {
+            result = state_file::write_private(&context.state.checkpoints(), &checkpoints);
+            if result.is_ok() {
+                saved = checkpoints.clone();
             }
         }
-        task.record(error.as_ref());
-        if error.is_some() {
-            sleep(RETRY_PAUSE).await;
-        } else if assignments.changed().await.is_err() {
-            return;
+        if **obeyed.borrow() != assignment {
+            obeyed.send_replace(Arc::new(assignment));
+        }
+
+        if !unreported.is_empty() && reports.is_empty() {
+            match read_holdings(&context, checkpoints.clone()) {
+                Ok(holdings) => drop(reports.spawn(report(link.clone(), holdings, unreported))),
+                Err(error) => result = Err(error),
+            }
+        }
+        task.record(result.as_ref().err().map(|error| Chain(error)));
+
+        tokio::select! {
+            changed = received.changed() => if changed.is_err() { return },
+            Some(_) = reports.join_next() => (),
+            () = sleep(RETRY_PAUSE), if result.is_err() => (),
         }
     }
 }
 
-impl CheckpointFile {
-    fn updated(&self, cluster: &ClusterId, assignment: &Assignment) -> Self {
-        // An assignment without services may mean that the cluster has not adopted this host's
-        // holdings yet, so keep the saved checkpoints. The exception is a removal by the
-        // cluster that they came from.
-        if assignment.services.is_empty()
-            && (assignment.removals.is_empty() || self.cluster.as_ref() != Some(cluster))
-        {
-            return self.clone();
-        }
-        let is_same_cluster = self.cluster.as_ref() == Some(cluster);
-        let mut services = if is_same_cluster { self.services.clone() } else { BTreeMap::new() };
-        services.retain(|name, _| !assignment.removals.contains_key(name));
-        for (name, checkpoint) in assignment.checkpoints() {
-            if services.get(name).is_none_or(|saved| checkpoint.replaces(saved)) {
-                services.insert(name.clone(), checkpoint);
-            }
-        }
-        Self { cluster: Some(cluster.clone()), services }
+/// Lets the fleet compare these services. Then pauses, because a lagging replica needs time to show
+/// the result.
+async fn report(
+    link: Link,
+    holdings: BTreeMap<ServiceName, Holdings>,
+    services: BTreeSet<ServiceName>,
+) {
+    for (service, holdings) in holdings.into_iter().filter(|(name, _)| services.contains(name)) {
+        let report = Report::Disk(holdings.into());
+        let _ = link
+            .propose(Mutation::Report { host: link.host().clone(), service, report }, RETRY_PAUSE)
+            .await;
     }
+    sleep(RETRY_PAUSE).await;
 }

@@ -23,7 +23,7 @@ use crate::{
     tasks::Task,
 };
 
-const AWAITS_ADOPTION: &str = "this host has services from another cluster; this one adopts them once all of its agents support fleet level 5";
+const AWAITS_ADOPTION: &str = "this host has services from another cluster; this one adopts them once all of its agents support that cluster's fleet level, and at least level 5";
 /// Pause between enrolment attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// How long an enrolment waits for this host's zone. A later answer causes another enrolment.
@@ -82,8 +82,8 @@ pub(super) fn enrolment(
     })
 }
 
-/// The enrolment of a host that waits for fleet level 5. A new cluster adopts nothing below that
-/// level, and would treat the host's services as new ones.
+/// The enrolment of a host that waits for the fleet level of its checkpoints. A new cluster below
+/// that level would treat the host's services as new ones.
 fn without_services(enrolment: Enrolment) -> Enrolment {
     Enrolment {
         declares: BTreeMap::new(),
@@ -138,9 +138,10 @@ pub(crate) async fn enrol(
                 Ok(enrolment) => enrolment,
                 Err(error) => return drop(failed.send_replace(Some(Chain(&error).to_string()))),
             };
+        let adoption_level = checkpoints::level(&context);
         let awaits_adoption = !enrolment.holdings.is_empty()
             && context.predecessors.is_empty()
-            && assignments.borrow().level < since::ADOPTION;
+            && assignments.borrow().level < adoption_level;
         let enrolment = if awaits_adoption { without_services(enrolment) } else { enrolment };
         // The fleet ignores each of these fields below the given level, so enrol again once it
         // reaches that level.
@@ -172,7 +173,7 @@ pub(crate) async fn enrol(
                 info!("{AWAITS_ADOPTION}");
                 task.record(Some(AWAITS_ADOPTION));
                 let is_ready = |assignment: &Arc<Assignment>| {
-                    assignment.level >= since::ADOPTION
+                    assignment.level >= adoption_level
                         || assignment.needs_enrolment(link.proposer(), revision)
                 };
                 if assignments.wait_for(is_ready).await.is_err() {

@@ -109,7 +109,8 @@ async fn start_membership(
         leadership: leadership.clone(),
     };
     let link = Link::new(host.clone(), context.proposer.clone(), cluster, node.clone(), deps);
-    let (assignment_sender, assignment_receiver) = watch::channel(Arc::new(Assignment::default()));
+    let (assignment_sender, received) = watch::channel(Arc::new(Assignment::default()));
+    let (obeyed, assignment_receiver) = watch::channel(Arc::new(Assignment::default()));
     let (set_enrolled, enrolled) = watch::channel(false);
     let mut tasks = JoinSet::new();
     // In a fleet of two, this host may be the only voter, and could commit on its own even if the
@@ -130,12 +131,7 @@ async fn start_membership(
             outdated_voter::watch(context.clone(), link.clone())
         }));
     tasks.spawn(runner.run("checkpoints".into(), |task| {
-        checkpoints::save(
-            task,
-            context.clone(),
-            link.cluster().clone(),
-            assignment_receiver.clone(),
-        )
+        checkpoints::run(task, context.clone(), link.clone(), received, obeyed)
     }));
     let status_changed = Arc::new(Notify::new());
     let (running_sender, running) = watch::channel(RunningServices::new());
@@ -193,7 +189,10 @@ async fn start_membership(
         )
     }));
     tasks.spawn(runner.run("assignments".into(), |_| {
-        after_enrolment(enrolled.clone(), assignments::assignments(link.clone(), assignment_sender))
+        after_enrolment(
+            enrolled.clone(),
+            assignments::assignments(link.clone(), assignment_sender, context.failed.clone()),
+        )
     }));
     tasks.spawn(runner.run(status_reports::TASK.into(), |task| {
         after_enrolment(

@@ -2,7 +2,7 @@
 //! that depend on it.
 
 mod address_changes;
-mod checkpoints;
+pub(crate) mod checkpoints;
 mod enrolment;
 pub(crate) mod forming;
 pub(crate) mod handle;

@@ -93,6 +93,9 @@ impl LocalCopy<'_> {
         assignment: &Assignment,
         service_assignment: &ServiceAssignment,
     ) -> Result<(), String> {
+        if assignment.keeps_secrets(self.service) && self.store.has_values() {
+            return Ok(());
+        }
         atomicfile::blocking(|| {
             let dir = ledger::service_dir(&self.context.settings.agent.state_dir, self.service);
             let ledger = ledger::load(&dir).map_err(|error| error.to_string())?;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use api::v1::Notice;
 use model::{
     ServiceName,
-    fleet::{Fleet, MigrationState},
+    fleet::{Fleet, MigrationState, since},
     secrets::list,
 };
 
@@ -20,8 +20,8 @@ pub(super) fn notices(fleet: &Fleet) -> Vec<Notice> {
         Notice { hosts: hosts.into_iter().collect(), text }
     };
     let mut text = format!(
-        "the cluster's log was lost, and {} continued from the hosts' disks. Gone are the history, quarantines, bans, \
-         freezes, approvals of gates, exclusions, signatures, the list of database backups, and grants of secrets to \
+        "the cluster's log was lost, and {} continued from the hosts' disks. Gone are the history, \
+         approvals of gates, exclusions, signatures, the list of database backups, and grants of secrets to \
          future hosts",
         list(&names)
     );
@@ -38,6 +38,15 @@ pub(super) fn notices(fleet: &Fleet) -> Vec<Notice> {
             add(format!(
                 "the gates, alarms and rollback target of {name} are gone too. Check its policy: \
                  `deployinator policy show --service {name}`"
+            ));
+        }
+        if service
+            .adoption
+            .as_ref()
+            .is_some_and(|it| it.checkpoint.level() < since::DISK_COMPARISON)
+        {
+            add(format!(
+                "older agents saved {name}, so its quarantines and any freeze are gone too"
             ));
         }
         let mut states = service.migrations().values().flat_map(|known| known.states());

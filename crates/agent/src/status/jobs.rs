@@ -7,7 +7,7 @@ use host::clock;
 use model::{
     JobName, Release, ServiceName,
     definition::JobDefinition,
-    fleet::{Fleet, JobRun, JobWait, Service},
+    fleet::{Fleet, JobRun, JobWait, Service, since},
     planner::jobs::JobForecast,
     time::WallTime,
 };
@@ -55,6 +55,24 @@ pub(super) fn list(
     jobs.into_iter().map(describe).collect()
 }
 
+/// Names the jobs that several services define, and of which only one runs at each due time.
+pub(super) fn notices(fleet: &Fleet) -> Vec<v1::Notice> {
+    let mut notices = Vec::new();
+    for name in fleet.services.keys() {
+        for JobDefinition { name: job, .. } in fleet.defined_jobs(name) {
+            for other in fleet.job_sharers(name, job).into_iter().filter(|other| name < *other) {
+                let upgrade =
+                    if fleet.level < since::JOB_MOVES { "upgrade all agents, and " } else { "" };
+                notices.push(v1::Notice {
+                    hosts: fleet.hosts_declaring(name).map(|(host, _)| host.to_string()).collect(),
+                    text: format!("{name} and {other} both define the job {job}, and only one of them runs it at each due time. To end that, {upgrade}push a new release to the service that should have the job"),
+                });
+            }
+        }
+    }
+    notices
+}
+
 /// Whether the run in `last` has really ended. A cluster recovery records a running job's result as
 /// unknown, but its host may then report that it still runs, which restores the lock.
 fn has_ended(last: &v1::JobResult, lock: Option<&v1::JobLock>) -> bool {
@@ -81,7 +99,7 @@ fn is_stalled(forecast: &JobForecast, has_rollout: bool, now: WallTime) -> bool 
     match forecast.wait {
         // In these cases, the leader cannot tell whether the job is due.
         Some(JobWait::Clock | JobWait::ClockWasAhead | JobWait::Unreadable(_)) => true,
-        Some(JobWait::NoHost) => is_due,
+        Some(JobWait::NoHost | JobWait::Unsettled { .. }) => is_due,
         Some(JobWait::RolledBack | JobWait::Schema) => is_due && !has_rollout,
         _ => false,
     }

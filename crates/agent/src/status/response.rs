@@ -79,6 +79,7 @@ pub(crate) fn status_of(
             .chain(wrong_releases)
             .chain(api::secret_notices(fleet))
             .chain(super::adoption::notices(fleet))
+            .chain(super::jobs::notices(fleet))
             .chain(super::removals::notices(&removals))
             .collect(),
         removals,
@@ -262,15 +263,18 @@ fn host_status(
     // During a blue-green update, the fleet state conservatively counts the host as out of service.
     // Only the host knows its real availability, so prefer its report.
     let overlaps = host_service.change.as_ref().is_some_and(|change| !change.order.replaces());
-    let overlap_report =
-        sighting.filter(|_| overlaps && view.is_some_and(|view| !view.silent.contains_key(host)));
+    // A host whose disk is ahead reports nothing to the log either.
+    let claim = host_service.claim();
+    let own_report = sighting.filter(|_| {
+        (overlaps || claim.is_some()) && view.is_some_and(|view| !view.silent.contains_key(host))
+    });
     // Trust a report that the service is down, even if the fleet state disagrees. That state is out
     // of date just after a reboot, and stays so if the host cannot write to its disk.
     let is_down = same_phase.is_some_and(|sighting| {
         sighting.availability == Availability::Out
             || (sighting.health.up() == 0 && !sighting.health.instances.is_empty())
     });
-    let availability = match overlap_report {
+    let availability = match own_report {
         Some(sighting) => sighting.availability,
         None if host_service.availability == Availability::In && is_down => Availability::Out,
         None => host_service.availability,
@@ -282,7 +286,10 @@ fn host_status(
         host: host.to_string(),
         address: record.map(|record| record.address.to_string()).unwrap_or_default(),
         zone: record.and_then(|record| record.zone.clone()),
-        current: host_service.current.clone().map(Into::into),
+        current: claim
+            .map_or(&host_service.current, |claim| &claim.running)
+            .clone()
+            .map(Into::into),
         change: host_service
             .change
             .as_ref()

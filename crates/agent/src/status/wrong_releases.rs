@@ -43,11 +43,12 @@ fn problem(
     let record = fleet.hosts.get(host)?.services.get(name)?;
     let running = report.release.as_ref()?;
 
-    // An excluded host on a quarantined release already degrades its service.
+    // An excluded host on a quarantined release already degrades its service, and so does a claim.
     let is_exempt = name.is_system()
         || service.is_removed()
         || service.stopped().is_some()
         || record.parked.is_some()
+        || record.claim().is_some()
         || record.excluded.is_some();
     let is_changing = record.change.is_some() || report.phase != PhaseKind::Steady;
     if is_exempt || is_changing || report.health.up() == 0 {

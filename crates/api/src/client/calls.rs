@@ -249,7 +249,7 @@ impl Client {
         let (service, action) = request.describe();
         let check_command = match service {
             Some(service) => format!("`deployinator events --service {service}`"),
-            None if matches!(request.call(), Call::Freeze | Call::Thaw) => {
+            None if matches!(request.call(), Call::Freeze | Call::Thaw | Call::ClusterChoose) => {
                 "`deployinator status`".to_owned()
             }
             None => "`deployinator hosts list`".to_owned(),

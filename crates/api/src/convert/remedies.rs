@@ -39,6 +39,8 @@ fn command(remedy: &Remedy) -> String {
         Remedy::OpenGate(gate, rollout, service) => {
             (format!("gate open {gate} --rollout {rollout} --service {service}"), true)
         }
+        Remedy::Choose(Some(host)) => (format!("cluster choose --host {host}"), true),
+        Remedy::Choose(None) => ("cluster choose --log".to_owned(), true),
         Remedy::Thaw => ("thaw".to_owned(), false),
         Remedy::Abort(service) => (format!("abort --service {service}"), false),
         Remedy::Resume(service) => (format!("resume --service {service}"), false),
@@ -123,6 +125,7 @@ fn call(remedy: &Remedy, choice: u32, service: &ServiceName) -> Option<v1::Remed
         Remedy::SetSchema(..) | Remedy::RecordRestore(..) => (Call::SetSchema, None, None, None),
         Remedy::Approve(..) => (Call::Approve, None, None, None),
         Remedy::OpenGate(..) => (Call::OpenGate, None, None, None),
+        Remedy::Choose(host) => (Call::ClusterChoose, host.as_ref(), None, None),
         Remedy::Thaw => (Call::Thaw, None, None, None),
         Remedy::Abort(_) => (Call::Abort, None, None, None),
         Remedy::Resume(_) => (Call::Resume, None, None, None),
@@ -153,7 +156,7 @@ fn call(remedy: &Remedy, choice: u32, service: &ServiceName) -> Option<v1::Remed
         | Remedy::Exclude(_, Some(other))
         | Remedy::Approve(_, other)
         | Remedy::OpenGate(_, _, other) => Some(other),
-        Remedy::Thaw => None,
+        Remedy::Choose(_) | Remedy::Thaw => None,
         _ => Some(service),
     };
     let (rollout, gate) = match remedy {

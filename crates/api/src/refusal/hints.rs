@@ -100,6 +100,15 @@ fn rejection_hint(rejection: &Rejection, service_name: &str) -> Option<String> {
         Rejection::Blocked(Obstacle::Restored { .. }) => format!(
             "push a release with bin/migrate, or see which earlier release fits: `deployinator status {service_name}`"
         ),
+        Rejection::Blocked(Obstacle::DiskAhead { service, .. }) => {
+            format!("compare the two, and choose one: `deployinator status {service}`")
+        }
+        Rejection::Blocked(Obstacle::MayBeBroken { .. }) => {
+            format!("push a fix, or see how to go back: `deployinator status {service_name}`")
+        }
+        Rejection::NoDiskAhead { .. } => {
+            "see which hosts await a choice: `deployinator status`".to_owned()
+        }
         Rejection::OtherApplication { service, owner, application } => {
             second_application_hint(service, owner.as_str(), application.as_str())
         }

@@ -17,6 +17,8 @@ pub(crate) enum Cluster {
     Backup(Backup),
     /// Rebuild a cluster that lost its majority, from a surviving voter or a backup.
     Recover(Recover),
+    /// Choose between the cluster's log and a host that has newer changes.
+    Choose(Choose),
     /// Let the fleet level rise, and give up rollbacks to systems with older agents.
     RaiseLevel(OverrideArgs),
     /// Disable plaintext on all agents, once every host has TLS.
@@ -52,6 +54,18 @@ pub(crate) struct Recover {
     /// Show what would be kept and what would be lost, without changing anything.
     #[arg(long)]
     pub(crate) dry_run: bool,
+    #[command(flatten)]
+    pub(crate) confirmation: OverrideArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Choose {
+    /// Keep the releases, secrets and policies that this host has saved.
+    #[arg(long, value_name = "HOST", required_unless_present = "log")]
+    pub(crate) host: Option<HostId>,
+    /// Keep the log, and discard the newer changes on all hosts.
+    #[arg(long, conflicts_with = "host")]
+    pub(crate) log: bool,
     #[command(flatten)]
     pub(crate) confirmation: OverrideArgs,
 }

@@ -3,11 +3,15 @@
 mod recovery;
 
 use api::{Operation, v1};
-use model::HostId;
+use model::{HostId, fleet::since};
 
-use super::{Context, operator, shared::confirm::Override, stale_exit_code};
+use super::{
+    Context, operator,
+    shared::{confirm::Override, fleet_level},
+    stale_exit_code,
+};
 use crate::{
-    args::{Bootstrap, Cluster, OperatorArgs, OverrideArgs},
+    args::{Bootstrap, Choose, Cluster, OperatorArgs, OverrideArgs},
     failure::Failure,
     render::Done,
 };
@@ -18,9 +22,51 @@ pub(super) async fn run(context: &mut Context, args: Cluster) -> Result<u8, Fail
         Cluster::Bootstrap(args) => bootstrap(context, args).await,
         Cluster::Backup(args) => recovery::backup(context, args).await,
         Cluster::Recover(args) => recovery::recover(context, args).await,
+        Cluster::Choose(args) => choose(context, args).await,
         Cluster::RaiseLevel(confirmation) => raise_level(context, confirmation).await,
         Cluster::RequireTls { undo, by } => require_tls(context, undo, by).await,
     }
+}
+
+async fn choose(context: &mut Context, args: Choose) -> Result<u8, Failure> {
+    let Choose { host, log, confirmation } = args;
+    let status = context.client.status(None).await?;
+    fleet_level::check_at_least(since::DISK_COMPARISON, &status, "this command")?;
+
+    let (source, assumption, risk) = match &host {
+        Some(host) => (
+            format!("the disk of {host}"),
+            format!("you trust {host}"),
+            "the other hosts move to its releases and secrets, and open rollouts end",
+        ),
+        None => (
+            "the log".to_owned(),
+            "the log's releases work with the database as it is now".to_owned(),
+            "the hosts go back to those releases, and lose newer secrets and quarantines",
+        ),
+    };
+    let claims = status
+        .with_system()
+        .filter_map(|service| Some(format!("{}: {}", service.service, service.disk_ahead()?.text)));
+    Override {
+        action: format!("continue from {source}"),
+        current_state: claims.collect(),
+        assumption,
+        risk: risk.into(),
+    }
+    .confirm(confirmation.yes)?;
+
+    let request = v1::ClusterChooseRequest {
+        host: host.map(Into::into),
+        log,
+        by: Some(confirmation.operator().into()),
+    };
+    context.client.operate(Operation::ClusterChoose(request)).await?;
+    let done = Done::plain("cluster choose").line(format!("the fleet continues from {source}"));
+    context
+        .printer
+        .done(&done.next("follow the hosts, and any other choice: `deployinator status`"));
+    Ok(0)
 }
 
 async fn require_tls(context: &mut Context, undo: bool, by: OperatorArgs) -> Result<u8, Failure> {

@@ -100,6 +100,12 @@ impl Store {
         self.0.exists()
     }
 
+    /// Whether an assignment has named any of the stored values.
+    #[must_use]
+    pub fn has_values(&self) -> bool {
+        self.read().is_ok_and(|content| content.claimed().next().is_some())
+    }
+
     /// The environment file of a version.
     #[must_use]
     pub fn file(&self, version: Fence) -> EnvironmentFile {
@@ -226,7 +232,9 @@ impl Store {
     ) -> io::Result<()> {
         let _guard = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         let before = self.read()?;
-        if revision < before.revision || (before.awaits_grant && !assigned.is_granted) {
+        if revision < before.revision
+            || (before.awaits_grant && !assigned.is_granted && !assigned.is_revoked)
+        {
             return Ok(());
         }
         let versions =

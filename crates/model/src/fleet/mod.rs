@@ -46,10 +46,13 @@ pub use self::{
     assignment::{Assignment, ChangeGrant, MigrationGrant, ServiceAssignment, TaskStep},
     cluster::{
         adoption::{Adoption, UNPROVEN_MIGRATION},
-        checkpoint::{Checkpoint, Holdings, Summary},
-        levels::{LEVEL_3, LEVEL_4, LEVEL_5, SUPPORTED_LEVEL, UnsupportedLevel},
+        checkpoint::{Checkpoint, Holdings, Safeguards, Summary},
+        disks::Disk,
+        levels::{LEVEL_3, LEVEL_4, LEVEL_5, LEVEL_6, SUPPORTED_LEVEL, UnsupportedLevel},
         mock_upgrade::{support_next_level, supported_level},
         recovery::{Predecessor, RebuildParams},
+        saved::Checkpoints,
+        trail::{Milestone, Trail},
     },
     command::{
         Command, Evidence, Mutation,
@@ -76,7 +79,10 @@ pub use self::{
     },
     gates::{Approval, Freeze, Gating, Rights},
     hosts::{Availability, Declaration, Host, HostService, enrolment::Enrolment},
-    jobs::{AssignedJobs, Job, JobEnd, JobReport, JobResult, JobRun, JobStep, JobTrigger, JobWait},
+    jobs::{
+        AssignedJobs, Job, JobEnd, JobReport, JobResult, JobRun, JobStep, JobTrigger, JobWait,
+        moves::JobLinks,
+    },
     presence::removal::{AssignedRemoval, Removal, RemovalRequest, RemovalState},
     releases::{
         channel::{CHANNELS_KEPT, ChannelReading, ChannelState, ResolvedContent},
@@ -139,6 +145,9 @@ pub struct Fleet {
     /// This cluster began by adopting services from one whose log was lost.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub has_adopted: bool,
+    /// This cluster was restored from a backup, which its operator prefers to newer disks.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    prefers_log: bool,
     /// The lost cluster that is being restored to replace this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "gives_way")]
@@ -170,6 +179,7 @@ impl Fleet {
         let reply = if self.level >= since::REFUSAL_CODES { reply } else { reply.without_codes() };
         self.review_queues(&mut writer);
         self.propagate_joint_failures(&mut writer);
+        self.record_milestones(&writer);
         self.append_events(writer);
         self.proposals.cache_reply(command, revision, &reply);
         reply
@@ -207,6 +217,9 @@ impl Fleet {
             Mutation::MarkSilent { host } => self.mark_silent(host, writer),
             Mutation::Report { host, service, report } => {
                 self.check_readable(mutation)?;
+                if let Report::Disk(holdings) = report {
+                    return self.compare_disk(host, service, holdings, false, writer);
+                }
                 self.prune_signature_errors(host, service, report);
                 self.context(service, writer)?.apply_report(host, report)
             }
@@ -246,6 +259,10 @@ impl Fleet {
                 self.park_host(host, writer)
             }
             Mutation::MarkReplaced { to, by } => self.mark_for_replacement(to, by),
+            Mutation::Choose { disk, by } => {
+                self.check_readable(mutation)?;
+                self.choose(disk.as_ref(), &self.stored_operator(by), writer)
+            }
             Mutation::Key(change) => self.change_key(change, writer),
             Mutation::RequireTls { required, by } => self.require_tls(*required, by, writer),
             Mutation::Ban { ban, by } => {

@@ -101,3 +101,16 @@ pub const STOPPED_STUCK_HOSTS: u32 = 5;
 pub const CLEARED_ROLLBACK_TARGETS: u32 = 5;
 /// Git revisions outlast the history.
 pub const GIT_REVS: u32 = 5;
+
+// Release 0.6.0
+
+/// Checkpoints carry their `Safeguards`, and hosts compare them with the log.
+pub const DISK_COMPARISON: u32 = 6;
+/// The database records migrations that may be running, and releases that they may have broken.
+pub const MIGRATION_RISKS: u32 = 6;
+/// A removed service that another application takes gets a database of its own.
+pub const NEW_OWNERS: u32 = 6;
+/// The move of a job is recorded. Other jobs of one name are separate.
+pub const JOB_MOVES: u32 = 6;
+/// Only a revocation makes a host without a grant delete its secrets.
+pub const REVOCATIONS: u32 = 6;

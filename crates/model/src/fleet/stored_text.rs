@@ -284,6 +284,7 @@ pub(super) fn rejection_text(rejection: &Rejection) -> String {
             format!("{service} belongs to the application {owner}, not to {application}")
         }
         Rejection::StillDeclared { service, host } => format!("{host} still declares {service}"),
+        Rejection::NoDiskAhead { .. } => "no such disk is ahead of the log".into(),
         Rejection::RemovalBeforeContract { service } => {
             format!("the contract of {service} has not run")
         }
@@ -333,6 +334,10 @@ fn obstacle_text(obstacle: &Obstacle) -> String {
             "only hosts of {service} with before_migrate may change the schema, and none of \
              them is available for this release"
         ),
+        Obstacle::DiskAhead { service, host } => {
+            format!("{host} has a newer state of {service} than the log")
+        }
+        Obstacle::MayBeBroken { release } => format!("a migration may have broken {release}"),
         Obstacle::OtherService { service } => format!("{service} goes first"),
         Obstacle::JobRunning { service, job, host, .. } => {
             format!("the job {job} of {service} is running on {host}")

@@ -15,6 +15,7 @@ use crate::{
     fleet::{
         Fleet, Halt, MissingSecrets, Obstacle, PhaseKind, Recovery, Rollout, Service, Task, View,
     },
+    time::WallTime,
 };
 
 /// A reason why a service is waiting.
@@ -63,7 +64,10 @@ impl Hold {
                 HoldReason::MigratorSilent { host }
             }
             HoldReason::Blocked {
-                obstacle: obstacle @ (Obstacle::BelowFloor { .. } | Obstacle::Restored { .. }),
+                obstacle:
+                    obstacle @ (Obstacle::BelowFloor { .. }
+                    | Obstacle::MayBeBroken { .. }
+                    | Obstacle::Restored { .. }),
             } => HoldReason::SchemaMismatch { obstacle, recovery: view.recovery().into() },
             why => why,
         };
@@ -132,6 +136,15 @@ pub enum HoldReason {
     SchemaMismatch { obstacle: Obstacle, recovery: Box<Recovery> },
     /// The service was stopped during the rollout, for a restore.
     Stopped { by: String },
+    /// A host has saved changes that the log lacks.
+    DiskAhead {
+        host: HostId,
+        /// The last completed release, according to the host.
+        on_disk: Option<ReleaseId>,
+        in_log: Option<ReleaseId>,
+        differences: String,
+        changed_at: WallTime,
+    },
     /// A new leader does not know yet which hosts are silent.
     LeaderLearning,
     /// The host is fetching the release.
@@ -245,6 +258,7 @@ impl HoldReason {
             Self::Queued { .. } => "queued",
             Self::ConfigurationDiffers { .. } => "configuration_differs",
             Self::NoHosts => "no_hosts",
+            Self::DiskAhead { .. } => "disk_ahead",
             Self::System { wait } => wait.name(),
             Self::Gate { wait } => wait.name(),
         }
@@ -256,6 +270,7 @@ impl HoldReason {
         match self {
             Self::Staging { host, .. }
             | Self::Unsigned { host, .. }
+            | Self::DiskAhead { host, .. }
             | Self::Secrets { host, .. }
             | Self::Migrating { host }
             | Self::RunningTask { host, .. }
@@ -339,6 +354,15 @@ impl fmt::Display for HoldReason {
                 write!(f, "{host} abandoned its update, and will retry: {reason}")
             }
             Self::WaveSoak { wave } => write!(f, "wave {} is soaking", wave.saturating_add(1)),
+            Self::DiskAhead { host, on_disk, in_log, differences, .. } => {
+                write!(f, "{host} has changes that the cluster's log lacks ({differences})")?;
+                if on_disk != in_log {
+                    let [on_disk, in_log] = [on_disk, in_log]
+                        .map(|id| id.as_ref().map_or("no release", ReleaseId::as_str));
+                    write!(f, ": it has {on_disk}, and the log has {in_log}")?;
+                }
+                Ok(())
+            }
             Self::Paused { by } => write!(f, "paused by {by}"),
             Self::Blocked { obstacle } | Self::SchemaMismatch { obstacle, .. } => obstacle.fmt(f),
             Self::Stopped { by } => write!(f, "{by} has stopped the service"),

@@ -58,7 +58,7 @@ impl ServicePlanner<'_> {
             // Do not skip a host that a downtime left without a release, so that the floor check
             // below reports its hold.
             let is_stranded = host_service.current.is_none()
-                && idle_release.is_some_and(|completed| !self.service.allows(completed));
+                && idle_release.is_some_and(|completed| !self.service.fits(completed));
             let keeps_release = self.service.is_mixed()
                 && host_service.counted
                 && !needs_new_release

@@ -9,6 +9,7 @@
 
 mod budget;
 mod database;
+mod disks;
 mod gates;
 mod handoff;
 pub mod hold;
@@ -194,6 +195,11 @@ impl<'a> ServicePlanner<'a> {
 
     /// Plans the work that has priority for slots: rollouts, then maintenance.
     fn plan_rollouts_and_drains(&mut self) {
+        self.hold_for_claim();
+        if self.view.check_disks(self.name).is_err() {
+            return self.maintain();
+        }
+
         self.hold_for_first_reports();
         if let Some(active) = self.service.active() {
             self.checkpoint(active);
@@ -208,6 +214,10 @@ impl<'a> ServicePlanner<'a> {
 
     /// Plans joiners and contracts with the remaining slots.
     fn plan_joiners_and_contract(&mut self) {
+        if self.view.check_disks(self.name).is_err() {
+            return;
+        }
+
         self.plan_joiners();
         self.plan_contract();
         self.hold_lost_jobs();

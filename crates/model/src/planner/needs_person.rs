@@ -54,6 +54,7 @@ impl ServicePlanner<'_> {
             | HoldReason::MigrationUnknown { .. }
             | HoldReason::MigratorSilent { .. }
             | HoldReason::NoHosts
+            | HoldReason::DiskAhead { .. }
             | HoldReason::NoRevertPath { .. }
             | HoldReason::Paused { .. }
             | HoldReason::Unsigned { .. } => true,
@@ -91,9 +92,12 @@ impl ServicePlanner<'_> {
         match obstacle {
             Obstacle::BelowFloor { .. }
             | Obstacle::Restored { .. }
+            | Obstacle::MayBeBroken { .. }
             | Obstacle::ContractDue { .. }
             | Obstacle::NoBackupHost { .. } => true,
-            Obstacle::OtherService { .. } | Obstacle::JobRunning { .. } => false,
+            Obstacle::OtherService { .. }
+            | Obstacle::JobRunning { .. }
+            | Obstacle::DiskAhead { .. } => false,
             Obstacle::JobHostSilent { host, .. } | Obstacle::JobsUnreported { host, .. } => {
                 self.is_missing(host)
             }

@@ -41,6 +41,7 @@ pub(crate) fn check_proposer(
         | Mutation::RequireTls { .. }
         | Mutation::Freeze { .. }
         | Mutation::Thaw { .. }
+        | Mutation::Choose { .. }
         | Mutation::Ban { .. }
         | Mutation::LiftBan { .. }
         | Mutation::Depart { evidence: Evidence::Removed(_), .. } => Ok(()),

@@ -3,10 +3,10 @@
 
 use std::path::Path;
 
-use model::fleet::{BanRecord, Operator};
+use host::{clock, ledger, state_file};
 use model::{
     ClusterId, Fence, Incarnation, Revision,
-    fleet::{Fleet, Predecessor, RebuildParams},
+    fleet::{BanRecord, Fleet, Operator, Predecessor, RebuildParams},
     forming::{Record, Succession},
     host::Ledger,
 };
@@ -19,7 +19,6 @@ use super::{
     types::{Recovered, RecoveryError, RecoveryRequest},
 };
 use crate::{context::Context, node_id, state_dir::StateError};
-use host::{clock, ledger, state_file};
 
 /// Creates the new cluster. The old cluster's node must be stopped. Does blocking I/O.
 pub(crate) fn create_cluster(
@@ -34,6 +33,7 @@ pub(crate) fn create_cluster(
         superseded,
         closes_superseded: _,
         replaced,
+        prefers_log,
         mut lost_hosts,
         by,
     } = request;
@@ -99,6 +99,9 @@ pub(crate) fn create_cluster(
         at: clock::wall(),
     });
     fleet.keep_adopted(&replaced, restored_fence);
+    if prefers_log {
+        fleet.prefer_log();
+    }
     // Hosts with empty disks may have formed another cluster meanwhile. Record it as a predecessor
     // too, so that its hosts also switch to the new cluster.
     fleet.predecessors.extend(superseded.map(predecessor));

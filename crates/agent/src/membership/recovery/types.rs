@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use host::state_file::FileError;
 use model::{
     ClusterId, HostId, Revision,
     fleet::{Fleet, Operator},
@@ -11,7 +12,6 @@ use raft::OpenError;
 
 use super::backup::Backup;
 use crate::state_dir::StateError;
-use host::state_file::FileError;
 
 /// A request to recover a lost cluster.
 #[derive(Debug)]
@@ -26,6 +26,8 @@ pub(crate) struct RecoveryRequest {
     pub(crate) closes_superseded: bool,
     /// The state of the superseded cluster, unless it is lost.
     pub(crate) replaced: Option<Arc<Fleet>>,
+    /// The operator has chosen this state over any newer disk.
+    pub(crate) prefers_log: bool,
     /// Hosts whose disks are gone.
     pub(crate) lost_hosts: BTreeSet<HostId>,
     /// The operator and the reason.
@@ -126,6 +128,7 @@ mod tests {
             superseded: superseded.map(|cluster| cluster.parse().unwrap()),
             closes_superseded: superseded.is_some(),
             replaced: None,
+            prefers_log: false,
             lost_hosts: BTreeSet::new(),
             by: Operator::default(),
         };

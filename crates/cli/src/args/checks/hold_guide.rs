@@ -7,6 +7,7 @@ use model::{
     fleet::{MissingSecrets, Obstacle, PhaseKind, Recovery, Restore, RevertPath, Task},
     planner::{GateWait, Hold, HoldReason, SystemWait},
     policy::AlarmAction,
+    time::WallTime,
 };
 
 use super::suggested_commands::{PROGRAM, quoted, root};
@@ -150,6 +151,24 @@ fn database_holds() -> Vec<HoldReason> {
             obstacle: Obstacle::BelowFloor { release: release(), generation: 6, floor: 7 },
             recovery: restore().into(),
         },
+        HoldReason::SchemaMismatch {
+            obstacle: Obstacle::MayBeBroken { release: release() },
+            recovery: Recovery {
+                services: vec![service()],
+                revert_path: Some(RevertPath::RollBack(release())),
+                is_unproven: true,
+                ..Recovery::default()
+            }
+            .into(),
+        },
+        HoldReason::DiskAhead {
+            host: host(),
+            on_disk: None,
+            in_log: None,
+            differences: "TOPICS".into(),
+            changed_at: WallTime(0),
+        },
+        blocked(Obstacle::DiskAhead { service: service(), host: host() }),
         blocked(Obstacle::ContractPending { service: service(), generation: 7 }),
         blocked(Obstacle::ContractDue { service: service(), release: release(), generation: 7 }),
         blocked(Obstacle::NoBackupHost { service: service() }),
@@ -215,6 +234,7 @@ fn has_an_example(why: &HoldReason) -> bool {
         | HoldReason::NoRevertPath { .. }
         | HoldReason::SchemaMismatch { .. }
         | HoldReason::Stopped { .. }
+        | HoldReason::DiskAhead { .. }
         | HoldReason::System { .. }
         | HoldReason::Gate { .. }
         | HoldReason::NoHosts => true,

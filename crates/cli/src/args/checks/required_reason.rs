@@ -6,7 +6,7 @@ use clap::CommandFactory as _;
 use crate::args::Arguments;
 
 /// Mutating commands and their API calls.
-const COMMANDS: [(&str, Call); 35] = [
+const COMMANDS: [(&str, Call); 36] = [
     ("remove", Call::RemoveService),
     ("approve", Call::Approve),
     ("gate open", Call::OpenGate),
@@ -41,6 +41,7 @@ const COMMANDS: [(&str, Call); 35] = [
     ("hosts admit", Call::AdmitHost),
     ("hosts remove", Call::RemoveHost),
     ("cluster bootstrap", Call::ClusterBootstrap),
+    ("cluster choose", Call::ClusterChoose),
     ("cluster recover", Call::ClusterRecover),
 ];
 

@@ -92,6 +92,7 @@ cluster show
 cluster backup --to fleet.backup
 cluster recover --lost h2 h3 --reason "zone lost" --dry-run
 cluster bootstrap --without h3 --reason "hardware failure"
+cluster choose --host h1 --reason "the log missed a push"
 cluster raise-level --reason "the old agent is no longer needed"
 cluster require-tls
 fleets add prod --agent 10.0.0.1,10.0.0.2 --tls ~/ann

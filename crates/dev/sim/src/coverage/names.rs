@@ -99,6 +99,7 @@ labels! {
     Mutation::ParkHost { .. } => "park host",
     Mutation::RaiseLevel { .. } => "raise level",
     Mutation::MarkReplaced { .. } => "give way",
+    Mutation::Choose { .. } => "choose",
     Mutation::Key(_) => "key",
     Mutation::Outbox(_) => "outbox",
     Mutation::RequireTls { .. } => "require tls",
@@ -163,6 +164,7 @@ labels! {
     Report::HandedOff { .. } => "handed off",
     Report::Removal { .. } => "removal",
     Report::Job(_) => "job",
+    Report::Disk(_) => "disk",
     Report::Secrets(_) => "secrets",
     Report::Overlap(_) => "overlap",
     Report::MigrationStarted { .. } => "migration started",
@@ -294,6 +296,9 @@ labels! {
     HoldReason::Halted { .. } => "halted",
     HoldReason::Queued { .. } => "queued",
     HoldReason::ConfigurationDiffers { .. } => "configuration_differs",
+    HoldReason::DiskAhead { .. } | HoldReason::Blocked { obstacle: Obstacle::DiskAhead { .. } } => "disk_ahead",
+    HoldReason::Blocked { obstacle: Obstacle::MayBeBroken { .. } }
+        | HoldReason::SchemaMismatch { obstacle: Obstacle::MayBeBroken { .. }, .. } => "database_migrated",
     HoldReason::Blocked { obstacle: Obstacle::OldRelease { .. } } => "old_release_runs",
     HoldReason::Blocked { obstacle: Obstacle::Restored { .. } }
         | HoldReason::SchemaMismatch { obstacle: Obstacle::Restored { .. }, .. } => "database_restored",

@@ -104,6 +104,14 @@ pub(super) struct Bans {
     records: BTreeMap<Ban, BanRecord>,
 }
 
+impl Bans {
+    /// A restore lifts no ban. Checkpoints have none, because any host could then ban the admins.
+    pub(super) fn merge(&mut self, adopted: &Self) {
+        let Self { records } = self;
+        records.extend(adopted.records.clone());
+    }
+}
+
 impl Keyring {
     pub fn bans(&self) -> &BTreeMap<Ban, BanRecord> {
         &self.bans.records

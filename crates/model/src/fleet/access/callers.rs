@@ -47,6 +47,7 @@ impl Fleet {
             | Mutation::RequireTls { by, .. }
             | Mutation::Freeze { by }
             | Mutation::Thaw { by }
+            | Mutation::Choose { by, .. }
             | Mutation::Ban { by, .. }
             | Mutation::LiftBan { by, .. } => require_caller(by),
             Mutation::Depart { evidence: Evidence::Removed(by), .. } => require_caller(by),

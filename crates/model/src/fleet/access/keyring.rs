@@ -81,6 +81,12 @@ impl Keyring {
         self.contested.remove(host);
     }
 
+    /// Keys are verified again after a restore.
+    pub(in crate::fleet) fn merge(&mut self, adopted: &Self) {
+        let Self { keys: _, contested: _, tls_only: _, bans, tokens: _ } = self;
+        bans.merge(&adopted.bans);
+    }
+
     fn evict_if_full(&mut self, limit: usize, in_scope: impl Fn(&Owner) -> bool) {
         let keys = self.keys.iter().filter(|(_, entry)| in_scope(&entry.owner));
         if limit <= keys.clone().count()

@@ -64,9 +64,8 @@ impl Fleet {
             (!crate::is_default(secrets))
                 .then(|| (name.clone(), secrets.assigned(host, host_service)))
         });
-        let summary = |name: &ServiceName| {
-            Some((name.clone(), self.services.get(name)?.summary(self.incarnation)))
-        };
+        let summary =
+            |name: &ServiceName| Some((name.clone(), self.summary(self.services.get(name)?)));
         Assignment {
             summaries: record
                 .services
@@ -75,6 +74,13 @@ impl Fleet {
                 .filter_map(summary)
                 .collect(),
             removals: self.assigned_removals(host),
+            trails: self.assigned_trails(record),
+            ahead: record
+                .services
+                .iter()
+                .filter(|(_, host_service)| host_service.claim().is_some())
+                .map(|(name, _)| name.clone())
+                .collect(),
             jobs: self.assigned_jobs(host),
             secrets: secrets.collect(),
             floors: record
@@ -114,7 +120,7 @@ impl Fleet {
                     && new.secrets == old.secrets
                     && new.wanted_releases() == old.wanted_releases()
                     && queued_upload(new) == queued_upload(old)
-                    && new.summary(self.incarnation) == old.summary(before.incarnation)
+                    && self.summary(new) == before.summary(old)
             });
         let removals =
             self.services.values().chain(before.services.values()).flat_map(|it| it.removals());

@@ -10,7 +10,7 @@ use crate::{
     Fence, Policy, Release, ReleaseId, Revision, RolloutId, ServiceName,
     fleet::{
         AssignedJobs, AssignedRemoval, Availability, Operator, Order, Overlap, PhaseKind, Summary,
-        Task,
+        Task, Trail, since,
     },
     secrets,
     signature::Signature,
@@ -62,6 +62,12 @@ pub struct Assignment {
     /// The state that the host saves in case the log is lost, from fleet level 5 on.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub summaries: BTreeMap<ServiceName, Summary>,
+    /// The milestones that the host's checkpoints may have, from fleet level 6 on.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub trails: BTreeMap<ServiceName, Trail>,
+    /// The services for which the host's disk is recorded as ahead of the log.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub ahead: BTreeSet<ServiceName>,
     /// The removed services that the host is to delete.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub removals: BTreeMap<ServiceName, AssignedRemoval>,
@@ -172,6 +178,16 @@ pub struct ChangeGrant {
 }
 
 impl Assignment {
+    /// Whether the host must keep all its secrets of the service. A host that returns without a grant
+    /// may have the only copy.
+    pub fn keeps_secrets(&self, service: &ServiceName) -> bool {
+        self.level >= since::REVOCATIONS
+            && self
+                .secrets
+                .get(service)
+                .is_some_and(|secrets| !secrets.is_granted && !secrets.is_revoked)
+    }
+
     /// Whether the release is below the service's schema floor. A drained host can still have such
     /// a release.
     #[must_use]
@@ -205,11 +221,13 @@ impl Assignment {
 mod tests {
     use std::sync::Arc;
 
-    use super::super::{
-        Step,
-        tests::{Fixture, h, id, web},
+    use super::{
+        super::{
+            Step,
+            tests::{Fixture, h, id, web},
+        },
+        *,
     };
-    use super::*;
 
     fn kept_and_completed(fixture: &Fixture) -> (BTreeSet<ReleaseId>, BTreeSet<ReleaseId>) {
         let assignment = fixture.fleet.assignment(&h(1));

@@ -16,8 +16,9 @@ use super::checkpoint::{Checkpoint, Holdings};
 use crate::{
     HostId, Incarnation, Release, ReleaseId, Revision, ServiceName,
     fleet::{
-        Edits, EventKind, Fleet, Operator, Service,
+        Edits, EventKind, Fleet, Operator, Safeguards, Service,
         context::{EventWriter, ServiceContext},
+        since,
     },
     secrets::BatchId,
 };
@@ -63,26 +64,64 @@ impl Fleet {
         let saved = holdings
             .values()
             .map(|service_holdings| service_holdings.checkpoint.summary.incarnation);
-        // The new cluster's revisions start over, so only a strictly higher incarnation makes its
-        // fences the newest.
-        if let Some(newest) =
-            saved.chain(ledger_incarnation).max().filter(|newest| *newest >= self.incarnation)
-        {
-            self.incarnation = newest.next(self.incarnation.nonce());
-            writer.incarnation = self.incarnation;
+        if let Some(newest) = saved.chain(ledger_incarnation).max() {
+            self.pass_incarnation(newest, writer);
         }
+
         // In a cluster with its own history, a host must not choose releases or claim secrets.
         self.has_adopted |= !self.has_history();
-        if !self.has_adopted {
-            return;
+        if self.has_adopted {
+            self.adopt_services(host, holdings, writer);
         }
-        for (name, service_holdings) in holdings {
-            let Ok(mut context) = self.context(name, writer) else { continue };
+        if self.level >= since::DISK_COMPARISON {
+            for (name, service_holdings) in holdings {
+                // A service that the host does not declare needs no comparison.
+                let _ = self.compare_disk(host, name, service_holdings, self.prefers_log, writer);
+            }
+        }
+    }
+
+    /// Makes new fences higher than those of another log. Its revisions cannot be compared with
+    /// ours, so that takes a strictly higher incarnation.
+    pub(super) fn pass_incarnation(&mut self, other: Incarnation, writer: &mut EventWriter) {
+        if other >= self.incarnation {
+            self.incarnation = other.next(self.incarnation.nonce());
+            writer.incarnation = self.incarnation;
+        }
+    }
+
+    fn adopt_services(
+        &mut self,
+        host: &HostId,
+        holdings: &BTreeMap<ServiceName, Holdings>,
+        writer: &mut EventWriter,
+    ) {
+        let before = self.newest_adopted().map(|checkpoint| checkpoint.summary.clone());
+        for (name, mut service_holdings) in holdings.clone() {
+            let Ok(mut context) = self.context(&name, writer) else { continue };
+            if context.level < since::DISK_COMPARISON {
+                // Older voters do not read them.
+                service_holdings.checkpoint.summary.safeguards = Safeguards::default();
+            }
             if context.service.rollouts().is_empty() {
-                context.adopt_holdings(host, service_holdings);
+                context.adopt_holdings(host, &service_holdings);
             }
             context.ask_for_running_jobs(host);
         }
+
+        if !self.has_history()
+            && let Some(newest) = self.newest_adopted().cloned()
+        {
+            self.freeze.adopt(before.as_ref(), &newest.summary);
+        }
+    }
+
+    /// The newest checkpoint of any adopted service.
+    pub(super) fn newest_adopted(&self) -> Option<&Checkpoint> {
+        let adoptions = self.services.values().filter_map(|service| service.adoption.as_ref());
+        adoptions
+            .map(|adoption| &adoption.checkpoint)
+            .max_by_key(|checkpoint| checkpoint.position())
     }
 
     /// Whether this cluster has had a rollout, or was recovered from a log or a backup.
@@ -94,7 +133,7 @@ impl Fleet {
 }
 
 impl ServiceContext<'_> {
-    fn adopt_holdings(&mut self, host: &HostId, holdings: &Holdings) {
+    pub(super) fn adopt_holdings(&mut self, host: &HostId, holdings: &Holdings) {
         let by = Operator::new(host.as_str(), "adopted after the loss of the cluster's log");
         let Ok(host_service) = self.host_mut(host) else { return };
         if host_service.current.is_none() && host_service.change.is_none() {
@@ -117,6 +156,12 @@ impl ServiceContext<'_> {
         self.review_adoption();
         self.adopt_grant(host, holdings);
         self.adopt_database(holdings);
+        let saved_level =
+            self.service.adoption.as_ref().map(|it| it.checkpoint.summary.safeguards.level);
+        if self.level >= since::JOB_MOVES && saved_level < Some(since::JOB_MOVES) {
+            self.link_related_jobs();
+        }
+
         let running = holdings.running.as_ref().map_or("no release", |release| release.id.as_str());
         self.emit(
             None,
@@ -146,7 +191,9 @@ impl ServiceContext<'_> {
             || secrets
                 .current()
                 .is_some_and(|version| version.incarnation == self.writer.incarnation);
-        if holdings.batches.is_empty() || has_new_values {
+        let is_revoked = secrets.is_revoked(host)
+            || adoption.checkpoint.summary.safeguards.revoked.contains(host);
+        if holdings.batches.is_empty() || has_new_values || is_revoked {
             return;
         }
         adoption.holders.insert(host.clone(), holdings.batches.clone());

@@ -9,8 +9,10 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Fence, Incarnation, Policy, Release, ReleaseId, Revision, ServiceName,
-    fleet::{Assignment, ChannelState, Edits, Floor},
+    Fence, HostId, Incarnation, JobName, Policy, Release, ReleaseId, Revision, ServiceName,
+    fleet::{
+        Assignment, ChannelState, Edits, Fleet, Floor, Freeze, JobLinks, Milestone, Service, since,
+    },
     host::{Ledger, Phase},
     secrets::{BatchId, Version},
     system,
@@ -43,6 +45,28 @@ pub struct Summary {
     /// The git revisions of `completed` and `targets`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub git_revs: BTreeMap<ReleaseId, String>,
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub safeguards: Safeguards,
+}
+
+/// The part of a [`Summary`] that is empty below fleet level 6.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Safeguards {
+    /// The fleet level.
+    pub level: u32,
+    /// The end of the service's trail.
+    pub milestone: Option<Milestone>,
+    pub freeze: Option<Freeze>,
+    /// The quarantined releases, with the start of each reason.
+    pub quarantine: BTreeMap<ReleaseId, String>,
+    /// The releases whose migration may be running.
+    pub unsettled: BTreeSet<ReleaseId>,
+    /// The releases that a migration may have broken.
+    pub broken: BTreeSet<ReleaseId>,
+    pub job_links: BTreeMap<JobName, JobLinks>,
+    /// The hosts from which an operator has revoked the secrets.
+    pub revoked: BTreeSet<HostId>,
 }
 
 /// A summary as a host saves it.
@@ -75,6 +99,24 @@ pub struct Holdings {
     pub batches: BTreeSet<BatchId>,
 }
 
+impl Fleet {
+    /// The summary that the hosts of one of this fleet's services save.
+    pub(in crate::fleet) fn summary(&self, service: &Service) -> Summary {
+        let mut summary = service.summary(self.incarnation);
+        if self.level < since::DISK_COMPARISON {
+            return Summary { safeguards: Safeguards::default(), ..summary };
+        }
+
+        summary.safeguards.level = self.level;
+        self.freeze.checkpoint(&mut summary);
+        // No host vouches for the owner of a removed partner, so an adoption must not link it.
+        summary.partners.retain(|name| {
+            self.services.get(name).is_some_and(|partner| partner.former_owner().is_none())
+        });
+        summary
+    }
+}
+
 impl Assignment {
     /// The checkpoint of each service. There are none below fleet level 5.
     pub fn checkpoints(&self) -> impl Iterator<Item = (&ServiceName, Checkpoint)> {
@@ -98,6 +140,11 @@ impl Assignment {
 }
 
 impl Checkpoint {
+    /// The fleet level that a cluster needs to adopt all of this checkpoint.
+    pub fn level(&self) -> u32 {
+        self.summary.safeguards.level.max(since::ADOPTION)
+    }
+
     /// The checkpoint's place in the history of all clusters.
     #[must_use]
     pub fn position(&self) -> Fence {

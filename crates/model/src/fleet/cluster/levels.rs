@@ -15,7 +15,7 @@ use crate::{
 
 /// The highest fleet level that this release supports. Increment it in each release that changes
 /// `apply`.
-pub const SUPPORTED_LEVEL: u32 = 5;
+pub const SUPPORTED_LEVEL: u32 = 6;
 /// The level of release 0.3.0.
 pub const LEVEL_3: u32 = 3;
 
@@ -24,6 +24,8 @@ pub const LEVEL_4: u32 = 4;
 
 /// The level of release 0.5.0.
 pub const LEVEL_5: u32 = 5;
+/// The level of release 0.6.0.
+pub const LEVEL_6: u32 = 6;
 
 /// The fleet level is higher than this build supports.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -175,6 +177,9 @@ impl Mutation {
                 Some(("stop and start", since::MAINTENANCE))
             }
             Self::Freeze { .. } | Self::Thaw { .. } => Some(("freeze and thaw", since::GATES)),
+            Self::Choose { .. } | Self::Report { report: Report::Disk(_), .. } => {
+                Some(("comparisons of disks", since::DISK_COMPARISON))
+            }
             Self::Outbox(_) => Some(("notifications", since::NOTIFICATIONS)),
             Self::Ban { .. } | Self::LiftBan { .. } => Some(("bans", since::BANS)),
             Self::DrainHost { .. } | Self::ParkHost { .. } => {
@@ -261,9 +266,10 @@ impl Fleet {
         if self.level_limit() < level {
             return Err(Rejection::SystemBelowLevel.into());
         }
-        let begins_lineage = self.level < since::REVERTS && level >= since::REVERTS;
+
+        let reached = self.level + 1..=level;
         self.level = level;
-        if begins_lineage {
+        if reached.contains(&since::REVERTS) {
             for service in
                 self.services.values_mut().filter(|service| !service.rollouts().is_empty())
             {
@@ -282,6 +288,16 @@ impl Fleet {
             }
             self.revoke_banned_approvals();
         }
+        if reached.contains(&LEVEL_6) {
+            for name in self.services.keys().cloned().collect::<Vec<_>>() {
+                let mut context = self.context(&name, writer)?;
+                context.service.trail.accept_until(context.writer.fence());
+                context.service.derive_broken();
+                context.service.derive_former_owner();
+                context.link_related_jobs();
+            }
+        }
+
         writer.emit(None, None, None, EventKind::LevelRaised { level });
         Ok(Reply::Done)
     }

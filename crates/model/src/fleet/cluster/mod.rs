@@ -2,7 +2,10 @@
 
 pub(super) mod adoption;
 pub(super) mod checkpoint;
+pub(super) mod disks;
 pub(super) mod levels;
 pub(super) mod mock_upgrade;
 pub(super) mod recovery;
 mod replacement;
+pub(super) mod saved;
+pub(super) mod trail;

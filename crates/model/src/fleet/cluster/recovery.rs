@@ -63,6 +63,7 @@ impl Fleet {
         self.revision = first_revision_after(self.revision.max(from.last));
         // This cluster continues, so cancel any pending replacement.
         self.replaced_by = None;
+        self.prefers_log = false;
         let mut writer = EventWriter::new(self.revision, self.incarnation, at);
         writer.emit(
             None,

@@ -4,12 +4,15 @@
 //! Guarantees: no acknowledged push is lost (P11). Log order decides: replacement is refused after
 //! a push, and requests are refused once the cluster is marked for replacement.
 
+use std::sync::Arc;
+
 use crate::{
     ClusterId, Fence,
     fleet::{
         Fleet, Operator, Refusal, Rejection, Reply, Service,
         context::{EventWriter, ServiceContext},
         service::Merge,
+        since,
     },
     time::WallTime,
 };
@@ -36,16 +39,43 @@ impl Fleet {
     /// Otherwise the hosts would return to the backup's releases, and delete the secrets that it
     /// lacks.
     pub fn keep_adopted(&mut self, replaced: &Self, backup_position: Fence) {
-        if !replaced.has_adopted {
+        let Self {
+            has_adopted,
+            services,
+            keyring,
+            freeze,
+            hosts: _,
+            revision: _,
+            incarnation: _,
+            level: _,
+            events: _,
+            last_evicted: _,
+            predecessors: _,
+            prefers_log: _,
+            replaced_by: _,
+            outbox: _,
+            calls: _,
+            proposals: _,
+        } = replaced;
+        if !has_adopted {
             return;
         }
+
+        let knows_freeze = replaced.newest_adopted().is_some_and(|newest| {
+            newest.position() > backup_position
+                && newest.summary.safeguards.level >= since::DISK_COMPARISON
+        });
+        self.freeze.merge(freeze, knows_freeze);
+        Arc::make_mut(&mut self.keyring).merge(keyring);
+        self.revoke_banned_approvals();
+
         for (host, record) in replaced.present() {
             if self.hosts.get(host).is_none_or(|existing| existing.departed.is_some()) {
                 self.hosts.insert(host.clone(), record.clone().into());
             }
         }
         let mut writer = EventWriter::new(self.revision, self.incarnation, WallTime(0));
-        for (name, adopted) in &replaced.services {
+        for (name, adopted) in services {
             self.services.entry(name.clone()).or_default();
             let position = adopted.adoption.as_ref().map(|adoption| adoption.checkpoint.position());
             if let Ok(mut context) = self.context(name, &mut writer) {
@@ -68,6 +98,9 @@ impl ServiceContext<'_> {
         let is_adopted = adopted.adoption.is_some();
         let is_partial = adopted.adoption.as_ref().is_some_and(|it| it.checkpoint.is_partial);
         let revision = self.writer.revision;
+        if is_newer && self.has_lost_partners_to(adopted) {
+            self.start_over();
+        }
         self.service.merge(adopted, Merge { is_adopted, is_newer, is_partial, revision });
         if !is_adopted {
             return;
@@ -75,6 +108,11 @@ impl ServiceContext<'_> {
 
         if is_newer {
             self.merge_database(adopted);
+            let revoked =
+                adopted.adoption.iter().flat_map(|it| &it.checkpoint.summary.safeguards.revoked);
+            for host in revoked.filter(|host| !adopted.secrets.is_granted(host)) {
+                self.service.secrets.remove_host(host);
+            }
         }
         if is_newer || adopted.secrets.current() >= self.service.secrets.current() {
             self.merge_secrets(&adopted.secrets);

@@ -104,6 +104,12 @@ pub enum Mutation {
         to: ClusterId,
         by: Operator,
     },
+    /// An admin chooses between the log and the disks that are ahead of it.
+    Choose {
+        /// The host whose disk wins, or `None` for the log.
+        disk: Option<HostId>,
+        by: Operator,
+    },
     /// The leader has verified a key.
     Key(KeyChange),
     /// The leader queues a notification, or records its delivery.
@@ -145,6 +151,7 @@ impl Mutation {
             | Self::LiftBan { by, .. }
             | Self::Freeze { by }
             | Self::Thaw { by }
+            | Self::Choose { by, .. }
             | Self::Depart { evidence: Evidence::Removed(by), .. } => Some(by),
             _ => None,
         }
@@ -161,6 +168,7 @@ impl Mutation {
         | Self::LiftBan { by, .. }
         | Self::Freeze { by }
         | Self::Thaw { by }
+        | Self::Choose { by, .. }
         | Self::Depart { evidence: Evidence::Removed(by), .. } = &mut self
         {
             by.caller.get_or_insert_with(|| Box::new(caller()));

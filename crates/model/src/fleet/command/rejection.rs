@@ -256,6 +256,8 @@ pub enum Rejection {
     SecretIsStaged { service: ServiceName, name: String },
     #[error("the cluster was recovered without the last changes to the secrets of {service}")]
     SecretsOutdated { service: ServiceName },
+    #[error("no disk{} is ahead of the log", host.as_ref().map(|host| format!(" of {host}")).unwrap_or_default())]
+    NoDiskAhead { host: Option<HostId> },
 }
 
 impl Rejection {

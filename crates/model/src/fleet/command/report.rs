@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Fence, HostId, Release, ReleaseId, Revision, RolloutId,
     fleet::{
-        Availability, JobReport, Overlap, PhaseKind, Refusal, Rejection, RemovalState, Reply,
-        context::ServiceContext,
+        Availability, Holdings, JobReport, Overlap, PhaseKind, Refusal, Rejection, RemovalState,
+        Reply, context::ServiceContext,
     },
     secrets::StoredSecrets,
     system::SystemReport,
@@ -80,6 +80,8 @@ pub enum Report {
     Secrets(StoredSecrets),
     /// The result of deleting a removed service.
     Removal { id: Revision, state: RemovalState },
+    /// The host's saved state, whose milestone is missing from its assignment.
+    Disk(Box<Holdings>),
     /// The start or end of a job.
     Job(JobReport),
     /// A report of `@system`.
@@ -105,6 +107,7 @@ impl Report {
             Self::Overlap(_) => "on its other port".to_owned(),
             Self::Secrets(_) => "on its secrets".to_owned(),
             Self::Removal { .. } => "on its removal".to_owned(),
+            Self::Disk(_) => "on its disk".to_owned(),
             Self::Job(_) => "on a job".to_owned(),
             Self::System(_) => "on its system".to_owned(),
             Self::CurrentRelease { .. } => "on what it runs".to_owned(),
@@ -179,6 +182,8 @@ impl ServiceContext<'_> {
             Report::Removal { id, state } => self.on_removal(host, *id, state),
             Report::Staged { release } => self.on_staged(host, release)?,
             Report::NotStaged { release, reason } => self.on_not_staged(host, release, reason)?,
+            // It concerns the whole fleet: see `Fleet::compare_disk`.
+            Report::Disk(_) => (),
             Report::System(report) => self.system_report(host, report)?,
             _ if self.name.is_system() => {
                 return Err(Rejection::ServiceReportForSystem.into());

@@ -195,6 +195,7 @@ impl ServiceContext<'_> {
             return Err(Refusal::ReasonMissing);
         }
         self.check_request_kind(request)?;
+        self.check_no_claim(request)?;
         if matches!(request, Request::Follow(_) | Request::Restart) {
             self.check_not_stopped()?;
         }

@@ -85,6 +85,7 @@ impl Service {
             self.allows(before)
                 && !self.is_migration_undone(before)
                 && !rollout.downtime.irreversible
+                && !self.may_be_broken(before)
         })
     }
 
@@ -229,6 +230,10 @@ impl ServiceContext<'_> {
                 (downtime.stopped, downtime.irreversible) =
                     (true, downtime.irreversible || irreversible);
             }
+            if context.level >= since::MIGRATION_RISKS {
+                context.service.derive_broken();
+            }
+
             // A drained host must not return with its old release, however late it is admitted.
             let parked: Vec<HostId> = context
                 .members()

@@ -233,10 +233,7 @@ impl ServiceContext<'_> {
             floor: database.floor.clone(),
             contracted: database.contracted,
             unfinished: database.history.unfinished.clone(),
-            is_unproven: view
-                .database_services()
-                .filter_map(|(_, it)| it.active())
-                .any(|it| it.downtime.irreversible),
+            is_unproven: view.database_services().any(|(_, service)| service.is_irreversible()),
             is_abandoned: false,
             undone: BTreeSet::new(),
         });

@@ -5,6 +5,7 @@
 
 mod contract;
 mod downtime;
+mod fitness;
 mod floor;
 mod history;
 pub(super) mod migration;

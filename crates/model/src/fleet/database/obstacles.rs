@@ -59,6 +59,10 @@ pub enum Obstacle {
     JobHostSilent { service: ServiceName, job: JobName, host: HostId },
     #[error("{host} may be running a job of {service} from before the recovery")]
     JobsUnreported { service: ServiceName, host: HostId },
+    #[error("a migration with downtime may have broken {release}")]
+    MayBeBroken { release: ReleaseId },
+    #[error("{host} has a newer state of {service} than the cluster's log")]
+    DiskAhead { service: ServiceName, host: HostId },
 }
 
 impl Obstacle {
@@ -70,6 +74,8 @@ impl Obstacle {
             Self::BelowFloor { .. } => "below_floor",
             Self::Restored { .. } => "database_restored",
             Self::ContractPending { .. } | Self::ContractDue { .. } => "contract_pending",
+            Self::MayBeBroken { .. } => "database_migrated",
+            Self::DiskAhead { .. } => "disk_ahead",
             Self::NoBackupHost { .. } => "no_backup_host",
             Self::OtherService { .. } => "other_service",
             Self::JobRunning { .. } => "job_running",
@@ -148,14 +154,12 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Fails if the release is too old for the database, or is too new and has no migration.
+    /// Like [`Service::check_fits`], but allows a release that can migrate a restored database again.
     pub(crate) fn check_floor(&self, release: &Release) -> Result<(), Obstacle> {
-        if self.service.allows(release) {
-            return if release.migrates { Ok(()) } else { self.service.check_not_ahead(release) };
+        match self.service.check_fits(release) {
+            Err(Obstacle::Restored { .. }) if release.migrates => Ok(()),
+            result => result,
         }
-        let generation = release.generation();
-        let floor = self.service.database().floor.generation;
-        Err(Obstacle::BelowFloor { release: release.id.clone(), generation, floor })
     }
 
     pub(crate) fn check_contracted(&self, release: &Release) -> Result<(), Obstacle> {
@@ -227,6 +231,7 @@ impl<'a> View<'a> {
     /// Whether the first host may stop for a downtime. Everything that could delay the migration is
     /// checked now.
     pub(crate) fn check_stop(&self, rollout: &Rollout) -> Result<(), Obstacle> {
+        self.database_services().try_for_each(|(name, _)| self.check_disks(name))?;
         self.check_companions(rollout)?;
         let companions = self.companions(rollout);
         let Some(target) =
@@ -332,6 +337,7 @@ impl<'a> View<'a> {
 
     /// Whether `bin/migrate` or `bin/contract` of `release` may start on any host.
     pub(crate) fn check_task(&self, task: Task, release: &Release) -> Result<(), Obstacle> {
+        self.database_services().try_for_each(|(name, _)| self.check_disks(name))?;
         self.check_task_on_services(task, release)?;
         let active = self.service.active();
         let has_downtime = active.is_some_and(|it| it.downtime.requested);

@@ -56,6 +56,13 @@ impl ServiceContext<'_> {
                 migrations.set(host, MigrationState::Succeeded);
             }
         }
+
+        let newest = adoption.clone();
+        let later =
+            holdings.migrations.iter().filter(|(fence, _)| *fence > newest.checkpoint.position());
+        for release in later.map(|(_, release)| release).chain(&newest.checkpoint.summary.targets) {
+            self.mark_unsettled(&release.id);
+        }
     }
 
     /// P14: adopts the highest floor, and assumes that any migration or contract that may have run
@@ -101,6 +108,20 @@ impl ServiceContext<'_> {
             self.set_floor(floor);
         }
         self.record_contracted(*contracted);
+
+        // P2: a partner that no host has vouched for must not run these migrations again.
+        self.for_partners(|partner| {
+            for (release, record) in adopted.migrations() {
+                let own = partner.service.database.migrations.entry(release.clone());
+                let own = own.or_insert_with(|| record.clone());
+                if record.fleet == MigrationState::Succeeded
+                    && matches!(own.fleet, MigrationState::Unknown { .. })
+                    && !own.undone
+                {
+                    own.clone_from(record);
+                }
+            }
+        });
         if let Some(contract) = adopted.contract() {
             self.presume_applied(&contract.release);
         }
@@ -117,6 +138,7 @@ impl ServiceContext<'_> {
         let in_use: Vec<Release> =
             self.service.wanted_releases().into_iter().chain(next).cloned().collect();
         for release in in_use {
+            self.mark_unsettled(&release.id);
             self.presume_applied(&release);
         }
     }
@@ -160,6 +182,23 @@ impl ServiceContext<'_> {
         let hosts: Vec<HostId> = self.members().map(|(host, _)| host.clone()).collect();
         for host in &hosts {
             self.mark_migration_unknown(release, host, &reason);
+        }
+    }
+
+    /// Checks a host's migration grants, oldest first. Only the last can still be running.
+    pub(in crate::fleet) fn reconcile_migration_grants(
+        &mut self,
+        host: &HostId,
+        grants: &[(Fence, Release)],
+    ) {
+        let unrecorded = grants
+            .last()
+            .filter(|(_, release)| !self.service.migrations().contains_key(&release.id));
+        for (fence, release) in grants {
+            self.reconcile_migration_grant(host, *fence, release);
+        }
+        if let Some((_, release)) = unrecorded {
+            self.mark_unsettled(&release.id);
         }
     }
 

@@ -23,11 +23,6 @@ impl Service {
         self.ahead().contains(&release.id)
     }
 
-    /// Whether the release is neither too old for the database nor ahead of it.
-    pub(crate) fn fits(&self, release: &Release) -> bool {
-        self.allows(release) && !self.is_ahead(release)
-    }
-
     pub(crate) fn check_not_ahead(&self, release: &Release) -> Result<(), Obstacle> {
         if self.is_ahead(release) {
             Err(Obstacle::Restored { release: release.id.clone() })
@@ -97,9 +92,7 @@ impl ServiceContext<'_> {
             // An unproven backup contains a migration that raised no floor. Keep its rollout open,
             // because nothing else prevents the old release from starting on the
             // restored database.
-            if !(backup.is_unproven
-                && context.service.active().is_some_and(|it| it.downtime.irreversible))
-            {
+            if !(backup.is_unproven && context.service.is_irreversible()) {
                 context.end_rollouts_for_restore();
             }
         });
@@ -336,6 +329,7 @@ impl ServiceContext<'_> {
             self.finish(id, &Outcome::Aborted);
         }
         self.service.rollouts.end_mixed();
+        self.service.database.clear_broken();
     }
 
     /// Accepts a requested release without `bin/migrate`, unless a restore has undone a migration

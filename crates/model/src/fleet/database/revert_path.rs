@@ -65,7 +65,7 @@ pub struct Recovery {
     /// release still works.
     pub may_abort: bool,
     pub is_stopped: bool,
-    /// The restored backup contains the migration of a failed release without `[schema]`.
+    /// The database may contain the migration of a failed release without `[schema]`.
     pub is_unproven: bool,
 }
 
@@ -257,13 +257,14 @@ impl View<'_> {
             }),
             may_abort: halted.is_some_and(|halted| !halted.is_protected()) && members().all(fits),
             is_stopped: service.stopped().is_some(),
-            is_unproven: service
-                .database()
-                .history
-                .backups
-                .iter()
-                .rfind(|it| !it.is_abandoned)
-                .is_some_and(|it| it.is_unproven),
+            is_unproven: (active.is_none() && service.is_irreversible())
+                || service
+                    .database()
+                    .history
+                    .backups
+                    .iter()
+                    .rfind(|it| !it.is_abandoned)
+                    .is_some_and(|it| it.is_unproven),
         }
     }
 
@@ -275,7 +276,7 @@ impl View<'_> {
         };
         let target =
             service.last_completed().filter(is_good).or_else(|| service.rollback_target())?;
-        let is_irreversible = service.active().is_some_and(|active| active.downtime.irreversible);
+        let is_irreversible = service.active().is_some() && service.is_irreversible();
         match service.allows(target) {
             true if self.level < since::DATABASE_HISTORY => None,
             false if self.level < since::DATABASE_HISTORY => Some(RevertPath::Legacy {

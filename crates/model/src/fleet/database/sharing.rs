@@ -59,6 +59,19 @@ impl ServiceContext<'_> {
         }
         match &policy.schema_of {
             Some(own) if own == self.name => self.detach(),
+            Some(other)
+                if self.service.former_owner().is_some()
+                    && policy.schema_of != self.service.policy.schema_of =>
+            {
+                self.atomically(|context| {
+                    // The operator says which database the removed service uses from now on.
+                    if !context.service.database().partners.contains(other) {
+                        context.start_over();
+                    }
+                    context.service.presence.forget_former_owner();
+                    context.share_with(other)
+                })
+            }
             Some(other) => self.share_with(other),
             None => Ok(()),
         }
@@ -96,6 +109,24 @@ impl ServiceContext<'_> {
         self.update_database(|database| database.partners.retain(|partner| partner != name));
         self.service.database.shared.partners.clear();
         Ok(())
+    }
+
+    /// Gives the service an empty database. Its partners keep the old one.
+    pub(in crate::fleet) fn leave_database(&mut self) {
+        let name = self.name;
+        self.for_partners(|partner| {
+            partner.service.database.shared.partners.retain(|other| other != name);
+            partner.service.policy.schema_of.take_if(|other| other == name);
+            partner.touch();
+        });
+        self.service.policy.schema_of = None;
+
+        let mut old = std::mem::take(&mut self.service.database);
+        if old.shared.partners.is_empty() {
+            // P2: no partner has these results. Their generations say nothing about the new database.
+            old.migrations.values_mut().for_each(|record| Arc::make_mut(record).generation = 0);
+            self.service.database.migrations = old.migrations;
+        }
     }
 
     /// Merges this service's database with that of `other`. All partners get the higher floor and

@@ -8,7 +8,7 @@ use std::{
 use crate::{
     Fence, ReleaseId,
     fleet::{
-        Contract, Database, MigrationLock, MigrationState, Migrations, Service, Summary,
+        Contract, Database, MigrationLock, MigrationState, Migrations, Service, Summary, Task,
         service::{Merge, stored_as},
     },
 };
@@ -28,6 +28,11 @@ pub(in crate::fleet) struct DatabaseState {
     /// A restore was recorded during the current stop, and outside a rollout. A rollback may then
     /// end the stop.
     pub(super) is_restored: bool,
+    /// The releases whose migration may still be running, for as long as its result is unknown.
+    pub(super) unsettled: BTreeSet<ReleaseId>,
+    /// The completed releases that a migration with downtime, and without `[schema]`, may have
+    /// broken. Empty again once a rollout completes.
+    pub(super) broken: BTreeSet<ReleaseId>,
 }
 
 stored_as!(DatabaseState {
@@ -36,7 +41,9 @@ stored_as!(DatabaseState {
     lock: migration_lock,
     contract: contract,
     ahead: ahead,
-    is_restored: is_restored
+    is_restored: is_restored,
+    unsettled: unsettled,
+    broken: broken
 });
 
 impl Service {
@@ -99,7 +106,16 @@ impl DatabaseState {
     }
 
     pub(in crate::fleet) fn checkpoint(&self, summary: &mut Summary) {
-        let Self { shared, migrations, lock: _, contract: _, ahead, is_restored: _ } = self;
+        let Self {
+            shared,
+            migrations,
+            lock,
+            contract: _,
+            ahead,
+            is_restored: _,
+            unsettled,
+            broken,
+        } = self;
         let Database { partners, floor, contracted, last_backup: _, history: _ } = shared;
         let undone = migrations
             .iter()
@@ -110,17 +126,41 @@ impl DatabaseState {
         summary.contracted = *contracted;
         summary.undone = undone.map(|(release, _)| release.clone()).collect();
         summary.ahead.clone_from(ahead);
+        let running =
+            lock.iter().filter(|lock| lock.task == Task::Migrate).map(|lock| &lock.release.id);
+        summary.safeguards.unsettled = unsettled.iter().chain(running).cloned().collect();
+        summary.safeguards.broken.clone_from(broken);
     }
 
     /// `shared`, `migrations` and `contract` take the evidence of every host: see `recovery.rs`.
     pub(in crate::fleet) fn adopt(&mut self, summary: &Summary) {
-        let Self { shared: _, migrations: _, lock: _, contract: _, ahead, is_restored: _ } = self;
+        let Self {
+            shared: _,
+            migrations: _,
+            lock: _,
+            contract: _,
+            ahead,
+            is_restored: _,
+            unsettled,
+            broken,
+        } = self;
         ahead.clone_from(&summary.ahead);
+        unsettled.clone_from(&summary.safeguards.unsettled);
+        broken.clone_from(&summary.safeguards.broken);
     }
 
     /// `shared` and `contract` concern the partners too: see `merge_database`.
     pub(in crate::fleet) fn merge(&mut self, adopted: &Self, merge: Merge) {
-        let Self { shared: _, migrations, lock: _, contract: _, ahead, is_restored: _ } = self;
+        let Self {
+            shared: _,
+            migrations,
+            lock,
+            contract: _,
+            ahead,
+            is_restored: _,
+            unsettled,
+            broken,
+        } = self;
         if !merge.is_newer {
             return;
         }
@@ -138,11 +178,30 @@ impl DatabaseState {
                 migrations.insert(release.clone(), record.clone());
             }
         }
+        unsettled.clone_from(&adopted.unsettled);
+        broken.clone_from(&adopted.broken);
+        // The holder may have forgotten this old grant, and would report that it never started.
+        lock.take_if(|lock| {
+            lock.task == Task::Migrate
+                && migrations
+                    .get(&lock.release.id)
+                    .is_some_and(|record| record.state_for(&lock.host).allows_start())
+        });
     }
 
     pub(in crate::fleet) fn remove(&mut self) {
-        let Self { shared: _, migrations: _, lock: _, contract, ahead: _, is_restored } = self;
+        let Self {
+            shared: _,
+            migrations: _,
+            lock: _,
+            contract,
+            ahead: _,
+            is_restored,
+            unsettled: _,
+            broken,
+        } = self;
         contract.take_if(|contract| contract.state == MigrationState::Never);
         *is_restored = false;
+        broken.clear();
     }
 }

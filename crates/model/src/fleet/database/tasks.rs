@@ -129,6 +129,11 @@ impl ServiceContext<'_> {
         }
         if lock.task == Task::Migrate {
             self.set_migration_state(&lock.release, &lock.host, state.clone());
+            self.mark_unsettled(&lock.release.id);
+            if state == MigrationState::Succeeded {
+                // An operator who migrates again has dealt with the earlier attempts.
+                self.for_self_and_partners(|context| context.service.database.unsettled.clear());
+            }
             return self.record_result(Task::Migrate, &lock.release, &state);
         }
         self.emit_task(lock, state.clone());

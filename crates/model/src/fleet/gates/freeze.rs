@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     ServiceName,
-    fleet::{EventKind, Fleet, Operator, Refusal, Rejection, Reply, context::EventWriter},
+    fleet::{EventKind, Fleet, Operator, Refusal, Rejection, Reply, Summary, context::EventWriter},
     policy::FREEZE,
     time::WallTime,
 };
@@ -35,6 +35,27 @@ pub(in crate::fleet) struct FreezeState {
 impl FreezeState {
     pub(in crate::fleet) fn current(&self) -> Option<&Freeze> {
         self.current.as_ref()
+    }
+
+    pub(in crate::fleet) fn checkpoint(&self, summary: &mut Summary) {
+        let Self { current } = self;
+        summary.safeguards.freeze.clone_from(current);
+    }
+
+    /// Follows a newer summary, unless an operator has frozen or thawed the fleet since `before`.
+    pub(in crate::fleet) fn adopt(&mut self, before: Option<&Summary>, summary: &Summary) {
+        let Self { current } = self;
+        if current.as_ref() == before.and_then(|before| before.safeguards.freeze.as_ref()) {
+            current.clone_from(&summary.safeguards.freeze);
+        }
+    }
+
+    /// `is_newer` says that the hosts would have known the restored log's freeze.
+    pub(in crate::fleet) fn merge(&mut self, adopted: &Self, is_newer: bool) {
+        let Self { current } = self;
+        if is_newer || adopted.current.is_some() {
+            current.clone_from(&adopted.current);
+        }
     }
 }
 

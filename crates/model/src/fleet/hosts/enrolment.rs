@@ -168,8 +168,12 @@ impl Fleet {
         let before = migrated_before
             .iter()
             .flat_map(|(name, grants)| grants.iter().map(move |grant| (name, grant)));
-        for (name, (fence, release)) in before.chain(migrated) {
+        for (name, (fence, release)) in before {
             self.context(name, writer)?.reconcile_migration_grant(host, *fence, release);
+        }
+        for (name, last) in migrated {
+            self.context(name, writer)?
+                .reconcile_migration_grants(host, std::slice::from_ref(last));
         }
         for name in undeclared {
             self.context(&name, writer)?

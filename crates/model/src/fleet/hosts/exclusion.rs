@@ -12,6 +12,7 @@ impl ServiceContext<'_> {
         by: &Operator,
     ) -> Result<Reply, Refusal> {
         self.host_mut(host)?.excluded = Some(by.clone());
+        self.host_mut(host)?.end_claim();
         self.revoke(host);
         for id in [self.service.active_id(), self.service.next_id()].into_iter().flatten() {
             if self.part(id, host).is_some_and(|part| part != PartState::Changed) {

@@ -175,7 +175,7 @@ impl ServiceContext<'_> {
         let is_quarantined = to.is_some_and(|to| self.service.quarantine().contains_key(&to.id));
         let is_barred = to.is_some_and(|to| {
             self.service.keeps_down(to)
-                || !self.service.allows(to)
+                || !self.service.fits(to)
                 || self.service.is_migration_undone(to)
         });
         let rollback = self.service.active().filter(|active| active.is_undo());

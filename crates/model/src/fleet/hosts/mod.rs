@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Release, ReleaseId, Revision, ServiceName,
-    fleet::{Change, Evidence, Failure, Operator, Overlap, PhaseKind},
+    fleet::{Change, Disk, Evidence, Failure, Operator, Overlap, PhaseKind},
     secrets::StoredSecrets,
     system::SystemAssignment,
 };
@@ -122,6 +122,8 @@ pub struct HostService {
     pub system: Option<Box<SystemAssignment>>,
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub secrets: StoredSecrets,
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub disk: Option<Disk>,
 }
 
 impl HostService {
@@ -154,6 +156,7 @@ impl HostService {
             overlap: Overlap::default(),
             system: None,
             secrets: StoredSecrets::default(),
+            disk: None,
         }
     }
 

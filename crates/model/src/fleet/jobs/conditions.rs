@@ -3,10 +3,10 @@
 
 use super::{Job, JobEnd, JobRun, JobTrigger};
 use crate::{
-    HostId, JobName, Release,
+    HostId, JobName, Release, ReleaseId, ServiceName,
     definition::{JobDefinition, Schedule},
     fleet::{
-        Availability, HostService, MigrationState, Obstacle, Refusal, RolloutKind, RolloutPhase,
+        Availability, HostService, Obstacle, Refusal, RolloutKind, RolloutPhase,
         view::{NamedService, View},
     },
     time::WallTime,
@@ -28,6 +28,12 @@ pub enum JobWait {
     Stopped,
     #[error("a migration or contract is running, or its result is unknown")]
     Migration,
+    #[error(
+        "the migration of {release} may still be running; check it, and record the result: `deployinator migration resolve {release} succeeded|failed|retry --service {service} --reason WHY`"
+    )]
+    Unsettled { service: ServiceName, release: ReleaseId },
+    #[error("a host's disk is ahead of the cluster's log")]
+    DiskAhead,
     #[error("a downtime is in progress")]
     Downtime,
     #[error("the last completed release does not fit the database")]
@@ -54,7 +60,7 @@ impl From<JobWait> for Refusal {
 
 impl<'a> View<'a> {
     pub(crate) fn job_definition(&self, job: &JobName) -> Option<&'a JobDefinition> {
-        self.service.last_completed()?.jobs(self.name).find(|defined| defined.name == *job)
+        self.service.defined_jobs(self.name).find(|defined| defined.name == *job)
     }
 
     /// The schedule that should be in effect. A disabled job has none, so that enabling the job
@@ -71,17 +77,13 @@ impl<'a> View<'a> {
             && hosts.all(|(_, host_service)| host_service.declaration.declines_jobs)
     }
 
-    /// The job's records in all services of its application, because a push can move a job to
-    /// another service.
+    /// The job's own record, and those with which it shares its lock and its due times.
     fn job_records(&self, job: &JobName) -> impl Iterator<Item = &'a Job> {
-        let own = self.service.last_completed();
-        let related = self.all.iter().filter(move |(name, service)| {
-            *name == self.name
-                || own
-                    .zip(service.last_completed())
-                    .is_some_and(|(own, other)| are_related(own, other))
-        });
-        related.filter_map(move |(_, service)| service.jobs().get(job).map(AsRef::as_ref))
+        let sharing = self
+            .all
+            .iter()
+            .filter(move |other| other.0 == self.name || self.shares_job(job, **other));
+        sharing.filter_map(move |(_, service)| service.jobs().get(job).map(AsRef::as_ref))
     }
 
     pub(crate) fn job_handled_until(&self, job: &JobName) -> WallTime {
@@ -100,14 +102,18 @@ impl<'a> View<'a> {
             service.active().is_some_and(|active| active.kind == RolloutKind::Rollback);
         if self.are_jobs_disabled() {
             Err(JobWait::Disabled)
+        } else if self.database_services().any(|(name, _)| self.check_disks(name).is_err()) {
+            Err(JobWait::DiskAhead)
         } else if let Some(host) = service.unreported_job_hosts().first() {
             Err(JobWait::Unreported(host.clone()))
         } else if service.stopped().is_some() {
             Err(JobWait::Stopped)
         } else if self.is_in_downtime() {
             Err(JobWait::Downtime)
-        } else if self.may_be_migrating() {
+        } else if self.database_services().any(|(_, service)| service.is_migrating()) {
             Err(JobWait::Migration)
+        } else if let Some(wait) = self.unsettled_migration() {
+            Err(wait)
         } else if !service.fits(release) {
             Err(JobWait::Schema)
         } else if is_rolling_back || service.quarantine().contains_key(&release.id) {
@@ -128,14 +134,12 @@ impl<'a> View<'a> {
                 .any(|rollout| rollout.downtime.stopped && rollout.phase == RolloutPhase::Migrating)
     }
 
-    fn may_be_migrating(&self) -> bool {
-        self.database_services().any(|(_, service)| {
-            let target = service.active().and_then(|active| active.target.as_ref());
-            let record = target.and_then(|target| service.migrations().get(&target.id));
-            service.migration_lock().is_some()
-                || record.is_some_and(|migrations| {
-                    matches!(migrations.fleet, MigrationState::Unknown { .. })
-                })
+    fn unsettled_migration(&self) -> Option<JobWait> {
+        self.database_services().find_map(|(name, service)| {
+            Some(JobWait::Unsettled {
+                release: service.unsettled_migration()?.clone(),
+                service: name.clone(),
+            })
         })
     }
 
@@ -221,11 +225,4 @@ impl<'a> View<'a> {
         }
         self.check_no_jobs(entry, |_| true)
     }
-}
-
-/// Whether two releases belong to one application: they have the same name, or define a common
-/// service.
-fn are_related(one: &Release, other: &Release) -> bool {
-    one.application().is_some_and(|name| other.application() == Some(name))
-        || one.services().any(|service| other.services().any(|it| it.name == service.name))
 }

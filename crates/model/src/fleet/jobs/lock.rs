@@ -40,7 +40,7 @@ impl Job {
 }
 
 impl ServiceContext<'_> {
-    fn job_mut(&mut self, job: &JobName) -> &mut Job {
+    pub(super) fn job_mut(&mut self, job: &JobName) -> &mut Job {
         Arc::make_mut(self.service.jobs.records.entry(job.clone()).or_default())
     }
 

@@ -10,6 +10,7 @@
 
 mod conditions;
 mod lock;
+pub(super) mod moves;
 pub(super) mod state;
 
 use std::{
@@ -171,13 +172,12 @@ pub struct AssignedJobs {
 }
 
 impl Fleet {
-    /// The jobs of the service's last completed release.
+    /// The jobs of the service's last completed release, except those that have moved away.
     pub fn defined_jobs<'a>(
         &'a self,
         name: &'a ServiceName,
     ) -> impl Iterator<Item = &'a JobDefinition> {
-        let release = self.services.get(name).and_then(|service| service.last_completed());
-        release.into_iter().flat_map(move |release| release.jobs(name))
+        self.services.get(name).into_iter().flat_map(move |service| service.defined_jobs(name))
     }
 
     /// Includes services that the host no longer declares, whose jobs may still be running.

@@ -8,7 +8,7 @@ use std::{
 use crate::{
     HostId, JobName,
     fleet::{
-        Job, Service,
+        Job, JobLinks, Service, Summary,
         service::{Merge, stored_as},
     },
 };
@@ -20,9 +20,11 @@ pub(in crate::fleet) struct Jobs {
     /// The hosts that may still be running jobs whose grants were lost when the cluster was
     /// recovered.
     pub(super) unreported_hosts: BTreeSet<HostId>,
+    /// Recorded from fleet level 6 on.
+    pub(super) links: BTreeMap<JobName, JobLinks>,
 }
 
-stored_as!(Jobs { records: jobs, unreported_hosts: unreported_job_hosts });
+stored_as!(Jobs { records: jobs, unreported_hosts: unreported_job_hosts, links: job_links });
 
 impl Service {
     pub fn jobs(&self) -> &BTreeMap<JobName, Arc<Job>> {
@@ -36,18 +38,20 @@ impl Service {
 
 impl Jobs {
     /// Runs are too frequent to save.
-    pub(in crate::fleet) fn checkpoint(&self) {
-        let Self { records: _, unreported_hosts: _ } = self;
+    pub(in crate::fleet) fn checkpoint(&self, summary: &mut Summary) {
+        let Self { records: _, unreported_hosts: _, links } = self;
+        summary.safeguards.job_links.clone_from(links);
     }
 
     /// Schedules restart from the current time, and hosts report their running jobs.
-    pub(in crate::fleet) fn adopt(&self) {
-        let Self { records: _, unreported_hosts: _ } = self;
+    pub(in crate::fleet) fn adopt(&mut self, summary: &Summary) {
+        let Self { records: _, unreported_hosts: _, links } = self;
+        links.clone_from(&summary.safeguards.job_links);
     }
 
     /// The adopted records began without any history, so the log's history is kept.
     pub(in crate::fleet) fn merge(&mut self, adopted: &Self, merge: Merge) {
-        let Self { records, unreported_hosts: _ } = self;
+        let Self { records, unreported_hosts: _, links } = self;
         if !merge.is_adopted {
             return;
         }
@@ -61,10 +65,14 @@ impl Jobs {
             *last_success = newer.last_success.max(*last_success);
             *last_skipped = newer.last_skipped.max(*last_skipped);
         }
+        if merge.is_newer && !merge.is_partial {
+            links.clone_from(&adopted.links);
+        }
     }
 
     /// The records stay, so that no due time starts twice if the service returns.
-    pub(in crate::fleet) fn remove(&self) {
-        let Self { records: _, unreported_hosts: _ } = self;
+    pub(in crate::fleet) fn remove(&mut self) {
+        let Self { records: _, unreported_hosts: _, links } = self;
+        links.clear();
     }
 }

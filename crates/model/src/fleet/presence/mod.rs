@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use crate::{
     ApplicationName, HostId,
     fleet::{
-        Operator, Removal, Service, Summary,
+        Operator, Outcome, Removal, Service, Summary,
         service::{Merge, stored_as},
     },
 };
@@ -26,16 +26,33 @@ pub(in crate::fleet) struct Presence {
     /// After the service's removal: the hosts that must still delete its files, or that have kept
     /// some of them.
     removals: BTreeMap<HostId, Removal>,
+    /// The application that had the service when it was removed. Set until the next rollout.
+    former_owner: Option<ApplicationName>,
 }
 
 stored_as!(Presence {
     stopped: stopped,
     is_removed: is_removed,
     data_owner: data_owner,
-    removals: removals
+    removals: removals,
+    former_owner: former_owner
 });
 
 impl Service {
+    pub(in crate::fleet) fn former_owner(&self) -> Option<&ApplicationName> {
+        self.presence.former_owner.as_ref()
+    }
+
+    /// Records the former owner, if the service was removed and has had no rollout since.
+    pub(in crate::fleet) fn derive_former_owner(&mut self) {
+        let last = self.rollouts().values().rfind(|it| it.outcome() == Some(&Outcome::Completed));
+        let deployed = last.and_then(|rollout| rollout.target.as_ref()?.application());
+        if self.completed().is_empty() && self.active().is_none() {
+            self.presence.former_owner =
+                self.data_owner().or(self.former_owner()).or(deployed).cloned();
+        }
+    }
+
     pub fn stopped(&self) -> Option<&Operator> {
         self.presence.stopped.as_ref()
     }
@@ -54,12 +71,16 @@ impl Service {
 }
 
 impl Presence {
+    pub(in crate::fleet) fn forget_former_owner(&mut self) {
+        self.former_owner = None;
+    }
+
     pub(in crate::fleet) fn remove_host(&mut self, host: &HostId) {
         self.removals.remove(host);
     }
 
     pub(in crate::fleet) fn checkpoint(&self, summary: &mut Summary) {
-        let Self { stopped, is_removed: _, data_owner: _, removals: _ } = self;
+        let Self { stopped, is_removed: _, data_owner: _, removals: _, former_owner: _ } = self;
         summary.is_stopped = stopped.is_some();
     }
 
@@ -69,7 +90,7 @@ impl Presence {
         before: Option<&Summary>,
         by: &Operator,
     ) {
-        let Self { stopped, is_removed: _, data_owner: _, removals: _ } = self;
+        let Self { stopped, is_removed: _, data_owner: _, removals: _, former_owner: _ } = self;
         if summary.is_stopped && before.is_none_or(|before| !before.is_stopped) {
             *stopped = Some(by.clone());
         }
@@ -83,7 +104,7 @@ impl Presence {
 
     /// `is_deployed` says whether the log has a deployment, which then undoes a removal.
     pub(in crate::fleet) fn merge(&mut self, adopted: &Self, merge: Merge, is_deployed: bool) {
-        let Self { stopped, is_removed, data_owner, removals } = self;
+        let Self { stopped, is_removed, data_owner, removals, former_owner } = self;
         removals
             .extend(adopted.removals.clone().into_iter().filter(|(_, removal)| removal.is_done()));
         if adopted.data_owner.is_some() {
@@ -93,10 +114,13 @@ impl Presence {
             *is_removed = adopted.is_removed;
             stopped.clone_from(&adopted.stopped);
         }
+        if merge.is_newer {
+            *former_owner = None;
+        }
     }
 
     pub(in crate::fleet) fn remove(&mut self, owner: Option<ApplicationName>, by: &Operator) {
-        let Self { stopped, is_removed, data_owner, removals: _ } = self;
+        let Self { stopped, is_removed, data_owner, removals: _, former_owner: _ } = self;
         *stopped = Some(by.clone());
         *is_removed = true;
         *data_owner = owner;

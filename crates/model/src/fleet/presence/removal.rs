@@ -12,6 +12,7 @@ use crate::{
     HostId, Release, ReleaseId, Revision, ServiceName,
     fleet::{
         EventKind, Fleet, Operator, Refusal, Rejection, Reply, Service, context::ServiceContext,
+        since,
     },
     secrets::list,
 };
@@ -156,6 +157,9 @@ impl ServiceContext<'_> {
         if is_last {
             self.check_no_contract()?;
             self.service.remove(by);
+            if self.level >= since::NEW_OWNERS {
+                self.service.derive_former_owner();
+            }
         }
         let removal = Removal {
             id: self.writer.revision,

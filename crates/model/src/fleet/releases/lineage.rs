@@ -37,6 +37,7 @@ impl Service {
     fn completions(&self) -> impl Iterator<Item = &Arc<Rollout>> {
         self.rollouts()
             .values()
+            .filter(|rollout| Some(rollout.id) >= self.releases.owned_since)
             .filter(|rollout| rollout.outcome() == Some(&Outcome::Completed) && !rollout.is_undo())
     }
 
@@ -56,6 +57,9 @@ impl Service {
     pub fn rollback_target(&self) -> Option<&Release> {
         // If the loss of the cluster's log interrupted a push, roll back that push: return to the
         // completed release.
+        if self.active_id().is_none() && self.is_irreversible() {
+            return self.last_completed();
+        }
         let is_new = |target: &Release| self.completed().iter().all(|known| known.id != target.id);
         if self.awaits_choice()
             && self.adoption.iter().flat_map(|it| &it.checkpoint.summary.targets).any(is_new)

@@ -12,12 +12,16 @@ use std::{
 };
 
 use crate::{
-    Fence, Release, ReleaseId, Revision,
+    Fence, Release, ReleaseId, Revision, RolloutId,
     fleet::{
         COMPLETED_KEPT, ChannelState, Quarantine, Retreat, Service, Submission, Summary,
         service::{Merge, stored_as},
+        since,
     },
 };
+
+/// Every assignment carries the reasons of all quarantines, so they are cut to this length.
+const SAVED_REASON_CHARS: usize = 120;
 
 /// A service's good and bad releases, and where they came from.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -34,6 +38,8 @@ pub(in crate::fleet) struct Releases {
     git_revs: BTreeMap<ReleaseId, String>,
     /// The state of each channel, by address.
     channels: BTreeMap<String, ChannelState>,
+    /// Earlier rollouts belong to another application, so no rollback returns to them.
+    owned_since: Option<RolloutId>,
 }
 
 stored_as!(Releases {
@@ -42,7 +48,8 @@ stored_as!(Releases {
     retreats: retreats,
     signatures: signatures,
     git_revs: git_revs,
-    channels: channels
+    channels: channels,
+    owned_since: owned_since
 });
 
 impl Service {
@@ -76,6 +83,12 @@ impl Releases {
         self.completed.drain(..surplus);
     }
 
+    /// Starts the lineage of a new owner.
+    pub(in crate::fleet) fn start_over(&mut self, first: RolloutId) {
+        self.completed.clear();
+        self.owned_since = Some(first);
+    }
+
     /// Sets the version of the secrets that the last completed release runs with.
     pub(in crate::fleet) fn use_secrets(&mut self, version: Option<Fence>) {
         if let Some(release) = self.completed.last_mut() {
@@ -90,15 +103,19 @@ impl Releases {
         running: &BTreeSet<Release>,
     ) {
         self.completed.clone_from(&summary.completed);
-        let Some(release) = running.first() else { return };
+        let is_good = |release: &&Release| !summary.safeguards.quarantine.contains_key(&release.id);
+        let Some(release) = running.iter().find(is_good) else { return };
 
         // An interrupted rollout counts as completed if it has reached every host, and needs no
-        // gate and no contract.
+        // gate, no contract and no move of a job.
+        let moves_job = summary.safeguards.level >= since::JOB_MOVES
+            && summary.completed.last().is_some_and(|before| release.moves_job_of(before));
         let is_fully_deployed = running.len() == 1
             && summary.targets.first() == Some(release)
             && !summary.is_stalled
             && !summary.policy.is_gated()
-            && !release.has_contract();
+            && !release.has_contract()
+            && !moves_job;
         if summary.completed.is_empty() || is_fully_deployed {
             // A release that was being rolled back must not become the rollback target.
             let position = self.completed.iter().position(|completed| completed.id == release.id);
@@ -109,8 +126,15 @@ impl Releases {
 
     /// Needs the summary's `targets`.
     pub(in crate::fleet) fn checkpoint(&self, service: &Service, summary: &mut Summary) {
-        let Self { completed, quarantine: _, retreats: _, signatures: _, git_revs: _, channels } =
-            self;
+        let Self {
+            completed,
+            quarantine,
+            retreats: _,
+            signatures: _,
+            git_revs: _,
+            channels,
+            owned_since: _,
+        } = self;
         summary.completed =
             service.previous_in_use().into_iter().chain(completed.last()).cloned().collect();
         for release in summary.completed.iter().chain(&summary.targets) {
@@ -119,21 +143,58 @@ impl Releases {
             }
         }
         summary.channels.clone_from(channels);
+        for (release, record) in quarantine {
+            summary
+                .safeguards
+                .quarantine
+                .insert(release.clone(), record.reason.chars().take(SAVED_REASON_CHARS).collect());
+        }
     }
 
     /// `completed` also depends on the hosts: see [`Self::adopt_completed`].
-    pub(in crate::fleet) fn adopt(&mut self, summary: &Summary, revision: Revision) {
-        let Self { completed: _, quarantine: _, retreats: _, signatures: _, git_revs, channels } =
-            self;
+    pub(in crate::fleet) fn adopt(
+        &mut self,
+        summary: &Summary,
+        before: Option<&Summary>,
+        revision: Revision,
+    ) {
+        let Self {
+            completed: _,
+            quarantine,
+            retreats: _,
+            signatures: _,
+            git_revs,
+            channels,
+            owned_since: _,
+        } = self;
         git_revs.clone_from(&summary.git_revs);
         // A channel's old content must not be pushed again: it may have failed, or been rolled
         // back.
         channels.clone_from(&summary.channels);
         channels.values_mut().for_each(|channel| channel.at = revision);
+
+        // Apply only what has changed since `before`, so that an operator's decisions stay.
+        let saved = &summary.safeguards.quarantine;
+        let was_saved = |release: &ReleaseId| {
+            before.is_some_and(|before| before.safeguards.quarantine.contains_key(release))
+        };
+        quarantine.retain(|release, _| saved.contains_key(release) || !was_saved(release));
+        for (release, reason) in saved.iter().filter(|(release, _)| !was_saved(release)) {
+            quarantine
+                .insert(release.clone(), Quarantine { rollout: None, reason: reason.clone() });
+        }
     }
 
     pub(in crate::fleet) fn merge(&mut self, adopted: &Self, merge: Merge) {
-        let Self { completed, quarantine, retreats, signatures: _, git_revs, channels } = self;
+        let Self {
+            completed,
+            quarantine,
+            retreats,
+            signatures: _,
+            git_revs,
+            channels,
+            owned_since: _,
+        } = self;
         if !merge.is_newer {
             return;
         }
@@ -149,10 +210,21 @@ impl Releases {
             channels.clone_from(&adopted.channels);
             channels.values_mut().for_each(|channel| channel.at = merge.revision);
         }
+        for (release, record) in &adopted.quarantine {
+            quarantine.entry(release.clone()).or_insert_with(|| record.clone());
+        }
     }
 
     pub(in crate::fleet) fn remove(&mut self) {
-        let Self { completed, quarantine: _, retreats: _, signatures, git_revs, channels } = self;
+        let Self {
+            completed,
+            quarantine: _,
+            retreats: _,
+            signatures,
+            git_revs,
+            channels,
+            owned_since: _,
+        } = self;
         completed.clear();
         signatures.clear();
         git_revs.clear();

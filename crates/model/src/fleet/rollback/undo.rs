@@ -19,6 +19,7 @@ impl ServiceContext<'_> {
         let before = rollout.before.clone();
         let urgent = rollout.urgent;
         let fallback = rollout.stops_first().then_some(rollout.overlap_test);
+        self.service.database.clear_broken();
         self.request_reverts(id);
         let kind = RolloutKind::RollbackOf { rollout: id, aborted };
         let rollback = self.begin(before, kind, by, RolloutPhase::Rolling);

@@ -28,6 +28,7 @@ impl ServiceContext<'_> {
     ) -> RolloutId {
         let id = self.new_rollout_id();
         self.service.adoption = None;
+        self.service.presence.forget_former_owner();
         let target =
             target.map(|release| Release { secrets: self.secrets_for(&release, kind), ..release });
         let rollout = Rollout {
@@ -222,6 +223,7 @@ impl ServiceContext<'_> {
     fn record_completion(&mut self, id: RolloutId, kind: RolloutKind, target: Option<Release>) {
         let Some(target) = target else { return };
         self.service.rollouts.mixed = false;
+        self.service.database.clear_broken();
         if matches!(kind, RolloutKind::Push | RolloutKind::Rollback | RolloutKind::Restart) {
             self.schedule_contract(id, &target);
             self.revoke_outdated(&target);
@@ -230,6 +232,7 @@ impl ServiceContext<'_> {
             self.record_changed_secrets(id, secrets);
             self.adopt_secrets(secrets);
             self.quarantine_predecessor(id);
+            self.move_jobs(id);
         }
     }
 }

@@ -6,7 +6,10 @@
 use super::push::Push;
 use crate::{
     ApplicationName, Release, ServiceName,
-    fleet::{Refusal, Rejection, Reply, Service, Warning, context::ServiceContext},
+    fleet::{
+        EventKind, Operator, PushOptions, Refusal, Rejection, Reply, Service, Warning,
+        context::ServiceContext,
+    },
 };
 
 impl Service {
@@ -39,6 +42,42 @@ impl ServiceContext<'_> {
     pub(in crate::fleet) fn push_as_owner(&mut self, push: &Push<'_>) -> Result<Reply, Refusal> {
         self.check_owner(push)?;
         self.push(push)
+    }
+
+    /// Lets a removed service start over if the release belongs to another application.
+    pub(super) fn hand_to_new_owner(
+        &mut self,
+        release: &Release,
+        options: &PushOptions,
+        by: &Operator,
+    ) {
+        let (Some(former), Some(new)) = (self.service.former_owner(), release.application()) else {
+            return;
+        };
+        let is_renamed = options.rename_from.as_ref() == Some(former)
+            || self.view().database_services().any(|(_, partner)| partner.owner() == Some(new));
+        if former != new && !is_renamed {
+            let action = format!("give the service to {new}, without the database of {former}");
+            self.emit(None, None, EventKind::OperatorAction { action, by: by.clone() });
+            self.start_over();
+        }
+    }
+
+    /// Whether another application has taken the service since this log ended, as `adopted` shows.
+    pub(in crate::fleet) fn has_lost_partners_to(&self, adopted: &Service) -> bool {
+        let partners = &self.service.database().partners;
+        let mut saved = adopted.adoption.iter().flat_map(|it| &it.checkpoint.summary.partners);
+        let owners = self.service.owner().or(self.service.former_owner()).zip(adopted.owner());
+        owners.is_some_and(|(old, new)| old != new)
+            && !partners.is_empty()
+            && !saved.any(|name| partners.contains(name))
+    }
+
+    /// Cuts the service's ties to its former application.
+    pub(in crate::fleet) fn start_over(&mut self) {
+        self.leave_database();
+        self.service.releases.start_over(self.new_rollout_id());
+        self.service.presence.forget_former_owner();
     }
 
     fn check_owner(&self, push: &Push<'_>) -> Result<(), Rejection> {

@@ -109,6 +109,7 @@ impl ServiceContext<'_> {
     ) -> Result<(), Refusal> {
         self.start_if_restored(Some(release), by)?;
         self.check_deployable(release)?;
+        self.hand_to_new_owner(release, options, by);
         if by.marks_legacy_rollback(release) {
             self.service.check_not_ahead(release)?;
         }

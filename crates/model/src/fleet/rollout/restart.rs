@@ -21,7 +21,7 @@ impl View<'_> {
     pub(crate) fn may_restart(&self) -> bool {
         let service = self.service;
         let is_good = |it: &crate::Release| {
-            service.allows(it) && !service.is_migration_undone(it) && !service.is_rejected(&it.id)
+            service.fits(it) && !service.is_migration_undone(it) && !service.is_rejected(&it.id)
         };
         self.level >= since::STUCK_TAKEOVER
             && !self.name.is_system()
@@ -60,7 +60,7 @@ impl ServiceContext<'_> {
         let release = self.service.last_completed().cloned();
         let release = release.ok_or(Rejection::NothingCompleted)?;
         self.check_floor(&release)?;
-        self.service.check_not_ahead(&release)?;
+        self.service.check_fits(&release)?;
         let id = self.enqueue(release.clone(), RolloutKind::Restart, by);
         self.rollout_mut(id)?.target = Some(release.with_secrets(secrets));
         if let Some(replaced) = replaced {

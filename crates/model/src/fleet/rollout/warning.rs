@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ApplicationName, Release, ReleaseId, RolloutId, ServiceName,
+    ApplicationName, JobName, Release, ReleaseId, RolloutId, ServiceName,
     fleet::{Declaration, Service, View, context::ServiceContext, since},
     host::format_duration,
     policy::MigratePer,
@@ -83,6 +83,10 @@ pub enum Warning {
         "{service} belongs to the application {application}, but this release has no name, so any application can replace it. If it is {application}, add name = \"{application}\" to deployinator.toml"
     )]
     NameDropped { service: ServiceName, application: ApplicationName },
+    #[error(
+        "{other} has a job {job} too, from another deployinator.toml. After this push they are separate jobs, and both {service} and {other} run theirs. If the job has moved, delete it from the other file and push that"
+    )]
+    SeparateJobs { job: JobName, service: ServiceName, other: ServiceName },
 }
 
 fn service_flags(services: &[ServiceName]) -> String {
@@ -275,6 +279,12 @@ impl ServiceContext<'_> {
         let undefined =
             earlier.into_iter().flat_map(Release::services).filter(|it| is_orphaned(&it.name));
         let undefined = undefined.map(|it| Warning::Undefined { service: it.name.clone() });
-        warnings.into_iter().flatten().chain(without_hosts).chain(undefined).collect()
+        warnings
+            .into_iter()
+            .flatten()
+            .chain(without_hosts)
+            .chain(undefined)
+            .chain(view.job_warnings(release))
+            .collect()
     }
 }

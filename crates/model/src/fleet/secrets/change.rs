@@ -203,7 +203,11 @@ impl ServiceContext<'_> {
                 active.kind != RolloutKind::Restart && (service.stopped().is_some() || is_lost)
             }
             None if service.is_mixed() => is_lost,
-            None => service.stopped().is_some() || service.last_completed().is_none(),
+            None => {
+                service.stopped().is_some()
+                    || service.is_irreversible()
+                    || service.last_completed().is_none()
+            }
         }
     }
 

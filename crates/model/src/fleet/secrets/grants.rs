@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     HostId,
-    fleet::{EventKind, Operator, Refusal, Rejection, Reply, context::ServiceContext},
+    fleet::{EventKind, Operator, Refusal, Rejection, Reply, context::ServiceContext, since},
     secrets::list,
 };
 
@@ -31,6 +31,7 @@ impl ServiceContext<'_> {
         if !grant.revoke {
             secrets.all_hosts |= grant.future_hosts;
             secrets.granted.extend(grant.hosts.iter().cloned());
+            secrets.revoked.retain(|host| !grant.future_hosts && !grant.hosts.contains(host));
         } else if secrets.all_hosts && !grant.future_hosts {
             return Err(Rejection::GrantedToAllHosts { service: self.name.clone() }.into());
         } else {
@@ -38,6 +39,9 @@ impl ServiceContext<'_> {
                 secrets.granted.extend(members);
             }
             secrets.granted.retain(|host| !grant.hosts.contains(host));
+            if self.level >= since::REVOCATIONS {
+                secrets.revoked.extend(grant.hosts.iter().cloned());
+            }
         }
         let future = grant.future_hosts.then_some("all future hosts");
         let hosts = list(grant.hosts.iter().map(HostId::as_str).chain(future));

@@ -44,6 +44,9 @@ pub struct Secrets {
     /// Versions older than this one may lack secrets.
     #[serde(rename = "forgotten")]
     lost_version: Option<Fence>,
+    /// The hosts whose grant an operator has revoked. Recorded from fleet level 6 on.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    revoked: BTreeSet<HostId>,
 }
 
 /// Why a host cannot start a release with its secrets.
@@ -91,6 +94,10 @@ impl Secrets {
         self.all_hosts || self.granted.contains(host)
     }
 
+    pub fn is_revoked(&self, host: &HostId) -> bool {
+        self.revoked.contains(host)
+    }
+
     /// Whether any secret was ever set or staged.
     #[must_use]
     pub fn is_used(&self) -> bool {
@@ -124,6 +131,7 @@ impl Secrets {
             self.staged.iter().filter_map(|(name, entry)| Some((name.clone(), entry.clone()?)));
         AssignedSecrets {
             is_granted: self.is_granted(host),
+            is_revoked: self.is_revoked(host),
             current: self.current,
             versions: self.versions.clone(),
             staged: staged.collect(),

@@ -19,23 +19,26 @@ impl Secrets {
             granted: _,
             all_hosts: _,
             lost_version: _,
+            revoked,
         } = self;
         summary.secrets = *current;
         summary.staged_secrets.clone_from(staged);
+        summary.safeguards.revoked.clone_from(revoked);
     }
 
     /// Turns secrets that were set before the first host arrived into staged changes. The rest
     /// depends on the hosts: see [`Self::adopt_version`] and [`Self::grant_to_holder`].
-    pub(in crate::fleet) fn adopt(&mut self, before: Option<&Summary>) {
+    pub(in crate::fleet) fn adopt(&mut self, summary: &Summary, before: Option<&Summary>) {
         let entries = self.entries(self.current);
         let Self {
             current,
             versions,
             latest: _,
             staged,
-            granted: _,
+            granted,
             all_hosts: _,
             lost_version: _,
+            revoked: _,
         } = self;
         if before.is_none() {
             for (name, entry) in entries {
@@ -44,6 +47,9 @@ impl Secrets {
             *current = None;
             versions.clear();
         }
+
+        // A saved revocation may be outdated, so it ends a grant, but deletes no values.
+        granted.retain(|host| !summary.safeguards.revoked.contains(host));
     }
 
     /// The versions concern the rollouts too: see `merge_secrets`.
@@ -56,9 +62,11 @@ impl Secrets {
             granted,
             all_hosts: _,
             lost_version: _,
+            revoked,
         } = self;
         if merge.is_adopted {
             granted.extend(adopted.granted.iter().cloned());
+            revoked.retain(|host| !granted.contains(host));
         }
     }
 
@@ -71,6 +79,7 @@ impl Secrets {
             granted: _,
             all_hosts: _,
             lost_version: _,
+            revoked: _,
         } = self;
         *self = Self::default();
     }
@@ -130,7 +139,7 @@ impl Secrets {
         }
     }
 
-    /// Ends the grant of a host that has left the service.
+    /// Ends a host's grant without a revocation, so the host keeps the values that it has.
     pub(in crate::fleet) fn remove_host(&mut self, host: &HostId) {
         self.granted.remove(host);
     }

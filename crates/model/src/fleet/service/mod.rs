@@ -13,7 +13,7 @@ use crate::{
     HostId, Policy, Release, Revision, RolloutId,
     fleet::{
         Adoption, EventKind, HostService, MigrationState, Operator, Refusal, Reply, Rollout,
-        RolloutKind, RolloutPhase, Secrets, context::ServiceContext,
+        RolloutKind, RolloutPhase, Secrets, Trail, context::ServiceContext,
         database::state::DatabaseState, jobs::state::Jobs, presence::Presence, releases::Releases,
         rollout::state::Rollouts, slots::state::Overlaps,
     },
@@ -40,6 +40,7 @@ pub struct Service {
     pub secrets: Secrets,
     pub(super) presence: Presence,
     pub(super) overlaps: Overlaps,
+    pub(super) trail: Trail,
     /// Set from the service's adoption until its first rollout.
     pub adoption: Option<Arc<Adoption>>,
     /// For `@system`: the fleet level that an operator has allowed, even though the systems that

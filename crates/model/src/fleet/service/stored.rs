@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     ApplicationName, HostId, JobName, Policy, Release, ReleaseId, Revision, RolloutId,
     fleet::{
-        Adoption, ChannelState, Contract, Database, Job, MigrationLock, Migrations, Operator,
-        Quarantine, Removal, Retreat, Rollout, Secrets, Service, Submission,
+        Adoption, ChannelState, Contract, Database, Job, JobLinks, MigrationLock, Migrations,
+        Operator, Quarantine, Removal, Retreat, Rollout, Secrets, Service, Submission, Trail,
         database::state::DatabaseState, jobs::state::Jobs, presence::Presence, releases::Releases,
         rollout::state::Rollouts, slots::state::Overlaps,
     },
@@ -68,6 +68,18 @@ pub struct StoredService {
     pub jobs: BTreeMap<JobName, Arc<Job>>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub unreported_job_hosts: BTreeSet<HostId>,
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub trail: Trail,
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub owned_since: Option<RolloutId>,
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub unsettled: BTreeSet<ReleaseId>,
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub broken: BTreeSet<ReleaseId>,
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub former_owner: Option<ApplicationName>,
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub job_links: BTreeMap<JobName, JobLinks>,
 }
 
 /// Maps each private field of a part to its field in [`StoredService`].
@@ -97,6 +109,7 @@ impl From<StoredService> for Service {
             overlaps: Overlaps::load(&mut stored),
             changed: stored.changed,
             policy: stored.policy,
+            trail: stored.trail,
             secrets: stored.secrets,
             adoption: stored.adoption,
             allowed_level: stored.allowed_level,
@@ -106,9 +119,9 @@ impl From<StoredService> for Service {
 
 impl From<Service> for StoredService {
     fn from(service: Service) -> Self {
-        let Service { changed, policy, secrets, adoption, allowed_level, .. } = service;
+        let Service { changed, policy, secrets, adoption, trail, allowed_level, .. } = service;
         let mut stored =
-            Self { changed, policy, secrets, adoption, allowed_level, ..Self::default() };
+            Self { changed, policy, secrets, adoption, trail, allowed_level, ..Self::default() };
         service.rollouts.store(&mut stored);
         service.releases.store(&mut stored);
         service.database.store(&mut stored);

@@ -34,16 +34,18 @@ impl Service {
             overlaps,
             adoption: _,
             allowed_level: _,
+            trail,
         } = self;
         let mut summary = Summary { incarnation, policy: policy.clone(), ..Summary::default() };
 
         rollouts.checkpoint(&mut summary);
         releases.checkpoint(self, &mut summary);
         database.checkpoint(&mut summary);
-        jobs.checkpoint();
+        jobs.checkpoint(&mut summary);
         secrets.checkpoint(&mut summary);
         presence.checkpoint(&mut summary);
         overlaps.checkpoint();
+        trail.checkpoint(&mut summary);
         summary
     }
 
@@ -62,6 +64,7 @@ impl Service {
             overlaps,
             adoption,
             allowed_level: _,
+            trail,
         } = self;
         let before = adoption.as_ref().map(|adoption| &adoption.checkpoint.summary);
 
@@ -71,12 +74,13 @@ impl Service {
             policy.clone_from(&summary.policy);
         }
         rollouts.adopt();
-        releases.adopt(summary, revision);
+        releases.adopt(summary, before, revision);
         database.adopt(summary);
-        jobs.adopt();
-        secrets.adopt(before);
+        jobs.adopt(summary);
+        secrets.adopt(summary, before);
         presence.adopt(summary, before, by);
         overlaps.adopt();
+        trail.adopt(summary);
     }
 
     /// Merges the state that was adopted from hosts into that of a restored log.
@@ -94,6 +98,7 @@ impl Service {
             overlaps,
             adoption: _,
             allowed_level: _,
+            trail: _,
         } = self;
 
         if merge.is_newer && !merge.is_partial {
@@ -124,6 +129,7 @@ impl Service {
             overlaps,
             adoption,
             allowed_level: _,
+            trail: _,
         } = self;
 
         rollouts.remove();

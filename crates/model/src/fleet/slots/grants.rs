@@ -171,6 +171,7 @@ impl ServiceContext<'_> {
         limit: u32,
     ) -> Result<(), Refusal> {
         self.check_not_stopped()?;
+        self.view().check_disks(self.name)?;
         let host_service = self.host(host)?;
         let rollout = purpose.rollout().and_then(|id| self.rollout(id).ok());
         let takes_over = rollout.is_some_and(|rollout| rollout.takes_over(host_service));
@@ -281,7 +282,7 @@ impl ServiceContext<'_> {
                 });
             }
         }
-        self.service.check_not_ahead(release)?;
+        self.service.check_fits(release)?;
         if !self.service.is_staged(host, self.host(host)?, release) {
             return Err(Refusal::NotStaged { host: host.clone(), release: release.id.clone() });
         }

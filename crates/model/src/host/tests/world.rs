@@ -303,7 +303,7 @@ pub(super) fn report_name(report: &Report) -> String {
         Report::Overlap(_) => "overlap".into(),
         Report::System(_) => "system".into(),
         Report::Removal { .. } => "removal".into(),
-        Report::Job(_) => "job".into(),
+        Report::Job(_) | Report::Disk(_) => "job".into(),
         Report::Secrets(_) => "secrets".into(),
         Report::CurrentRelease { .. } => "runs".into(),
         Report::PhaseChanged { from, to, .. } => format!("{from} > {to}"),

@@ -27,7 +27,12 @@ impl Hold {
                 }
                 advice
             }
-            Obstacle::BelowFloor { .. } | Obstacle::Restored { .. } => self.push_fix(),
+            Obstacle::DiskAhead { service, .. } => {
+                advice![format!("you have made the choice that {service} waits for")]
+            }
+            Obstacle::BelowFloor { .. }
+            | Obstacle::MayBeBroken { .. }
+            | Obstacle::Restored { .. } => self.push_fix(),
             Obstacle::ContractDue { service, generation, .. } => {
                 let mut advice = self.or_abort(format!(
                     "a push or restart of schema version {generation} has completed for {service}"

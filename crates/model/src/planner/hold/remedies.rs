@@ -3,7 +3,11 @@
 use super::{Hold, HoldReason};
 use crate::{
     HostId, ReleaseId,
-    advice::{Advice, Part::Then, Remedy, advice},
+    advice::{
+        Advice,
+        Part::{Then, Time},
+        Remedy, advice,
+    },
     fleet::{MissingSecrets, Verdict},
 };
 
@@ -34,6 +38,16 @@ impl Hold {
                 ]
             }
             HoldReason::Secrets { host, missing } => self.secrets_advice(host, missing),
+            HoldReason::DiskAhead { host, changed_at, .. } => advice![
+                "you keep its state of ",
+                Time(*changed_at),
+                ": ",
+                Remedy::Choose(Some(host.clone())),
+                "; or discard those changes, with any newer secrets: ",
+                Remedy::Choose(None),
+                "; or, if you do not trust the host, exclude it: ",
+                exclude_all(Some(host))
+            ],
             HoldReason::Migrating { .. } => advice!["bin/migrate exits or times out"],
             HoldReason::RunningTask { task, .. } => advice![format!("{task} exits or times out")],
             HoldReason::Gate { wait } => self.gate_advice(wait),

@@ -22,6 +22,7 @@ use crate::{
     grpc::public::dispatch::Dispatcher,
     leader::former_bans,
     membership::{
+        checkpoints,
         handle::Membership,
         local_view::adopt_own_host,
         recovery::{
@@ -43,6 +44,7 @@ pub(super) async fn from_hosts(
     let cluster = dispatcher.membership()?.link.cluster().clone();
     let mut empty =
         Backup::empty(settings.cluster.name.as_str(), cluster, settings.agent.host.clone());
+    empty.fleet.level = checkpoints::level(dispatcher.context());
     let bans = former_bans::newest(dispatcher.context(), BTreeSet::new()).await;
     empty.fleet.restore_bans(bans, &rebuild::kept_ban_record(&recovery.by));
 
@@ -138,6 +140,7 @@ pub(super) async fn from_backup(
             from: cluster,
             replaced,
             backup: Some(backup),
+            prefers_log: recovery.backup.is_some(),
             superseded,
             closes_superseded,
             lost_hosts,

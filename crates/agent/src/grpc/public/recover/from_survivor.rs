@@ -102,6 +102,7 @@ pub(super) async fn from_survivor(
         superseded: None,
         closes_superseded: false,
         replaced: None,
+        prefers_log: kept_voter.is_some(),
         lost_hosts: recovery.lost.iter().filter(was_reset).cloned().collect(),
         by,
     };
@@ -142,7 +143,7 @@ pub(super) async fn from_learner(
         return Ok(None);
     };
     let (response, request) = *plan;
-    Ok(Some((response, RecoveryRequest { lost_hosts: lost, ..request })))
+    Ok(Some((response, RecoveryRequest { lost_hosts: lost, prefers_log: true, ..request })))
 }
 
 /// The voting hosts, and whether each responds with its disk intact.

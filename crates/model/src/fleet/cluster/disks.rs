@@ -1,0 +1,264 @@
+//! P25: blocks a service while a host's disk is ahead of the log, until an operator chooses one of
+//! them (fleet level 6).
+//!
+//! The newer disk does not win by itself, because a compromised host could then choose releases.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    HostId, ServiceName,
+    fleet::{
+        EventKind, Fleet, Holdings, HostService, Milestone, Obstacle, Operator, Outcome, Refusal,
+        Rejection, Reply, Request, Service, Summary, View,
+        context::{EventWriter, ServiceContext},
+        since,
+    },
+    time::WallTime,
+};
+
+/// A host's checkpoint that does not come from this log.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Disk {
+    /// The host's claim, which awaits the choice.
+    Ahead(Arc<Holdings>),
+    /// The host follows the log, although it has saved this milestone.
+    Accepted(Milestone),
+}
+
+impl HostService {
+    /// The state on the host's disk, while that is ahead of the log.
+    pub fn claim(&self) -> Option<&Arc<Holdings>> {
+        match &self.disk {
+            Some(Disk::Ahead(holdings)) => Some(holdings),
+            Some(Disk::Accepted(_)) | None => None,
+        }
+    }
+
+    pub(in crate::fleet) fn end_claim(&mut self) {
+        if let Some(claim) = self.claim() {
+            self.disk = claim.checkpoint.summary.safeguards.milestone.map(Disk::Accepted);
+        }
+    }
+}
+
+impl Summary {
+    /// What this saved summary would lose if the host followed the log.
+    fn differences(&self, log: &Self) -> Vec<&'static str> {
+        let (ours, theirs) = (&self.safeguards, &log.safeguards);
+        let has_other_code =
+            self.completed.last().map(|it| &it.id) != log.completed.last().map(|it| &it.id);
+        let has_other_database = self.floor.generation > log.floor.generation
+            || self.contracted > log.contracted
+            || (&self.undone, &self.ahead) != (&log.undone, &log.ahead)
+            || !ours.broken.is_subset(&theirs.broken);
+        let has_other_secrets = (self.secrets, &self.staged_secrets, &ours.revoked)
+            != (log.secrets, &log.staged_secrets, &theirs.revoked);
+
+        let checks = [
+            ("release", has_other_code),
+            ("open rollouts", self.targets.iter().any(|target| !log.targets.contains(target))),
+            ("database", has_other_database),
+            ("quarantines", ours.quarantine.keys().any(|id| !theirs.quarantine.contains_key(id))),
+            ("secrets", has_other_secrets),
+            ("policy", self.policy != log.policy),
+            ("stop", self.is_stopped != log.is_stopped),
+            ("freeze", ours.freeze.is_some() && theirs.freeze.is_none()),
+        ];
+        checks.into_iter().filter(|(_, differs)| *differs).map(|(name, _)| name).collect()
+    }
+}
+
+impl View<'_> {
+    /// Fails while the disk of one of the service's hosts is ahead. Excluded hosts block nothing.
+    pub(crate) fn check_disks(&self, service: &ServiceName) -> Result<(), Obstacle> {
+        let mut hosts = self.members(service);
+        match hosts.find(|(_, it)| it.claim().is_some() && it.excluded.is_none()) {
+            Some((host, _)) => {
+                Err(Obstacle::DiskAhead { service: service.clone(), host: host.clone() })
+            }
+            None => Ok(()),
+        }
+    }
+}
+
+impl Fleet {
+    /// The topics in which a host's saved state differs from the service's.
+    pub(crate) fn differences(&self, service: &Service, holdings: &Holdings) -> Vec<&'static str> {
+        holdings.checkpoint.summary.differences(&self.summary(service))
+    }
+
+    /// Lets the hosts of earlier clusters follow this log without a question. Call it after the
+    /// restore of a backup, which is the operator's choice.
+    pub fn prefer_log(&mut self) {
+        self.prefers_log = self.level >= since::DISK_COMPARISON;
+        for host in self.hosts.values_mut().map(Arc::make_mut) {
+            host.services.values_mut().for_each(|host_service| host_service.end_claim());
+        }
+    }
+
+    /// Records whether a host's saved state is ahead of the log.
+    pub(in crate::fleet) fn compare_disk(
+        &mut self,
+        host: &HostId,
+        name: &ServiceName,
+        holdings: &Holdings,
+        prefers_log: bool,
+        writer: &mut EventWriter,
+    ) -> Result<Reply, Refusal> {
+        let context = self.context(name, writer)?;
+        let checkpoint = &holdings.checkpoint;
+        let accepted = checkpoint.summary.safeguards.milestone.map(Disk::Accepted);
+        if context.host(host)?.disk == accepted || context.service.trail.knows(checkpoint) {
+            return Ok(Reply::Done);
+        }
+
+        self.pass_incarnation(checkpoint.summary.incarnation, writer);
+        let is_ahead = !prefers_log
+            && !holdings.is_empty()
+            && !self.differences(&self.services[name], holdings).is_empty();
+        let mut context = self.context(name, writer)?;
+        context.host_mut(host)?.disk =
+            if is_ahead { Some(Disk::Ahead(holdings.clone().into())) } else { accepted };
+        context.touch();
+        context.reconcile_migration_grants(host, &holdings.migrations);
+
+        if context.view().check_disks(name).is_err() {
+            let hosts: Vec<HostId> = context.members().map(|(host, _)| host.clone()).collect();
+            hosts.iter().for_each(|host| context.revoke(host));
+        }
+        Ok(Reply::Done)
+    }
+
+    /// Continues from the `disk` of a host in each service for which it is ahead. Without one,
+    /// continues from the log in all services.
+    pub(in crate::fleet) fn choose(
+        &mut self,
+        disk: Option<&HostId>,
+        by: &Operator,
+        writer: &mut EventWriter,
+    ) -> Result<Reply, Refusal> {
+        self.check_not_replaced()?;
+        if by.reason.trim().is_empty() {
+            return Err(Refusal::ReasonMissing);
+        }
+        let mut claims = BTreeMap::new();
+        for (_, record) in self.present().filter(|(host, _)| disk.is_none_or(|disk| disk == *host))
+        {
+            for (name, host_service) in &record.services {
+                claims.extend(host_service.claim().map(|claim| (name.clone(), claim.clone())));
+            }
+        }
+        if claims.is_empty() {
+            return Err(Rejection::NoDiskAhead { host: disk.cloned() }.into());
+        }
+
+        for (name, claim) in claims {
+            let mut action = "choose the log".to_owned();
+            if let Some(host) = disk {
+                action = format!("choose the disk of {host}");
+                let adopted = self.adopt_alone(host, &name, &claim)?;
+                self.freeze.adopt(None, &claim.checkpoint.summary);
+                self.context(&name, writer)?.continue_from(&adopted, &claim);
+            }
+
+            let mut context = self.context(&name, writer)?;
+            context.end_claims(by)?;
+            context.emit(None, None, EventKind::OperatorAction { action, by: by.clone() });
+        }
+        Ok(Reply::Done)
+    }
+
+    /// The service as a new cluster would adopt it from `host`.
+    fn adopt_alone(
+        &self,
+        host: &HostId,
+        name: &ServiceName,
+        claim: &Holdings,
+    ) -> Result<Service, Refusal> {
+        let services = [(name.clone(), Service::default())].into();
+        let mut empty =
+            Self { level: self.level, hosts: self.hosts.clone(), services, ..Self::default() };
+        let mut writer = EventWriter::new(self.revision, self.incarnation, WallTime(0));
+        let mut context = empty.context(name, &mut writer)?;
+
+        // Hosts that are merely behind do not make the service mixed. During a rollout they count,
+        // or a canary's release would pass as completed.
+        let summary = &claim.checkpoint.summary;
+        for (member, host_service) in self.hosts_declaring(name) {
+            let other = host_service.claim();
+            let is_behind =
+                other.is_none_or(|other| other.checkpoint.summary.completed != summary.completed);
+            context.host_mut(member)?.current = match other {
+                _ if is_behind && summary.targets.is_empty() => None,
+                Some(other) => other.running.clone(),
+                None => host_service.current.clone(),
+            };
+        }
+        context.adopt_holdings(host, claim);
+        Ok(std::mem::take(context.service))
+    }
+}
+
+impl ServiceContext<'_> {
+    /// Refuses a request that a later choice could undo, or that a claiming host would not obey.
+    pub(in crate::fleet) fn check_no_claim(&self, request: &Request) -> Result<(), Obstacle> {
+        let also = match request {
+            Request::Exclude { .. }
+            | Request::Include { .. }
+            | Request::Drain { .. }
+            | Request::Admit { .. }
+            | Request::Pause
+            | Request::BreakSlot { .. }
+            | Request::BreakMigrationLock
+            | Request::BreakGrant { .. }
+            | Request::GrantSecrets(_) => return Ok(()),
+            Request::Push { options, .. } => &options.also[..],
+            Request::Revert(revert) => &revert.also,
+            Request::ChangeSecrets(change) => &change.also,
+            _ => &[],
+        };
+        let view = self.view();
+        [self.name].into_iter().chain(also).try_for_each(|name| view.check_disks(name))
+    }
+
+    /// Ends the rollouts that the log has left open, and takes over the state of a host's disk.
+    fn continue_from(&mut self, adopted: &Service, claim: &Holdings) {
+        if let Some(next) = self.service.next_id() {
+            self.finish(next, &Outcome::Aborted);
+        }
+        if let Some(active) = self.service.active() {
+            let has_completed = active.target != active.before
+                && active.target.as_ref() == claim.checkpoint.summary.completed.last();
+            self.finish(
+                active.id,
+                if has_completed { &Outcome::Completed } else { &Outcome::Aborted },
+            );
+        }
+        self.merge_adopted(adopted, true);
+        self.adopt_database(claim);
+    }
+
+    /// Ends all claims, and records what their hosts run before the planner acts on it.
+    fn end_claims(&mut self, by: &Operator) -> Result<(), Refusal> {
+        let claims = self
+            .members()
+            .filter_map(|(host, host_service)| Some((host.clone(), host_service.claim()?.clone())));
+        for (host, claim) in claims.collect::<Vec<_>>() {
+            self.service.trail.adopt(&claim.checkpoint.summary);
+            let host_service = self.host_mut(&host)?;
+            host_service.end_claim();
+            host_service.counted |= claim.running.is_some();
+            if claim.checkpoint.is_drained {
+                host_service.parked.get_or_insert_with(|| by.clone());
+            }
+            if host_service.change.is_none() {
+                self.on_running_release(&host, claim.running.as_ref())?;
+            }
+        }
+        self.reset_jobs_after_recovery();
+        Ok(())
+    }
+}

@@ -1,0 +1,70 @@
+//! The checkpoints on a host's disk. Every assignment passes them before the host obeys it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    ClusterId, ServiceName,
+    fleet::{Assignment, Checkpoint, Summary},
+};
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct Checkpoints {
+    /// The last cluster that knew this host's services, if its id is known.
+    pub cluster: Option<ClusterId>,
+    pub services: BTreeMap<ServiceName, Checkpoint>,
+}
+
+impl Checkpoints {
+    /// Takes the assignment's checkpoints, and removes from it each service for which this disk is
+    /// ahead. The host then treats that service as it does while the cluster is down.
+    ///
+    /// Returns the services for which the fleet needs a `Report::Disk`.
+    pub fn receive(
+        &mut self,
+        cluster: &ClusterId,
+        assignment: &mut Assignment,
+    ) -> BTreeSet<ServiceName> {
+        // An assignment without services may mean that the cluster has not adopted this host's
+        // holdings yet. The exception is a removal by the cluster that they came from.
+        let is_same_cluster = self.cluster.as_ref() == Some(cluster);
+        if assignment.services.is_empty() && (assignment.removals.is_empty() || !is_same_cluster) {
+            return BTreeSet::new();
+        }
+
+        let mut withheld = BTreeSet::new();
+        for (name, saved) in &self.services {
+            let is_known = assignment.trails.get(name).is_none_or(|trail| trail.knows(saved));
+            if !is_known || assignment.ahead.contains(name) {
+                assignment.withhold(name, &saved.summary);
+                withheld.insert(name.clone());
+            }
+        }
+
+        self.cluster = Some(cluster.clone());
+        self.services.retain(|name, _| {
+            withheld.contains(name) || (is_same_cluster && !assignment.removals.contains_key(name))
+        });
+        for (name, checkpoint) in assignment.checkpoints() {
+            if self.services.get(name).is_none_or(|saved| checkpoint.replaces(saved)) {
+                self.services.insert(name.clone(), checkpoint);
+            }
+        }
+        &withheld - &assignment.ahead
+    }
+}
+
+impl Assignment {
+    fn withhold(&mut self, name: &ServiceName, saved: &Summary) {
+        self.services.remove(name);
+        self.summaries.remove(name);
+
+        // The other services collect the garbage of the same store.
+        for other in self.services.values_mut() {
+            other.keep.extend(
+                saved.completed.iter().chain(&saved.targets).map(|release| release.id.clone()),
+            );
+        }
+    }
+}
