@@ -57,7 +57,7 @@ pub(crate) fn describe_data_loss(preview: &ClusterRecoverResponse) -> Vec<String
             ));
         }
         None if *revision == 0 => lines.push(
-            "the hosts keep their releases, secrets, policies and bans; the history and quarantines are lost"
+            "the hosts keep their releases, secrets, policies and bans, and from fleet level 6 their quarantines; the history is lost"
                 .into(),
         ),
         None if preview.chooses_log() => lines.push(format!(

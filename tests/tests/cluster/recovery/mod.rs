@@ -3,5 +3,6 @@
 mod damaged_logs;
 pub(crate) mod from_backup;
 mod from_survivor;
+mod outdated_log;
 mod restored_voter;
 pub(crate) mod small_fleets;

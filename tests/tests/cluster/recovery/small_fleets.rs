@@ -24,7 +24,7 @@ async fn new_cluster_adopts_releases_and_secrets() -> Result<()> {
     site.damage_logs(&[0, 1])?;
     site.follow_hints().await?;
     assert_eq!(load.stop().await.failed, 0);
-    assert!(site.run("status").await?.contains("quarantines, bans"));
+    assert!(site.run("status").await?.contains("Gone are the history, approvals"));
     assert_eq!(site.run("policy show").await?, policy);
 
     site.run("rollback --wait").await?;

@@ -148,6 +148,8 @@ pub(super) fn sample_mutations() -> Vec<Mutation> {
         }),
     ]);
     mutations.extend(super::jobs::sample_mutations());
+    mutations.push(Mutation::Choose { disk: Some(h(1)), by: by("because") });
+    mutations.push(report(Report::Disk(Box::default())));
     mutations
 }
 

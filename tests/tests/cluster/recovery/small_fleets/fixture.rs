@@ -19,7 +19,7 @@ pub(crate) struct Site {
     pub(crate) fixture: TestFleet,
     /// The number of releases so far.
     releases: usize,
-    pub(super) password: String,
+    pub(crate) password: String,
     powered_on: BTreeSet<usize>,
     /// The processes that no recovery may stop, by host.
     pids: BTreeMap<usize, u32>,
@@ -190,7 +190,7 @@ impl Site {
             .find_map(|it| Some(it.strip_prefix(name)?.strip_prefix('=')?.to_owned())))
     }
 
-    pub(super) fn stored_values(&self, host: usize) -> Result<String> {
+    pub(crate) fn stored_values(&self, host: usize) -> Result<String> {
         Ok(fs::read_to_string(self.state_dir(host).join("services/web/secrets/values.json"))?)
     }
 

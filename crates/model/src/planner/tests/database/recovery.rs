@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn recover(fixture: &mut Fixture) {
+pub(super) fn recover(fixture: &mut Fixture) {
     let fleet = &mut fixture.harness.fleet;
     let from = Predecessor {
         cluster: "c1-x".parse().unwrap(),

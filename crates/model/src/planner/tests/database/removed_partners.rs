@@ -3,7 +3,7 @@
 use super::*;
 use crate::{planner::tests::gates::alarm, policy::AlarmAction};
 
-fn remove_worker(fixture: &mut Fixture) {
+pub(super) fn remove_worker(fixture: &mut Fixture) {
     let mut enrolment = enrolment(3, WORKER, false);
     enrolment.declares.clear();
     assert_eq!(fixture.harness.apply(Mutation::Enrol(enrolment)), Reply::Done);
