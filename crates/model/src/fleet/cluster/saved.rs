@@ -33,18 +33,22 @@ impl Checkpoints {
             return BTreeSet::new();
         }
 
-        let mut withheld = BTreeSet::new();
+        let mut withheld = assignment.ahead.clone();
         for (name, saved) in &self.services {
-            let is_known = assignment.trails.get(name).is_none_or(|trail| trail.knows(saved));
-            if !is_known || assignment.ahead.contains(name) {
-                assignment.withhold(name, &saved.summary);
+            if assignment.trails.get(name).is_some_and(|trail| !trail.knows(saved)) {
                 withheld.insert(name.clone());
             }
         }
+        for name in &withheld {
+            assignment.withhold(name, self.services.get(name).map(|saved| &saved.summary));
+        }
 
         self.cluster = Some(cluster.clone());
-        self.services.retain(|name, _| {
-            withheld.contains(name) || (is_same_cluster && !assignment.removals.contains_key(name))
+        self.services.retain(|name, saved| {
+            // A lagging replica of another cluster may not list the service yet.
+            let awaits_comparison = saved.summary.safeguards.milestone.is_some()
+                && !assignment.services.contains_key(name);
+            (is_same_cluster || awaits_comparison) && !assignment.removals.contains_key(name)
         });
         for (name, checkpoint) in assignment.checkpoints() {
             if self.services.get(name).is_none_or(|saved| checkpoint.replaces(saved)) {
@@ -56,9 +60,11 @@ impl Checkpoints {
 }
 
 impl Assignment {
-    fn withhold(&mut self, name: &ServiceName, saved: &Summary) {
+    fn withhold(&mut self, name: &ServiceName, saved: Option<&Summary>) {
         self.services.remove(name);
         self.summaries.remove(name);
+        let Some(saved) = saved else { return };
+        self.floors.insert(name.clone(), saved.floor.generation);
 
         // The other services collect the garbage of the same store.
         for other in self.services.values_mut() {

@@ -151,3 +151,11 @@ fn only_an_operator_ends_a_lost_downtime() {
     assert_eq!(fixture.submit(WEB, push(plain_release("fix"))), "h1 fix");
     assert_eq!(fixture.submit(WEB, Request::Revert(Revert::default())), "h1 a, h2 a");
 }
+
+#[test]
+fn checkpoint_outlasts_an_assignment_without_its_service() {
+    let fixture = Fixture::new();
+    let mut saved = saved(&fixture, 1);
+    saved.receive(&"r2-x".parse().unwrap(), &mut fixture.harness.fleet.assignment(&h(3)));
+    assert!(saved.services.contains_key(&name(WEB)));
+}
