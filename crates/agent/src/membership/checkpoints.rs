@@ -81,8 +81,8 @@ pub(super) fn holdings(context: &Context) -> Result<BTreeMap<ServiceName, Holdin
 
 /// The fleet level that a new cluster needs to adopt this host's checkpoints.
 pub(crate) fn level(context: &Context) -> u32 {
-    let saved = load(context).unwrap_or_default().services;
-    saved.values().map(Checkpoint::level).max().unwrap_or(since::ADOPTION)
+    let saved = load(context).unwrap_or_default();
+    saved.services.values().map(Checkpoint::level).fold(saved.level, u32::max).max(since::ADOPTION)
 }
 
 fn read_holdings(

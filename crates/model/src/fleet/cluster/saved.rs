@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     ClusterId, ServiceName,
-    fleet::{Assignment, Checkpoint, Summary},
+    fleet::{Assignment, Checkpoint, Summary, since},
 };
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -14,6 +14,9 @@ pub struct Checkpoints {
     /// The last cluster that knew this host's services, if its id is known.
     pub cluster: Option<ClusterId>,
     pub services: BTreeMap<ServiceName, Checkpoint>,
+    /// The last fleet level with checkpoints that this host has seen, even if it has no services.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub level: u32,
 }
 
 impl Checkpoints {
@@ -26,6 +29,10 @@ impl Checkpoints {
         cluster: &ClusterId,
         assignment: &mut Assignment,
     ) -> BTreeSet<ServiceName> {
+        if assignment.level >= since::ADOPTION {
+            self.level = assignment.level;
+        }
+
         // An assignment without services may mean that the cluster has not adopted this host's
         // holdings yet. The exception is a removal by the cluster that they came from.
         let is_same_cluster = self.cluster.as_ref() == Some(cluster);
