@@ -42,12 +42,15 @@ pub(crate) type Notify = fn(Arc<Settings>, Message) -> BoxFuture<'static, ()>;
 enum LastCopy {
     Secrets(ServiceName),
     Upload(ServiceName, ReleaseId),
+    /// This host's disk is ahead of the log.
+    Changes(ServiceName),
 }
 
 impl LastCopy {
     fn name(&self) -> String {
         match self {
             Self::Secrets(service) => format!("the secrets of {service}"),
+            Self::Changes(service) => format!("changes of {service} that the log lacks"),
             Self::Upload(service, release) => format!("release {release} of {service}"),
         }
     }
@@ -59,12 +62,15 @@ impl LastCopy {
                     "grant another host the secrets: `deployinator secrets grant HOST --service {service}`"
                 )
             }
+            Self::Changes(service) => {
+                format!("keep or discard the changes: `deployinator status {service}`")
+            }
             Self::Upload(service, _) => format!("start another host of {service}"),
         }
     }
 
     fn service(&self) -> &ServiceName {
-        let (Self::Secrets(service) | Self::Upload(service, _)) = self;
+        let (Self::Secrets(service) | Self::Upload(service, _) | Self::Changes(service)) = self;
         service
     }
 }
@@ -150,7 +156,7 @@ impl LastCopies {
 
     async fn find(&self) -> Vec<LastCopy> {
         let assignment = self.assignments.borrow().clone();
-        let mut copies = Vec::new();
+        let mut copies: Vec<_> = assignment.ahead.iter().cloned().map(LastCopy::Changes).collect();
         for (service, service_assignment) in &assignment.services {
             let has_secrets = assignment.secrets.get(service).is_some_and(|it| {
                 let holds_any = !it.stored.versions.is_empty() || !it.stored.staged.is_empty();

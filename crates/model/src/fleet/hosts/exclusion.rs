@@ -3,6 +3,7 @@
 use crate::{
     HostId,
     fleet::{EventKind, Operator, PartState, Refusal, Reply, context::ServiceContext},
+    termination::Initiator,
 };
 
 impl ServiceContext<'_> {
@@ -12,7 +13,10 @@ impl ServiceContext<'_> {
         by: &Operator,
     ) -> Result<Reply, Refusal> {
         self.host_mut(host)?.excluded = Some(by.clone());
-        self.host_mut(host)?.end_claim();
+        // A terminating host excludes itself, which is no operator's choice.
+        if Initiator::from_operator(by).is_none() {
+            self.host_mut(host)?.end_claim();
+        }
         self.revoke(host);
         for id in [self.service.active_id(), self.service.next_id()].into_iter().flatten() {
             if self.part(id, host).is_some_and(|part| part != PartState::Changed) {
