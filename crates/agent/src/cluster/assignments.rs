@@ -186,7 +186,7 @@ async fn read(
     {
         let is_current = handle_response(link, address, response, sender);
         outdated = if is_current { 0 } else { outdated + 1 };
-        if outdated == OUTDATED_LIMIT && has_log_gone_back(link, sender).await {
+        if !is_current && outdated % OUTDATED_LIMIT == 0 && has_log_gone_back(link, sender).await {
             // Every part of a running agent ignores revisions below the highest that it has seen.
             let why = "the cluster's log has gone back, as after a restore of the voters' disks; start this agent again to compare its disk with that log";
             sender.failed.send_replace(Some(why.into()));

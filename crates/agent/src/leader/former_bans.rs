@@ -9,7 +9,7 @@ use api::v1::{KeysRequest, agent_client::AgentClient};
 use futures_util::future::join_all;
 use model::{
     HostId,
-    fleet::{Ban, LEVEL_3, Mutation, Operator, Reply},
+    fleet::{Ban, Mutation, Operator, Reply, since},
 };
 use ports::ListedHost;
 use tls::{BanSource, Notary as _};
@@ -23,6 +23,7 @@ use crate::{
     trust::keys::awaits_bans,
 };
 
+const ATTEMPTS: u32 = 3;
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// A ban of a host or key is refused until most voters have reported.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -37,9 +38,9 @@ pub(super) async fn adopt(context: &Context, link: &Link) -> bool {
     let by = Operator::new(link.host().as_str(), "adopted after the loss of the cluster's log");
     let deadline = Instant::now() + REFUSAL_TIMEOUT;
     while let Some(ban) = bans.first().cloned() {
-        if link.node().state().borrow().level < LEVEL_3 {
+        if link.node().state().borrow().level < since::BANS {
             // If this fails, the ban is refused, and both are retried.
-            let raise = link.command(Mutation::RaiseLevel { level: LEVEL_3 });
+            let raise = link.command(Mutation::RaiseLevel { level: since::BANS });
             let _ = link.propose_locally(&raise, PROPOSAL_TIMEOUT).await;
         }
 
@@ -68,12 +69,8 @@ pub(crate) async fn newest(context: &Context, new_voters: BTreeSet<HostId>) -> B
     let mut voters = if own.voters.is_empty() { new_voters } else { own.voters };
     voters.remove(&context.settings.agent.host);
 
-    let mut hosts = context.inventory.list().await.unwrap_or_default();
-    hosts.retain(|listed| voters.contains(&listed.host));
-    let answers = join_all(hosts.into_iter().map(|listed| ask(context, listed))).await;
-
     let mut revision = own.revision;
-    for (theirs, source) in answers.into_iter().flatten() {
+    for (theirs, source) in ask_all(context, &voters).await {
         let is_comparable = own.cluster.is_none() || own.cluster == source.cluster;
         // Lists from before 0.6.0 have no revision.
         if is_comparable && (source.revision, theirs.len()) > (revision, bans.len()) {
@@ -82,6 +79,20 @@ pub(crate) async fn newest(context: &Context, new_voters: BTreeSet<HostId>) -> B
         }
     }
     bans
+}
+
+async fn ask_all(context: &Context, voters: &BTreeSet<HostId>) -> Vec<(BTreeSet<Ban>, BanSource)> {
+    for _ in 0..ATTEMPTS {
+        let mut hosts = context.inventory.list().await.unwrap_or_default();
+        hosts.retain(|listed| voters.contains(&listed.host));
+        let answers = join_all(hosts.into_iter().map(|listed| ask(context, listed))).await;
+        if voters.is_empty() || answers.iter().any(Option::is_some) {
+            return answers.into_iter().flatten().collect();
+        }
+        sleep(UNCOMMITTED_PAUSE).await;
+    }
+    warn!("no voter has sent its bans, so only this host's apply; check `deployinator ban list`");
+    Vec::new()
 }
 
 async fn ask(context: &Context, listed: ListedHost) -> Option<(BTreeSet<Ban>, BanSource)> {
