@@ -36,7 +36,7 @@ async fn choose(context: &mut Context, args: Choose) -> Result<u8, Failure> {
     let (source, assumption, risk) = match &host {
         Some(host) => (
             format!("the disk of {host}"),
-            format!("you trust {host}"),
+            format!("you trust {host}, and its releases work with the database"),
             "the other hosts move to its releases and secrets, and open rollouts end",
         ),
         None => (

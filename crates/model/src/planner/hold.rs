@@ -144,6 +144,8 @@ pub enum HoldReason {
         in_log: Option<ReleaseId>,
         differences: String,
         changed_at: WallTime,
+        /// The log has begun a rollout since then, or has quarantined the host's release.
+        has_log_moved_on: bool,
     },
     /// A new leader does not know yet which hosts are silent.
     LeaderLearning,
@@ -354,12 +356,17 @@ impl fmt::Display for HoldReason {
                 write!(f, "{host} abandoned its update, and will retry: {reason}")
             }
             Self::WaveSoak { wave } => write!(f, "wave {} is soaking", wave.saturating_add(1)),
-            Self::DiskAhead { host, on_disk, in_log, differences, .. } => {
+            Self::DiskAhead { host, on_disk, in_log, differences, has_log_moved_on, .. } => {
                 write!(f, "{host} has changes that the cluster's log lacks ({differences})")?;
                 if on_disk != in_log {
                     let [on_disk, in_log] = [on_disk, in_log]
                         .map(|id| id.as_ref().map_or("no release", ReleaseId::as_str));
                     write!(f, ": it has {on_disk}, and the log has {in_log}")?;
+                }
+                if *has_log_moved_on {
+                    f.write_str(
+                        ". The log has later rollouts or quarantines, which the host lacks",
+                    )?;
                 }
                 Ok(())
             }

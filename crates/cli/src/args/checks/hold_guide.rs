@@ -167,6 +167,7 @@ fn database_holds() -> Vec<HoldReason> {
             in_log: None,
             differences: "TOPICS".into(),
             changed_at: WallTime(0),
+            has_log_moved_on: false,
         },
         blocked(Obstacle::DiskAhead { service: service(), host: host() }),
         blocked(Obstacle::ContractPending { service: service(), generation: 7 }),

@@ -38,6 +38,14 @@ impl Hold {
                 ]
             }
             HoldReason::Secrets { host, missing } => self.secrets_advice(host, missing),
+            HoldReason::DiskAhead { host, changed_at, has_log_moved_on: true, .. } => advice![
+                "you keep the log, and discard the host's changes: ",
+                Remedy::Choose(None),
+                "; or undo the log's later changes, and go back to the host's state of ",
+                Time(*changed_at),
+                ": ",
+                Remedy::Choose(Some(host.clone()))
+            ],
             HoldReason::DiskAhead { host, changed_at, .. } => advice![
                 "you keep its state of ",
                 Time(*changed_at),
@@ -45,7 +53,7 @@ impl Hold {
                 Remedy::Choose(Some(host.clone())),
                 "; or discard those changes, with any newer secrets: ",
                 Remedy::Choose(None),
-                "; or, if you do not trust the host, exclude it: ",
+                "; or, if you do not trust the host, discard only its changes: ",
                 exclude_all(Some(host))
             ],
             HoldReason::Migrating { .. } => advice!["bin/migrate exits or times out"],

@@ -159,3 +159,14 @@ fn checkpoint_outlasts_an_assignment_without_its_service() {
     saved.receive(&"r2-x".parse().unwrap(), &mut fixture.harness.fleet.assignment(&h(3)));
     assert!(saved.services.contains_key(&name(WEB)));
 }
+
+#[test]
+fn log_is_suggested_first_after_a_later_push() {
+    let (mut fixture, disk) = outdated();
+    fixture.wait(60);
+    fixture.submit(WEB, push(plain_release("c")));
+    fixture.harness.apply(Mutation::Enrol(disk));
+    fixture.run();
+    let advice = fixture.harness.holds[0].0.ends_when();
+    assert_eq!(advice.remedies().next(), Some(&crate::advice::Remedy::Choose(None)));
+}
