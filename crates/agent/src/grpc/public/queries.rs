@@ -14,6 +14,7 @@ use super::{
     },
     dispatch::{Dispatcher, Incoming},
     forming_status,
+    readiness::wait_for_first_level,
     routing::{Client, Streamed},
 };
 use crate::{
@@ -34,6 +35,7 @@ impl Dispatcher {
         let forward =
             async |mut agent: Client, request| Ok(agent.status(request).await?.into_inner());
         self.route(&incoming, forward, async |membership, source| {
+            wait_for_first_level(&membership.link).await;
             if membership.link.node().state().borrow().hosts.is_empty()
                 && !membership.link.has_replica()
                 && let Ok(fleet) = local_view(self.context(), &membership)

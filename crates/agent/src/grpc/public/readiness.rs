@@ -5,10 +5,20 @@ use model::fleet::Mutation;
 use tonic::Status;
 
 use super::dispatch::Dispatcher;
+use crate::{cluster::link::Link, trust::keys::awaits_bans};
 
 /// How long to wait for the fleet level to rise. A new cluster raises it once its voters have
 /// enrolled.
 const LEVEL_WAIT: std::time::Duration = std::time::Duration::from_secs(2);
+
+/// Lets the leader of a new cluster raise its level. A client that saw the level from before would
+/// tell its user to upgrade the agents.
+pub(super) async fn wait_for_first_level(link: &Link) {
+    if link.is_leader() {
+        let mut state = link.node().state();
+        let _ = tokio::time::timeout(LEVEL_WAIT, state.wait_for(|fleet| !awaits_bans(fleet))).await;
+    }
+}
 
 impl Dispatcher {
     /// Refuses a mutation that older agents could not read. This is needed here because the leader
