@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand};
 use model::HostId;
 
 use super::{OperatorArgs, OverrideArgs};
@@ -59,12 +59,13 @@ pub(crate) struct Recover {
 }
 
 #[derive(Debug, Args)]
+#[command(group = ArgGroup::new("source").required(true))]
 pub(crate) struct Choose {
     /// Keep the releases, secrets and policies that this host has saved.
-    #[arg(long, value_name = "HOST", required_unless_present = "log")]
+    #[arg(long, value_name = "HOST", group = "source")]
     pub(crate) host: Option<HostId>,
     /// Keep the log, and discard the newer changes on all hosts.
-    #[arg(long, conflicts_with = "host")]
+    #[arg(long, group = "source")]
     pub(crate) log: bool,
     #[command(flatten)]
     pub(crate) confirmation: OverrideArgs,

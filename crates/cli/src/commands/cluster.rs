@@ -37,12 +37,12 @@ async fn choose(context: &mut Context, args: Choose) -> Result<u8, Failure> {
         Some(host) => (
             format!("the disk of {host}"),
             format!("you trust {host}, and its releases work with the database"),
-            "the other hosts move to its releases and secrets, and open rollouts end",
+            "the other hosts move to its releases, open rollouts end, and secrets that it lacks are deleted",
         ),
         None => (
             "the log".to_owned(),
             "the log's releases work with the database as it is now".to_owned(),
-            "the hosts go back to those releases, and lose newer secrets and quarantines",
+            "the hosts go back to those releases, and newer secrets, quarantines, policies, stops and freezes are lost",
         ),
     };
     let claims = status

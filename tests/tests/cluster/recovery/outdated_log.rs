@@ -35,6 +35,8 @@ async fn newer_disk_waits_and_can_be_chosen() -> Result<()> {
     site.fixture.fleet.start(voter)?;
     wait_for_question(&site.fixture, learner, voter).await?;
     expect_exit(&site.fixture, &[], learner, "restart", (5, "has a newer state of web")).await?;
+    let exclude = format!("hosts exclude h{} --reason odd", voter + 1);
+    expect_exit(&site.fixture, &[], learner, &exclude, (64, "are discarded")).await?;
 
     let agent = &site.fixture.fleet.agents[voter];
     let pid = service_pid(agent)?;

@@ -22,6 +22,7 @@ const SYSTEM_HALTS: &str = "the system rollout halts";
 pub(super) async fn exclude(context: &mut Context, args: HostExclude) -> Result<u8, Failure> {
     let HostExclude { host, service, confirmation } = args;
     let scope = super::service_option(service.as_ref());
+    let claim = effect_on_claim(&context.client.status(service.as_ref()).await?, &host);
     let (services, current_state) = services_and_system(context, &host, service).await?;
     Override {
         action: format!("exclude {host} from {}", join_names(&services)),
@@ -29,7 +30,7 @@ pub(super) async fn exclude(context: &mut Context, args: HostExclude) -> Result<
         assumption: format!("the service can do without {host}"),
         risk: format!(
             "rollouts skip {host}, and it does not count as unavailable, so more hosts than \
-             max_unavailable allows may be out of service at once"
+             max_unavailable allows may be out of service at once{claim}"
         ),
     }
     .confirm(confirmation.yes)?;
@@ -42,10 +43,22 @@ pub(super) async fn exclude(context: &mut Context, args: HostExclude) -> Result<
     )
     .await?;
     let text = format!("{host} is excluded from {}: rollouts skip it", join_names(&services));
-    let next = format!("to undo this: `deployinator hosts include {host}{scope}`");
+    let next = format!("to end the exclusion: `deployinator hosts include {host}{scope}`");
     let done = Done::for_services("hosts exclude", services, revision).line(text).next(next);
     context.printer.done(&Done { host: Some(host), ..done });
     Ok(0)
+}
+
+/// A further sentence if one of the host's services awaits a choice. Its hold names only the newest
+/// of the disks that are ahead.
+fn effect_on_claim(status: &StatusResponse, host: &HostId) -> String {
+    let mut own = status.with_system().filter(|service| service.host(host.as_str()).is_some());
+    if own.all(|service| service.disk_ahead().is_none()) {
+        return String::new();
+    }
+    format!(
+        ". Any releases, secrets, stop or freeze that {host} has, and that the cluster's log lacks, are discarded; to keep them, first make the choice that `deployinator status` shows"
+    )
 }
 
 pub(super) async fn remove(context: &mut Context, args: RemoveHost) -> Result<u8, Failure> {
@@ -66,13 +79,14 @@ pub(super) async fn remove(context: &mut Context, args: RemoveHost) -> Result<u8
         ));
     }
     let backups = effect_on_backups(&status, &host);
+    let claim = effect_on_claim(&status, &host);
     Override {
         action: format!("remove {host} from the fleet"),
         current_state,
         assumption: format!("{host} is permanently gone"),
         risk: format!(
             "its locks are released. If {host} is still running, it keeps serving, more hosts than \
-             max_unavailable allows may be out of service at once, and a migration may run twice{}",
+             max_unavailable allows may be out of service at once, and a migration may run twice{claim}{}",
             backups.as_ref().map(|effect| format!(". {effect}")).unwrap_or_default()
         ),
     }
