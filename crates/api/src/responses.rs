@@ -2,8 +2,10 @@
 
 use std::fmt;
 
-use model::fleet::{Caller, Operator};
-use model::{Fence, Policy, RolloutId, fleet::Provenance};
+use model::{
+    Fence, Policy, RolloutId,
+    fleet::{Caller, Operator, Provenance},
+};
 use serde::{Serialize, Serializer};
 
 use crate::{
@@ -47,7 +49,7 @@ impl Stale {
             return crate::refusal::no_quorum_hint(&self.missing);
         };
         format!(
-            "if {voter} was restored from an older disk, continue with the log of {ahead}: \
+            "if {voter} was restored from an older disk, it may be serving old releases; continue with the log of {ahead}: \
              `deployinator cluster recover --lost {voter} --reason WHY`. To keep the log of {voter} \
              instead, or if you distrust {ahead}, use `--lost {ahead}`. Both hosts stay in the fleet"
         )

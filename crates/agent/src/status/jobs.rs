@@ -65,7 +65,7 @@ pub(super) fn notices(fleet: &Fleet) -> Vec<v1::Notice> {
                     if fleet.level < since::JOB_MOVES { "upgrade all agents, and " } else { "" };
                 notices.push(v1::Notice {
                     hosts: fleet.hosts_declaring(name).map(|(host, _)| host.to_string()).collect(),
-                    text: format!("{name} and {other} both define the job {job}, and only one of them runs it at each due time. To end that, {upgrade}push a new release to the service that should have the job"),
+                    text: format!("{name} and {other} both define the job {job}, and only one of them runs it at each due time. To separate the jobs of two manifests, or to complete a move within one, {upgrade}push a new release"),
                 });
             }
         }

@@ -191,6 +191,10 @@ fn summary(RevertPlan { input, action, from, quarantine }: &RevertPlan<'_>) -> O
                 rollout.id
             )
         }
+        RevertAction::RollBack(to) if input.service.is_irreversible() => format!(
+            "{service} goes back to {}, which a migration with downtime may have broken; that is not undone",
+            to.id
+        ),
         RevertAction::RollBack(to) | RevertAction::Deploy(to) if from.as_ref() == Some(&to.id) => {
             return None;
         }

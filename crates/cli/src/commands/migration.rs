@@ -3,8 +3,8 @@
 use api::{
     Operation,
     v1::{
-        Cursor, MigrationState, PendingContract, PushResponse, ResolveMigrationRequest,
-        RetryMigrationRequest, ServiceStatus, StatusResponse, Verdict,
+        Cursor, MigrationState, MigrationWord, PendingContract, PushResponse,
+        ResolveMigrationRequest, RetryMigrationRequest, ServiceStatus, StatusResponse, Verdict,
     },
 };
 use model::{Revision, ServiceName, fleet::since};
@@ -215,7 +215,17 @@ fn next_step(
         .iter()
         .filter_map(|service_status| service_status.active.as_ref()?.target.as_ref())
         .any(|to| to.id == release);
+    let migrations = statuses.iter().flat_map(|service_status| &service_status.migrations);
+    let has_failed = migrations
+        .filter(|migration| migration.release == release)
+        .filter_map(|migration| migration.state.as_ref())
+        .any(|state| state.word() == MigrationWord::Failed);
+
     match verdict {
+        // Only the quarantine of a failed migration is lifted.
+        Verdict::Succeeded if is_quarantined && !has_failed => {
+            format!("the release stays quarantined; see why: `deployinator status {service}`")
+        }
         Verdict::Retry if is_quarantined => format!(
             "it is still quarantined: run `deployinator quarantine lift {release} --service {service} --reason WHY`, then {}",
             if is_active { "resume the rollout" } else { "push it again" }

@@ -37,7 +37,7 @@ impl Service {
     }
 
     /// Whether only an operator may bring the last completed release back.
-    pub(in crate::fleet) fn is_irreversible(&self) -> bool {
+    pub fn is_irreversible(&self) -> bool {
         self.last_completed().is_some_and(|release| self.may_be_broken(release))
             || self.active().is_some_and(|active| active.downtime.irreversible)
     }
