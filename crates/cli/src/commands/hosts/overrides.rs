@@ -43,7 +43,8 @@ pub(super) async fn exclude(context: &mut Context, args: HostExclude) -> Result<
     )
     .await?;
     let text = format!("{host} is excluded from {}: rollouts skip it", join_names(&services));
-    let next = format!("to end the exclusion: `deployinator hosts include {host}{scope}`");
+    let undo = if claim.is_empty() { "undo this" } else { "end the exclusion" };
+    let next = format!("to {undo}: `deployinator hosts include {host}{scope}`");
     let done = Done::for_services("hosts exclude", services, revision).line(text).next(next);
     context.printer.done(&Done { host: Some(host), ..done });
     Ok(0)
