@@ -166,6 +166,7 @@ mod tests {
         let assigned = ServiceAssignment {
             held_by_system: false,
             falls_back: false,
+            incarnation: Default::default(),
             overlap: None,
             signatures: Default::default(),
             stage: Vec::new(),

@@ -96,6 +96,7 @@ impl Fixture {
         let assignment = ServiceAssignment {
             held_by_system: false,
             falls_back: false,
+            incarnation: Default::default(),
             overlap: None,
             signatures: [(release().id, signatures)].into(),
             stage: vec![release()],

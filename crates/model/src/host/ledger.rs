@@ -177,9 +177,8 @@ impl Change {
         revision: Revision,
         assigned: &ServiceAssignment,
     ) -> bool {
-        let newer = self.fence.revision <= revision;
         self.phase == Phase::Parked
-            && newer
+            && assigned.has_reached(revision, self.fence)
             && assigned.change.is_none()
             && !assigned.parked
             && !self.for_system

@@ -201,7 +201,7 @@ impl Host {
         // A restarted replica may lag behind the grant. Its assignment does not prove that the lock
         // was revoked.
         let is_caught_up =
-            self.assigned.as_ref().is_some_and(|(revision, _)| fence.revision <= *revision);
+            self.assigned.as_ref().is_some_and(|(revision, it)| it.has_reached(*revision, fence));
         let step = match self.migration_grant() {
             Some(grant) if grant.fence == fence && !grant.started => grant.step,
             Some(grant) if grant.fence == fence => return self.handle_missing_record(now),

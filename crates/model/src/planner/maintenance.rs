@@ -72,7 +72,8 @@ impl ServicePlanner<'_> {
 
     /// Whether the host is responsive and not in a retry backoff. Otherwise records a hold.
     pub(super) fn may_leave(&mut self, host: &HostId, host_service: &HostService) -> bool {
-        if !self.is_responsive(None, host) {
+        // A host whose disk is ahead obeys no grant, and already has its hold.
+        if host_service.claim().is_some() || !self.is_responsive(None, host) {
             return false;
         }
         let Some(left) = self.sightings.retry_in(self.name, host, self.now) else { return true };

@@ -273,6 +273,7 @@ impl Fleet {
             signatures: signatures.collect(),
             overlap: (self.level >= since::OVERLAP).then(|| host_service.overlap.clone()),
             falls_back: self.falls_back(host, name),
+            incarnation: self.incarnation,
             keep,
             stage: wanted.into_iter().cloned().collect(),
             migrate,

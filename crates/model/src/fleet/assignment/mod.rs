@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Fence, Policy, Release, ReleaseId, Revision, RolloutId, ServiceName,
+    Fence, Incarnation, Policy, Release, ReleaseId, Revision, RolloutId, ServiceName,
     fleet::{
         AssignedJobs, AssignedRemoval, Availability, Operator, Order, Overlap, PhaseKind, Summary,
         Task, Trail, since,
@@ -122,6 +122,9 @@ pub struct ServiceAssignment {
     /// release first. If so, an obstacle to an overlap does not block staging.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub falls_back: bool,
+    /// The cluster's incarnation. Older agents omit this.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub incarnation: Incarnation,
 }
 
 /// Permission to run a release's migration.
@@ -175,6 +178,14 @@ pub struct ChangeGrant {
     /// The probe requires the new copy to listen on as many ports as the old one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub compares_ports: bool,
+}
+
+impl ServiceAssignment {
+    /// Whether this assignment, of `revision`, is at least as new as the grant with `fence`. Revisions
+    /// start over when the log is lost.
+    pub(crate) fn has_reached(&self, revision: Revision, fence: Fence) -> bool {
+        fence.revision <= revision || fence.incarnation < self.incarnation
+    }
 }
 
 impl Assignment {

@@ -77,6 +77,9 @@ impl Fleet {
             for (name, service_holdings) in holdings {
                 // A service that the host does not declare needs no comparison.
                 let _ = self.compare_disk(host, name, service_holdings, self.prefers_log, writer);
+                let Ok(mut context) = self.context(name, writer) else { continue };
+                context.ask_for_running_jobs(host);
+                context.record_saved_release(host, service_holdings);
             }
         }
     }
@@ -170,7 +173,22 @@ impl ServiceContext<'_> {
         );
     }
 
+    /// Records a host's release if its own report would come too late. A parked host sends none, and a
+    /// migration does not wait for a host that seems to run nothing (P14).
+    fn record_saved_release(&mut self, host: &HostId, holdings: &Holdings) {
+        let Ok(host_service) = self.host_mut(host) else { return };
+        if holdings.is_parked {
+            host_service.current.clone_from(&holdings.running);
+        } else if host_service.current.is_none() && holdings.running.is_some() {
+            // This is refused during a change, whose end records the release.
+            let _ = self.on_running_release(host, holdings.running.as_ref());
+        }
+    }
+
     fn adopt_checkpoint(&mut self, checkpoint: &Checkpoint, by: &Operator) {
+        if checkpoint.summary.safeguards.database_since > self.service.database_since() {
+            self.leave_database();
+        }
         self.service.adopt(&checkpoint.summary, by, self.writer.revision);
 
         let adoption = Arc::make_mut(self.service.adoption.get_or_insert_default());
@@ -227,6 +245,7 @@ impl ServiceContext<'_> {
             let wanted = completed.map_or(summary.secrets, |release| release.secrets);
             service.secrets.adopt_version(wanted, summary, &running, &mut adoption.staged);
         }
+        self.update_contract_secrets();
         self.touch();
     }
 }

@@ -64,6 +64,9 @@ pub struct Safeguards {
     pub unsettled: BTreeSet<ReleaseId>,
     /// The releases that a migration may have broken.
     pub broken: BTreeSet<ReleaseId>,
+    /// When the service left the database of its former application.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub database_since: Option<Fence>,
     pub job_links: BTreeMap<JobName, JobLinks>,
     /// The hosts from which an operator has revoked the secrets.
     pub revoked: BTreeSet<HostId>,
@@ -176,13 +179,17 @@ impl Holdings {
     /// The holdings of a service, without its secrets.
     #[must_use]
     pub fn of_service(ledger: &Ledger, saved: Option<Checkpoint>) -> Self {
-        let running = ledger.serving.as_ref().or(ledger.front_release());
+        // During a change, the older schema counts, so that no contract breaks it (P14).
+        let running =
+            ledger.serving.iter().chain(ledger.front_release()).min_by_key(|it| it.generation());
         let change = ledger.change.as_ref().filter(|change| !change.for_system);
+        // The fleet has decided that this drained host must not return with its old release.
+        let is_withdrawn = change.is_some_and(|it| it.phase == Phase::Parked && it.goal.is_none());
         Self {
             checkpoint: saved.unwrap_or_else(|| {
                 Checkpoint::partial(ledger.fence, running, ledger.policy.clone())
             }),
-            running: running.cloned(),
+            running: if is_withdrawn { None } else { running.cloned() },
             started: ledger.release_history().cloned().collect(),
             migrations: ledger.migrated_before.iter().cloned().chain(ledger.migrated()).collect(),
             is_parked: change.is_some_and(|change| change.park || change.phase == Phase::Parked),
@@ -208,6 +215,7 @@ impl Holdings {
         self.running.is_none()
             && self.started.is_empty()
             && self.migrations.is_empty()
+            && !self.is_parked
             && self.batches.is_empty()
     }
 }

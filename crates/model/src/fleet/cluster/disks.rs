@@ -8,10 +8,10 @@ use std::{collections::BTreeMap, sync::Arc};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    HostId, ServiceName,
+    Fence, HostId, ServiceName,
     fleet::{
-        EventKind, Fleet, Holdings, HostService, Milestone, Obstacle, Operator, Outcome, Refusal,
-        Rejection, Reply, Request, Service, Summary, View,
+        EventKind, Fleet, Holdings, HostService, Milestone, Obstacle, Operator, Refusal, Rejection,
+        Reply, Request, Service, Summary, View,
         context::{EventWriter, ServiceContext},
         since,
     },
@@ -44,6 +44,12 @@ impl HostService {
     }
 }
 
+impl Holdings {
+    fn milestone(&self) -> Option<Fence> {
+        self.checkpoint.summary.safeguards.milestone.map(|milestone| milestone.fence)
+    }
+}
+
 impl Summary {
     /// What this saved summary would lose if the host followed the log.
     fn differences(&self, log: &Self) -> Vec<&'static str> {
@@ -53,6 +59,8 @@ impl Summary {
         let has_other_database = self.floor.generation > log.floor.generation
             || self.contracted > log.contracted
             || (&self.undone, &self.ahead) != (&log.undone, &log.ahead)
+            || ours.database_since != theirs.database_since
+            || !ours.unsettled.is_subset(&theirs.unsettled)
             || !ours.broken.is_subset(&theirs.broken);
         let has_other_secrets = (self.secrets, &self.staged_secrets, &ours.revoked)
             != (log.secrets, &log.staged_secrets, &theirs.revoked);
@@ -126,7 +134,8 @@ impl Fleet {
         context.reconcile_migration_grants(host, &holdings.migrations);
 
         if context.view().check_disks(name).is_err() {
-            let hosts: Vec<HostId> = context.members().map(|(host, _)| host.clone()).collect();
+            let changing = context.members().filter(|(_, it)| it.change.is_some());
+            let hosts: Vec<HostId> = changing.map(|(host, _)| host.clone()).collect();
             hosts.iter().for_each(|host| context.revoke(host));
         }
         Ok(Reply::Done)
@@ -161,11 +170,13 @@ impl Fleet {
                 action = format!("choose the disk of {host}");
                 let adopted = self.adopt_alone(host, &name, &claim)?;
                 self.freeze.adopt(None, &claim.checkpoint.summary);
-                self.context(&name, writer)?.continue_from(&adopted, &claim);
+                let mut context = self.context(&name, writer)?;
+                context.merge_adopted(&adopted, true);
+                context.adopt_database(&claim);
             }
 
             let mut context = self.context(&name, writer)?;
-            context.end_claims(by)?;
+            context.end_claims(disk.map(|_| &*claim), by)?;
             context.emit(None, None, EventKind::OperatorAction { action, by: by.clone() });
         }
         Ok(Reply::Done)
@@ -224,38 +235,30 @@ impl ServiceContext<'_> {
         [self.name].into_iter().chain(also).try_for_each(|name| view.check_disks(name))
     }
 
-    /// Ends the rollouts that the log has left open, and takes over the state of a host's disk.
-    fn continue_from(&mut self, adopted: &Service, claim: &Holdings) {
-        if let Some(next) = self.service.next_id() {
-            self.finish(next, &Outcome::Aborted);
-        }
-        if let Some(active) = self.service.active() {
-            let has_completed = active.target != active.before
-                && active.target.as_ref() == claim.checkpoint.summary.completed.last();
-            self.finish(
-                active.id,
-                if has_completed { &Outcome::Completed } else { &Outcome::Aborted },
-            );
-        }
-        self.merge_adopted(adopted, true);
-        self.adopt_database(claim);
-    }
-
-    /// Ends all claims, and records what their hosts run before the planner acts on it.
-    fn end_claims(&mut self, by: &Operator) -> Result<(), Refusal> {
+    /// Ends the claims, and records what their hosts run before the planner acts on it. A claim that
+    /// is newer than the `chosen` one stays.
+    fn end_claims(&mut self, chosen: Option<&Holdings>, by: &Operator) -> Result<(), Refusal> {
         let claims = self
             .members()
             .filter_map(|(host, host_service)| Some((host.clone(), host_service.claim()?.clone())));
         for (host, claim) in claims.collect::<Vec<_>>() {
-            self.service.trail.adopt(&claim.checkpoint.summary);
+            if chosen.is_some_and(|chosen| chosen.milestone() < claim.milestone()) {
+                continue;
+            }
+            // A forged milestone must not make all future disks count as known.
+            if claim.milestone() < Some(self.writer.fence()) {
+                self.service.trail.adopt(&claim.checkpoint.summary);
+            }
+
             let host_service = self.host_mut(&host)?;
             host_service.end_claim();
             host_service.counted |= claim.running.is_some();
-            if claim.checkpoint.is_drained {
-                host_service.parked.get_or_insert_with(|| by.clone());
-            }
+
             if host_service.change.is_none() {
                 self.on_running_release(&host, claim.running.as_ref())?;
+            }
+            if claim.checkpoint.is_drained {
+                self.drain(&host, by)?;
             }
         }
         self.reset_jobs_after_recovery();

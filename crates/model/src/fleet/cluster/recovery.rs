@@ -14,6 +14,7 @@ use crate::{
     fleet::{
         Availability, EventKind, Evidence, Fleet, Operator, PartState, PhaseKind, RolloutPhase,
         context::{EventWriter, ServiceContext},
+        since,
     },
     time::WallTime,
 };
@@ -64,6 +65,8 @@ impl Fleet {
         // This cluster continues, so cancel any pending replacement.
         self.replaced_by = None;
         self.prefers_log = false;
+        // A recovered log compares disks, even if it began with an adoption.
+        self.has_adopted &= self.level < since::DISK_COMPARISON;
         let mut writer = EventWriter::new(self.revision, self.incarnation, at);
         writer.emit(
             None,

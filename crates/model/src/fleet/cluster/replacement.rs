@@ -9,7 +9,7 @@ use std::sync::Arc;
 use crate::{
     ClusterId, Fence,
     fleet::{
-        Fleet, Operator, Refusal, Rejection, Reply, Service,
+        Fleet, Operator, Outcome, Refusal, Rejection, Reply, Service,
         context::{EventWriter, ServiceContext},
         service::Merge,
         since,
@@ -57,9 +57,6 @@ impl Fleet {
             calls: _,
             proposals: _,
         } = replaced;
-        if !has_adopted {
-            return;
-        }
 
         let knows_freeze = replaced.newest_adopted().is_some_and(|newest| {
             newest.position() > backup_position
@@ -68,6 +65,9 @@ impl Fleet {
         self.freeze.merge(freeze, knows_freeze);
         Arc::make_mut(&mut self.keyring).merge(keyring);
         self.revoke_banned_approvals();
+        if !has_adopted {
+            return;
+        }
 
         for (host, record) in replaced.present() {
             if self.hosts.get(host).is_none_or(|existing| existing.departed.is_some()) {
@@ -98,7 +98,12 @@ impl ServiceContext<'_> {
         let is_adopted = adopted.adoption.is_some();
         let is_partial = adopted.adoption.as_ref().is_some_and(|it| it.checkpoint.is_partial);
         let revision = self.writer.revision;
-        if is_newer && self.has_lost_partners_to(adopted) {
+        let was_stopped = self.service.stopped().is_some();
+
+        if is_newer && self.level >= since::DISK_COMPARISON {
+            self.end_outdated_work(adopted);
+        }
+        if is_newer && !is_partial && adopted.database_since() != self.service.database_since() {
             self.start_over();
         }
         self.service.merge(adopted, Merge { is_adopted, is_newer, is_partial, revision });
@@ -111,7 +116,7 @@ impl ServiceContext<'_> {
             let revoked =
                 adopted.adoption.iter().flat_map(|it| &it.checkpoint.summary.safeguards.revoked);
             for host in revoked.filter(|host| !adopted.secrets.is_granted(host)) {
-                self.service.secrets.remove_host(host);
+                self.end_grant(host);
             }
         }
         if is_newer || adopted.secrets.current() >= self.service.secrets.current() {
@@ -119,5 +124,22 @@ impl ServiceContext<'_> {
         }
         // The log may predate these jobs, and the hosts that run them.
         self.reset_jobs_after_recovery();
+        if self.level >= since::DISK_COMPARISON && was_stopped && self.service.stopped().is_none() {
+            self.start_hosts();
+        }
+    }
+
+    /// Ends the adoption and the rollouts that the log has left open.
+    fn end_outdated_work(&mut self, adopted: &Service) {
+        self.service.adoption = None;
+        if let Some(next) = self.service.next_id() {
+            self.finish(next, &Outcome::Aborted);
+        }
+        if let Some(active) = self.service.active() {
+            let has_completed = active.target != active.before
+                && active.target.as_ref() == adopted.last_completed();
+            let outcome = if has_completed { Outcome::Completed } else { Outcome::Aborted };
+            self.finish(active.id, &outcome);
+        }
     }
 }

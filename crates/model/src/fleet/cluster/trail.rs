@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Fence, ServiceName,
     fleet::{
-        Checkpoint, Disk, Event, EventKind, Fleet, Host, Summary, context::EventWriter, since,
+        Checkpoint, Disk, Event, EventKind, Fleet, Host, RolloutPhase, Summary,
+        context::EventWriter, since,
     },
     time::WallTime,
 };
@@ -65,6 +66,10 @@ impl Trail {
     pub(in crate::fleet) fn adopt(&mut self, summary: &Summary) {
         if let Some(milestone) = summary.safeguards.milestone {
             self.accept_until(milestone.fence);
+            // Later checkpoints need a milestone, or the next recovery could not compare them.
+            if self.milestones.back().is_none_or(|last| last.fence < milestone.fence) {
+                self.record(milestone);
+            }
         }
     }
 }
@@ -74,6 +79,7 @@ impl Event {
         let is_important = matches!(
             self.kind,
             EventKind::RolloutBegan { .. }
+                | EventKind::RolloutPhaseChanged { phase: RolloutPhase::Migrating }
                 | EventKind::RolloutEnded { .. }
                 | EventKind::Quarantined { .. }
                 | EventKind::QuarantineReleased { .. }

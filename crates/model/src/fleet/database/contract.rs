@@ -10,7 +10,7 @@ use crate::{
     HostId, Policy, Release, ReleaseId, RolloutId,
     fleet::{
         EventKind, MigrationState, Operator, Refusal, Rejection, Reply, RolloutKind, Verdict,
-        context::ServiceContext, stored_text,
+        context::ServiceContext, since, stored_text,
     },
     policy::ContractAfter,
 };
@@ -305,7 +305,15 @@ impl ServiceContext<'_> {
             requested: false,
             waited: Duration::ZERO,
         });
+        self.update_contract_secrets();
         self.set_contract_state(state);
+    }
+
+    /// A recovered contract must not wait for a version of the secrets that no longer exists.
+    pub(in crate::fleet) fn update_contract_secrets(&mut self) {
+        if self.level >= since::DISK_COMPARISON {
+            self.service.database.use_secrets(self.service.secrets.current());
+        }
     }
 }
 

@@ -54,22 +54,38 @@ impl Service {
         self.database.broken = others.map(|release| release.id.clone()).collect();
     }
 
+    /// The releases that the pending migration of a downtime may break. If the log is lost now, nobody
+    /// knows whether that migration has begun or ended.
+    pub(in crate::fleet) fn endangered_releases(&self) -> Vec<ReleaseId> {
+        let target = self.active().and_then(|active| active.target.as_ref());
+        if !(self.is_down() || self.is_stopping())
+            || !target.is_some_and(|it| self.will_migrate(it))
+        {
+            return Vec::new();
+        }
+        self.completed().iter().map(|release| release.id.clone()).collect()
+    }
+
     /// Whether the migration lock is held, or the active rollout awaits a verdict.
     pub(in crate::fleet) fn is_migrating(&self) -> bool {
         let target = self.active().and_then(|active| active.target.as_ref());
+        let record = target.and_then(|target| self.migrations().get(&target.id));
         self.migration_lock().is_some()
-            || target.is_some_and(|target| self.is_result_unknown(&target.id))
+            || record.is_some_and(|record| matches!(record.fleet, MigrationState::Unknown { .. }))
     }
 
-    /// A release whose migration may still be running, although no lock says so.
+    /// A release whose migration or contract may still be running, although no lock says so.
     pub(in crate::fleet) fn unsettled_migration(&self) -> Option<&ReleaseId> {
-        self.database.unsettled.iter().find(|release| self.is_result_unknown(release))
+        let contract =
+            self.contract().filter(|it| matches!(it.state, MigrationState::Unknown { .. }));
+        self.database.unsettled.iter().find(|release| {
+            self.is_result_unknown(release) || contract.is_some_and(|it| it.release.id == **release)
+        })
     }
 
     fn is_result_unknown(&self, release: &ReleaseId) -> bool {
-        self.migrations()
-            .get(release)
-            .is_some_and(|record| matches!(record.fleet, MigrationState::Unknown { .. }))
+        let mut states = self.migrations().get(release).into_iter().flat_map(|it| it.states());
+        states.any(|(_, state)| matches!(state, MigrationState::Unknown { .. }))
     }
 }
 

@@ -7,7 +7,7 @@ use crate::{
     Fence, HostId, Release, ReleaseId,
     fleet::{
         Database, Holdings, MigrationState, Migrations, Predecessor, Service, Task,
-        UNPROVEN_MIGRATION, context::ServiceContext,
+        UNPROVEN_MIGRATION, context::ServiceContext, since,
     },
     policy::MigratePer,
 };
@@ -66,11 +66,20 @@ impl ServiceContext<'_> {
     }
 
     /// P14: adopts the highest floor, and assumes that any migration or contract that may have run
-    /// since the checkpoint did run.
+    /// since the checkpoint did run. Ignores what it says of a database that a service has left since.
     pub(in crate::fleet) fn adopt_database(&mut self, holdings: &Holdings) {
         let summary = &holdings.checkpoint.summary;
         let name = self.name;
+        if summary.safeguards.database_since < self.service.database_since() {
+            return;
+        }
+
         for partner in summary.partners.iter().filter(|partner| *partner != name) {
+            let since = self.view().find_service(partner).and_then(|(_, it)| it.database_since());
+            if since > Some(holdings.checkpoint.position()) {
+                continue;
+            }
+
             // This fails if no host has declared the partner yet. The two are then linked when its
             // first host enrols.
             let _ = self.share_with(partner);
@@ -79,6 +88,9 @@ impl ServiceContext<'_> {
             self.set_floor(&summary.floor);
         }
         self.record_contracted(summary.contracted);
+        if self.level >= since::MIGRATION_RISKS {
+            self.share_recovered_results();
+        }
         let later =
             holdings.migrations.iter().filter(|(fence, _)| *fence > holdings.checkpoint.position());
         for release in later.map(|(_, release)| release) {
@@ -109,9 +121,20 @@ impl ServiceContext<'_> {
         }
         self.record_contracted(*contracted);
 
-        // P2: a partner that no host has vouched for must not run these migrations again.
+        self.share_recovered_results();
+        if let Some(contract) = adopted.contract() {
+            self.presume_applied(&contract.release);
+        }
+    }
+
+    /// P2: the partners' hosts may know nothing of these migrations, which must not run again.
+    fn share_recovered_results(&mut self) {
+        let mut records = self.service.migrations().clone();
+        records.retain(|_, it| {
+            !matches!(it.fleet, MigrationState::Never | MigrationState::Running { .. })
+        });
         self.for_partners(|partner| {
-            for (release, record) in adopted.migrations() {
+            for (release, record) in &records {
                 let own = partner.service.database.migrations.entry(release.clone());
                 let own = own.or_insert_with(|| record.clone());
                 if record.fleet == MigrationState::Succeeded
@@ -120,15 +143,17 @@ impl ServiceContext<'_> {
                 {
                     own.clone_from(record);
                 }
+                partner.resume_if_resolved(release);
             }
         });
-        if let Some(contract) = adopted.contract() {
-            self.presume_applied(&contract.release);
-        }
     }
 
     /// Assumes that the lost end of the log has started every program that it could.
     pub(in crate::fleet) fn recover_database(&mut self, from: &Predecessor) {
+        if self.level >= since::MIGRATION_RISKS {
+            let endangered = self.service.endangered_releases();
+            self.service.database.broken.extend(endangered);
+        }
         self.assume_lock_used();
         for release in self.migrating_releases() {
             self.mark_release_migrations_unknown(&release, from);

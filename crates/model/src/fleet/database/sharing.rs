@@ -122,6 +122,7 @@ impl ServiceContext<'_> {
         self.service.policy.schema_of = None;
 
         let mut old = std::mem::take(&mut self.service.database);
+        self.service.database.since = Some(self.writer.fence());
         if old.shared.partners.is_empty() {
             // P2: no partner has these results. Their generations say nothing about the new database.
             old.migrations.values_mut().for_each(|record| Arc::make_mut(record).generation = 0);

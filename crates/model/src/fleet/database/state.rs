@@ -33,6 +33,8 @@ pub(in crate::fleet) struct DatabaseState {
     /// The completed releases that a migration with downtime, and without `[schema]`, may have
     /// broken. Empty again once a rollout completes.
     pub(super) broken: BTreeSet<ReleaseId>,
+    /// When the service left the database of its former application.
+    pub(super) since: Option<Fence>,
 }
 
 stored_as!(DatabaseState {
@@ -43,10 +45,15 @@ stored_as!(DatabaseState {
     ahead: ahead,
     is_restored: is_restored,
     unsettled: unsettled,
-    broken: broken
+    broken: broken,
+    since: database_since
 });
 
 impl Service {
+    pub(in crate::fleet) fn database_since(&self) -> Option<Fence> {
+        self.database.since
+    }
+
     pub fn database(&self) -> &Database {
         &self.database.shared
     }
@@ -115,6 +122,7 @@ impl DatabaseState {
             is_restored: _,
             unsettled,
             broken,
+            since,
         } = self;
         let Database { partners, floor, contracted, last_backup: _, history: _ } = shared;
         let undone = migrations
@@ -127,9 +135,10 @@ impl DatabaseState {
         summary.undone = undone.map(|(release, _)| release.clone()).collect();
         summary.ahead.clone_from(ahead);
         let running =
-            lock.iter().filter(|lock| lock.task == Task::Migrate).map(|lock| &lock.release.id);
+            lock.iter().filter(|lock| !lock.task.is_backup()).map(|lock| &lock.release.id);
         summary.safeguards.unsettled = unsettled.iter().chain(running).cloned().collect();
         summary.safeguards.broken.clone_from(broken);
+        summary.safeguards.database_since = *since;
     }
 
     /// `shared`, `migrations` and `contract` take the evidence of every host: see `recovery.rs`.
@@ -143,10 +152,12 @@ impl DatabaseState {
             is_restored: _,
             unsettled,
             broken,
+            since,
         } = self;
         ahead.clone_from(&summary.ahead);
         unsettled.clone_from(&summary.safeguards.unsettled);
         broken.clone_from(&summary.safeguards.broken);
+        *since = summary.safeguards.database_since;
     }
 
     /// `shared` and `contract` concern the partners too: see `merge_database`.
@@ -160,6 +171,7 @@ impl DatabaseState {
             is_restored: _,
             unsettled,
             broken,
+            since,
         } = self;
         if !merge.is_newer {
             return;
@@ -180,6 +192,7 @@ impl DatabaseState {
         }
         unsettled.clone_from(&adopted.unsettled);
         broken.clone_from(&adopted.broken);
+        *since = adopted.since;
         // The holder may have forgotten this old grant, and would report that it never started.
         lock.take_if(|lock| {
             lock.task == Task::Migrate
@@ -199,6 +212,7 @@ impl DatabaseState {
             is_restored,
             unsettled: _,
             broken,
+            since: _,
         } = self;
         contract.take_if(|contract| contract.state == MigrationState::Never);
         *is_restored = false;

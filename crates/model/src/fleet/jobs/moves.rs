@@ -41,9 +41,10 @@ impl Release {
         self.definition.iter().flat_map(|definition| &definition.jobs)
     }
 
-    pub(in crate::fleet) fn moves_job_of(&self, before: &Self) -> bool {
+    /// Whether it gives a service a job that the service did not have `before`.
+    pub(in crate::fleet) fn may_move_job(&self, before: Option<&Self>) -> bool {
         self.all_jobs().any(|job| {
-            before.all_jobs().any(|old| old.name == job.name && old.service != job.service)
+            before.is_none_or(|before| before.jobs(&job.service).all(|old| old.name != job.name))
         })
     }
 }
@@ -55,6 +56,14 @@ impl Service {
     ) -> impl Iterator<Item = &'a JobDefinition> {
         let jobs = self.last_completed().into_iter().flat_map(move |release| release.jobs(name));
         jobs.filter(|job| self.jobs.links.get(&job.name).is_none_or(|links| !links.has_moved))
+    }
+
+    /// Whether the release belongs to another application, and not to this one before a rename.
+    fn is_foreign(&self, release: &Release) -> bool {
+        let is_other = |own: &Release| {
+            own.application().zip(release.application()).is_some_and(|(own, theirs)| own != theirs)
+        };
+        self.completed().iter().all(is_other)
     }
 
     fn defines_job(&self, name: &ServiceName, job: &JobName) -> bool {
@@ -84,11 +93,16 @@ impl Fleet {
 
 impl<'a> View<'a> {
     pub(super) fn shares_job(&self, job: &JobName, (name, other): NamedService<'_>) -> bool {
-        if self.level >= since::JOB_MOVES {
-            return self.service.links_job_to(job, name) || other.links_job_to(job, self.name);
-        }
         let releases = self.service.last_completed().zip(other.last_completed());
-        releases.is_some_and(|(own, other)| own.is_related_to(other))
+        if self.level < since::JOB_MOVES {
+            return releases.is_some_and(|(own, other)| own.is_related_to(other));
+        }
+
+        // An adoption can complete a release without recording its moves.
+        releases.is_some_and(|(own, other)| {
+            own.has_same_manifest(other) && !self.service.is_foreign(other)
+        }) || self.service.links_job_to(job, name)
+            || other.links_job_to(job, self.name)
     }
 
     fn other_definers(&self, job: &JobName) -> impl Iterator<Item = NamedService<'a>> {
@@ -162,6 +176,13 @@ impl ServiceContext<'_> {
         }
     }
 
+    /// Separates the jobs of a new owner from those of the former application.
+    pub(in crate::fleet) fn unlink_all_jobs(&mut self) {
+        for links in self.others.iter_mut().flat_map(|(_, other)| other.jobs.links.values_mut()) {
+            links.shared_with.remove(self.name);
+        }
+    }
+
     fn unlink_job(&mut self, job: &JobName, other: &ServiceName, handled_until: WallTime) {
         self.service.job_links_mut(job).shared_with.remove(other);
         let record = self.job_mut(job);
@@ -174,9 +195,8 @@ impl ServiceContext<'_> {
         if !own.is_some_and(|own| own.jobs(self.name).any(|defined| defined.name == *job)) {
             return;
         }
-        if let Some(links) = self.service.jobs.links.get_mut(job) {
-            links.has_moved = false;
-        }
+        let links = self.service.jobs.links.get_mut(job);
+        let had_moved = links.is_some_and(|links| std::mem::take(&mut links.has_moved));
 
         for (name, other) in &mut self.others {
             let Some(theirs) = other.last_completed() else { continue };
@@ -185,9 +205,13 @@ impl ServiceContext<'_> {
             } else {
                 other.jobs().contains_key(job) && release.is_related_to(theirs)
             };
-            if had_job {
+            if had_job && !self.service.is_foreign(theirs) {
                 other.job_links_mut(job).has_moved = true;
                 self.service.job_links_mut(job).shared_with.insert((*name).clone());
+            } else if had_moved && release.is_related_to(theirs) {
+                // Another manifest keeps the job that it took, so this is a new one.
+                other.job_links_mut(job).shared_with.remove(self.name);
+                self.service.job_links_mut(job).shared_with.remove(*name);
             }
         }
     }

@@ -46,7 +46,8 @@ impl Service {
     /// Records the former owner, if the service was removed and has had no rollout since.
     pub(in crate::fleet) fn derive_former_owner(&mut self) {
         let last = self.rollouts().values().rfind(|it| it.outcome() == Some(&Outcome::Completed));
-        let deployed = last.and_then(|rollout| rollout.target.as_ref()?.application());
+        let mut rollouts = last.into_iter().chain(self.rollouts().values().rev());
+        let deployed = rollouts.find_map(|it| it.target.as_ref()).and_then(|it| it.application());
         if self.completed().is_empty() && self.active().is_none() {
             self.presence.former_owner =
                 self.data_owner().or(self.former_owner()).or(deployed).cloned();

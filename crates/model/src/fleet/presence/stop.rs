@@ -58,12 +58,16 @@ impl ServiceContext<'_> {
                 None,
                 EventKind::OperatorAction { action: "start".into(), by: by.clone() },
             );
-            let hosts = self.members().filter(|(_, host_service)| host_service.parked.is_none());
-            for host in hosts.map(|(host, _)| host.clone()).collect::<Vec<_>>() {
-                let _ = self.return_to_service(&host);
-            }
-            self.revoke_over_budget();
+            self.start_hosts();
         }
+    }
+
+    pub(in crate::fleet) fn start_hosts(&mut self) {
+        let hosts = self.members().filter(|(_, host_service)| host_service.parked.is_none());
+        for host in hosts.map(|(host, _)| host.clone()).collect::<Vec<_>>() {
+            let _ = self.return_to_service(&host);
+        }
+        self.revoke_over_budget();
     }
 
     /// Refuses a rollback or push to a stopped service, unless the request returns to an earlier

@@ -109,14 +109,17 @@ impl Releases {
         // An interrupted rollout counts as completed if it has reached every host, and needs no
         // gate, no contract and no move of a job.
         let moves_job = summary.safeguards.level >= since::JOB_MOVES
-            && summary.completed.last().is_some_and(|before| release.moves_job_of(before));
+            && release.may_move_job(summary.completed.last());
         let is_fully_deployed = running.len() == 1
             && summary.targets.first() == Some(release)
             && !summary.is_stalled
             && !summary.policy.is_gated()
             && !release.has_contract()
             && !moves_job;
-        if summary.completed.is_empty() || is_fully_deployed {
+        // Before fleet level 6, even a first release that had not completed became the current one.
+        let is_first =
+            summary.completed.is_empty() && summary.safeguards.level < since::DISK_COMPARISON;
+        if is_first || is_fully_deployed {
             // A release that was being rolled back must not become the rollback target.
             let position = self.completed.iter().position(|completed| completed.id == release.id);
             self.completed.truncate(position.unwrap_or(usize::MAX));
@@ -195,6 +198,12 @@ impl Releases {
             channels,
             owned_since: _,
         } = self;
+        // A service that was removed since its adoption still has its quarantines.
+        if merge.is_newer || !merge.is_adopted {
+            for (release, record) in &adopted.quarantine {
+                quarantine.entry(release.clone()).or_insert_with(|| record.clone());
+            }
+        }
         if !merge.is_newer {
             return;
         }
@@ -209,9 +218,6 @@ impl Releases {
         if !merge.is_partial {
             channels.clone_from(&adopted.channels);
             channels.values_mut().for_each(|channel| channel.at = merge.revision);
-        }
-        for (release, record) in &adopted.quarantine {
-            quarantine.entry(release.clone()).or_insert_with(|| record.clone());
         }
     }
 

@@ -63,19 +63,10 @@ impl ServiceContext<'_> {
         }
     }
 
-    /// Whether another application has taken the service since this log ended, as `adopted` shows.
-    pub(in crate::fleet) fn has_lost_partners_to(&self, adopted: &Service) -> bool {
-        let partners = &self.service.database().partners;
-        let mut saved = adopted.adoption.iter().flat_map(|it| &it.checkpoint.summary.partners);
-        let owners = self.service.owner().or(self.service.former_owner()).zip(adopted.owner());
-        owners.is_some_and(|(old, new)| old != new)
-            && !partners.is_empty()
-            && !saved.any(|name| partners.contains(name))
-    }
-
     /// Cuts the service's ties to its former application.
     pub(in crate::fleet) fn start_over(&mut self) {
         self.leave_database();
+        self.unlink_all_jobs();
         self.service.releases.start_over(self.new_rollout_id());
         self.service.presence.forget_former_owner();
     }

@@ -36,6 +36,7 @@ impl ServiceContext<'_> {
             let last = completed.find(|rollout| rollout.outcome() == Some(&Outcome::Completed))?;
             return (all_on_target
                 && !self.service.is_migration_undone(release)
+                && !self.service.is_irreversible()
                 && same(last.target.as_ref()))
             .then_some(last.id);
         };

@@ -166,6 +166,7 @@ impl Secrets {
             version if version < self.lost_version => Err(MissingSecrets::Outdated),
             Some(version) if !host_service.secrets.versions.contains(&version) => {
                 Err(match &host_service.secrets.fetch_error {
+                    _ if self.lost_version == Some(version) => MissingSecrets::Outdated,
                     _ if !self.is_granted(host) => MissingSecrets::Grant,
                     Some(error) => MissingSecrets::FetchFailed(error.clone()),
                     None => MissingSecrets::Fetching,

@@ -146,6 +146,15 @@ impl Secrets {
 }
 
 impl ServiceContext<'_> {
+    /// Ends a host's grant, even if the log grants the secrets to all hosts.
+    pub(in crate::fleet) fn end_grant(&mut self, host: &HostId) {
+        if std::mem::take(&mut self.service.secrets.all_hosts) {
+            let members: Vec<HostId> = self.members().map(|(member, _)| member.clone()).collect();
+            self.service.secrets.granted.extend(members);
+        }
+        self.service.secrets.remove_host(host);
+    }
+
     pub(in crate::fleet) fn merge_secrets(&mut self, adopted: &Secrets) {
         let secrets = &mut self.service.secrets;
         secrets.add_versions(&adopted.versions);

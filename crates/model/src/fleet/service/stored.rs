@@ -8,7 +8,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ApplicationName, HostId, JobName, Policy, Release, ReleaseId, Revision, RolloutId,
+    ApplicationName, Fence, HostId, JobName, Policy, Release, ReleaseId, Revision, RolloutId,
     fleet::{
         Adoption, ChannelState, Contract, Database, Job, JobLinks, MigrationLock, Migrations,
         Operator, Quarantine, Removal, Retreat, Rollout, Secrets, Service, Submission, Trail,
@@ -76,6 +76,8 @@ pub struct StoredService {
     pub unsettled: BTreeSet<ReleaseId>,
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub broken: BTreeSet<ReleaseId>,
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub database_since: Option<Fence>,
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub former_owner: Option<ApplicationName>,
     #[serde(default, skip_serializing_if = "crate::is_default")]

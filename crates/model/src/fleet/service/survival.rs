@@ -41,6 +41,9 @@ impl Service {
         rollouts.checkpoint(&mut summary);
         releases.checkpoint(self, &mut summary);
         database.checkpoint(&mut summary);
+        if self.is_down() {
+            summary.safeguards.broken.extend(self.endangered_releases());
+        }
         jobs.checkpoint(&mut summary);
         secrets.checkpoint(&mut summary);
         presence.checkpoint(&mut summary);

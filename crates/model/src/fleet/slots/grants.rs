@@ -3,8 +3,8 @@
 use crate::{
     HostId, Release, RolloutId,
     fleet::{
-        Advance, Availability, Change, EventKind, HostService, MigrationState, Order, Pace,
-        PartState, PhaseKind, Purpose, Refusal, Rejection, Rollout, RolloutPhase, Soak, View,
+        Advance, Availability, Change, EventKind, HostService, MigrationState, Obstacle, Order,
+        Pace, PartState, PhaseKind, Purpose, Refusal, Rejection, Rollout, RolloutPhase, Soak, View,
         context::ServiceContext, since,
     },
 };
@@ -153,6 +153,11 @@ impl ServiceContext<'_> {
 
     pub(in crate::fleet) fn check_park(&self, host: &HostId) -> Result<(), Refusal> {
         let host_service = self.host(host)?;
+        if host_service.claim().is_some() {
+            return Err(
+                Obstacle::DiskAhead { service: self.name.clone(), host: host.clone() }.into()
+            );
+        }
         if self.service.stopped().is_some() && host_service.awaits_stop() {
             return Ok(());
         }

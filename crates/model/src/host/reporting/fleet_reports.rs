@@ -351,9 +351,20 @@ impl Host {
     fn lost_change_report(&self, assigned: &ServiceAssignment) -> Option<Report> {
         let grant = assigned.change.as_ref()?;
         let fence = grant.fence;
-        if self.ledger.change.is_some() || self.ledger.fence.is_none_or(|begun| begun < fence) {
+        if self.ledger.fence.is_none_or(|begun| begun < fence) {
             return None;
         }
+
+        let reason = "it ended before the cluster was rebuilt".to_owned();
+        let abandoned = Report::Abandoned { fence, reason };
+        if let Some(change) = &self.ledger.change {
+            // A parked or stuck host sends no further report that would correct an outdated log.
+            let is_at_rest = matches!(change.phase, Phase::Parked | Phase::Stuck { .. });
+            let is_outdated = fence.incarnation < assigned.incarnation
+                && (fence, grant.phase) != (change.fence, change.phase.kind());
+            return (is_at_rest && is_outdated).then_some(abandoned);
+        }
+
         // `Changed` implies that the host is in service, so its current availability must be known
         // first.
         let serves = match self.watch.availability {
@@ -364,8 +375,7 @@ impl Host {
         if grant.to == self.ledger.serving && (serves || grant.to.is_none()) {
             return Some(Report::Changed { fence });
         }
-        let reason = "it ended before the cluster was rebuilt".to_owned();
-        Some(Report::Abandoned { fence, reason })
+        Some(abandoned)
     }
 
     /// An assigned release that the fleet lists as staged, but that is missing from the store.

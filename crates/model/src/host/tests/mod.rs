@@ -10,6 +10,7 @@ mod drains;
 mod effects;
 mod failures;
 mod health;
+mod lost_log;
 mod migrations;
 mod phases;
 mod prestart;
@@ -88,6 +89,7 @@ fn idle_assignment(current: Option<&str>) -> ServiceAssignment {
         parked_by: None,
         held_by_system: false,
         falls_back: false,
+        incarnation: Default::default(),
         excluded_by: None,
         availability: if current.is_some() { Availability::In } else { Availability::Out },
         staged: BTreeSet::new(),

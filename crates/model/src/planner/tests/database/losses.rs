@@ -10,7 +10,7 @@ fn saved(fixture: &Fixture, host: u32) -> Checkpoints {
 }
 
 /// The enrolment with which a host would join another cluster now.
-fn disk(fixture: &Fixture, host: u32) -> Enrolment {
+pub(super) fn disk(fixture: &Fixture, host: u32) -> Enrolment {
     let (service, checkpoint) = saved(fixture, host).services.pop_first().unwrap();
     let serving = fixture.harness.fleet.hosts[&h(host)].services[&service].current.clone();
     let mut holdings =
@@ -40,7 +40,7 @@ pub(super) fn lose_log(fixture: &mut Fixture) -> String {
 }
 
 /// A fleet recovered from a log that ends before the push of `m`, and the newer disk of h1.
-fn outdated() -> (Fixture, Enrolment) {
+pub(super) fn outdated() -> (Fixture, Enrolment) {
     let mut fixture = Fixture::new();
     let copy = fixture.harness.fleet.clone();
     fixture.submit(WEB, push(plain_release("m")));
@@ -59,7 +59,7 @@ fn blocked() -> Fixture {
     fixture
 }
 
-fn choose(fixture: &mut Fixture, host: Option<u32>) -> Reply {
+pub(super) fn choose(fixture: &mut Fixture, host: Option<u32>) -> Reply {
     fixture
         .harness
         .apply(Mutation::Choose { disk: host.map(h), by: Operator::new("ann", "checked") })

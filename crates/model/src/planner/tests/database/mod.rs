@@ -10,6 +10,7 @@ mod gates;
 mod history;
 mod joint;
 mod losses;
+mod lost_log;
 mod needs_person;
 mod owners;
 mod pace;

@@ -11,7 +11,7 @@ fn backup() -> JobName {
 }
 
 /// Gives the release a manifest, whose last service has the job `backup`.
-fn of(application: &str, services: &[&str], release: Release) -> Release {
+pub(super) fn of(application: &str, services: &[&str], release: Release) -> Release {
     let job = JobDefinition {
         name: backup(),
         line: 1,
@@ -35,14 +35,14 @@ fn of(application: &str, services: &[&str], release: Release) -> Release {
     Release { definition: Some(definition.into()), ..release }
 }
 
-fn shop() -> Fixture {
+pub(super) fn shop() -> Fixture {
     let mut fixture = Fixture::partners();
     fixture
         .submit(WEB, push_with(of("shop", &[WEB, WORKER], schema_release(5, 4)), &[WORKER], true));
     fixture
 }
 
-fn with_vacant_worker() -> Fixture {
+pub(super) fn with_vacant_worker() -> Fixture {
     let mut fixture = shop();
     remove_worker(&mut fixture);
     for (host, removal) in fixture.service(WORKER).removals().clone() {
@@ -54,18 +54,18 @@ fn with_vacant_worker() -> Fixture {
     fixture
 }
 
-fn job_services(fixture: &Fixture) -> Vec<&'static str> {
+pub(super) fn job_services(fixture: &Fixture) -> Vec<&'static str> {
     [WEB, WORKER]
         .into_iter()
         .filter(|service| fixture.harness.fleet.defined_jobs(&name(service)).next().is_some())
         .collect()
 }
 
-fn run_job() -> Request {
+pub(super) fn run_job() -> Request {
     Request::RunJob { job: backup(), host: None }
 }
 
-fn start_job(fixture: &mut Fixture, service: &str) {
+pub(super) fn start_job(fixture: &mut Fixture, service: &str) {
     fixture.submit(service, run_job());
     let JobRun { host, fence, job, .. } =
         fixture.service(service).jobs()[&backup()].lock.clone().unwrap();
