@@ -49,6 +49,11 @@ fn job_seeds_pass() {
 }
 
 #[test]
+fn recovery_seeds_pass() {
+    assert_seeds_pass("--recoveries --gates --cron --fast", 10);
+}
+
+#[test]
 fn system_seeds_pass() {
     assert_seeds_pass("--systems", 20);
 }

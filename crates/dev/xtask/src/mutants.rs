@@ -84,6 +84,9 @@ struct Mutant {
     /// Run the simulator with `--cron`.
     #[serde(default)]
     cron: bool,
+    /// Run the simulator with `--recoveries`.
+    #[serde(default)]
+    recoveries: bool,
     /// The replay of the recorded logs must also detect the bug.
     #[serde(default)]
     replay: bool,

@@ -26,6 +26,7 @@ pub(crate) enum Exception {
     EmptyFirstWave,
     SystemFirst,
     RestoredRollback,
+    DequeuedRollback,
     DeferredUndo,
     Suspended,
     StuckHostTakenOver,
@@ -41,10 +42,15 @@ pub(crate) enum Exception {
     LostStart,
     NoJobHost,
     UnfitJobRelease,
+    MovedJob,
     ResolvedEarly,
+    SoakAfterLoss,
     NoWitness,
     AbsentHost,
     Discarded,
+    SecondLoss,
+    NoLedger,
+    DeployedAnyway,
 }
 
 labels! {
@@ -67,6 +73,7 @@ labels! {
     Exception::EmptyFirstWave => "P19: first wave lost its hosts",
     Exception::SystemFirst => "P19: new host awaits its system",
     Exception::RestoredRollback => "P19: a restore ends a rollback",
+    Exception::DequeuedRollback => "P19: a stop ends a queued rollback",
     Exception::DeferredUndo => "joint: deferred undo",
     Exception::Suspended => "P1: stopped during a rollout",
     Exception::StuckHostTakenOver => "P5: stuck host is taken over",
@@ -82,10 +89,15 @@ labels! {
     Exception::LostStart => "P24: recovery with a wrong clock",
     Exception::NoJobHost => "P24: no host for a job",
     Exception::UnfitJobRelease => "P24: unfit or quarantined release",
+    Exception::MovedJob => "P24: job has moved away",
+    Exception::SoakAfterLoss => "P4: soak after a lost log",
     Exception::ResolvedEarly => "P24: running migration was resolved",
-    Exception::NoWitness => "recoveries: no witness had joined",
-    Exception::AbsentHost => "recoveries: host had not joined",
-    Exception::Discarded => "recoveries: discarded by a person",
+    Exception::NoLedger => "P2: log and migrating host are lost",
+    Exception::NoWitness => "P25: no witness had joined",
+    Exception::AbsentHost => "P25: host had not joined",
+    Exception::Discarded => "P25: discarded by a person",
+    Exception::SecondLoss => "P25: lost again before it arrived",
+    Exception::DeployedAnyway => "P25: deployed over a lost migration",
 }
 
 impl Coverage {

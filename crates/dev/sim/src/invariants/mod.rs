@@ -187,8 +187,13 @@ impl Invariants {
         self.intent.on_entry(applied)?;
         recorded::on_entry(applied)?;
         rollbacks::on_entry(applied, |rollback| {
+            // A stop for a restore suspends the active rollout, and empties the queue.
+            let active = applied.after.services[&rollback.service].active();
+            let is_dequeued = applied.request() == Some(&Request::Stop)
+                && active.is_some_and(|active| self.outages.is_suspended(active));
             world
                 .exempts(Exception::RestoredRollback, applied.invalidates_rollback(world, rollback))
+                || world.exempts(Exception::DequeuedRollback, is_dequeued)
         })?;
         if world.scenario.database.is_some() {
             self.floor.on_entry(world, applied);

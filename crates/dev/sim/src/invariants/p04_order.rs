@@ -89,9 +89,14 @@ pub(crate) fn check_change_end(
     let has_served =
         |soak| in_service_since.is_some_and(|in_service_since| in_service_since + soak <= world.at);
     // The soak that a release defines reaches the host with its grant. Once an operator has broken
-    // the slot, only the policy's soak applies.
+    // the slot, or the log is lost, only the policy's soak applies.
     let has_lost_slot = overrides.had_slot_broken(instance) && has_served(ms(shortest) * 9 / 10);
-    if !has_served(soak) && !world.exempts(Exception::SoakAfterBrokenSlot, has_lost_slot) {
+    let has_lost_grant = world.recoveries.interrupted.contains(&fence)
+        && has_served(ms(shortest.min(ledger.policy.soak)) * 9 / 10);
+    if !has_served(soak)
+        && !world.exempts(Exception::SoakAfterLoss, has_lost_grant)
+        && !world.exempts(Exception::SoakAfterBrokenSlot, has_lost_slot)
+    {
         let since = in_service_since.map_or_else(
             || "never".to_owned(),
             |in_service_since| format!("for {} ms", world.at - in_service_since),

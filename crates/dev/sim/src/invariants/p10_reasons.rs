@@ -14,7 +14,7 @@ use model::{
         EventKind, Fleet, Halt, HaltedPhase, Mutation, PartState, Rollout, RolloutPhase, Service,
         Step,
     },
-    planner::Hold,
+    planner::{Hold, HoldReason},
 };
 
 use super::{AppliedEntry, Verdict};
@@ -75,10 +75,12 @@ pub(crate) fn check_plan(world: &World, leader: &Leader, fleet: &Fleet) -> Verdi
     Ok(())
 }
 
-/// Whether a hold names this rollout, or names no rollout and no host outside it.
+/// Whether a hold names this rollout, blocks the whole service, or names no rollout and no host
+/// outside it.
 fn applies_to(hold: &Hold, rollout: &Rollout) -> bool {
     match (hold.rollout, hold.why.host()) {
         (Some(id), _) => id == rollout.id,
+        (None, _) if matches!(hold.why, HoldReason::DiskAhead { .. }) => true,
         (None, host) => host.is_none_or(|host| rollout.parts.contains_key(host)),
     }
 }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use model::{
     Fence, JobName, Release, ServiceName,
-    definition::Schedule,
+    definition::{JobDefinition, Schedule},
     fleet::{
         Fleet, JobReport, JobRun, JobStep, JobTrigger, Lock, Mutation, Obstacle, Reply, Report,
         Request, Rollout, Task,
@@ -309,9 +309,19 @@ pub(crate) fn overdue_job(world: &World) -> Option<&JobName> {
     };
     world.services.iter().enumerate().find_map(|(number, name)| {
         let release = world.service_record(number)?.last_completed()?;
-        let job = release.jobs(name).find(|job| !has_run(&job.command))?;
+        let job = release
+            .jobs(name)
+            .find(|job| !has_run(&job.command) && !is_elsewhere(world, name, job))?;
         (!cannot_run(world, number, release)).then_some(&job.name)
     })
+}
+
+/// Whether the fleet has given the job to another service. That service may have dropped it since.
+fn is_elsewhere(world: &World, name: &ServiceName, job: &JobDefinition) -> bool {
+    let mut homes =
+        world.invariants.iter().flat_map(|it| it.jobs.homes.get(&job.command)).flatten();
+    world.fleet.defined_jobs(name).all(|it| it.name != job.name)
+        && world.exempts(Exception::MovedJob, homes.any(|home| home != name))
 }
 
 fn cannot_run(world: &World, number: ServiceIndex, release: &Release) -> bool {

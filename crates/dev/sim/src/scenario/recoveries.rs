@@ -25,6 +25,8 @@ pub(crate) enum RecoveryEvent {
     LoseDuringTask(Loss),
     /// `cluster recover --from`, over a cluster that has adopted its hosts.
     RestoreBackup,
+    /// An operator looks for a disk that is ahead of the log.
+    Choose,
     /// An operator begins to remove the last service.
     Remove(Reuse),
     /// That operator takes the next step.
@@ -80,6 +82,8 @@ impl Scenario {
     pub(crate) fn with_recoveries(mut self) -> Self {
         let mut rng = Rng::new(self.seed, 811);
         self.has_recoveries = true;
+        // Frequent snapshots are slow, and the other modes cover them.
+        self.noise.snapshot = self.noise.snapshot.max(150);
         self.items.retain(|(_, item)| *item != Item::Job(JobEvent::Recover));
         let end = self.items.last().map_or(0, |(at, _)| *at).max(60_000);
 

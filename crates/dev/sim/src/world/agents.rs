@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use model::{
     HostId, ReleaseId, Revision,
-    fleet::{Assignment, Declaration, Enrolment, Fleet, Mutation, Reply, SUPPORTED_LEVEL},
+    fleet::{
+        Assignment, Checkpoints, Declaration, Enrolment, Fleet, Mutation, Reply, SUPPORTED_LEVEL,
+    },
     host::{Answer, Event, Host, Ledger},
 };
 
-use super::{
-    Keeper, MAX_INSTANCES, Origin, SimEvent, World, jobs::JobAgent, recoveries::CheckpointFile,
-};
+use super::{Keeper, MAX_INSTANCES, Origin, SimEvent, World, jobs::JobAgent};
 use crate::{HostIndex, SimTime, clock::Clock};
 
 /// The time between a host's status reports to the leader.
@@ -52,7 +52,7 @@ pub(crate) struct HostSim {
     pub(crate) planned_crash: Option<(u32, u64)>,
     pub(crate) disks: Vec<Disk>,
     /// Written only with `--recoveries`.
-    pub(super) checkpoints: CheckpointFile,
+    pub(super) checkpoints: Checkpoints,
     /// Releases that were ever staged here, for each service.
     pub(crate) ever_staged: Vec<std::collections::BTreeSet<ReleaseId>>,
     pub(crate) keepers: Vec<[Keeper; MAX_INSTANCES]>,
@@ -102,6 +102,8 @@ pub(crate) struct Agent {
     pub(super) level: u32,
     /// It declares its services only once the fleet has this level.
     pub(super) awaited_level: Option<u32>,
+    /// The checkpoints that a full disk has kept it from saving.
+    pub(super) unsaved: Option<Checkpoints>,
     pub(super) jobs: JobAgent,
 }
 
@@ -146,7 +148,7 @@ impl World {
             removed: false,
             is_delivery_pending: false,
             planned_crash: None,
-            checkpoints: CheckpointFile::default(),
+            checkpoints: Checkpoints::default(),
             disks: vec![Disk::default(); services],
             ever_staged: vec![std::collections::BTreeSet::new(); services],
             keepers: (0..services).map(|_| Default::default()).collect(),
@@ -191,6 +193,7 @@ impl World {
             view: None,
             level: 0,
             awaited_level: None,
+            unsaved: None,
             jobs: JobAgent::default(),
         });
         let run = node.run_count;

@@ -383,12 +383,7 @@ impl World {
         self.settling = true;
         self.armed_faults.clear();
         self.abandon_removal();
-        self.settle_deadline = self.at
-            + if std::env::var_os("SHORT").is_some() {
-                900_000
-            } else {
-                super::settling::SETTLE_LIMIT_MS
-            };
+        self.settle_deadline = self.at + super::settling::SETTLE_LIMIT_MS;
         self.network.heal();
         for balancer in &mut self.balancers {
             balancer.throttled = 0;

@@ -42,9 +42,7 @@ impl World {
             self.resolve_database_holds();
         }
         self.resolve_gate_holds();
-        if self.scenario.has_recoveries {
-            self.resolve_recovery_holds();
-        }
+        self.resolve_recovery_holds();
         // Some holds show only while a window is open. Shift the rounds, so that they do not always
         // find it closed.
         let drift = if self.gates.is_some() { 1100 } else { 0 };
@@ -191,7 +189,7 @@ impl World {
             })
     }
 
-    fn host_is_settled(&self, host: HostIndex, number: ServiceIndex) -> bool {
+    pub(super) fn host_is_settled(&self, host: HostIndex, number: ServiceIndex) -> bool {
         let node = &self.hosts[host];
         let Some(agent) = &node.agent else { return false };
         let ledger = agent.machines[number].host.ledger();

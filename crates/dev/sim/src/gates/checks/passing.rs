@@ -106,9 +106,8 @@ impl Gates {
                 self.check_and_mark_started(fleet, active, moment)?;
             }
             // A new host may have to migrate for the completed release.
-            let migrated = lock
-                .map(|it| &it.release)
-                .filter(|it| !is_contract && Some(*it) != service.last_completed());
+            let migrated =
+                lock.map(|it| &it.release).filter(|it| !is_contract && !is_completed(service, it));
             if migrated.is_some() && migrated == active.target.as_ref() {
                 self.check_and_mark_started(fleet, active, moment)?;
                 let is_frozen = self.record.is_frozen_for(active)
@@ -380,4 +379,13 @@ fn exceeds_canary(record: &Record, fleet: &Fleet, rollout: &Rollout, wave: &[Hos
         }
     }
     rollout.kind == RolloutKind::Push && added > 0 && service.policy.canary.get() < earlier + added
+}
+
+/// Whether this is the last completed release. Other secrets make no difference, unless a restore
+/// has undone its migration.
+fn is_completed(service: &Service, release: &model::Release) -> bool {
+    let is_undone = service.migrations().get(&release.id).is_some_and(|it| it.undone);
+    service
+        .last_completed()
+        .is_some_and(|last| last == release || last.id == release.id && !is_undone)
 }

@@ -23,6 +23,8 @@ pub(super) struct TaskRun {
     database: DatabaseId,
     per: MigratePer,
     has_started: bool,
+    /// Its host no longer has the record of the grant.
+    has_lost_ledger: bool,
     /// The oldest generation that works after it.
     floor: u32,
     /// The services that must be down while it runs.
@@ -33,12 +35,28 @@ pub(super) struct TaskRun {
     absent: BTreeSet<(HostIndex, ServiceIndex)>,
     /// An operator has declared that it has ended, and may have allowed another run.
     is_resolved: bool,
+    /// The number of clusters before the one that granted it.
+    cluster: u32,
+    /// A later cluster has accepted a push or rollback. Those do not wait for unknown results.
+    is_passed_over: bool,
 }
 
 impl TaskRun {
     fn is_running(&self, world: &World) -> bool {
         let run = world.keeper(self.instance).migration.as_ref();
         run.is_some_and(|run| run.fence == self.lock.fence && run.end.is_none())
+    }
+
+    fn must_run_alone(&self, world: &World) -> bool {
+        !self.is_resolved && !world.exempts(Exception::DeployedAnyway, self.is_passed_over)
+    }
+
+    /// Whether the log of an earlier run is lost, and its host has not shown its ledger. Checkpoints
+    /// name only the latest releases.
+    fn cannot_know(&self, world: &World, earlier: &Self) -> bool {
+        let Instance { host, service, .. } = earlier.instance;
+        let lacks_ledger = earlier.has_lost_ledger || self.absent.contains(&(host, service));
+        world.exempts(Exception::NoLedger, earlier.cluster < self.cluster && lacks_ledger)
     }
 
     fn repeats(&self, earlier: &Self) -> bool {
@@ -95,6 +113,8 @@ impl Facts {
             let sharing = world.scenario.sharing_database(service);
             for (run, _) in self.tasks.iter_mut().filter(|it| sharing.contains(&it.1.service)) {
                 run.on_request(world, request);
+                run.is_passed_over |= run.cluster < world.recoveries.lost_clusters
+                    && matches!(applied.reply, Reply::Accepted(_));
             }
         }
         for (service, name) in world.services.iter().enumerate() {
@@ -136,6 +156,7 @@ impl Facts {
             database: world.database_of(service, &release.id),
             per: migrations.map_or(MigratePer::Fleet, |migrations| migrations.per),
             has_started: false,
+            has_lost_ledger: false,
             floor: if lock.task == Task::Contract {
                 release.generation()
             } else {
@@ -145,19 +166,16 @@ impl Facts {
             broken,
             absent: self.absent.clone(),
             is_resolved: false,
+            cluster: world.recoveries.lost_clusters,
+            is_passed_over: false,
         }
     }
 
-    pub(super) fn forget_per_host_tasks(
-        &mut self,
-        host: HostIndex,
-        services: &Range<ServiceIndex>,
-    ) {
-        self.tasks.retain(|(run, trail)| {
-            run.per == MigratePer::Fleet
-                || run.instance.host != host
-                || !services.contains(&trail.service)
-        });
+    pub(super) fn forget_ledgers(&mut self, host: HostIndex, services: &Range<ServiceIndex>) {
+        for (run, trail) in &mut self.tasks {
+            run.has_lost_ledger |= run.instance.host == host && services.contains(&trail.service);
+        }
+        self.tasks.retain(|(run, _)| run.per == MigratePer::Fleet || !run.has_lost_ledger);
     }
 
     fn started_on(&self, database: DatabaseId) -> impl Iterator<Item = &(TaskRun, Trail)> {
@@ -175,14 +193,16 @@ impl Facts {
         };
         let (run, _) = &self.tasks[index];
         for (earlier, trail) in self.started_on(run.database) {
-            let problem = if run.repeats(earlier) {
-                "again"
-            } else if earlier.is_running(world) {
-                "while another program runs"
-            } else {
-                continue;
-            };
-            if !earlier.is_resolved && !run.is_resolved && trail.binds(world) {
+            let problem =
+                if run.repeats(earlier) && !earlier.is_resolved && !run.cannot_know(world, earlier)
+                {
+                    "again"
+                } else if earlier.is_running(world) && earlier.must_run_alone(world) {
+                    "while another program runs"
+                } else {
+                    continue;
+                };
+            if !run.is_resolved && trail.binds(world) {
                 let MigrationLock { task, release, .. } = &run.lock;
                 return Err((
                     "P2",
@@ -222,7 +242,7 @@ impl Facts {
                 ("P14", "below the floor")
             } else if run.broken.contains(&(service, release.clone())) {
                 ("downtime", "by itself after the migration")
-            } else if run.down.contains(&service) && is_running && !run.is_resolved {
+            } else if run.down.contains(&service) && is_running && run.must_run_alone(world) {
                 ("downtime", "during the migration")
             } else {
                 continue;

@@ -1,4 +1,4 @@
-//! A recovery forgets nothing that a host could tell it.
+//! P25: a recovery forgets nothing that a host could tell it.
 //!
 //! A *fact* is something that really happened, such as a migration or a quarantine. This module
 //! follows each fact from the log to the hosts' disks, and from there to the next cluster. It does
@@ -12,7 +12,10 @@ use std::{collections::BTreeSet, ops::Range};
 
 use model::{
     ReleaseId,
-    fleet::{Assignment, Enrolment, JobReport, Mutation, Reply, Report, SUPPORTED_LEVEL},
+    fleet::{
+        Assignment, Enrolment, Fleet, HostService, JobReport, Mutation, Reply, Report,
+        SUPPORTED_LEVEL,
+    },
 };
 
 use super::{AppliedEntry, Verdict};
@@ -44,8 +47,10 @@ pub(crate) struct Facts {
 /// The places that know a fact.
 struct Trail {
     service: ServiceIndex,
-    /// The current cluster has the fact in its log, or a witness has enrolled.
+    /// The current cluster has the fact in its log, or must have taken it from a witness.
     is_known: bool,
+    /// The witnesses that have enrolled, and await the operator's choice.
+    claimants: BTreeSet<HostIndex>,
     is_in_copy: bool,
     witnesses: BTreeSet<HostIndex>,
     /// Why the fleet is no longer bound by the fact.
@@ -57,16 +62,37 @@ impl Trail {
         Self {
             service,
             is_known: true,
+            claimants: BTreeSet::new(),
             is_in_copy: false,
             witnesses: BTreeSet::new(),
             excuse: None,
         }
     }
 
+    fn has_arrived(&self) -> bool {
+        self.is_known || !self.claimants.is_empty()
+    }
+
+    /// Follows the operator's answer to the claims.
+    fn review_claims(&mut self, world: &World, applied: &AppliedEntry<'_>) {
+        if self.claimants.is_empty() {
+            return;
+        }
+        self.is_known |= chosen_disk(world, applied, self.service)
+            .is_some_and(|host| self.witnesses.contains(&host));
+        self.claimants.retain(|host| {
+            claimant(world, applied.after, *host, self.service)
+                .is_some_and(|it| it.excluded.is_none())
+        });
+        if !self.has_arrived() {
+            self.excuse = Some(Exception::Discarded);
+        }
+    }
+
     /// Whether the fleet must respect the fact. Ask this last, because it counts the exceptions.
     fn binds(&self, world: &World) -> bool {
-        !world.exempts(Exception::NoWitness, !self.is_known)
-            && !self.excuse.is_some_and(|excuse| world.exempts(excuse, true))
+        !self.excuse.is_some_and(|excuse| world.exempts(excuse, true))
+            && !world.exempts(Exception::NoWitness, !self.has_arrived())
     }
 }
 
@@ -84,6 +110,10 @@ impl Facts {
 
     pub(crate) fn on_new_cluster(&mut self, world: &World, origin: Origin) {
         for trail in self.trails() {
+            if !trail.is_known && origin != Origin::Backup {
+                trail.excuse.get_or_insert(Exception::SecondLoss);
+            }
+            trail.claimants.clear();
             trail.is_known = match origin {
                 Origin::Empty => false,
                 Origin::Copy => trail.is_in_copy,
@@ -104,8 +134,13 @@ impl Facts {
             return;
         }
         for trail in self.trails() {
-            if trail.is_known && assignment.services.contains_key(&world.services[trail.service]) {
+            if !assignment.services.contains_key(&world.services[trail.service]) {
+                continue;
+            }
+            if trail.is_known {
                 trail.witnesses.insert(host);
+            } else {
+                trail.witnesses.remove(&host);
             }
         }
     }
@@ -115,7 +150,7 @@ impl Facts {
         for trail in self.trails().filter(|trail| services.contains(&trail.service)) {
             trail.witnesses.remove(&host);
         }
-        self.forget_per_host_tasks(host, &services);
+        self.forget_ledgers(host, &services);
     }
 
     pub(super) fn is_absent(&self, host: HostIndex, service: ServiceIndex) -> bool {
@@ -125,11 +160,14 @@ impl Facts {
     pub(super) fn on_entry(&mut self, world: &World, applied: &AppliedEntry<'_>) -> Verdict {
         if let (Mutation::Enrol(enrolment), Reply::Done) = (applied.mutation, applied.reply) {
             self.on_enrolment(world, enrolment);
+        } else if let Mutation::Choose { .. } = applied.mutation {
+            self.record_choice(world, applied);
         } else {
             self.record_releases(world, applied);
         }
         self.record_tasks(world, applied);
-        for trail in self.trails().filter(|trail| !trail.is_known && trail.excuse.is_none()) {
+        self.trails().for_each(|trail| trail.review_claims(world, applied));
+        for trail in self.trails().filter(|trail| !trail.has_arrived() && trail.excuse.is_none()) {
             if world
                 .scenario
                 .sharing_database(trail.service)
@@ -139,6 +177,13 @@ impl Facts {
             }
         }
 
+        for trail in self.freeze.iter_mut().filter(|trail| !trail.has_arrived()) {
+            if (0..world.services.len()).any(|service| is_acting(world, applied, service)) {
+                trail.excuse.get_or_insert(Exception::NoWitness);
+            }
+        }
+
+        check_no_needless_claim(world, applied)?;
         database::check_separation(world, applied)?;
         self.check_restrictions(world)
     }
@@ -147,13 +192,23 @@ impl Facts {
         let host = world.names[&enrolment.host];
         for service in enrolment.declares.keys().filter_map(|name| world.service_number(name)) {
             self.absent.remove(&(host, service));
-            // A host offers nothing of a service that has never run there.
+            // A host need not offer anything of a service that has never run there.
             let ledger = &world.hosts[host].disks[service].ledger;
-            if ledger.release_history().next().is_none() && ledger.migration.is_none() {
+            if ledger.release_history().next().is_none()
+                && ledger.migration.is_none()
+                && !enrolment.holdings.contains_key(&world.services[service])
+            {
                 continue;
             }
             for trail in self.trails().filter(|trail| trail.service == service) {
-                trail.is_known |= trail.witnesses.contains(&host);
+                if !trail.witnesses.contains(&host) {
+                    continue;
+                }
+                if claimant(world, &world.fleet, host, service).is_some() {
+                    trail.claimants.insert(host);
+                } else {
+                    trail.is_known = true;
+                }
             }
         }
     }
@@ -174,4 +229,41 @@ fn is_acting(world: &World, applied: &AppliedEntry<'_>, service: ServiceIndex) -
             .after
             .hosts_declaring(name)
             .any(|(_, record)| applied.new_change(record).is_some())
+}
+
+/// The host's record, if its disk awaits a choice.
+fn claimant<'a>(
+    world: &World,
+    fleet: &'a Fleet,
+    host: HostIndex,
+    service: ServiceIndex,
+) -> Option<&'a HostService> {
+    let record = fleet.hosts.get(&world.hosts[host].name).filter(|it| it.departed.is_none())?;
+    record
+        .services
+        .get(&world.services[service])
+        .map(AsRef::as_ref)
+        .filter(|it| it.claim().is_some())
+}
+
+/// The host whose disk this entry has chosen for the service.
+fn chosen_disk(
+    world: &World,
+    applied: &AppliedEntry<'_>,
+    service: ServiceIndex,
+) -> Option<HostIndex> {
+    let Mutation::Choose { disk: Some(name), .. } = applied.mutation else { return None };
+    let host = world.names[name];
+    let has_ended = claimant(world, applied.before, host, service).is_some()
+        && claimant(world, applied.after, host, service).is_none();
+    has_ended.then_some(host)
+}
+
+/// Restarts, lagging replicas and removals never make the operator choose.
+fn check_no_needless_claim(world: &World, applied: &AppliedEntry<'_>) -> Verdict {
+    let mut records = applied.after.present().flat_map(|(_, host)| host.services.values());
+    if world.recoveries.lost_clusters == 0 && records.any(|record| record.claim().is_some()) {
+        return Err(("P25", "a disk is ahead of a log that has lost nothing".into()));
+    }
+    Ok(())
 }

@@ -5,11 +5,13 @@ use std::collections::BTreeSet;
 
 use model::{
     Release, ReleaseId,
-    fleet::{JobRun, Mutation},
+    fleet::{JobRun, Mutation, Outcome, RolloutKind},
 };
 
-use super::{AppliedEntry, Facts, Trail, Verdict};
-use crate::{HostIndex, ServiceIndex, invariants::p24_jobs::command_of, world::World};
+use super::{AppliedEntry, Facts, Trail, Verdict, chosen_disk};
+use crate::{
+    HostIndex, ServiceIndex, coverage::Exception, invariants::p24_jobs::command_of, world::World,
+};
 
 pub(super) struct Completion {
     release: Release,
@@ -40,10 +42,13 @@ impl Facts {
             let added = new.keys().filter(|id| !old.contains_key(*id));
             self.quarantines.extend(added.map(|id| (id.clone(), Trail::new(service))));
 
-            let has_completed =
-                before.active_id().and_then(|id| after.rollouts().get(&id)).is_some_and(
-                    |rollout| rollout.outcome() == Some(&model::fleet::Outcome::Completed),
-                );
+            let has_completed = before
+                .active_id()
+                .and_then(|id| after.rollouts().get(&id))
+                .is_some_and(|rollout| {
+                    rollout.outcome() == Some(&Outcome::Completed)
+                        && matches!(rollout.kind, RolloutKind::Push | RolloutKind::Rollback)
+                });
             if has_completed || after.is_removed() {
                 self.completions.retain(|(_, trail)| trail.service != service);
                 self.completions.extend(after.last_completed().cloned().map(|release| {
@@ -54,6 +59,17 @@ impl Facts {
             {
                 let open = after.active().into_iter().chain(after.next());
                 completion.requested.extend(open.flat_map(|it| &it.target).map(|it| it.id.clone()));
+            }
+        }
+    }
+
+    /// The choice of a disk discards what only the log says about releases.
+    pub(super) fn record_choice(&mut self, world: &World, applied: &AppliedEntry<'_>) {
+        let completions = self.completions.iter_mut().map(|(_, trail)| trail);
+        for trail in completions.chain(self.quarantines.iter_mut().map(|(_, trail)| trail)) {
+            let chosen = chosen_disk(world, applied, trail.service);
+            if trail.is_known && chosen.is_some_and(|host| !trail.witnesses.contains(&host)) {
+                trail.excuse = Some(Exception::Discarded);
             }
         }
     }
@@ -77,7 +93,8 @@ impl Facts {
         Ok(())
     }
 
-    /// A host leaves the last completed release only for the target of a later rollout.
+    /// A host leaves the last completed release only for the target of a later rollout, or to finish
+    /// a change that it began before the loss.
     pub(in crate::invariants) fn check_start(
         &self,
         world: &World,
@@ -89,13 +106,16 @@ impl Facts {
         for (Completion { release: completed, requested }, trail) in &self.completions {
             if trail.service == service
                 && ledger.serving.as_ref().is_some_and(|serving| serving.id == completed.id)
-                && ledger.change.as_ref().is_some_and(|change| change.phase.is_updating())
+                && ledger.change.as_ref().is_some_and(|change| {
+                    change.phase.is_updating()
+                        && !world.recoveries.interrupted.contains(&change.fence)
+                })
                 && release.id != completed.id
                 && !requested.contains(&release.id)
                 && trail.binds(world)
             {
                 return Err((
-                    "recovery",
+                    "P25",
                     format!("h{host} goes back from {} to {} by itself", completed.id, release.id),
                 ));
             }

@@ -1,23 +1,34 @@
 //! Hosts save checkpoints, and offer them to a new cluster when they enrol.
 
-use std::collections::BTreeMap;
-
 use model::{
-    ClusterId, Incarnation, ServiceName,
-    fleet::{Assignment, Checkpoint, Enrolment, Holdings, LEVEL_5},
+    Incarnation,
+    fleet::{Assignment, Checkpoints, Enrolment, Holdings, Mutation, Report, since},
 };
 
-use crate::{HostIndex, world::World};
-
-#[derive(Default)]
-pub(crate) struct CheckpointFile {
-    cluster: Option<ClusterId>,
-    services: BTreeMap<ServiceName, Checkpoint>,
-}
+use crate::{
+    HostIndex, ServiceIndex,
+    world::{Origin, World},
+};
 
 impl World {
     pub(super) fn ledger_incarnation(&self, host: HostIndex) -> Option<Incarnation> {
         self.hosts[host].disks.iter().filter_map(|disk| disk.ledger.newest_incarnation()).max()
+    }
+
+    /// The fleet level that a new cluster needs to adopt the host's checkpoints.
+    pub(super) fn adoption_level(&self, host: HostIndex) -> u32 {
+        self.hosts[host].checkpoints.level.max(since::ADOPTION)
+    }
+
+    fn holdings(
+        &self,
+        host: HostIndex,
+        service: ServiceIndex,
+        checkpoints: &Checkpoints,
+    ) -> Holdings {
+        let disk = &self.hosts[host].disks[service];
+        let saved = checkpoints.services.get(&self.services[service]).cloned();
+        Holdings { batches: disk.batches.clone(), ..Holdings::of_service(&disk.ledger, saved) }
     }
 
     /// Adds what the host has on its disk to an enrolment.
@@ -35,19 +46,18 @@ impl World {
                 .migrated_before
                 .insert(name.clone(), disk.ledger.migrated_before.clone().into());
 
-            let saved = node.checkpoints.services.get(name).cloned();
-            let mut holdings = Holdings::of_service(&disk.ledger, saved);
-            holdings.batches.clone_from(&disk.batches);
+            let holdings = self.holdings(host, service, &node.checkpoints);
             if is_new_cluster && !holdings.is_empty() {
                 enrolment.holdings.insert(name.clone(), holdings);
             }
         }
 
+        let level = self.adoption_level(host);
         let Some(agent) = &mut self.hosts[host].agent else { return };
         let awaits_adoption = !enrolment.holdings.is_empty()
             && self.fleet.predecessors.is_empty()
-            && agent.level < LEVEL_5;
-        agent.awaited_level = awaits_adoption.then_some(LEVEL_5);
+            && agent.level < level;
+        agent.awaited_level = awaits_adoption.then_some(level);
         if awaits_adoption {
             enrolment.declares.clear();
             enrolment.migrated.clear();
@@ -56,30 +66,36 @@ impl World {
         }
     }
 
+    /// Saves the assignment's checkpoints, and takes out the services whose disk is ahead.
     pub(in crate::world) fn save_checkpoints(
         &mut self,
         host: HostIndex,
         assignment: &mut Assignment,
     ) {
-        let cluster = Some(self.cluster());
-        if self.hosts[host].disk_full > 0 {
-            return;
-        }
-        self.delete_removed(host, assignment);
+        let cluster = self.cluster();
+        let node = &mut self.hosts[host];
+        let Some(agent) = &mut node.agent else { return };
+        let mut checkpoints = match agent.unsaved.take() {
+            Some(unsaved) => unsaved,
+            None if node.disk_full > 0 => node.checkpoints.clone(),
+            None => std::mem::take(&mut node.checkpoints),
+        };
 
-        let file = &mut self.hosts[host].checkpoints;
-        if file.cluster != cluster {
-            if assignment.services.is_empty() {
-                return;
-            }
-            *file = CheckpointFile { cluster, services: BTreeMap::new() };
+        for name in checkpoints.receive(&cluster, assignment) {
+            let Some(service) = self.service_number(&name) else { continue };
+            let report = Report::Disk(self.holdings(host, service, &checkpoints).into());
+            let mutation =
+                Mutation::Report { host: self.hosts[host].name.clone(), service: name, report };
+            self.submit(host, Origin::Detached, mutation);
         }
-        file.services.retain(|name, _| !assignment.removals.contains_key(name));
-        for (name, checkpoint) in assignment.checkpoints() {
-            if file.services.get(name).is_none_or(|saved| checkpoint.replaces(saved)) {
-                file.services.insert(name.clone(), checkpoint);
-            }
+
+        let node = &mut self.hosts[host];
+        if node.disk_full == 0 {
+            node.checkpoints = checkpoints;
+            self.delete_removed(host, assignment);
+            self.update_facts(|facts, world| facts.on_saved(world, host, assignment));
+        } else if let Some(agent) = &mut node.agent {
+            agent.unsaved = Some(checkpoints);
         }
-        self.update_facts(|facts, world| facts.on_saved(world, host, assignment));
     }
 }

@@ -8,17 +8,14 @@ use std::sync::Arc;
 
 use model::{
     ClusterId, Fence, Incarnation, ReleaseId,
-    fleet::{
-        Fleet, LEVEL_5, Mutation, Operator, Predecessor, RebuildParams, Reply, SUPPORTED_LEVEL,
-    },
+    fleet::{Fleet, Mutation, Operator, Predecessor, RebuildParams, Reply, SUPPORTED_LEVEL},
 };
 
-pub(crate) use self::disks::CheckpointFile;
 use super::{Instance, SimEvent, World};
 use crate::{
     Coverage, HostIndex, ServiceIndex,
     coverage::{EXCEPTIONS, Group, Names},
-    invariants::recoveries::Origin,
+    invariants::recoveries::{Facts, Origin},
     scenario::{Loss, OTHER_RELEASE, RecoveryEvent},
 };
 
@@ -30,6 +27,9 @@ const CASES: &[&str] = &[
     "loss during a migration",
     "loss during a halted downtime",
     "loss with a quarantine",
+    "choose a disk",
+    "choose the log",
+    "exclude a disk",
     "removal",
     "reuse by the same application",
     "reuse by another application",
@@ -43,6 +43,8 @@ pub(crate) struct Recoveries {
     /// A log was lost, or a service has left its hosts. This ends the checks that need an unbroken
     /// history.
     pub(crate) has_gap: bool,
+    /// The changes that were under way when a log was lost.
+    pub(crate) interrupted: Vec<Fence>,
     /// An earlier state, and its cluster.
     copy: Option<(ClusterId, Arc<Fleet>)>,
     /// The loss that the next task triggers.
@@ -86,6 +88,10 @@ impl World {
             RecoveryEvent::Lose(loss) => self.lose_log(loss),
             RecoveryEvent::LoseDuringTask(loss) => self.recoveries.armed_loss = Some(loss),
             RecoveryEvent::RestoreBackup => self.restore_backup(),
+            RecoveryEvent::Choose => {
+                self.answer_claims();
+                self.schedule_choice();
+            }
             RecoveryEvent::Remove(reuse) => self.begin_removal(reuse),
             RecoveryEvent::ContinueRemoval => self.continue_removal(),
         }
@@ -97,6 +103,11 @@ impl World {
             let delay = self.rng.below(1500);
             self.schedule(delay, SimEvent::Recovery(RecoveryEvent::Lose(loss)));
         }
+    }
+
+    fn schedule_choice(&mut self) {
+        let delay = self.rng.between(1000, 30_000);
+        self.schedule(delay, SimEvent::Recovery(RecoveryEvent::Choose));
     }
 
     fn copy_log(&mut self) {
@@ -116,7 +127,7 @@ impl World {
             }
             Loss::Adopt { .. } => {
                 let mut empty = Fleet::default();
-                empty.level = LEVEL_5;
+                empty.level = self.adoption_level(self.survivor());
                 let fleet = self.rebuilt(empty, self.cluster(), Incarnation::default());
                 self.switch_cluster(fleet, Origin::Empty, "recovery with --adopt");
             }
@@ -155,6 +166,7 @@ impl World {
         let position = Fence { incarnation: backup.incarnation, revision: backup.revision };
         let mut fleet = self.rebuilt(Arc::unwrap_or_clone(backup), cluster, self.fleet.incarnation);
         fleet.keep_adopted(&self.fleet, position);
+        fleet.prefer_log();
         fleet.predecessors.push(self.predecessor(self.cluster(), position.revision));
         self.switch_cluster(fleet, Origin::Backup, "restore over an adoption");
     }
@@ -174,9 +186,10 @@ impl World {
         !self.hosts[host].terminated && self.hosts[host].removal_delay.is_none()
     }
 
-    /// The host that runs `cluster recover`.
+    /// The host that runs `cluster recover`. It has been a member of the lost cluster.
     fn survivor(&self) -> HostIndex {
-        (0..self.hosts.len()).rfind(|host| self.has_disk(*host)).expect("a disk should remain")
+        let hosts = (0..self.hosts.len()).filter(|host| self.has_disk(*host));
+        hosts.max_by_key(|host| self.adoption_level(*host)).expect("a disk should remain")
     }
 
     fn predecessor(&self, cluster: ClusterId, last: model::Revision) -> Predecessor {
@@ -212,8 +225,11 @@ impl World {
 
         self.fleet = Arc::new(fleet);
         self.recoveries.lost_clusters += 1;
+        self.schedule_choice();
         self.recoveries.has_gap = true;
         self.update_facts(|facts, world| facts.on_new_cluster(world, origin));
+        let ledgers = self.hosts.iter().flat_map(|node| &node.disks).map(|disk| &disk.ledger);
+        self.recoveries.interrupted.extend(ledgers.flat_map(|it| &it.change).map(|it| it.fence));
         self.secrets.revoked.clear();
         let now = self.true_wall();
         self.jobs.lost_starts.extend(self.jobs.processes.iter().map(|it| (it.run.fence, now)));
@@ -249,10 +265,7 @@ impl World {
         }
     }
 
-    pub(super) fn update_facts(
-        &mut self,
-        update: impl FnOnce(&mut crate::invariants::recoveries::Facts, &Self),
-    ) {
+    pub(super) fn update_facts(&mut self, update: impl FnOnce(&mut Facts, &Self)) {
         self.check_invariants(|invariants, world| {
             update(&mut invariants.facts, world);
             Ok(())

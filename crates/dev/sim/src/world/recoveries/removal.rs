@@ -21,6 +21,8 @@ const STEP_INTERVAL_MS: u64 = 2000;
 pub(super) struct Progress {
     next: Step,
     is_for_other_application: bool,
+    /// The number of clusters before the one in which the service left its hosts.
+    cluster: u32,
 }
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -65,7 +67,7 @@ impl World {
                 }
             }
             Step::Push => {
-                if self.push_after_removal(service) {
+                if self.is_removal_lost(service) || self.push_after_removal(service) {
                     return;
                 }
             }
@@ -82,6 +84,10 @@ impl World {
 
     fn stop_for_removal(&mut self, service: ServiceIndex) {
         let Some(record) = self.service_record(service) else { return };
+        // The fleet knows an application only from its releases.
+        if record.rollouts().is_empty() && record.completed().is_empty() {
+            return;
+        }
         let is_idle = record.active_id().is_none() && record.migration_lock().is_none();
         if record.stopped().is_none() {
             return self.send_request(service, Request::Stop);
@@ -93,6 +99,7 @@ impl World {
             ledger.is_idle() && ledger.reports.is_empty()
         });
         if is_idle && has_stopped {
+            self.recoveries.removal.cluster = self.recoveries.lost_clusters;
             self.reconfigure(Step::Remove);
         }
     }
@@ -106,6 +113,12 @@ impl World {
                 self.restart_agent(host);
             }
         }
+    }
+
+    /// Whether a recovery has brought the service's database back. The operator then gives up.
+    fn is_removal_lost(&self, service: ServiceIndex) -> bool {
+        self.recoveries.removal.cluster < self.recoveries.lost_clusters
+            && self.service_record(service).is_some_and(|it| *it.database() != Default::default())
     }
 
     fn push_after_removal(&mut self, service: ServiceIndex) -> bool {
