@@ -63,6 +63,12 @@ impl Hold {
             HoldReason::HostSilent { host, holds_slot: true } if migrates(&host) => {
                 HoldReason::MigratorSilent { host }
             }
+            HoldReason::Blocked { obstacle: Obstacle::MayBeBroken { .. } }
+                if state.active().is_none()
+                    && let Some((_, release, host)) = view.unsettled_task() =>
+            {
+                HoldReason::MigrationUnknown { host: host.clone(), release: release.clone() }
+            }
             HoldReason::Blocked {
                 obstacle:
                     obstacle @ (Obstacle::BelowFloor { .. }

@@ -80,6 +80,7 @@ impl Fleet {
                 let Ok(mut context) = self.context(name, writer) else { continue };
                 context.ask_for_running_jobs(host);
                 context.record_saved_release(host, service_holdings);
+                context.keep_unfit_host_drained(host, service_holdings);
             }
         }
     }
@@ -185,6 +186,15 @@ impl ServiceContext<'_> {
         }
     }
 
+    /// P14: a parked host restarts its release without a grant if the log has lost its drain.
+    fn keep_unfit_host_drained(&mut self, host: &HostId, holdings: &Holdings) {
+        let is_unfit = holdings.running.as_ref().is_some_and(|it| !self.service.fits(it));
+        let would_return = self.host(host).is_ok_and(|it| !it.is_drained_or_stopped(self.service));
+        if holdings.is_parked && is_unfit && would_return {
+            let _ = self.drain(host, &Operator::new(host.as_str(), "drained before the recovery"));
+        }
+    }
+
     fn adopt_checkpoint(&mut self, checkpoint: &Checkpoint, by: &Operator) {
         if checkpoint.summary.safeguards.database_since > self.service.database_since() {
             self.leave_database();
@@ -221,7 +231,8 @@ impl ServiceContext<'_> {
     fn adopt_proofs(&mut self, holdings: &Holdings) {
         let Some(adoption) = self.service.adoption.as_mut().map(Arc::make_mut) else { return };
         let completed = holdings.checkpoint.summary.completed.iter().map(|release| &release.id);
-        adoption.proven.extend(completed.chain(&holdings.started).cloned());
+        let migrated = &holdings.checkpoint.summary.safeguards.migrated;
+        adoption.proven.extend(completed.chain(migrated).chain(&holdings.started).cloned());
     }
 
     /// Chooses the completed release and the current secrets from the newest checkpoint and from

@@ -62,6 +62,9 @@ pub struct Safeguards {
     pub quarantine: BTreeMap<ReleaseId, String>,
     /// The releases whose migration may be running.
     pub unsettled: BTreeSet<ReleaseId>,
+    /// The targets whose migration has succeeded.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub migrated: BTreeSet<ReleaseId>,
     /// The releases that a migration may have broken.
     pub broken: BTreeSet<ReleaseId>,
     /// When the service left the database of its former application.

@@ -50,6 +50,20 @@ impl Holdings {
     }
 }
 
+impl Service {
+    /// P14: refuses a disk whose release later rollouts have put below the floor.
+    fn check_return_to(&self, claim: &Holdings) -> Result<(), Refusal> {
+        let summary = &claim.checkpoint.summary;
+        let saved_at = summary.safeguards.milestone.map(|milestone| milestone.at);
+        match summary.completed.last() {
+            Some(release) if self.rollouts().values().any(|it| Some(it.began) > saved_at) => {
+                self.check_floor(release)
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
 impl Summary {
     /// What this saved summary would lose if the host followed the log.
     fn differences(&self, log: &Self) -> Vec<&'static str> {
@@ -67,9 +81,10 @@ impl Summary {
 
         let checks = [
             ("release", has_other_code),
-            ("open rollouts", self.targets.iter().any(|target| !log.targets.contains(target))),
+            ("open rollouts", !log.targets.starts_with(&self.targets)),
             ("database", has_other_database),
             ("quarantines", ours.quarantine.keys().any(|id| !theirs.quarantine.contains_key(id))),
+            ("jobs", ours.job_links != theirs.job_links),
             ("secrets", has_other_secrets),
             ("policy", self.policy != log.policy),
             ("stop", self.is_stopped != log.is_stopped),
@@ -132,6 +147,7 @@ impl Fleet {
             if is_ahead { Some(Disk::Ahead(holdings.clone().into())) } else { accepted };
         context.touch();
         context.reconcile_migration_grants(host, &holdings.migrations);
+        context.settle_started(holdings);
 
         if context.view().check_disks(name).is_err() {
             let changing = context.members().filter(|(_, it)| it.change.is_some());
@@ -162,6 +178,12 @@ impl Fleet {
         }
         if claims.is_empty() {
             return Err(Rejection::NoDiskAhead { host: disk.cloned() }.into());
+        }
+
+        if disk.is_some() {
+            claims
+                .iter()
+                .try_for_each(|(name, claim)| self.services[name].check_return_to(claim))?;
         }
 
         for (name, claim) in claims {

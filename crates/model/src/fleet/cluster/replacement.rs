@@ -98,7 +98,6 @@ impl ServiceContext<'_> {
         let is_adopted = adopted.adoption.is_some();
         let is_partial = adopted.adoption.as_ref().is_some_and(|it| it.checkpoint.is_partial);
         let revision = self.writer.revision;
-        let was_stopped = self.service.stopped().is_some();
 
         if is_newer && self.level >= since::DISK_COMPARISON {
             self.end_outdated_work(adopted);
@@ -107,10 +106,17 @@ impl ServiceContext<'_> {
             self.start_over();
         }
         self.service.merge(adopted, Merge { is_adopted, is_newer, is_partial, revision });
-        if !is_adopted {
-            return;
+        if is_adopted {
+            self.merge_shared(adopted, is_newer);
         }
+        // Hosts may be parked for a stop that only one of the two states had.
+        if self.level >= since::DISK_COMPARISON && self.service.stopped().is_none() {
+            self.start_hosts();
+        }
+    }
 
+    /// Merges what concerns the partners, the hosts or the rollouts too.
+    fn merge_shared(&mut self, adopted: &Service, is_newer: bool) {
         if is_newer {
             self.merge_database(adopted);
             let revoked =
@@ -124,9 +130,6 @@ impl ServiceContext<'_> {
         }
         // The log may predate these jobs, and the hosts that run them.
         self.reset_jobs_after_recovery();
-        if self.level >= since::DISK_COMPARISON && was_stopped && self.service.stopped().is_none() {
-            self.start_hosts();
-        }
     }
 
     /// Ends the adoption and the rollouts that the log has left open.

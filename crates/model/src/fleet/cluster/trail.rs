@@ -48,7 +48,14 @@ impl Trail {
         self.accepted_until = self.accepted_until.max(Some(fence));
     }
 
+    pub(in crate::fleet) fn record_entry(&mut self, writer: &EventWriter) {
+        self.record(Milestone { fence: writer.fence(), at: writer.at });
+    }
+
     fn record(&mut self, milestone: Milestone) {
+        if self.milestones.back().is_some_and(|last| last.fence >= milestone.fence) {
+            return;
+        }
         self.milestones.push_back(milestone);
         if self.milestones.len() > MILESTONES_KEPT
             && let Some(oldest) = self.milestones.pop_front()
@@ -67,9 +74,7 @@ impl Trail {
         if let Some(milestone) = summary.safeguards.milestone {
             self.accept_until(milestone.fence);
             // Later checkpoints need a milestone, or the next recovery could not compare them.
-            if self.milestones.back().is_none_or(|last| last.fence < milestone.fence) {
-                self.record(milestone);
-            }
+            self.record(milestone);
         }
     }
 }
@@ -99,7 +104,7 @@ impl Fleet {
         }
         for (name, service) in &mut self.services {
             if writer.events.iter().any(|event| event.is_milestone_of(name)) {
-                service.trail.record(Milestone { fence: writer.fence(), at: writer.at });
+                service.trail.record_entry(writer);
             }
         }
     }

@@ -1,10 +1,10 @@
 //! Whether a release may run on the database. Grants, new hosts and jobs all ask this.
 
 use crate::{
-    Release, ReleaseId,
+    HostId, Release, ReleaseId, ServiceName,
     fleet::{
-        MigrationState, Obstacle, Service, context::ServiceContext, database::state::DatabaseState,
-        since,
+        Holdings, MigrationState, Obstacle, Rejection, Service, View, context::ServiceContext,
+        database::state::DatabaseState, since,
     },
 };
 
@@ -74,18 +74,39 @@ impl Service {
             || record.is_some_and(|record| matches!(record.fleet, MigrationState::Unknown { .. }))
     }
 
-    /// A release whose migration or contract may still be running, although no lock says so.
-    pub(in crate::fleet) fn unsettled_migration(&self) -> Option<&ReleaseId> {
-        let contract =
-            self.contract().filter(|it| matches!(it.state, MigrationState::Unknown { .. }));
-        self.database.unsettled.iter().find(|release| {
-            self.is_result_unknown(release) || contract.is_some_and(|it| it.release.id == **release)
-        })
+    /// A host on which the result of the release's migration is unknown.
+    fn unknown_on(&self, release: &ReleaseId) -> Option<&HostId> {
+        self.migrations().get(release)?.states().find_map(|(_, state)| state.unknown_on())
     }
+}
 
-    fn is_result_unknown(&self, release: &ReleaseId) -> bool {
-        let mut states = self.migrations().get(release).into_iter().flat_map(|it| it.states());
-        states.any(|(_, state)| matches!(state, MigrationState::Unknown { .. }))
+impl MigrationState {
+    pub(super) fn unknown_on(&self) -> Option<&HostId> {
+        if let Self::Unknown { host, .. } = self { Some(host) } else { None }
+    }
+}
+
+impl<'a> View<'a> {
+    /// A migration or contract that may still be running on the database, although no lock says so.
+    pub(crate) fn unsettled_task(&self) -> Option<(&'a ServiceName, &'a ReleaseId, &'a HostId)> {
+        // An adoption can give the contract to any of the partners.
+        let contract = self.database_services().find_map(|(name, service)| {
+            let contract = service.contract()?;
+            Some((name, &contract.release.id, contract.state.unknown_on()?))
+        });
+        for (name, service) in self.database_services() {
+            for release in &service.database.unsettled {
+                if let Some(host) = service.unknown_on(release) {
+                    return Some((name, release, host));
+                }
+                if contract.is_some()
+                    && service.last_completed().is_some_and(|it| it.id == *release)
+                {
+                    return contract;
+                }
+            }
+        }
+        None
     }
 }
 
@@ -97,9 +118,32 @@ impl DatabaseState {
 }
 
 impl ServiceContext<'_> {
+    /// Refuses to start a possibly broken release while the migration may still be running.
+    pub(in crate::fleet) fn check_settled(&self, release: &Release) -> Result<(), Rejection> {
+        if self.service.active().is_none()
+            && self.service.may_be_broken(release)
+            && let Some((service, target, _)) = self.view().unsettled_task()
+        {
+            return Err(Rejection::MigrationResultUnknown {
+                target: target.to_string(),
+                service: service.clone(),
+            });
+        }
+        Ok(())
+    }
+
+    /// A host starts a release only after its migration has ended.
+    pub(in crate::fleet) fn settle_started(&mut self, holdings: &Holdings) {
+        let saved = &holdings.checkpoint.summary.safeguards.unsettled;
+        self.service
+            .database
+            .unsettled
+            .retain(|id| saved.contains(id) || !holdings.started.contains(id));
+    }
+
     /// Records that the release's migration may be running, if its result is unknown.
     pub(super) fn mark_unsettled(&mut self, release: &ReleaseId) {
-        if self.level >= since::MIGRATION_RISKS && self.service.is_result_unknown(release) {
+        if self.level >= since::MIGRATION_RISKS && self.service.unknown_on(release).is_some() {
             self.service.database.unsettled.insert(release.clone());
         }
     }

@@ -116,6 +116,9 @@ impl ServiceContext<'_> {
     /// Assumes after a recovery that the release's migration and contract have run, as the lost log
     /// may have recorded.
     pub(in crate::fleet) fn presume_applied(&mut self, release: &Release) {
+        if self.is_of_new_owner(release) {
+            return;
+        }
         let schema = release.schema.unwrap_or_default();
         if release.migrates {
             self.raise_floor(schema.tolerates, release, None);

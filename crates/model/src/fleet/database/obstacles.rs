@@ -413,6 +413,6 @@ impl Service {
     pub(in crate::fleet) fn known_releases(&self) -> impl Iterator<Item = &Release> {
         self.completed()
             .iter()
-            .chain(self.rollouts().values().filter_map(|rollout| rollout.target.as_ref()))
+            .chain(self.owned_rollouts().filter_map(|rollout| rollout.target.as_ref()))
     }
 }

@@ -60,7 +60,10 @@ impl ServiceContext<'_> {
         let newest = adoption.clone();
         let later =
             holdings.migrations.iter().filter(|(fence, _)| *fence > newest.checkpoint.position());
-        for release in later.map(|(_, release)| release).chain(&newest.checkpoint.summary.targets) {
+        // Older checkpoints do not say which migrations have ended.
+        let is_old = newest.checkpoint.level() < since::MIGRATION_RISKS;
+        let targets = if is_old { &newest.checkpoint.summary.targets[..] } else { &[] };
+        for release in later.map(|(_, release)| release).chain(targets) {
             self.mark_unsettled(&release.id);
         }
     }
@@ -82,7 +85,7 @@ impl ServiceContext<'_> {
 
             // This fails if no host has declared the partner yet. The two are then linked when its
             // first host enrols.
-            let _ = self.share_with(partner);
+            let _ = self.relink(partner);
         }
         if summary.floor.generation > self.service.database().floor.generation {
             self.set_floor(&summary.floor);
@@ -114,7 +117,7 @@ impl ServiceContext<'_> {
         let Database { partners, floor, contracted, last_backup: _, history: _ } =
             adopted.database();
         for partner in partners {
-            let _ = self.share_with(partner);
+            let _ = self.relink(partner);
         }
         if floor.generation > self.service.database().floor.generation {
             self.set_floor(floor);

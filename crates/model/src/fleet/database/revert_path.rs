@@ -246,6 +246,10 @@ impl View<'_> {
             services: match active {
                 Some(active) if !active.joint.is_empty() => active.joint.clone(),
                 Some(_) => companions(),
+                None if service.is_irreversible() => {
+                    let down = self.database_services().filter(|(_, it)| it.is_irreversible());
+                    down.map(|(name, _)| name.clone()).collect()
+                }
                 None => vec![self.name.clone()],
             },
             revert_path: self.revert_path(),

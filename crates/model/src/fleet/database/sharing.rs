@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use crate::{
     HostId, Policy, Release, ServiceName,
-    fleet::{MigrationState, Migrations, Refusal, Rejection, context::ServiceContext},
+    fleet::{MigrationState, Migrations, Refusal, Rejection, context::ServiceContext, since},
     policy::MigratePer,
 };
 
@@ -133,6 +133,16 @@ impl ServiceContext<'_> {
     /// Merges this service's database with that of `other`. All partners get the higher floor and
     /// every known migration result.
     pub(in crate::fleet) fn share_with(&mut self, other: &ServiceName) -> Result<(), Refusal> {
+        self.link(other, true)
+    }
+
+    /// Restores a link that the log has lost. The services already share their database, so neither a
+    /// running migration nor an old release may prevent that.
+    pub(super) fn relink(&mut self, other: &ServiceName) -> Result<(), Refusal> {
+        self.link(other, self.level < since::MIGRATION_RISKS)
+    }
+
+    fn link(&mut self, other: &ServiceName, is_checked: bool) -> Result<(), Refusal> {
         if self.service.database().partners.contains(other) {
             return Ok(());
         }
@@ -149,14 +159,17 @@ impl ServiceContext<'_> {
             .chain([self.name, other])
             .cloned()
             .collect();
-        self.check_unlocked(&names)?;
+
         let floor =
             std::cmp::max_by_key(&ours.floor, &theirs.database().floor, |floor| floor.generation)
                 .clone();
-        names
-            .iter()
-            .filter_map(|name| view.find_service(name))
-            .try_for_each(|entry| view.check_service(entry, floor.generation))?;
+        if is_checked {
+            self.check_unlocked(&names)?;
+            names
+                .iter()
+                .filter_map(|name| view.find_service(name))
+                .try_for_each(|entry| view.check_service(entry, floor.generation))?;
+        }
         let contracted = ours.contracted.max(theirs.database().contracted);
         let history = ours.history.merged(&theirs.database().history);
         let mut records: Vec<_> = theirs
@@ -166,6 +179,7 @@ impl ServiceContext<'_> {
             .chain(self.service.migrations().clone())
             .collect();
         records.retain(|(_, migrations)| migrations.fleet != MigrationState::Never);
+        records.retain(|(_, it)| is_checked || !matches!(it.fleet, MigrationState::Running { .. }));
         for name in &names {
             self.switch_to(name, |context| {
                 let service = &mut *context.service;

@@ -112,12 +112,13 @@ impl DatabaseState {
         }
     }
 
+    /// Needs the summary's `targets`.
     pub(in crate::fleet) fn checkpoint(&self, summary: &mut Summary) {
         let Self {
             shared,
             migrations,
             lock,
-            contract: _,
+            contract,
             ahead,
             is_restored: _,
             unsettled,
@@ -136,7 +137,22 @@ impl DatabaseState {
         summary.ahead.clone_from(ahead);
         let running =
             lock.iter().filter(|lock| !lock.task.is_backup()).map(|lock| &lock.release.id);
-        summary.safeguards.unsettled = unsettled.iter().chain(running).cloned().collect();
+        let unknown = unsettled.iter().filter(|id| {
+            migrations
+                .get(*id)
+                .is_some_and(|it| it.states().any(|(_, state)| state.unknown_on().is_some()))
+                || contract.as_ref().is_some_and(|it| it.state.unknown_on().is_some())
+        });
+        summary.safeguards.unsettled = unknown.chain(running).cloned().collect();
+        for target in summary.targets.iter().filter(|target| target.migrates) {
+            let list = match migrations.get(&target.id).map(|record| &record.fleet) {
+                // It may start before the host saves another summary.
+                None | Some(MigrationState::Never) => &mut summary.safeguards.unsettled,
+                Some(MigrationState::Succeeded) => &mut summary.safeguards.migrated,
+                Some(_) => continue,
+            };
+            list.insert(target.id.clone());
+        }
         summary.safeguards.broken.clone_from(broken);
         summary.safeguards.database_since = *since;
     }
@@ -184,10 +200,19 @@ impl DatabaseState {
             let is_unknown =
                 record.states().all(|(_, state)| matches!(state, MigrationState::Unknown { .. }));
             let restored = migrations.get(release);
+            if restored.is_some_and(|it| it.per != record.per) && !record.undone {
+                continue;
+            }
             let is_same =
                 restored.is_some_and(|it| it.fleet == record.fleet && it.hosts == record.hosts);
             if restored.is_none() || record.undone || !(is_unknown || is_same) {
-                migrations.insert(release.clone(), record.clone());
+                // P2: the adopted record lacks the results of the hosts that it has not seen.
+                let mut hosts = restored.map(|it| it.hosts.clone()).unwrap_or_default();
+                hosts.extend(record.hosts.clone());
+                migrations.insert(
+                    release.clone(),
+                    Migrations { hosts, ..Migrations::clone(record) }.into(),
+                );
             }
         }
         unsettled.clone_from(&adopted.unsettled);

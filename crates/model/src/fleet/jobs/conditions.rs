@@ -135,12 +135,8 @@ impl<'a> View<'a> {
     }
 
     fn unsettled_migration(&self) -> Option<JobWait> {
-        self.database_services().find_map(|(name, service)| {
-            Some(JobWait::Unsettled {
-                release: service.unsettled_migration()?.clone(),
-                service: name.clone(),
-            })
-        })
+        let (service, release, _) = self.unsettled_task()?;
+        Some(JobWait::Unsettled { service: service.clone(), release: release.clone() })
     }
 
     fn can_run_jobs(&self, host: &HostId, host_service: &HostService, release: &Release) -> bool {

@@ -197,6 +197,9 @@ impl ServiceContext<'_> {
         }
         let links = self.service.jobs.links.get_mut(job);
         let had_moved = links.is_some_and(|links| std::mem::take(&mut links.has_moved));
+        if had_moved {
+            self.service.trail.record_entry(self.writer);
+        }
 
         for (name, other) in &mut self.others {
             let Some(theirs) = other.last_completed() else { continue };
@@ -206,6 +209,9 @@ impl ServiceContext<'_> {
                 other.jobs().contains_key(job) && release.is_related_to(theirs)
             };
             if had_job && !self.service.is_foreign(theirs) {
+                if other.defines_job(name, job) {
+                    other.trail.record_entry(self.writer);
+                }
                 other.job_links_mut(job).has_moved = true;
                 self.service.job_links_mut(job).shared_with.insert((*name).clone());
             } else if had_moved && release.is_related_to(theirs) {

@@ -22,6 +22,11 @@ pub struct Retreat {
 }
 
 impl Service {
+    /// The rollouts since the current application took the service.
+    pub(in crate::fleet) fn owned_rollouts(&self) -> impl Iterator<Item = &Arc<Rollout>> {
+        self.rollouts().values().filter(|rollout| Some(rollout.id) >= self.releases.owned_since)
+    }
+
     /// All known completed releases, ordered by their last completion.
     pub(in crate::fleet) fn lineage(&self) -> Vec<&Release> {
         let mut releases = Vec::new();
@@ -35,9 +40,7 @@ impl Service {
     }
 
     fn completions(&self) -> impl Iterator<Item = &Arc<Rollout>> {
-        self.rollouts()
-            .values()
-            .filter(|rollout| Some(rollout.id) >= self.releases.owned_since)
+        self.owned_rollouts()
             .filter(|rollout| rollout.outcome() == Some(&Outcome::Completed) && !rollout.is_undo())
     }
 

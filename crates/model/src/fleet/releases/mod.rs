@@ -202,6 +202,10 @@ impl Releases {
         if merge.is_newer || !merge.is_adopted {
             for (release, record) in &adopted.quarantine {
                 quarantine.entry(release.clone()).or_insert_with(|| record.clone());
+                // P6: if the hosts have no release, the log's last one would go to them.
+                if adopted.completed.is_empty() {
+                    completed.retain(|known| known.id != *release);
+                }
             }
         }
         if !merge.is_newer {

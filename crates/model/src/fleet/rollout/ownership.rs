@@ -8,7 +8,7 @@ use crate::{
     ApplicationName, Release, ServiceName,
     fleet::{
         EventKind, Operator, PushOptions, Refusal, Rejection, Reply, Service, Warning,
-        context::ServiceContext,
+        context::ServiceContext, since,
     },
 };
 
@@ -61,6 +61,19 @@ impl ServiceContext<'_> {
             self.emit(None, None, EventKind::OperatorAction { action, by: by.clone() });
             self.start_over();
         }
+    }
+
+    /// Whether the release shows that another application took the service from its partners, in a
+    /// part of the log that is lost.
+    pub(in crate::fleet) fn is_of_new_owner(&self, release: &Release) -> bool {
+        let partners = &self.service.database().partners;
+        let pushed = self.service.rollouts().values().rev().find_map(|it| it.target.as_ref());
+        let owner = self.service.owner().or(pushed.and_then(Release::application));
+        let owners = owner.or(self.service.former_owner()).zip(release.application());
+        self.level >= since::NEW_OWNERS
+            && owners.is_some_and(|(old, new)| old != new)
+            && !partners.is_empty()
+            && partners.iter().all(|partner| release.service(partner).is_none())
     }
 
     /// Cuts the service's ties to its former application.

@@ -100,6 +100,7 @@ impl ServiceContext<'_> {
                 declared: Vec::new(),
             });
         }
+        self.check_settled(release)?;
         self.check_not_quarantined(&release.id)
     }
 

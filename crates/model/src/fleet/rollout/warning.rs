@@ -87,6 +87,10 @@ pub enum Warning {
         "{other} has a job {job} too, from another deployinator.toml. After this push they are separate jobs, and both {service} and {other} run theirs. If the job has moved, delete it from the other file and push that"
     )]
     SeparateJobs { job: JobName, service: ServiceName, other: ServiceName },
+    #[error(
+        "the migration of {release} may still be running, and this push does not wait for it. Check it, and record the result: `deployinator migration resolve {release} succeeded|failed|retry --service {service} --reason WHY`"
+    )]
+    UnsettledMigration { service: ServiceName, release: ReleaseId },
 }
 
 fn service_flags(services: &[ServiceName]) -> String {
@@ -234,6 +238,12 @@ impl ServiceContext<'_> {
             view.not_joint_warning(release, pushed)
                 .filter(|_| migrates && service.migrates_per(release) == MigratePer::Fleet),
             service.contract_warning(self.name, release, true),
+            view.unsettled_task().filter(|(_, other, _)| migrates && **other != release.id).map(
+                |(service, other, _)| Warning::UnsettledMigration {
+                    service: service.clone(),
+                    release: other.clone(),
+                },
+            ),
             view.short_soak_warning(release),
             service
                 .stops_first()

@@ -65,8 +65,9 @@ impl Secrets {
             revoked,
         } = self;
         if merge.is_adopted {
-            granted.extend(adopted.granted.iter().cloned());
-            revoked.retain(|host| !granted.contains(host));
+            // Either may be newer, so a revoked holder keeps its values, but needs a new grant.
+            granted.extend(adopted.granted.difference(revoked).cloned());
+            revoked.retain(|host| !adopted.granted.contains(host));
         }
     }
 

@@ -215,7 +215,8 @@ fn cluster_with_a_history_adopts_nothing() {
     };
     fixture.apply(Mutation::Enrol(claim));
     assert_eq!(fixture.fleet.services[&api].completed(), []);
-    assert_eq!(fixture.fleet.services[&api].secrets, Secrets::default());
+    let secrets = &fixture.fleet.services[&api].secrets;
+    assert!(secrets.versions().is_empty() && !secrets.is_granted(&h(2)));
 }
 
 #[test]

@@ -175,6 +175,9 @@ impl Host {
             Some(grant) if grant.revert => {
                 return self.decline(grant.fence, "asked to go back before it had begun", now);
             }
+            Some(grant) if self.has_forgotten(&grant) => {
+                return self.decline(grant.fence, "this host has no record of it", now);
+            }
             Some(grant) if known.port != overlap.port || self.awaits_free_side(&grant) => None,
             Some(grant) if grant.together && self.order_of(&grant).replaces() => {
                 return self.decline(grant.fence, "the old release would have to stop first", now);
@@ -231,6 +234,16 @@ impl Host {
     fn may_have_release(&self, grant: &ChangeGrant) -> bool {
         let needed = if grant.park { None } else { grant.to.as_ref() };
         self.latest.staged.is_none() || needed.is_none_or(|release| self.is_staged(&release.id))
+    }
+
+    /// Whether a recovered log shows progress of a grant that is new to the ledger. The service was
+    /// then removed from this host in between.
+    fn has_forgotten(&self, grant: &ChangeGrant) -> bool {
+        grant.phase > grant.order.first()
+            && self
+                .assigned
+                .as_ref()
+                .is_some_and(|(_, it)| grant.fence.incarnation < it.incarnation)
     }
 
     fn decline(&mut self, fence: Fence, reason: &str, now: Timestamp) {

@@ -57,3 +57,12 @@ fn offers_the_older_schema_during_a_change() {
     ledger.serving = Some(Release { schema, ..release("b") });
     assert_eq!(Holdings::of_service(&ledger, None).running, Some(release("a")));
 }
+
+#[test]
+fn declines_a_recovered_slot_after_its_ledger_was_deleted() {
+    let mut world = serving(NO_CHECKS, None);
+    world.assignment.incarnation = Incarnation(2);
+    world.grant(ChangeGrant { phase: PhaseKind::Parked, ..grant(5, None, None) });
+    world.run(secs(10));
+    assert!(world.reports.iter().any(|report| matches!(report, Report::Abandoned { .. })));
+}

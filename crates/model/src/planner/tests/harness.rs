@@ -80,8 +80,12 @@ impl Harness {
 
     pub(super) fn apply(&mut self, mutation: Mutation) -> Reply {
         self.sequence += 1;
-        let command =
-            Command { proposer: "test".into(), sequence: self.sequence, at: WallTime(0), mutation };
+        let command = Command {
+            proposer: "test".into(),
+            sequence: self.sequence,
+            at: WallTime(self.now.0),
+            mutation,
+        };
         let revision = Revision(self.fleet.revision.0 + 1);
         let reply = self.fleet.apply(revision, &command);
         crate::test_log::save(revision, &command);

@@ -80,7 +80,12 @@ fn migrating_in_downtime() -> Fixture {
 fn tolerated_release_stays_down_during_a_lost_downtime() {
     let mut fixture = migrating_in_downtime();
     assert_eq!(lose_log(&mut fixture), "");
+    fixture.assert_held("migration_unknown");
+    fixture.expect_refusal(WEB, Request::Revert(Revert::default()));
+
+    assert_eq!(fixture.submit(WEB, resolve("m1", Verdict::Retry)), "");
     fixture.assert_held("database_migrated");
+    assert_eq!(fixture.submit(WEB, Request::Revert(Revert::default())), "h1 a, h2 a");
 }
 
 #[test]
@@ -148,13 +153,10 @@ fn lost_version_of_secrets_is_not_awaited() {
 }
 
 #[test]
-fn adopted_checkpoint_is_compared_in_the_next_recovery() {
+fn adopted_checkpoint_has_a_milestone_to_compare() {
     let mut fixture = Fixture::new();
-    let copy = fixture.harness.fleet.clone();
-    fixture.submit(WEB, push(plain_release("b")));
     lose_log(&mut fixture);
-    fall_back_to(&mut fixture, copy);
-    assert!(record(&fixture, 1).claim().is_some());
+    assert!(holdings(&mut disk(&fixture, 1)).checkpoint.summary.safeguards.milestone.is_some());
 }
 
 #[test]
@@ -296,4 +298,145 @@ fn job_moves_in_a_renaming_push() {
     }
     fixture.submit(WEB, request);
     assert_eq!(job_services(&fixture), [WEB]);
+}
+
+#[test]
+fn migration_whose_success_was_saved_needs_no_verdict() {
+    let mut fixture = Fixture::new();
+    fixture.failing_action = "h1 m";
+    fixture.submit(WEB, push_with(plain_release("m"), &[WORKER], true));
+    lose_log(&mut fixture);
+    assert!(!fixture.service(WEB).will_migrate(&plain_release("m")));
+    let fix = crate::advice::Remedy::PushFix(vec![name(WEB), name(WORKER)]);
+    assert!(
+        fixture
+            .harness
+            .holds
+            .iter()
+            .any(|(hold, _)| hold.ends_when().remedies().next() == Some(&fix))
+    );
+}
+
+#[test]
+fn push_warns_of_an_unsettled_migration() {
+    let mut fixture = migrating_in_downtime();
+    lose_log(&mut fixture);
+    fixture.submit(WEB, push(schema_release(2, 0)));
+    let (_, push) = fixture.service(WEB).rollouts().last_key_value().unwrap();
+    assert!(push.warnings.iter().any(|it| matches!(it, Warning::UnsettledMigration { .. })));
+}
+
+#[test]
+fn disk_below_a_later_floor_cannot_be_chosen() {
+    let (mut fixture, disk) = outdated();
+    fixture.wait(60);
+    fixture.submit(WEB, push_with(schema_release(1, 1), &[], true));
+    fixture.harness.apply(Mutation::Enrol(disk));
+    assert!(matches!(choose(&mut fixture, Some(1)), Reply::Refused(Refusal::BelowFloor { .. })));
+}
+
+#[test]
+fn lost_migration_of_a_new_owner_leaves_the_partners_alone() {
+    let mut fixture = shop();
+    let grant = Fence {
+        incarnation: fixture.harness.fleet.incarnation,
+        revision: fixture.harness.fleet.revision,
+    };
+    recover(&mut fixture);
+    let migrated = [(name(WORKER), (grant, of("mail", &[WORKER], schema_release(9, 8))))].into();
+    fixture.harness.apply(Mutation::Enrol(Enrolment { migrated, ..enrolment(3, WORKER, false) }));
+    assert_eq!(fixture.floor(), 4);
+}
+
+#[test]
+fn chosen_disk_keeps_the_migrations_of_other_hosts() {
+    let mut fixture = Fixture::new();
+    fixture.submit(WEB, set_policy(|it| it.migrate = MigratePer::Host));
+    fixture.submit(WEB, push(plain_release("m")));
+    let copy = fixture.harness.fleet.clone();
+    fixture.submit(WEB, Request::Quarantine { release: plain_release("b").id });
+    let mut disk = disk(&fixture, 1);
+    holdings(&mut disk).started.insert(plain_release("m").id);
+    fixture.harness.fleet = copy;
+    recover(&mut fixture);
+    fixture.harness.apply(Mutation::Enrol(disk));
+    assert_eq!(choose(&mut fixture, Some(1)), Reply::Done);
+    assert_eq!(
+        fixture.service(WEB).migration(&plain_release("m"), &h(2)),
+        MigrationState::Succeeded
+    );
+}
+
+#[test]
+fn lost_move_of_a_job_is_a_claim_in_its_old_service() {
+    let mut fixture = shop();
+    let copy = fixture.harness.fleet.clone();
+    fixture.submit(WEB, push(of("shop", &[WEB], schema_release(6, 4))));
+    let disk = disk(&fixture, 3);
+    fixture.harness.fleet = copy;
+    recover(&mut fixture);
+    fixture.harness.apply(Mutation::Enrol(disk));
+    assert!(fixture.expect_refusal(WORKER, run_job()).to_string().contains("newer state"));
+}
+
+#[test]
+fn late_partner_is_linked_during_a_migration() {
+    let old = Fixture::partners();
+    let mut fixture = adopt(enrolment(1, WEB, false));
+    fixture.hanging_action = "h1 bin/migrate";
+    fixture.submit(WEB, push(plain_release("m")));
+    fixture.harness.fleet.has_adopted = true;
+    fixture.harness.apply(Mutation::Enrol(disk(&old, 3)));
+    assert_eq!(fixture.service(WEB).database().partners, [name(WORKER)]);
+}
+
+#[test]
+fn chosen_disk_does_not_undo_a_revocation() {
+    let (mut fixture, mut disk) = outdated();
+    holdings(&mut disk).batches.insert(1_u128.into());
+    fixture.harness.apply(Mutation::Enrol(disk));
+    let revocation = SecretsGrant { hosts: [h(1)].into(), future_hosts: true, revoke: true };
+    fixture.submit(WEB, Request::GrantSecrets(revocation));
+    choose(&mut fixture, Some(1));
+    assert!(!fixture.service(WEB).secrets.is_granted(&h(1)));
+}
+
+#[test]
+fn quarantined_release_of_the_log_does_not_stay_current() {
+    let (mut fixture, mut disk) = outdated();
+    holdings(&mut disk).checkpoint.summary.completed.clear();
+    fixture.harness.apply(Mutation::Enrol(disk));
+    choose(&mut fixture, Some(1));
+    assert_eq!(fixture.service(WEB).last_completed(), None);
+}
+
+#[test]
+fn parked_host_below_the_floor_stays_drained() {
+    let mut fixture = Fixture::new();
+    let mut disk = Enrolment { host: h(4), ..disk(&fixture, 1) };
+    holdings(&mut disk).is_parked = true;
+    fixture.submit(WEB, push_with(schema_release(1, 1), &[], true));
+    fixture.harness.apply(Mutation::Enrol(disk));
+    assert!(record(&fixture, 4).parked.is_some());
+}
+
+#[test]
+fn new_owner_cannot_roll_back_to_the_former_one() {
+    let mut fixture = with_vacant_worker();
+    fixture.submit(WORKER, push(of("mail", &[WORKER], plain_release("b"))));
+    let to = Some(plain_release("a").id);
+    fixture.expect_refusal(WORKER, Request::Revert(Revert { to, ..Revert::default() }));
+}
+
+#[test]
+fn disk_is_ahead_once_a_queued_push_has_become_active() {
+    let mut fixture = Fixture::new();
+    fixture.hanging_action = "h1 bin/migrate";
+    for release in ["m", "c"] {
+        fixture.submit(WEB, push(plain_release(release)));
+    }
+    let mut disk = disk(&fixture, 1);
+    let saved = holdings(&mut disk);
+    saved.checkpoint.summary.targets.remove(0);
+    assert_eq!(fixture.harness.fleet.differences(fixture.service(WEB), saved), ["open rollouts"]);
 }
