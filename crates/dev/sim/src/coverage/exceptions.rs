@@ -50,6 +50,7 @@ pub(crate) enum Exception {
     Discarded,
     SecondLoss,
     NoLedger,
+    PresumedRename,
     DeployedAnyway,
 }
 
@@ -90,13 +91,14 @@ labels! {
     Exception::NoJobHost => "P24: no host for a job",
     Exception::UnfitJobRelease => "P24: unfit or quarantined release",
     Exception::MovedJob => "P24: job has moved away",
-    Exception::SoakAfterLoss => "P4: soak after a lost log",
+    Exception::SoakAfterLoss => "P4: soak after a lost grant",
     Exception::ResolvedEarly => "P24: running migration was resolved",
     Exception::NoLedger => "P2: log and migrating host are lost",
+    Exception::PresumedRename => "P25: lost takeover raises the floor",
     Exception::NoWitness => "P25: no witness had joined",
     Exception::AbsentHost => "P25: host had not joined",
     Exception::Discarded => "P25: discarded by a person",
-    Exception::SecondLoss => "P25: lost again before it arrived",
+    Exception::SecondLoss => "P25: second loss came too soon",
     Exception::DeployedAnyway => "P25: deployed over a lost migration",
 }
 

@@ -133,12 +133,13 @@ impl World {
                 continue;
             };
             let versions =
-                if record.secrets.is_granted(&name) { &record.secrets.versions()[..] } else { &[] };
+                if record.secrets.is_granted(&name) { record.secrets.versions() } else { &[] };
             let stored = StoredSecrets {
                 versions: versions.iter().map(|version| version.id).collect(),
                 ..StoredSecrets::default()
             };
-            if self.hosts[host].disk_full != 0 || host_service.secrets == stored {
+            let is_stored = self.hosts[host].disks[number].secrets.is_superset(&stored.versions);
+            if self.hosts[host].disk_full != 0 || host_service.secrets == stored && is_stored {
                 continue;
             }
             if !versions.is_empty() && self.secrets.revoked.contains(&(number, name.clone())) {

@@ -226,9 +226,10 @@ impl Gates {
                 Some(id),
             ) = (&event.kind, &event.service, event.rollout)
                 && let Some(bad) = self.record.entry(name, id).pending_quarantine.take()
-                && applied.after.services[name].rollouts()[by]
-                    .target
-                    .as_ref()
+                && applied.after.services[name]
+                    .rollouts()
+                    .get(by)
+                    .and_then(|it| it.target.as_ref())
                     .is_some_and(|target| target.id != bad)
             {
                 self.record.entry(name, *by).pending_quarantine = Some(bad);

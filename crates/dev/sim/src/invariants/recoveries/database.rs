@@ -8,7 +8,7 @@ use model::{
     policy::MigratePer,
 };
 
-use super::{AppliedEntry, Facts, Trail, Verdict};
+use super::{AppliedEntry, Facts, Trail, Verdict, rejects_claim};
 use crate::{
     HostIndex, ServiceIndex,
     coverage::Exception,
@@ -29,6 +29,8 @@ pub(super) struct TaskRun {
     floor: u32,
     /// The services that must be down while it runs.
     down: Vec<ServiceIndex>,
+    /// The partners whose link to the database an operator had discarded with their disks.
+    unlinked: Vec<ServiceIndex>,
     /// The releases that it may have broken, until an operator asks for them.
     broken: BTreeSet<(ServiceIndex, ReleaseId)>,
     /// The hosts that had not joined the cluster at the grant.
@@ -76,7 +78,7 @@ impl TaskRun {
         match request {
             Request::Push { release, .. } => self.broken.retain(|(_, id)| *id != release.id),
             Request::Follow(reading) => {
-                self.broken.retain(|(_, id)| id.as_str() != reading.fingerprint)
+                self.broken.retain(|(_, id)| id.as_str() != reading.fingerprint);
             }
             Request::Rollback
             | Request::Revert(_)
@@ -97,7 +99,7 @@ impl TaskRun {
                         && generation == self.lock.release.generation();
             }
             Request::BreakGrant { lock: Lock::Migration, fence } => {
-                self.is_resolved |= *fence == self.lock.fence
+                self.is_resolved |= *fence == self.lock.fence;
             }
             _ => (),
         }
@@ -118,6 +120,19 @@ impl Facts {
             }
         }
         for (service, name) in world.services.iter().enumerate() {
+            // A partner's disks hold its own record of the downtime.
+            if rejects_claim(world, applied, service) {
+                self.overruled.insert(service);
+                for (run, trail) in &mut self.tasks {
+                    if run.cluster < world.recoveries.lost_clusters
+                        && !trail.is_in_copy
+                        && trail.service != service
+                        && run.down.contains(&service)
+                    {
+                        trail.excuse = Some(Exception::Discarded);
+                    }
+                }
+            }
             if let Some(lock) = applied.new_lock(name).filter(|lock| !lock.task.is_backup()) {
                 self.tasks.push((self.new_run(world, service, lock), Trail::new(service)));
             }
@@ -150,8 +165,13 @@ impl Facts {
 
         let migrations =
             world.service_record(service).and_then(|it| it.migrations().get(&release.id));
+        let is_unlinked = |other: &ServiceIndex| {
+            *other != service
+                && world.service_record(*other).is_some_and(|it| it.database().partners.is_empty())
+        };
         TaskRun {
             lock: lock.clone(),
+            unlinked: self.overruled.iter().copied().filter(is_unlinked).collect(),
             instance: Instance::first(world.names[&lock.host], service),
             database: world.database_of(service, &release.id),
             per: migrations.map_or(MigratePer::Fleet, |migrations| migrations.per),
@@ -202,7 +222,10 @@ impl Facts {
                 } else {
                     continue;
                 };
-            if !run.is_resolved && trail.binds(world) {
+            if !run.is_resolved
+                && !world.exempts(Exception::Discarded, run.unlinked.contains(&trail.service))
+                && trail.binds(world)
+            {
                 let MigrationLock { task, release, .. } = &run.lock;
                 return Err((
                     "P2",
@@ -248,6 +271,7 @@ impl Facts {
                 continue;
             };
             if !world.exempts(Exception::AbsentHost, run.absent.contains(&(host, service)))
+                && !world.exempts(Exception::Discarded, run.unlinked.contains(&service))
                 && trail.binds(world)
             {
                 return Err((
@@ -292,6 +316,7 @@ pub(super) fn check_separation(world: &World, applied: &AppliedEntry<'_>) -> Ver
             && let Some(own) = record.last_completed()
             && let Some(other) = &record.database().floor.raised_by
             && world.database_of(service, &own.id) != world.database_of(service, other)
+            && !world.exempts(Exception::PresumedRename, has_returned(world, service, own))
         {
             return Err((
                 "removal",
@@ -300,4 +325,12 @@ pub(super) fn check_separation(world: &World, applied: &AppliedEntry<'_>) -> Ver
         }
     }
     Ok(())
+}
+
+/// Whether a recovery has given the only service back to its former application. The fleet cannot
+/// tell the other application from a renamed one, and keeps the higher floor.
+fn has_returned(world: &World, service: ServiceIndex, own: &Release) -> bool {
+    world.recoveries.lost_clusters > 0
+        && world.scenario.sharing_database(service).len() == 1
+        && own.id.as_str() != OTHER_RELEASE
 }

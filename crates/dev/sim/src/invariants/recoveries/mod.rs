@@ -42,6 +42,10 @@ pub(crate) struct Facts {
     spawned: BTreeSet<(ServiceIndex, ReleaseId)>,
     /// The hosts that have not declared a service to the current cluster since it began.
     absent: BTreeSet<(HostIndex, ServiceIndex)>,
+    /// Those of `absent` that have missed a whole cluster. An adoption cannot order their disks.
+    long_absent: BTreeSet<(HostIndex, ServiceIndex)>,
+    /// The services for which an operator has preferred the log to a disk.
+    overruled: BTreeSet<ServiceIndex>,
 }
 
 /// The places that know a fact.
@@ -75,7 +79,9 @@ impl Trail {
 
     /// Follows the operator's answer to the claims.
     fn review_claims(&mut self, world: &World, applied: &AppliedEntry<'_>) {
-        if self.claimants.is_empty() {
+        let is_overruled = matches!(applied.mutation, Mutation::Choose { .. })
+            && rejects_claim(world, applied, self.service);
+        if self.claimants.is_empty() && !is_overruled {
             return;
         }
         self.is_known |= chosen_disk(world, applied, self.service)
@@ -122,6 +128,11 @@ impl Facts {
             if origin == Origin::Backup && !trail.is_known {
                 trail.excuse = Some(Exception::Discarded);
             }
+        }
+        self.long_absent =
+            if origin == Origin::Empty { self.absent.clone() } else { BTreeSet::new() };
+        if origin == Origin::Backup {
+            self.overruled.extend(0..world.services.len());
         }
         for host in 0..world.hosts.len() {
             self.absent.extend((0..world.services.len()).map(|service| (host, service)));
@@ -190,8 +201,13 @@ impl Facts {
 
     fn on_enrolment(&mut self, world: &World, enrolment: &Enrolment) {
         let host = world.names[&enrolment.host];
+        // A host offers its disk when it joins. A service that it declares later is compared afterwards.
+        let has_joined = enrolment.holdings.is_empty()
+            && (0..world.services.len()).any(|service| !self.is_absent(host, service));
         for service in enrolment.declares.keys().filter_map(|name| world.service_number(name)) {
-            self.absent.remove(&(host, service));
+            if !self.absent.remove(&(host, service)) || has_joined {
+                continue;
+            }
             // A host need not offer anything of a service that has never run there.
             let ledger = &world.hosts[host].disks[service].ledger;
             if ledger.release_history().next().is_none()
@@ -200,8 +216,12 @@ impl Facts {
             {
                 continue;
             }
+            let was_long_absent = self.long_absent.contains(&(host, service));
             for trail in self.trails().filter(|trail| trail.service == service) {
                 if !trail.witnesses.contains(&host) {
+                    if was_long_absent {
+                        trail.excuse.get_or_insert(Exception::SecondLoss);
+                    }
                     continue;
                 }
                 if claimant(world, &world.fleet, host, service).is_some() {
@@ -254,9 +274,23 @@ fn chosen_disk(
 ) -> Option<HostIndex> {
     let Mutation::Choose { disk: Some(name), .. } = applied.mutation else { return None };
     let host = world.names[name];
-    let has_ended = claimant(world, applied.before, host, service).is_some()
-        && claimant(world, applied.after, host, service).is_none();
-    has_ended.then_some(host)
+    ends_claim(world, applied, host, service).then_some(host)
+}
+
+/// Whether this entry has ended a claim without choosing a disk.
+fn rejects_claim(world: &World, applied: &AppliedEntry<'_>, service: ServiceIndex) -> bool {
+    matches!(applied.mutation, Mutation::Choose { disk: None, .. } | Mutation::Request { .. })
+        && (0..world.hosts.len()).any(|host| ends_claim(world, applied, host, service))
+}
+
+fn ends_claim(
+    world: &World,
+    applied: &AppliedEntry<'_>,
+    host: HostIndex,
+    service: ServiceIndex,
+) -> bool {
+    claimant(world, applied.before, host, service).is_some()
+        && claimant(world, applied.after, host, service).is_none()
 }
 
 /// Restarts, lagging replicas and removals never make the operator choose.

@@ -57,7 +57,11 @@ impl Facts {
             }
             for (completion, _) in self.completions.iter_mut().filter(|it| it.1.service == service)
             {
-                let open = after.active().into_iter().chain(after.next());
+                // A drained host may still be changing for a rollout that was superseded.
+                let changes = applied.after.hosts_declaring(name).flat_map(|(_, it)| &it.change);
+                let unfinished =
+                    changes.filter_map(|it| Some(&**after.rollouts().get(&it.purpose.rollout()?)?));
+                let open = after.active().into_iter().chain(after.next()).chain(unfinished);
                 completion.requested.extend(open.flat_map(|it| &it.target).map(|it| it.id.clone()));
             }
         }

@@ -4,7 +4,7 @@ mod disks;
 mod operator;
 mod removal;
 
-use std::sync::Arc;
+use std::{ops::Range, sync::Arc};
 
 use model::{
     ClusterId, Fence, Incarnation, ReleaseId,
@@ -43,7 +43,7 @@ pub(crate) struct Recoveries {
     /// A log was lost, or a service has left its hosts. This ends the checks that need an unbroken
     /// history.
     pub(crate) has_gap: bool,
-    /// The changes that were under way when a log was lost.
+    /// The changes that were under way when a log was lost, or their service left its hosts.
     pub(crate) interrupted: Vec<Fence>,
     /// An earlier state, and its cluster.
     copy: Option<(ClusterId, Arc<Fleet>)>,
@@ -228,8 +228,7 @@ impl World {
         self.schedule_choice();
         self.recoveries.has_gap = true;
         self.update_facts(|facts, world| facts.on_new_cluster(world, origin));
-        let ledgers = self.hosts.iter().flat_map(|node| &node.disks).map(|disk| &disk.ledger);
-        self.recoveries.interrupted.extend(ledgers.flat_map(|it| &it.change).map(|it| it.fence));
+        self.record_lost_grants(0..self.services.len());
         self.secrets.revoked.clear();
         let now = self.true_wall();
         self.jobs.lost_starts.extend(self.jobs.processes.iter().map(|it| (it.run.fence, now)));
@@ -245,6 +244,13 @@ impl World {
                 self.schedule(delay, SimEvent::StartAgent { host });
             }
         }
+    }
+
+    fn record_lost_grants(&mut self, services: Range<ServiceIndex>) {
+        let disks = self.hosts.iter().flat_map(|node| &node.disks[services.clone()]);
+        self.recoveries
+            .interrupted
+            .extend(disks.flat_map(|it| &it.ledger.change).map(|it| it.fence));
     }
 
     fn count_interrupted_work(&mut self) {

@@ -2,7 +2,9 @@
 
 use model::{
     advice::Remedy,
-    fleet::{MigrationState, MissingSecrets, Mutation, Obstacle, Request, Revert, Verdict},
+    fleet::{
+        MigrationState, MissingSecrets, Mutation, Obstacle, Request, Revert, SecretsChange, Verdict,
+    },
     planner::HoldReason,
 };
 
@@ -51,17 +53,30 @@ impl World {
         }
     }
 
-    /// Restarts the service if a host is stuck without a slot, although its release is good.
+    /// Gives another try to a host that is stuck without a slot. An adoption leaves hosts with
+    /// different releases alone until a push.
     fn restart_stuck_hosts(&mut self, service: ServiceIndex) {
         let is_stuck = |host: HostIndex| {
             let ledger = &self.hosts[host].disks[service].ledger;
-            ledger.change.as_ref().is_some_and(|change| change.is_stuck())
+            self.has_disk(host)
+                && ledger.change.as_ref().is_some_and(|change| change.is_stuck())
                 && !self.host_is_settled(host, service)
         };
-        let needs_restart = self.holds(service).any(|hold| hold.restartable && matches!(&hold.why, HoldReason::HostFailed { host, .. } if is_stuck(self.names[host])));
-        if needs_restart {
-            self.send_request(service, Request::Restart);
+        let Some(record) = self.service_record(service) else { return };
+        if record.active().is_some() || !(0..self.hosts.len()).any(is_stuck) {
+            return;
         }
+
+        let request = match record.last_completed() {
+            Some(release) if record.is_mixed() => Request::Push {
+                release: release.clone(),
+                policy: None,
+                provenance: Default::default(),
+                options: Default::default(),
+            },
+            _ => Request::Restart,
+        };
+        self.send_request(service, request);
     }
 
     /// The faults have ended.
@@ -80,6 +95,8 @@ impl World {
             });
             if lacks_secrets {
                 self.send_request(service, Request::Abort { leave: true });
+                let discard = SecretsChange { discard_staged: true, ..SecretsChange::default() };
+                self.send_request(service, Request::ChangeSecrets(discard));
                 self.set_secret(&[service], false, false);
             }
         }

@@ -100,6 +100,7 @@ impl World {
         });
         if is_idle && has_stopped {
             self.recoveries.removal.cluster = self.recoveries.lost_clusters;
+            self.record_lost_grants(service..service + 1);
             self.reconfigure(Step::Remove);
         }
     }
