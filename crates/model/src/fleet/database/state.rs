@@ -225,6 +225,10 @@ impl DatabaseState {
                     .get(&lock.release.id)
                     .is_some_and(|record| record.state_for(&lock.host).allows_start())
         });
+        // The replaced cluster may have begun a new host's migration.
+        if lock.is_none() {
+            *lock = adopted.lock.clone().filter(|lock| lock.task == Task::Migrate);
+        }
     }
 
     pub(in crate::fleet) fn remove(&mut self) {

@@ -236,10 +236,10 @@ impl Host {
         self.latest.staged.is_none() || needed.is_none_or(|release| self.is_staged(&release.id))
     }
 
-    /// Whether a recovered log shows progress of a grant that is new to the ledger. The service was
-    /// then removed from this host in between.
+    /// Whether a recovered log counts a grant as begun that is new to the ledger. The lost part of
+    /// the log may have revoked it, or removed the service from this host.
     fn has_forgotten(&self, grant: &ChangeGrant) -> bool {
-        grant.phase > grant.order.first()
+        grant.phase != PhaseKind::Granted
             && self
                 .assigned
                 .as_ref()

@@ -59,10 +59,10 @@ fn offers_the_older_schema_during_a_change() {
 }
 
 #[test]
-fn declines_a_recovered_slot_after_its_ledger_was_deleted() {
+fn declines_a_recovered_slot_that_it_has_not_begun() {
     let mut world = serving(NO_CHECKS, None);
     world.assignment.incarnation = Incarnation(2);
-    world.grant(ChangeGrant { phase: PhaseKind::Parked, ..grant(5, None, None) });
+    world.grant(ChangeGrant { phase: PhaseKind::Draining, ..grant(5, None, None) });
     world.run(secs(10));
     assert!(world.reports.iter().any(|report| matches!(report, Report::Abandoned { .. })));
 }

@@ -90,8 +90,13 @@ impl World {
             if self.scenario.has_jobs || self.scenario.has_recoveries {
                 self.resolve_unknown_migrations(service);
             }
+            let active = self.service_record(service).and_then(|record| record.active_id());
             let lacks_secrets = self.holds(service).any(|hold| {
-                matches!(hold.why, HoldReason::Secrets { missing: MissingSecrets::Outdated, .. })
+                hold.rollout == active
+                    && matches!(
+                        hold.why,
+                        HoldReason::Secrets { missing: MissingSecrets::Outdated, .. }
+                    )
             });
             if lacks_secrets {
                 self.send_request(service, Request::Abort { leave: true });
