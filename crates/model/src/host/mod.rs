@@ -242,7 +242,13 @@ impl Host {
             return self.log(format!("ignored an outdated assignment of revision {revision}"));
         }
         let expected_overlap = self.expects_overlap();
-        if self.ledger.policy != assignment.policy {
+        // P4: after a restart, a lagging replica may lack the grant, and with it the release's soak.
+        let predates_change = self.ledger.change.as_ref().is_some_and(|change| {
+            change.fence.incarnation == assignment.incarnation
+                && revision < change.fence.revision
+                && assignment.change.as_ref().is_none_or(|grant| grant.fence < change.fence)
+        });
+        if self.ledger.policy != assignment.policy && !predates_change {
             self.ledger_mut().policy = assignment.policy.clone();
         }
         if let (Some(change), Some(grant)) = (&self.ledger.change, &assignment.change)
