@@ -108,6 +108,8 @@ pub const GIT_REVS: u32 = 5;
 pub const DISK_COMPARISON: u32 = 6;
 /// The database records migrations that may be running, and releases that they may have broken.
 pub const MIGRATION_RISKS: u32 = 6;
+/// After a lost log, a stuck host is recorded, and `rollback` finishes an interrupted undo.
+pub const LOST_CHANGES: u32 = 6;
 /// A removed service that another application takes gets a database of its own.
 pub const NEW_OWNERS: u32 = 6;
 /// The move of a job is recorded. Other jobs of one name are separate.

@@ -207,9 +207,12 @@ impl World {
             .change
             .as_ref()
             .is_some_and(|change| matches!(change.phase, Phase::Stuck { .. }));
+        // An adoption also records a first release that has never served.
+        let adopted = recorded.current.as_ref().filter(|_| self.recoveries.has_gap);
         let is_faulty = ledger
             .serving
             .as_ref()
+            .or(adopted)
             .is_some_and(|it| self.release_spec(number, &it.id).defect_on(host).is_some());
         let has_no_target = desired.is_none_or(|desired| {
             recorded.failed.as_ref().is_some_and(|(it, _)| *it == desired.id)

@@ -81,6 +81,9 @@ impl Fleet {
                 context.ask_for_running_jobs(host);
                 context.record_saved_release(host, service_holdings);
                 context.keep_unfit_host_drained(host, service_holdings);
+                if let Some(reason) = &service_holdings.stuck_reason {
+                    context.record_stuck_without_slot(host, reason);
+                }
             }
         }
     }

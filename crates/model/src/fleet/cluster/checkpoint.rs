@@ -14,6 +14,7 @@ use crate::{
         Assignment, ChannelState, Edits, Fleet, Floor, Freeze, JobLinks, Milestone, Service, since,
     },
     host::{Ledger, Phase},
+    policy::MigratePer,
     secrets::{BatchId, Version},
     system,
 };
@@ -65,6 +66,9 @@ pub struct Safeguards {
     /// The targets whose migration has succeeded.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub migrated: BTreeSet<ReleaseId>,
+    /// Where each release in use migrates, if the policy has changed since its first grant.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub migrate_per: BTreeMap<ReleaseId, MigratePer>,
     /// The releases that a migration may have broken.
     pub broken: BTreeSet<ReleaseId>,
     /// When the service left the database of its former application.
@@ -101,6 +105,9 @@ pub struct Holdings {
     /// The host's migration grants.
     pub migrations: Vec<(Fence, Release)>,
     pub is_parked: bool,
+    /// Why the host is stuck, if it is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stuck_reason: Option<String>,
     /// The batches of secrets of which the host has values.
     pub batches: BTreeSet<BatchId>,
 }
@@ -196,6 +203,10 @@ impl Holdings {
             started: ledger.release_history().cloned().collect(),
             migrations: ledger.migrated_before.iter().cloned().chain(ledger.migrated()).collect(),
             is_parked: change.is_some_and(|change| change.park || change.phase == Phase::Parked),
+            stuck_reason: change.and_then(|change| match &change.phase {
+                Phase::Stuck { failure, .. } => Some(failure.reason.clone()),
+                _ => None,
+            }),
             batches: BTreeSet::new(),
         }
     }

@@ -191,10 +191,14 @@ impl Fleet {
             if let Some(host) = disk {
                 action = format!("choose the disk of {host}");
                 let adopted = self.adopt_alone(host, &name, &claim)?;
+                let may_be_broken = self.may_have_broken(&self.services[&name], &claim);
                 self.freeze.adopt(None, &claim.checkpoint.summary);
                 let mut context = self.context(&name, writer)?;
                 context.merge_adopted(&adopted, true);
                 context.adopt_database(&claim);
+                if may_be_broken {
+                    context.service.database.mark_broken(&claim.checkpoint.summary.completed);
+                }
             }
 
             let mut context = self.context(&name, writer)?;
@@ -202,6 +206,23 @@ impl Fleet {
             context.emit(None, None, EventKind::OperatorAction { action, by: by.clone() });
         }
         Ok(Reply::Done)
+    }
+
+    /// Whether a downtime that the disk has not seen may have broken its release.
+    fn may_have_broken(&self, service: &Service, claim: &Holdings) -> bool {
+        let summary = &claim.checkpoint.summary;
+        let saved_at = summary.safeguards.milestone.map(|milestone| milestone.at);
+        let saved_release = summary.completed.last().map(|release| &release.id);
+        service.rollouts().values().any(|rollout| {
+            // Clocks decide only if the log does not record where it began.
+            let is_unseen = match self.predecessors.last() {
+                Some(predecessor) => rollout.id.0 > predecessor.last.0,
+                None => self.has_adopted || Some(rollout.began) > saved_at,
+            };
+            is_unseen
+                && rollout.downtime.irreversible
+                && rollout.target.as_ref().map(|target| &target.id) != saved_release
+        })
     }
 
     /// The service as a new cluster would adopt it from `host`.

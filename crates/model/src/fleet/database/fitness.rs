@@ -111,6 +111,10 @@ impl<'a> View<'a> {
 }
 
 impl DatabaseState {
+    pub(in crate::fleet) fn mark_broken(&mut self, releases: &[Release]) {
+        self.broken.extend(releases.iter().map(|release| release.id.clone()));
+    }
+
     /// Call this when a rollout completes, or an operator rolls back or restores the database.
     pub(in crate::fleet) fn clear_broken(&mut self) {
         self.broken.clear();

@@ -31,9 +31,11 @@ impl ServiceContext<'_> {
             .chain(&holdings.running)
             .chain(granted);
         for release in releases.filter(|release| release.migrates) {
+            let saved_per = adoption.checkpoint.summary.safeguards.migrate_per.get(&release.id);
+            let per = saved_per.copied().unwrap_or(service.policy.migrate);
             let migrations = service.database.migrations.entry(release.id.clone());
-            let migrations = migrations
-                .or_insert_with(|| Migrations::for_release(release, service.policy.migrate).into());
+            let migrations =
+                migrations.or_insert_with(|| Migrations::for_release(release, per).into());
             if *migrations.state_for(host) == MigrationState::Never {
                 Arc::make_mut(migrations).set(host, unknown.clone());
             }

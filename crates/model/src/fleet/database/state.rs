@@ -112,7 +112,7 @@ impl DatabaseState {
         }
     }
 
-    /// Needs the summary's `targets`.
+    /// Needs the summary's `policy`, `completed` and `targets`.
     pub(in crate::fleet) fn checkpoint(&self, summary: &mut Summary) {
         let Self {
             shared,
@@ -152,6 +152,13 @@ impl DatabaseState {
                 Some(_) => continue,
             };
             list.insert(target.id.clone());
+        }
+        for release in summary.completed.iter().chain(&summary.targets) {
+            if let Some(record) = migrations.get(&release.id)
+                && record.per != summary.policy.migrate
+            {
+                summary.safeguards.migrate_per.insert(release.id.clone(), record.per);
+            }
         }
         summary.safeguards.broken.clone_from(broken);
         summary.safeguards.database_since = *since;

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Release, ReleaseId, RolloutId,
-    fleet::{Intent, Outcome, ROLLOUTS_KEPT, Rollout, RolloutKind, Service},
+    fleet::{Intent, Outcome, ROLLOUTS_KEPT, Rollout, RolloutKind, Service, since},
 };
 
 /// The record of a release that the service has gone back from. A push of it must pass all gates.
@@ -60,7 +60,7 @@ impl Service {
     pub fn rollback_target(&self) -> Option<&Release> {
         // If the loss of the cluster's log interrupted a push, roll back that push: return to the
         // completed release.
-        if self.active_id().is_none() && self.is_irreversible() {
+        if (self.active_id().is_none() && self.is_irreversible()) || self.has_interrupted_undo() {
             return self.last_completed();
         }
         let is_new = |target: &Release| self.completed().iter().all(|known| known.id != target.id);
@@ -74,6 +74,18 @@ impl Service {
         earlier.find(|release| {
             !self.is_rejected(&release.id) && !self.quarantine().contains_key(&release.id)
         })
+    }
+
+    /// Whether the log was lost while hosts were returning to the last completed release.
+    fn has_interrupted_undo(&self) -> bool {
+        let (Some(adoption), Some(completed)) = (&self.adoption, self.last_completed()) else {
+            return false;
+        };
+        self.is_mixed()
+            && adoption.checkpoint.level() >= since::LOST_CHANGES
+            && adoption.checkpoint.summary.targets.first() == Some(completed)
+            && !self.quarantine().contains_key(&completed.id)
+            && !self.is_ahead(completed)
     }
 
     /// The target of the older request `Rollback`. Right after a rollback, this is the release that

@@ -239,12 +239,37 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
+    /// Records that a host is stuck in a change whose grant was lost with the log, so that the planner
+    /// shows a hold. Returns false if the host is in service, or has a slot.
+    pub(in crate::fleet) fn record_stuck_without_slot(
+        &mut self,
+        host: &HostId,
+        reason: &str,
+    ) -> bool {
+        if self.level < since::LOST_CHANGES || self.name.is_system() {
+            return false;
+        }
+        let Ok(host_service) = self.host_mut(host) else { return false };
+        if host_service.change.is_some() || host_service.availability == Availability::In {
+            return false;
+        }
+        host_service.was_stuck = true;
+        host_service.out_reason = Some(reason.to_owned());
+        true
+    }
+
     pub(in crate::fleet) fn on_stuck(
         &mut self,
         host: &HostId,
         fence: Fence,
         failure: &Failure,
     ) -> Result<(), Refusal> {
+        if fence.incarnation != self.writer.fence().incarnation
+            && self.record_stuck_without_slot(host, &failure.reason)
+        {
+            return Ok(());
+        }
+
         let change = self.change_of(host, fence)?;
         if matches!(change.phase, PhaseKind::Granted | PhaseKind::Stuck) {
             let assumed = "the host goes back".into();

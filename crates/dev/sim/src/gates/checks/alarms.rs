@@ -9,7 +9,7 @@ use model::{
 };
 
 use super::{AppliedEntry, Gates, PlanTime, Verdict, is_down, require};
-use crate::{SimTime, gates::sources::VALID_FOR, scenario::ms};
+use crate::{SimTime, coverage::Exception, gates::sources::VALID_FOR, scenario::ms};
 
 /// The true time in which the fastest clock advances by `ms`.
 fn min_true_ms(ms: u64) -> u64 {
@@ -198,7 +198,7 @@ impl Gates {
     }
 
     /// Called when the leader has nothing to propose.
-    pub(super) fn check_no_alarm_is_ignored(&self, fleet: &Fleet, moment: PlanTime) -> Verdict {
+    pub(super) fn check_no_alarm_is_ignored(&mut self, fleet: &Fleet, moment: PlanTime) -> Verdict {
         for rollout in fleet.services.values().filter_map(Service::active) {
             let record = self.record.rollout(rollout);
             if self.record.is_rollback(rollout) || is_down(fleet, rollout) {
@@ -221,9 +221,13 @@ impl Gates {
                         moment,
                     )
                     .is_some_and(|(first, last)| first + max_true_ms(ms(alarm.lasting)) <= last);
-                require(!has_lasted, "P20", || {
-                    format!("alarm {} does not stop {}", alarm.name, rollout.id)
-                })?;
+                // A stop suspends the rollout, and itself makes alarms fire.
+                let is_stopped = service.stopped().is_some();
+                require(
+                    !has_lasted || self.coverage.exempts(Exception::AlarmWhileStopped, is_stopped),
+                    "P20",
+                    || format!("alarm {} does not stop {}", alarm.name, rollout.id),
+                )?;
             }
         }
         Ok(())

@@ -58,12 +58,28 @@ impl World {
     fn restart_stuck_hosts(&mut self, service: ServiceIndex) {
         let is_stuck = |host: HostIndex| {
             let ledger = &self.hosts[host].disks[service].ledger;
+            let completed = self.service_record(service).and_then(|it| it.last_completed());
+            let recorded = self
+                .fleet
+                .hosts
+                .get(&self.hosts[host].name)
+                .and_then(|it| it.services.get(&self.services[service])?.current.as_ref());
+            let would_fail_again = ledger.serving.as_ref().or(recorded).is_some_and(|release| {
+                Some(release) == completed
+                    && self.release_spec(service, &release.id).defect_on(host).is_some()
+            });
             self.has_disk(host)
+                && !would_fail_again
                 && ledger.change.as_ref().is_some_and(|change| change.is_stuck())
                 && !self.host_is_settled(host, service)
         };
         let Some(record) = self.service_record(service) else { return };
         if record.active().is_some() || !(0..self.hosts.len()).any(is_stuck) {
+            return;
+        }
+
+        // The operator learns of such a host only from a hold.
+        if record.is_mixed() && self.holds(service).next().is_none() {
             return;
         }
 

@@ -440,3 +440,48 @@ fn disk_is_ahead_once_a_queued_push_has_become_active() {
     saved.checkpoint.summary.targets.remove(0);
     assert_eq!(fixture.harness.fleet.differences(fixture.service(WEB), saved), ["open rollouts"]);
 }
+
+#[test]
+fn adopted_migration_stays_per_host_after_a_change_of_policy() {
+    let mut fixture = Fixture::new();
+    fixture.submit(WEB, set_policy(|it| it.migrate = MigratePer::Host));
+    fixture.submit(WEB, push(plain_release("m")));
+    fixture.submit(WEB, set_policy(|it| it.migrate = MigratePer::Fleet));
+    lose_log(&mut fixture);
+    assert_eq!(fixture.service(WEB).migration(&plain_release("m"), &h(4)), MigrationState::Never);
+}
+
+/// The disk of h1, which still runs `c` during the return to `b`.
+fn disk_during_undo() -> Enrolment {
+    let mut fixture = Fixture::new();
+    fixture.submit(WEB, push(plain_release("b")));
+    let mut disk = disk(&fixture, 1);
+    holdings(&mut disk).checkpoint.summary.targets = vec![plain_release("b")];
+    holdings(&mut disk).running = Some(plain_release("c"));
+    disk
+}
+
+#[test]
+fn rollback_finishes_an_interrupted_undo() {
+    let fixture = adopt(disk_during_undo());
+    assert_eq!(fixture.service(WEB).rollback_target(), Some(&plain_release("b")));
+}
+
+#[test]
+fn stuck_host_of_a_mixed_adoption_has_a_hold() {
+    let mut disk = disk_during_undo();
+    holdings(&mut disk).stuck_reason = Some("it exits".into());
+    let mut fixture = adopt(disk);
+    fixture.run();
+    fixture.assert_held("host_failed");
+}
+
+#[test]
+fn chosen_disk_does_not_forget_a_later_downtime() {
+    let (mut fixture, disk) = outdated();
+    fixture.wait(60);
+    fixture.submit(WEB, push_with(plain_release("m2"), &[], true));
+    fixture.harness.apply(Mutation::Enrol(disk));
+    assert_eq!(choose(&mut fixture, Some(1)), Reply::Done);
+    assert!(!fixture.service(WEB).fits(&plain_release("m")));
+}
