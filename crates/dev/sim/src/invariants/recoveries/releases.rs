@@ -135,7 +135,14 @@ impl Facts {
         run: &JobRun,
     ) -> Verdict {
         let later = self.completions.iter().skip_while(|(_, trail)| trail.service != service);
-        for (Completion { release, requested }, trail) in later.skip(1) {
+        let later: Vec<_> = later.skip(1).collect();
+        // A release that completes in any service can move the job back.
+        let moves_back = |release: &Release| {
+            release.jobs(&world.services[service]).any(|job| job.command == command_of(run))
+        };
+        for (Completion { release, requested }, trail) in
+            later.into_iter().rev().take_while(|it| !moves_back(&it.0.release))
+        {
             let mut jobs = release.jobs(&world.services[trail.service]);
             // An adoption can complete an interrupted rollout.
             let current = world.service_record(trail.service).and_then(|it| it.last_completed());
