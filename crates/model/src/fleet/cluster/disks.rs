@@ -65,7 +65,7 @@ impl Service {
 }
 
 impl Summary {
-    /// What this saved summary would lose if the host followed the log.
+    /// The topics of the saved changes that the log lacks.
     fn differences(&self, log: &Self) -> Vec<&'static str> {
         let (ours, theirs) = (&self.safeguards, &log.safeguards);
         let has_other_code =

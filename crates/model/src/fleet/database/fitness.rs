@@ -54,8 +54,8 @@ impl Service {
         self.database.broken = others.map(|release| release.id.clone()).collect();
     }
 
-    /// The releases that the pending migration of a downtime may break. If the log is lost now, nobody
-    /// knows whether that migration has begun or ended.
+    /// The releases that the pending migration of a downtime may break. After a lost log, it is
+    /// unknown whether that migration has begun or ended.
     pub(in crate::fleet) fn endangered_releases(&self) -> Vec<ReleaseId> {
         let target = self.active().and_then(|active| active.target.as_ref());
         if !(self.is_down() || self.is_stopping())

@@ -1,4 +1,4 @@
-//! What a service knows about its database.
+//! The state of a service's database.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,4 @@
-//! What a service knows about its releases.
+//! The records of a service's releases.
 
 pub(super) mod channel;
 pub(super) mod lineage;

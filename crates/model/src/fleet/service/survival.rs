@@ -1,4 +1,4 @@
-//! What a service keeps in a checkpoint, an adoption, a restore and a removal.
+//! The rules for a service in a checkpoint, an adoption, a restore and a removal.
 //!
 //! Each part decides for itself, in its methods `checkpoint`, `adopt`, `merge` and `remove`. These
 //! destructure the part without `..`, so a new field does not compile until all four have decided.
