@@ -23,7 +23,7 @@ pub struct JobLinks {
     /// The services whose records share the job's lock and due times. An entry on one side is enough.
     shared_with: BTreeSet<ServiceName>,
     /// Another service has taken the job over, so this service's definition no longer counts.
-    has_moved: bool,
+    pub(super) has_moved: bool,
 }
 
 impl Release {
@@ -218,6 +218,12 @@ impl ServiceContext<'_> {
                 // Another manifest keeps the job that it took, so this is a new one.
                 other.job_links_mut(job).shared_with.remove(self.name);
                 self.service.job_links_mut(job).shared_with.remove(*name);
+            } else if other.links_job_to(job, self.name)
+                && other.is_foreign(release)
+                && self.service.is_foreign(theirs)
+            {
+                // The link is to a former owner, which was forgotten with a lost log.
+                other.job_links_mut(job).shared_with.remove(self.name);
             }
         }
     }

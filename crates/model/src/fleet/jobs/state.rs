@@ -43,10 +43,17 @@ impl Jobs {
         summary.safeguards.job_links.clone_from(links);
     }
 
-    /// Schedules restart from the current time, and hosts report their running jobs.
-    pub(in crate::fleet) fn adopt(&mut self, summary: &Summary) {
+    /// Schedules restart from the current time, and hosts report their running jobs. A move that
+    /// this cluster has made since it adopted `before` stays.
+    pub(in crate::fleet) fn adopt(&mut self, summary: &Summary, before: Option<&Summary>) {
         let Self { records: _, unreported_hosts: _, links } = self;
-        links.clone_from(&summary.safeguards.job_links);
+        links.retain(|job, own| {
+            let adopted = before.and_then(|before| before.safeguards.job_links.get(job));
+            own.has_moved != adopted.is_some_and(|adopted| adopted.has_moved)
+        });
+        for (job, saved) in &summary.safeguards.job_links {
+            links.entry(job.clone()).or_insert_with(|| saved.clone());
+        }
     }
 
     /// The adopted records began without any history, so the log's history is kept.

@@ -79,7 +79,7 @@ impl Service {
         rollouts.adopt();
         releases.adopt(summary, before, revision);
         database.adopt(summary);
-        jobs.adopt(summary);
+        jobs.adopt(summary, before);
         secrets.adopt(summary, before);
         presence.adopt(summary, before, by);
         overlaps.adopt();
