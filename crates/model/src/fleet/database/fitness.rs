@@ -136,13 +136,14 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
-    /// A host starts a release only after its migration has ended.
+    /// A host starts a release only after its migration has ended. Its contract may still run.
     pub(in crate::fleet) fn settle_started(&mut self, holdings: &Holdings) {
         let saved = &holdings.checkpoint.summary.safeguards.unsettled;
-        self.service
-            .database
-            .unsettled
-            .retain(|id| saved.contains(id) || !holdings.started.contains(id));
+        for release in holdings.started.difference(saved) {
+            if self.service.unknown_on(release).is_some() {
+                self.service.database.unsettled.remove(release);
+            }
+        }
     }
 
     /// Records that the release's migration may be running, if its result is unknown.

@@ -137,11 +137,16 @@ impl DatabaseState {
         summary.ahead.clone_from(ahead);
         let running =
             lock.iter().filter(|lock| !lock.task.is_backup()).map(|lock| &lock.release.id);
+        // An adoption can give the contract to any of the partners.
+        let awaits_partner = summary.completed.last().filter(|release| {
+            contract.is_none() && release.has_contract() && release.generation() > *contracted
+        });
         let unknown = unsettled.iter().filter(|id| {
             migrations
                 .get(*id)
                 .is_some_and(|it| it.states().any(|(_, state)| state.unknown_on().is_some()))
                 || contract.as_ref().is_some_and(|it| it.state.unknown_on().is_some())
+                || awaits_partner.is_some_and(|release| release.id == **id)
         });
         summary.safeguards.unsettled = unknown.chain(running).cloned().collect();
         for target in summary.targets.iter().filter(|target| target.migrates) {
