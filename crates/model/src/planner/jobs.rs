@@ -180,6 +180,25 @@ impl JobPlanner<'_> {
 }
 
 impl ServicePlanner<'_> {
+    /// Records a hold if jobs wait because a migration may have broken their release. Hosts cause
+    /// that hold only if they have to start the release.
+    pub(super) fn hold_jobs_of_broken_release(&mut self) {
+        let Some(release) = self.service.last_completed() else { return };
+        let Err(obstacle @ Obstacle::MayBeBroken { .. }) = self.service.check_fits(release) else {
+            return;
+        };
+        let is_waiting = release
+            .jobs(self.name)
+            .any(|job| self.view.check_job(&job.name) == Err(JobWait::Schema));
+        let is_shown = self
+            .holds
+            .iter()
+            .any(|(hold, _)| matches!(hold.why, HoldReason::SchemaMismatch { .. }));
+        if is_waiting && !is_shown && self.service.active_id().is_none() {
+            self.hold(None, HoldReason::Blocked { obstacle });
+        }
+    }
+
     /// Records a hold for each silent host that keeps a job from starting.
     pub(super) fn hold_lost_jobs(&mut self) {
         let service = self.service;

@@ -221,6 +221,7 @@ impl<'a> ServicePlanner<'a> {
         self.plan_joiners();
         self.plan_contract();
         self.hold_lost_jobs();
+        self.hold_jobs_of_broken_release();
         self.record_held();
         self.hold_changing_hosts(self.service.active());
     }
