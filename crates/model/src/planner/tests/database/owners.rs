@@ -1,6 +1,10 @@
 //! Which application a service's database belongs to, and which service a job belongs to.
 
-use super::{losses::lose_log, removed_partners::remove_worker, *};
+use super::{
+    losses::{disk, lose_log},
+    removed_partners::remove_worker,
+    *,
+};
 use crate::{
     JobName,
     definition::{Definition, JobDefinition, Schedule, ServiceDefinition},
@@ -110,6 +114,104 @@ fn job_moves_with_its_manifest() {
     assert_eq!(job_services(&fixture), [WEB]);
     fixture.submit(WEB, Request::Revert(Revert::default()));
     assert_eq!(job_services(&fixture), [WORKER]);
+}
+
+/// Replaces the cluster with a new one, which the hosts of these disks join in order.
+fn adopt(fixture: &mut Fixture, disks: impl IntoIterator<Item = Enrolment>) {
+    fixture.harness = Harness::new();
+    fixture.harness.apply(Mutation::RaiseLevel { level: SUPPORTED_LEVEL });
+    for disk in disks {
+        let host = disk.host.clone();
+        fixture.harness.apply(Mutation::Enrol(disk));
+        fixture.harness.apply(Mutation::MarkSilent { host });
+    }
+    fixture.run();
+}
+
+#[test]
+fn late_disk_does_not_move_a_job_back() {
+    let mut fixture = shop();
+    let mut late = Enrolment { host: h(4), ..disk(&fixture, 3) };
+    late.holdings.get_mut(&name(WORKER)).unwrap().checkpoint.revision.0 += 1;
+    lose_log(&mut fixture);
+    let report = Report::Job(JobReport::Running(Vec::new()));
+    fixture.harness.apply(Mutation::Report { host: h(3), service: name(WORKER), report });
+    fixture.submit(WEB, push(of("shop", &[WEB], schema_release(6, 4))));
+    assert_eq!(job_services(&fixture), [WEB]);
+
+    fixture.harness.apply(Mutation::Enrol(late));
+    assert_eq!(job_services(&fixture), [WEB]);
+}
+
+#[test]
+fn new_owner_shares_no_job_after_a_lost_removal() {
+    let mut fixture = shop();
+    fixture.submit(WEB, push(of("shop", &[WORKER, WEB], schema_release(6, 4))));
+    let disks = [1, 2].map(|host| disk(&fixture, host));
+    adopt(&mut fixture, disks);
+    fixture.enrol(3, WORKER, false);
+    fixture.submit(WORKER, push(of("mail", &[WORKER], plain_release("b"))));
+    assert_eq!(job_services(&fixture), [WEB, WORKER]);
+    assert!(fixture.harness.fleet.job_sharers(&name(WORKER), &backup()).is_empty());
+}
+
+/// A new cluster has given the worker a contract that still runs for web. Also returns the disk
+/// that h2 had before the contract.
+fn with_lost_contract() -> (Fixture, Enrolment) {
+    let mut fixture = Fixture::partners();
+    fixture.hanging_action = "h1 bin/contract";
+    fixture.submit(WEB, set_policy(|it| it.contract_after = crate::policy::ContractAfter::Manual));
+    for service in [WEB, WORKER] {
+        fixture.submit(service, push(of("shop", &[WORKER, WEB], contract_release("m"))));
+    }
+    let older = disk(&fixture, 2);
+    fixture.submit(WEB, Request::Contract);
+    let disks = [3, 1, 2].map(|host| disk(&fixture, host));
+    adopt(&mut fixture, disks);
+    assert!(fixture.service(WORKER).contract().is_some());
+    (fixture, older)
+}
+
+#[track_caller]
+fn assert_job_waits_for_contract(fixture: &mut Fixture) {
+    for host in [1, 2] {
+        fixture.report(host, Report::Job(JobReport::Running(Vec::new())));
+    }
+    let refusal = fixture.expect_refusal(WEB, run_job()).to_string();
+    assert!(refusal.contains("may still be running"), "{refusal}");
+}
+
+#[test]
+fn job_waits_for_a_partners_contract_after_a_second_loss() {
+    let (mut fixture, _) = with_lost_contract();
+    lose_log(&mut fixture);
+    assert_job_waits_for_contract(&mut fixture);
+}
+
+#[test]
+fn started_release_does_not_settle_its_contract() {
+    let (mut fixture, mut older) = with_lost_contract();
+    let saved = older.holdings.get_mut(&name(WEB)).unwrap();
+    saved.started.insert(contract_release("m").id);
+    // Only a disk with an unknown milestone is compared.
+    saved.checkpoint.summary.safeguards.milestone.as_mut().unwrap().fence.revision.0 += 1000;
+    fixture.harness.fleet.prefer_log();
+    fixture.harness.apply(Mutation::Enrol(older));
+    assert_job_waits_for_contract(&mut fixture);
+}
+
+#[test]
+fn job_of_a_possibly_broken_release_has_a_hold() {
+    let mut fixture = Fixture::new();
+    fixture.submit(WEB, push(of("shop", &[WEB], plain_release("b"))));
+    let service = fixture.harness.fleet.services.get_mut(&name(WEB)).unwrap();
+    service.edit(|it| it.broken = [plain_release("b").id].into());
+    fixture.run();
+    fixture.assert_held("database_migrated");
+
+    let to = Some(plain_release("b").id);
+    fixture.submit(WEB, Request::Revert(Revert { to, ..Revert::default() }));
+    start_job(&mut fixture, WEB);
 }
 
 #[test]
