@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, ops::Range};
 
 use model::{
     Fence, Release, ReleaseId,
-    fleet::{Lock, MigrationLock, Mutation, Refusal, Reply, Request, Task},
+    fleet::{Lock, MigrationEnd, MigrationLock, Mutation, Refusal, Reply, Report, Request, Task},
     policy::MigratePer,
 };
 
@@ -41,6 +41,8 @@ pub(super) struct TaskRun {
     cluster: u32,
     /// A later cluster has accepted a push or rollback. Those do not wait for unknown results.
     is_passed_over: bool,
+    /// The migration of such a push has succeeded, which ends the wait of jobs.
+    is_superseded: bool,
 }
 
 impl TaskRun {
@@ -119,6 +121,14 @@ impl Facts {
                     && matches!(applied.reply, Reply::Accepted(_));
             }
         }
+        if let Mutation::Report {
+            report: Report::MigrationEnded { fence, end: MigrationEnd::Succeeded, .. },
+            ..
+        } = applied.mutation
+            && *applied.reply == Reply::Done
+        {
+            self.record_success(*fence);
+        }
         for (service, name) in world.services.iter().enumerate() {
             // A partner's disks hold its own record of the downtime.
             if rejects_claim(world, applied, service) {
@@ -136,6 +146,15 @@ impl Facts {
             if let Some(lock) = applied.new_lock(name).filter(|lock| !lock.task.is_backup()) {
                 self.tasks.push((self.new_run(world, service, lock), Trail::new(service)));
             }
+        }
+    }
+
+    fn record_success(&mut self, fence: Fence) {
+        let runs = self.tasks.iter_mut().rev().map(|(run, _)| run);
+        let mut runs = runs.skip_while(|run| run.lock.fence != fence);
+        let Some(later) = runs.next().filter(|run| run.lock.task == Task::Migrate) else { return };
+        for earlier in runs.filter(|run| run.database == later.database) {
+            earlier.is_superseded |= earlier.is_passed_over;
         }
     }
 
@@ -188,6 +207,7 @@ impl Facts {
             is_resolved: false,
             cluster: world.recoveries.lost_clusters,
             is_passed_over: false,
+            is_superseded: false,
         }
     }
 
@@ -293,6 +313,8 @@ impl Facts {
         self.started_on(world.database_of(service, &release.id)).any(|(run, trail)| {
             run.is_running(world)
                 && !world.exempts(Exception::ResolvedEarly, run.is_resolved)
+                && !world.exempts(Exception::DeployedAnyway, run.is_superseded)
+                && !world.exempts(Exception::Discarded, run.unlinked.contains(&service))
                 && trail.binds(world)
         })
     }
