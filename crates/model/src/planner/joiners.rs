@@ -2,8 +2,8 @@
 
 use super::{HoldReason, ServicePlanner};
 use crate::{
-    HostId,
-    fleet::{Availability, HostService, PartState, Rollout, Step},
+    HostId, Release,
+    fleet::{Availability, HostService, MissingSecrets, PartState, Rollout, Step},
 };
 
 impl ServicePlanner<'_> {
@@ -74,6 +74,9 @@ impl ServicePlanner<'_> {
                 } else {
                     self.hold_if_failed(host, host_service);
                 }
+                if let Some(completed) = idle_release {
+                    self.hold_if_jobs_lack_secrets(host, completed);
+                }
                 continue;
             };
             if !self.is_unblocked(None, self.view.check_floor(wanted)) {
@@ -132,6 +135,17 @@ impl ServicePlanner<'_> {
             .filter(|_| out)
         {
             self.hold(None, HoldReason::HostFailed { host: host.clone(), reason: reason.clone() });
+        }
+    }
+
+    /// Records a hold if outdated secrets keep jobs from starting. The hosts of a mixed service
+    /// keep their releases, but jobs always run the completed one.
+    fn hold_if_jobs_lack_secrets(&mut self, host: &HostId, completed: &Release) {
+        let has_jobs =
+            completed.jobs(self.name).any(|job| self.view.wanted_schedule(&job.name).is_some());
+        if has_jobs && self.service.secrets.is_outdated() {
+            let missing = MissingSecrets::Outdated;
+            self.hold(None, HoldReason::Secrets { host: host.clone(), missing });
         }
     }
 

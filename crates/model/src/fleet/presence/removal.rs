@@ -157,6 +157,7 @@ impl ServiceContext<'_> {
         if is_last {
             self.check_no_contract()?;
             self.service.remove(by);
+            self.update_contract_secrets();
             if self.level >= since::NEW_OWNERS {
                 self.service.derive_former_owner();
             }

@@ -1,6 +1,6 @@
 //! Changes of secrets.
 
-use super::*;
+use super::{owners::of, removed_partners::remove_worker, *};
 use crate::{Fence, secrets::StoredSecrets};
 
 impl Fixture {
@@ -263,4 +263,36 @@ fn secrets_rollback_cannot_skip_a_quarantined_release() {
                 .into()
         )
     );
+}
+
+#[test]
+fn failed_contract_does_not_await_removed_secrets() {
+    let mut fixture = Fixture::with_secrets();
+    fixture.failing_action = "h3 bin/contract";
+    fixture.submit(WORKER, push(contract_release("m")));
+    fixture.submit(WORKER, Request::Contract);
+    assert!(fixture.service(WORKER).contract().unwrap().release.secrets.is_some());
+
+    remove_worker(&mut fixture);
+    assert_eq!(fixture.service(WORKER).contract().unwrap().release.secrets, None);
+}
+
+#[test]
+fn mixed_service_with_jobs_reports_outdated_secrets() {
+    let mut fixture = Fixture::with_secrets();
+    fixture.submit(WEB, push(of("shop", &[WEB], plain_release("b"))));
+    let mut backup = fixture.harness.fleet.clone();
+    fixture.submit(WEB, set_secret("B", &[], false));
+    let release = fixture.service(WEB).last_completed().cloned();
+    backup.incarnation = backup.incarnation.next(1);
+    backup.revision = fixture.harness.fleet.revision;
+    backup.services.get_mut(&name(WEB)).unwrap().edit(|web| web.mixed = true);
+    fixture.harness.fleet = backup;
+
+    fixture.report(1, Report::CurrentRelease { release });
+    assert_eq!(fixture.run(), "");
+    fixture.assert_held("secrets_missing");
+
+    fixture.submit(WEB, set_secret("B", &[], false));
+    assert!(fixture.harness.holds.is_empty());
 }
