@@ -91,9 +91,16 @@ impl World {
                             .map(|release| Request::ResolveMigration { release, verdict }),
                     );
                 }
-                RolloutPhase::Halted { during: HaltedPhase::Rolling, .. } => {
+                RolloutPhase::Halted { during: HaltedPhase::Rolling, why } => {
                     // A rollback cannot be undone.
                     requests.push(Request::Abort { leave: rollout.is_rollback() });
+                    // After a downtime's migration, it cannot be left either.
+                    if rollout.is_rollback()
+                        && rollout.downtime.irreversible
+                        && matches!(why, Halt::Setback { .. })
+                    {
+                        requests.push(Request::Resume);
+                    }
                 }
                 RolloutPhase::Halted { .. } => requests.push(Request::Resume),
                 _ if rollout.paused.is_some() => requests.push(Request::Resume),

@@ -63,9 +63,11 @@ impl World {
                 .fleet
                 .hosts
                 .get(&self.hosts[host].name)
-                .and_then(|it| it.services.get(&self.services[service])?.current.as_ref());
-            let would_fail_again = ledger.serving.as_ref().or(recorded).is_some_and(|release| {
-                Some(release) == completed
+                .and_then(|it| it.services.get(&self.services[service]));
+            let running = ledger.serving.as_ref().or(recorded.and_then(|it| it.current.as_ref()));
+            let failed = recorded.and_then(|it| it.failed.as_ref()).map(|(release, _)| release);
+            let would_fail_again = completed.is_some_and(|release| {
+                (running == Some(release) || failed == Some(&release.id))
                     && self.release_spec(service, &release.id).defect_on(host).is_some()
             });
             self.has_disk(host)
@@ -116,11 +118,25 @@ impl World {
             });
             if lacks_secrets {
                 self.send_request(service, Request::Abort { leave: true });
+                // A stopped service takes the secrets without a restart. The next round starts it.
+                if self.cannot_roll_out_secrets(service) {
+                    self.send_request(service, Request::Stop);
+                }
                 let discard = SecretsChange { discard_staged: true, ..SecretsChange::default() };
                 self.send_request(service, Request::ChangeSecrets(discard));
                 self.set_secret(&[service], false, false);
             }
         }
+    }
+
+    /// Whether a change of secrets has failed on the completed release, which is faulty.
+    fn cannot_roll_out_secrets(&self, service: ServiceIndex) -> bool {
+        let Some(record) = self.service_record(service) else { return false };
+        let Some(completed) = record.last_completed() else { return false };
+        let spec = self.release_spec(service, &completed.id);
+        let last_change = record.rollouts().values().rfind(|it| it.changes_secrets());
+        last_change.is_some_and(|it| !it.failures.is_empty())
+            && (0..self.hosts.len()).any(|host| spec.defect_on(host).is_some())
     }
 
     /// Resolves what `migration show` lists as unknown, because jobs can wait for that.
