@@ -225,32 +225,39 @@ impl ServiceContext<'_> {
             return;
         };
         let irreversible = release.generation() == 0;
-        self.for_companions(rollout.id, |context, id| {
-            if let Ok(Rollout { downtime, .. }) = context.rollout_mut(id) {
-                (downtime.stopped, downtime.irreversible) =
-                    (true, downtime.irreversible || irreversible);
-            }
-            if context.level >= since::MIGRATION_RISKS {
-                context.service.derive_broken();
-            }
+        self.for_companions(rollout.id, |context, id| context.record_downtime(id, irreversible));
+        if self.level < since::MIGRATION_RISKS {
+            return;
+        }
 
-            // A drained host must not return with its old release, however late it is admitted.
-            let parked: Vec<HostId> = context
-                .members()
-                .filter(|(_, it)| it.is_parked())
-                .map(|(host, _)| host.clone())
-                .collect();
-            for host in parked {
-                if let Some(change) = context
-                    .host_mut(&host)
-                    .ok()
-                    .and_then(|host_service| host_service.change.as_mut())
-                {
-                    change.to = None;
-                }
+        // A joint push that is still queued elsewhere is no companion, but must stay down too.
+        self.for_partners(|partner| {
+            if let Some(rollout) = partner.rollout_to(&release.id)
+                && rollout.downtime.requested
+                && (rollout.downtime.forced || partner.service.policy.downtime)
+            {
+                partner.record_downtime(rollout.id, irreversible);
             }
-            context.touch();
         });
+    }
+
+    fn record_downtime(&mut self, id: RolloutId, irreversible: bool) {
+        if let Ok(Rollout { downtime, .. }) = self.rollout_mut(id) {
+            downtime.stopped = true;
+            downtime.irreversible |= irreversible;
+        }
+        if self.level >= since::MIGRATION_RISKS {
+            self.service.derive_broken();
+        }
+
+        // A drained host must not return with its old release, however late it is admitted.
+        let parked = self.members().filter(|(_, it)| it.is_parked());
+        for host in parked.map(|(host, _)| host.clone()).collect::<Vec<_>>() {
+            if let Ok(HostService { change: Some(change), .. }) = self.host_mut(&host) {
+                change.to = None;
+            }
+        }
+        self.touch();
     }
 
     /// Drops all hosts after a failed backup, so that they return to the completed release.

@@ -147,3 +147,17 @@ fn downtime_of_queued_joint_push_holds_earlier_migration() {
     assert!(before_migration.contains("h3 stops"), "{log}");
     assert_completed(&fixture, &[WEB, WORKER], &plain_release("m1"));
 }
+
+#[test]
+fn downtime_of_queued_joint_push_keeps_a_drained_host_down() {
+    let mut fixture = Fixture::partners();
+    fixture.submit(WORKER, Request::Drain { host: h(3) });
+    fixture.hanging_action = "h2 stops";
+    fixture.submit(WEB, push_with(plain_release("m1"), &[], true));
+    fixture.submit(WORKER, push_with(plain_release("m1"), &[WEB], true));
+    fixture.hanging_action = "h1 bin/migrate";
+    fixture.run();
+    assert!(fixture.service(WEB).migration_lock().is_some());
+
+    assert_eq!(fixture.submit(WORKER, Request::Admit { host: h(3) }), "h3 stops");
+}
