@@ -142,9 +142,13 @@ impl Host {
             ));
             return None;
         }
-        // A rollback that failed leaves instances on another release.
-        let touched =
-            self.instances_where(|process| process.release().is_some_and(|id| *id != from.id));
+        // A rollback that failed leaves instances on another release. After a lost log, they may
+        // have other secrets than the fleet has recorded.
+        let has_other_secrets =
+            self.ledger.serving.as_ref().is_some_and(|serving| serving.secrets != from.secrets);
+        let touched = self.instances_where(|process| {
+            process.release().is_some_and(|id| *id != from.id || has_other_secrets)
+        });
         let mut batches = Batches {
             count,
             size,

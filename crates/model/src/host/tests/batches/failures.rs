@@ -124,3 +124,15 @@ fn rollback_restarts_a_hung_draining_instance() {
     );
     assert_eq!(fixture.actions[4..], update_actions("a", &[2, 1]));
 }
+
+#[test]
+fn rollback_to_other_secrets_restarts_every_instance() {
+    let mut fixture = Fixture::serving(ONE_AT_A_TIME);
+    fixture.instances[0].unhealthy_releases = vec!["b"];
+    let mut grant = grant(5, Some("a"), Some("b"));
+    grant.from.as_mut().unwrap().secrets = Some(fence(2));
+    fixture.assignment.change = Some(grant);
+
+    fixture.assign().run_until_finished();
+    assert!(fixture.actions.ends_with(&update_actions("a", &[1, 2])), "{:?}", fixture.actions);
+}
