@@ -215,7 +215,9 @@ impl Releases {
         for release in &adopted.completed {
             completed.retain(|known| known.id != release.id);
             completed.push(release.clone());
-            quarantine.remove(&release.id);
+            if !adopted.quarantine.contains_key(&release.id) {
+                quarantine.remove(&release.id);
+            }
             retreats.remove(&release.id);
         }
         git_revs.extend(adopted.git_revs.clone());
