@@ -11,7 +11,7 @@ use crate::{
     Fence, HostId, ServiceName,
     fleet::{
         EventKind, Fleet, Holdings, HostService, Milestone, Obstacle, Operator, Refusal, Rejection,
-        Reply, Request, Service, Summary, View,
+        Reply, Request, Safeguards, Service, Summary, View,
         context::{EventWriter, ServiceContext},
         since,
     },
@@ -67,28 +67,62 @@ impl Service {
 impl Summary {
     /// The topics of the saved changes that the log lacks.
     fn differences(&self, log: &Self) -> Vec<&'static str> {
-        let (ours, theirs) = (&self.safeguards, &log.safeguards);
-        let has_other_code =
-            self.completed.last().map(|it| &it.id) != log.completed.last().map(|it| &it.id);
-        let has_other_database = self.floor.generation > log.floor.generation
-            || self.contracted > log.contracted
-            || (&self.undone, &self.ahead) != (&log.undone, &log.ahead)
-            || ours.database_since != theirs.database_since
-            || !ours.unsettled.is_subset(&theirs.unsettled)
-            || !ours.broken.is_subset(&theirs.broken);
-        let has_other_secrets = (self.secrets, &self.staged_secrets, &ours.revoked)
-            != (log.secrets, &log.staged_secrets, &theirs.revoked);
+        // The ignored fields follow from the others, or their loss does no harm.
+        let Self {
+            incarnation: _,
+            policy,
+            completed,
+            targets,
+            is_stalled: _,
+            floor,
+            contracted,
+            partners: _,
+            undone,
+            ahead,
+            secrets,
+            staged_secrets,
+            channels: _,
+            is_stopped,
+            git_revs: _,
+            safeguards,
+        } = self;
+        let Safeguards {
+            level: _,
+            milestone: _,
+            freeze,
+            quarantine,
+            unsettled,
+            migrated: _,
+            migrate_per: _,
+            broken,
+            database_since,
+            job_links,
+            revoked,
+        } = safeguards;
+        let logged = &log.safeguards;
 
+        let has_other_code =
+            completed.last().map(|it| &it.id) != log.completed.last().map(|it| &it.id);
+        let has_other_database = floor.generation > log.floor.generation
+            || *contracted > log.contracted
+            || (undone, ahead) != (&log.undone, &log.ahead)
+            || *database_since != logged.database_since
+            || !unsettled.is_subset(&logged.unsettled)
+            || !broken.is_subset(&logged.broken);
+        let has_other_secrets = (secrets, staged_secrets, revoked)
+            != (&log.secrets, &log.staged_secrets, &logged.revoked);
+
+        // A lost thaw or a lost end of a quarantine only makes the log stricter.
         let checks = [
             ("release", has_other_code),
-            ("open rollouts", !log.targets.starts_with(&self.targets)),
+            ("open rollouts", !log.targets.starts_with(targets)),
             ("database", has_other_database),
-            ("quarantines", ours.quarantine.keys().any(|id| !theirs.quarantine.contains_key(id))),
-            ("jobs", ours.job_links != theirs.job_links),
+            ("quarantines", quarantine.keys().any(|id| !logged.quarantine.contains_key(id))),
+            ("jobs", *job_links != logged.job_links),
             ("secrets", has_other_secrets),
-            ("policy", self.policy != log.policy),
-            ("stop", self.is_stopped != log.is_stopped),
-            ("freeze", ours.freeze.is_some() && theirs.freeze.is_none()),
+            ("policy", *policy != log.policy),
+            ("stop", *is_stopped != log.is_stopped),
+            ("freeze", freeze.is_some() && logged.freeze.is_none()),
         ];
         checks.into_iter().filter(|(_, differs)| *differs).map(|(name, _)| name).collect()
     }
@@ -139,9 +173,12 @@ impl Fleet {
         }
 
         self.pass_incarnation(checkpoint.summary.incarnation, writer);
-        let is_ahead = !prefers_log
-            && !holdings.is_empty()
-            && !self.differences(&self.services[name], holdings).is_empty();
+        // A host that has run nothing may still know that the log's release must not start.
+        let service = &self.services[name];
+        let is_relevant = !holdings.is_empty() || service.last_completed().is_some();
+        let is_ahead =
+            !prefers_log && is_relevant && !self.differences(service, holdings).is_empty();
+
         let mut context = self.context(name, writer)?;
         context.host_mut(host)?.disk =
             if is_ahead { Some(Disk::Ahead(holdings.clone().into())) } else { accepted };

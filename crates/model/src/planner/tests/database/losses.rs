@@ -1,7 +1,7 @@
 //! The log, or its end, is lost while the hosts keep their disks.
 
 use super::{recovery::recover, *};
-use crate::host::Ledger;
+use crate::{Fence, host::Ledger};
 
 fn saved(fixture: &Fixture, host: u32) -> Checkpoints {
     let mut saved = Checkpoints::default();
@@ -169,4 +169,27 @@ fn log_is_suggested_first_after_a_later_push() {
     fixture.run();
     let advice = fixture.harness.holds[0].0.ends_when();
     assert_eq!(advice.remedies().next(), Some(&crate::advice::Remedy::Choose(None)));
+}
+
+#[test]
+fn newer_disk_of_an_idle_host_blocks_the_old_release() {
+    let (mut fixture, mut disk) = outdated();
+    let checkpoint = disk.holdings.remove(&name(WEB)).unwrap().checkpoint;
+    fixture.harness.apply(Mutation::Enrol(enrolment(4, WEB, false)));
+    fixture.report(4, Report::Disk(Holdings { checkpoint, ..Holdings::default() }.into()));
+    assert_eq!(fixture.run(), "");
+    fixture.assert_held("disk_ahead");
+}
+
+#[test]
+fn restore_keeps_a_quarantine_from_after_the_adoption() {
+    let mut fixture = Fixture::new();
+    let mut backup = fixture.harness.fleet.clone();
+    let position = Fence { incarnation: backup.incarnation, revision: backup.revision };
+    fixture.submit(WEB, push(plain_release("b")));
+    lose_log(&mut fixture);
+    fixture.submit(WEB, Request::Quarantine { release: plain_release("a").id });
+
+    backup.keep_adopted(&fixture.harness.fleet, position);
+    assert!(backup.services[&name(WEB)].quarantine().contains_key(&plain_release("a").id));
 }
