@@ -186,11 +186,12 @@ impl Facts {
             world.service_record(service).and_then(|it| it.migrations().get(&release.id));
         let is_unlinked = |other: &ServiceIndex| {
             *other != service
+                && (self.overruled.contains(other) || self.overruled.contains(&service))
                 && world.service_record(*other).is_some_and(|it| it.database().partners.is_empty())
         };
         TaskRun {
             lock: lock.clone(),
-            unlinked: self.overruled.iter().copied().filter(is_unlinked).collect(),
+            unlinked: world.scenario.sharing_database(service).filter(is_unlinked).collect(),
             instance: Instance::first(world.names[&lock.host], service),
             database: world.database_of(service, &release.id),
             per: migrations.map_or(MigratePer::Fleet, |migrations| migrations.per),

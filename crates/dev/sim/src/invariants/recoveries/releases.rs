@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use model::{
-    Release, ReleaseId,
+    Fence, Release, ReleaseId,
     fleet::{JobRun, Mutation, Outcome, RolloutKind},
 };
 
@@ -17,6 +17,7 @@ pub(super) struct Completion {
     release: Release,
     /// The targets of the rollouts since then.
     requested: BTreeSet<ReleaseId>,
+    earlier_grants: BTreeSet<Fence>,
 }
 
 impl Facts {
@@ -51,8 +52,12 @@ impl Facts {
                 });
             if has_completed || after.is_removed() {
                 self.completions.retain(|(_, trail)| trail.service != service);
+                // A host outside the rollout finishes the change that it has begun.
+                let changes = applied.before.hosts_declaring(name).flat_map(|(_, it)| &it.change);
+                let earlier_grants = changes.map(|change| change.fence).collect();
                 self.completions.extend(after.last_completed().cloned().map(|release| {
-                    (Completion { release, requested: BTreeSet::new() }, Trail::new(service))
+                    let requested = BTreeSet::new();
+                    (Completion { release, requested, earlier_grants }, Trail::new(service))
                 }));
             }
             for (completion, _) in self.completions.iter_mut().filter(|it| it.1.service == service)
@@ -98,7 +103,7 @@ impl Facts {
     }
 
     /// A host leaves the last completed release only for the target of a later rollout, or to finish
-    /// a change that it began before the loss.
+    /// a change that it began before the loss or the completion.
     pub(in crate::invariants) fn check_start(
         &self,
         world: &World,
@@ -107,11 +112,14 @@ impl Facts {
         release: &Release,
     ) -> Verdict {
         let ledger = &world.hosts[host].disks[service].ledger;
-        for (Completion { release: completed, requested }, trail) in &self.completions {
+        for (Completion { release: completed, requested, earlier_grants }, trail) in
+            &self.completions
+        {
             if trail.service == service
                 && ledger.serving.as_ref().is_some_and(|serving| serving.id == completed.id)
                 && ledger.change.as_ref().is_some_and(|change| {
                     change.phase.is_updating()
+                        && !earlier_grants.contains(&change.fence)
                         && !world.recoveries.interrupted.contains(&change.fence)
                 })
                 && release.id != completed.id
@@ -140,7 +148,7 @@ impl Facts {
         let moves_back = |release: &Release| {
             release.jobs(&world.services[service]).any(|job| job.command == command_of(run))
         };
-        for (Completion { release, requested }, trail) in
+        for (Completion { release, requested, .. }, trail) in
             later.into_iter().rev().take_while(|it| !moves_back(&it.0.release))
         {
             let mut jobs = release.jobs(&world.services[trail.service]);
