@@ -88,7 +88,11 @@ impl<P: Prober> Prober for ReportingProber<P> {
             match &result {
                 Ok(()) => responder.report_probe(address.port(), None).await,
                 // The probe's output may contain secrets, and only the agent masks them.
-                Err(ProbeFailure::Failed(_)) => {
+                Err(
+                    ProbeFailure::Failed(_)
+                    | ProbeFailure::TimedOut(_)
+                    | ProbeFailure::Unreachable(_),
+                ) => {
                     responder.report_probe(address.port(), Some("the probe fails".into())).await;
                 }
                 Err(ProbeFailure::NotRun(_)) => (),

@@ -88,9 +88,15 @@ impl fmt::Display for Word<'_> {
 /// refused".
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProbeFailure {
-    /// The service did not respond as expected.
+    /// The service answered, but not as expected.
     #[error("{0}")]
     Failed(String),
+    /// The service did not answer within the probe's timeout. It may only be busy.
+    #[error("{0}")]
+    TimedOut(String),
+    /// The connection was refused, or ended before an answer.
+    #[error("{0}")]
+    Unreachable(String),
     /// The probe could not be run, so the service's health is unknown.
     #[error("{0}")]
     NotRun(String),

@@ -48,10 +48,12 @@ impl Runner {
         }
         let Some(failure) = finished.failure() else { return Ok(()) };
         let quoted = |line: String| format!(": {line}");
-        Err(ProbeFailure::Failed(format!(
-            "{program} {failure}{}",
-            finished.message.map(quoted).unwrap_or_default()
-        )))
+        let message =
+            format!("{program} {failure}{}", finished.message.map(quoted).unwrap_or_default());
+        match finished.status {
+            Some(_) => Err(ProbeFailure::Failed(message)),
+            None => Err(ProbeFailure::TimedOut(message)),
+        }
     }
 }
 

@@ -26,14 +26,14 @@ pub(crate) async fn check(
         endpoint.map_err(|error| ProbeFailure::Failed(format!("connect to {address}: {error}")))?;
     let connected = time::timeout_at(deadline, endpoint.connect()).await;
     let channel = connected.map_err(|_| no_connection(timeout, address))?.map_err(|error| {
-        ProbeFailure::Failed(format!("connect to {address}: {}", cause(&error)))
+        ProbeFailure::Unreachable(format!("connect to {address}: {}", cause(&error)))
     })?;
 
     let request = HealthCheckRequest { service: service.unwrap_or_default().to_owned() };
     let mut client = HealthClient::new(channel);
     let result = time::timeout_at(deadline, client.check(request)).await;
     let no_answer =
-        || ProbeFailure::Failed(format!("no answer within {}", format_timeout(timeout)));
+        || ProbeFailure::TimedOut(format!("no answer within {}", format_timeout(timeout)));
     let label = service
         .map_or_else(|| "gRPC health".to_owned(), |service| format!("gRPC health of {service}"));
     match result.map_err(|_| no_answer())? {
@@ -45,6 +45,10 @@ pub(crate) async fn check(
             }
             ServingStatus::Unknown => Err(ProbeFailure::Failed(format!("{label}: unknown"))),
         },
+        // Only an error of the transport has a source. A status that the server sent has none.
+        Err(status) if status.source().is_some() => {
+            Err(ProbeFailure::Unreachable(format!("{label}: {}", describe_status(&status))))
+        }
         Err(status) => Err(ProbeFailure::Failed(format!("{label}: {}", describe_status(&status)))),
     }
 }

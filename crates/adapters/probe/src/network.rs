@@ -59,7 +59,7 @@ async fn fetch_status(
     let stream = connected.unwrap_or_else(|_| Err(no_connection(timeout, address)))?;
     let result = send(stream, request, deadline).await;
     result.unwrap_or_else(|| {
-        Err(ProbeFailure::Failed(format!("no answer within {}", format_timeout(timeout))))
+        Err(ProbeFailure::TimedOut(format!("no answer within {}", format_timeout(timeout))))
     })
 }
 
@@ -69,7 +69,7 @@ async fn connect(address: SocketAddr) -> Result<TcpStream, ProbeFailure> {
         if is_resource_exhaustion(&error) {
             ProbeFailure::NotRun(message)
         } else {
-            ProbeFailure::Failed(message)
+            ProbeFailure::Unreachable(message)
         }
     })
 }
@@ -82,8 +82,14 @@ async fn send(
     deadline: time::Instant,
 ) -> Option<Result<u16, ProbeFailure>> {
     let label = format!("GET {}", request.uri());
-    let failed =
-        |error: hyper::Error| ProbeFailure::Failed(format!("{label}: {}", describe(&error)));
+    let failed = |error: hyper::Error| {
+        let message = format!("{label}: {}", describe(&error));
+        if error.is_parse() {
+            ProbeFailure::Failed(message)
+        } else {
+            ProbeFailure::Unreachable(message)
+        }
+    };
     let (mut sender, mut connection) = match client().handshake(TokioIo::new(stream)).await {
         Ok(ready) => ready,
         Err(error) => return Some(Err(failed(error))),
@@ -203,7 +209,7 @@ fn request(
 }
 
 pub(crate) fn no_connection(timeout: Duration, address: SocketAddr) -> ProbeFailure {
-    ProbeFailure::Failed(format!(
+    ProbeFailure::TimedOut(format!(
         "connect to {address}: no connection within {}",
         format_timeout(timeout)
     ))

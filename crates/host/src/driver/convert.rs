@@ -41,6 +41,8 @@ pub(super) fn probe_error(failure: ProbeFailure, mask: &crate::masking::Mask) ->
     };
     match failure {
         ProbeFailure::Failed(message) => ProbeError::Service(printable(&message)),
+        ProbeFailure::TimedOut(message) => ProbeError::TimedOut(printable(&message)),
+        ProbeFailure::Unreachable(message) => ProbeError::Unreachable(printable(&message)),
         ProbeFailure::NotRun(message) => ProbeError::NotRun(printable(&message)),
     }
 }

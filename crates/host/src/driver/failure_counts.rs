@@ -33,7 +33,7 @@ impl FailureCounts {
         match event {
             Event::Probed { result: Err(error), .. } => {
                 self.probe += 1;
-                if matches!(error, ProbeError::Service(_)) && (self.has_passed || is_steady) {
+                if !matches!(error, ProbeError::NotRun(_)) && (self.has_passed || is_steady) {
                     self.probe_after_start += 1;
                 }
             }

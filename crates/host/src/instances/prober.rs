@@ -34,7 +34,8 @@ impl<P: Prober> Probers<P> {
 
 #[ports::async_trait]
 impl<P: Prober> Prober for Probers<P> {
-    /// Passes if all pass. Otherwise reports the first failure.
+    /// Passes if all pass. Otherwise reports the first failure. If any instance has answered, so
+    /// has the service.
     async fn probe(&self, spec: &ProbeSpec, address: SocketAddr) -> Result<(), ProbeFailure> {
         let instances = self.count.current();
         let probes = self.selected.of(self.probers.iter().take(instances));
@@ -50,20 +51,27 @@ impl<P: Prober> Prober for Probers<P> {
             1 => message,
             _ => format!("instance {number}: {message}"),
         };
-        let probed = join_all(probes).await.into_iter();
-        let failed: Vec<_> =
-            probed.filter_map(|(number, probed)| Some((number, probed.err()?))).collect();
+        let probed = join_all(probes).await;
+        let has_answer = probed
+            .iter()
+            .any(|(_, result)| matches!(result, Ok(()) | Err(ProbeFailure::Failed(_))));
+        let failed: Vec<_> = probed
+            .into_iter()
+            .filter_map(|(number, probed)| Some((number, probed.err()?)))
+            .collect();
         // A failed probe is more informative than one that could not be run.
         let is_failed =
-            |(_, failure): &&(usize, ProbeFailure)| matches!(failure, ProbeFailure::Failed(_));
-        match failed.iter().find(is_failed).or(failed.first()).cloned() {
-            None => Ok(()),
-            Some((number, ProbeFailure::Failed(message))) => {
-                Err(ProbeFailure::Failed(with_label(number, message)))
-            }
-            Some((number, ProbeFailure::NotRun(message))) => {
-                Err(ProbeFailure::NotRun(with_label(number, message)))
-            }
-        }
+            |(_, failure): &&(usize, ProbeFailure)| !matches!(failure, ProbeFailure::NotRun(_));
+        let Some((number, failure)) = failed.iter().find(is_failed).or(failed.first()) else {
+            return Ok(());
+        };
+
+        let message = with_label(*number, failure.to_string());
+        Err(match failure {
+            ProbeFailure::NotRun(_) => ProbeFailure::NotRun(message),
+            ProbeFailure::TimedOut(_) if !has_answer => ProbeFailure::TimedOut(message),
+            ProbeFailure::Unreachable(_) if !has_answer => ProbeFailure::Unreachable(message),
+            _ => ProbeFailure::Failed(message),
+        })
     }
 }

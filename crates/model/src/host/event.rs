@@ -112,8 +112,12 @@ pub struct PrestartResult {
 /// The reason why a probe did not pass.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ProbeError {
-    /// The probe ran, and the service is unhealthy.
+    /// The service answered wrongly, or is not ready.
     Service(String),
+    /// The service did not answer in time. It may only be busy.
+    TimedOut(String),
+    /// The connection was refused, or ended before an answer.
+    Unreachable(String),
     /// The probe could not run, for example because the keeper is unreachable or the probe program
     /// is missing.
     NotRun(String),

@@ -59,7 +59,7 @@ impl Prober for FakeProber {
     async fn probe(&self, spec: &ProbeSpec, address: SocketAddr) -> Result<(), ProbeFailure> {
         let mut state = self.lock();
         state.calls.push((spec.clone(), address));
-        let refused = || Err(ProbeFailure::Failed("connect: connection refused".into()));
+        let refused = || Err(ProbeFailure::Unreachable("connect: connection refused".into()));
         state.answers.get(&address).cloned().unwrap_or_else(refused)
     }
 }

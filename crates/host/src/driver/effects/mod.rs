@@ -271,7 +271,8 @@ impl World {
         self.check_foreign_listeners()?;
         let Err(failure) = prober.probe(spec, self.address).await else { return Ok(()) };
         let mut error = convert::probe_error(failure, &self.mask());
-        if let ProbeError::Service(why) = &mut error
+        if let ProbeError::Service(why) | ProbeError::TimedOut(why) | ProbeError::Unreachable(why) =
+            &mut error
             && running.is_some_and(|(release, _)| release.id.is_image())
             && let Ok(Some(mismatch)) = timeout(LISTENERS_TIMEOUT, self.listens_elsewhere()).await
         {

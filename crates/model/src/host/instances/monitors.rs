@@ -133,7 +133,11 @@ impl Host {
             Event::Probed { ticket, result } if monitor.probe.answered(*ticket) => {
                 match result {
                     Ok(()) => monitor.probe_failures = None,
-                    Err(ProbeError::Service(why)) => {
+                    Err(
+                        ProbeError::Service(why)
+                        | ProbeError::TimedOut(why)
+                        | ProbeError::Unreachable(why),
+                    ) => {
                         monitor.probe_failures =
                             Some(extend_streak(monitor.probe_failures.take(), why.clone()));
                     }

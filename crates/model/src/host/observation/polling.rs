@@ -58,6 +58,8 @@ pub(crate) struct Wait {
     /// The number of consecutive failed probes.
     pub(crate) probe_failures: u32,
     pub(crate) probe_error: Option<String>,
+    /// The start time of the first of the current process's consecutive probes that got no answer.
+    pub(crate) unanswered_since: Option<Timestamp>,
     /// When the old process of a first overlap ended.
     pub(crate) alone_since: Option<Timestamp>,
     /// The request time of the last successful reading. For a cached response, this is the time of
@@ -129,6 +131,13 @@ impl Wait {
     /// The time of the last in-service reading, or the start of the wait if that is later.
     pub(crate) fn last_in_service(&self) -> Timestamp {
         self.in_service_at.unwrap_or(self.began).max(self.began)
+    }
+
+    pub(crate) fn forget_probes(&mut self) {
+        self.probe_passes = 0;
+        self.probe_failures = 0;
+        self.probe_error = None;
+        self.unanswered_since = None;
     }
 
     /// Excludes `gap` from the elapsed time.
@@ -209,8 +218,7 @@ impl Host {
         let ready = |observation: Option<&Observation>| self.in_batch(observation).all(is_ready);
         if ids(Some(front)) != ids(self.front()) {
             // The process has changed, so earlier probe results no longer apply.
-            (self.wait.probe_passes, self.wait.probe_failures, self.wait.probe_error) =
-                (0, 0, None);
+            self.wait.forget_probes();
             self.latest.probe = None;
             // A probe in flight also refers to the previous process.
             if self.calls.probe.is_in_flight() {
@@ -316,9 +324,13 @@ impl Host {
         if !self.calls.probe.answered(ticket) {
             return;
         }
+        let is_unanswered =
+            matches!(result, Err(ProbeError::TimedOut(_) | ProbeError::Unreachable(_)));
         let result = match result {
             Ok(()) => Ok(()),
-            Err(ProbeError::Service(why)) => Err(why),
+            Err(
+                ProbeError::Service(why) | ProbeError::TimedOut(why) | ProbeError::Unreachable(why),
+            ) => Err(why),
             // The probe did not run, so it counts as neither a pass nor a failure.
             Err(ProbeError::NotRun(why)) => {
                 return self.calls.probe.failed(why, now, KEEPER_BACKOFF, self.setup.seed);
@@ -326,6 +338,11 @@ impl Host {
         };
         self.calls.probe.succeeded();
         self.wait.probed_at = Some(self.wait.probe_sent_at);
+        if is_unanswered {
+            self.wait.unanswered_since.get_or_insert(self.wait.probe_sent_at);
+        } else {
+            self.wait.unanswered_since = None;
+        }
         self.latest.probe = Some((now, result.clone()));
         match result {
             Ok(()) => {

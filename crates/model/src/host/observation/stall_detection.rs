@@ -205,7 +205,7 @@ impl Host {
     /// Discards this wait's probe results and balancer readings, and repeats the active checks.
     fn restart_checks(&mut self, now: Timestamp) {
         let wait = &mut self.wait;
-        (wait.probe_passes, wait.probe_failures, wait.probe_error) = (0, 0, None);
+        wait.forget_probes();
         (wait.readings, wait.not_in_service, wait.total_not_in_service) = (0, 0, 0);
         wait.health_query_ok = false;
         (wait.probed_at, wait.read_at) = (None, None);

@@ -170,7 +170,7 @@ impl World {
                 Err(ProbeError::NotRun("observe through the keeper of web: no answer".to_owned()))
             }
             false if self.is_healthy() => Ok(()),
-            false => Err(ProbeError::Service("connection refused".to_owned())),
+            false => Err(ProbeError::Unreachable("connection refused".to_owned())),
         }
     }
 }
