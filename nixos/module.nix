@@ -253,6 +253,8 @@ in
       stopIfChanged = false;
       unitConfig.ConditionPathExists = map (name: "/etc/deployinator/${name}") cfg.requiredFiles;
     };
+    # It acts only at a shutdown. Declaring it also puts systemctl on its PATH.
+    systemd.services.deployinator-drain.restartIfChanged = false;
     # It holds the cgroups of what runs: neither a change nor the end of this module stops it.
     systemd.services.deployinator-services = {
       restartIfChanged = false;

@@ -23,6 +23,7 @@ rustPlatform.buildRustPackage {
       ../docs
       ../packaging/inventory
       ../packaging/monitoring
+      ../packaging/needrestart.conf
       ../packaging/nginx
       ../packaging/systemd
       ../proto

@@ -67,6 +67,7 @@ wait
 [ "$agent" != "$(pid_of_unit deployinatord)" ] || fail "the upgrade did not restart the agent"
 same "upgraded, the service has the same pid" "$service" "$(pid_of_service)"
 same "and the holder of its cgroups" "$holder" "$(pid_of_unit deployinator-services)"
+same "a shutdown would drain first" active "$(systemctl is-active deployinator-drain)"
 same "of $(grep -c answered /tmp/load) requests meanwhile none was lost" 0 "$(grep -c lost /tmp/load || true)"
 
 quietly apt-get remove --yes deployinator

@@ -8,7 +8,7 @@ use model::HostId;
 use crate::{
     Report,
     caddy::Caddy,
-    files::{ConfigFiles, HOST_FILE},
+    files::{ConfigFiles, HOST_FILE, SYSTEM_FILES},
     firewall::Firewall,
     network::{is_public, is_shared},
     options::Destination,
@@ -26,6 +26,11 @@ pub struct Host {
 impl Host {
     pub fn name(&self) -> HostId {
         self.facts.files.host().unwrap_or_else(|| self.ssh.name.clone())
+    }
+
+    pub fn missing_system_files(&self) -> Vec<(&'static str, &'static str)> {
+        let has = |path| self.facts.system_files.iter().any(|it| it == path);
+        SYSTEM_FILES.into_iter().filter(|(path, _)| !has(*path)).collect()
     }
 
     /// Whether the host still needs to be set up. `setup` writes [`HOST_FILE`] last, so an
@@ -100,7 +105,8 @@ pub struct Facts {
     /// An interrupted command has changed the host's files, but has not reloaded or restarted the
     /// agent.
     pub is_refresh_due: bool,
-    pub units: Vec<String>,
+    /// The files for systemd and needrestart that the host already has, or does not need.
+    pub system_files: Vec<String>,
     pub ca: Option<String>,
     pub files: ConfigFiles,
     pub caddy: Caddy,
@@ -157,7 +163,7 @@ impl Facts {
             program: report.get("program").filter(|_| !has("linked")).map(str::to_owned),
             is_refresh_due: report.all("pending").any(|action| action != "caddy"),
             caddy: Caddy::parse(report),
-            units: report.all("unit").map(str::to_owned).collect(),
+            system_files: report.all("system-file").map(str::to_owned).collect(),
             ca: report.get("ca").map(|hex| decode_hex(hex).unwrap_or_default()),
             files: ConfigFiles(report.all("file").map(file).collect::<Result<_, String>>()?),
         })

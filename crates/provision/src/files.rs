@@ -9,6 +9,8 @@ use config::Settings;
 use model::{HostId, ServiceName};
 use toml::{Table, Value};
 
+use crate::Request;
+
 pub const CONFIG_DIR: &str = "/etc/deployinator";
 pub(crate) const TLS_DIR: &str = "/etc/deployinator/tls";
 pub const HOST_FILE: &str = "10-host.toml";
@@ -20,19 +22,39 @@ pub const DEFAULT_STATE_DIR: &str = "/var/lib/deployinator";
 const EDIT_ADVICE: &str =
     "# After an edit, run: deployinatord check && systemctl reload deployinatord";
 
-pub const UNIT_DIR: &str = "/etc/systemd/system";
-/// A systemd drop-in that makes an existing agent unit drain the services at shutdown. The unit
-/// itself is not replaced, because the user may have edited it.
-pub const SHUTDOWN_DROP_IN: (&str, &str) =
-    ("deployinatord.service.d/10-shutdown.conf", include_str!("shutdown.conf"));
-pub const UNITS: [(&str, &str); 3] = [
+const AGENT_UNIT: &str = include_str!("../../../packaging/systemd/deployinatord.service");
+/// Makes an agent unit from an earlier release drain the services at shutdown.
+const SHUTDOWN_DROP_IN: &str = include_str!("shutdown.conf");
+
+/// The path and content of each file for systemd and needrestart. They are added where missing, and
+/// not replaced, because the user may have edited them.
+pub(crate) const SYSTEM_FILES: [(&str, &str); 5] = [
     (
-        "deployinator-services.service",
+        "/etc/systemd/system/deployinator-services.service",
         include_str!("../../../packaging/systemd/deployinator-services.service"),
     ),
-    ("deployinatord.service", include_str!("../../../packaging/systemd/deployinatord.service")),
-    SHUTDOWN_DROP_IN,
+    (
+        "/etc/systemd/system/deployinator-drain.service",
+        include_str!("../../../packaging/systemd/deployinator-drain.service"),
+    ),
+    ("/etc/systemd/system/deployinatord.service", AGENT_UNIT),
+    ("/etc/systemd/system/deployinatord.service.d/10-shutdown.conf", SHUTDOWN_DROP_IN),
+    // The Debian package owns `deployinator.conf`.
+    (
+        "/etc/needrestart/conf.d/deployinator-setup.conf",
+        include_str!("../../../packaging/needrestart.conf"),
+    ),
 ];
+
+/// The requests that install some of the files for systemd and needrestart.
+pub fn install_system_files(files: &[(&str, &'static str)]) -> Vec<Request<'static>> {
+    let writes = files.iter().map(|(path, text)| Request::Write {
+        path: (*path).to_owned(),
+        mode: atomicfile::PUBLIC,
+        content: text.as_bytes(),
+    });
+    writes.chain((!files.is_empty()).then_some(Request::ReloadUnits)).collect()
+}
 
 /// A host's configuration files, by name.
 #[derive(Debug, Clone, Default)]
@@ -402,9 +424,8 @@ mod tests {
 
     #[test]
     fn the_drop_in_matches_the_packaged_unit() {
-        let (_, unit) = UNITS[1];
-        for line in SHUTDOWN_DROP_IN.1.lines() {
-            assert!(unit.lines().any(|it| it == line), "{line}");
+        for line in SHUTDOWN_DROP_IN.lines() {
+            assert!(AGENT_UNIT.lines().any(|it| it == line), "{line}");
         }
     }
 

@@ -50,7 +50,7 @@ pub enum Request<'a> {
     },
     /// Enables and starts the agent.
     Activate,
-    /// Makes systemd read the unit files again. Restarts nothing.
+    /// Makes systemd read the unit files again, and starts the drain unit. Restarts nothing.
     ReloadUnits,
     InspectPrograms,
     /// Copies a program to the temporary folder.

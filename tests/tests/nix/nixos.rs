@@ -254,7 +254,7 @@ fn package_installs_units_and_its_sources_exist() -> Result<()> {
         assert_eq!(fs::read_to_string(installed)?, fs::read_to_string(unit.path())?);
         units += 1;
     }
-    assert_eq!(units, 2);
+    assert_eq!(units, 3);
     for source in package["src"].as_array().context("missing files")? {
         let source = source.as_str().context("missing path")?;
         ensure!(Path::new(source).exists(), "{source} does not exist");

@@ -51,16 +51,37 @@ inspect() {
         [ ! -L "$(command -v deployinatord)" ] || report linked
         if version=$(deployinatord --version 2>&1); then report version "$version"; else report broken "$version"; fi
     fi
-    for unit in deployinatord.service deployinator-services.service; do
-        if systemctl cat "$unit" > /dev/null; then report unit "$unit"; fi
-    done
-    needs_shutdown_drop_in || report unit deployinatord.service.d/10-shutdown.conf
+    inspect_system_files
     [ ! -f /etc/deployinator/tls/ca.crt ] || report ca "$(hex < /etc/deployinator/tls/ca.crt)"
     for file in /etc/deployinator/*.toml; do
         [ ! -f "$file" ] || report file "$(hex < "$file") ${file##*/}"
     done
     inspect_caddy
     inspect_firewall
+}
+
+# Reports those of SYSTEM_FILES in files.rs that need not be written.
+inspect_system_files() {
+    units=/etc/systemd/system
+    needrestart=/etc/needrestart/conf.d/deployinator-setup.conf
+    for unit in deployinatord.service deployinator-services.service; do
+        if systemctl cat "$unit" > /dev/null; then report system-file "$units/$unit"; fi
+    done
+    needs_shutdown_drop_in || report system-file "$units/deployinatord.service.d/10-shutdown.conf"
+    if [ ! -w "$units" ] || has_drain_unit; then report system-file "$units/deployinator-drain.service"; fi
+    if [ ! -w "${needrestart%/*}" ] || [ -e "$needrestart" ]; then report system-file "$needrestart"; fi
+}
+
+# An interrupted run may have written the unit without enabling it.
+has_drain_unit() {
+    systemctl cat deployinator-drain > /dev/null && systemctl show -p Wants deployinatord | grep -q deployinator-drain
+}
+
+reload_units() {
+    systemctl daemon-reload
+    [ "$(systemctl show -p LoadState --value deployinator-drain)" = loaded ] || return 0
+    # The unit waits for the end of the boot.
+    systemctl enable --quiet --now --no-block deployinator-drain
 }
 
 # write MODE BYTES PATH
@@ -192,7 +213,7 @@ while read -r request argument; do
         install-key) install_key "$argument" ;;
         refresh) refresh "$argument" ;;
         activate) activate ;;
-        reload-units) systemctl daemon-reload ;;
+        reload-units) reload_units ;;
         inspect-programs) inspect_programs 2> /dev/null ;;
         try-programs) try_programs ;;
         check-staged) check_with_staged_agent ;;

@@ -156,6 +156,8 @@ uninstall() {
     report_links "$state"/*
     remove_content "$state" data homes
     rmdir "$state" 2> /dev/null || true
+    systemctl stop deployinator-drain 2> /dev/null || true
+    remove_tree /etc/systemd/system/deployinator-drain.service* /etc/needrestart/conf.d/deployinator-setup.conf
     remove_tree /etc/systemd/system/deployinatord.service* /etc/systemd/system/deployinator-services.service*
     systemctl daemon-reload
     systemctl reset-failed deployinatord deployinator-services 2> /dev/null || true

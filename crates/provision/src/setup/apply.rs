@@ -6,7 +6,7 @@ use api::{
     Failure, Operation,
     v1::{AfterCanary, GrantSecretsRequest, ServiceStatus, SetPolicyRequest},
 };
-use atomicfile::{PRIVATE, PUBLIC};
+use atomicfile::PRIVATE;
 use model::{
     ServiceName,
     fleet::{Operator, since},
@@ -24,7 +24,7 @@ use crate::{
     certificates::NewKey,
     cluster,
     edits::{self, Edit},
-    files::{TLS_DIR, UNIT_DIR},
+    files::{TLS_DIR, install_system_files},
     incomplete,
     local::{CERTIFICATE_DAYS, RecordedHost},
     options::Setup,
@@ -131,12 +131,7 @@ fn install_prerequisites(session: &Session, plan: &HostPlan) -> Result<(), Failu
     }
     let mut requests = Vec::from_iter(host.needs_programs().then_some(Request::InstallPrograms));
     requests.extend(plan.accounts.iter().map(|account| Request::AddAccount(account)));
-    requests.extend(plan.units.iter().map(|(name, text)| Request::Write {
-        path: format!("{UNIT_DIR}/{name}"),
-        mode: PUBLIC,
-        content: text.as_bytes(),
-    }));
-    requests.extend((!plan.units.is_empty()).then_some(Request::ReloadUnits));
+    requests.extend(install_system_files(&plan.system_files));
     if !requests.is_empty() {
         session.run(&host.ssh, "install", &requests)?;
     }

@@ -29,7 +29,7 @@ use crate::{
     collect_all,
     edits::Edit,
     facts::Host,
-    files::{self, CONFIG_DIR, ConfigFiles, FLEET_FILE, HOST_FILE, INVENTORY_FILE, UNITS},
+    files::{self, CONFIG_DIR, ConfigFiles, FLEET_FILE, HOST_FILE, INVENTORY_FILE},
     firewall::Opening,
     join,
     local::Record,
@@ -88,7 +88,7 @@ pub(super) struct HostPlan {
     /// The host's configuration after the changes.
     pub(super) after: ConfigFiles,
     pub(super) settings: Settings,
-    pub(super) units: Vec<(&'static str, &'static str)>,
+    pub(super) system_files: Vec<(&'static str, &'static str)>,
     pub(super) accounts: BTreeSet<String>,
     pub(super) installs_runc: bool,
     /// The rules that its firewall lacks.
@@ -253,10 +253,7 @@ impl Planner<'_> {
         let refresh = if needs_restart { Refresh::Restart } else { Refresh::Reload };
         let refresh =
             (host.facts.is_running && !(files.is_empty() && removed.is_empty())).then_some(refresh);
-        let units = UNITS
-            .into_iter()
-            .filter(|(name, _)| !host.facts.units.iter().any(|unit| unit == name))
-            .collect();
+        let system_files = host.missing_system_files();
         let accepts_images = matches!(settings.store, config::Store::Directory { .. })
             && !settings.services.is_empty();
         let lacks_runc = !host.facts.has_runc && !self.findings.without_runc.contains(&host.name());
@@ -271,7 +268,7 @@ impl Planner<'_> {
             openings: Vec::new(),
             forbidden_ports: BTreeSet::new(),
             borrows_account,
-            units,
+            system_files,
             accounts,
             installs_runc,
             files,

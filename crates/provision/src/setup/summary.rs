@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     caddy::{CADDYFILE, SITES_DIR},
-    files::{CONFIG_DIR, UNIT_DIR, is_generated},
+    files::{CONFIG_DIR, is_generated},
     join,
     local::{CERTIFICATE_DAYS, LocalState},
     options::Setup,
@@ -107,7 +107,7 @@ fn steps(plan: &HostPlan) -> Vec<String> {
     }
     steps.extend(plan.installs_runc.then(|| "install the package runc".to_owned()));
     steps.extend(plan.accounts.iter().map(|account| format!("create the account {account}")));
-    steps.extend(plan.units.iter().map(|(name, _)| format!("write {UNIT_DIR}/{name}")));
+    steps.extend(plan.system_files.iter().map(|(path, _)| format!("write {path}")));
     if plan.host.is_new() {
         steps.push(format!("create its key, and install its certificate in {CONFIG_DIR}/tls"));
     }

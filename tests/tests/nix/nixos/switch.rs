@@ -111,7 +111,7 @@ fn switch_restarts_the_agent_but_not_the_services() -> Result<()> {
         (&changed, "daemon-reload\nrestart deployinatord.service\nstart multi-user.target\n"),
         (
             &host.fixture.system("{ }")?,
-            "stop deployinatord.service\ndaemon-reload\nstart multi-user.target\n",
+            "stop deployinator-drain.service\nstop deployinatord.service\ndaemon-reload\nstart multi-user.target\n",
         ),
     ] {
         assert_eq!((host.switch(system)?, host.take_calls().as_str()), (0, expected));
@@ -128,6 +128,7 @@ fn units_find_their_programs_without_usr_bin() -> Result<()> {
     for (unit, programs) in [
         ("deployinatord", "deployinatord deployinatord-keeper nix nix-store"),
         ("deployinator-services", "mkdir sleep"),
+        ("deployinator-drain", "systemctl"),
     ] {
         let text = fs::read_to_string(format!(
             "{system}/etc/systemd/system/{unit}.service.d/overrides.conf"

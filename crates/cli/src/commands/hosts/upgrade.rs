@@ -6,7 +6,7 @@ use std::time::Duration;
 use provision::{
     Report, Request, Session, cluster, collect_all,
     facts::{Host, version_number},
-    files::{SHUTDOWN_DROP_IN, UNIT_DIR},
+    files::install_system_files,
     incomplete, join,
     programs::{self, Programs},
     unchanged,
@@ -163,13 +163,7 @@ async fn upgrade_next(session: &Session, outdated: &mut Vec<Host>) -> Result<Str
     let role = if Some(name.to_string()) == leader { " (the leader)" } else { "" };
     session.progress(&format!("{name}{role}: upgrading; services keep running"));
     let socket = host.facts.is_running.then(|| host.socket());
-    let mut requests = Vec::new();
-    let (drop_in, text) = SHUTDOWN_DROP_IN;
-    if !host.facts.units.iter().any(|unit| unit == drop_in) {
-        let path = format!("{UNIT_DIR}/{drop_in}");
-        requests.push(Request::Write { path, mode: atomicfile::PUBLIC, content: text.as_bytes() });
-        requests.push(Request::ReloadUnits);
-    }
+    let mut requests = install_system_files(&host.missing_system_files());
     requests.push(Request::Upgrade { socket });
     let report = session.run(&host.ssh, "upgrade", &requests)?;
     Ok(match report.get("version") {

@@ -102,7 +102,7 @@ impl Fleet {
         for (Host { facts, .. }, plan) in self.hosts.iter_mut().zip(plans) {
             facts.files.0.extend(plan.files);
             facts.files.0.retain(|name, _| !plan.removed.contains(name));
-            facts.units.extend(plan.units.iter().map(|(name, _)| (*name).to_owned()));
+            facts.system_files.extend(plan.system_files.iter().map(|(name, _)| (*name).to_owned()));
             facts.ca = Some("our CA".into());
             (facts.has_state, facts.is_running) = (true, true);
         }
@@ -154,7 +154,7 @@ fn a_repeated_run_changes_nothing() {
     for plan in Fleet::running(3).plan(WEB).unwrap() {
         assert!(
             plan.files.is_empty()
-                && plan.units.is_empty()
+                && plan.system_files.is_empty()
                 && plan.accounts.is_empty()
                 && plan.refresh.is_none()
         );
