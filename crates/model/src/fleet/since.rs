@@ -116,3 +116,5 @@ pub const NEW_OWNERS: u32 = 6;
 pub const JOB_MOVES: u32 = 6;
 /// Only a revocation makes a host without a grant delete its secrets.
 pub const REVOCATIONS: u32 = 6;
+/// An urgent rollback ignores `rollback_parallel`.
+pub const URGENT_SLOTS: u32 = 6;

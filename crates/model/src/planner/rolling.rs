@@ -211,7 +211,7 @@ impl<'a> ServicePlanner<'a> {
     /// Grants as many slots as capacity allows. Returns whether all hosts are blocked by capacity
     /// alone.
     fn grant_each(&mut self, rollout: &Rollout, wave: u32, hosts: &[&HostId]) -> bool {
-        let slots = rollout.slots(&self.service.policy, self.budget.limit);
+        let slots = self.view.slot_limit(rollout, self.budget.limit);
         let only_serving = self.only_serving_host();
         let mut blocked = true;
         let is_together = |host| {

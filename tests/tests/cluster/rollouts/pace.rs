@@ -1,7 +1,11 @@
 //! Updates of several hosts at once, the fallback from a blue-green update to stopping the old
 //! release first, and rollbacks that must not get stuck.
 
-use std::{fs, net::TcpListener};
+use std::{
+    fs,
+    net::TcpListener,
+    time::{Duration, Instant},
+};
 
 use anyhow::{Context, Result};
 use demo::{
@@ -253,4 +257,72 @@ async fn fallback_covers_rollbacks_but_not_a_sole_host() -> Result<()> {
     .await?;
     assert!(!output.contains(FALLBACK), "{output}");
     Ok(())
+}
+
+/// Pushes a release with this policy, and kills it in its soak, after the processes `others`.
+/// Returns the time from then until the push has failed.
+async fn crash_in_soak(fixture: &TestFleet, policy: &str, others: &[u32]) -> Result<Duration> {
+    let file = fixture.dir().join("crash.toml");
+    fs::write(&file, policy)?;
+    run_ok(fixture, &[0], &format!("policy set {} web", file.display())).await?;
+
+    let trigger = fixture.dir().join("crash");
+    let others = others.iter().map(u32::to_string).collect::<Vec<_>>().join(" ");
+    let watchdog = format!(
+        "(until [ -e '{}' ]; do sleep 0.05; done; kill -9 {others} $$) &",
+        trigger.display()
+    );
+    let recipe = recipe_with_prelude("bad", &watchdog);
+    let is_soaking = |status: &_| {
+        let change = tests::host(status, "h1").and_then(|host| host.change.as_ref());
+        change.is_some_and(|change| change.phase() == api::v1::HostPhase::Soaking)
+    };
+    let crash = async {
+        fixture.wait_at(0, "the canary soaks", is_soaking).await?;
+        let crashed = Instant::now();
+        fs::write(&trigger, "")?;
+        Ok(crashed)
+    };
+    let (_, crashed) = tokio::try_join!(push(fixture, &recipe, (1, "rolled back")), crash)?;
+    Ok(crashed.elapsed())
+}
+
+/// One host that has completed its first blue-green update, and its service's processes.
+async fn start_proven_host() -> Result<(TestFleet, Vec<u32>)> {
+    let fixture = start_fleet(1, &Recipe::good("r1")).await?;
+    push(&fixture, &Recipe::good("r2"), (0, "starting: beside")).await?;
+    let pids = service_pids(&fixture.fleet.agents[0]);
+    Ok((fixture, pids))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn failed_canary_waits_for_neither_soak_nor_settle() -> Result<()> {
+    let (fixture, old) = start_proven_host().await?;
+    crash_in_soak(&fixture, "soak = '1h'\nsettle = '1h'", &[]).await?;
+    assert!(service_pids(&fixture.fleet.agents[0]).contains(&old[0]));
+
+    fixture.set_policy("settle = '1h'").await?;
+    push(&fixture, &Recipe::good("r3"), (0, "web is live")).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn restarted_old_release_soaks_again() -> Result<()> {
+    let (fixture, old) = start_proven_host().await?;
+    let took = crash_in_soak(&fixture, "soak = '8s'", &old).await?;
+    assert!(took >= Duration::from_secs(8), "{took:?}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn settle_keeps_only_the_rollback_target_running() -> Result<()> {
+    let (fixture, old) = start_proven_host().await?;
+    fixture.set_policy("settle = '1h'").await?;
+    push(&fixture, &Recipe::good("r3"), (0, "web is live")).await?;
+
+    run_ok(&fixture, &[0], "rollback --wait").await?;
+    let is_alone = async || (service_pids(&fixture.fleet.agents[0]) == old).then_some(());
+    poll_until("only the old process runs", is_alone).await
 }

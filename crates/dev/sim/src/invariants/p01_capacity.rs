@@ -14,8 +14,11 @@ use model::{
 };
 
 use super::{
-    AppliedEntry, Verdict, downtime::is_stop, outages::Outages, overridden::Overrides,
-    soaks::is_past_canary,
+    AppliedEntry, Verdict,
+    downtime::is_stop,
+    outages::Outages,
+    overridden::Overrides,
+    soaks::{is_past_canary, is_urgent},
 };
 use crate::{
     HostIndex, ServiceIndex,
@@ -378,6 +381,10 @@ fn check_slots(
         matches!(active.kind, RolloutKind::RollbackOf { .. } | RolloutKind::Rollback)
             && purpose == Purpose::Rollout(active.id)
     });
+    // An urgent rollback has no slot limit. The budget is checked separately.
+    if is_rollback && service.active().is_some_and(|active| is_urgent(world, active)) {
+        return Ok(());
+    }
     let limit =
         limit(fleet, name).max(if is_rollback { policy.rollback_parallel.get() } else { 0 });
     let used_slots = fleet

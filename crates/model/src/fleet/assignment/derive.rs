@@ -3,15 +3,20 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
+    time::Duration,
 };
 
 use crate::{
     HostId, Release, ReleaseId, ServiceName,
     fleet::{
-        Assignment, ChangeGrant, Fleet, HostService, MigrationGrant, Purpose, Service,
-        ServiceAssignment, TaskStep, since,
+        Assignment, ChangeGrant, Fleet, HostService, MigrationGrant, PhaseKind, Purpose, Service,
+        ServiceAssignment, Soak, TaskStep, since,
     },
 };
+
+/// The longest `settle` of a release that is rolled back. It is not zero, because a short `settle`
+/// protects requests that the drain cannot see.
+const MAX_ROLLBACK_SETTLE: Duration = Duration::from_secs(5);
 
 /// The completed releases that always count as in use: the current one and the target of
 /// `rollback`.
@@ -29,6 +34,23 @@ impl Service {
 /// The possible targets of `rollback`, oldest first.
 fn rollback_targets(service: &Service) -> impl DoubleEndedIterator<Item = &Release> {
     service.completed().iter().filter(|release| !service.quarantine().contains_key(&release.id))
+}
+
+/// Whether the process that the host stops next has failed or was rolled back.
+fn stops_unwanted_release(service: &Service, host_service: &HostService) -> bool {
+    if let Some(change) = host_service.change.as_ref().filter(|change| change.order.replaces()) {
+        let rollout = change.purpose.rollout().and_then(|id| service.rollouts().get(&id));
+        if rollout.is_some_and(|rollout| rollout.is_rollback())
+            || matches!(change.phase, PhaseKind::Reverting | PhaseKind::Stuck)
+        {
+            return true;
+        }
+    }
+
+    let Some(retiring) = &host_service.overlap.retiring else { return false };
+    !host_service.overlap.warm
+        || service.is_rejected(retiring)
+        || !rollback_targets(service).any(|release| release.id == *retiring)
 }
 
 /// An uploaded release whose rollout waits behind another one.
@@ -116,6 +138,7 @@ impl Fleet {
                     == (&old.policy, old.completed(), old.signatures(), old.stopped())
                     && new.quarantine().keys().eq(old.quarantine().keys())
                     && new.database().floor == old.database().floor
+                    && new.retreats() == old.retreats()
                     && new.ahead() == old.ahead()
                     && new.secrets == old.secrets
                     && new.wanted_releases() == old.wanted_releases()
@@ -233,6 +256,7 @@ impl Fleet {
         // A service that is admitted during a system change stays down until the change ends.
         let is_system_changing =
             !name.is_system() && self.hosts.get(host)?.system_change().is_some();
+        let rejoin_soak = Soak::shortest(host_service).length(service.policy.soak, Duration::ZERO);
         let change =
             host_service.change.as_ref().filter(|_| !host_service.is_held_by_system()).map(
                 |change| ChangeGrant {
@@ -250,6 +274,7 @@ impl Fleet {
                     first_overlap: change.first_overlap,
                     together: change.pace.together,
                     compares_ports: change.compares_ports,
+                    rejoin_soak: (!change.order.replaces()).then_some(rejoin_soak),
                 },
             );
         let missing = wanted.iter().filter(|release| !host_service.staged.contains(&release.id));
@@ -269,6 +294,9 @@ impl Fleet {
         let soak = host_service.change.as_ref().map(|change| change.pace.soak).unwrap_or_default();
         policy.soak =
             soak.length(policy.soak, next.map(|release| release.soak(name)).unwrap_or_default());
+        if stops_unwanted_release(service, host_service) {
+            policy.settle = policy.settle.min(MAX_ROLLBACK_SETTLE);
+        }
         Some(ServiceAssignment {
             signatures: signatures.collect(),
             overlap: (self.level >= since::OVERLAP).then(|| host_service.overlap.clone()),

@@ -2,7 +2,10 @@
 
 mod derive;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -108,8 +111,8 @@ pub struct ServiceAssignment {
     pub availability: Availability,
     /// The host's staged releases, as recorded by the fleet.
     pub staged: BTreeSet<ReleaseId>,
-    /// The policy settings that apply to hosts, such as timeouts. The soak is that of the current
-    /// change.
+    /// The policy settings that apply to hosts, such as timeouts. `soak` and `settle` are those of
+    /// the current change.
     pub policy: Policy,
     /// Signatures of the releases that are still to be staged here.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -178,6 +181,9 @@ pub struct ChangeGrant {
     /// The probe requires the new copy to listen on as many ports as the old one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub compares_ports: bool,
+    /// The soak of a revert to an old process that never stopped. Older agents omit this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rejoin_soak: Option<Duration>,
 }
 
 impl ServiceAssignment {

@@ -72,7 +72,7 @@ impl ServiceContext<'_> {
         self.check_gates(id, Advance::Start)?;
         self.check_gates(id, Advance::Turn)?;
         let to = rollout.target.clone();
-        let slots = rollout.slots(&self.service.policy, self.max_unavailable());
+        let slots = self.view().slot_limit(rollout, self.max_unavailable());
         self.give_slot(host, Purpose::Rollout(id), to, slots)?;
         self.set_part(id, host, PartState::Changing);
         self.rollout_mut(id)?.gating.is_held = false;

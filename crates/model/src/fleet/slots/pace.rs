@@ -12,7 +12,7 @@ use crate::{
     HostId, RolloutId,
     fleet::{
         Availability, Failure, HostService, Order, PhaseKind, Refusal, Rollout, View,
-        context::ServiceContext,
+        context::ServiceContext, since,
     },
     policy::AfterCanary,
 };
@@ -53,7 +53,7 @@ impl Soak {
 
     /// The shortest safe soak. With a target group it cannot be skipped: the load balancer's nodes
     /// learn of a new target later than its API reports, and only the soak covers that delay.
-    fn shortest(host_service: &HostService) -> Self {
+    pub(in crate::fleet) fn shortest(host_service: &HostService) -> Self {
         if host_service.declaration.has_target_group() { Self::Policy } else { Self::Skipped }
     }
 }
@@ -67,6 +67,15 @@ impl Rollout {
 }
 
 impl View<'_> {
+    /// The maximum number of concurrent slots. An urgent rollback has no limit, but hosts that serve
+    /// still need P1's budget.
+    pub(crate) fn slot_limit(&self, rollout: &Rollout, max_unavailable: u32) -> u32 {
+        if self.level >= since::URGENT_SLOTS && rollout.is_urgent() {
+            return u32::MAX;
+        }
+        rollout.slots(&self.service.policy, max_unavailable)
+    }
+
     /// The pace of a host's change in the zero-based `wave`.
     pub(crate) fn pace(&self, rollout: &Rollout, wave: u32, host_service: &HostService) -> Pace {
         let is_past_canary = !rollout.has_canary() || (wave > 0 && rollout.is_proven());

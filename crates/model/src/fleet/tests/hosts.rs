@@ -243,6 +243,7 @@ fn assignment_is_the_hosts_own_view() {
         first_overlap: false,
         together: false,
         compares_ports: false,
+        rejoin_soak: None,
     };
     assert_eq!(view.change, Some(change));
     assert_eq!(view.keep, [id("a"), id("m1")].into());

@@ -133,7 +133,7 @@ impl Host {
     /// Whether the front side is known to be healthy and in service.
     fn front_serves(&self) -> bool {
         let Some(change) = &self.ledger.change else { return true };
-        let overlap_time = (self.policy().soak / 2).min(MAX_BOTH_SERVING);
+        let overlap_time = (self.soak() / 2).min(MAX_BOTH_SERVING);
         let is_confirmed =
             !self.setup.has_balancer || self.wait.checked_after(self.wait.read_at, overlap_time);
         change.phase.step() == Some(Step::Soaking)

@@ -48,6 +48,19 @@ impl Host {
         self.policy().stop_grace + self.policy().deadlines.healthy
     }
 
+    /// The length of the current change's soak. A revert to a process that never stopped has nothing
+    /// to test.
+    pub(crate) fn soak(&self) -> Duration {
+        if let Some(change) = &self.ledger.change
+            && matches!(change.phase, Phase::Reverting { .. })
+            && change.rejoins.is_some()
+            && let Some(soak) = self.grant_of(change).and_then(|grant| grant.rejoin_soak)
+        {
+            return soak;
+        }
+        self.policy().soak
+    }
+
     pub(crate) fn has_elapsed(&self, limit: Duration, now: Timestamp) -> bool {
         limit <= self.wait.elapsed(now)
     }
@@ -58,14 +71,14 @@ impl Host {
         let deadlines = &self.policy().deadlines;
         if matches!(change.phase, Phase::Stuck { .. }) {
             let soaking = change.phase.step() == Some(Step::Soaking);
-            return soaking.then_some(self.policy().soak);
+            return soaking.then_some(self.soak());
         }
         match change.phase.step() {
             Some(Step::Checking | Step::Leaving) => Some(self.drain_limit()),
             Some(Step::Settling) => Some(self.policy().settle),
             Some(Step::Starting | Step::Probing) => Some(deadlines.healthy),
             Some(Step::Joining) => Some(deadlines.join),
-            Some(Step::Soaking) => Some(self.policy().soak),
+            Some(Step::Soaking) => Some(self.soak()),
             Some(Step::Stopping) => Some(self.stop_limit()),
             Some(Step::Idle) => None,
             None => matches!(change.phase, Phase::Aborting { .. }).then_some(deadlines.join),
@@ -88,7 +101,7 @@ impl Host {
             }
             Some(_) if self.has_soaked(self.last_event_at) => Some(MAX_SOAK_POLL_INTERVAL),
             Some(_) => Some(
-                (self.policy().soak / POLLS_PER_SOAK)
+                (self.soak() / POLLS_PER_SOAK)
                     .clamp(MIN_SOAK_POLL_INTERVAL, MAX_SOAK_POLL_INTERVAL),
             ),
         }

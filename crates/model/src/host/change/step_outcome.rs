@@ -43,7 +43,7 @@ impl Host {
     }
 
     /// The latest version of the change's grant.
-    fn grant_of(&self, change: &Change) -> Option<&ChangeGrant> {
+    pub(super) fn grant_of(&self, change: &Change) -> Option<&ChangeGrant> {
         self.assigned.as_ref()?.1.change.as_ref().filter(|grant| grant.fence == change.fence)
     }
 
@@ -375,14 +375,14 @@ impl Host {
             !self.setup.probe || (self.wait.probe_passes > 0 && self.calls.probe.fault().is_none());
         // Require a reading from the end of the soak. Earlier ones may be stale, even from before
         // the host deregistered.
-        let has_final_reading = !self.setup.has_balancer
-            || self.wait.checked_after(self.wait.read_at, self.policy().soak);
+        let has_final_reading =
+            !self.setup.has_balancer || self.wait.checked_after(self.wait.read_at, self.soak());
         if self.has_soaked(now) && healthy && has_final_reading && self.is_in_service() {
             let is_proven = !self.is_first_overlap() || self.has_outlived_other(now);
             return (!self.other_is_registered() && is_proven).then_some(Outcome::Done);
         }
 
-        let timeout = self.policy().soak + deadlines.healthy.max(deadlines.join);
+        let timeout = self.soak() + deadlines.healthy.max(deadlines.join);
         if stalls.is_unstable_for(timeout, now) && !change.is_stuck() {
             let reason = format!("the soak does not come to an end{}", stalls.suffix());
             return Some(change.failed(Cause::Infrastructure, reason));
@@ -426,7 +426,7 @@ impl Host {
     }
 
     pub(crate) fn has_soaked(&self, now: Timestamp) -> bool {
-        self.has_elapsed(self.policy().soak, now)
+        self.has_elapsed(self.soak(), now)
     }
 
     /// Whether the last reading in this wait was in service. Always true for a headless service.

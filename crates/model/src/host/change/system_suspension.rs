@@ -119,6 +119,7 @@ impl Host {
             first_overlap: false,
             together: false,
             compares_ports: false,
+            rejoin_soak: None,
         };
         self.begin(grant, true, now);
     }

@@ -111,6 +111,7 @@ fn grant(revision: u64, from: Option<&str>, to: Option<&str>) -> ChangeGrant {
         first_overlap: false,
         together: false,
         compares_ports: false,
+        rejoin_soak: None,
     }
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::*;
 use crate::{
     definition::{Definition, ServiceDefinition},
+    fleet::since,
     policy::AfterCanary,
 };
 
@@ -154,6 +155,61 @@ fn urgent_rollback_keeps_the_capacity_limit() {
     assert_eq!([WEB, WORKER].map(|service| fixture.phase(service)), ["completed"; 2]);
     let forward = Revert { to: Some(plain_release("b").id), urgent: true, ..Revert::default() };
     assert_eq!(fixture.expect_refusal(WEB, Request::Revert(forward)), Rejection::UrgentPush.into());
+}
+
+#[test]
+fn urgent_rollback_restores_dead_hosts_together() {
+    for (level, urgent, dead, expected) in [
+        (since::URGENT_SLOTS, true, &[1, 2, 4][..], &[1, 2, 4][..]),
+        (since::URGENT_SLOTS, true, &[2, 4], &[2, 4]),
+        (since::URGENT_SLOTS, false, &[1, 2, 4], &[1]),
+        (since::URGENT_SLOTS - 1, true, &[1, 2, 4], &[1]),
+    ] {
+        let mut fixture = Fixture::with_second_ports(OWN_BALANCER);
+        fixture.submit(WEB, set_policy(|_| ()));
+        for host in dead {
+            let report = Report::Availability {
+                availability: Availability::Out,
+                cause: Cause::Release,
+                reason: "it exits".into(),
+                tail: "".into(),
+                release: None,
+            };
+            fixture.report(*host, report);
+        }
+        fixture.harness.submit(&name(WEB), rollback(urgent));
+        fixture.harness.fleet.level = level;
+
+        let grants = fixture.grants().into_iter().filter(|(_, service, _)| *service == name(WEB));
+        let hosts: Vec<_> = grants.map(|(host, ..)| host).collect();
+        assert_eq!(hosts, expected.iter().copied().map(h).collect::<Vec<_>>(), "{level} {urgent}");
+    }
+}
+
+#[test]
+fn surviving_process_soaks_only_behind_target_groups() {
+    for (balancer, seconds) in [(OWN_BALANCER, 0), ("arn", 5)] {
+        let mut fixture = Fixture::with_second_ports(balancer);
+        fixture.harness.submit(&name(WEB), push(long_soak_release("c")));
+        let grant = fixture.grants().remove(0).2.change.unwrap();
+        assert_eq!(grant.rejoin_soak, Some(Duration::from_secs(seconds)));
+    }
+}
+
+#[test]
+fn stop_first_rollback_shortens_a_long_settle() {
+    for (request, settle, expected) in
+        [(rollback(false), 600, 5), (rollback(false), 2, 2), (Request::Restart, 600, 600)]
+    {
+        let mut fixture = Fixture::with_second_ports(OWN_BALANCER);
+        let policy = set_policy(|policy| {
+            policy.beside = false;
+            policy.settle = Duration::from_secs(settle);
+        });
+        fixture.submit(WEB, policy);
+        fixture.harness.submit(&name(WEB), request);
+        assert_eq!(fixture.grants()[0].2.policy.settle.as_secs(), expected);
+    }
 }
 
 #[test]
