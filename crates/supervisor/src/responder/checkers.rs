@@ -222,11 +222,10 @@ impl Checker {
         (self.streak, self.failure, self.last_seen) = (self.streak.saturating_add(1), failure, now);
         // One check beyond the threshold shows that the balancer has acted on the results. Also
         // require a minimum duration, because several balancers behind one address would
-        // reach the count too early.
-        let exceeds = |threshold: u32| {
-            threshold < self.streak
-                && settings.interval * threshold <= now.saturating_sub(self.streak_since)
-        };
+        // reach the count too early. Allow for jitter, or an early check would cost a whole interval.
+        let duration = now.saturating_sub(self.streak_since) + settings.interval / 10;
+        let exceeds =
+            |threshold: u32| self.streak > threshold && duration > settings.interval * threshold;
         if self.failure.is_none() {
             let is_up =
                 reported_up != Some(false) && (self.up_since.is_some() || exceeds(settings.rise));

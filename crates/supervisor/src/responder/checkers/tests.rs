@@ -75,6 +75,15 @@ fn state_changes_one_check_after_threshold() {
 }
 
 #[test]
+fn slightly_early_check_counts() {
+    let mut fixture = Fixture::new();
+    fixture.record_checks(1, true, &[0., 1., 1.95]);
+    assert_eq!(fixture.join_progress(1.95), TargetState::InService);
+    fixture.record_checks(1, false, &[3., 4., 4.95]);
+    assert_eq!(fixture.drain_progress(4.95), TargetState::Refused(Duration::ZERO));
+}
+
+#[test]
 fn single_failed_check_is_tolerated() {
     let mut fixture = Fixture::new();
     fixture.record_checks(1, true, &[0., 1., 2.]);
