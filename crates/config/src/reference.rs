@@ -173,7 +173,7 @@ fn timers() -> Vec<Key> {
             "timers.election_min",
             "10ms to 10m",
             time(timers.election_min),
-            "Minimum time without a heartbeat before an election. Must be at least twice `timers.heartbeat`. Keep it \
+            "Lower limit of the random wait before an election. Must be at least twice `timers.heartbeat`. Keep it \
              well above the round-trip time between voters: heartbeats, and votes over a new connection, time out \
              after three quarters of it.",
         ),
@@ -181,8 +181,10 @@ fn timers() -> Vec<Key> {
             "timers.election_max",
             "10ms to 10m",
             time(timers.election_max),
-            "Maximum time before an election; each voter picks a random time in the range. Must be above \
-             `timers.election_min`.",
+            "Upper limit of that wait, and the length of the leader's lease. The wait follows the lease, so by \
+             default an election begins 3 to 4 s after the last heartbeat. Must be above `timers.election_min`. In \
+             one data centre, limits of 500ms and 1s halve that time, but a stalled disk then causes an election \
+             sooner.",
         ),
         key(
             "timers.sighting",

@@ -88,7 +88,8 @@ fn policy_waits() -> Vec<Key> {
             "settle",
             "0s to 1day",
             time(POLICY.settle),
-            "Delay between the end of the drain and stopping the old process.",
+            "Delay between the end of the drain and stopping the old process. At most 5 s for a release that has \
+             failed or is rolled back.",
         ),
         key(
             "stop_grace",
