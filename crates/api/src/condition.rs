@@ -201,9 +201,25 @@ impl HostStatus {
                 || health.standing().starts_with("it gets no requests"))
     }
 
+    /// Whether the service keeps exiting, though it may be up at this moment.
+    #[must_use]
+    pub fn is_crash_looping(&self) -> bool {
+        self.health.as_ref().is_some_and(|health| health.crash_loop)
+    }
+
+    /// Whether the host is reachable and should serve its release, but does not.
+    #[must_use]
+    pub fn is_failing(&self) -> bool {
+        let is_expected =
+            self.current.is_some() && self.parked.is_none() && self.excluded.is_none();
+        let is_steady = self.change.is_none() && self.system.is_none() && self.silent_ms.is_none();
+        is_expected && is_steady && !self.serves()
+    }
+
     fn serves(&self) -> bool {
-        let is_looping = self.health.as_ref().is_some_and(|health| health.crash_loop);
-        self.availability() == Availability::In && self.silent_ms.is_none() && !is_looping
+        self.availability() == Availability::In
+            && self.silent_ms.is_none()
+            && !self.is_crash_looping()
     }
 
     fn is_changing_normally(&self) -> bool {

@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// The top-level policy keys, used to give a specific hint when one is misplaced.
-pub(crate) const POLICY_KEYS: [&str; 20] = [
+pub(crate) const POLICY_KEYS: [&str; 21] = [
     "max_unavailable",
     "canary",
     "wave",
@@ -41,6 +41,7 @@ pub(crate) const POLICY_KEYS: [&str; 20] = [
     "deadlines",
     "order",
     "after_canary",
+    "probation",
     "gate",
     "alarm",
 ];
@@ -97,6 +98,7 @@ fn read(mut root: Section<'_>) -> Option<Policy> {
         .or(DEFAULTS.order);
     let modes = one_of([("rolling", AfterCanary::Rolling), ("together", AfterCanary::Together)]);
     let after_canary = root.read("after_canary", modes).or(DEFAULTS.after_canary);
+    let probation = root.read("probation", wait()).or(DEFAULTS.probation);
     let gates = root.tables("gate", gates::gate);
     let alarms = root.tables("alarm", gates::alarm);
     root.finish(|_| None);
@@ -121,6 +123,7 @@ fn read(mut root: Section<'_>) -> Option<Policy> {
         schema_of: schema_of?,
         order: order?,
         after_canary: after_canary?,
+        probation: probation?,
         gates: gates?,
         alarms: alarms?,
     })
@@ -343,7 +346,7 @@ mod tests {
              p.toml: deadlines.jion: unknown key; did you mean \"join\"?\n\
              p.toml: speed: unknown key; valid keys: max_unavailable, canary, wave, soak, wave_soak, \
              failure_tolerance, on_failure, rollback_parallel, settle, stop_grace, beside, downtime, \
-             contract_after, schema_of, migrate, deadlines, order, after_canary, gate, alarm"
+             contract_after, schema_of, migrate, deadlines, order, after_canary, probation, gate, alarm"
         );
     }
 

@@ -65,6 +65,9 @@ pub struct Policy {
     /// The pace after the canary wave, and in rollbacks.
     #[serde(skip_serializing_if = "crate::is_default")]
     pub after_canary: AfterCanary,
+    /// How long after its completion a push is rolled back if it keeps crashing or hangs.
+    #[serde(skip_serializing_if = "Duration::is_zero")]
+    pub probation: Duration,
     /// Approvals and time windows.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub gates: Vec<Gate>,
@@ -91,14 +94,15 @@ impl Policy {
         share.or(self.wave.map(NonZeroU32::get))
     }
 
-    /// The policy without gates, alarms, percentages, order and pace, which hosts do not need in
-    /// assignments and ledgers.
+    /// The policy without gates, alarms, percentages, order, pace and probation, which hosts do not
+    /// need in assignments and ledgers.
     pub(crate) fn for_hosts(&self) -> Self {
         Self {
             max_unavailable_percent: None,
             wave_percent: None,
             order: HostOrder::Name,
             after_canary: AfterCanary::Rolling,
+            probation: Duration::ZERO,
             gates: Vec::new(),
             alarms: Vec::new(),
             deadlines: self.deadlines.clone(),
@@ -228,6 +232,7 @@ pub const DEFAULTS: Policy = Policy {
     wave_percent: None,
     order: HostOrder::Name,
     after_canary: AfterCanary::Rolling,
+    probation: Duration::ZERO,
     gates: Vec::new(),
     alarms: Vec::new(),
 };

@@ -173,9 +173,7 @@ pub(super) fn down(
     {
         let cause = match host.trouble.as_str() {
             _ if host.silent_ms.is_some() => "its agent does not answer",
-            "" if host.health.as_ref().is_some_and(|health| health.crash_loop) => {
-                "the service keeps exiting"
-            }
+            "" if host.is_crash_looping() => "the service keeps exiting",
             "" => "it is not in service",
             problem => problem,
         };
@@ -191,7 +189,12 @@ pub(super) fn down(
         details: lines(
             causes.chain(status.hosts.is_empty().then(|| "no host declares it".to_owned())),
         ),
-        next: lines(warnings.flat_map(|it| it.next.clone()).chain([inspect])),
+        next: lines(
+            warnings
+                .flat_map(|it| it.next.clone())
+                .chain(status.rollback_advice.clone())
+                .chain([inspect]),
+        ),
         ..base_message(name, status.completed.as_ref())
     }
 }

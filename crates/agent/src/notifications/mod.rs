@@ -10,6 +10,7 @@ mod expiry;
 mod formats;
 mod jobs;
 mod messages;
+mod probation;
 mod problems;
 mod queueing;
 

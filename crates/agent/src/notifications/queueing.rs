@@ -7,7 +7,7 @@ use host::clock;
 use model::fleet::{Fleet, OutboxChange, Subscription};
 use tokio::time::sleep;
 
-use super::{commit, expiry, jobs, messages, problems::Tracker};
+use super::{commit, expiry, jobs, messages, probation, problems::Tracker};
 use crate::{
     cluster::link::Link,
     context::Context,
@@ -35,6 +35,7 @@ pub(super) async fn run(task: Task, context: &Context, link: &Link) {
                         profiles.into_iter().map(|(host, it)| (host, it.expiries)).collect();
                     let mut warnings = expiry::warnings(&hosts, SystemTime::now());
                     warnings.extend(jobs::warnings(&status, &fleet().outbox));
+                    warnings.extend(probation::warnings(&fleet(), &status));
                     if let Some(view) = context.leadership.view() {
                         let outages = silent_balancers::outages(&fleet(), &view);
                         warnings.extend(outages.iter().map(messages::silent_balancer));

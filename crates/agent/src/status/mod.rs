@@ -7,6 +7,7 @@ pub(crate) mod channels;
 mod database;
 mod image_advice;
 pub(crate) mod jobs;
+mod last_push;
 pub(crate) mod outcome;
 mod removals;
 pub(crate) mod response;

@@ -116,6 +116,11 @@ fn service_status(
             .flat_map(|(sightings, now)| gate_statuses(fleet, sightings, *now, rollout));
         v1::Rollout { gates: gates.map(Into::into).collect(), ..rollout.clone().into() }
     };
+    let hosts: Vec<_> = fleet
+        .hosts_declaring(name)
+        .map(|member| host_status(fleet, (name, service), member, view))
+        .collect();
+
     v1::ServiceStatus {
         service: name.to_string(),
         policy: Some(service.policy.clone().into()),
@@ -125,12 +130,9 @@ fn service_status(
         quarantine: quarantine.collect(),
         migrations: migrations(service),
         holds: holds.map(|timed| hold(timed, service, view)).collect(),
-        hosts: fleet
-            .hosts_declaring(name)
-            .map(|(host, host_service)| {
-                host_status(fleet, (name, service), (host, host_service), view)
-            })
-            .collect(),
+        probation: super::last_push::probation(context, fleet, service, view),
+        rollback_advice: super::last_push::rollback_advice(fleet, service, &hosts),
+        hosts,
         slots: Some(v1::Slots {
             limit: fleet.max_unavailable(name),
             holders: holders.map(|(host, _)| host.to_string()).collect(),

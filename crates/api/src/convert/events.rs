@@ -103,7 +103,10 @@ fn detail_to_wire(event: &Event) -> Option<Detail> {
         EventKind::OperatorAction { action, by } => {
             Detail::Asked(v1::Asked { what: action, by: Some(by.into()) })
         }
-        EventKind::Enrolled | EventKind::StopsFirst | EventKind::SecondKey { .. } => return None,
+        EventKind::Enrolled
+        | EventKind::Probation { .. }
+        | EventKind::StopsFirst
+        | EventKind::SecondKey { .. } => return None,
         EventKind::Departed { evidence } => Detail::Departed(v1::Departed {
             removed_by: match evidence {
                 Evidence::Terminated => None,

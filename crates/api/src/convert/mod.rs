@@ -11,6 +11,7 @@ mod health;
 mod jobs;
 mod policy;
 mod previews;
+mod probation;
 mod remedies;
 mod requests;
 mod reverts;

@@ -52,6 +52,7 @@ impl From<Policy> for v1::Policy {
             wave_percent: policy.wave_percent,
             order: policy.order.to_wire(),
             after_canary: policy.after_canary.to_wire(),
+            probation_ms: millis(policy.probation),
             gates: convert_all(policy.gates),
             alarms: convert_all(policy.alarms),
             knows_gates: true,
@@ -142,6 +143,12 @@ impl TryFrom<v1::Policy> for Policy {
             wave_percent: wire.wave_percent,
             order: optional_enum("order", wire.order)?.unwrap_or_default(),
             after_canary: optional_enum("after_canary", wire.after_canary)?.unwrap_or_default(),
+            probation: parse_duration(
+                "probation_ms",
+                Some(wire.probation_ms),
+                DEFAULTS.probation,
+                WAIT_LIMIT,
+            )?,
             gates: parse_repeated("gates", wire.gates)?,
             alarms: parse_repeated("alarms", wire.alarms)?,
         };

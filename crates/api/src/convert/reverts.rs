@@ -155,6 +155,10 @@ fn summary(RevertPlan { input, action, from, quarantine }: &RevertPlan<'_>) -> O
                 name(input.current())
             )
         }
+        RevertAction::Join(rollout) if rollout.outcome().is_some() => format!(
+            "the fleet has already rolled {service} back to {to}, because {}. To leave that release too, roll back again",
+            rollout.by.reason
+        ),
         RevertAction::Join(rollout) => {
             let back = if rollout.is_rollback() { " back" } else { "" };
             let mut text = format!("{} is already moving {service}{back} to {to}", rollout.id);

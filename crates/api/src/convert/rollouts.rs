@@ -14,6 +14,7 @@ impl From<Rollout> for v1::Rollout {
         let (kind, rollback_of, aborted) = kind_to_wire(rollout.kind);
         let phase = phase_to_wire(&rollout);
         let changes_secrets = rollout.changes_secrets();
+        let probation = v1::Probation::of(&rollout);
         let Downtime { requested, stopped, irreversible, .. } = rollout.downtime;
         let parts = rollout.parts.into_iter().map(|(host, part)| v1::Part {
             host: host.into(),
@@ -61,6 +62,7 @@ impl From<Rollout> for v1::Rollout {
             overrides: super::convert_all(rollout.gating.opened),
             warnings: rollout.warnings.iter().map(ToString::to_string).collect(),
             changes_secrets,
+            probation,
             fired_alarm: rollout.gating.fired,
         }
     }

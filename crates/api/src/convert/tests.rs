@@ -173,6 +173,7 @@ fn gates_and_alarms_round_trip_and_are_validated() {
         wave_percent: Some(50),
         order: v1::HostOrder::Zone.into(),
         after_canary: v1::AfterCanary::Together.into(),
+        probation_ms: 300_000,
         gates: vec![v1::Gate {
             name: "g".into(),
             at,

@@ -63,7 +63,7 @@ pub(crate) struct Wait {
     #[arg(long, hide = true, conflicts_with = "until")]
     pub(crate) witness: bool,
     /// Wait until this point. `canary` exits with 0 once the first wave has soaked, and `held`
-    /// with 3 once the rollout needs action. Neither ends it.
+    /// with 3 once the rollout needs action. Neither ends it. `stable` also waits for the probation.
     #[arg(long, value_enum)]
     pub(crate) until: Option<Until>,
     /// Stop waiting after this time, such as 10m, and exit with 75. The rollout continues.
@@ -87,6 +87,8 @@ pub(crate) enum Until {
     Held,
     /// The rollout has finished.
     Done,
+    /// The rollout has finished, and so has its probation.
+    Stable,
 }
 
 /// The caller's name and an optional reason.

@@ -37,7 +37,7 @@ async fn set(context: &mut Context, args: PolicySet) -> Result<u8, Failure> {
     fleet_level::require(context, fleet_level::policy_feature(&file.policy)).await?;
     let services = context.services(args.service_arg.name()).await?;
     file.confirm_removals(context, &services, !args.yes).await?;
-    file.check_after_canary(context, &services).await?;
+    file.check_setup_keys(context, &services).await?;
     for_each(&services, async |service| set_for(context, service, &file.policy, &args).await).await
 }
 
@@ -88,7 +88,7 @@ pub(super) struct PolicyFile {
     /// The file has no keys, as after a failed `policy show > FILE`.
     is_empty: bool,
     is_stdin: bool,
-    sets_after_canary: bool,
+    keys: toml::Table,
 }
 
 impl PolicyFile {
@@ -119,32 +119,46 @@ impl PolicyFile {
         {
             render::warn(&format!("{source_name}: {warning}"));
         }
-        let sets_after_canary =
-            text.lines().any(|line| line.trim_start().starts_with("after_canary"));
-        Ok(Self { policy, is_empty, sets_after_canary, is_stdin: input::is_stdin(path) })
+        let keys = text.parse().unwrap_or_default();
+        Ok(Self { policy, is_empty, keys, is_stdin: input::is_stdin(path) })
     }
 
-    /// Refuses `after_canary` if the fleet level is too low for it. Warns if the file omits the
-    /// key, and would thereby reset the value that `setup` has set.
-    pub(super) async fn check_after_canary(
+    /// Refuses `after_canary` and `probation` if the fleet level is too low for them. Warns if the
+    /// file omits one, and would thereby reset the value that `setup` has set.
+    pub(super) async fn check_setup_keys(
         &self,
         context: &Context,
         services: &[ServiceName],
     ) -> Result<(), Failure> {
-        if self.policy.after_canary != DEFAULTS.after_canary {
-            return fleet_level::check_at_least(
+        for (is_set, level, feature) in [
+            (!self.policy.probation.is_zero(), since::PROBATION, "the policy key probation"),
+            (
+                self.policy.after_canary != DEFAULTS.after_canary,
                 since::FAST_ROLLOUTS,
-                &context.client.status(None).await?,
                 "the policy key after_canary",
-            );
+            ),
+        ] {
+            if is_set {
+                fleet_level::check_at_least(level, &context.client.status(None).await?, feature)?;
+            }
         }
-        for service in services.iter().filter(|_| !self.sets_after_canary) {
-            let status = context.try_status(service).await;
-            if status
-                .is_some_and(|it| it.effective_policy().after_canary() == AfterCanary::Together)
+
+        for service in services {
+            let Some(status) = context.try_status(service).await else { continue };
+            let stored = status.effective_policy();
+            if stored.after_canary() == AfterCanary::Together
+                && !self.keys.contains_key("after_canary")
             {
                 render::warn(&format!(
                     "this policy makes the rollouts of {service} slower. To keep their pace, add this as its first line: after_canary = \"together\""
+                ));
+            }
+            if stored.probation_ms > 0 && !self.keys.contains_key("probation") {
+                render::warn(&format!(
+                    "this policy turns off the probation of {service}. To keep it, add this as its first line: probation = \"{}\"",
+                    humantime::format_duration(std::time::Duration::from_millis(
+                        stored.probation_ms
+                    ))
                 ));
             }
         }

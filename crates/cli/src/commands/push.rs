@@ -97,7 +97,7 @@ async fn check_and_push(
     }
     if let Some(file) = &file {
         file.confirm_removals(context, &services, !args.dry_run).await?;
-        file.check_after_canary(context, &services).await?;
+        file.check_setup_keys(context, &services).await?;
     }
     let policy = file.map(|file| file.policy);
     let feature = fleet_level::push_feature(&args, &services, origin.source(), policy.as_ref());

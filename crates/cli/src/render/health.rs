@@ -19,8 +19,12 @@ pub(super) fn line(host: &HostStatus, all: bool, paint: Paint) -> Option<String>
     let mut parts = vec![describe_processes(health, paint)];
     parts.extend(health.beside.map(|port| paint.faint(&format!("at port {port}"))));
     parts.extend(describe_readiness(health, paint));
-    parts.push(describe_probe(health.probe.as_ref(), paint));
-    parts.extend(describe_target_health(health.standing.as_deref(), paint));
+    if health.crash_loop {
+        parts.push(paint.bad("keeps exiting"));
+    } else {
+        parts.push(describe_probe(health.probe.as_ref(), paint));
+        parts.extend(describe_target_health(health.standing.as_deref(), paint));
+    }
     parts.extend(host.memory().map(|memory| paint.faint(&format!("memory {memory}"))));
     parts.extend(health.instances_wanted.map(|wanted| paint.busy(&describe_scaling(wanted))));
     Some(parts.join(&paint.faint(", ")))
@@ -141,6 +145,7 @@ mod tests {
         let first = good().instances[0].clone();
         for (health, expected) in [
             (good(), "up, pid 77, healthy 0.4 s ago, in service"),
+            (Health { crash_loop: true, ..good() }, "up, pid 77, keeps exiting"),
             (Health { probe: None, standing: None, ..good() }, "up, pid 77, not probed"),
             (
                 Health { ready: Some(true), status: Some("warm".into()), ..good() },

@@ -54,6 +54,9 @@ pub(crate) fn history(history: &HistoryResponse, paint: Paint) -> String {
                 table.note(&format!("{} {verb} by {person}", decision.gate));
             }
         }
+        if let Some(probation) = rollout.probation.as_ref().filter(|it| it.has_failed()) {
+            table.note(&probation.text);
+        }
         rollout.fired_alarm.iter().for_each(|alarm| table.note(&format!("alarm {alarm} fired")));
     }
     text + &table.text(paint)

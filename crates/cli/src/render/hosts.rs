@@ -167,6 +167,9 @@ pub(super) fn availability(host: &HostStatus, paint: Paint) -> String {
     if let Some(state) = system::state(host, paint) {
         return state;
     }
+    if host.is_crash_looping() {
+        return paint.bad("crash loop");
+    }
     let label = enum_label::<Availability>(host.availability);
     if host.availability() == Availability::In { paint.good(&label) } else { paint.bad(&label) }
 }

@@ -22,6 +22,7 @@ mod migrations;
 mod paint;
 mod policies;
 mod preview;
+mod probation;
 mod progress;
 mod quarantine;
 mod recovery;

@@ -133,6 +133,8 @@ fn fixed_keys(policy: &Policy) -> String {
         AfterCanary::Together => "after_canary = \"together\"\n",
         AfterCanary::Rolling | AfterCanary::Unspecified => "# after_canary = \"rolling\"\n",
     });
+    let comment = if policy.probation_ms == 0 { "# " } else { "" };
+    let _ = writeln!(text, "{comment}probation = {}", time(Some(policy.probation_ms)));
     text.push_str(if policy.downtime { "downtime = true\n" } else { "# downtime = false\n" });
     let is_default =
         policy.contract_after_ms == Policy::from(model::Policy::default()).contract_after_ms;

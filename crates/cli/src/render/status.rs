@@ -5,8 +5,8 @@ use std::fmt::Write as _;
 use api::{
     enum_label,
     v1::{
-        Availability, Channel, Downtime, HostStatus, JobStatus, MigrationWord, PartState, Rollout,
-        RolloutKind, ServiceStatus, StatusResponse,
+        Channel, Downtime, HostStatus, JobStatus, MigrationWord, PartState, Rollout, RolloutKind,
+        ServiceStatus, StatusResponse,
     },
 };
 use model::{RolloutId, fleet::UNPROVEN_MIGRATION};
@@ -147,16 +147,11 @@ fn next_steps(service: &ServiceStatus) -> Vec<String> {
              `deployinator hosts remove {host} --reason WHY`"
         ));
     }
-    let is_failing = |host: &&HostStatus| {
-        let is_looping = host.health.as_ref().is_some_and(|health| health.crash_loop);
-        host.change.is_none()
-            && host.current.is_some()
-            && host.system.is_none()
-            && (host.availability() != Availability::In || is_looping)
-    };
     let name = &service.service;
-    let (awaiting_balancer, failing): (Vec<_>, Vec<_>) =
-        reachable.into_iter().filter(is_failing).partition(|host| host.awaits_balancer());
+    let (awaiting_balancer, failing): (Vec<_>, Vec<_>) = reachable
+        .into_iter()
+        .filter(|host| host.is_failing())
+        .partition(|host| host.awaits_balancer());
     if let Some(HostStatus { host, .. }) = awaiting_balancer.first() {
         steps.push(format!(
             "{name} is running on {host}, but its balancer sends it no requests; see the cause above"
@@ -167,6 +162,7 @@ fn next_steps(service: &ServiceStatus) -> Vec<String> {
             "{name} is failing on {host}; read its output: `deployinator logs --service {name} --host {host}`"
         ));
     }
+    steps.extend(service.rollback_advice.clone());
     steps
 }
 
@@ -304,6 +300,11 @@ pub(super) fn details(service: &ServiceStatus, options: RenderOptions, text: &mu
         } else {
             line(&format!("commit: {commit}"));
         }
+    }
+    match &service.probation {
+        Some(probation) if probation.has_failed() => line(&paint.bad(&probation.summary())),
+        Some(probation) => line(&probation.summary()),
+        None => (),
     }
     if service.hosts.is_empty() && !service.is_system() {
         let name = &service.service;

@@ -192,6 +192,8 @@ pub(crate) fn service() -> ServiceStatus {
         next: None,
         stopped: None,
         last_good_push: 0,
+        probation: None,
+        rollback_advice: None,
         rollback_target: None,
         rolled_back: Vec::new(),
         git_rev: None,

@@ -51,6 +51,12 @@ pub(super) fn policy() -> Vec<Key> {
             "How long a whole wave must stay in service before the next one starts.",
         ),
         key(
+            "probation",
+            "0s to 1day",
+            time(POLICY.probation),
+            "How long after a push the fleet [rolls it back by itself](reference/probation.md), if it keeps crashing or hangs.",
+        ),
+        key(
             "failure_tolerance",
             "0 to 10000",
             code(POLICY.failure_tolerance),

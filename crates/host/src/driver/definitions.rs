@@ -153,6 +153,14 @@ impl Definitions {
 }
 
 impl World {
+    /// Whether the probe passes while the service hangs. The kernel accepts its connections.
+    pub(super) fn misses_hangs(&self) -> bool {
+        let in_use = self.definitions.lock();
+        let defined = in_use.first().and_then(|(_, definition)| definition.probe.as_ref());
+        let probe = defined.or(self.prober.as_ref().map(|(_, spec)| spec));
+        matches!(probe, None | Some(ProbeSpec::Tcp { .. }))
+    }
+
     /// Records the ledger's releases. Call it before any effect that follows a change of the
     /// ledger.
     pub(crate) fn track_releases(&self, ledger: &Ledger) {

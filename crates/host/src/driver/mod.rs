@@ -222,6 +222,7 @@ pub async fn run(
         }
 
         status.health.serving = Some(worlds.serving(&machine));
+        status.health.misses_hangs = world.misses_hangs();
         status.staging_progress = world.staging.of(status.staging.as_ref());
         let urgent_fields = |status: &Sighting| {
             (

@@ -17,6 +17,7 @@ mod gates;
 mod hosts;
 mod jobs;
 mod presence;
+mod probation;
 mod releases;
 mod rollback;
 mod rollout;
@@ -84,6 +85,7 @@ pub use self::{
         moves::JobLinks,
     },
     presence::removal::{AssignedRemoval, Removal, RemovalRequest, RemovalState},
+    probation::{LateFailure, Probation, ProbationState, RollbackObstacle},
     releases::{
         channel::{CHANNELS_KEPT, ChannelReading, ChannelState, ResolvedContent},
         lineage::Retreat,

@@ -118,3 +118,5 @@ pub const JOB_MOVES: u32 = 6;
 pub const REVOCATIONS: u32 = 6;
 /// An urgent rollback ignores `rollback_parallel`.
 pub const URGENT_SLOTS: u32 = 6;
+/// A completed push can be on probation.
+pub const PROBATION: u32 = 6;

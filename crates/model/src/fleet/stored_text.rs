@@ -338,6 +338,7 @@ fn obstacle_text(obstacle: &Obstacle) -> String {
             format!("{host} has a newer state of {service} than the log")
         }
         Obstacle::MayBeBroken { release } => format!("a migration may have broken {release}"),
+        Obstacle::Probation { service, .. } => format!("{service} has not passed its probation"),
         Obstacle::OtherService { service } => format!("{service} goes first"),
         Obstacle::JobRunning { service, job, host, .. } => {
             format!("the job {job} of {service} is running on {host}")

@@ -35,7 +35,7 @@ pub use self::{
     event::{Answer, Denied, Event, ObservedFault, PrestartResult, ProbeError, ReportId, Ticket},
     instances::{Batches, Instances, merge_observations},
     ledger::{Change, Ledger, MigrationEntry, MigrationProgress, PendingReport, Stalls, Stored},
-    observation::{Exit, FaultKind, MigrationRun, Observation, Process, TargetHealth},
+    observation::{Exit, FaultKind, MigrationRun, Observation, Process, Symptom, TargetHealth},
     reporting::{Health, Instance, Probe, Sighting},
 };
 use self::{

@@ -37,6 +37,8 @@ pub(super) struct Watch {
     /// not to the release.
     blamed_on_stall: bool,
     pub(super) restarts: Restarts,
+    /// The last process that has passed a probe.
+    pub(super) healthy_process: Option<(u32, u32)>,
 }
 
 /// The availability of a steady service, with its cause.
@@ -142,6 +144,9 @@ impl Host {
             Some(Process::Stopped) | None => 0,
         };
         self.watch.restarts.record(restarts, now);
+        if self.wait.probe_passes > 0 {
+            self.watch.healthy_process = self.process_identity();
+        }
         if self.ledger.change.is_some() {
             return;
         }

@@ -20,6 +20,7 @@ mod maintenance;
 mod migrating;
 mod needs_person;
 pub mod preview;
+mod probation;
 mod rolling;
 pub mod sightings;
 mod staging;
@@ -220,6 +221,7 @@ impl<'a> ServicePlanner<'a> {
 
         self.plan_joiners();
         self.plan_contract();
+        self.plan_probation();
         self.hold_lost_jobs();
         self.hold_jobs_of_broken_release();
         self.record_held();

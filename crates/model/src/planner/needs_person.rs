@@ -95,6 +95,7 @@ impl ServicePlanner<'_> {
             | Obstacle::MayBeBroken { .. }
             | Obstacle::ContractDue { .. }
             | Obstacle::NoBackupHost { .. } => true,
+            Obstacle::Probation { has_failed, .. } => *has_failed,
             Obstacle::OtherService { .. }
             | Obstacle::JobRunning { .. }
             | Obstacle::DiskAhead { .. } => false,

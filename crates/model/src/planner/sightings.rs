@@ -12,8 +12,9 @@ use super::{
     timers,
 };
 use crate::{
-    HostId, RolloutId, ServiceName, Timestamp,
+    HostId, ReleaseId, RolloutId, ServiceName, Timestamp,
     fleet::{Fleet, Rollout, Timer},
+    host::{Sighting, Symptom},
     time::WallTime,
 };
 
@@ -31,6 +32,8 @@ pub struct Sightings {
     stopwatches: BTreeMap<(ServiceName, RolloutId, Timer), Stopwatch>,
     /// Each host's number of consecutive abandoned changes, and the time of the last one.
     abandoned: BTreeMap<(ServiceName, HostId), (u32, Timestamp)>,
+    /// The failing releases in each host's last status report.
+    symptoms: BTreeMap<(ServiceName, HostId), (ReleaseId, Symptom)>,
     holds: BTreeMap<HoldKey, Timestamp>,
     voters: BTreeSet<HostId>,
     leader: Option<HostId>,
@@ -66,6 +69,7 @@ impl Sightings {
             first_seen: BTreeMap::new(),
             stopwatches: BTreeMap::new(),
             abandoned: BTreeMap::new(),
+            symptoms: BTreeMap::new(),
             holds: BTreeMap::new(),
             voters: BTreeSet::new(),
             leader: None,
@@ -99,6 +103,25 @@ impl Sightings {
     /// Records a status report, received at `now` on the leader's clock.
     pub fn record_report(&mut self, host: &HostId, now: Timestamp) {
         self.last_report.insert(host.clone(), now);
+    }
+
+    /// Records one service's part of a status report.
+    pub fn record_health(&mut self, service: &ServiceName, host: &HostId, report: &Sighting) {
+        let key = (service.clone(), host.clone());
+        match (&report.release, report.health.symptom) {
+            (Some(release), Some(symptom)) => self.symptoms.insert(key, (release.clone(), symptom)),
+            _ => self.symptoms.remove(&key),
+        };
+    }
+
+    pub(super) fn symptom(
+        &self,
+        service: &ServiceName,
+        host: &HostId,
+        release: &ReleaseId,
+    ) -> Option<Symptom> {
+        let (failing, symptom) = self.symptoms.get(&(service.clone(), host.clone()))?;
+        (failing == release).then_some(*symptom)
     }
 
     /// Records the wall-clock time from a host's status report. Only the voters' clocks are kept.
@@ -168,6 +191,13 @@ impl Sightings {
                 wanted.insert(key.clone());
                 self.stopwatches.entry(key).or_insert(Stopwatch::new(contract.waited, Some(now)));
             }
+            if let Some((push, probation)) = service.running_probation() {
+                let key = (name.clone(), push.id, Timer::Probation);
+                wanted.insert(key.clone());
+                self.stopwatches
+                    .entry(key)
+                    .or_insert(Stopwatch::new(probation.watched(), Some(now)));
+            }
             for rollout in [service.active(), service.next()].into_iter().flatten() {
                 for timer in timers(rollout) {
                     wanted.insert((name.clone(), rollout.id, timer));
@@ -198,6 +228,7 @@ impl Sightings {
         let is_present =
             |host: &HostId| fleet.hosts.get(host).is_some_and(|record| record.departed.is_none());
         self.last_report.retain(|host, _| is_present(host));
+        self.symptoms.retain(|(_, host), _| is_present(host));
         self.first_seen.retain(|host, _| is_present(host));
         for (host, _) in fleet.present() {
             self.first_seen.entry(host.clone()).or_insert(now);

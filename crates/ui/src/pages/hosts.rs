@@ -103,7 +103,7 @@ pub(super) fn condition(host: &HostStatus) -> (Tone, &'static str) {
         (Some(_), _) => (Tone::Busy, "changing"),
         (_, Some(system)) if system.damaged => (Tone::Bad, "damaged"),
         (_, Some(system)) if system.drifted => (Tone::Warn, "drifted"),
-        _ if host.health.as_ref().is_some_and(|it| it.crash_loop) => (Tone::Bad, "crash loop"),
+        _ if host.is_crash_looping() => (Tone::Bad, "crash loop"),
         (_, None)
             if host.availability() != Availability::In
                 && (host.current.is_some() || host.last_failure.is_some()) =>

@@ -22,6 +22,7 @@ pub(super) fn render(page: &Page<'_>, service: &ServiceStatus) -> Markup {
     let current = page.snapshot.current_rollout(service);
     html! {
         (hero(page, service))
+        (last_push(page, service))
         (advice::action_needed(page, service))
         (failures::for_service(page, service, current))
         @if let Some(current) = current { (rollout::card(page, service, current)) }
@@ -51,6 +52,20 @@ fn hero(page: &Page<'_>, service: &ServiceStatus) -> Markup {
         @if let Some(by) = &service.stopped { " · stopped by " (operator(by)) }
     };
     widgets::hero(widgets::state(state).0, &headline(service, state), &summary)
+}
+
+fn last_push(page: &Page<'_>, service: &ServiceStatus) -> Markup {
+    html! {
+        @if service.probation.is_some() || service.rollback_advice.is_some() {
+            section.card #last-push {
+                header { h2 { "Last push" } }
+                div.entry {
+                    @if let Some(probation) = &service.probation { p { (shortened(&probation.summary())) } }
+                    @if let Some(text) = &service.rollback_advice { (advice::render_trusted(page, text)) }
+                }
+            }
+        }
+    }
 }
 
 pub(super) fn headline(service: &ServiceStatus, state: State) -> String {

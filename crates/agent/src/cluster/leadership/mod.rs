@@ -120,6 +120,9 @@ impl Leadership {
         let was_silent =
             !leadership.sightings.has_reported(host) || leadership.sightings.is_silent(host, now);
         leadership.sightings.record_report(host, now);
+        for (service, report) in &reports {
+            leadership.sightings.record_health(service, host, report);
+        }
         if let Some(ahead_ms) = profile.ahead_ms {
             let wall = WallTime(clock::wall().0.saturating_add_signed(ahead_ms));
             leadership.sightings.record_clock(host, wall, now);

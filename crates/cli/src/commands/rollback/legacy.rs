@@ -382,6 +382,7 @@ fn rollout(wire: &v1::Rollout) -> Option<Rollout> {
     Some(Rollout {
         urgent: false,
         overlap_test: Default::default(),
+        probation: None,
         id: RolloutId(wire.id),
         service: wire.service.parse().ok()?,
         target: release(wire.target.as_ref()),

@@ -3,6 +3,7 @@
 mod channel;
 mod condition;
 mod held;
+mod probation;
 mod release;
 
 use std::{collections::BTreeSet, time::Duration};
@@ -25,6 +26,7 @@ use crate::{
     failure::Failure,
 };
 
+#[derive(Clone)]
 pub(crate) struct FollowOptions {
     pub(crate) service: ServiceName,
     /// `None` selects the active rollout, or else the last one.
@@ -50,6 +52,7 @@ impl FollowOptions {
         let release = release.map(|query| format!(" --release {query}")).unwrap_or_default();
         watch_command(&self.service, self.rollout)
             + &release
+            + if self.until == Until::Stable { " --until stable" } else { "" }
             + if self.witness { " --witness" } else { "" }
     }
 }
@@ -100,8 +103,11 @@ pub(crate) async fn follow(
     let hint = format!("keep watching: `{}`", options.resume_command());
     let is_active =
         state.status.with_system().any(|it| it.active.is_some()) && options.release.is_none();
-    let situation =
-        state.not_pushed.as_deref().filter(|_| !is_active).unwrap_or("the rollout continues");
+    let situation = match state.not_pushed.as_deref() {
+        _ if state.awaits_probation => "the probation continues",
+        Some(why) if !is_active => why,
+        _ => "the rollout continues",
+    };
     let (code, why) = match (code, state.no_quorum.or(state.no_agent)) {
         (Exit::GaveUp, Some(reason)) => {
             let why = format!("timed out, and the status is unknown: {reason}");
@@ -134,6 +140,7 @@ struct FollowState {
     /// The rollout that was named, or seen in progress. Its result is reported even if the
     /// service's release channel has since named another release.
     followed: Option<RolloutId>,
+    awaits_probation: bool,
 }
 
 impl FollowState {
@@ -223,6 +230,7 @@ async fn follow_to_end(
                     .service(service.as_str())
                     .map_or(Ok(()), release::check_no_failed_release)?;
             }
+            return probation::follow(context, options, state, &ended).await;
         }
         context.printer.ended(&service, &ended);
         return Ok(ended.exit());

@@ -188,6 +188,7 @@ labels! {
     Step::Adopt { .. } => "adopt",
     Step::Complete { .. } => "complete",
     Step::GiveUp { .. } => "give up",
+    Step::FailProbation { .. } => "fail probation",
     Step::Elapsed { .. } => "elapsed",
     Step::AlarmFired { .. } | Step::PassStart { .. } | Step::SetHeld { .. } => "gates",
 }
@@ -310,6 +311,7 @@ labels! {
     HoldReason::Blocked { obstacle: Obstacle::OtherService { .. } } => "other_service",
     HoldReason::Blocked { obstacle: Obstacle::JobRunning { .. } } => "job_running",
     HoldReason::Blocked { obstacle: Obstacle::JobHostSilent { .. } | Obstacle::JobsUnreported { .. } } => "job_host_silent",
+    HoldReason::Blocked { obstacle: Obstacle::Probation { .. } } => "probation",
     HoldReason::ContractFailed { .. } => "contract_failed",
     HoldReason::RunningTask { .. } => "migrating: backup or contract",
     HoldReason::NoRevertPath { .. } => "halted: no way back",

@@ -92,6 +92,13 @@ impl Mutation {
     #[must_use]
     pub fn required_level(&self) -> Option<(&'static str, u32)> {
         match self {
+            Self::Request {
+                request:
+                    Request::SetPolicy { policy }
+                    | Request::SetFirstPolicy { policy }
+                    | Request::Push { policy: Some(policy), .. },
+                ..
+            } if !policy.probation.is_zero() => Some(("policies with probation", since::PROBATION)),
             _ if let Some(key) = self.new_key() => {
                 Some(("new keys of deployinator.toml", key.level))
             }

@@ -102,6 +102,7 @@ impl ServiceContext<'_> {
     fn rebuild(&mut self, from: &Predecessor) {
         self.touch();
         self.service.presence.cancel_pending_removals();
+        self.interrupt_probation();
         self.mark_hosts_unknown();
         let granted = self
             .service

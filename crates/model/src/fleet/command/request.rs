@@ -209,6 +209,12 @@ impl ServiceContext<'_> {
             }),
             Request::Follow(reading) => self.follow_channel(reading, by),
             Request::Revert(revert) => self.atomically(|context| context.revert(revert, by)),
+            Request::Rollback | Request::RollbackAndQuarantine
+                if self.service.unacknowledged_rollback().is_some() =>
+            {
+                let quarantine = *request == Request::RollbackAndQuarantine;
+                self.atomically(|it| it.revert(&Revert { quarantine, ..Revert::default() }, by))
+            }
             Request::Rollback => self.atomically(|context| {
                 context.start_if_restored(None, by)?;
                 context.request_rollback(by)

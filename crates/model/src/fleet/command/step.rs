@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     HostId, ReleaseId, Revision, RolloutId,
-    fleet::{Halt, Refusal, Reply, Timer, context::ServiceContext},
+    fleet::{Halt, LateFailure, Refusal, Reply, Timer, context::ServiceContext},
 };
 
 /// One decision of the planner. Each step is validated again when it is applied.
@@ -67,6 +67,8 @@ pub enum Step {
     /// Fail a rollback that cannot continue, or any other rollout that has no host left to succeed
     /// on.
     GiveUp { rollout: RolloutId },
+    /// End a probation because the release has failed, and roll it back if that is safe.
+    FailProbation { rollout: RolloutId, failure: LateFailure },
     /// Checkpoint a timer, so that a new leader can resume it.
     Elapsed { rollout: RolloutId, timer: Timer, elapsed_ms: u64 },
 }
@@ -106,6 +108,12 @@ impl ServiceContext<'_> {
             Step::Adopt { rollout, host } => self.adopt(*rollout, host),
             Step::Complete { rollout } => self.complete(*rollout),
             Step::GiveUp { rollout } => self.give_up(*rollout),
+            Step::FailProbation { rollout, failure } => {
+                self.fail_probation(*rollout, failure.clone())
+            }
+            Step::Elapsed { rollout, timer: Timer::Probation, elapsed_ms } => {
+                self.advance_probation(*rollout, Duration::from_millis(*elapsed_ms))
+            }
             Step::Elapsed { timer: Timer::Contract, elapsed_ms, .. } => {
                 self.checkpoint_contract_timer(Duration::from_millis(*elapsed_ms))
             }

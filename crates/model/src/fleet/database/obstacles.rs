@@ -63,6 +63,8 @@ pub enum Obstacle {
     MayBeBroken { release: ReleaseId },
     #[error("{host} has a newer state of {service} than the cluster's log")]
     DiskAhead { service: ServiceName, host: HostId },
+    #[error("bin/contract would rule out a rollback, and {service} has not passed its probation")]
+    Probation { service: ServiceName, has_failed: bool },
 }
 
 impl Obstacle {
@@ -76,6 +78,7 @@ impl Obstacle {
             Self::ContractPending { .. } | Self::ContractDue { .. } => "contract_pending",
             Self::MayBeBroken { .. } => "database_migrated",
             Self::DiskAhead { .. } => "disk_ahead",
+            Self::Probation { .. } => "probation",
             Self::NoBackupHost { .. } => "no_backup_host",
             Self::OtherService { .. } => "other_service",
             Self::JobRunning { .. } => "job_running",
@@ -339,6 +342,10 @@ impl<'a> View<'a> {
     pub(crate) fn check_task(&self, task: Task, release: &Release) -> Result<(), Obstacle> {
         self.database_services().try_for_each(|(name, _)| self.check_disks(name))?;
         self.check_task_on_services(task, release)?;
+        if let (Task::Contract, Some(contract)) = (task, self.service.contract()) {
+            self.check_probations(contract)?;
+        }
+
         let active = self.service.active();
         let has_downtime = active.is_some_and(|it| it.downtime.requested);
         let is_rollback = active.is_some_and(|it| it.is_undo() || it.kind == RolloutKind::Rollback);

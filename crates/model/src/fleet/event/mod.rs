@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     ClusterId, Fence, HostId, ReleaseId, Revision, RolloutId, ServiceName,
     fleet::{
-        Availability, Evidence, Failure, MigrationState, Operator, Outcome, PhaseKind, RolloutKind,
-        RolloutPhase, Task,
+        Availability, Evidence, Failure, MigrationState, Operator, Outcome, PhaseKind,
+        ProbationState, RolloutKind, RolloutPhase, Task,
     },
     key::KeyId,
     time::WallTime,
@@ -50,6 +50,10 @@ pub enum EventKind {
     },
     RolloutEnded {
         outcome: Outcome,
+    },
+    /// The probation of a completed push has begun or ended.
+    Probation {
+        state: ProbationState,
     },
     Paused {
         by: Operator,
@@ -213,6 +217,7 @@ impl EventKind {
             Self::RolloutBegan { .. } => "rollout_began",
             Self::RolloutPhaseChanged { .. } => "rollout_moved",
             Self::RolloutEnded { .. } => "rollout_ended",
+            Self::Probation { .. } => "probation",
             Self::Paused { .. } => "paused",
             Self::Resumed { .. } => "resumed",
             Self::AlarmFired { .. } => "alarm_fired",

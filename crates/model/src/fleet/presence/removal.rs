@@ -156,6 +156,7 @@ impl ServiceContext<'_> {
         let is_last = self.members().next().is_none();
         if is_last {
             self.check_no_contract()?;
+            self.interrupt_probation();
             self.service.remove(by);
             self.update_contract_secrets();
             if self.level >= since::NEW_OWNERS {

@@ -136,6 +136,13 @@ impl ServiceContext<'_> {
                 self.refuse(reading, reason, false);
                 Ok(Reply::Done)
             }
+            ResolvedContent::Release { release, .. }
+                if self.service.has_failed_probation(release) =>
+            {
+                let reason = "it has failed its probation; to try it again, push it".to_owned();
+                self.refuse(reading, reason, false);
+                Ok(Reply::Done)
+            }
             ResolvedContent::Release { release, provenance } => {
                 match self.push_reading(reading, release, provenance, by) {
                     Ok(reply) => Ok(reply),

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Release, ReleaseId, ServiceName,
+    Release, ReleaseId, RolloutId, ServiceName,
     fleet::{Obstacle, Refusal, Rejection, Rollout, RolloutKind, Service},
 };
 
@@ -129,6 +129,12 @@ impl Revert {
     /// # Errors
     /// A service cannot roll back, or one rollout cannot carry out all plans.
     pub fn plan<'a>(&self, inputs: &'a [RevertInput<'a>]) -> Result<Vec<RevertPlan<'a>>, Refusal> {
+        if self.is_plain()
+            && let Some(id) = inputs.iter().find_map(|it| it.service.unacknowledged_rollback())
+        {
+            return self.plan_after_probation(inputs, id);
+        }
+
         // After a failed joint push, some services are rolling back, and the unchanged ones already
         // run the target.
         let undo = inputs
@@ -164,6 +170,31 @@ impl Revert {
         if self.urgent {
             plans.iter().try_for_each(RevertPlan::check_urgent)?;
         }
+        Ok(plans)
+    }
+
+    /// Joins the rollback `id` that the fleet has begun by itself, even if it has completed.
+    fn plan_after_probation<'a>(
+        &self,
+        inputs: &'a [RevertInput<'a>],
+        id: RolloutId,
+    ) -> Result<Vec<RevertPlan<'a>>, Refusal> {
+        let mut plans = Vec::new();
+        for input in inputs {
+            if input.service.last_probation().is_none_or(|(_, it)| it.rollback() != Some(id)) {
+                plans.push(input.plan(self)?);
+            } else if let Some(rollback) = input.service.rollouts().get(&id) {
+                let from = rollback.before.as_ref().map(|release| release.id.clone());
+                let quarantine = if self.quarantine { from.clone() } else { None };
+                plans.push(RevertPlan {
+                    input,
+                    action: RevertAction::Join(rollback),
+                    from,
+                    quarantine,
+                });
+            }
+        }
+        check_joint(&plans)?;
         Ok(plans)
     }
 }

@@ -33,7 +33,10 @@ impl Fleet {
 }
 
 impl<'a> View<'a> {
-    fn revert_inputs(&self, request: &Revert) -> Result<Vec<RevertInput<'a>>, Refusal> {
+    pub(in crate::fleet) fn revert_inputs(
+        &self,
+        request: &Revert,
+    ) -> Result<Vec<RevertInput<'a>>, Refusal> {
         let mut inputs: Vec<RevertInput<'a>> = Vec::new();
         for name in [self.name].into_iter().chain(&request.also) {
             let (name, service) =
@@ -98,6 +101,11 @@ impl ServiceContext<'_> {
                             .record_retreat(from, Retreat { rollout: id, is_rejected: true });
                         context.touch();
                     })?;
+                }
+                if request.is_plain() {
+                    for name in &names {
+                        self.switch_to(name, |context| context.acknowledge_rollback(id))?;
+                    }
                 }
                 Reply::Joined(id)
             }

@@ -59,7 +59,11 @@ impl ServiceContext<'_> {
             return;
         };
 
-        self.quarantine(&bad_release.id, Some(id), &format!("failed on {host}: {reason}"));
+        // If two completed releases fail in a row, the cause is probably in neither.
+        if !self.service.is_probation_rollback(id) {
+            self.quarantine(&bad_release.id, Some(id), &format!("failed on {host}: {reason}"));
+        }
+
         // If a new push of the same release has superseded this one, that push fails too.
         let Some(active) = self.rollout_to(&bad_release.id) else { return };
         let id = active.id;

@@ -27,6 +27,7 @@ impl ServiceContext<'_> {
         phase: RolloutPhase,
     ) -> RolloutId {
         let id = self.new_rollout_id();
+        self.interrupt_probation();
         self.service.adoption = None;
         self.service.presence.forget_former_owner();
         let target =
@@ -57,6 +58,7 @@ impl ServiceContext<'_> {
             secrets: RolloutSecrets::default(),
             urgent: false,
             overlap_test: OverlapTest::Pending,
+            probation: None,
             target,
         };
 
@@ -165,9 +167,15 @@ impl ServiceContext<'_> {
         self.view().check_completes(rollout)?;
         self.check_gates(id, Advance::Done)?;
         self.for_joint(id, |context| {
+            // The completion clears the database's own record of an earlier downtime.
+            if context.level >= since::PROBATION && context.service.is_irreversible() {
+                context.rollout_mut(id)?.downtime.irreversible = true;
+            }
             context.finish(id, &Outcome::Completed);
             Ok(())
-        })
+        })?;
+        self.begin_probation(id);
+        Ok(())
     }
 
     /// Ends a rollout, and promotes the queued one. Ending a rollback also ends the rollout that it

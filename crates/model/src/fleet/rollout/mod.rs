@@ -84,6 +84,8 @@ pub struct Rollout {
     pub urgent: bool,
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub overlap_test: super::OverlapTest,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub probation: Option<super::Probation>,
 }
 
 impl Rollout {
@@ -365,4 +367,6 @@ pub enum Timer {
     WaveSoak(u32),
     /// `contract_after`, from the completion of the rollout.
     Contract,
+    /// `probation`, from the completion of the rollout.
+    Probation,
 }

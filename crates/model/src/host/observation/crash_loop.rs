@@ -5,7 +5,7 @@ use std::{collections::VecDeque, time::Duration};
 use crate::Timestamp;
 
 /// This many restarts within [`WINDOW`] count as a crash loop.
-const LOOP_RESTARTS: usize = 3;
+pub(super) const LOOP_RESTARTS: usize = 3;
 const WINDOW: Duration = Duration::from_secs(5 * 60);
 /// A crash loop ends after this long without a restart.
 const STABLE_AFTER: Duration = Duration::from_secs(60);

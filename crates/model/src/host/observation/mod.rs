@@ -4,8 +4,10 @@ mod crash_loop;
 mod liveness;
 mod polling;
 mod stall_detection;
+mod symptoms;
 mod types;
 
+pub use self::symptoms::Symptom;
 pub use self::types::{Exit, FaultKind, MigrationRun, Observation, Process, TargetHealth};
 pub(super) use self::{
     crash_loop::Restarts,

@@ -373,7 +373,7 @@ impl Host {
 }
 
 /// Identifies a process by its pid and restart count.
-fn process_id(process: &Process) -> Option<(u32, u32)> {
+pub(super) fn process_id(process: &Process) -> Option<(u32, u32)> {
     match process {
         Process::Running { pid, restarts, .. } => Some((*pid, *restarts)),
         Process::Stopped | Process::Exited { .. } => None,

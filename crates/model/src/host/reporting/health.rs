@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Timestamp,
     host::{
-        Host, Instances, OtherSideRelease, Process, Side,
+        Host, Instances, OtherSideRelease, Process, Side, Symptom,
         observation::{describe_exit, describe_target_health},
     },
 };
@@ -41,6 +41,11 @@ pub struct Health {
     /// The service keeps exiting, though it may be up at the moment.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub crash_loop: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub symptom: Option<Symptom>,
+    /// There is no probe, or one that only connects. The driver fills this in.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub misses_hangs: bool,
     /// The number of instances that serve, even if the host as a whole is out of service. The
     /// driver fills this in.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -109,6 +114,8 @@ impl Host {
             serving: None,
             memory_bytes: None,
             crash_loop: self.watch.restarts.is_loop(now),
+            symptom: self.symptom(now),
+            misses_hangs: false,
             instances: processes.iter().map(instance).collect(),
             instances_wanted: (wanted as usize != processes.len()).then_some(wanted),
             ready: ready.filter(|_| self.setup.notifies_ready),

@@ -27,6 +27,13 @@ impl Hold {
                 }
                 advice
             }
+            Obstacle::Probation { has_failed: false, .. } => advice!["the probation has ended"],
+            Obstacle::Probation { service, has_failed: true } => advice![
+                "you roll back, or push a fix: ",
+                Remedy::PushFix(vec![service.clone()]),
+                "; if the release is good, run the contract and give up the way back: ",
+                Remedy::Contract(self.service.clone())
+            ],
             Obstacle::DiskAhead { service, .. } => {
                 advice![format!("you have made the choice that {service} waits for")]
             }

@@ -1,0 +1,90 @@
+//! The probation of a service's last push, and the way back if the service fails soon after it.
+
+use std::time::Duration;
+
+use api::{
+    format::{seconds, short},
+    millis, v1,
+};
+use host::clock;
+use model::{
+    ServiceName,
+    fleet::{Fleet, Outcome, Probation, RollbackObstacle, RolloutKind, Service, Timer},
+};
+
+use crate::{cluster::leadership::LeaderView, context::Context};
+
+/// How long a push is a likely cause of a failure.
+const RECENT: Duration = Duration::from_secs(3600);
+
+pub(super) fn probation(
+    context: &Context,
+    fleet: &Fleet,
+    service: &Service,
+    view: Option<&LeaderView>,
+) -> Option<v1::Probation> {
+    let (push, probation) = service.last_probation()?;
+    let mut status = v1::Probation::of(push)?;
+    if !probation.is_running() {
+        return probation.has_failed().then_some(status);
+    }
+
+    let watched = context.leadership.update(|leader| {
+        leader.sightings.elapsed(&push.service, push.id, Timer::Probation, clock::now())
+    });
+    let watched = watched.unwrap_or_default().max(probation.watched());
+    let left_ms = millis(fleet.probation_length(push).saturating_sub(watched));
+    status.left_ms = Some(left_ms);
+    status.text = format!("is on probation for another {}", seconds(left_ms));
+
+    let hosts = view.iter().flat_map(|view| view.hosts.values());
+    let mut reports = hosts.filter_map(|(_, reports)| reports.get(&push.service));
+    let target = push.target.as_ref().map(|release| &release.id);
+    if service.policy.probation.is_zero() {
+        status.text += ", but only failures of its other services count";
+    } else if reports.any(|it| it.release.as_ref() == target && it.health.misses_hangs) {
+        status.text += "; a hang goes unnoticed without an HTTP, gRPC or command probe";
+    }
+    Some(status)
+}
+
+pub(super) fn rollback_advice(
+    fleet: &Fleet,
+    service: &Service,
+    hosts: &[v1::HostStatus],
+) -> Option<String> {
+    let push = service.rollouts().values().rfind(|it| it.kind != RolloutKind::Restart)?;
+    let release = push.target.as_ref()?.id.as_str();
+    let age_ms = clock::wall().0.saturating_sub(push.ended?.0);
+    let is_suspect = push.outcome() == Some(&Outcome::Completed)
+        && push.deploys_new_code()
+        && (age_ms < millis(RECENT) || push.probation.as_ref().is_some_and(Probation::has_failed));
+    let is_failing = hosts.iter().any(|host| {
+        host.is_failing()
+            && !host.awaits_balancer()
+            && host.current.as_ref().is_some_and(|current| current.id == release)
+    });
+    if !is_suspect || !is_failing || service.stopped().is_some() {
+        return None;
+    }
+
+    let command = |services: &[ServiceName]| {
+        let names: Vec<_> = services.iter().map(ServiceName::as_str).collect();
+        format!(
+            "deployinator rollback --service {} --from {}",
+            names.join(" --service "),
+            short(release)
+        )
+    };
+    let way_back = match fleet.services_to_roll_back(push) {
+        Ok(services) => format!("To go back: `{}`", command(&services)),
+        Err(RollbackObstacle::Refused(refusal)) => {
+            format!("Push a fix, because a rollback would be refused: {refusal}")
+        }
+        Err(risk) => format!(
+            "Note that {risk}. Push a fix, or preview the rollback: `{} --dry-run`",
+            command(push.services())
+        ),
+    };
+    Some(format!("{} deployed this release {} ago. {way_back}", push.id, seconds(age_ms)))
+}

@@ -1,0 +1,137 @@
+//! Reports the probation of a completed rollout, and waits for its end with `--until stable`.
+
+use api::{
+    Exit,
+    v1::{Ended, Probation},
+};
+use model::{RolloutId, ServiceName};
+use tokio::time::{Instant, sleep};
+
+use super::{FollowOptions, FollowState, IfDown, StreamEnd, stream_until_done, watch_command};
+use crate::{
+    args::Until,
+    commands::{
+        Context,
+        shared::wait::{OUTAGE_TIMEOUT, POLL_INTERVAL},
+    },
+    failure::Failure,
+    render,
+};
+
+pub(super) async fn follow(
+    context: &mut Context,
+    options: &mut FollowOptions,
+    state: &mut FollowState,
+    ended: &Ended,
+) -> Result<u8, Failure> {
+    let service = options.service.clone();
+    let completed = RolloutId(ended.rollout);
+    if options.until != Until::Stable {
+        context.printer.ended(&service, ended);
+        if context.printer.probations(&state.status, completed) {
+            let command = watch_command(&service, Some(completed));
+            context.printer.progress(&format!("to wait for its end: `{command} --until stable`"));
+        }
+        return Ok(Exit::Done.code());
+    }
+
+    // Without an id, the last rollout may be the fleet's own rollback. The caller means the push.
+    let last = state.status.service(service.as_str()).and_then(|it| it.probation.as_ref());
+    let push = match last {
+        Some(it) if options.rollout.is_none() && it.rollback == Some(completed.0) => {
+            RolloutId(it.rollout)
+        }
+        _ => completed,
+    };
+    options.rollout = Some(push);
+
+    context.printer.probations(&state.status, push);
+    state.awaits_probation = true;
+    let Some(probation) = wait_for_end(context, &service, push, state).await? else {
+        render::warn(&format!(
+            "{push} has no probation: only a push gets one, if its policy sets probation"
+        ));
+        context.printer.ended(&service, ended);
+        return Ok(Exit::Done.code());
+    };
+    state.awaits_probation = false;
+
+    let exit = match (probation.state.as_str(), probation.rollback) {
+        (Probation::PASSED, _) => {
+            // A failure in the last moments has not lasted long enough to fail the probation.
+            let status = context.client.status(None).await?;
+            let pushed = status.services.iter().filter(|it| it.last_good_push == push.0);
+            IfDown::Fail.check(pushed)?;
+            Exit::Done
+        }
+        (Probation::INTERRUPTED, _) => Exit::Superseded,
+        (_, Some(rollback)) => {
+            follow_rollback(context, options, state, RolloutId(rollback)).await?
+        }
+        (_, None) => Exit::RollbackFailed,
+    };
+    context.printer.probation_ended(&service, &probation, exit);
+    Ok(exit.code())
+}
+
+/// Polls the history, because the status drops a probation that has passed or was interrupted.
+async fn wait_for_end(
+    context: &Context,
+    service: &ServiceName,
+    push: RolloutId,
+    state: &mut FollowState,
+) -> Result<Option<Probation>, Failure> {
+    let mut last_answer = Instant::now();
+    loop {
+        match context.client.history(service, 0).await {
+            Ok(history) if history.stale => state.no_quorum = Some(history.stale_reason),
+            Ok(history) => {
+                let rollout = history.rollouts.into_iter().find(|it| it.id == push.0);
+                let probation = rollout.and_then(|it| it.probation);
+                state.no_quorum = None;
+                last_answer = Instant::now();
+                if probation.as_ref().is_none_or(|it| it.state != Probation::RUNNING) {
+                    return Ok(probation);
+                }
+            }
+            Err(error) if error.exit() == Exit::Unavailable => {
+                state.no_quorum = Some(error.to_string())
+            }
+            Err(error) => return Err(error.into()),
+        }
+
+        if let Some(reason) = &state.no_quorum
+            && !state.has_timeout
+            && last_answer.elapsed() > OUTAGE_TIMEOUT
+        {
+            let text = format!("wait for the probation of {push}: {reason}");
+            let next =
+                format!("keep watching: `{} --until stable`", watch_command(service, Some(push)));
+            return Err(Failure::new(Exit::Unavailable, text, Some(&next)));
+        }
+        sleep(2 * POLL_INTERVAL).await;
+    }
+}
+
+async fn follow_rollback(
+    context: &mut Context,
+    push: &FollowOptions,
+    state: &mut FollowState,
+    rollback: RolloutId,
+) -> Result<Exit, Failure> {
+    let mut options = FollowOptions { rollout: Some(rollback), after: None, ..push.clone() };
+    // A service that the push has added takes no part in the rollback.
+    for service in state.status.services.iter().filter_map(|it| it.service.parse().ok()) {
+        let history = context.client.history(&service, 0).await?;
+        if history.rollouts.iter().any(|it| it.id == rollback.0) {
+            options.service = service;
+            break;
+        }
+    }
+
+    Ok(match stream_until_done(context, &options, state).await? {
+        StreamEnd::Outcome(ended) if ended.exit() == Exit::Done.code() => Exit::Failed,
+        StreamEnd::Outcome(ended) if ended.exit() == Exit::Halted.code() => Exit::Halted,
+        _ => Exit::RollbackFailed,
+    })
+}

@@ -1,0 +1,55 @@
+//! The probation of a followed push.
+
+use api::{
+    Exit,
+    v1::{Probation, StatusResponse},
+};
+use model::{RolloutId, ServiceName};
+use serde_json::json;
+
+use super::{Printer, ids::shortened, warn};
+
+impl Printer {
+    /// Says that the push is on probation, or has failed it. Returns whether it is still on it.
+    pub(crate) fn probations(&mut self, status: &StatusResponse, push: RolloutId) -> bool {
+        let mut is_running = false;
+        for service in &status.services {
+            match &service.probation {
+                Some(it) if it.rollout != push.0 => (),
+                Some(it) if it.has_failed() => {
+                    warn(&it.summary());
+                    break;
+                }
+                Some(it) => {
+                    self.progress(&format!("{} {}", service.service, it.text));
+                    is_running = true;
+                }
+                None => (),
+            }
+        }
+        is_running
+    }
+
+    pub(crate) fn probation_ended(
+        &mut self,
+        service: &ServiceName,
+        probation: &Probation,
+        exit: Exit,
+    ) {
+        self.end_live_view();
+        let json = || json!({ "item": "probation_ended", "service": service, "probation": probation, "exit_code": exit.code() });
+        let summary = shortened(&probation.summary());
+        self.print(json, |paint| match exit {
+            Exit::Done => paint.good(&summary),
+            Exit::Failed => format!(
+                "{}, which has completed\n  next: find the cause: `deployinator logs --service {service}`",
+                paint.bad(&summary)
+            ),
+            _ => format!(
+                "{}{}\n  next: see its state: `deployinator status`",
+                paint.bad(&summary),
+                if probation.rollback.is_some() { ", which has not completed" } else { "" }
+            ),
+        });
+    }
+}

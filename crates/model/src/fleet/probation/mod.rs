@@ -1,0 +1,258 @@
+//! P26: watches a push for a while after it has completed (fleet level 6).
+//!
+//! A joint push has one probation, and each of its rollouts stores the same state.
+
+mod rollback;
+
+use std::{fmt, time::Duration};
+
+use serde::{Deserialize, Serialize};
+
+pub use self::rollback::RollbackObstacle;
+use crate::{
+    Release, RolloutId, ServiceName,
+    fleet::{
+        Contract, EventKind, Fleet, Obstacle, Refusal, Rollout, RolloutKind, Service, View,
+        context::ServiceContext, since,
+    },
+    host::Symptom,
+};
+
+/// The probation of a completed push.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+pub struct Probation {
+    state: ProbationState,
+    /// The time watched, as last committed.
+    watched: Duration,
+    /// A plain `rollback` has joined the fleet's own, so the next one goes further back.
+    is_acknowledged: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ProbationState {
+    #[default]
+    Running,
+    Passed,
+    /// Ended by a later rollout, a removal or a recovery.
+    Interrupted,
+    /// The release has failed, and the fleet has begun the rollback `by`.
+    RolledBack {
+        failure: LateFailure,
+        by: RolloutId,
+    },
+    /// The release has failed, and an operator must decide.
+    Failed {
+        failure: LateFailure,
+        obstacle: RollbackObstacle,
+    },
+}
+
+/// The evidence against a completed release.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LateFailure {
+    pub service: ServiceName,
+    pub symptom: Symptom,
+    pub failing_hosts: usize,
+    /// The reachable hosts that should serve the release.
+    pub hosts: usize,
+}
+
+impl Probation {
+    pub fn state(&self) -> &ProbationState {
+        &self.state
+    }
+
+    pub fn watched(&self) -> Duration {
+        self.watched
+    }
+
+    pub fn is_running(&self) -> bool {
+        self.state == ProbationState::Running
+    }
+
+    pub fn has_failed(&self) -> bool {
+        matches!(self.state, ProbationState::RolledBack { .. } | ProbationState::Failed { .. })
+    }
+
+    /// The rollback that the fleet has begun.
+    pub fn rollback(&self) -> Option<RolloutId> {
+        if let ProbationState::RolledBack { by, .. } = self.state { Some(by) } else { None }
+    }
+}
+
+impl Rollout {
+    /// The services of this rollout's push, in order.
+    pub fn services(&self) -> &[ServiceName] {
+        if self.joint.is_empty() { std::slice::from_ref(&self.service) } else { &self.joint }
+    }
+
+    /// Whether this is a push of other code than the service had.
+    pub fn deploys_new_code(&self) -> bool {
+        let [target, before] = [&self.target, &self.before].map(|it| it.as_ref().map(|it| &it.id));
+        self.kind == RolloutKind::Push
+            && !self.is_rollback()
+            && !self.service.is_system()
+            && target != before
+    }
+}
+
+impl Service {
+    /// The last push with its probation, unless someone has requested another rollout since.
+    pub fn last_probation(&self) -> Option<(&Rollout, &Probation)> {
+        let mut requested = self.rollouts().values().rev().filter(|it| !it.is_undo());
+        let last = requested.next()?;
+        if let Some(probation) = &last.probation {
+            return Some((last, probation));
+        }
+
+        let push = requested.next()?;
+        let probation = push.probation.as_ref()?;
+        (probation.rollback() == Some(last.id)).then_some((push, probation))
+    }
+
+    pub fn running_probation(&self) -> Option<(&Rollout, &Probation)> {
+        self.last_probation().filter(|(_, probation)| probation.is_running())
+    }
+
+    /// Whether the release has failed its probation, and has not completed again since its rollback.
+    pub(in crate::fleet) fn has_failed_probation(&self, release: &Release) -> bool {
+        self.is_rejected(&release.id)
+            && self.rollouts().values().any(|push| {
+                push.target.as_ref().is_some_and(|target| target.id == release.id)
+                    && push.probation.as_ref().is_some_and(Probation::has_failed)
+            })
+    }
+}
+
+impl Fleet {
+    pub fn probation_length(&self, push: &Rollout) -> Duration {
+        self.view(&push.service, &self.services[&push.service]).probation_length(push)
+    }
+}
+
+impl View<'_> {
+    /// The longest `probation` in the policies of the push's services.
+    pub(crate) fn probation_length(&self, push: &Rollout) -> Duration {
+        let services = push.services().iter().filter_map(|name| self.find_service(name));
+        services.map(|(_, service)| service.policy.probation).max().unwrap_or_default()
+    }
+
+    /// A contract rules out the rollback. So it waits for the probations on its database, and for
+    /// an operator if a failed release has stayed.
+    pub(in crate::fleet) fn check_probations(&self, contract: &Contract) -> Result<(), Obstacle> {
+        for (name, service) in self.database_services() {
+            let Some((push, probation)) = service.last_probation() else { continue };
+            let has_failed = probation.has_failed()
+                && service.active_id().is_none()
+                && service.last_completed() == push.target.as_ref();
+            if probation.is_running() || (has_failed && !contract.requested) {
+                return Err(Obstacle::Probation { service: name.clone(), has_failed });
+            }
+        }
+        Ok(())
+    }
+}
+
+impl ServiceContext<'_> {
+    /// Call this once the rollout has completed in all its services.
+    pub(in crate::fleet) fn begin_probation(&mut self, id: RolloutId) {
+        let view = self.view();
+        let Some(push) = self.service.rollouts().get(&id) else { return };
+        if self.level < since::PROBATION
+            || view.probation_length(push).is_zero()
+            || !view.push_members(push).any(Rollout::deploys_new_code)
+        {
+            return;
+        }
+
+        let has_later_rollout = view
+            .push_members(push)
+            .any(|member| view.service_of(member).rollouts().keys().next_back() != Some(&id));
+        let state =
+            if has_later_rollout { ProbationState::Interrupted } else { ProbationState::Running };
+        self.set_probation_state(id, &state);
+    }
+
+    pub(in crate::fleet) fn interrupt_probation(&mut self) {
+        if let Some((push, _)) = self.service.running_probation() {
+            self.set_probation_state(push.id, &ProbationState::Interrupted);
+        }
+    }
+
+    /// Commits the leader's timer, and ends the probation if its time is over.
+    pub(in crate::fleet) fn advance_probation(
+        &mut self,
+        id: RolloutId,
+        watched: Duration,
+    ) -> Result<(), Refusal> {
+        let length = self.view().probation_length(self.push_on_probation(id)?);
+        self.update_probation(id, |probation| probation.watched = watched);
+        if watched >= length {
+            self.set_probation_state(id, &ProbationState::Passed);
+        }
+        Ok(())
+    }
+
+    fn push_on_probation(&self, id: RolloutId) -> Result<&Rollout, Refusal> {
+        match self.service.running_probation() {
+            Some((push, _)) if push.id == id => Ok(push),
+            _ => Err(Refusal::NoRollout),
+        }
+    }
+
+    fn set_probation_state(&mut self, id: RolloutId, state: &ProbationState) {
+        for name in self.update_probation(id, |probation| probation.state = state.clone()) {
+            let kind = EventKind::Probation { state: state.clone() };
+            self.writer.emit(Some(&name), Some(id), None, kind);
+        }
+    }
+
+    /// Returns the services of the push.
+    fn update_probation(
+        &mut self,
+        id: RolloutId,
+        edit: impl Fn(&mut Probation),
+    ) -> Vec<ServiceName> {
+        let push = self.service.rollouts().get(&id);
+        let names = push.map(|push| push.services().to_vec()).unwrap_or_default();
+        for name in &names {
+            let _ = self.switch_to(name, |context| {
+                if let Some(push) = context.service.rollouts.get_mut(id) {
+                    edit(push.probation.get_or_insert_default());
+                }
+                context.touch();
+            });
+        }
+        names
+    }
+}
+
+impl fmt::Display for ProbationState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Running => f.write_str("on probation"),
+            Self::Passed => f.write_str("probation passed"),
+            Self::Interrupted => {
+                f.write_str("probation ended early, by a later rollout, a removal or a recovery")
+            }
+            Self::RolledBack { failure, by } => {
+                write!(f, "probation failed: {failure}. The fleet began the rollback {by}")
+            }
+            Self::Failed { failure, obstacle } => {
+                write!(f, "probation failed: {failure}. No automatic rollback: {obstacle}")
+            }
+        }
+    }
+}
+
+impl fmt::Display for LateFailure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { service, symptom, failing_hosts, hosts } = self;
+        let verb = match symptom {
+            Symptom::CrashLoop => "kept crashing",
+            Symptom::Hang => "stopped answering",
+        };
+        write!(f, "{service} {verb} on {failing_hosts} of {hosts} hosts")
+    }
+}

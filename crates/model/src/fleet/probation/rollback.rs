@@ -1,0 +1,189 @@
+//! Rolls back a push that has failed its probation.
+
+use serde::{Deserialize, Serialize};
+
+use super::{LateFailure, ProbationState};
+use crate::{
+    Release, RolloutId, ServiceName,
+    fleet::{
+        Fleet, Operator, Outcome, Refusal, Reply, Request, Revert, Rollout, Service, View,
+        context::ServiceContext,
+    },
+    policy::OnFailure,
+};
+
+/// Why only an operator may roll a push back.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, thiserror::Error)]
+#[serde(rename_all = "snake_case")]
+pub enum RollbackObstacle {
+    #[error("on_failure is not \"rollback\"")]
+    Policy,
+    #[error("a migration with downtime may have broken the earlier release")]
+    Downtime,
+    #[error("secrets have changed with this release, and a rollback keeps the new values")]
+    Secrets,
+    #[error("{0}")]
+    Refused(Box<Refusal>),
+}
+
+impl From<Refusal> for RollbackObstacle {
+    fn from(refusal: Refusal) -> Self {
+        Self::Refused(refusal.into())
+    }
+}
+
+impl Service {
+    /// Whether the fleet has begun this rollback after a failed probation.
+    pub fn is_probation_rollback(&self, id: RolloutId) -> bool {
+        self.rollouts().values().flat_map(|it| &it.probation).any(|it| it.rollback() == Some(id))
+    }
+
+    /// The fleet's own rollback, until a plain `rollback` has joined it. Scripts run
+    /// `smoke-test || rollback`, and must not go back a second release.
+    pub(in crate::fleet) fn unacknowledged_rollback(&self) -> Option<RolloutId> {
+        let (_, probation) = self.last_probation()?;
+        let rollback = self.rollouts().get(&probation.rollback()?)?;
+        let is_effective = match rollback.outcome() {
+            Some(outcome) => {
+                *outcome == Outcome::Completed
+                    && rollback
+                        .target
+                        .as_ref()
+                        .zip(self.last_completed())
+                        .is_some_and(|(target, current)| target.has_same_code(current))
+            }
+            None => self.active_id() == Some(rollback.id),
+        };
+        (is_effective && !probation.is_acknowledged).then_some(rollback.id)
+    }
+}
+
+impl Fleet {
+    /// The services that a rollback of this completed push takes back.
+    ///
+    /// # Errors
+    /// That rollback is impossible, or needs an operator's judgement.
+    pub fn services_to_roll_back(
+        &self,
+        push: &Rollout,
+    ) -> Result<Vec<ServiceName>, RollbackObstacle> {
+        let view = self.view(&push.service, &self.services[&push.service]);
+        let (first, request) = view.safe_rollback(push, &push.service)?;
+        Ok([first].into_iter().chain(request.also).collect())
+    }
+}
+
+impl View<'_> {
+    /// The first service and the request of a rollback that needs no confirmation.
+    fn safe_rollback(
+        &self,
+        push: &Rollout,
+        failing: &ServiceName,
+    ) -> Result<(ServiceName, Revert), RollbackObstacle> {
+        // Like the command, leave out a service that this push has added.
+        let all = push.services().iter().filter_map(|name| self.find_service(name));
+        let mut services =
+            all.filter(|(name, service)| *name == failing || service.lineage().len() > 1);
+        let (name, service) = services.next().ok_or(Refusal::NothingBefore)?;
+        let request = Revert {
+            also: services.map(|(name, _)| name.clone()).collect(),
+            from: push.target.as_ref().map(|target| target.id.clone()),
+            ..Revert::default()
+        };
+
+        let inputs = View { name, service, ..self.clone() }.revert_inputs(&request)?;
+        for plan in request.plan(&inputs)? {
+            let Some(target) = plan.action.target() else { continue };
+            if self.has_had_downtime_since(plan.input.service, target) {
+                return Err(RollbackObstacle::Downtime);
+            }
+            if !plan.input.service.secrets_changed_since(target).is_empty() {
+                return Err(RollbackObstacle::Secrets);
+            }
+        }
+        Ok((name.clone(), request))
+    }
+
+    /// Whether a migration with downtime and without `[schema]` has run on the service's database
+    /// since the release last completed. With `[schema]`, the floor decides.
+    fn has_had_downtime_since(&self, service: &Service, release: &Release) -> bool {
+        let completion = service.rollouts().values().rfind(|rollout| {
+            rollout.outcome() == Some(&Outcome::Completed)
+                && rollout.target.as_ref().is_some_and(|target| target.id == release.id)
+        });
+        let since = completion.map(|rollout| rollout.id);
+
+        let partners = service.database().partners.iter();
+        let sharing = partners.filter_map(|name| Some(self.find_service(name)?.1)).chain([service]);
+        sharing.flat_map(|it| it.rollouts().values()).any(|rollout| {
+            Some(rollout.id) > since
+                && rollout.downtime.irreversible
+                && rollout.target.as_ref().is_none_or(|target| target.id != release.id)
+        })
+    }
+}
+
+impl ServiceContext<'_> {
+    pub(in crate::fleet) fn fail_probation(
+        &mut self,
+        id: RolloutId,
+        failure: LateFailure,
+    ) -> Result<(), Refusal> {
+        let push = self.push_on_probation(id)?.clone();
+        let outcome =
+            self.check_automatic_rollback(&push, &failure.service).and_then(|(first, request)| {
+                Ok(self.atomically(|context| {
+                    // Set the state first, or the rollback would interrupt the probation.
+                    let by = context.new_rollout_id();
+                    context.set_probation_state(
+                        id,
+                        &ProbationState::RolledBack { failure: failure.clone(), by },
+                    );
+                    context.switch_to(&first, |first| first.request_as_fleet(id, request))?
+                })?)
+            });
+
+        if let Err(obstacle) = outcome {
+            self.set_probation_state(id, &ProbationState::Failed { failure, obstacle });
+        }
+        Ok(())
+    }
+
+    fn check_automatic_rollback(
+        &self,
+        push: &Rollout,
+        failing: &ServiceName,
+    ) -> Result<(ServiceName, Revert), RollbackObstacle> {
+        let view = self.view();
+        let rollback = view.safe_rollback(push, failing)?;
+        let mut services = push.services().iter().filter_map(|name| view.find_service(name));
+        if services.any(|(_, service)| service.policy.on_failure != OnFailure::Rollback) {
+            return Err(RollbackObstacle::Policy);
+        }
+        Ok(rollback)
+    }
+
+    fn request_as_fleet(&mut self, push: RolloutId, request: Revert) -> Result<(), Refusal> {
+        // An operator's rollback may end a stop after a restore. The fleet's must not.
+        for name in [self.name].into_iter().chain(&request.also) {
+            self.switch_to(name, |context| context.check_not_stopped())??;
+        }
+
+        let by = Operator::new("the fleet", &format!("{push} failed its probation"));
+        match self.apply_request(&by, &Request::Revert(request), "")? {
+            Reply::Accepted(_) => Ok(()),
+            _ => Err(Refusal::NothingBefore),
+        }
+    }
+
+    /// Records that a plain `rollback` has joined this rollout.
+    pub(in crate::fleet) fn acknowledge_rollback(&mut self, id: RolloutId) {
+        if self.service.unacknowledged_rollback() == Some(id)
+            && let Some(push) = self.service.last_probation().map(|(push, _)| push.id)
+            && let Some(Rollout { probation: Some(probation), .. }) =
+                self.service.rollouts.get_mut(push)
+        {
+            probation.is_acknowledged = true;
+        }
+    }
+}
