@@ -36,9 +36,12 @@ pub struct Record {
     /// The services that a run has added to hosts, and whose secrets it has yet to grant.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pending_grants: Vec<(HostId, model::ServiceName)>,
-    /// The services that a run has yet to give `after_canary = "together"`.
+    /// The services that a run has yet to give the policy for fast rollouts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pending_policies: Vec<model::ServiceName>,
+    /// Those of `pending_policies` that also get a probation.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pending_probations: Vec<model::ServiceName>,
     /// The last `--ssh-config`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ssh_config: Option<PathBuf>,
@@ -70,6 +73,7 @@ impl Record {
             formed: false,
             pending_grants: Vec::new(),
             pending_policies: Vec::new(),
+            pending_probations: Vec::new(),
             ssh_config: None,
             pending_ca: None,
             rebuild: None,

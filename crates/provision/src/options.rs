@@ -47,8 +47,8 @@ pub struct Setup {
     /// Account that runs the service; it is created if missing. Default: the service's name.
     #[arg(long, value_name = "ACCOUNT", requires = "service")]
     pub user: Option<String>,
-    /// Give the services of --service the settings that new ones get: fast checks and blue-green
-    /// updates for a site, and the policy after_canary = "together".
+    /// Give the services of --service the pace that new ones get: fast checks and blue-green
+    /// updates for a site, and the policy keys after_canary and rollback_parallel.
     #[arg(long, requires = "service", conflicts_with = "no_domain")]
     pub fast: bool,
     /// IP addresses at which the hosts reach each other, one for each HOST, in order. Default:

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use api::{
     Failure, Operation,
-    v1::{AfterCanary, GrantSecretsRequest, ServiceStatus, SetPolicyRequest},
+    v1::{AfterCanary, GrantSecretsRequest, Policy, ServiceStatus, SetPolicyRequest},
 };
 use atomicfile::PRIVATE;
 use model::{
@@ -99,6 +99,7 @@ fn install(session: &mut Session, args: &Setup, plan: &Plan) -> Result<(), Failu
     // Record the new services first: once the hosts have their files, a resumed run could not tell
     // that they are new.
     session.local.record.pending_policies.extend(plan.fast.iter().cloned());
+    session.local.record.pending_probations.extend(plan.probation.iter().cloned());
     record_grants(session, &plan.hosts, args)?;
     for edit in edits.iter().filter(|edit| edit.host.is_new()) {
         edit.write(session)?;
@@ -230,7 +231,25 @@ async fn grant_secrets(
     Ok(())
 }
 
-/// Adds `after_canary = "together"` to the policies of the recorded services.
+/// Changes only keys that have their default. Returns those, as a policy file has them.
+fn add_policy_keys(policy: &mut Policy, gets_probation: bool) -> Vec<&'static str> {
+    let mut added = Vec::new();
+    if policy.after_canary() != AfterCanary::Together {
+        policy.set_after_canary(AfterCanary::Together);
+        added.push(r#"after_canary = "together""#);
+    }
+    if policy.rollback_parallel() <= 1 {
+        policy.rollback_parallel = Some(100);
+        added.push("rollback_parallel = 100");
+    }
+    if gets_probation && policy.probation_ms == 0 {
+        policy.probation_ms = 5 * 60 * 1000;
+        added.push(r#"probation = "5m""#);
+    }
+    added
+}
+
+/// Adds fast rollouts and a probation to the policies of the recorded services.
 async fn set_policies(
     session: &mut Session,
     timeout: Duration,
@@ -254,11 +273,17 @@ async fn set_policies(
             }
         })
         .await?;
-        let policy = status.service(service.as_str()).map(ServiceStatus::effective_policy);
-        if let Some(mut policy) = policy.filter(|it| it.after_canary() != AfterCanary::Together) {
-            session
-                .progress(&format!("{service}: adding after_canary = \"together\" to its policy"));
-            policy.set_after_canary(AfterCanary::Together);
+
+        let probations = &mut session.local.record.pending_probations;
+        let gets_probation =
+            probations.contains(&service) && status.fleet_level >= since::PROBATION;
+        probations.retain(|name| *name != service);
+        if let Some(mut policy) =
+            status.service(service.as_str()).map(ServiceStatus::effective_policy)
+            && let added = add_policy_keys(&mut policy, gets_probation)
+            && !added.is_empty()
+        {
+            session.progress(&format!("{service}: adding {} to its policy", added.join(", ")));
             let by = Some(operator.clone().into());
             let request =
                 SetPolicyRequest { service: service.to_string(), by, policy: Some(policy) };

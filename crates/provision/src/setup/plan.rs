@@ -54,8 +54,10 @@ pub(super) struct Plan {
     /// Every service already has a release.
     pub(super) is_deployed: bool,
     pub(super) fleet_level: u32,
-    /// The services that get `after_canary = "together"`.
+    /// The services that get the policy for fast rollouts.
     pub(super) fast: BTreeSet<ServiceName>,
+    /// Those of `fast` that also get a probation.
+    pub(super) probation: BTreeSet<ServiceName>,
     /// The services whose site has lost its last front host.
     pub(super) without_front: BTreeSet<ServiceName>,
     /// Warnings about choices that the user may not expect, and that are hard to change later.
@@ -189,6 +191,7 @@ impl Planner<'_> {
             without_front,
             warnings_to_confirm,
             fast: self.fast_services(&hosts)?,
+            probation: self.new_services(&hosts),
             hosts,
             is_deployed,
             fleet_level: self.status.fleet_level,

@@ -36,7 +36,7 @@ impl Summary {
 pub(super) fn dry_run(
     local: &LocalState,
     args: &Setup,
-    Plan { hosts: plans, fronts, fast, .. }: &Plan,
+    Plan { hosts: plans, fronts, fast, probation, .. }: &Plan,
 ) -> Summary {
     let mut summary = Summary { services: services(plans), ..Summary::default() }
         .line(format!("plan for fleet {}", local.fleet));
@@ -63,9 +63,10 @@ pub(super) fn dry_run(
             .details
             .extend(rules.chain(caddy).chain(steps(plan)).map(|step| format!("  {step}")));
     }
-    summary.details.extend(
-        fast.iter().map(|name| format!("add after_canary = \"together\" to the policy of {name}")),
-    );
+    summary.details.extend(fast.iter().map(|name| {
+        let extra = if probation.contains(name) { " and a probation" } else { "" };
+        format!("add fast rollouts{extra} to the policy of {name}")
+    }));
     summary
         .details
         .extend(args.from.iter().map(|file| format!("restore the backup {}", file.display())));

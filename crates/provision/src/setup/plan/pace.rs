@@ -70,7 +70,19 @@ impl Planner<'_> {
                 );
             }
         }
-        let fast = services().filter(|(name, service)| {
+
+        let requested = self.args.service.iter().filter(|name| self.is_fast_requested(name));
+        Ok(requested.cloned().chain(self.new_services(plans)).collect())
+    }
+
+    /// The new sites and workers that have no policy of their own.
+    pub(super) fn new_services(&self, plans: &[HostPlan]) -> BTreeSet<ServiceName> {
+        if !self.has_level_5() {
+            return BTreeSet::new();
+        }
+
+        let services = plans.iter().flat_map(|plan| &plan.settings.services);
+        let new = services.filter(|(name, service)| {
             let gets_site =
                 !self.https.fronts.is_empty() && self.https.service.as_ref() == Some(name);
             let has_own_policy = self
@@ -81,10 +93,9 @@ impl Planner<'_> {
                 || self.hosts.iter().any(|host| {
                     !host.is_new() && host.facts.files.services().contains(name.as_str())
                 });
-            self.is_fast_requested(name)
-                || (gets_site && self.is_new_site(name) && !has_own_policy)
+            (gets_site && self.is_new_site(name) && !has_own_policy)
                 || (!is_known && service.port().is_none())
         });
-        Ok(fast.map(|(name, _)| name.clone()).filter(|_| self.has_level_5()).collect())
+        new.map(|(name, _)| name.clone()).collect()
     }
 }

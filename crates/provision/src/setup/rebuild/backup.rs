@@ -113,6 +113,7 @@ impl Backup {
         }
         // The backup has restored the user's policies, which must not be overwritten.
         session.local.record.pending_policies.clear();
+        session.local.record.pending_probations.clear();
         session.local.record.rebuild.get_or_insert_default().is_restored = true;
         session.local.save()
     }

@@ -257,6 +257,7 @@ fn new_services_default_to_fast_rollouts() {
         plan.hosts.iter().all(|host| web(host).beside == Some(8180) && web(host).beside_fallback)
     );
     assert_eq!(plan.fast, ["web".parse().unwrap()].into());
+    assert_eq!(plan.probation, plan.fast);
     fleet.apply_with(SHOP);
     assert!(site(&fleet).contains("health_interval 200ms"));
     fleet.status.fleet_level = 5;
