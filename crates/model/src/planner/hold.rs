@@ -65,9 +65,13 @@ impl Hold {
             }
             HoldReason::Blocked { obstacle: Obstacle::MayBeBroken { .. } }
                 if state.active().is_none()
-                    && let Some((_, release, host)) = view.unsettled_task() =>
+                    && let Some((owner, release, host)) = view.unsettled_task() =>
             {
-                HoldReason::MigrationUnknown { host: host.clone(), release: release.clone() }
+                HoldReason::MigrationUnknown {
+                    host: host.clone(),
+                    release: release.clone(),
+                    partner: (owner != service).then(|| owner.clone()),
+                }
             }
             HoldReason::Blocked {
                 obstacle:
@@ -100,9 +104,11 @@ impl Hold {
         let view = fleet.view(&rollout.service, state);
         let target = rollout.target.as_ref().map(|target| &target.id);
         let why = match (halt, target) {
-            (Halt::MigrationUnknown { host }, Some(release)) => {
-                HoldReason::MigrationUnknown { host: host.clone(), release: release.clone() }
-            }
+            (Halt::MigrationUnknown { host }, Some(release)) => HoldReason::MigrationUnknown {
+                host: host.clone(),
+                release: release.clone(),
+                partner: None,
+            },
             _ if view.lacks_revert_path(rollout) => HoldReason::NoRevertPath {
                 reason: halt.to_string(),
                 recovery: view.recovery().into(),
@@ -178,6 +184,9 @@ pub enum HoldReason {
         /// The host that started the migration.
         host: HostId,
         release: ReleaseId,
+        /// The service that takes the verdict, if it is not the waiting one.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        partner: Option<ServiceName>,
     },
     /// A joiner's own migration failed.
     MigrationFailed { host: HostId, release: ReleaseId },
@@ -317,7 +326,7 @@ impl fmt::Display for HoldReason {
             }
             Self::Secrets { host, missing } => write!(f, "{host} {missing}"),
             Self::Migrating { host } => write!(f, "{host} is running bin/migrate"),
-            Self::MigrationUnknown { host, release } => {
+            Self::MigrationUnknown { host, release, .. } => {
                 write!(f, "the result of the migration of {release} on {host} is unknown")
             }
             Self::MigrationFailed { host, release } => {

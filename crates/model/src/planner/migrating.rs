@@ -68,9 +68,11 @@ impl ServicePlanner<'_> {
             MigrationState::Failed { .. } => {
                 HoldReason::MigrationFailed { host: host.clone(), release: release.id.clone() }
             }
-            MigrationState::Unknown { host, .. } => {
-                HoldReason::MigrationUnknown { host: host.clone(), release: release.id.clone() }
-            }
+            MigrationState::Unknown { host, .. } => HoldReason::MigrationUnknown {
+                host: host.clone(),
+                release: release.id.clone(),
+                partner: None,
+            },
         };
         self.hold(rollout, why);
         false
@@ -148,8 +150,11 @@ impl ServicePlanner<'_> {
         let mut any = false;
         for (_, state) in migrations.states() {
             if let MigrationState::Unknown { host, .. } = state {
-                let why =
-                    HoldReason::MigrationUnknown { host: host.clone(), release: target.id.clone() };
+                let why = HoldReason::MigrationUnknown {
+                    host: host.clone(),
+                    release: target.id.clone(),
+                    partner: None,
+                };
                 self.hold(Some(rollout), why);
                 any = true;
             }

@@ -31,7 +31,7 @@ pub(super) fn holds() -> Vec<Hold> {
         HoldReason::Secrets { host: host.clone(), missing: MissingSecrets::FetchFailed(reason()) },
         HoldReason::Secrets { host: host.clone(), missing: MissingSecrets::Outdated },
         HoldReason::Migrating { host: host.clone() },
-        HoldReason::MigrationUnknown { host: host.clone(), release: release() },
+        HoldReason::MigrationUnknown { host: host.clone(), release: release(), partner: None },
         HoldReason::MigrationFailed { host: host.clone(), release: release() },
         HoldReason::Changing { host: host.clone(), phase: PhaseKind::Granted },
         HoldReason::Changing { host: host.clone(), phase: PhaseKind::Draining },

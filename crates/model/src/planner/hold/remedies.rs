@@ -2,7 +2,7 @@
 
 use super::{Hold, HoldReason};
 use crate::{
-    HostId, ReleaseId,
+    HostId, ReleaseId, ServiceName,
     advice::{
         Advice,
         Part::{Then, Time},
@@ -12,6 +12,11 @@ use crate::{
 };
 
 const EXCLUDE: &str = "exclude it";
+
+fn verdict_advice(release: &ReleaseId, service: &ServiceName) -> Advice {
+    let resolve = Remedy::ResolveMigration(release.clone(), service.clone(), None);
+    advice!["you check what it did, and record the result: ", resolve]
+}
 
 impl Hold {
     /// Describes how the hold clears, including any remedies.
@@ -64,11 +69,10 @@ impl Hold {
             HoldReason::NoRevertPath { recovery, .. }
             | HoldReason::SchemaMismatch { recovery, .. } => self.recovery_advice(recovery),
             HoldReason::Stopped { .. } => self.start_service_advice(),
-            HoldReason::MigrationUnknown { release, .. }
-            | HoldReason::ContractFailed { release, .. } => {
-                let resolve = Remedy::ResolveMigration(release.clone(), service_name(), None);
-                advice!["you check what it did, and record the result: ", resolve]
+            HoldReason::MigrationUnknown { release, partner, .. } => {
+                verdict_advice(release, partner.as_ref().unwrap_or(&self.service))
             }
+            HoldReason::ContractFailed { release, .. } => verdict_advice(release, &self.service),
             HoldReason::MigrationFailed { release, .. } => {
                 let retry =
                     Remedy::ResolveMigration(release.clone(), service_name(), Some(Verdict::Retry));
@@ -161,7 +165,12 @@ impl Hold {
                 ", and then set all again: ",
                 Then(Remedy::ImportSecrets(service()))
             ],
-            false => advice![condition, "set all again: ", Remedy::ImportSecrets(service())],
+            false => advice![
+                condition,
+                "set all again: ",
+                Remedy::ImportSecrets(service()),
+                "; if the release is too faulty to restart, stop the service first"
+            ],
         };
         match missing {
             MissingSecrets::Fetching => self.or_abort(format!("{host} has the secrets")),

@@ -7,6 +7,7 @@ use super::{
 };
 use crate::{
     JobName,
+    advice::Remedy,
     definition::{Definition, JobDefinition, Schedule, ServiceDefinition},
 };
 
@@ -241,4 +242,19 @@ fn job_waits_for_an_aborted_unknown_migration() {
 
     fixture.submit(WEB, resolve("m6", Verdict::Succeeded));
     start_job(&mut fixture, WORKER);
+}
+
+#[test]
+fn hold_advises_a_verdict_that_the_partner_accepts() {
+    let (mut fixture, _) = with_lost_contract();
+    let web = fixture.harness.fleet.services.get_mut(&name(WEB)).unwrap();
+    web.edit(|it| it.broken = [plain_release("m").id].into());
+    fixture.run();
+
+    let mut holds = fixture.harness.holds.iter().map(|(hold, _)| hold);
+    let advice = holds.find(|hold| hold.why.name() == "migration_unknown").unwrap().ends_when();
+    let Some(Remedy::ResolveMigration(release, service, _)) = advice.remedies().next() else {
+        panic!("expected a verdict: {advice:?}")
+    };
+    fixture.submit(service.as_str(), resolve(release.as_str(), Verdict::Succeeded));
 }
