@@ -76,7 +76,7 @@ impl Fleet {
         if self.level >= since::DISK_COMPARISON {
             for (name, service_holdings) in holdings {
                 // A service that the host does not declare needs no comparison.
-                let _ = self.compare_disk(host, name, service_holdings, self.prefers_log, writer);
+                let _ = self.compare_disk(host, name, service_holdings, true, writer);
                 let Ok(mut context) = self.context(name, writer) else { continue };
                 context.ask_for_running_jobs(host);
                 context.record_saved_release(host, service_holdings);

@@ -37,6 +37,13 @@ impl HostService {
         }
     }
 
+    /// Keeps a later choice of this disk from counting its secrets as proof of a grant.
+    pub(in crate::fleet) fn drop_claim_to_secrets(&mut self) {
+        if let Some(Disk::Ahead(holdings)) = &mut self.disk {
+            Arc::make_mut(holdings).batches.clear();
+        }
+    }
+
     pub(in crate::fleet) fn end_claim(&mut self) {
         if let Some(claim) = self.claim() {
             self.disk = claim.checkpoint.summary.safeguards.milestone.map(Disk::Accepted);
@@ -162,7 +169,7 @@ impl Fleet {
         host: &HostId,
         name: &ServiceName,
         holdings: &Holdings,
-        prefers_log: bool,
+        is_enrolment: bool,
         writer: &mut EventWriter,
     ) -> Result<Reply, Refusal> {
         let context = self.context(name, writer)?;
@@ -173,16 +180,21 @@ impl Fleet {
         }
 
         self.pass_incarnation(checkpoint.summary.incarnation, writer);
+        // A restore overrules only earlier clusters. This one keeps its nonce in every incarnation.
+        let is_of_other_cluster =
+            is_enrolment || checkpoint.summary.incarnation.nonce() != self.incarnation.nonce();
+        let is_overruled = self.prefers_log && is_of_other_cluster;
         // A host that has run nothing may still know that the log's release must not start.
         let service = &self.services[name];
         let is_relevant = !holdings.is_empty() || service.last_completed().is_some();
         let is_ahead =
-            !prefers_log && is_relevant && !self.differences(service, holdings).is_empty();
+            !is_overruled && is_relevant && !self.differences(service, holdings).is_empty();
 
         let mut context = self.context(name, writer)?;
         context.host_mut(host)?.disk =
             if is_ahead { Some(Disk::Ahead(holdings.clone().into())) } else { accepted };
         context.touch();
+        context.reconcile_rename(holdings);
         context.reconcile_migration_grants(host, &holdings.migrations);
         context.settle_started(holdings);
 
@@ -228,7 +240,7 @@ impl Fleet {
             if let Some(host) = disk {
                 action = format!("choose the disk of {host}");
                 let adopted = self.adopt_alone(host, &name, &claim)?;
-                let may_be_broken = self.may_have_broken(&self.services[&name], &claim);
+                let may_be_broken = self.may_have_broken(&name, &claim);
                 self.freeze.adopt(None, &claim.checkpoint.summary);
                 let mut context = self.context(&name, writer)?;
                 context.merge_adopted(&adopted, true);
@@ -246,7 +258,13 @@ impl Fleet {
     }
 
     /// Whether a downtime that the disk has not seen may have broken its release.
-    fn may_have_broken(&self, service: &Service, claim: &Holdings) -> bool {
+    fn may_have_broken(&self, name: &ServiceName, claim: &Holdings) -> bool {
+        let service = &self.services[name];
+        // Even a tolerated release must stay down until the migration has ended.
+        let is_interrupted = service.is_down()
+            && self.view(name, service).database_services().any(|(_, it)| it.is_migrating());
+        let interrupted = service.active_id().filter(|_| is_interrupted);
+
         let summary = &claim.checkpoint.summary;
         let saved_at = summary.safeguards.milestone.map(|milestone| milestone.at);
         let saved_release = summary.completed.last().map(|release| &release.id);
@@ -257,7 +275,7 @@ impl Fleet {
                 None => self.has_adopted || Some(rollout.began) > saved_at,
             };
             is_unseen
-                && rollout.downtime.irreversible
+                && (rollout.downtime.irreversible || interrupted == Some(rollout.id))
                 && rollout.target.as_ref().map(|target| &target.id) != saved_release
         })
     }

@@ -115,7 +115,8 @@ impl ServiceContext<'_> {
         }
     }
 
-    /// Merges what concerns the partners, the hosts or the rollouts too.
+    /// Merges the database, quarantines, secrets and jobs where that also changes partners, hosts
+    /// or rollouts, which [`Service::merge`] cannot do.
     fn merge_shared(&mut self, adopted: &Service, is_newer: bool) {
         if is_newer {
             self.merge_database(adopted);
@@ -124,12 +125,32 @@ impl ServiceContext<'_> {
             for host in revoked.filter(|host| !adopted.secrets.is_granted(host)) {
                 self.end_grant(host);
             }
+        } else if self.level >= since::DISK_COMPARISON {
+            self.keep_later_quarantines(adopted);
         }
         if is_newer || adopted.secrets.current() >= self.service.secrets.current() {
             self.merge_secrets(&adopted.secrets);
         }
         // The log may predate these jobs, and the hosts that run them.
         self.reset_jobs_after_recovery();
+    }
+
+    /// P6: keeps the quarantines made after the adoption, which even a newer backup lacks.
+    fn keep_later_quarantines(&mut self, adopted: &Service) {
+        let Some(adoption) = &adopted.adoption else { return };
+        let saved = &adoption.checkpoint.summary.safeguards.quarantine;
+        for (release, record) in adopted.quarantine() {
+            if saved.contains_key(release) || self.is_last_completed(release) {
+                continue;
+            }
+
+            self.quarantine(release, None, &record.reason);
+            if let Some(active) = self.service.active()
+                && active.target.as_ref().is_some_and(|target| target.id == *release)
+            {
+                self.finish(active.id, &Outcome::Aborted);
+            }
+        }
     }
 
     /// Ends the adoption and the rollouts that the log has left open.

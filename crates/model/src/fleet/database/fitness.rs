@@ -3,8 +3,8 @@
 use crate::{
     HostId, Release, ReleaseId, ServiceName,
     fleet::{
-        Holdings, MigrationState, Obstacle, Rejection, Service, View, context::ServiceContext,
-        database::state::DatabaseState, since,
+        Holdings, MigrationState, Obstacle, Rejection, Service, Task, View,
+        context::ServiceContext, database::state::DatabaseState, since,
     },
 };
 
@@ -124,10 +124,17 @@ impl DatabaseState {
 impl ServiceContext<'_> {
     /// Refuses to start a possibly broken release while the migration may still be running.
     pub(in crate::fleet) fn check_settled(&self, release: &Release) -> Result<(), Rejection> {
-        if self.service.active().is_none()
-            && self.service.may_be_broken(release)
-            && let Some((service, target, _)) = self.view().unsettled_task()
-        {
+        if self.service.active().is_some() || !self.service.may_be_broken(release) {
+            return Ok(());
+        }
+
+        // The choice of a disk ends a rollout, but not its migration.
+        for (name, service) in self.view().database_services() {
+            if service.migration_lock().is_some_and(|lock| lock.task == Task::Migrate) {
+                return Err(Rejection::MigrationRunning { service: name.clone() });
+            }
+        }
+        if let Some((service, target, _)) = self.view().unsettled_task() {
             return Err(Rejection::MigrationResultUnknown {
                 target: target.to_string(),
                 service: service.clone(),

@@ -116,9 +116,6 @@ impl ServiceContext<'_> {
     /// Assumes after a recovery that the release's migration and contract have run, as the lost log
     /// may have recorded.
     pub(in crate::fleet) fn presume_applied(&mut self, release: &Release) {
-        if self.is_of_new_owner(release) {
-            return;
-        }
         let schema = release.schema.unwrap_or_default();
         if release.migrates {
             self.raise_floor(schema.tolerates, release, None);
@@ -138,7 +135,10 @@ impl ServiceContext<'_> {
             .host(host)
             .is_ok_and(|host_service| host_service.availability == Availability::Unknown)
             && self.service.wanted_releases().iter().all(|wanted| wanted.id != release.id);
-        if was_rebuilt && (is_unexpected || self.service.release(&release.id).is_none()) {
+        if was_rebuilt
+            && (is_unexpected || self.service.release(&release.id).is_none())
+            && !self.may_be_of_new_owner(release)
+        {
             self.presume_applied(release);
         }
     }

@@ -71,7 +71,10 @@ impl ServiceContext<'_> {
     }
 
     /// P14: adopts the highest floor, and assumes that any migration or contract that may have run
-    /// since the checkpoint did run. Ignores what it says of a database that a service has left since.
+    /// since the checkpoint did run.
+    ///
+    /// Skips a checkpoint from before another application took the service, and does not link a
+    /// partner that was taken after the checkpoint.
     pub(in crate::fleet) fn adopt_database(&mut self, holdings: &Holdings) {
         let summary = &holdings.checkpoint.summary;
         let name = self.name;
@@ -215,6 +218,29 @@ impl ServiceContext<'_> {
         }
     }
 
+    /// P14: raises the floor for another application's releases if the host's checkpoint shows that
+    /// they use the same database. A takeover would have changed `database_since`.
+    pub(in crate::fleet) fn reconcile_rename(&mut self, holdings: &Holdings) {
+        let summary = &holdings.checkpoint.summary;
+        if summary.safeguards.database_since != self.service.database_since()
+            || summary.partners.is_empty()
+        {
+            return;
+        }
+
+        let granted = holdings.migrations.iter().map(|(_, release)| release);
+        for release in granted.chain(&holdings.running) {
+            // The checkpoint is no evidence if it predates the application's first push.
+            let mut saved = summary.completed.last().into_iter().chain(&summary.targets);
+            if saved.any(|it| it.application() == release.application())
+                && self.may_be_of_new_owner(release)
+                && !summary.undone.contains(&release.id)
+            {
+                self.presume_applied(release);
+            }
+        }
+    }
+
     /// Checks a host's migration grants, oldest first. Only the last can still be running.
     pub(in crate::fleet) fn reconcile_migration_grants(
         &mut self,
@@ -249,7 +275,9 @@ impl ServiceContext<'_> {
         }
         let reason =
             format!("{host} was granted it under fence {fence}, before this cluster was rebuilt");
-        if self.service.migration(release, host) == MigrationState::Never {
+        if self.service.migration(release, host) == MigrationState::Never
+            && !self.may_be_of_new_owner(release)
+        {
             self.presume_applied(release);
         }
         self.mark_migration_unknown(release, host, &reason);

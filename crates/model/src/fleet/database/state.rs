@@ -227,7 +227,8 @@ impl DatabaseState {
                 );
             }
         }
-        unsettled.clone_from(&adopted.unsettled);
+        // The log may know of a migration that the hosts' checkpoint does not.
+        unsettled.extend(adopted.unsettled.iter().cloned());
         broken.clone_from(&adopted.broken);
         *since = adopted.since;
         // The holder may have forgotten this old grant, and would report that it never started.

@@ -63,9 +63,10 @@ impl ServiceContext<'_> {
         }
     }
 
-    /// Whether the release shows that another application took the service from its partners, in a
-    /// part of the log that is lost.
-    pub(in crate::fleet) fn is_of_new_owner(&self, release: &Release) -> bool {
+    /// Whether the release suggests that another application took the service from its partners, in
+    /// a part of the log that is lost. Only a checkpoint tells that from a rename: see
+    /// [`Self::reconcile_rename`].
+    pub(in crate::fleet) fn may_be_of_new_owner(&self, release: &Release) -> bool {
         let partners = &self.service.database().partners;
         let pushed = self.service.rollouts().values().rev().find_map(|it| it.target.as_ref());
         let owner = self.service.owner().or(pushed.and_then(Release::application));

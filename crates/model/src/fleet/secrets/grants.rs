@@ -41,6 +41,9 @@ impl ServiceContext<'_> {
             secrets.granted.retain(|host| !grant.hosts.contains(host));
             if self.level >= since::REVOCATIONS {
                 secrets.revoked.extend(grant.hosts.iter().cloned());
+                for host in &grant.hosts {
+                    self.host_mut(host)?.drop_claim_to_secrets();
+                }
             }
         }
         let future = grant.future_hosts.then_some("all future hosts");

@@ -193,3 +193,47 @@ fn restore_keeps_a_quarantine_from_after_the_adoption() {
     backup.keep_adopted(&fixture.harness.fleet, position);
     assert!(backup.services[&name(WEB)].quarantine().contains_key(&plain_release("a").id));
 }
+
+#[test]
+fn newer_backup_keeps_only_quarantines_from_after_the_adoption() {
+    let mut fixture = Fixture::new();
+    fixture.submit(WEB, Request::Quarantine { release: plain_release("b").id });
+    let saved = fixture.harness.fleet.clone();
+    fixture.submit(WEB, Request::ReleaseQuarantine { release: plain_release("b").id });
+    fixture.harness.submit(&name(WEB), push(plain_release("c")));
+    let mut backup = std::mem::replace(&mut fixture.harness.fleet, saved);
+    let position = Fence { incarnation: backup.incarnation, revision: backup.revision };
+    lose_log(&mut fixture);
+    fixture.submit(WEB, Request::Quarantine { release: plain_release("c").id });
+
+    backup.keep_adopted(&fixture.harness.fleet, position);
+    let web = &backup.services[&name(WEB)];
+    assert_eq!(Vec::from_iter(web.quarantine().keys()), [&plain_release("c").id]);
+    assert_eq!(web.active_id(), None);
+}
+
+#[test]
+fn restored_backup_overrules_an_idle_host() {
+    let (mut fixture, mut disk) = outdated();
+    fixture.harness.fleet.prefer_log();
+    let checkpoint = disk.holdings.remove(&name(WEB)).unwrap().checkpoint;
+    fixture.harness.apply(Mutation::Enrol(enrolment(4, WEB, false)));
+    fixture.report(4, Report::Disk(Holdings { checkpoint, ..Holdings::default() }.into()));
+    assert_eq!(fixture.run(), "h4 a");
+}
+
+#[test]
+fn snapshot_of_a_restored_cluster_causes_the_question() {
+    let (mut fixture, _) = outdated();
+    fixture.harness.fleet.prefer_log();
+    let snapshot = fixture.harness.fleet.clone();
+    fixture.submit(WEB, push(plain_release("b")));
+    let holdings = disk(&fixture, 1).holdings.remove(&name(WEB)).unwrap();
+    fixture.harness.fleet = snapshot;
+
+    // The first report raises the incarnation, which must not make the second one look old.
+    for host in [1, 2] {
+        fixture.report(host, Report::Disk(holdings.clone().into()));
+        assert!(fixture.harness.fleet.hosts[&h(host)].services[&name(WEB)].claim().is_some());
+    }
+}

@@ -399,6 +399,7 @@ fn chosen_disk_does_not_undo_a_revocation() {
     fixture.submit(WEB, Request::GrantSecrets(revocation));
     choose(&mut fixture, Some(1));
     assert!(!fixture.service(WEB).secrets.is_granted(&h(1)));
+    assert!(fixture.service(WEB).secrets.is_revoked(&h(1)));
 }
 
 #[test]
@@ -484,4 +485,78 @@ fn chosen_disk_does_not_forget_a_later_downtime() {
     fixture.harness.apply(Mutation::Enrol(disk));
     assert_eq!(choose(&mut fixture, Some(1)), Reply::Done);
     assert!(!fixture.service(WEB).fits(&plain_release("m")));
+}
+
+/// The disk of h1 joins an outdated log while h2 migrates `release` in a downtime.
+fn claim_during_downtime(release: Release) -> Fixture {
+    let (mut fixture, disk) = outdated();
+    fixture.wait(60);
+    fixture.hanging_action = "h2 bin/migrate";
+    fixture.submit(WEB, Request::Drain { host: h(1) });
+    fixture.submit(WEB, push_with(release, &[], true));
+    assert_eq!(fixture.service(WEB).migration_lock().unwrap().host, h(2));
+    fixture.harness.apply(Mutation::Enrol(disk));
+    fixture
+}
+
+fn roll_back_to(release: &str) -> Request {
+    Request::Revert(Revert { to: Some(plain_release(release).id), ..Revert::default() })
+}
+
+#[test]
+fn chosen_disk_stays_down_during_the_logs_migration() {
+    for release in [plain_release("m2"), schema_release(1, 0)] {
+        let mut fixture = claim_during_downtime(release);
+        assert_eq!(choose(&mut fixture, Some(1)), Reply::Done);
+        assert_eq!(fixture.run(), "");
+        assert_eq!(
+            fixture.expect_refusal(WEB, roll_back_to("m")),
+            Rejection::MigrationRunning { service: name(WEB) }.into()
+        );
+
+        fixture.end_task(MigrationEnd::Succeeded);
+        fixture.submit(WEB, roll_back_to("m"));
+        fixture.submit(WEB, Request::Admit { host: h(1) });
+        let running = &record(&fixture, 2).current;
+        assert_eq!(*running, Some(plain_release("m")), "{:?}", fixture.harness.holds);
+    }
+}
+
+#[test]
+fn chosen_disk_does_not_settle_the_logs_migration() {
+    for release in [plain_release("m2"), schema_release(1, 0)] {
+        let mut fixture = claim_during_downtime(release);
+        fixture.submit(WEB, Request::BreakMigrationLock);
+        assert_eq!(choose(&mut fixture, Some(1)), Reply::Done);
+        let refusal = fixture.expect_refusal(WEB, roll_back_to("m"));
+        assert!(matches!(refusal, Refusal::Rejected(Rejection::MigrationResultUnknown { .. })));
+    }
+}
+
+#[test]
+fn lost_rename_raises_the_floor() {
+    let mut fixture = shop();
+    fixture.submit(WORKER, push(of("shop", &[WORKER], schema_release(6, 4))));
+    let copy = fixture.harness.fleet.clone();
+    let mut request = push(of("store", &[WEB], schema_release(7, 5)));
+    if let Request::Push { options, .. } = &mut request {
+        options.rename_from = "shop".parse().ok();
+    }
+    fixture.submit(WEB, request);
+    assert_eq!(fixture.floor(), 5);
+
+    fall_back_to(&mut fixture, copy);
+    assert_eq!(choose(&mut fixture, None), Reply::Done);
+    assert_eq!(fixture.floor(), 5);
+}
+
+#[test]
+fn lost_takeover_does_not_raise_the_floor() {
+    let mut taken = with_vacant_worker();
+    taken.submit(WORKER, push(of("mail", &[WORKER], schema_release(9, 8))));
+    let mut fixture = shop();
+    recover(&mut fixture);
+    fixture.harness.apply(Mutation::Enrol(disk(&taken, 3)));
+    assert_eq!(choose(&mut fixture, None), Reply::Done);
+    assert_eq!(fixture.floor(), 4);
 }
