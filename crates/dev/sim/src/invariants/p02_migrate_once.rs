@@ -30,8 +30,6 @@ pub(crate) struct MigrateOnce {
     broken_locks: BTreeSet<(ServiceIndex, Fence)>,
     /// Migrations that have really succeeded.
     successes: BTreeSet<Key>,
-    /// Those that ran once for all hosts.
-    fleet_successes: BTreeSet<(ServiceIndex, ReleaseId)>,
     resolved_as_succeeded: BTreeSet<(ServiceIndex, ReleaseId)>,
     /// Migrations that a restore has undone.
     undone: BTreeSet<ReleaseId>,
@@ -183,9 +181,6 @@ impl MigrateOnce {
         release: &ReleaseId,
     ) {
         let database = world.scenario.sharing_database(instance.service).start;
-        if Self::key(world, instance.host, instance.service, release).2.is_none() {
-            self.fleet_successes.insert((database, release.clone()));
-        }
         self.successes
             .extend([None, Some(instance.host)].map(|host| (database, release.clone(), host)));
     }
@@ -211,7 +206,5 @@ impl MigrateOnce {
         self.resolved_as_succeeded
             .contains(&(world.scenario.sharing_database(service).start, release.clone()))
             || self.successes.contains(&Self::key(world, host, service, release))
-// An adoption takes `migrate` from the policy, which may have changed since the run.
-|| self.fleet_successes.contains(&(world.scenario.sharing_database(service).start, release.clone()))
     }
 }

@@ -41,6 +41,8 @@ pub(super) struct TaskRun {
     cluster: u32,
     /// A later cluster has accepted a push or rollback. Those do not wait for unknown results.
     is_passed_over: bool,
+    /// The releases of those pushes. Only they may start during its downtime.
+    pushed_over: BTreeSet<ReleaseId>,
     /// The migration of such a push has succeeded, which ends the wait of jobs.
     is_superseded: bool,
 }
@@ -53,6 +55,21 @@ impl TaskRun {
 
     fn must_run_alone(&self, world: &World) -> bool {
         !self.is_resolved && !world.exempts(Exception::DeployedAnyway, self.is_passed_over)
+    }
+
+    fn keeps_down(&self, world: &World, release: &ReleaseId) -> bool {
+        !self.is_resolved
+            && !world.exempts(Exception::DeployedAnyway, self.pushed_over.contains(release))
+    }
+
+    /// A later cluster has begun a rollout for this request.
+    fn pass_over(&mut self, request: &Request) {
+        self.is_passed_over = true;
+        self.pushed_over.extend(match request {
+            Request::Push { release, .. } => Some(release.id.clone()),
+            Request::Follow(reading) => reading.fingerprint.parse().ok(),
+            _ => None,
+        });
     }
 
     /// Whether the log of an earlier run is lost, and its host has not shown its ledger. Checkpoints
@@ -117,8 +134,11 @@ impl Facts {
             let sharing = world.scenario.sharing_database(service);
             for (run, _) in self.tasks.iter_mut().filter(|it| sharing.contains(&it.1.service)) {
                 run.on_request(world, request);
-                run.is_passed_over |= run.cluster < world.recoveries.lost_clusters
-                    && matches!(applied.reply, Reply::Accepted(_));
+                if run.cluster < world.recoveries.lost_clusters
+                    && matches!(applied.reply, Reply::Accepted(_))
+                {
+                    run.pass_over(request);
+                }
             }
         }
         if let Mutation::Report {
@@ -208,6 +228,7 @@ impl Facts {
             is_resolved: false,
             cluster: world.recoveries.lost_clusters,
             is_passed_over: false,
+            pushed_over: BTreeSet::new(),
             is_superseded: false,
         }
     }
@@ -286,7 +307,7 @@ impl Facts {
                 ("P14", "below the floor")
             } else if run.broken.contains(&(service, release.clone())) {
                 ("downtime", "by itself after the migration")
-            } else if run.down.contains(&service) && is_running && run.must_run_alone(world) {
+            } else if run.down.contains(&service) && is_running && run.keeps_down(world, release) {
                 ("downtime", "during the migration")
             } else {
                 continue;

@@ -114,6 +114,18 @@ impl Facts {
         self.trails().for_each(|trail| trail.is_in_copy = trail.is_known);
     }
 
+    /// A backup is about to replace the cluster. That discards the links which only disks have.
+    pub(crate) fn on_restore(&mut self, world: &World, backup: &Fleet) {
+        for (service, name) in world.services.iter().enumerate() {
+            let is_linked = |fleet: &Fleet| {
+                fleet.services.get(name).is_some_and(|it| !it.database().partners.is_empty())
+            };
+            if !is_linked(backup) && !is_linked(&world.fleet) {
+                self.overruled.insert(service);
+            }
+        }
+    }
+
     pub(crate) fn on_new_cluster(&mut self, world: &World, origin: Origin) {
         for trail in self.trails() {
             if !trail.is_known && origin != Origin::Backup {
@@ -131,9 +143,6 @@ impl Facts {
         }
         self.long_absent =
             if origin == Origin::Empty { self.absent.clone() } else { BTreeSet::new() };
-        if origin == Origin::Backup {
-            self.overruled.extend(0..world.services.len());
-        }
         for host in 0..world.hosts.len() {
             self.absent.extend((0..world.services.len()).map(|service| (host, service)));
         }

@@ -163,6 +163,7 @@ impl World {
             return;
         }
 
+        self.update_facts(|facts, world| facts.on_restore(world, &backup));
         let position = Fence { incarnation: backup.incarnation, revision: backup.revision };
         let mut fleet = self.rebuilt(Arc::unwrap_or_clone(backup), cluster, self.fleet.incarnation);
         fleet.keep_adopted(&self.fleet, position);
