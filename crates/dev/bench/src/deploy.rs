@@ -1,215 +1,119 @@
-//! Times an update and a rollback behind Caddy, with the settings that `setup --domain` writes. The
-//! baseline is a script that deploys to all hosts at once, as Kamal does.
+//! Compares updates, rollbacks and crashing releases with Nomad's.
+//!
+//! Guarantees: each tool runs in a network namespace that has only loopback, and in a process
+//! namespace that ends with its rounds. Both run as `nobody`, because Nomad with root would
+//! rearrange the machine's cgroups.
 
-use std::{
-    fs,
-    net::SocketAddr,
-    process::Stdio,
-    time::{Duration, Instant},
-};
+mod agents;
+mod haproxy;
+mod nomad;
+pub(crate) mod rounds;
+
+use std::{env, fs, os::unix::fs::chown, path::Path, process::Stdio};
 
 use anyhow::{Context, Result, ensure};
-use api::v1;
-use demo::{
-    fleet::{BESIDE_PORT, FleetOptions, SERVICE_PORT},
-    load::{Load, LoadOptions},
-};
-use tokio::{
-    net::TcpStream,
-    process::{Child, Command},
-    time::{sleep, timeout},
-};
+use demo::programs::Programs;
+use tokio::process::Command;
 
+use self::rounds::{Case, Results, Sample};
 use crate::{
     Run,
-    fixture::{Fixture, Service},
     report::{Figure, Section, Table},
     stats::median,
 };
 
-const CHECK_PORT: u16 = 8079;
-const SITE_PORT: u16 = 8000;
-const APPLICATION: Service = Service { start: Duration::from_millis(200), stop: Duration::ZERO };
-/// The pause before each deployment. It lets the previous release's processes exit, so that a
-/// rollback has to start them again.
-const PAUSE: Duration = Duration::from_secs(3);
-const SCRIPTS: [(&str, &str); 2] =
-    [("all-at-once.sh", include_str!("deploy/all-at-once.sh")), ("ctl", include_str!("peers/ctl"))];
-
-/// The measured durations, in seconds.
-#[derive(Default)]
-struct Times {
-    updates: Vec<f64>,
-    rollbacks: Vec<f64>,
-}
+const HOSTS: usize = 3;
+const NOBODY: u32 = 65534;
 
 pub(crate) async fn measure(run: &Run) -> Result<Section> {
     let mut section = run.section();
-    if std::env::var_os("BENCH_HAS_CADDY").is_none() {
-        section
-            .notes
-            .push("Not measured: run it with `cargo xtask bench`, which provides Caddy.".into());
+    let Some(nomad) = env::var_os("BENCH_NOMAD") else {
+        section.notes.push(
+            "Not measured: run it as root with `cargo xtask bench`, which provides Nomad.".into(),
+        );
         return Ok(section);
-    }
-    let rounds = run.size(1, 5);
-    let ideal = (APPLICATION.start + model::policy::DEFAULTS.soak).as_secs_f64();
-    let mut table =
-        Table::new("Medians", ["hosts", "tool", "update", "update / ideal", "rollback"]);
-    for hosts in [3, 10].into_iter().take(run.size(1, 2)) {
-        let ours = with_agents(run, hosts, rounds).await?;
-        let script = with_script(run, hosts, rounds).await?;
-        let ratio = median(ours.updates.iter().copied()) / ideal;
-        let label = format!("update of {hosts} hosts: wall time / ideal time");
-        section
-            .figures
-            .push(Figure::new(label, format!("{ratio:.2}"), rounds).number(ratio, "ratio"));
-        for (tool, times) in [("Deployinator", ours), ("script: no canary, no soak", script)] {
-            let update = median(times.updates);
-            let rollback = median(times.rollbacks);
-            table.row([
-                hosts.to_string(),
-                tool.into(),
-                format!("{update:.1} s"),
-                format!("{:.2}", update / ideal),
-                format!("{rollback:.1} s"),
-            ]);
-        }
+    };
+
+    // A short name, because Nomad's Unix sockets lie deep below it.
+    let dir = tempfile::Builder::new().prefix("bench-").tempdir_in(&run.dir)?;
+    copy_programs(run, nomad.as_ref(), dir.path())?;
+    chown(dir.path(), Some(NOBODY), Some(NOBODY))?;
+
+    let rounds = run.size(1, 3);
+    let theirs = run_isolated(dir.path(), "nomad", rounds).await?;
+    let ours = run_isolated(dir.path(), "deployinator", rounds).await?;
+    let no_fallback = run_isolated(dir.path(), "no-fallback", rounds).await?;
+
+    let head = ["case", "Deployinator", "failed requests", &theirs.tool, "failed requests"];
+    let mut table = Table::new("Median times on three hosts, and the requests of all rounds", head);
+    for (label, case, ours) in [
+        ("update with a canary and a 5 s soak", Case::Update, &ours),
+        ("fastest rollback", Case::Rollback, &ours),
+        ("a crash after 2 s is taken back", Case::LateCrash, &ours),
+        ("a crash at the start is taken back", Case::StartCrash, &ours),
+        ("the same without `beside_fallback`", Case::StartCrash, &no_fallback),
+    ] {
+        let (our_time, our_failures) = summarize(&ours.samples[&case]);
+        let (their_time, their_failures) = summarize(&theirs.samples[&case]);
+        let ratio = our_time / their_time;
+        let figure = Figure::new(format!("{label}: time / Nomad's"), format!("{ratio:.2}"), rounds);
+        section.figures.push(figure.number(ratio, "ratio"));
+        table.row([
+            label.into(),
+            format!("{our_time:.1} s"),
+            our_failures,
+            format!("{their_time:.1} s"),
+            their_failures,
+        ]);
     }
     section.tables.push(table);
-    section.notes.push("With Deployinator, no request failed.".into());
+    if let Some(programs) = &run.programs {
+        section.notes.push(format!("With `--programs {}`.", programs.display()));
+    }
     Ok(section)
 }
 
-async fn with_agents(run: &Run, hosts: usize, rounds: usize) -> Result<Times> {
-    // `unprobed` leaves out the demo's probe and balancer.
-    let service = format!(
-        "probe = {{ kind = 'http', path = '/healthz' }}
-        beside = {BESIDE_PORT}
-        beside_fallback = true
-        balancer = {{ kind = 'check', port = {CHECK_PORT}, interval = '200ms', fall = 1, rise = 1 }}\n"
+/// The median time, and the table cell for the failed requests.
+fn summarize(samples: &[Sample]) -> (f64, String) {
+    let failed: u64 = samples.iter().map(|sample| sample.failed).sum();
+    let requests: u64 = samples.iter().map(|sample| sample.requests).sum();
+    (median(samples.iter().map(|sample| sample.seconds)), format!("{failed} of {requests}"))
+}
+
+/// Copies all programs to `dir`, because `nobody` may be unable to read the target directory.
+fn copy_programs(run: &Run, nomad: &Path, dir: &Path) -> Result<()> {
+    let bench = env::current_exe()?;
+    let folder = run.programs.as_deref().or(bench.parent()).context("find the programs")?;
+    let shipped =
+        ["deployinator", "deployinatord", "deployinatord-keeper"].map(|name| folder.join(name));
+    for source in shipped.into_iter().chain([bench, nomad.into(), Programs::find()?.service]) {
+        let copy = dir.join(source.file_name().context("missing file name")?);
+        fs::copy(&source, &copy).with_context(|| format!("copy {}", source.display()))?;
+        // A later write-back would slow down the first tool's commits.
+        fs::File::open(copy)?.sync_all()?;
+    }
+    Ok(())
+}
+
+async fn run_isolated(dir: &Path, tool: &str, rounds: usize) -> Result<Results> {
+    // The shell stays as process 1, because a change of user would cancel `--kill-child`.
+    let script = format!(
+        "ip link set lo up && setpriv --reuid {NOBODY} --regid {NOBODY} --clear-groups \
+         deployinator-bench rounds {tool} {rounds}; exit $?"
     );
-    let fixture = Fixture::start_with_tls(
-        &run.dir,
-        FleetOptions { hosts, unprobed: true, service, ..FleetOptions::default() },
-    )
-    .await?;
-    let checks = format!(
-        "health_uri /
-        health_port {CHECK_PORT}
-        health_interval 200ms
-        health_headers {{
-            Target {{http.reverse_proxy.active.target_upstream}}
-        }}"
-    );
-    let (_caddy, site) = caddy(&fixture, &checks).await?;
-    let policy =
-        v1::Policy { after_canary: v1::AfterCanary::Together.into(), ..Default::default() };
-    // Only a service's first blue-green update waits for the old release to drain, so run it before
-    // measuring.
-    for name in ["first", "second"] {
-        sleep(PAUSE).await;
-        fixture.roll_out(0, &fixture.release(name, APPLICATION)?, &policy).await?;
-    }
-    let load = start_load(site);
-    let mut times = Times::default();
-    let cli = || Command::from(fixture.fleet.cli());
-    for round in 0..rounds {
-        let release = fixture.release(&format!("r{round}"), APPLICATION)?;
-        times.updates.push(timed(cli().args(["push", &release, "--wait"])).await?);
-        times.rollbacks.push(timed(cli().args(["rollback", "--wait"])).await?);
-    }
-    let totals = load.stop().await;
-    ensure!(totals.failed == 0, "{} requests failed: {:?}", totals.failed, totals.reasons);
-    ensure!(totals.requests > 0, "no request was sent");
-    Ok(times)
-}
-
-async fn with_script(run: &Run, hosts: usize, rounds: usize) -> Result<Times> {
-    let fixture =
-        Fixture::unstarted(&run.dir, FleetOptions { hosts, ..FleetOptions::default() }).await?;
-    for (name, text) in SCRIPTS {
-        fs::write(fixture.dir().join(name), text)?;
-    }
-    let (_caddy, site) = caddy(&fixture, "").await?;
-    let deploy = async |release: &str, port: u16| {
-        let mut script = Command::new("bash");
-        script.args(["all-at-once.sh", release, &port.to_string()]).current_dir(fixture.dir());
-        timed(script.args(fixture.fleet.agents.iter().map(|agent| agent.address.ip().to_string())))
-            .await
-    };
-    let first = fixture.release("first", APPLICATION)?;
-    deploy(&first, SERVICE_PORT).await?;
-    // Failures are not counted: a reload of Caddy can drop a connection, which Kamal's own proxy
-    // would not.
-    let _load = start_load(site);
-    let mut times = Times::default();
-    for round in 0..rounds {
-        times
-            .updates
-            .push(deploy(&fixture.release(&format!("r{round}"), APPLICATION)?, BESIDE_PORT).await?);
-        times.rollbacks.push(deploy(&first, SERVICE_PORT).await?);
-    }
-    Ok(times)
-}
-
-fn start_load(site: SocketAddr) -> Load {
-    let think_time = Duration::from_millis(50);
-    Load::start(LoadOptions {
-        short_workers: 2,
-        long_workers: 0,
-        upload_workers: 0,
-        think_time,
-        ..LoadOptions::new(site)
-    })
-}
-
-async fn timed(command: &mut Command) -> Result<f64> {
-    sleep(PAUSE).await;
-    let began = Instant::now();
-    let output = command.stdin(Stdio::null()).output().await?;
-    ensure!(output.status.success(), "{command:?}: {output:?}");
-    Ok(began.elapsed().as_secs_f64())
-}
-
-/// Starts Caddy in front of both ports of all hosts. It does not retry, so that a request to a
-/// stopped process fails.
-async fn caddy(fixture: &Fixture, checks: &str) -> Result<(Child, SocketAddr)> {
-    let ips = || fixture.fleet.agents.iter().map(|agent| agent.address.ip());
-    let ip = ips().next().context("no host found")?;
-    let upstreams: Vec<_> =
-        ips().map(|ip| format!("{ip}:{SERVICE_PORT} {ip}:{BESIDE_PORT}")).collect();
-    let upstreams = upstreams.join(" ");
-    let config = format!(
-        "{{
-            admin unix/admin.sock
-            auto_https off
-        }}
-        :{SITE_PORT} {{
-            bind {ip}
-            reverse_proxy {upstreams} {{
-                {checks}
-                transport http {{
-                    keepalive 1s
-                }}
-            }}
-        }}\n"
-    );
-    fs::write(fixture.dir().join("Caddyfile"), config)?;
-    let mut command = Command::new("caddy");
-    command
-        .arg("run")
-        .current_dir(fixture.dir())
-        .stderr(Stdio::null())
+    let child = Command::new("unshare")
+        .args(["--net", "--pid", "--mount-proc", "--fork", "--kill-child", "sh", "-c", &script])
+        .current_dir(dir)
+        .env_clear()
+        .env("PATH", format!("{}:/usr/sbin:/usr/bin:/sbin:/bin", dir.display()))
+        .envs([("HOME", dir), ("TMPDIR", dir)])
+        .envs([("CHECKPOINT_DISABLE", "1"), ("AWS_EC2_METADATA_DISABLED", "true")])
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
         .kill_on_drop(true)
-        .env("no_proxy", "*");
-    command.envs(["XDG_CONFIG_HOME", "XDG_DATA_HOME"].map(|name| (name, fixture.dir())));
-    let child = command.spawn().context("start caddy")?;
-    let site = SocketAddr::new(ip, SITE_PORT);
-    let listens = async {
-        while TcpStream::connect(site).await.is_err() {
-            sleep(Duration::from_millis(50)).await;
-        }
-    };
-    timeout(Duration::from_secs(30), listens).await.context("wait for Caddy to listen")?;
-    Ok((child, site))
+        .spawn()
+        .context("run unshare")?;
+    let output = child.wait_with_output().await?;
+    ensure!(output.status.success(), "the rounds of {tool} failed: {}", output.status);
+    Ok(serde_json::from_slice(&output.stdout)?)
 }

@@ -13,6 +13,7 @@ mod agentlog;
 mod archive;
 mod bare_raft;
 mod beside;
+mod caddy;
 mod deploy;
 mod etcd;
 mod fixture;
@@ -71,6 +72,9 @@ struct Arguments {
     /// Parent of the state directories. Choose one on the disk to measure.
     #[arg(long, value_name = "DIR", default_value_os_t = std::env::temp_dir())]
     dir: PathBuf,
+    /// The folder of the Deployinator programs that `deploy` measures [default: this build's].
+    #[arg(long, value_name = "DIR")]
+    programs: Option<PathBuf>,
     #[command(subcommand)]
     role: Option<Role>,
 }
@@ -84,14 +88,19 @@ enum Role {
     /// A web server, as a process that can run in another network namespace.
     #[command(hide = true)]
     Origin(origin::Options),
+    /// One tool's rounds of `deploy`, inside their namespaces.
+    #[command(hide = true)]
+    Rounds(deploy::rounds::Options),
 }
 
 /// The available benchmarks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize)]
 #[serde(rename_all = "snake_case")]
 enum Part {
-    /// An update and a rollback behind Caddy, compared with a script with Kamal's method.
+    /// Updates, rollbacks and crashing releases, compared with Nomad. Needs root.
     Deploy,
+    /// An update and a rollback behind Caddy, compared with a script with Kamal's method.
+    Caddy,
     /// A whole rollout, compared with the service's own time.
     Overhead,
     /// From a slot's release on one host to its grant on the next.
@@ -125,8 +134,9 @@ enum Part {
 }
 
 impl Part {
-    const ALL: [Self; 16] = [
+    const ALL: [Self; 17] = [
         Self::Deploy,
+        Self::Caddy,
         Self::Overhead,
         Self::Handoff,
         Self::Push,
@@ -146,7 +156,8 @@ impl Part {
 
     fn title(self) -> &'static str {
         match self {
-            Self::Deploy => "An update and a rollback",
+            Self::Deploy => "Compared with Nomad",
+            Self::Caddy => "An update and a rollback",
             Self::Overhead => "Overhead of a rollout",
             Self::Handoff => "Handoff of a slot",
             Self::Push => "Push to first host draining",
@@ -172,6 +183,7 @@ struct Run {
     quick: bool,
     agents: usize,
     sighting_s: u16,
+    programs: Option<PathBuf>,
     dir: PathBuf,
 }
 
@@ -197,6 +209,7 @@ impl Run {
         let began = Instant::now();
         let mut section = match self.part {
             Part::Deploy => deploy::measure(self).await,
+            Part::Caddy => caddy::measure(self).await,
             Part::Overhead => overhead::measure(self).await,
             Part::Handoff => handoff::measure(self).await,
             Part::Push => push::measure(self).await,
@@ -224,6 +237,9 @@ fn main() -> ExitCode {
     match &arguments.role {
         Some(Role::Node(options)) => bare_raft::node::run(options),
         Some(Role::Origin(options)) => origin::run(options),
+        Some(Role::Rounds(options)) => {
+            run::with_cleanup("bench", EXIT_FAILED, deploy::rounds::run(options))
+        }
         None => {
             run::with_cleanup("bench", EXIT_FAILED, async { bench(arguments).await.map(|()| 0) })
         }
@@ -253,6 +269,7 @@ async fn bench(arguments: Arguments) -> Result<()> {
             quick: arguments.quick,
             agents: arguments.agents.into(),
             sighting_s: arguments.sighting,
+            programs: arguments.programs.clone(),
             dir: arguments.dir.clone(),
         };
         match run.measure().await {

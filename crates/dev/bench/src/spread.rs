@@ -8,7 +8,7 @@ pub(crate) mod image;
 mod memory;
 mod network;
 mod payload;
-mod process;
+pub(crate) mod process;
 mod speed;
 
 use std::process::Command;

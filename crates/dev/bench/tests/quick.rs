@@ -10,9 +10,11 @@ use std::{
 use serde_json::Value;
 
 /// Every part, with its minimum number of figures.
-const PARTS: [(&str, usize); 16] = [
-    // Needs the Caddy of `cargo xtask bench`.
+const PARTS: [(&str, usize); 17] = [
+    // Needs the Nomad of `cargo xtask bench`.
     ("deploy", 0),
+    // Needs its Caddy.
+    ("caddy", 0),
     ("overhead", 6),
     ("handoff", 1),
     ("push", 2),

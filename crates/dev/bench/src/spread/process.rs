@@ -12,7 +12,7 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Returns the standard output of a command that must succeed.
-pub(super) async fn output(command: &mut Command) -> Result<String> {
+pub(crate) async fn output(command: &mut Command) -> Result<String> {
     let description = format!("run {:?}", command.as_std());
     let output = timeout(TIMEOUT, command.stdin(Stdio::null()).kill_on_drop(true).output()).await;
     let output = output.context(description.clone())?.context(description.clone())?;
@@ -21,7 +21,7 @@ pub(super) async fn output(command: &mut Command) -> Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-pub(super) async fn wait_until(
+pub(crate) async fn wait_until(
     description: &str,
     mut condition: impl AsyncFnMut() -> Result<bool>,
 ) -> Result<()> {
