@@ -102,7 +102,8 @@ fn django(root: &Path) -> Option<Project> {
         migrate: Some(argv("python3 manage.py migrate --noinput")),
         services: vec![Service::new(
             WEB,
-            [argv("python3 -m gunicorn"), vec![application]].concat(),
+            // By default gunicorn handles one request at a time.
+            [argv("python3 -m gunicorn --threads=4"), vec![application]].concat(),
         )],
         ..python(root, "gunicorn ")
     };

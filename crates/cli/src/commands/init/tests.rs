@@ -63,7 +63,7 @@ fn each_kind_of_project_gets_its_commands() {
         ),
         (
             &[("manage.py", manage), ("shop/wsgi.py", "")],
-            &[r#""gunicorn", "shop.wsgi"]"#, r#"= "shop.settings""#],
+            &[r#""gunicorn", "--threads=4", "shop.wsgi"]"#, r#"= "shop.settings""#],
         ),
         (
             &[("package.json", r#"{"scripts": {"start": "node app.js"}}"#)],
