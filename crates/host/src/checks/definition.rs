@@ -9,7 +9,7 @@ use std::{
 
 use config::{Balancer, Definition, Service, Settings};
 use model::{Release, ServiceName, host::Ledger};
-use ports::supervisor::Limits;
+use ports::{ProbeSpec, supervisor::Limits};
 use supervisor::{account, limits};
 
 use super::{image, listeners_at, service::addresses, with_owner};
@@ -134,6 +134,18 @@ pub fn https_port_obstacle(
             if release.services().next().is_some() { manifest::FILE } else { "the image's EXPOSE" }
         )
     })
+}
+
+/// Warns if the service behind a site has a gRPC probe, which passes although calls to the domain
+/// fail.
+#[must_use]
+pub fn grpc_warning(host: &Service, name: &ServiceName, release: &Release) -> Option<String> {
+    let defined = Definition::of(release, name, &host.host_keys).ok()?.probe;
+    let probe = defined.as_ref().or(host.probe.as_ref())?;
+    matches!(probe, ProbeSpec::Grpc { .. }).then(|| format!(
+            "has a site that does not forward gRPC: {name} has a gRPC probe, but Caddy speaks HTTP/1.1 to it. \
+             Send gRPC calls through a load balancer of your own"
+))
 }
 
 /// Warns if the release asks for several instances while the host sets a memory or process limit.

@@ -195,6 +195,7 @@ pub(crate) async fn check_local(
     let services =
         request.services.iter().map(|name| service_name(name)).collect::<Result<_, _>>()?;
     let store = context.store.clone();
+    let has_site = context.configuration.has_site(&name);
     let check = move || {
         let image_user = store.image_config(&release.id).map(|config| config.user);
         let push = PushOptions { beside: request.beside, services, image_user };
@@ -208,6 +209,9 @@ pub(crate) async fn check_local(
         if let Some(service_settings) = settings.services.get(&name) {
             warnings.extend(definition::override_warning(service_settings, &name, &release));
             warnings.extend(definition::limits_warning(service_settings, &name, &release));
+            if has_site {
+                warnings.extend(definition::grpc_warning(service_settings, &name, &release));
+            }
             warnings.extend(host::sharing::key_change_warning(
                 &settings.agent.state_dir,
                 &name,
