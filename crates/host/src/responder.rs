@@ -87,15 +87,12 @@ impl<P: Prober> Prober for ReportingProber<P> {
         if let Some(responder) = self.responder.as_ref().filter(|_| is_agent_probe(spec)) {
             match &result {
                 Ok(()) => responder.report_probe(address.port(), None).await,
+                Err(ProbeFailure::NotRun(_)) => (),
+                Err(ProbeFailure::TimedOut(_)) => responder.report_timeout(address.port()).await,
                 // The probe's output may contain secrets, and only the agent masks them.
-                Err(
-                    ProbeFailure::Failed(_)
-                    | ProbeFailure::TimedOut(_)
-                    | ProbeFailure::Unreachable(_),
-                ) => {
+                Err(_) => {
                     responder.report_probe(address.port(), Some("the probe fails".into())).await;
                 }
-                Err(ProbeFailure::NotRun(_)) => (),
             }
         }
         result

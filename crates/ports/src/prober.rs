@@ -91,9 +91,15 @@ pub enum ProbeFailure {
     /// The service answered, but not as expected.
     #[error("{0}")]
     Failed(String),
+    /// An unexpected HTTP status below 500: the service runs, but the probe does not fit it.
+    #[error("{0}")]
+    Rejected(String),
     /// The service did not answer within the probe's timeout. It may only be busy.
     #[error("{0}")]
     TimedOut(String),
+    /// Some instances did not answer in time, and the others passed.
+    #[error("{0}")]
+    PartlyTimedOut(String),
     /// The connection was refused, or ended before an answer.
     #[error("{0}")]
     Unreachable(String),

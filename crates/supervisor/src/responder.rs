@@ -33,7 +33,7 @@ mod state;
 pub use self::{
     client::{Options, ResponderClient, retire},
     process::run,
-    protocol::Settings,
+    protocol::{OUTAGE_TTL, Settings},
 };
 
 /// The control socket, in the responder's directory.

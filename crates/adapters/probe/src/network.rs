@@ -45,7 +45,31 @@ pub async fn http(
     if actual == status {
         return Ok(());
     }
-    Err(ProbeFailure::Failed(format!("GET {path} answered {actual}")))
+
+    let advice = header_advice(actual, headers).unwrap_or_default();
+    let message = format!("GET {path} answered {actual}{advice}");
+    if actual < 500 {
+        Err(ProbeFailure::Rejected(message))
+    } else {
+        Err(ProbeFailure::Failed(message))
+    }
+}
+
+/// Names the headers that a proxy sends and the probe lacks, if they can explain the status. It
+/// names both at once, because a framework that checks one often checks the other next.
+fn header_advice(status: u16, headers: &BTreeMap<String, String>) -> Option<String> {
+    let missing: Vec<_> = [("Host", "YOUR_DOMAIN"), ("X-Forwarded-Proto", "https")]
+        .into_iter()
+        .filter(|(name, _)| !headers.keys().any(|set| set.eq_ignore_ascii_case(name)))
+        .map(|(name, value)| format!("{name} = \"{value}\""))
+        .collect();
+    if missing.is_empty() || !matches!(status, 301..=303 | 307 | 308 | 400 | 403) {
+        return None;
+    }
+    Some(format!(
+        "; if the service requires its domain or HTTPS, add to the probe: headers = {{ {} }}",
+        missing.join(", ")
+    ))
 }
 
 /// Connects, sends the request and returns the response status, all within `timeout`.

@@ -145,7 +145,11 @@ async fn each_probe_opens_a_new_connection() {
 async fn failures_have_readable_messages() {
     for (response, expected) in [
         ("HTTP/1.1 503 Service Unavailable\r\n\r\n", "GET /healthz answered 503"),
-        ("HTTP/1.1 302 Found\r\nlocation: /elsewhere\r\n\r\n", "GET /healthz answered 302"),
+        (
+            "HTTP/1.1 302 Found\r\nlocation: /elsewhere\r\n\r\n",
+            "GET /healthz answered 302; if the service requires its domain or HTTPS, add to the probe: \
+             headers = { Host = \"YOUR_DOMAIN\", X-Forwarded-Proto = \"https\" }",
+        ),
         ("", "GET /healthz: the connection was closed before a response"),
         ("HTTP/1.1 20", "GET /healthz: the connection was closed before a response"),
         ("SSH-2.0-OpenSSH_9.9\r\n", "GET /healthz: the response is not HTTP"),
@@ -155,6 +159,24 @@ async fn failures_have_readable_messages() {
         assert_eq!(probed, Err(expected.into()), "after {response:?}");
         service.request().await;
         assert!(service.requests.is_empty(), "a redirect was followed, or a failure tried again");
+    }
+}
+
+#[tokio::test]
+async fn rejection_names_only_missing_headers() {
+    let headers = [("host".into(), "shop.example.com".into())].into();
+    let advice = r#"headers = { X-Forwarded-Proto = "https" }"#;
+    for (response, end) in [
+        ("HTTP/1.1 400 X\r\n\r\n", advice),
+        ("HTTP/1.1 403 X\r\n\r\n", advice),
+        ("HTTP/1.1 404 X\r\n\r\n", "answered 404"),
+    ] {
+        let service = service(Some(response)).await;
+        let result = network::http("/", 200, &headers, TEST_TIMEOUT, service.address).await;
+        assert!(
+            matches!(&result, Err(ProbeFailure::Rejected(why)) if why.ends_with(end)),
+            "{result:?}"
+        );
     }
 }
 

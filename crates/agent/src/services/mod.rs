@@ -8,6 +8,7 @@ pub(crate) mod host_termination;
 pub(crate) mod jobs;
 pub(crate) mod launch_hook;
 pub(crate) mod logs;
+mod outages;
 mod removals;
 mod runner;
 pub(crate) mod standalone;

@@ -22,6 +22,7 @@ use tracing::{info, warn};
 use super::{
     RunningService, ServiceError, Services,
     definitions::{as_started, for_next_release, with_last_port},
+    outages,
 };
 use crate::{
     configuration::{
@@ -219,7 +220,13 @@ impl ServiceSettings {
             drop(running_services.insert(self.name.clone(), running));
         });
         let keep_running = |responder: Arc<ResponderClient>| {
-            tokio::spawn(async move { responder.keep_running().await })
+            let name = self.name.clone();
+            let assignments = assignments.clone();
+            let link = link.clone();
+            tokio::spawn(async move {
+                let outages = outages::forward(&name, assignments, &link, &responder);
+                tokio::join!(responder.keep_running(), outages);
+            })
         };
         let responder = responder.map(keep_running).map(AbortOnDropHandle::new);
         Ok(Machine { host: Host::new(setup, ledger), worlds, responder })

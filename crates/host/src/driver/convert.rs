@@ -42,6 +42,8 @@ pub(super) fn probe_error(failure: ProbeFailure, mask: &crate::masking::Mask) ->
     match failure {
         ProbeFailure::Failed(message) => ProbeError::Service(printable(&message)),
         ProbeFailure::TimedOut(message) => ProbeError::TimedOut(printable(&message)),
+        ProbeFailure::PartlyTimedOut(message) => ProbeError::PartlyTimedOut(printable(&message)),
+        ProbeFailure::Rejected(message) => ProbeError::Rejected(printable(&message)),
         ProbeFailure::Unreachable(message) => ProbeError::Unreachable(printable(&message)),
         ProbeFailure::NotRun(message) => ProbeError::NotRun(printable(&message)),
     }

@@ -52,24 +52,27 @@ impl<P: Prober> Prober for Probers<P> {
             _ => format!("instance {number}: {message}"),
         };
         let probed = join_all(probes).await;
-        let has_answer = probed
-            .iter()
-            .any(|(_, result)| matches!(result, Ok(()) | Err(ProbeFailure::Failed(_))));
-        let failed: Vec<_> = probed
-            .into_iter()
-            .filter_map(|(number, probed)| Some((number, probed.err()?)))
-            .collect();
-        // A failed probe is more informative than one that could not be run.
-        let is_failed =
-            |(_, failure): &&(usize, ProbeFailure)| !matches!(failure, ProbeFailure::NotRun(_));
-        let Some((number, failure)) = failed.iter().find(is_failed).or(failed.first()) else {
+        let has_answer = probed.iter().any(|(_, result)| {
+            matches!(result, Ok(()) | Err(ProbeFailure::Failed(_) | ProbeFailure::Rejected(_)))
+        });
+        let failed =
+            probed.into_iter().filter_map(|(number, probed)| Some((number, probed.err()?)));
+        // A busy instance must not hide a broken one. A probe that could not run says least.
+        let rank = |(_, failure): &(usize, ProbeFailure)| match failure {
+            ProbeFailure::NotRun(_) => 2,
+            ProbeFailure::TimedOut(_) => 1,
+            _ => 0,
+        };
+        let Some((number, failure)) = failed.min_by_key(rank) else {
             return Ok(());
         };
 
-        let message = with_label(*number, failure.to_string());
+        let message = with_label(number, failure.to_string());
         Err(match failure {
             ProbeFailure::NotRun(_) => ProbeFailure::NotRun(message),
             ProbeFailure::TimedOut(_) if !has_answer => ProbeFailure::TimedOut(message),
+            ProbeFailure::TimedOut(_) => ProbeFailure::PartlyTimedOut(message),
+            ProbeFailure::Rejected(_) => ProbeFailure::Rejected(message),
             ProbeFailure::Unreachable(_) if !has_answer => ProbeFailure::Unreachable(message),
             _ => ProbeFailure::Failed(message),
         })

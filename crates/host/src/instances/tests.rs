@@ -115,6 +115,24 @@ async fn probe_requires_all_instances_and_names_failure() {
     assert_eq!(probe().await, Err("instance 1: connect: connection refused".to_owned()));
 }
 
+#[tokio::test]
+async fn service_times_out_only_if_no_instance_answers() {
+    use ports::prober::ProbeFailure::{Failed, PartlyTimedOut, TimedOut};
+
+    let (_dir, count) = started_with_three(3);
+    let fake = FakeProber::new();
+    let probers = Probers::new(|_| fake.clone(), count);
+    let spec = ProbeSpec::Tcp { timeout: Duration::from_secs(1) };
+    let probe = async || probers.probe(&spec, instance_address(0)).await;
+
+    (0..3).for_each(|number| fake.time_out(instance_address(number)));
+    assert!(matches!(probe().await, Err(TimedOut(_))));
+    fake.pass(instance_address(1));
+    assert!(matches!(probe().await, Err(PartlyTimedOut(_))));
+    fake.forget(instance_address(2));
+    assert!(matches!(probe().await, Err(Failed(_))));
+}
+
 #[test]
 fn the_first_instance_has_the_services_port_and_directory() {
     let dir = Path::new("/state/services/web");

@@ -114,13 +114,30 @@ pub struct PrestartResult {
 pub enum ProbeError {
     /// The service answered wrongly, or is not ready.
     Service(String),
+    /// The service runs, but the probe does not fit it, as with a redirect or a wrong path.
+    Rejected(String),
     /// The service did not answer in time. It may only be busy.
     TimedOut(String),
+    /// Some instances did not answer in time, and the others passed.
+    PartlyTimedOut(String),
     /// The connection was refused, or ended before an answer.
     Unreachable(String),
     /// The probe could not run, for example because the keeper is unreachable or the probe program
     /// is missing.
     NotRun(String),
+}
+
+impl ProbeError {
+    pub(crate) fn reason(&self) -> &str {
+        match self {
+            Self::Service(why)
+            | Self::Rejected(why)
+            | Self::TimedOut(why)
+            | Self::PartlyTimedOut(why)
+            | Self::Unreachable(why)
+            | Self::NotRun(why) => why,
+        }
+    }
 }
 
 /// The fleet's response to a report.

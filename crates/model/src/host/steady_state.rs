@@ -33,9 +33,9 @@ pub(super) struct Watch {
     pub(super) availability: Option<Availability>,
     /// The cause of the current availability, and its description.
     pub(super) why: Option<(Cause, String)>,
-    /// The host was reported unavailable, but the failure was attributed to a stall of the host,
-    /// not to the release.
-    blamed_on_stall: bool,
+    /// The host was reported unavailable, but the failure was attributed to a stall of the host or
+    /// to a busy process, not to the release.
+    is_blame_deferred: bool,
     pub(super) restarts: Restarts,
     /// The last process that has passed a probe.
     pub(super) healthy_process: Option<(u32, u32)>,
@@ -60,7 +60,7 @@ impl Host {
         self.begin_wait(now);
         let serves = self.ledger.serving.is_some();
         self.watch.availability = Some(if serves { Availability::In } else { Availability::Out });
-        (self.watch.why, self.watch.blamed_on_stall) = (None, false);
+        (self.watch.why, self.watch.is_blame_deferred) = (None, false);
         self.schedule_checks(now);
     }
 
@@ -155,12 +155,14 @@ impl Host {
         let Some(Assessment { availability, cause, reason }) = self.assess(now) else { return };
         let before = self.watch.availability.replace(availability);
         // The service did not recover within its grace period.
-        let grace_expired = self.watch.blamed_on_stall && cause == Cause::Release;
+        let grace_expired = self.watch.is_blame_deferred && cause == Cause::Release;
         if before == Some(availability) && !grace_expired {
             return;
         }
-        self.watch.blamed_on_stall = availability == Availability::Out
-            && self.wait.stalls.exempts_release(self.policy().deadlines.healthy, now);
+        self.watch.is_blame_deferred = availability == Availability::Out
+            && cause != Cause::Release
+            && (self.wait.timeouts.may_be_busy()
+                || self.wait.stalls.exempts_release(self.policy().deadlines.healthy, now));
         self.watch.why = Some((cause, reason));
         if before.is_some() {
             let report = self.availability_report(availability);
@@ -236,7 +238,8 @@ impl Host {
             );
             // A service that was restarted, for example after a reboot, may be slow to become
             // healthy.
-            let cause = if self.ledger.returning { Cause::Infrastructure } else { Cause::Release };
+            let is_excused = self.ledger.returning || self.wait.timeouts.may_be_busy();
+            let cause = if is_excused { Cause::Infrastructure } else { Cause::Release };
             return unavailable(stalls.attribute(cause, limit, now), text);
         }
         if self.ledger.returning {

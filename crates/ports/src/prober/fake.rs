@@ -38,6 +38,11 @@ impl FakeProber {
         self.lock().answers.insert(address, Err(ProbeFailure::Failed(text.into())));
     }
 
+    /// Makes probes of this address time out.
+    pub fn time_out(&self, address: SocketAddr) {
+        self.lock().answers.insert(address, Err(ProbeFailure::TimedOut("no answer".into())));
+    }
+
     /// Makes this address refuse the connection.
     pub fn forget(&self, address: SocketAddr) {
         self.lock().answers.remove(&address);

@@ -213,6 +213,16 @@ impl ResponderClient {
                 .await;
     }
 
+    /// Like [`Self::report_probe`], for a probe that has timed out.
+    pub async fn report_timeout(&self, port: u16) {
+        let _ = timeout(PROBE_DELAY, self.call("pass on a probe", Action::TimedOut(port))).await;
+    }
+
+    /// Reports that the fleet counts this host as out. Repeat it while that is so.
+    pub async fn report_outage(&self, others_serve: bool) {
+        let _ = self.call("pass on an outage", Action::Outage { others_serve }).await;
+    }
+
     /// Whether the balancer still routes by its previous health check. Ends the adoption once the
     /// balancer checks every target through the responder, so that missing checks count as an
     /// outage from then on.

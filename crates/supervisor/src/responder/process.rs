@@ -130,6 +130,8 @@ fn apply(state: &mut State, action: &Action) -> Reply {
         Action::Drain(port) => state.drain(*port)?,
         Action::Forget(port) => state.forget(*port),
         Action::Probed { port, failure } => state.record_probe(*port, failure.clone()),
+        Action::TimedOut(port) => state.record_timeout(*port),
+        Action::Outage { others_serve } => state.record_outage(*others_serve),
         Action::Report | Action::Replace(_) | Action::Exit => (),
     }
     state.save();

@@ -16,6 +16,10 @@ use tokio::{
     net::UnixStream,
 };
 
+/// How long a reported outage is valid. It expires so that a busy host returns to its balancer if
+/// the agent stops.
+pub const OUTAGE_TTL: Duration = Duration::from_secs(2);
+
 /// The responder's configuration. Every request carries it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
@@ -83,6 +87,12 @@ pub(super) enum Action {
     Probed {
         port: u16,
         failure: Option<String>,
+    },
+    /// Records that such a probe has timed out.
+    TimedOut(u16),
+    /// The fleet counts this host as out. Valid for [`OUTAGE_TTL`].
+    Outage {
+        others_serve: bool,
     },
     /// Execs this program, passing on the socket and the counts.
     Replace(PathBuf),

@@ -2,19 +2,19 @@
 //! results.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs, io,
     net::SocketAddr,
     path::{Path, PathBuf},
     time::Duration,
 };
 
-use ports::ProbeSpec;
+use ports::{ProbeSpec, prober::ProbeFailure};
 use serde::{Deserialize, Serialize};
 
 use super::{
     checkers::{Checkers, Origin},
-    protocol::{Failure, Rejection, Report, Settings},
+    protocol::{Failure, OUTAGE_TTL, Rejection, Report, Settings},
     rejections::Rejections,
     silent_sources::SilenceTracker,
 };
@@ -54,6 +54,15 @@ pub(super) struct State {
     silences: SilenceTracker,
     /// The agent's failed probes, by port, with their time.
     failures: BTreeMap<u16, (String, Duration)>,
+    /// The ports whose entry in `failures` is a time-out.
+    #[serde(default)]
+    timeouts: BTreeSet<u16>,
+    /// The ports whose probes had passed at their last check.
+    #[serde(default)]
+    passing: BTreeSet<u16>,
+    /// When the agent last reported an outage, and whether another host served.
+    #[serde(default)]
+    outage: Option<(Duration, bool)>,
 }
 
 /// The monotonic clock, in a form that survives an `exec`.
@@ -79,6 +88,9 @@ impl State {
             rejections: Rejections::default(),
             silences: SilenceTracker::default(),
             failures: BTreeMap::new(),
+            timeouts: BTreeSet::new(),
+            passing: BTreeSet::new(),
+            outage: None,
         };
         match stored {
             Ok(targets) => state.targets = targets,
@@ -142,6 +154,16 @@ impl State {
             Some(failure) => self.failures.insert(port, (failure, now())),
             None => self.failures.remove(&port),
         };
+        self.timeouts.remove(&port);
+    }
+
+    pub(super) fn record_timeout(&mut self, port: u16) {
+        self.record_probe(port, Some("the probe times out".to_owned()));
+        self.timeouts.insert(port);
+    }
+
+    pub(super) fn record_outage(&mut self, others_serve: bool) {
+        self.outage = Some((now(), others_serve));
     }
 
     /// The admitted ports that a check covers, with their probes: the `named` port, or all ports if
@@ -167,28 +189,57 @@ impl State {
     pub(super) fn answer(
         &mut self,
         checker: (Origin, Option<bool>),
-        probed: &BTreeMap<u16, Result<(), String>>,
+        probed: &BTreeMap<u16, Result<(), ProbeFailure>>,
     ) -> bool {
         let now = now();
         let ports = self.admitted(checker.0.port);
-        let lifetime =
-            self.settings.probe.as_ref().map_or(Duration::ZERO, ProbeSpec::timeout) + FAILURE_GRACE;
-        let agent_failure =
-            |port| self.failures.get(port).filter(|(_, at)| now.saturating_sub(*at) < lifetime);
-        let failure_of = |port| match probed.get(port) {
-            Some(Ok(())) => agent_failure(port).map(|(failure, _)| failure.clone()),
-            Some(Err(failure)) => Some(failure.clone()),
-            None => Some("it has not been probed yet".to_owned()),
-        };
-        let failure = if ports.is_empty() {
-            Some("it is not admitted".to_owned())
-        } else {
-            ports.keys().find_map(failure_of)
-        };
+        let mut failure = ports.is_empty().then(|| "it is not admitted".to_owned());
+        for port in ports.into_keys() {
+            let Some(found) = self.failure_of(port, probed.get(&port), now) else {
+                self.passing.insert(port);
+                continue;
+            };
+            self.passing.remove(&port);
+            if !matches!(found, ProbeFailure::TimedOut(_)) || self.may_remove_slow(&checker.0, now)
+            {
+                failure.get_or_insert(found.to_string());
+            }
+        }
+
         let passes = failure.is_none();
         self.rejections.clear_no_request(checker.0.source);
         self.checkers.record(&self.settings, checker, failure, now);
         passes
+    }
+
+    /// Combines the responder's own probe of a port with the agent's.
+    fn failure_of(
+        &self,
+        port: u16,
+        own: Option<&Result<(), ProbeFailure>>,
+        now: Duration,
+    ) -> Option<ProbeFailure> {
+        let lifetime =
+            self.settings.probe.as_ref().map_or(Duration::ZERO, ProbeSpec::timeout) + FAILURE_GRACE;
+        let reported =
+            self.failures.get(&port).filter(|(_, at)| now.saturating_sub(*at) < lifetime);
+        match (own, reported) {
+            (None, _) => Some(ProbeFailure::NotRun("it has not been probed yet".to_owned())),
+            (_, Some((why, _))) if !self.timeouts.contains(&port) => {
+                Some(ProbeFailure::Failed(why.clone()))
+            }
+            (Some(Err(failure)), _) => Some(failure.clone()),
+            (Some(Ok(())), _) => reported.map(|(why, _)| ProbeFailure::TimedOut(why.clone())),
+        }
+    }
+
+    /// Whether a time-out fails this check. The fleet must have recorded the host as out, which
+    /// takes several failed probes, and another host or instance must be there to take the requests.
+    fn may_remove_slow(&self, check: &Origin, now: Duration) -> bool {
+        let Some((reported_at, others_serve)) = self.outage else { return false };
+        let instance_serves = check.port.is_some()
+            && self.admitted(None).keys().any(|port| self.passing.contains(port));
+        now.saturating_sub(reported_at) < OUTAGE_TTL && (others_serve || instance_serves)
     }
 
     pub(super) fn record_rejection(&mut self, rejection: Rejection) {

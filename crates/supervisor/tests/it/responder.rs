@@ -3,6 +3,7 @@
 mod contract;
 mod fixture;
 mod protocols;
+mod timeouts;
 
 use std::time::Duration;
 

@@ -6,11 +6,12 @@ use std::{
     time::Duration,
 };
 
+use super::Outage;
 use crate::{
     HostId, Release, ReleaseId, ServiceName,
     fleet::{
-        Assignment, ChangeGrant, Fleet, HostService, MigrationGrant, PhaseKind, Purpose, Service,
-        ServiceAssignment, Soak, TaskStep, since,
+        Assignment, Availability, ChangeGrant, Fleet, HostService, MigrationGrant, PhaseKind,
+        Purpose, Service, ServiceAssignment, Soak, TaskStep, since,
     },
 };
 
@@ -58,6 +59,14 @@ fn queued_upload(service: &Service) -> Option<&Release> {
     service.next()?.target.as_ref().filter(|target| target.is_uploaded())
 }
 
+/// Whether the host is out because it has failed. A host also counts as out during its change,
+/// when it may serve well.
+fn has_outage(host_service: &HostService) -> bool {
+    let phase = host_service.change.as_ref().map(|change| change.phase);
+    host_service.availability == Availability::Out
+        && matches!(phase, None | Some(PhaseKind::Granted | PhaseKind::Stuck))
+}
+
 impl Fleet {
     /// The current assignment of `host`.
     #[must_use]
@@ -102,6 +111,12 @@ impl Fleet {
                 .iter()
                 .filter(|(_, host_service)| host_service.claim().is_some())
                 .map(|(name, _)| name.clone())
+                .collect(),
+            outages: record
+                .services
+                .iter()
+                .filter(|(_, host_service)| has_outage(host_service))
+                .map(|(name, _)| (name.clone(), Outage { others_serve: self.is_served(name) }))
                 .collect(),
             jobs: self.assigned_jobs(host),
             secrets: secrets.collect(),
@@ -150,6 +165,10 @@ impl Fleet {
         let mut hosts: BTreeSet<_> =
             removals.filter(|(_, it)| !it.is_done()).map(|(host, _)| host).collect();
         for name in self.services.keys() {
+            if self.is_served(name) != before.is_served(name) {
+                let affected = self.hosts_declaring(name).filter(|(_, it)| has_outage(it));
+                hosts.extend(affected.map(|(host, _)| host));
+            }
             if self.has_several_hosts(name) != before.has_several_hosts(name) {
                 let affected = self
                     .hosts_declaring(name)
@@ -181,6 +200,10 @@ impl Fleet {
         hosts.extend(locks.flatten().map(|lock| &lock.host));
         hosts.extend(self.job_hosts_changed_since(before));
         hosts
+    }
+
+    fn is_served(&self, service: &ServiceName) -> bool {
+        self.hosts_declaring(service).any(|(_, it)| it.availability == Availability::In)
     }
 
     /// The releases that a host copies in the background: queued uploads and rollback targets.

@@ -76,8 +76,19 @@ pub struct Assignment {
     pub removals: BTreeMap<ServiceName, AssignedRemoval>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub jobs: BTreeMap<ServiceName, AssignedJobs>,
+    /// The services that the host has reported as out of service, other than for a change.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub outages: BTreeMap<ServiceName, Outage>,
     /// One entry for each declared service, including `@system`.
     pub services: BTreeMap<ServiceName, ServiceAssignment>,
+}
+
+/// Decides whether a host whose probes time out leaves its balancer. Reports are applied in order,
+/// so if all hosts time out at once, the last one never leaves.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Outage {
+    /// Whether any other host is in service.
+    pub others_serve: bool,
 }
 
 /// The instructions for one service on one host.
@@ -240,7 +251,7 @@ mod tests {
 
     use super::{
         super::{
-            Step,
+            Cause, Step,
             tests::{Fixture, h, id, web},
         },
         *,
@@ -261,6 +272,21 @@ mod tests {
         fixture.begin_change(2);
         fixture.enrol(4);
         assert_eq!(fixture.fleet.reassigned_since(&before), [&h(2), &h(4)].into());
+    }
+
+    #[test]
+    fn outage_says_whether_another_host_serves() {
+        let others_serve = |fixture: &Fixture| {
+            [1, 2].map(|host| {
+                fixture.fleet.assignment(&h(host)).outages.get(&web()).map(|it| it.others_serve)
+            })
+        };
+        let mut fixture = Fixture::serving(3);
+        fixture.mark_silent(3);
+        fixture.report_out(1, Cause::Infrastructure);
+        assert_eq!(others_serve(&fixture), [Some(true), None]);
+        fixture.report_out(2, Cause::Infrastructure);
+        assert_eq!(others_serve(&fixture), [Some(false), Some(false)]);
     }
 
     #[test]

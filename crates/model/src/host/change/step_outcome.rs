@@ -23,6 +23,17 @@ const SOAK_BAD_READINGS: u32 = 10;
 const SOAK_BAD_READINGS_TOTAL: u32 = 60;
 const PROBE_NOT_RUN: &str = "the probe could not be made";
 
+impl Change {
+    /// Like [`Change::failed`], for a failure that a second copy of the service cannot explain.
+    fn failed_without_hint(&self, cause: Cause, reason: String) -> Outcome {
+        let mut outcome = self.failed(cause, String::new());
+        if let Outcome::Failed(failure) = &mut outcome {
+            failure.reason = reason;
+        }
+        outcome
+    }
+}
+
 impl Host {
     /// The release that should be running now, and its fence if a specific one is required.
     pub(crate) fn expected_process(&self) -> Option<(ReleaseId, Option<Fence>)> {
@@ -221,7 +232,7 @@ impl Host {
         }
         let denial = self.wait.denied.as_ref()?;
         let cause = if denial.caused_by_release { Cause::Release } else { Cause::Infrastructure };
-        Some(change.failed(cause, denial.reason.clone()))
+        Some(change.failed_without_hint(cause, denial.reason.clone()))
     }
 
     fn evaluate_starting(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
@@ -333,7 +344,11 @@ impl Host {
         let stall_suffix = stalls.suffix();
         let reason =
             format!("the probe did not pass until its deadline of {deadline}: {why}{stall_suffix}");
-        Some(change.failed(stalls.attribute(Cause::Release, limit, now), reason))
+        let cause = stalls.attribute(Cause::Release, limit, now);
+        if self.wait.is_probe_rejected {
+            return Some(change.failed_without_hint(cause, reason));
+        }
+        Some(change.failed(cause, reason))
     }
 
     fn evaluate_joining(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
@@ -394,6 +409,7 @@ impl Host {
         let stalls = &self.wait.stalls;
         let deadlines = &self.policy().deadlines;
         if self.wait.probe_failures >= SOAK_PROBE_FAILURES
+            && !self.wait.timeouts.may_be_busy()
             && !stalls.in_grace_period(deadlines.healthy, now)
         {
             let why = self.wait.probe_error.as_deref().unwrap_or("no answer");

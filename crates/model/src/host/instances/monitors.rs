@@ -12,7 +12,7 @@ use crate::{
     host::{
         Change, Effect, Event, Host, Instances, ProbeError, Process, Step, TargetHealth,
         change::{Outcome, SOAK_PROBE_FAILURES},
-        observation::{Liveness, describe_target_health},
+        observation::{Liveness, Timeouts, describe_target_health},
         retries::{BALANCER_BACKOFF, Call, KEEPER_BACKOFF},
     },
 };
@@ -33,6 +33,7 @@ pub(crate) struct Monitor {
     health: Call,
     /// Consecutive failed probes, and the last one's reason.
     probe_failures: Option<(u32, String)>,
+    timeouts: Timeouts,
     /// The number of consecutive out-of-service readings, and the last one.
     bad_readings: Option<(u32, TargetHealth)>,
 }
@@ -133,18 +134,16 @@ impl Host {
             Event::Probed { ticket, result } if monitor.probe.answered(*ticket) => {
                 match result {
                     Ok(()) => monitor.probe_failures = None,
-                    Err(
-                        ProbeError::Service(why)
-                        | ProbeError::TimedOut(why)
-                        | ProbeError::Unreachable(why),
-                    ) => {
-                        monitor.probe_failures =
-                            Some(extend_streak(monitor.probe_failures.take(), why.clone()));
-                    }
                     Err(ProbeError::NotRun(why)) => {
                         monitor.probe.failed(why.clone(), now, KEEPER_BACKOFF, seed);
                     }
+                    Err(error) => {
+                        let why = error.reason().to_owned();
+                        monitor.probe_failures =
+                            Some(extend_streak(monitor.probe_failures.take(), why));
+                    }
                 }
+                monitor.timeouts.record(result, now);
                 monitor.probe.schedule(now + PROBE_INTERVAL);
                 true
             }
@@ -251,6 +250,7 @@ impl Host {
         match (&monitor.probe_failures, &monitor.bad_readings) {
             (Some((count, why)), _)
                 if *count >= SOAK_PROBE_FAILURES
+                    && !monitor.timeouts.may_be_busy()
                     && !stalls.in_grace_period(deadlines.healthy, now) =>
             {
                 Some((Cause::Release, deadlines.healthy, format!("the probe failed: {why}")))

@@ -5,6 +5,7 @@ mod liveness;
 mod polling;
 mod stall_detection;
 mod symptoms;
+mod timeouts;
 mod types;
 
 pub use self::symptoms::Symptom;
@@ -16,4 +17,5 @@ pub(super) use self::{
         Denial, MIN_POLL_INTERVAL, Observations, Wait, describe_exit, describe_target_health,
     },
     stall_detection::StallState,
+    timeouts::Timeouts,
 };

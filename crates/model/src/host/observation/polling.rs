@@ -8,7 +8,7 @@ use crate::{
     fleet::Cause,
     host::{
         Exit, Host, Observation, ObservedFault, ProbeError, Process, Step, TargetHealth, Ticket,
-        observation::{Liveness, StallState},
+        observation::{Liveness, StallState, Timeouts},
         retries::{BALANCER_BACKOFF, KEEPER_BACKOFF},
     },
 };
@@ -60,6 +60,9 @@ pub(crate) struct Wait {
     pub(crate) probe_error: Option<String>,
     /// The start time of the first of the current process's consecutive probes that got no answer.
     pub(crate) unanswered_since: Option<Timestamp>,
+    pub(crate) timeouts: Timeouts,
+    /// The last probe ended with [`ProbeError::Rejected`].
+    pub(crate) is_probe_rejected: bool,
     /// When the old process of a first overlap ended.
     pub(crate) alone_since: Option<Timestamp>,
     /// The request time of the last successful reading. For a cached response, this is the time of
@@ -138,6 +141,8 @@ impl Wait {
         self.probe_failures = 0;
         self.probe_error = None;
         self.unanswered_since = None;
+        self.timeouts = Timeouts::default();
+        self.is_probe_rejected = false;
     }
 
     /// Excludes `gap` from the elapsed time.
@@ -324,25 +329,22 @@ impl Host {
         if !self.calls.probe.answered(ticket) {
             return;
         }
-        let is_unanswered =
-            matches!(result, Err(ProbeError::TimedOut(_) | ProbeError::Unreachable(_)));
-        let result = match result {
-            Ok(()) => Ok(()),
-            Err(
-                ProbeError::Service(why) | ProbeError::TimedOut(why) | ProbeError::Unreachable(why),
-            ) => Err(why),
-            // The probe did not run, so it counts as neither a pass nor a failure.
-            Err(ProbeError::NotRun(why)) => {
-                return self.calls.probe.failed(why, now, KEEPER_BACKOFF, self.setup.seed);
-            }
-        };
+        // The probe did not run, so it counts as neither a pass nor a failure.
+        if let Err(ProbeError::NotRun(why)) = result {
+            return self.calls.probe.failed(why, now, KEEPER_BACKOFF, self.setup.seed);
+        }
+
         self.calls.probe.succeeded();
         self.wait.probed_at = Some(self.wait.probe_sent_at);
-        if is_unanswered {
+        self.wait.timeouts.record(&result, now);
+        self.wait.is_probe_rejected = matches!(result, Err(ProbeError::Rejected(_)));
+        if matches!(result, Err(ProbeError::TimedOut(_) | ProbeError::Unreachable(_))) {
             self.wait.unanswered_since.get_or_insert(self.wait.probe_sent_at);
         } else {
             self.wait.unanswered_since = None;
         }
+
+        let result = result.map_err(|error| error.reason().to_owned());
         self.latest.probe = Some((now, result.clone()));
         match result {
             Ok(()) => {

@@ -26,6 +26,7 @@ mod stalls;
 mod status_text;
 mod steady;
 mod stuck;
+mod timeouts;
 mod unavailable_checks;
 mod unused;
 mod verdicts;

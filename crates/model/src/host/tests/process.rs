@@ -165,6 +165,9 @@ impl World {
     }
 
     pub(super) fn probe(&self) -> Result<(), ProbeError> {
+        if let Some(error) = &self.probe_error {
+            return Err(error.clone());
+        }
         match self.keeper_is_unresponsive {
             true => {
                 Err(ProbeError::NotRun("observe through the keeper of web: no answer".to_owned()))

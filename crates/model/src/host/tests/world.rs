@@ -45,6 +45,8 @@ pub(super) struct World {
     pub(super) keep_running: bool,
     /// Probes cannot run, because the keeper does not respond.
     pub(super) keeper_is_unresponsive: bool,
+    /// While set, every probe fails in this way.
+    pub(super) probe_error: Option<crate::host::ProbeError>,
     /// Errors to inject once each, by operation: start, stop, migrate, stop migration.
     pub(super) injected_errors: Vec<(&'static str, Denied)>,
     /// Observe and stop calls fail.
@@ -122,6 +124,7 @@ impl World {
             note: None,
             keep_running: false,
             keeper_is_unresponsive: false,
+            probe_error: None,
             injected_errors: vec![],
             supervisor_is_down: false,
             newest_fence: None,
