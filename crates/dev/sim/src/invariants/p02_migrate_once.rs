@@ -30,6 +30,8 @@ pub(crate) struct MigrateOnce {
     broken_locks: BTreeSet<(ServiceIndex, Fence)>,
     /// Migrations that have really succeeded.
     successes: BTreeSet<Key>,
+    /// Those that ran once for all hosts. An outdated log may have another `migrate.per`.
+    fleet_successes: BTreeSet<(ServiceIndex, ReleaseId)>,
     resolved_as_succeeded: BTreeSet<(ServiceIndex, ReleaseId)>,
     /// Migrations that a restore has undone.
     undone: BTreeSet<ReleaseId>,
@@ -181,6 +183,9 @@ impl MigrateOnce {
         release: &ReleaseId,
     ) {
         let database = world.scenario.sharing_database(instance.service).start;
+        if Self::key(world, instance.host, instance.service, release).2.is_none() {
+            self.fleet_successes.insert((database, release.clone()));
+        }
         self.successes
             .extend([None, Some(instance.host)].map(|host| (database, release.clone(), host)));
     }
@@ -203,8 +208,9 @@ impl MigrateOnce {
         service: ServiceIndex,
         release: &ReleaseId,
     ) -> bool {
-        self.resolved_as_succeeded
-            .contains(&(world.scenario.sharing_database(service).start, release.clone()))
+        let migration = (world.scenario.sharing_database(service).start, release.clone());
+        self.resolved_as_succeeded.contains(&migration)
+            || self.fleet_successes.contains(&migration)
             || self.successes.contains(&Self::key(world, host, service, release))
     }
 }
