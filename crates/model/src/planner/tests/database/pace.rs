@@ -179,6 +179,9 @@ fn urgent_rollback_restores_dead_hosts_together() {
         }
         fixture.harness.submit(&name(WEB), rollback(urgent));
         fixture.harness.fleet.level = level;
+        for host in fixture.harness.fleet.hosts.values_mut() {
+            Arc::make_mut(host).level = level;
+        }
 
         let grants = fixture.grants().into_iter().filter(|(_, service, _)| *service == name(WEB));
         let hosts: Vec<_> = grants.map(|(host, ..)| host).collect();
