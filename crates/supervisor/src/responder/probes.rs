@@ -17,11 +17,28 @@ const SUCCESS_TTL: Duration = Duration::from_secs(1);
 /// How long checks wait for a probe before they use the previous result. A balancer would count a
 /// late answer as a failure.
 const RESULT_WAIT: Duration = Duration::from_secs(1);
+/// How long time-outs prolong another failure, so that a restarting target stays out until the
+/// fleet has recorded that.
+const FAILURE_TTL: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 struct Latest {
     finished: Option<(Instant, Result<(), ProbeFailure>)>,
     running_since: Option<Instant>,
+}
+
+impl Latest {
+    fn record(&mut self, result: Result<(), ProbeFailure>, now: Instant) {
+        self.running_since = None;
+        let keeps_failure = match (&result, &self.finished) {
+            (_, Some((_, Err(ProbeFailure::TimedOut(_))))) => false,
+            (Err(ProbeFailure::TimedOut(_)), Some((at, Err(_)))) => now < *at + FAILURE_TTL,
+            _ => false,
+        };
+        if !keeps_failure {
+            self.finished = Some((now, result));
+        }
+    }
 }
 
 /// The latest probe of each port.
@@ -75,10 +92,24 @@ async fn run(probe: Option<ProbeSpec>, address: SocketAddr, latest: watch::Sende
         }
         _ => probe::tcp(CONNECT_TIMEOUT, address).await,
     };
-    let result = match (result, &latest.borrow().finished) {
-        // A time-out does not bring back a target that has failed, such as one that is restarting.
-        (Err(ProbeFailure::TimedOut(_)), Some((_, Err(earlier)))) => Err(earlier.clone()),
-        (result, _) => result,
-    };
-    latest.send_replace(Latest { finished: Some((Instant::now(), result)), running_since: None });
+    latest.send_modify(|latest| latest.record(result, Instant::now()));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timeouts_prolong_a_failure_only_briefly() {
+        let failure = Err(ProbeFailure::Failed("answered 503".into()));
+        let timeout = Err(ProbeFailure::TimedOut("no answer".into()));
+        let start = Instant::now();
+        let mut latest = Latest::default();
+        latest.record(failure.clone(), start);
+
+        for (elapsed, expected) in [(FAILURE_TTL / 2, &failure), (FAILURE_TTL, &timeout)] {
+            latest.record(timeout.clone(), start + elapsed);
+            assert_eq!(&latest.finished.as_ref().unwrap().1, expected);
+        }
+    }
 }
