@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     Fence, Incarnation, Revision, Timestamp,
-    fleet::{Availability, Cause, Report},
+    fleet::{Availability, Cause, HostService, Report},
 };
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -232,10 +232,14 @@ impl Host {
         }
         if self.wait.probe_failures >= MAX_PROBE_FAILURES {
             let why = self.wait.probe_error.as_deref().unwrap_or("no answer");
-            let text = format!(
+            let mut text = format!(
                 "the probe failed {MAX_PROBE_FAILURES} times in a row: {why}{}",
                 stalls.suffix()
             );
+            if self.wait.timeouts.may_be_busy() {
+                text += HostService::BUSY_SUFFIX;
+            }
+
             // A service that was restarted, for example after a reboot, may be slow to become
             // healthy.
             let is_excused = self.ledger.returning || self.wait.timeouts.may_be_busy();

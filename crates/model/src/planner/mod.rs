@@ -8,6 +8,7 @@
 //! outlives a call is kept in [`Sightings`].
 
 mod budget;
+mod busy_hosts;
 mod database;
 mod disks;
 mod gates;

@@ -76,6 +76,10 @@ impl<'a> ServicePlanner<'a> {
         if soaks && !left.is_zero() {
             return self.hold_until(Some(rollout), HoldReason::WaveSoak { wave }, Some(left));
         }
+        if later.is_empty() && self.awaits_busy_host(rollout) {
+            return;
+        }
+
         self.steps.push(Step::EndWave { rollout: rollout.id });
         // Gates are checked in the next plan, after the end of the soak is committed.
         if !is_gated {
@@ -396,6 +400,7 @@ impl<'a> ServicePlanner<'a> {
             (false, _) if rollout.is_proven() && !self.may_advance(rollout, Advance::Done) => {
                 return;
             }
+            (false, _) if self.awaits_busy_host(rollout) => return,
             (false, _) if rollout.is_proven() => Step::Complete { rollout: rollout.id },
             (false, true) => Step::GiveUp { rollout: rollout.id },
             (false, false) => return self.hold(Some(rollout), HoldReason::NoHosts),

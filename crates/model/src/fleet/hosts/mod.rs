@@ -127,6 +127,8 @@ pub struct HostService {
 }
 
 impl HostService {
+    /// Ends the reason of a host whose probes time out, until that counts against its release.
+    pub(crate) const BUSY_SUFFIX: &str = "; it may be busy";
     /// The `out_reason` of an unreachable host. This exact text appears in the stored state and in
     /// JSON output.
     pub const SILENT_REASON: &'static str = "silent";
