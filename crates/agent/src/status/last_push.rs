@@ -9,7 +9,7 @@ use api::{
 use host::clock;
 use model::{
     ServiceName,
-    fleet::{Fleet, Outcome, Probation, RollbackObstacle, RolloutKind, Service, Timer},
+    fleet::{Fleet, Outcome, RollbackObstacle, RolloutKind, Service, Timer},
 };
 
 use crate::{cluster::leadership::LeaderView, context::Context};
@@ -26,6 +26,12 @@ pub(super) fn probation(
     let (push, probation) = service.last_probation()?;
     let mut status = v1::Probation::of(push)?;
     if !probation.is_running() {
+        let rollback = probation.rollback().and_then(|id| service.rollouts().get(&id));
+        status.text += match rollback.and_then(|rollback| rollback.outcome()) {
+            Some(Outcome::Completed) => ", which has completed",
+            Some(_) => ", which has failed too. The cause may be outside the release",
+            None => "",
+        };
         return probation.has_failed().then_some(status);
     }
 
@@ -53,12 +59,18 @@ pub(super) fn rollback_advice(
     service: &Service,
     hosts: &[v1::HostStatus],
 ) -> Option<String> {
-    let push = service.rollouts().values().rfind(|it| it.kind != RolloutKind::Restart)?;
-    let release = push.target.as_ref()?.id.as_str();
+    let completed = service.last_completed()?;
+    let push = service.last_push_of(completed)?;
+    let release = completed.id.as_str();
     let age_ms = clock::wall().0.saturating_sub(push.ended?.0);
-    let is_suspect = push.outcome() == Some(&Outcome::Completed)
-        && push.deploys_new_code()
-        && (age_ms < millis(RECENT) || push.probation.as_ref().is_some_and(Probation::has_failed));
+
+    // After a rollback, the push of its target is not what has changed.
+    let mut later = service.rollouts().range(push.id..).map(|(_, rollout)| rollout);
+    let is_rollback_target = later
+        .any(|it| it.kind == RolloutKind::Rollback && it.outcome() == Some(&Outcome::Completed));
+    let is_suspect = !is_rollback_target
+        && service.active().is_none_or(|active| active.kind == RolloutKind::Restart)
+        && (age_ms < millis(RECENT) || service.has_failed_probation(completed));
     let is_failing = hosts.iter().any(|host| {
         host.is_failing()
             && !host.awaits_balancer()

@@ -240,6 +240,9 @@ impl Fleet {
                 let mut context = self.context(service, writer)?;
                 basis.map_or(Ok(()), |basis| context.check_basis(basis))?;
                 context.check_rights(request, rights)?;
+                if let Some(answer) = context.answer_concurrent_rollback(request, basis) {
+                    return answer;
+                }
                 context
                     .protect_partners(request, rights, |context| {
                         context.apply_request(&by, request, proposer)

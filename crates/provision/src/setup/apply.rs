@@ -275,9 +275,15 @@ async fn set_policies(
         .await?;
 
         let probations = &mut session.local.record.pending_probations;
-        let gets_probation =
-            probations.contains(&service) && status.fleet_level >= since::PROBATION;
+        let mut gets_probation = probations.contains(&service);
         probations.retain(|name| *name != service);
+        if gets_probation && status.fleet_level < since::PROBATION {
+            gets_probation = false;
+            session.warn(&format!(
+                "{service} gets no probation below fleet level 6. After `deployinator hosts upgrade`, add probation = \"5m\" to its policy"
+            ));
+        }
+
         if let Some(mut policy) =
             status.service(service.as_str()).map(ServiceStatus::effective_policy)
             && let added = add_policy_keys(&mut policy, gets_probation)

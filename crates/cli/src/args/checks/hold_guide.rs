@@ -182,6 +182,7 @@ fn database_holds() -> Vec<HoldReason> {
         }),
         blocked(Obstacle::JobHostSilent { service: service(), job: job(), host: host() }),
         blocked(Obstacle::JobsUnreported { service: service(), host: host() }),
+        blocked(Obstacle::Probation { service: service(), has_failed: true }),
         HoldReason::RunningTask { host: host(), task: Task::BackupForMigrate },
         HoldReason::RunningTask { host: host(), task: Task::Contract },
         HoldReason::ContractFailed { release: release(), reason: "failed: REASON".into() },

@@ -230,10 +230,8 @@ async fn follow_to_end(
                     .service(service.as_str())
                     .map_or(Ok(()), release::check_no_failed_release)?;
             }
-            return probation::follow(context, options, state, &ended).await;
         }
-        context.printer.ended(&service, &ended);
-        return Ok(ended.exit());
+        return probation::follow(context, options, state, &ended).await;
     }
 }
 

@@ -155,6 +155,7 @@ impl ServiceContext<'_> {
 
     /// Ends the adoption and the rollouts that the log has left open.
     fn end_outdated_work(&mut self, adopted: &Service) {
+        self.interrupt_probation();
         self.service.adoption = None;
         if let Some(next) = self.service.next_id() {
             self.finish(next, &Outcome::Aborted);

@@ -10,10 +10,10 @@ use serde::{Deserialize, Serialize};
 
 pub use self::rollback::RollbackObstacle;
 use crate::{
-    Release, RolloutId, ServiceName,
+    Release, Revision, RolloutId, ServiceName,
     fleet::{
-        Contract, EventKind, Fleet, Obstacle, Refusal, Rollout, RolloutKind, Service, View,
-        context::ServiceContext, since,
+        Contract, EventKind, Fleet, Obstacle, Outcome, Refusal, Rollout, RolloutKind, Service,
+        View, context::ServiceContext, since,
     },
     host::Symptom,
 };
@@ -24,8 +24,8 @@ pub struct Probation {
     state: ProbationState,
     /// The time watched, as last committed.
     watched: Duration,
-    /// A plain `rollback` has joined the fleet's own, so the next one goes further back.
-    is_acknowledged: bool,
+    /// When a plain `rollback` joined the fleet's own. The next one goes further back.
+    acknowledged: Option<Revision>,
 }
 
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
@@ -34,7 +34,7 @@ pub enum ProbationState {
     #[default]
     Running,
     Passed,
-    /// Ended by a later rollout, a removal or a recovery.
+    /// Ended by a later rollout, policy, removal or recovery.
     Interrupted,
     /// The release has failed, and the fleet has begun the rollback `by`.
     RolledBack {
@@ -115,13 +115,18 @@ impl Service {
         self.last_probation().filter(|(_, probation)| probation.is_running())
     }
 
-    /// Whether the release has failed its probation, and has not completed again since its rollback.
-    pub(in crate::fleet) fn has_failed_probation(&self, release: &Release) -> bool {
-        self.is_rejected(&release.id)
-            && self.rollouts().values().any(|push| {
-                push.target.as_ref().is_some_and(|target| target.id == release.id)
-                    && push.probation.as_ref().is_some_and(Probation::has_failed)
-            })
+    /// The newest completed push that brought this release.
+    pub fn last_push_of(&self, release: &Release) -> Option<&Rollout> {
+        self.rollouts().values().map(AsRef::as_ref).rfind(|push| {
+            push.outcome() == Some(&Outcome::Completed)
+                && push.target.as_ref().is_some_and(|target| target.id == release.id)
+                && (push.deploys_new_code() || push.probation.is_some())
+        })
+    }
+
+    pub fn has_failed_probation(&self, release: &Release) -> bool {
+        let probation = self.last_push_of(release).and_then(|push| push.probation.as_ref());
+        probation.is_some_and(Probation::has_failed)
     }
 }
 
@@ -142,11 +147,9 @@ impl View<'_> {
     /// an operator if a failed release has stayed.
     pub(in crate::fleet) fn check_probations(&self, contract: &Contract) -> Result<(), Obstacle> {
         for (name, service) in self.database_services() {
-            let Some((push, probation)) = service.last_probation() else { continue };
-            let has_failed = probation.has_failed()
-                && service.active_id().is_none()
-                && service.last_completed() == push.target.as_ref();
-            if probation.is_running() || (has_failed && !contract.requested) {
+            let has_failed =
+                service.last_completed().is_some_and(|it| service.has_failed_probation(it));
+            if service.running_probation().is_some() || (has_failed && !contract.requested) {
                 return Err(Obstacle::Probation { service: name.clone(), has_failed });
             }
         }
@@ -188,7 +191,9 @@ impl ServiceContext<'_> {
     ) -> Result<(), Refusal> {
         let length = self.view().probation_length(self.push_on_probation(id)?);
         self.update_probation(id, |probation| probation.watched = watched);
-        if watched >= length {
+        if length.is_zero() {
+            self.set_probation_state(id, &ProbationState::Interrupted);
+        } else if watched >= length {
             self.set_probation_state(id, &ProbationState::Passed);
         }
         Ok(())
@@ -233,9 +238,9 @@ impl fmt::Display for ProbationState {
         match self {
             Self::Running => f.write_str("on probation"),
             Self::Passed => f.write_str("probation passed"),
-            Self::Interrupted => {
-                f.write_str("probation ended early, by a later rollout, a removal or a recovery")
-            }
+            Self::Interrupted => f.write_str(
+                "probation ended early, by a later rollout, policy, removal or recovery",
+            ),
             Self::RolledBack { failure, by } => {
                 write!(f, "probation failed: {failure}. The fleet began the rollback {by}")
             }

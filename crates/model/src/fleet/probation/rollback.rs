@@ -6,7 +6,7 @@ use super::{LateFailure, ProbationState};
 use crate::{
     Release, RolloutId, ServiceName,
     fleet::{
-        Fleet, Operator, Outcome, Refusal, Reply, Request, Revert, Rollout, Service, View,
+        Basis, Fleet, Operator, Outcome, Refusal, Reply, Request, Revert, Rollout, Service, View,
         context::ServiceContext,
     },
     policy::OnFailure,
@@ -22,6 +22,8 @@ pub enum RollbackObstacle {
     Downtime,
     #[error("secrets have changed with this release, and a rollback keeps the new values")]
     Secrets,
+    #[error("the earlier release has failed its probation too")]
+    FailedTarget,
     #[error("{0}")]
     Refused(Box<Refusal>),
 }
@@ -54,7 +56,7 @@ impl Service {
             }
             None => self.active_id() == Some(rollback.id),
         };
-        (is_effective && !probation.is_acknowledged).then_some(rollback.id)
+        (is_effective && probation.acknowledged.is_none()).then_some(rollback.id)
     }
 }
 
@@ -96,6 +98,9 @@ impl View<'_> {
             let Some(target) = plan.action.target() else { continue };
             if self.has_had_downtime_since(plan.input.service, target) {
                 return Err(RollbackObstacle::Downtime);
+            }
+            if plan.input.service.has_failed_probation(target) {
+                return Err(RollbackObstacle::FailedTarget);
             }
             if !plan.input.service.secrets_changed_since(target).is_empty() {
                 return Err(RollbackObstacle::Secrets);
@@ -176,6 +181,26 @@ impl ServiceContext<'_> {
         }
     }
 
+    /// Answers a plain `rollback` that was planned before another one joined the fleet's. That
+    /// began no rollout, so the basis would pass, and this one would go back a second release.
+    pub(in crate::fleet) fn answer_concurrent_rollback(
+        &self,
+        request: &Request,
+        basis: Option<Basis>,
+    ) -> Option<Result<Reply, Refusal>> {
+        let Request::Revert(revert) = request else { return None };
+        let (_, probation) = self.service.last_probation()?;
+        if !revert.is_plain() || probation.acknowledged? <= basis?.revision {
+            return None;
+        }
+
+        if revert.quarantine || revert.with_staged_secrets {
+            let assumed = "no other rollback was requested".into();
+            return Some(Err(Refusal::Outdated { assumed, actual: "requested".into() }));
+        }
+        Some(Ok(Reply::Joined(probation.rollback()?)))
+    }
+
     /// Records that a plain `rollback` has joined this rollout.
     pub(in crate::fleet) fn acknowledge_rollback(&mut self, id: RolloutId) {
         if self.service.unacknowledged_rollback() == Some(id)
@@ -183,7 +208,7 @@ impl ServiceContext<'_> {
             && let Some(Rollout { probation: Some(probation), .. }) =
                 self.service.rollouts.get_mut(push)
         {
-            probation.is_acknowledged = true;
+            probation.acknowledged = Some(self.writer.revision);
         }
     }
 }

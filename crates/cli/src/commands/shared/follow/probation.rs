@@ -1,8 +1,8 @@
-//! Reports the probation of a completed rollout, and waits for its end with `--until stable`.
+//! Reports a rollout's result and its probation, and waits for that with `--until stable`.
 
 use api::{
     Exit,
-    v1::{Ended, Probation},
+    v1::{Ended, Probation, RolloutKind},
 };
 use model::{RolloutId, ServiceName};
 use tokio::time::{Instant, sleep};
@@ -25,23 +25,18 @@ pub(super) async fn follow(
     ended: &Ended,
 ) -> Result<u8, Failure> {
     let service = options.service.clone();
-    let completed = RolloutId(ended.rollout);
-    if options.until != Until::Stable {
+    let id = RolloutId(ended.rollout);
+    let push = match options.until {
+        Until::Stable => push_to_await(context, options, ended).await?,
+        Until::Canary | Until::Held | Until::Done => None,
+    };
+    let Some(push) = push else {
         context.printer.ended(&service, ended);
-        if context.printer.probations(&state.status, completed) {
-            let command = watch_command(&service, Some(completed));
+        if context.printer.probations(&state.status, id) {
+            let command = watch_command(&service, Some(id));
             context.printer.progress(&format!("to wait for its end: `{command} --until stable`"));
         }
-        return Ok(Exit::Done.code());
-    }
-
-    // Without an id, the last rollout may be the fleet's own rollback. The caller means the push.
-    let last = state.status.service(service.as_str()).and_then(|it| it.probation.as_ref());
-    let push = match last {
-        Some(it) if options.rollout.is_none() && it.rollback == Some(completed.0) => {
-            RolloutId(it.rollout)
-        }
-        _ => completed,
+        return Ok(ended.exit());
     };
     options.rollout = Some(push);
 
@@ -72,6 +67,37 @@ pub(super) async fn follow(
     };
     context.printer.probation_ended(&service, &probation, exit);
     Ok(exit.code())
+}
+
+/// The push whose probation decides the exit code, or `None` if the rollout's own failure does.
+async fn push_to_await(
+    context: &Context,
+    options: &FollowOptions,
+    ended: &Ended,
+) -> Result<Option<RolloutId>, Failure> {
+    let has_completed = ended.exit() == Exit::Done.code();
+    let mut push = has_completed.then_some(ended.rollout);
+    if options.rollout.is_some() && !options.has_ended {
+        return Ok(push.map(RolloutId));
+    }
+
+    // The last rollout may be the fleet's own rollback, or a restart of the failed release.
+    let history = context.client.history(&options.service, 0).await?.rollouts;
+    let release_of = |id| Some(&history.iter().find(|it| it.id == id)?.target.as_ref()?.id);
+    let last_push = history.iter().find(|it| {
+        it.id <= ended.rollout && it.kind() == RolloutKind::Push && it.exit_code() == Some(0)
+    });
+    if let Some(probation) = last_push.and_then(|it| it.probation.as_ref())
+        && probation.has_failed()
+    {
+        let is_its_rollback =
+            options.rollout.is_none() && probation.rollback == Some(ended.rollout);
+        let has_its_release = release_of(probation.rollout) == release_of(ended.rollout);
+        if is_its_rollback || (has_completed && has_its_release) {
+            push = Some(probation.rollout);
+        }
+    }
+    Ok(push.map(RolloutId))
 }
 
 /// Polls the history, because the status drops a probation that has passed or was interrupted.
