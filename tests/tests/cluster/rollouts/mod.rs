@@ -6,6 +6,7 @@ mod dry_run;
 mod gates;
 mod pace;
 mod prestart_checks;
+mod probation;
 mod pushes;
 mod rollbacks;
 mod slot_handoff;

@@ -150,7 +150,19 @@ pub(super) fn sample_mutations() -> Vec<Mutation> {
     mutations.extend(super::jobs::sample_mutations());
     mutations.push(Mutation::Choose { disk: Some(h(1)), by: by("because") });
     mutations.push(report(Report::Disk(Box::default())));
+    mutations.push(probation_plan());
     mutations
+}
+
+fn probation_plan() -> Mutation {
+    let rollout = RolloutId(30);
+    let symptom = crate::host::Symptom::Hang;
+    let failure = LateFailure { service: web(), symptom, failing_hosts: 2, hosts: 3 };
+    let steps = vec![
+        Step::Elapsed { rollout, timer: Timer::Probation, elapsed_ms: 30_000 },
+        Step::FailProbation { rollout, failure },
+    ];
+    Mutation::Plan { service: web(), planned_at: Revision(39), steps }
 }
 
 fn gate_mutations() -> Vec<Mutation> {

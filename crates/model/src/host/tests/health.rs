@@ -4,7 +4,7 @@ use super::{
     process::{Behaviour, HEALTHY},
     *,
 };
-use crate::host::{Health, Instance, Probe, Process};
+use crate::host::{Health, Instance, Probe, Process, Symptom};
 
 fn health(world: &World) -> Health {
     world.host.sighting(world.now).health
@@ -109,4 +109,23 @@ fn health_includes_readiness_and_all_instances() {
         (2, 2, Some(3))
     );
     assert_eq!(reported.instances[1].pid, Some(77));
+}
+
+#[test]
+fn hang_takes_30_seconds_or_the_start_deadline() {
+    for (is_known_healthy, limit) in [(true, 30), (false, 60)] {
+        let mut world = serving(WITH_BALANCER, Some("a"));
+        world.set_behaviour("a", Behaviour { healthy_after: None, ..HEALTHY });
+        if !is_known_healthy {
+            world.crash();
+        }
+        world.run(secs(limit - 1));
+        assert_eq!(health(&world).symptom, None);
+        world.run(secs(5));
+        assert_eq!(health(&world).symptom, Some(Symptom::Hang));
+
+        world.set_behaviour("a", HEALTHY);
+        world.run(secs(3));
+        assert_eq!(health(&world).symptom, None);
+    }
 }

@@ -15,6 +15,7 @@ mod needs_person;
 mod owners;
 mod pace;
 mod partners;
+mod probation;
 mod recovery;
 mod removed_partners;
 mod rollbacks;

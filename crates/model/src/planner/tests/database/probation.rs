@@ -1,0 +1,264 @@
+//! Pushes that fail after they have completed.
+
+use serde_json::json;
+
+use super::{recovery::recover, *};
+use crate::{
+    host::Symptom,
+    planner::{Sightings, tests::harness::SILENT_AFTER},
+    policy::{ContractAfter, OnFailure},
+};
+
+fn with_probation(edit: impl FnOnce(&mut Policy)) -> Fixture {
+    let mut fixture = Fixture::partners();
+    fixture.submit(WEB, push_with(plain_release("b"), &[WORKER], false));
+    let request = set_policy(|policy| {
+        policy.probation = Duration::from_secs(300);
+        edit(policy);
+    });
+    fixture.submit(WEB, request);
+    fixture
+}
+
+/// Both services have run `a` and `b`, and `c` is on probation.
+fn on_probation() -> Fixture {
+    let mut fixture = with_probation(|_| ());
+    fixture.submit(WEB, push_with(plain_release("c"), &[WORKER], false));
+    fixture
+}
+
+fn crash(fixture: &mut Fixture, hosts: &[u32]) -> String {
+    for host in hosts.iter().copied().map(h) {
+        let (service, record) =
+            fixture.harness.fleet.hosts[&host].services.first_key_value().unwrap();
+        let report = json!({
+            "phase": PhaseKind::Steady,
+            "release": record.current_id(),
+            "since": Duration::ZERO,
+            "availability": Availability::In,
+            "restarts": 3,
+            "health": { "instances": [], "symptom": Symptom::CrashLoop },
+            "staged": [],
+            "unanswered": 0,
+        });
+        fixture.harness.sightings.record_health(
+            service,
+            &host,
+            &serde_json::from_value(report).unwrap(),
+        );
+    }
+    fixture.run()
+}
+
+fn state(fixture: &Fixture) -> &ProbationState {
+    let rollouts = fixture.service(WEB).rollouts().values();
+    rollouts.rev().find_map(|it| it.probation.as_ref()).unwrap().state()
+}
+
+#[track_caller]
+fn crash_without_rollback(fixture: &mut Fixture) -> RollbackObstacle {
+    assert_eq!(crash(fixture, &[1, 2]), "");
+    let ProbationState::Failed { obstacle, .. } = state(fixture) else {
+        panic!("{:?}", state(fixture))
+    };
+    obstacle.clone()
+}
+
+fn rollback() -> Revert {
+    Revert { also: vec![name(WORKER)], ..Revert::default() }
+}
+
+#[test]
+fn most_hosts_take_the_whole_push_back_once() {
+    let mut fixture = on_probation();
+    assert_eq!(crash(&mut fixture, &[1, 3]), "", "the worker's policy has no probation");
+    assert_eq!(crash(&mut fixture, &[2]), "h1 b, h2 b, h3 b");
+    assert_eq!(crash(&mut fixture, &[1, 2]), "");
+    assert!(fixture.service(WEB).quarantine().is_empty());
+}
+
+#[test]
+fn only_the_second_plain_rollback_goes_further() {
+    for first in [Request::Revert(rollback()), Request::Rollback] {
+        let mut fixture = on_probation();
+        crash(&mut fixture, &[1, 2]);
+        assert_eq!(fixture.submit(WEB, first), "");
+        assert_eq!(fixture.submit(WEB, Request::Revert(Revert::default())), "h1 a, h2 a");
+    }
+}
+
+#[test]
+fn late_quarantine_hits_the_failed_release() {
+    let mut fixture = on_probation();
+    crash(&mut fixture, &[1, 2]);
+    let by = Operator { rights: Rights::ALL, ..Operator::new("ann", "it crashes") };
+    let request = Request::Revert(Revert { quarantine: true, ..rollback() });
+    fixture.harness.apply(Mutation::Request { service: name(WEB), by, request });
+    assert_eq!(fixture.run(), "");
+    assert!(fixture.service(WEB).quarantine().keys().eq([&plain_release("c").id]));
+}
+
+#[test]
+fn failed_rollback_quarantines_nothing() {
+    let mut fixture = on_probation();
+    fixture.failing_action = "h1 b";
+    assert_eq!(crash(&mut fixture, &[1, 2]), "h1 b");
+    assert!(fixture.service(WEB).quarantine().is_empty());
+
+    fixture.failing_action = "";
+    assert_eq!(fixture.submit(WEB, Request::Revert(rollback())), "h1 b, h2 b, h3 b");
+}
+
+#[test]
+fn lost_and_drained_hosts_are_no_evidence() {
+    let mut fixture = on_probation();
+    fixture.enrol(4, WEB, false);
+    fixture.submit(WEB, Request::Drain { host: h(1) });
+    fixture.silence(2);
+    crash(&mut fixture, &[1, 2]);
+    assert_eq!(*state(&fixture), ProbationState::Running);
+}
+
+#[test]
+fn new_leader_resumes_the_timer() {
+    let mut fixture = on_probation();
+    fixture.wait(200);
+    fixture.harness.sightings = Sightings::new(SILENT_AFTER, fixture.harness.now);
+    fixture.run();
+    fixture.wait(99);
+    assert_eq!(*state(&fixture), ProbationState::Running);
+    fixture.wait(1);
+    assert_eq!(*state(&fixture), ProbationState::Passed);
+    assert_eq!(crash(&mut fixture, &[1, 2]), "");
+}
+
+#[test]
+fn later_rollout_or_recovery_ends_it() {
+    let mut restarted = on_probation();
+    restarted.submit(WORKER, Request::Restart);
+    let mut recovered = on_probation();
+    recover(&mut recovered);
+    let mut turned_off = on_probation();
+    turned_off.submit(WEB, set_policy(|_| ()));
+    for mut fixture in [restarted, recovered, turned_off] {
+        assert_eq!(*state(&fixture), ProbationState::Interrupted);
+        assert_eq!(crash(&mut fixture, &[1, 2]), "");
+    }
+}
+
+#[test]
+fn downtime_needs_a_schema_that_tolerates_the_target() {
+    let after_downtime = |release| {
+        let mut fixture = with_probation(|_| ());
+        fixture.submit(WEB, push_with(release, &[WORKER], true));
+        fixture
+    };
+    let unknown = crash_without_rollback(&mut after_downtime(plain_release("m")));
+    assert_eq!(unknown, RollbackObstacle::Downtime);
+    let breaking = crash_without_rollback(&mut after_downtime(schema_release(1, 1)));
+    assert!(matches!(breaking, RollbackObstacle::Refused(_)));
+    assert_eq!(crash(&mut after_downtime(schema_release(1, 0)), &[1, 2]), "h1 b, h2 b, h3 b");
+}
+
+#[test]
+fn secrets_of_the_release_need_an_operator() {
+    let mut fixture = with_probation(|_| ());
+    fixture.submit(
+        WEB,
+        Request::GrantSecrets(SecretsGrant { future_hosts: true, ..Default::default() }),
+    );
+    let set = Some((1_u128.into(), ["KEY".to_owned()].into()));
+    fixture.submit(
+        WEB,
+        Request::ChangeSecrets(SecretsChange { set, stage: true, ..Default::default() }),
+    );
+    fixture.submit(WEB, push(plain_release("c")));
+    assert_eq!(crash_without_rollback(&mut fixture), RollbackObstacle::Secrets);
+
+    fixture.submit(WEB, push(plain_release("d")));
+    assert_eq!(crash_without_rollback(&mut fixture), RollbackObstacle::FailedTarget);
+}
+
+#[test]
+fn contract_waits_for_a_pass_or_an_operator() {
+    let waiting = || {
+        let mut fixture = with_probation(|policy| {
+            policy.contract_after = ContractAfter::Wait(Duration::ZERO);
+            policy.on_failure = OnFailure::Pause;
+        });
+        let log = fixture.submit(WEB, push_with(contract_release("c"), &[WORKER], false));
+        assert_eq!(log, "h1 c, h2 c, h3 c");
+        fixture.assert_held("probation");
+        fixture
+    };
+    assert_eq!(waiting().wait(300), "h1 bin/contract");
+
+    let mut fixture = waiting();
+    assert_eq!(crash_without_rollback(&mut fixture), RollbackObstacle::Policy);
+    assert_eq!(fixture.wait(300), "");
+    assert_eq!(fixture.submit(WEB, Request::Restart), "h1 c, h2 c");
+    assert_eq!(fixture.submit(WORKER, Request::Restart), "h3 c");
+    assert_eq!(fixture.submit(WEB, Request::Contract), "h1 bin/contract");
+}
+
+#[test]
+fn only_a_push_brings_the_release_back() {
+    let mut fixture = on_probation();
+    crash(&mut fixture, &[1, 2]);
+    let content =
+        ResolvedContent::Release { release: plain_release("c"), provenance: Default::default() };
+    let reading = ChannelReading {
+        channel: "s3://web".into(),
+        before: None,
+        fingerprint: "c".into(),
+        content,
+    };
+    assert_eq!(fixture.submit(WEB, Request::Follow(reading)), "");
+    assert!(fixture.submit(WEB, push(plain_release("c"))).starts_with("h1 c, h2 c"));
+}
+
+#[test]
+fn key_needs_its_fleet_level() {
+    let mut fixture = Fixture::new();
+    fixture.harness.fleet.level = LEVEL_5;
+    fixture.expect_refusal(WEB, set_policy(|policy| policy.probation = Duration::from_secs(1)));
+}
+
+#[test]
+fn simultaneous_rollbacks_both_join() {
+    let mut fixture = on_probation();
+    crash(&mut fixture, &[1, 2]);
+    let basis = Some(Basis { revision: fixture.harness.fleet.revision, active: None });
+    for caller in ["one", "two"] {
+        let by = Operator { basis, ..Operator::new(caller, "") };
+        let request = Request::Revert(rollback());
+        let reply = fixture.harness.apply(Mutation::Request { service: name(WEB), by, request });
+        assert!(matches!(reply, Reply::Joined(_)), "{reply:?}");
+    }
+}
+
+#[test]
+fn push_awaits_the_verdict_on_a_busy_canary() {
+    let out = |cause| Report::Availability {
+        availability: Availability::Out,
+        cause,
+        reason: format!("no answer{}", HostService::BUSY_SUFFIX),
+        tail: "".into(),
+        release: None,
+    };
+    for hangs in [true, false] {
+        let mut fixture = Fixture::new();
+        fixture.hanging_action = "h2 b";
+        fixture.submit(WEB, push(plain_release("b")));
+        fixture.report(1, out(Cause::Infrastructure));
+        fixture.hanging_action = "";
+        fixture.run();
+        assert_eq!(fixture.phase(WEB), "rolling");
+
+        if hangs {
+            fixture.report(1, out(Cause::Release));
+        }
+        fixture.wait(20);
+        assert_eq!(fixture.phase(WEB), if hangs { "rolled back" } else { "completed" });
+    }
+}

@@ -1,0 +1,108 @@
+//! Releases that fail after their rollout has completed.
+
+use std::fs;
+
+use anyhow::{Context, Result};
+use demo::releases::Recipe;
+use rustix::process::{Pid, Signal};
+use tests::{TestFleet, expect_exit, run_ok, service_pid, signal, wait_for_output};
+
+use crate::observability::notifications::receiver::Receiver;
+
+/// Serves `r1` and `r2`, and then pushes `fragile` under this policy. Returns the push's output.
+async fn deploy(fixture: &mut TestFleet, policy: &str) -> Result<String> {
+    fixture.fleet.start_all()?;
+    fixture.fleet.wait_until_formed().await?;
+    fixture.serve(&Recipe::good("r1")).await?;
+    fixture.serve(&Recipe::good("r2")).await?;
+    fixture.set_policy(&format!("rollback_parallel = 3\n{policy}")).await?;
+
+    let prelude = format!("[ ! -e '{}' ] || exit 3", fixture.dir().join("broken").display());
+    let release = fixture.release(&Recipe { prelude, ..Recipe::good("fragile") })?;
+    run_ok(fixture, &[0], &format!("push {release} --wait")).await
+}
+
+fn signal_services(fixture: &TestFleet, kind: Signal) -> Result<()> {
+    for agent in &fixture.fleet.agents {
+        signal(Pid::from_raw(service_pid(agent)?.try_into()?).context("no pid")?, kind)?;
+    }
+    Ok(())
+}
+
+fn start_crashing(fixture: &TestFleet) -> Result<()> {
+    fs::write(fixture.dir().join("broken"), "")?;
+    signal_services(fixture, Signal::KILL)
+}
+
+async fn assert_serves(fixture: &TestFleet, release: &str) -> Result<()> {
+    let served = fixture.served_releases().await?;
+    assert!(!served.is_empty() && served.iter().all(|it| it.contains(release)), "{served:?}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn crashing_release_goes_back_once() -> Result<()> {
+    let mut fixture = TestFleet::new(3).await?;
+    let output = deploy(&mut fixture, "probation = '10m'").await?;
+    assert!(output.contains("is on probation") && !output.contains("unnoticed"), "{output}");
+    let leader = fixture.leader().await?;
+    fixture.fleet.kill(leader)?;
+    fixture.wait_for_new_leader(leader).await?;
+    fixture.fleet.start(leader)?;
+    wait_for_output(&fixture, "status", "is on probation").await?;
+
+    start_crashing(&fixture)?;
+    expect_exit(&fixture, &[], 0, "watch web --until stable", (1, "web kept crashing")).await?;
+    assert_serves(&fixture, "r2").await?;
+
+    expect_exit(&fixture, &[], 0, "rollback --wait", (0, "the fleet has already rolled")).await?;
+    assert_serves(&fixture, "r2").await?;
+    run_ok(&fixture, &[0], "rollback --wait").await?;
+    assert_serves(&fixture, "r1").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn hanging_release_goes_back() -> Result<()> {
+    let mut fixture = TestFleet::new(1).await?;
+    deploy(&mut fixture, "probation = '10m'\nstop_grace = '1s'").await?;
+    signal_services(&fixture, Signal::STOP)?;
+
+    let early = "watch web --until stable --timeout 15s";
+    expect_exit(&fixture, &[], 0, early, (75, "the probation continues")).await?;
+    expect_exit(&fixture, &[], 0, "watch web --until stable", (1, "web stopped answering")).await?;
+    assert_serves(&fixture, "r2").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn status_offers_the_rollback_after_the_probation() -> Result<()> {
+    let mut fixture = TestFleet::new(1).await?;
+    deploy(&mut fixture, "probation = '1s'").await?;
+    expect_exit(&fixture, &[], 0, "watch web --until stable", (0, "probation passed")).await?;
+    assert!(!run_ok(&fixture, &[0], "status").await?.contains("To go back"));
+
+    start_crashing(&fixture)?;
+    let status = wait_for_output(&fixture, "status", "crash loop").await?;
+    let (_, advice) = status.split_once("To go back").context(status.clone())?;
+    let (_, command) = advice.split_once("deployinator ").context(status.clone())?;
+    let command = command.split(['`', '\n']).next().unwrap_or_default();
+    run_ok(&fixture, &[0], &format!("{command} --wait")).await?;
+    assert_serves(&fixture, "r2").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn pausing_policy_only_notifies() -> Result<()> {
+    let receiver = Receiver::spawn(|_, _| Some(200))?;
+    let mut fixture =
+        TestFleet::headless(1, &receiver.webhook_config("chat").replace("'1s'", "'1h'"))?;
+    let output = deploy(&mut fixture, "probation = '10m'\non_failure = 'pause'").await?;
+    assert!(output.contains("a hang goes unnoticed"), "{output}");
+
+    start_crashing(&fixture)?;
+    expect_exit(&fixture, &[], 0, "watch web --until stable", (2, "on_failure is not")).await?;
+    let message = receiver.wait_for_message("failed its probation; it was not rolled back").await?;
+    assert!(message.text.contains("deployinator rollback"), "{}", message.text);
+    Ok(())
+}
