@@ -259,20 +259,21 @@ async fn fallback_covers_rollbacks_but_not_a_sole_host() -> Result<()> {
     Ok(())
 }
 
-/// Pushes a release with this policy, and kills it in its soak, after the processes `others`.
-/// Returns the time from then until the push has failed.
-async fn crash_in_soak(fixture: &TestFleet, policy: &str, others: &[u32]) -> Result<Duration> {
-    let file = fixture.dir().join("crash.toml");
-    fs::write(&file, policy)?;
-    run_ok(fixture, &[0], &format!("policy set {} web", file.display())).await?;
-
+/// Pushes a release, and kills it in its soak, after the processes `others`. Returns the time from
+/// then until the push has failed. The release defines the soak, because the test balancer counts
+/// as a target group, where the policy's soak always applies.
+async fn crash_in_soak(fixture: &TestFleet, soak: &str, others: &[u32]) -> Result<Duration> {
     let trigger = fixture.dir().join("crash");
     let others = others.iter().map(u32::to_string).collect::<Vec<_>>().join(" ");
     let watchdog = format!(
         "(until [ -e '{}' ]; do sleep 0.05; done; kill -9 {others} $$) &",
         trigger.display()
     );
-    let recipe = recipe_with_prelude("bad", &watchdog);
+    let release = fixture.release(&recipe_with_prelude("bad", &watchdog))?;
+    fs::write(format!("{release}/deployinator.toml"), format!("[service.web]\nsoak = '{soak}'"))?;
+    let command = format!("push {release} --wait");
+    let failed_push = expect_exit(fixture, &[], 0, &command, (1, "rolled back"));
+
     let is_soaking = |status: &_| {
         let change = tests::host(status, "h1").and_then(|host| host.change.as_ref());
         change.is_some_and(|change| change.phase() == api::v1::HostPhase::Soaking)
@@ -283,7 +284,7 @@ async fn crash_in_soak(fixture: &TestFleet, policy: &str, others: &[u32]) -> Res
         fs::write(&trigger, "")?;
         Ok(crashed)
     };
-    let (_, crashed) = tokio::try_join!(push(fixture, &recipe, (1, "rolled back")), crash)?;
+    let (_, crashed) = tokio::try_join!(failed_push, crash)?;
     Ok(crashed.elapsed())
 }
 
@@ -299,10 +300,10 @@ async fn start_proven_host() -> Result<(TestFleet, Vec<u32>)> {
 #[ignore = "slow"]
 async fn failed_canary_waits_for_neither_soak_nor_settle() -> Result<()> {
     let (fixture, old) = start_proven_host().await?;
-    crash_in_soak(&fixture, "soak = '1h'\nsettle = '1h'", &[]).await?;
+    fixture.set_policy("settle = '1h'").await?;
+    crash_in_soak(&fixture, "10m", &[]).await?;
     assert!(service_pids(&fixture.fleet.agents[0]).contains(&old[0]));
 
-    fixture.set_policy("settle = '1h'").await?;
     push(&fixture, &Recipe::good("r3"), (0, "web is live")).await.map(drop)
 }
 
@@ -310,7 +311,7 @@ async fn failed_canary_waits_for_neither_soak_nor_settle() -> Result<()> {
 #[ignore = "slow"]
 async fn restarted_old_release_soaks_again() -> Result<()> {
     let (fixture, old) = start_proven_host().await?;
-    let took = crash_in_soak(&fixture, "soak = '8s'", &old).await?;
+    let took = crash_in_soak(&fixture, "8s", &old).await?;
     assert!(took >= Duration::from_secs(8), "{took:?}");
     Ok(())
 }
