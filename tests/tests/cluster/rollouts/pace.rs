@@ -270,7 +270,10 @@ async fn crash_in_soak(fixture: &TestFleet, soak: &str, others: &[u32]) -> Resul
         trigger.display()
     );
     let release = fixture.release(&recipe_with_prelude("bad", &watchdog))?;
-    fs::write(format!("{release}/deployinator.toml"), format!("[service.web]\nsoak = '{soak}'"))?;
+    fs::write(
+        format!("{release}/deployinator.toml"),
+        format!("version = 1\n[service.web]\nsoak = '{soak}'"),
+    )?;
     let command = format!("push {release} --wait");
     let failed_push = expect_exit(fixture, &[], 0, &command, (1, "rolled back"));
 
