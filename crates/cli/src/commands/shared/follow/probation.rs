@@ -121,7 +121,7 @@ async fn wait_for_end(
                 }
             }
             Err(error) if error.exit() == Exit::Unavailable => {
-                state.no_quorum = Some(error.to_string())
+                state.no_quorum = Some(error.to_string());
             }
             Err(error) => return Err(error.into()),
         }
