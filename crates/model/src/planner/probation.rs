@@ -22,9 +22,9 @@ impl ServicePlanner<'_> {
         }
         self.wake_in(CHECK_INTERVAL);
 
-        // A new leader decides nothing until each host has reported or is silent.
-        let members = push.services().iter().flat_map(|name| self.index.members(name));
-        if self.sightings.first_report_wait(members.map(|(host, _)| *host), self.now).is_some() {
+        // A new or stalled leader decides nothing until each host has reported or is silent.
+        let mut members = push.services().iter().flat_map(|name| self.index.members(name));
+        if members.any(|(host, _)| self.sightings.awaits_report(host, self.now)) {
             return;
         }
         if let Some(failure) = push.services().iter().find_map(|it| self.late_failure(it, release))

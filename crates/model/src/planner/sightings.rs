@@ -25,6 +25,10 @@ pub struct Sightings {
     silent_after: Duration,
     elected_at: Timestamp,
     last_report: BTreeMap<HostId, Timestamp>,
+    /// The arrival of the latest report from any host.
+    last_arrival: Timestamp,
+    /// The election, or the end of the last gap in which no report arrived.
+    listening_since: Timestamp,
     /// The last wall-clock reading of each host, and when it arrived.
     clocks: BTreeMap<HostId, (WallTime, Timestamp)>,
     /// When this leader first saw each host in the fleet.
@@ -65,6 +69,8 @@ impl Sightings {
             silent_after,
             elected_at: now,
             last_report: BTreeMap::new(),
+            last_arrival: now,
+            listening_since: now,
             clocks: BTreeMap::new(),
             first_seen: BTreeMap::new(),
             stopwatches: BTreeMap::new(),
@@ -102,7 +108,22 @@ impl Sightings {
 
     /// Records a status report, received at `now` on the leader's clock.
     pub fn record_report(&mut self, host: &HostId, now: Timestamp) {
+        if self.is_in_gap(now) {
+            self.listening_since = now;
+        }
+        self.last_arrival = now;
         self.last_report.insert(host.clone(), now);
+    }
+
+    /// If not even the leader's own reports arrive, the leader was stalled.
+    fn is_in_gap(&self, now: Timestamp) -> bool {
+        now.since(self.last_arrival) > self.silent_after / 2
+    }
+
+    /// Whether the host may only seem silent, because this leader is new or was stalled.
+    pub(super) fn awaits_report(&self, host: &HostId, now: Timestamp) -> bool {
+        let is_missing = self.last_report.get(host).is_none_or(|at| *at < self.listening_since);
+        self.is_in_gap(now) || (is_missing && now.since(self.listening_since) < self.silent_after)
     }
 
     /// Records one service's part of a status report.

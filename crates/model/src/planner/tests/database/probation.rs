@@ -50,6 +50,13 @@ fn crash(fixture: &mut Fixture, hosts: &[u32]) -> String {
     fixture.run()
 }
 
+/// The leader takes one long `wait` for its own stall.
+fn wait_with_reports(fixture: &mut Fixture, time: Duration) {
+    for _ in 0..time.as_secs() {
+        fixture.wait(1);
+    }
+}
+
 fn state(fixture: &Fixture) -> &ProbationState {
     let rollouts = fixture.service(WEB).rollouts().values();
     rollouts.rev().find_map(|it| it.probation.as_ref()).unwrap().state()
@@ -115,8 +122,23 @@ fn lost_and_drained_hosts_are_no_evidence() {
     fixture.enrol(4, WEB, false);
     fixture.submit(WEB, Request::Drain { host: h(1) });
     fixture.silence(2);
+    wait_with_reports(&mut fixture, SILENT_AFTER);
     crash(&mut fixture, &[1, 2]);
     assert_eq!(*state(&fixture), ProbationState::Running);
+}
+
+#[test]
+fn stalled_leader_waits_for_all_reports() {
+    let mut fixture = on_probation();
+    crash(&mut fixture, &[1]);
+
+    // No report arrives for a while, and then only the failing host's.
+    fixture.harness.silent.insert(h(2));
+    fixture.wait(15);
+    assert_eq!(*state(&fixture), ProbationState::Running);
+
+    wait_with_reports(&mut fixture, SILENT_AFTER);
+    assert!(matches!(state(&fixture), ProbationState::RolledBack { .. }), "h2 is really lost");
 }
 
 #[test]
