@@ -85,6 +85,9 @@ struct Arguments {
     /// Adds hosts that change together, the fallback to stopping first, and urgent rollbacks.
     #[arg(long, conflicts_with_all = ["systems", "rate"])]
     fast: bool,
+    /// Adds probations, releases that crash or hang after their soak, and outages.
+    #[arg(long, conflicts_with_all = ["systems", "advice", "cron", "recoveries", "rate"])]
+    probation: bool,
     /// Adds scheduled jobs, wrong wall clocks and recoveries.
     #[arg(long, conflicts_with_all = ["systems", "advice", "basic", "rate"])]
     cron: bool,
@@ -103,7 +106,7 @@ struct Arguments {
     #[arg(long)]
     keep_going: bool,
     /// Prints how often each case occurred. A missing case is a failure from 2000 seeds on, or
-    /// from 500 with --gates, --advice, --cron or --recoveries.
+    /// from 500 with --gates, --advice, --cron, --probation or --recoveries.
     #[arg(long)]
     coverage: bool,
     /// Measures fault-free rollouts per second on one core, with this many hosts.
@@ -123,11 +126,14 @@ impl Arguments {
             Scenario::draw_basic(seed)
         } else if self.recoveries {
             Scenario::draw_small(seed)
+        } else if self.probation {
+            Scenario::draw_with_partners(seed)
         } else {
             Scenario::draw(seed)
         };
         let scenario = if self.gates { scenario.with_gates() } else { scenario };
         let scenario = if self.fast { scenario.with_fast_rollouts() } else { scenario };
+        let scenario = if self.probation { scenario.with_probation() } else { scenario };
         let scenario = if self.cron { scenario.with_jobs() } else { scenario };
         let scenario = if self.recoveries { scenario.with_recoveries() } else { scenario };
         match &self.items {
@@ -274,6 +280,8 @@ fn search(arguments: &Arguments) -> ExitCode {
     let totals = totals.into_inner().unwrap_or_else(PoisonError::into_inner);
     let names = if arguments.recoveries {
         world::recoveries::NAMES
+    } else if arguments.probation {
+        invariants::p26_probation::NAMES
     } else if arguments.gates {
         gates::NAMES
     } else if arguments.advice {
@@ -296,12 +304,16 @@ fn search(arguments: &Arguments) -> ExitCode {
                 totals.rollouts,
                 began.elapsed().as_secs()
             );
-            let min_seeds =
-                if arguments.gates || arguments.advice || arguments.cron || arguments.recoveries {
-                    gates::MIN_SEEDS
-                } else {
-                    coverage::MIN_SEEDS
-                };
+            let min_seeds = if arguments.gates
+                || arguments.advice
+                || arguments.cron
+                || arguments.probation
+                || arguments.recoveries
+            {
+                gates::MIN_SEEDS
+            } else {
+                coverage::MIN_SEEDS
+            };
             if arguments.coverage {
                 check_coverage(&totals.coverage, names, seeds_run >= min_seeds)
             } else {
@@ -410,6 +422,7 @@ fn report(seed: u64, violation: &Violation, arguments: &Arguments) {
         (arguments.gates, " --gates"),
         (arguments.advice, " --advice"),
         (arguments.fast, " --fast"),
+        (arguments.probation, " --probation"),
         (arguments.cron, " --cron"),
     ];
     let flag = flags.map(|(is_set, flag)| if is_set { flag } else { "" }).concat();

@@ -44,6 +44,12 @@ fn fast_rollout_seeds_pass() {
 }
 
 #[test]
+fn probation_seeds_pass() {
+    assert_seeds_pass("--probation", 10);
+    assert_seeds_pass("--probation --gates --fast", 5);
+}
+
+#[test]
 fn job_seeds_pass() {
     assert_seeds_pass("--cron", 20);
 }

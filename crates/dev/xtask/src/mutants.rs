@@ -84,6 +84,9 @@ struct Mutant {
     /// Run the simulator with `--cron`.
     #[serde(default)]
     cron: bool,
+    /// Run the simulator with `--probation`.
+    #[serde(default)]
+    probation: bool,
     /// Run the simulator with `--recoveries`.
     #[serde(default)]
     recoveries: bool,

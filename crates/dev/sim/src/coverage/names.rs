@@ -50,6 +50,8 @@ pub(crate) enum Group {
     Job,
     /// The events of `--recoveries`.
     Recovery,
+    /// The events of `--probation`.
+    Probation,
     /// Events of `--gates` that need not occur: a short run may miss them, and some exist only in
     /// the service simulation or only in the system simulation.
     Rare,
@@ -80,6 +82,7 @@ impl Group {
             Self::Advice => "advice",
             Self::Job => "job",
             Self::Recovery => "recovery",
+            Self::Probation => "probation",
             Self::Rare => "gate (rare)",
             Self::Exception => "exception",
         }

@@ -40,6 +40,9 @@ pub(crate) const UNMET: &[(Group, &str, &str)] = &[
     (Group::Hold, "database_migrated", NO_RECOVERIES),
     (Group::Hold, "job_running", NO_JOBS),
     (Group::Hold, "job_host_silent", NO_JOBS),
+    (Group::Step, "fail probation", NO_PROBATION),
+    (Group::Hold, "probation", NO_PROBATION),
+    (Group::Item, "outage", NO_PROBATION),
     (Group::Command, "outbox", "no host sends notifications"),
     (Group::Command, "ban", NO_GATES),
     (Group::Command, "lift ban", NO_GATES),
@@ -84,6 +87,7 @@ const NO_GATES: &str = "gates are simulated only with --gates";
 const NO_ADVICE: &str = "database incidents are simulated only with --advice";
 const NO_JOBS: &str = "jobs are simulated only with --cron";
 const NO_RECOVERIES: &str = "lost logs and removals are simulated only with --recoveries";
+const NO_PROBATION: &str = "probations are simulated only with --probation";
 const NO_TLS: &str = "connections and their keys are not simulated";
 
 const AVOIDED_BY_PLANNER: &str =

@@ -60,6 +60,11 @@ impl Downtime {
         self.requested.contains_key(&id)
     }
 
+    /// Whether the rollout is a service's last one whose migration may have broken earlier code.
+    pub(super) fn is_last_breaking(&self, id: RolloutId) -> bool {
+        self.last_breaking.values().any(|last| *last == id)
+    }
+
     /// Whether the migration with this lock has a downtime.
     pub(super) fn covers_migration(&self, fence: Fence) -> bool {
         self.down.values().any(|down| down.fence == fence)

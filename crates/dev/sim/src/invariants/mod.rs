@@ -26,6 +26,7 @@ pub(crate) mod p21_safe_advice;
 pub(crate) mod p22_no_dead_end;
 mod p23_secrets;
 pub(crate) mod p24_jobs;
+pub(crate) mod p26_probation;
 mod recorded;
 pub(crate) mod recoveries;
 pub(crate) mod rollbacks;
@@ -134,6 +135,7 @@ pub(crate) struct Invariants {
     acknowledgements: p11_acknowledged::Acknowledgements,
     secrets: p23_secrets::Secrets,
     pub(crate) jobs: p24_jobs::Jobs,
+    pub(crate) probations: p26_probation::Probations,
     pub(crate) facts: recoveries::Facts,
     soaks: soaks::Soaks,
     pub(crate) users: users::Users,
@@ -156,6 +158,7 @@ impl Invariants {
             acknowledgements: p11_acknowledged::Acknowledgements::default(),
             secrets: p23_secrets::Secrets::default(),
             jobs: p24_jobs::Jobs::default(),
+            probations: p26_probation::Probations::default(),
             facts: recoveries::Facts::default(),
             soaks: soaks::Soaks::default(),
             users: users::Users::default(),
@@ -176,6 +179,9 @@ impl Invariants {
             return recorded::check_grants(applied);
         }
 
+        if world.scenario.has_probation {
+            self.probations.on_entry(world, &self.downtime, applied)?;
+        }
         self.outages.on_entry(applied, &self.downtime);
         self.capacity.on_entry(world, &self.outages, applied)?;
         p05_evidence::on_entry(world, &self.outages, applied)?;
@@ -202,7 +208,7 @@ impl Invariants {
             backup::on_entry(world, applied)?;
             joint::on_entry(world, applied)?;
         }
-        p12_caller::on_entry(world, &self.overrides, applied)
+        p12_caller::on_entry(world, &self.overrides, &self.probations, applied)
     }
 
     /// A host leaves or joins the balancer.
@@ -357,6 +363,7 @@ impl Invariants {
 
     /// A leader has planned.
     pub(crate) fn check_plan(&mut self, world: &World, leader: &Leader, fleet: &Fleet) -> Verdict {
+        self.probations.on_plan(world, leader, fleet);
         p24_jobs::check_plan(leader, fleet)?;
         p10_reasons::check_plan(world, leader, fleet)
     }

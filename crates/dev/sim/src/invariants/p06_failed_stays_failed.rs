@@ -229,8 +229,10 @@ fn is_quarantine_justified(
     );
     let killed = world.killed.contains(&(service, release.clone()));
     let had_wrong_secret = world.secrets.failed_untested.contains(&(service, release.clone()));
+    let had_outage = world.outage.affected.contains(&(service, release.clone()));
     !is_good
         || marked_failed
         || killed
         || world.exempts(Exception::UntestedSecret, had_wrong_secret)
+        || world.exempts(Exception::Outage, had_outage)
 }

@@ -2,12 +2,13 @@
 
 use model::fleet::{Availability, EventKind, Outcome, PartState, Rollout, RolloutPhase, Service};
 
-use super::{AppliedEntry, Verdict, overridden::Overrides};
+use super::{AppliedEntry, Verdict, overridden::Overrides, p26_probation::Probations};
 use crate::{ServiceIndex, coverage::Exception, scenario::Defect, world::World};
 
 pub(crate) fn on_entry(
     world: &World,
     overrides: &Overrides,
+    probations: &Probations,
     applied: &AppliedEntry<'_>,
 ) -> Verdict {
     let revision = applied.after.revision;
@@ -24,7 +25,7 @@ pub(crate) fn on_entry(
         };
         let Some(rollout) = service.rollouts().get(&id) else { continue };
         check_exit_code(outcome)?;
-        check_outcome(world, overrides, number, service, rollout, outcome)?;
+        check_outcome(world, overrides, probations, number, service, rollout, outcome)?;
     }
     Ok(())
 }
@@ -124,6 +125,7 @@ fn other_cause(world: &World, rollout: &Rollout) -> Option<Exception> {
 fn check_outcome(
     world: &World,
     overrides: &Overrides,
+    probations: &Probations,
     number: ServiceIndex,
     service: &Service,
     rollout: &Rollout,
@@ -165,10 +167,12 @@ fn check_outcome(
             Ok(())
         }
         Outcome::RolledBack => {
+            let is_automatic = probations.automatic_rollbacks().contains(&rollout.id);
             if !quarantined
                 && !rollout.changes_secrets()
                 && !rollout.failures.is_empty()
                 && !unquarantined
+                && !world.exempts(Exception::ProbationRollback, is_automatic)
                 && !other_cause(world, rollout).is_some_and(|cause| world.exempts(cause, true))
             {
                 let text = format!(

@@ -75,6 +75,7 @@ impl Scenario {
             has_gates: false,
             has_advice: true,
             has_jobs: false,
+            has_probation: false,
             has_recoveries: false,
             original_numbers: Vec::new(),
         };

@@ -52,6 +52,7 @@ impl Scenario {
             has_gates: false,
             has_advice: false,
             has_jobs: false,
+            has_probation: false,
             has_recoveries: false,
             original_numbers: Vec::new(),
         };
@@ -113,6 +114,7 @@ impl Scenario {
             has_gates: false,
             has_advice: false,
             has_jobs: false,
+            has_probation: false,
             has_recoveries: false,
             original_numbers: Vec::new(),
         }

@@ -93,6 +93,8 @@ pub(crate) enum Item {
     Job(super::JobEvent),
     /// An event of `--recoveries`.
     Recovery(super::RecoveryEvent),
+    /// Every process fails for a while, as if its database were down.
+    Outage { outage: super::Outage, length: Millis },
     /// A new host comes up.
     Join,
     /// An agent dies, and is started again.
@@ -238,6 +240,7 @@ impl Item {
             | Self::Incident(
                 super::Incident::WrongVariable { length, .. } | super::Incident::Wait(length),
             )
+            | Self::Outage { length, .. }
             | Self::DiskFull { length, .. }
             | Self::CutOff { length, .. }
             | Self::InboundLost { length, .. }
@@ -305,6 +308,7 @@ labels! {
     Item::Incident(_) => "incident",
     Item::Job(_) => "job",
     Item::Recovery(_) => "recovery",
+    Item::Outage { .. } => "outage",
     Item::Join => "a host joins",
     Item::AgentDies { .. } => "an agent dies",
     Item::AgentDiesAt { .. } => "an agent dies at an effect",

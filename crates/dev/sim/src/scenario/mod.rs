@@ -12,12 +12,13 @@ mod fast;
 mod gates;
 mod item;
 mod jobs;
+mod probation;
 mod recoveries;
 mod secrets;
 
 use std::{ops::Range, time::Duration};
 
-use model::{Policy, Release, Schema};
+use model::{Policy, Release, Schema, host::Symptom};
 
 pub(crate) use self::advice::{Build, Flaw, Incident};
 pub(crate) use self::database::Database;
@@ -25,6 +26,7 @@ pub(crate) use self::item::{
     ARMED_FOR_MS, DISRUPTIONS, Disruption, ITEMS, Item, Millis, Work, disruption_label, item_label,
 };
 pub(crate) use self::jobs::JobEvent;
+pub(crate) use self::probation::Outage;
 pub(crate) use self::recoveries::{Loss, OTHER_RELEASE, RecoveryEvent, Reuse};
 use crate::{HostIndex, ServiceIndex, SimTime};
 
@@ -50,6 +52,8 @@ pub(crate) struct Scenario {
     pub(crate) has_advice: bool,
     /// Whether it runs with `--cron`.
     pub(crate) has_jobs: bool,
+    /// Whether it runs with `--probation`.
+    pub(crate) has_probation: bool,
     /// Whether it runs with `--recoveries`.
     pub(crate) has_recoveries: bool,
 }
@@ -112,6 +116,8 @@ pub(crate) enum Defect {
     FailsBalancerCheck,
     /// It cannot be executed.
     NoExec,
+    /// It begins to crash or hang some time after its start, on the hosts in this bit set.
+    FailsLate { symptom: Symptom, after: Millis, hosts: u64 },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -170,6 +176,10 @@ impl ReleaseSpec {
         self.defect
             .filter(|(_, only)| only.is_none_or(|only| only == host))
             .map(|(defect, _)| defect)
+            .filter(|defect| match defect {
+                Defect::FailsLate { hosts, .. } => hosts & (1 << host) != 0,
+                _ => true,
+            })
     }
 
     /// The duration and exit code of its migration on this host.

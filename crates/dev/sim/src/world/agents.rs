@@ -458,7 +458,8 @@ impl World {
             && !self.should_drop_message()
         {
             let delay = self.message_latency();
-            self.schedule(delay, SimEvent::SightingArrives { host });
+            let reports = self.service_sightings(host);
+            self.schedule(delay, SimEvent::SightingArrives { host, reports });
             self.fetch_secrets(host);
         }
     }

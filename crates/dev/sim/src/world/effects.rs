@@ -124,6 +124,10 @@ impl World {
             Err(ProbeError::NotRun("ask the service: no such program".to_owned()))
         } else if instances.iter().all(|instance| self.serves(*instance)) {
             Ok(())
+        } else if instances.iter().all(|instance| self.hangs(*instance)) {
+            Err(ProbeError::TimedOut("no answer".to_owned()))
+        } else if instances.iter().any(|instance| self.hangs(*instance)) {
+            Err(ProbeError::PartlyTimedOut("no answer".to_owned()))
         } else {
             Err(ProbeError::Service("status 503".to_owned()))
         };

@@ -2,7 +2,7 @@
 
 use model::{
     fleet::{Command, Reply},
-    host::{Effect, Event, ReportId},
+    host::{Effect, Event, ReportId, Sighting},
 };
 
 use super::Instance;
@@ -63,6 +63,8 @@ pub(crate) enum SimEvent {
     /// A status report reaches the leader.
     SightingArrives {
         host: HostIndex,
+        /// One for each service. Empty without `--probation`.
+        reports: Vec<Sighting>,
     },
     /// The voters elect a leader, if they need one.
     Elect,
@@ -143,6 +145,8 @@ pub(crate) enum SimEvent {
         instance: Instance,
         deregistrations: u64,
     },
+    /// The check of probations looks at every process.
+    SampleSymptoms,
     /// The operator acts on holds.
     OperatorRound,
     /// The next step of a recovery or removal.

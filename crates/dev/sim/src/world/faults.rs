@@ -94,6 +94,7 @@ impl World {
             Item::Resolve { service, verdict } => self.resolve(service, verdict),
             Item::Unquarantine { service } => self.unquarantine(service),
             Item::Incident(incident) => self.incident(incident),
+            Item::Outage { outage, length } => self.begin_outage(outage, length),
             Item::Job(event) => self.on_job_event(event),
             Item::Recovery(event) => self.on_recovery_event(event),
             Item::Gates { action, seed } => self.apply_gate_action(action, seed),

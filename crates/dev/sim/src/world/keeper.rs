@@ -3,7 +3,10 @@
 use model::{
     Fence, ReleaseId,
     fleet::Task,
-    host::{Denied, Event, Exit, FaultKind, MigrationProgress, Observation, ObservedFault, Ticket},
+    host::{
+        Denied, Event, Exit, FaultKind, MigrationProgress, Observation, ObservedFault, Symptom,
+        Ticket,
+    },
 };
 
 use super::{Instance, SimEvent, World, faults::RECOVERY_LIMIT_MS};
@@ -241,8 +244,14 @@ impl World {
                 self.schedule(healthy_after, SimEvent::Health { instance, pid, healthy: true });
                 self.schedule(healthy_after + delay.ms(), SimEvent::Exit { instance, pid });
             }
+            Some(Defect::FailsLate { symptom: Symptom::CrashLoop, after, .. }) => {
+                // Once it has begun to crash, it does so sooner.
+                let lifetime = if restarts == 0 { after.ms() } else { after.ms() / 5 };
+                self.schedule(healthy_after, SimEvent::Health { instance, pid, healthy: true });
+                self.schedule(healthy_after + lifetime, SimEvent::Exit { instance, pid });
+            }
             Some(Defect::NeverHealthy) => (),
-            Some(Defect::TurnsUnhealthy(delay)) => {
+            Some(Defect::TurnsUnhealthy(delay) | Defect::FailsLate { after: delay, .. }) => {
                 self.schedule(healthy_after, SimEvent::Health { instance, pid, healthy: true });
                 self.schedule(
                     healthy_after + delay.ms() + 1,
@@ -253,6 +262,7 @@ impl World {
                 self.schedule(healthy_after, SimEvent::Health { instance, pid, healthy: true });
             }
         }
+        self.apply_outage(instance);
         self.notify_agent(instance);
     }
 

@@ -11,6 +11,7 @@ use std::{
 use model::{
     Revision, ServiceName, Timestamp,
     fleet::{Command, Fleet, Mutation, Reply},
+    host::Sighting,
     planner::{self, Sightings},
 };
 
@@ -214,7 +215,7 @@ impl World {
         }
     }
 
-    pub(super) fn on_sighting(&mut self, host: HostIndex) {
+    pub(super) fn on_sighting(&mut self, host: HostIndex, reports: &[Sighting]) {
         let at = self.at;
         let name = self.hosts[host].name.clone();
         let clock = |world: &Self, leader: HostIndex| world.hosts[leader].clock.read(at);
@@ -226,6 +227,9 @@ impl World {
         let was_silent = !leader.sightings.has_reported(&name)
             || leader.sightings.since_last_report(&name, now) > Duration::from_secs(2);
         leader.sightings.record_report(&name, now);
+        for (service, report) in self.services.iter().zip(reports) {
+            leader.sightings.record_health(service, &name, report);
+        }
         if was_silent && !leader.is_plan_scheduled {
             leader.is_plan_scheduled = true;
             let term = leader.term;

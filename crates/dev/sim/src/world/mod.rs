@@ -15,6 +15,7 @@ mod keeper;
 mod leader;
 mod machines;
 mod network;
+mod probation;
 pub(crate) mod recoveries;
 mod secrets;
 mod settling;
@@ -43,6 +44,7 @@ pub(crate) use self::{
     keeper::{Keeper, ProcessState},
     leader::{Leader, SILENT_AFTER},
     network::Network,
+    probation::SAMPLE_INTERVAL_MS,
 };
 use crate::{
     Coverage, HostIndex, Rng, Scenario, ServiceIndex, SimTime,
@@ -115,6 +117,7 @@ pub(crate) struct World {
     pub(crate) on_call: advice::OnCallOperator,
     pub(crate) secrets: secrets::SecretsState,
     pub(crate) jobs: jobs::Jobs,
+    pub(crate) outage: probation::OutageState,
     pub(crate) recoveries: recoveries::Recoveries,
     /// Releases whose process or migration has failed because of an injected fault.
     pub(crate) killed: BTreeSet<(ServiceIndex, ReleaseId)>,
@@ -146,6 +149,9 @@ pub(crate) fn run(scenario: &Scenario, with_trace: bool) -> RunResult {
     let events = world.run_events();
     let mut coverage = if scenario.has_recoveries {
         world.recoveries.coverage
+    } else if scenario.has_probation {
+        // Its cases are counted with the exceptions.
+        Coverage::default()
     } else if let Some(gates) = world.gates {
         gates.coverage
     } else if scenario.has_advice {
@@ -202,6 +208,7 @@ impl World {
             on_call: advice::OnCallOperator::default(),
             secrets: secrets::SecretsState::default(),
             jobs: jobs::Jobs::default(),
+            outage: probation::OutageState::default(),
             recoveries: recoveries::Recoveries::default(),
             armed_faults: Vec::new(),
             settling: false,
@@ -223,6 +230,9 @@ impl World {
         }
         if world.scenario.has_advice {
             world.schedule(1000, SimEvent::OperatorRound);
+        }
+        if world.scenario.has_probation {
+            world.schedule(0, SimEvent::SampleSymptoms);
         }
         for number in 0..world.scenario.items.len() {
             world.schedule_at(world.scenario.items[number].0, SimEvent::Item(number));
@@ -297,6 +307,9 @@ impl World {
         if self.is_stalled(&scheduled) {
             return self.schedule(300, scheduled);
         }
+        if let (SimEvent::Health { .. }, Some((_, until))) = (&scheduled, self.current_outage()) {
+            return self.schedule_at(until, scheduled);
+        }
         match scheduled {
             SimEvent::Item(number) => self.begin_item(number),
             SimEvent::ItemEnds(number) => self.end_item(number),
@@ -314,7 +327,8 @@ impl World {
             SimEvent::ReplyArrives { proposal, run } => self.on_reply(proposal, run),
             SimEvent::DeliverState { host } => self.deliver_state(host),
             SimEvent::SendSighting { host, run } => self.send_sighting(host, run),
-            SimEvent::SightingArrives { host } => self.on_sighting(host),
+            SimEvent::SightingArrives { host, reports } => self.on_sighting(host, &reports),
+            SimEvent::SampleSymptoms => self.sample_symptoms(),
             SimEvent::Elect => self.elect(),
             SimEvent::Plan { term } => self.plan(term),
             SimEvent::Propose { term } => self.propose_planned(term),

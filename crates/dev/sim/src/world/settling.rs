@@ -185,7 +185,9 @@ impl World {
     pub(super) fn is_settled(&self) -> bool {
         let services = (0..self.services.len()).all(|service| {
             self.service_record(service).is_none_or(|recorded| {
-                recorded.active_id().is_none() && recorded.stopped().is_none()
+                recorded.active_id().is_none()
+                    && recorded.stopped().is_none()
+                    && recorded.running_probation().is_none()
             })
         });
         services

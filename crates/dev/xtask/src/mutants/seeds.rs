@@ -20,7 +20,9 @@ struct Violation {
 }
 
 pub(super) fn search(binary: &Path, mutant: &Mutant, seeds: u64) -> Result<Option<Detection>> {
-    let Mutant { name, seed, basic, systems, gates, advice, fast, cron, recoveries, .. } = mutant;
+    let Mutant {
+        name, seed, basic, systems, gates, advice, fast, cron, probation, recoveries, ..
+    } = mutant;
     let flags = [
         (basic, " --basic"),
         (systems, " --systems"),
@@ -28,6 +30,7 @@ pub(super) fn search(binary: &Path, mutant: &Mutant, seeds: u64) -> Result<Optio
         (advice, " --advice"),
         (fast, " --fast"),
         (cron, " --cron"),
+        (probation, " --probation"),
         (recoveries, " --recoveries"),
     ];
     let sim_flags = &flags.map(|(is_set, flag)| if *is_set { flag } else { "" }).concat();

@@ -1,0 +1,263 @@
+//! P26: a push that keeps crashing or hangs on most hosts during its probation is rolled back once.
+//!
+//! The check keeps its own list of probations, and times them in true time.
+
+mod evidence;
+mod rollback;
+
+use std::collections::BTreeSet;
+
+use model::{
+    ReleaseId, RolloutId,
+    fleet::{
+        EventKind, Fleet, Mutation, Obstacle, Outcome, Probation, ProbationState, RolloutKind,
+        Step, Task,
+    },
+    host::Symptom,
+    planner::HoldReason,
+};
+
+use self::{evidence::Evidence, rollback::Rollbacks};
+use super::{AppliedEntry, Verdict, downtime::Downtime};
+use crate::{
+    ServiceIndex, SimTime,
+    coverage::{EXCEPTIONS, Group, Names},
+    scenario::ms,
+    world::{Leader, SAMPLE_INTERVAL_MS, World},
+};
+
+const CASES: &[&str] = &[
+    "passed",
+    "ended early",
+    "crash loop",
+    "hang",
+    "failed under a new leader",
+    "contract waits",
+    "rolled back",
+    "joint rollback",
+    "rollback fails",
+    "plain rollback joins",
+    "stays: policy",
+    "stays: downtime",
+    "stays: refused",
+];
+pub(crate) const NAMES: Names = &[(Group::Probation, CASES), (Group::Exception, EXCEPTIONS)];
+
+/// The time that one leader gets to act. A new one first waits 10 s for missing reports.
+const REACTION_MS: u64 = 15_000;
+/// A new leader repeats this much of a probation at most.
+const REPEATED_MS: u64 = 32_000;
+
+#[derive(Default)]
+pub(crate) struct Probations {
+    running: Vec<Watch>,
+    evidence: Evidence,
+    rollbacks: Rollbacks,
+}
+
+/// A push that must be on probation.
+struct Watch {
+    push: RolloutId,
+    release: ReleaseId,
+    services: Vec<ServiceIndex>,
+    began: SimTime,
+    first_term: u64,
+    /// The time for which a leader could commit.
+    led_ms: u64,
+    /// The term, and the time since which its leader should have ended the probation.
+    due: Option<(u64, SimTime)>,
+    /// The release really failed when a leader decided so. The entry may be committed much later.
+    has_evidence: bool,
+}
+
+impl Watch {
+    fn length_ms(&self, world: &World) -> u64 {
+        let records = self.services.iter().filter_map(|it| world.service_record(*it));
+        records.map(|it| ms(it.policy.probation)).max().unwrap_or(0)
+    }
+
+    fn has_later_rollout(&self, world: &World) -> bool {
+        let mut records = self.services.iter().filter_map(|it| world.service_record(*it));
+        records.any(|it| it.rollouts().keys().next_back() != Some(&self.push))
+    }
+}
+
+impl Probations {
+    pub(crate) fn on_sample(&mut self, world: &World) -> Verdict {
+        self.evidence.sample(world);
+        for watch in &mut self.running {
+            if world.working_leader().is_none() {
+                watch.due = None;
+                continue;
+            }
+
+            watch.led_ms += SAMPLE_INTERVAL_MS;
+            let repeated = (world.terms - watch.first_term) * (REPEATED_MS + REACTION_MS);
+            let slowest_clock = watch.led_ms * (1000 - world.scenario.noise.drift) / 1000;
+            let fails =
+                |it: &ServiceIndex| self.evidence.demands_failure(world, *it, &watch.release);
+            let reason = if watch.services.iter().any(fails) {
+                "it fails on most hosts"
+            } else if slowest_clock > watch.length_ms(world) + repeated {
+                "its time is over"
+            } else {
+                watch.due = None;
+                continue;
+            };
+
+            watch.due.take_if(|(term, _)| *term != world.terms);
+            let (_, since) = *watch.due.get_or_insert((world.terms, world.at));
+            require(world.at < since + REACTION_MS, || {
+                format!("{} is still on probation, but {reason}", watch.push)
+            })?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn on_plan(&mut self, world: &World, leader: &Leader, fleet: &Fleet) {
+        for hold in &leader.holds {
+            if matches!(hold.why, HoldReason::Blocked { obstacle: Obstacle::Probation { .. } }) {
+                world.count_probation_case("contract waits");
+            }
+        }
+
+        for mutation in leader.pending() {
+            let Mutation::Plan { steps, .. } = mutation else { continue };
+            for step in steps {
+                if let Step::FailProbation { rollout, failure } = step
+                    && let Some(watch) = self.running.iter_mut().find(|it| it.push == *rollout)
+                    && let Some(service) = world.service_number(&failure.service)
+                {
+                    self.evidence.sample(world);
+                    watch.has_evidence |=
+                        self.evidence.allows_failure(world, fleet, service, &watch.release);
+                }
+            }
+        }
+    }
+
+    pub(super) fn on_entry(
+        &mut self,
+        world: &World,
+        downtime: &Downtime,
+        applied: &AppliedEntry<'_>,
+    ) -> Verdict {
+        for watch in std::mem::take(&mut self.running) {
+            self.follow(world, downtime, applied, watch)?;
+        }
+        self.begin_watches(world, applied);
+        self.rollbacks.on_entry(world, applied)?;
+
+        for (number, name) in world.services.iter().enumerate() {
+            let Some(service) = world.service_record(number) else { continue };
+            let expected = self.watched_push(number);
+            let actual = service.running_probation().map(|(push, _)| push.id);
+            require(actual == expected, || {
+                format!("{name} has {actual:?} on probation instead of {expected:?}")
+            })?;
+
+            if applied.new_lock(name).is_some_and(|lock| lock.task == Task::Contract) {
+                let mut sharing = world.scenario.sharing_database(number);
+                require(sharing.all(|it| self.watched_push(it).is_none()), || {
+                    format!("{name} runs a contract during a probation")
+                })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The rollbacks that the fleet has begun after real failures.
+    pub(super) fn automatic_rollbacks(&self) -> &BTreeSet<RolloutId> {
+        &self.rollbacks.automatic
+    }
+
+    fn watched_push(&self, service: ServiceIndex) -> Option<RolloutId> {
+        self.running.iter().find(|it| it.services.contains(&service)).map(|it| it.push)
+    }
+
+    fn begin_watches(&mut self, world: &World, applied: &AppliedEntry<'_>) {
+        let fleet = applied.after;
+        for event in fleet.events.iter().rev().take_while(|it| it.revision == fleet.revision) {
+            let (EventKind::RolloutEnded { outcome: Outcome::Completed }, Some(name), Some(id)) =
+                (&event.kind, &event.service, event.rollout)
+            else {
+                continue;
+            };
+            let Some(push) = fleet.services[name].rollouts().get(&id) else { continue };
+            let Some(target) = &push.target else { continue };
+            if push.kind != RolloutKind::Push
+                || push.is_rollback()
+                || push.before.as_ref().is_some_and(|before| before.id == target.id)
+                || self.running.iter().any(|it| it.push == id)
+            {
+                continue;
+            }
+
+            let watch = Watch {
+                push: id,
+                release: target.id.clone(),
+                services: push
+                    .services()
+                    .iter()
+                    .filter_map(|it| world.service_number(it))
+                    .collect(),
+                began: world.at,
+                first_term: world.terms,
+                led_ms: 0,
+                due: None,
+                has_evidence: false,
+            };
+            if watch.length_ms(world) > 0 && !watch.has_later_rollout(world) {
+                self.running.push(watch);
+            }
+        }
+    }
+
+    /// Checks the end of a probation, or keeps it in the list.
+    fn follow(
+        &mut self,
+        world: &World,
+        downtime: &Downtime,
+        applied: &AppliedEntry<'_>,
+        watch: Watch,
+    ) -> Verdict {
+        let id = watch.push;
+        let push = world.service_record(watch.services[0]).and_then(|it| it.rollouts().get(&id));
+        match push.and_then(|it| it.probation.as_ref()).map(Probation::state) {
+            Some(ProbationState::Passed) => {
+                world.count_probation_case("passed");
+                let elapsed = world.at - watch.began;
+                let fastest_clock = (elapsed + 1) * (1000 + world.scenario.noise.drift) / 1000;
+                require(fastest_clock >= watch.length_ms(world), || {
+                    format!("{id} passes its probation after only {elapsed} ms")
+                })?;
+            }
+            Some(ProbationState::RolledBack { failure, .. }) => {
+                check_failure(world, &watch, failure.symptom)?;
+                self.rollbacks.check_start(world, downtime, applied, &watch)?;
+            }
+            Some(ProbationState::Failed { failure, obstacle }) => {
+                check_failure(world, &watch, failure.symptom)?;
+                rollback::check_obstacle(world, downtime, &watch, &failure.service, obstacle)?;
+            }
+            Some(ProbationState::Interrupted) if watch.length_ms(world) == 0 => (),
+            _ if watch.has_later_rollout(world) => world.count_probation_case("ended early"),
+            _ => self.running.push(watch),
+        }
+        Ok(())
+    }
+}
+
+fn check_failure(world: &World, watch: &Watch, symptom: Symptom) -> Verdict {
+    world.count_probation_case(if symptom == Symptom::Hang { "hang" } else { "crash loop" });
+    if world.terms > watch.first_term {
+        world.count_probation_case("failed under a new leader");
+    }
+    require(watch.has_evidence, || {
+        format!("{} fails its probation, but most hosts have no {symptom:?}", watch.push)
+    })
+}
+
+fn require(condition: bool, text: impl FnOnce() -> String) -> Verdict {
+    if condition { Ok(()) } else { Err(("P26", text())) }
+}
