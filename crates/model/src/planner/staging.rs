@@ -61,7 +61,11 @@ impl ServicePlanner<'_> {
 
         // A half-finished edit of the configuration must not delay a rollback.
         let agrees = rollout.is_rollback() || self.configurations_agree(rollout);
-        let expired = left.is_zero();
+        // No operator is there to exclude a lost host from the fleet's own rollback.
+        let drops_silent = self.service.is_probation_rollback(rollout.id)
+            && fetching.is_empty()
+            && all_silent.len() < hosts.len();
+        let expired = left.is_zero() || drops_silent;
         if expired && (!fetching.is_empty() || all_silent.len() == hosts.len()) {
             let why = |host: &&HostId| {
                 let secrets = self.missing_secrets(host, target).map(|missing| missing.to_string());

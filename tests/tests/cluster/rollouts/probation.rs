@@ -3,9 +3,11 @@
 use std::fs;
 
 use anyhow::{Context, Result};
-use demo::releases::Recipe;
+use demo::{fleet::BESIDE_PORT, releases::Recipe};
 use rustix::process::{Pid, Signal};
-use tests::{TestFleet, expect_exit, run_ok, service_pid, signal, wait_for_output};
+use tests::{
+    TestFleet, expect_exit, poll_until, run_ok, service_pid, service_pids, signal, wait_for_output,
+};
 
 use crate::observability::notifications::receiver::Receiver;
 
@@ -64,13 +66,23 @@ async fn crashing_release_goes_back_once() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn hanging_release_goes_back() -> Result<()> {
-    let mut fixture = TestFleet::new(1).await?;
+    let mut fixture =
+        TestFleet::with_service_config(1, &format!("beside = {BESIDE_PORT}\n")).await?;
     deploy(&mut fixture, "probation = '10m'\nstop_grace = '1s'").await?;
+    let agent = &fixture.fleet.agents[0];
+    poll_until("the old process has stopped", async || {
+        (service_pids(agent).len() == 1).then_some(())
+    })
+    .await?;
     signal_services(&fixture, Signal::STOP)?;
 
     let early = "watch web --until stable --timeout 15s";
     expect_exit(&fixture, &[], 0, early, (75, "the probation continues")).await?;
-    expect_exit(&fixture, &[], 0, "watch web --until stable", (1, "web stopped answering")).await?;
+    let output =
+        expect_exit(&fixture, &[], 0, "watch web --until stable", (1, "web stopped answering"))
+            .await?;
+    let (_, rollback) = output.split_once("rollback to").context(output.clone())?;
+    assert!(rollback.contains("starting: beside"), "{output}");
     assert_serves(&fixture, "r2").await
 }
 

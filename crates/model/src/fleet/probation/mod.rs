@@ -72,7 +72,16 @@ impl Probation {
     }
 
     pub fn has_failed(&self) -> bool {
-        matches!(self.state, ProbationState::RolledBack { .. } | ProbationState::Failed { .. })
+        self.failure().is_some()
+    }
+
+    pub fn failure(&self) -> Option<&LateFailure> {
+        match &self.state {
+            ProbationState::RolledBack { failure, .. } | ProbationState::Failed { failure, .. } => {
+                Some(failure)
+            }
+            ProbationState::Running | ProbationState::Passed | ProbationState::Interrupted => None,
+        }
     }
 
     /// The rollback that the fleet has begun.

@@ -130,6 +130,10 @@ impl Service {
         self.releases.retreats = retreats;
     }
 
+    pub(in crate::fleet) fn cancel_retreats(&mut self, rollback: RolloutId) {
+        self.releases.retreats.retain(|_, retreat| retreat.rollout != rollback);
+    }
+
     /// Updates the retreats for a rollout that is about to complete.
     pub(in crate::fleet) fn update_retreats(&mut self, id: RolloutId) {
         let lineage: Vec<ReleaseId> =

@@ -196,6 +196,11 @@ impl ServiceContext<'_> {
 
         if *outcome == Outcome::Completed {
             self.record_completion(id, kind, target);
+        } else if !matches!(outcome, Outcome::Superseded { .. })
+            && self.service.is_probation_rollback(id)
+        {
+            // The release stays, and no operator has rejected it. Later rollbacks must not skip it.
+            self.service.cancel_retreats(id);
         }
         if let RolloutKind::RollbackOf { rollout: cause, aborted } = kind {
             let is_first_release =

@@ -107,7 +107,12 @@ impl View<'_> {
         else {
             return Order::Replace;
         };
-        let is_useful = host_service.availability != Availability::Out || host_service.is_warm(to);
+        // A hung process takes the whole drain, and the fleet's rollback should not wait for that.
+        let may_hang = host_service.overlap.retiring.is_none()
+            && self.service.overlapped_ports().contains(&port)
+            && rollout.is_some_and(|it| self.service.is_probation_rollback(it.id));
+        let is_useful =
+            host_service.availability != Availability::Out || host_service.is_warm(to) || may_hang;
         if !is_useful || !self.service.policy.beside || self.has_fallen_back(host_service, rollout)
         {
             return Order::Replace;

@@ -284,3 +284,38 @@ fn push_awaits_the_verdict_on_a_busy_canary() {
         assert_eq!(fixture.phase(WEB), if hangs { "rolled back" } else { "completed" });
     }
 }
+
+#[test]
+fn release_that_outlasts_an_outage_is_not_skipped_later() {
+    let mut fixture = on_probation();
+    fixture.failing_action = "h1 b";
+    crash(&mut fixture, &[1, 2]);
+    fixture.failing_action = "";
+
+    fixture.submit(WEB, push_with(plain_release("d"), &[WORKER], false));
+    assert_eq!(crash_without_rollback(&mut fixture), RollbackObstacle::FailedTarget);
+    assert_eq!(fixture.submit(WEB, Request::Revert(rollback())), "h1 c, h2 c, h3 c");
+}
+
+fn report_out(fixture: &mut Fixture, host: u32) {
+    let report = Report::Availability {
+        availability: Availability::Out,
+        cause: Cause::Release,
+        reason: "no answer".into(),
+        tail: "".into(),
+        release: None,
+    };
+    fixture.report(host, report);
+}
+
+#[test]
+fn lost_host_does_not_delay_the_rollback() {
+    let mut fixture = on_probation();
+    fixture.silence(2);
+    wait_with_reports(&mut fixture, SILENT_AFTER);
+    report_out(&mut fixture, 1);
+    assert_eq!(crash(&mut fixture, &[1]), "h1 b, h3 b");
+
+    fixture.harness.silent.clear();
+    assert_eq!(fixture.run(), "h2 b");
+}
