@@ -60,6 +60,9 @@ fn derive_json(mut builder: Builder, descriptors: &FileDescriptorSet) -> Builder
                 }
                 // Rollout ids are displayed as `r12`.
                 (Type::Uint64, "rollout") => "crate::enum_names::serialize_rollout".to_owned(),
+                (Type::Uint64, "rollback") if message.name() == "Probation" => {
+                    "crate::enum_names::serialize_rollout".to_owned()
+                }
                 _ => continue,
             };
             let attribute = format!("#[serde(serialize_with = \"{with}\")]");

@@ -29,7 +29,9 @@ pub(super) fn probation(
         let rollback = probation.rollback().and_then(|id| service.rollouts().get(&id));
         status.text += match rollback.and_then(|rollback| rollback.outcome()) {
             Some(Outcome::Completed) => ", which has completed",
-            Some(_) => ", which has failed too. The cause may be outside the release",
+            Some(_) => {
+                ", which has failed too. The cause may be outside the release; read its logs"
+            }
             None => "",
         };
         return probation.has_failed().then_some(status);

@@ -25,6 +25,7 @@ impl Probation {
             text: probation.state().to_string(),
             rollback: probation.rollback().map(|id| id.0),
             left_ms: None,
+            failed_service: probation.failure().map(|failure| failure.service.to_string()),
         })
     }
 

@@ -20,7 +20,7 @@ pub(super) fn line(host: &HostStatus, all: bool, paint: Paint) -> Option<String>
     parts.extend(health.beside.map(|port| paint.faint(&format!("at port {port}"))));
     parts.extend(describe_readiness(health, paint));
     if health.crash_loop {
-        parts.push(paint.bad("keeps exiting"));
+        parts.push(paint.bad("counts as failing until it stays up for a minute"));
     } else {
         parts.push(describe_probe(health.probe.as_ref(), paint));
         parts.extend(describe_target_health(health.standing.as_deref(), paint));
@@ -145,7 +145,10 @@ mod tests {
         let first = good().instances[0].clone();
         for (health, expected) in [
             (good(), "up, pid 77, healthy 0.4 s ago, in service"),
-            (Health { crash_loop: true, ..good() }, "up, pid 77, keeps exiting"),
+            (
+                Health { crash_loop: true, ..good() },
+                "up, pid 77, counts as failing until it stays up for a minute",
+            ),
             (Health { probe: None, standing: None, ..good() }, "up, pid 77, not probed"),
             (
                 Health { ready: Some(true), status: Some("warm".into()), ..good() },

@@ -39,17 +39,20 @@ impl Printer {
         self.end_live_view();
         let json = || json!({ "item": "probation_ended", "service": service, "probation": probation, "exit_code": exit.code() });
         let summary = shortened(&probation.summary());
+        let result = match (exit, probation.rollback) {
+            (_, None) => "",
+            (Exit::Failed, _) => ", which has completed",
+            _ => ", which did not succeed. The cause may be outside the release",
+        };
+        let next = match &probation.failed_service {
+            Some(name) => format!(
+                "`deployinator status {name}` shows its state, and `deployinator logs --service {name}` its output"
+            ),
+            None => "see what ended it: `deployinator events`".to_owned(),
+        };
         self.print(json, |paint| match exit {
             Exit::Done => paint.good(&summary),
-            Exit::Failed => format!(
-                "{}, which has completed\n  next: find the cause: `deployinator logs --service {service}`",
-                paint.bad(&summary)
-            ),
-            _ => format!(
-                "{}{}\n  next: see its state: `deployinator status`",
-                paint.bad(&summary),
-                if probation.rollback.is_some() { ", which has not completed" } else { "" }
-            ),
+            _ => format!("{}{result}\n  next: {next}", paint.bad(&summary)),
         });
     }
 }

@@ -84,6 +84,7 @@ fn row(page: &Page<'_>, service: &ServiceStatus) -> Markup {
                         span.muted { " at " (widgets::time(at_ms, snapshot.polled_at_ms)) }
                     }
                 } @else { span.muted { "No rollouts" } }
+                @if let Some(probation) = &service.probation { p.small { (shortened(&probation.summary())) } }
                 @if let Some(group) = hold_groups(&service.holds).first() {
                     p.small.muted { (shortened(&group.first.text)) }
                 }
