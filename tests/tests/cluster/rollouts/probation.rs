@@ -36,9 +36,12 @@ fn start_crashing(fixture: &TestFleet) -> Result<()> {
     signal_services(fixture, Signal::KILL)
 }
 
-async fn assert_serves(fixture: &TestFleet, release: &str) -> Result<()> {
-    let served = fixture.served_releases().await?;
-    assert!(!served.is_empty() && served.iter().all(|it| it.contains(release)), "{served:?}");
+/// Asserts that all hosts serve the release of this push, counted from 1.
+async fn assert_serves(fixture: &TestFleet, push: usize) -> Result<()> {
+    let mut history = fixture.history_at(0).await?;
+    history.sort_by_key(|rollout| rollout.id);
+    let release = history[push - 1].target.clone().context("no target")?.id;
+    assert_eq!(fixture.served_releases().await?, vec![release; fixture.fleet.agents.len()]);
     Ok(())
 }
 
@@ -55,12 +58,12 @@ async fn crashing_release_goes_back_once() -> Result<()> {
 
     start_crashing(&fixture)?;
     expect_exit(&fixture, &[], 0, "watch web --until stable", (1, "web kept crashing")).await?;
-    assert_serves(&fixture, "r2").await?;
+    assert_serves(&fixture, 2).await?;
 
     expect_exit(&fixture, &[], 0, "rollback --wait", (0, "the fleet has already rolled")).await?;
-    assert_serves(&fixture, "r2").await?;
+    assert_serves(&fixture, 2).await?;
     run_ok(&fixture, &[0], "rollback --wait").await?;
-    assert_serves(&fixture, "r1").await
+    assert_serves(&fixture, 1).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -83,7 +86,7 @@ async fn hanging_release_goes_back() -> Result<()> {
             .await?;
     let (_, rollback) = output.split_once("rollback to").context(output.clone())?;
     assert!(rollback.contains("starting: beside"), "{output}");
-    assert_serves(&fixture, "r2").await
+    assert_serves(&fixture, 2).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -100,7 +103,7 @@ async fn status_offers_the_rollback_after_the_probation() -> Result<()> {
     let (_, command) = advice.split_once("deployinator ").context(status.clone())?;
     let command = command.split(['`', '\n']).next().unwrap_or_default();
     run_ok(&fixture, &[0], &format!("{command} --wait")).await?;
-    assert_serves(&fixture, "r2").await
+    assert_serves(&fixture, 2).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
