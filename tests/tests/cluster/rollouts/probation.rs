@@ -86,7 +86,7 @@ async fn hanging_release_goes_back() -> Result<()> {
             .await?;
     let (_, rollback) = output.split_once("rollback to").context(output.clone())?;
     assert!(rollback.contains("starting: beside"), "{output}");
-    assert_serves(&fixture, 2).await
+    run_ok(&fixture, &[0], "status --check").await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
