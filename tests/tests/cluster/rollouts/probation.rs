@@ -112,6 +112,10 @@ async fn pausing_policy_only_notifies() -> Result<()> {
     let receiver = Receiver::spawn(|_, _| Some(200))?;
     let mut fixture =
         TestFleet::headless(1, &receiver.webhook_config("chat").replace("'1s'", "'1h'"))?;
+    let file = &fixture.fleet.agents[0].config;
+    let config = fs::read_to_string(file)?;
+    let probe = config.lines().find(|line| line.starts_with("probe = ")).context("no probe")?;
+    fs::write(file, config.replace(probe, "probe = { kind = 'tcp' }"))?;
     let output = deploy(&mut fixture, "probation = '10m'\non_failure = 'pause'").await?;
     assert!(output.contains("a hang goes unnoticed"), "{output}");
 
