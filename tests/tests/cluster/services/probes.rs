@@ -32,8 +32,9 @@ async fn start(fixture: &mut TestFleet) -> Result<()> {
 #[ignore = "slow"]
 async fn slow_host_leaves_only_while_another_serves() -> Result<()> {
     let mut fixture = TestFleet::headless(2, "")?;
-    let balancer =
-        format!("balancer = {{ kind = 'check', port = {CHECK_PORT}, interval = '200ms' }}");
+    let balancer = format!(
+        "balancer = {{ kind = 'check', port = {CHECK_PORT}, interval = '200ms', fall = 1, rise = 1 }}"
+    );
     edit_configuration(&fixture, "[service.web]", &format!("[service.web]\n{balancer}"))?;
     let [first, second] = [0, 1].map(|number| fixture.fleet.agents[number].address.ip());
     let _checkers = JoinSet::from_iter([first, second].map(|ip| async move {
