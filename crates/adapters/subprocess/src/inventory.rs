@@ -141,8 +141,10 @@ impl Inventory for ProgramInventory {
     }
 
     async fn own_zone(&self) -> Option<String> {
-        // If the run fails, use the last known zone.
-        let _ = self.list_if(|_| true).await;
+        // Repeat a failed run, because a follower may have no other reason to. Until it succeeds,
+        // use the last known zone.
+        let poll = self.options.poll;
+        let _ = self.list_if(|run| run.result.is_ok() || run.ended.elapsed() < poll).await;
         self.state.borrow().own_zone.clone()
     }
 

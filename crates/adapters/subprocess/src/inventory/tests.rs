@@ -125,6 +125,16 @@ async fn failed_run_is_ignored_and_zone_is_kept() {
 }
 
 #[tokio::test]
+async fn zone_is_read_again_after_a_failed_first_run() {
+    let (script, inventory) = listing(&["not a host"]);
+    assert_eq!(inventory.own_zone().await, None);
+
+    script.write("hosts", r#"{"host": "h1", "address": "10.0.0.1", "zone": "a"}"#);
+    backdate_last_run(&inventory, 30);
+    assert_eq!(inventory.own_zone().await.as_deref(), Some("a"));
+}
+
+#[tokio::test]
 async fn without_tls_only_loopback_is_accepted() {
     let (script, _) = listing(&[H1]);
     let options = InventoryOptions { loopback_only: true, ..options(script.program("inventory")) };
