@@ -120,3 +120,5 @@ pub const REVOCATIONS: u32 = 6;
 pub const URGENT_SLOTS: u32 = 6;
 /// A completed push can be on probation.
 pub const PROBATION: u32 = 6;
+/// Any leader answers concurrent queries for fresh target health with one request.
+pub const SHARED_READINGS: u32 = 6;
