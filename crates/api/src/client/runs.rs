@@ -77,10 +77,7 @@ impl Client {
     /// A client that calls only the agent at `address`, or else the one that answered last.
     #[must_use]
     pub fn pinned(&self, address: Option<Address>) -> Self {
-        Self {
-            agents: Arc::new(self.agents.pinned(address)),
-            sanitizes_responses: self.sanitizes_responses,
-        }
+        Self { agents: Arc::new(self.agents.pinned(address)), ..*self }
     }
 
     /// A client that calls only `host`: at its `own` address, or at a known one, as behind NAT or a
@@ -91,8 +88,7 @@ impl Client {
                 if index > 0 {
                     tokio::time::sleep(OWN_ADDRESS_HEAD_START).await;
                 }
-                let client =
-                    Self { agents: Arc::new(route), sanitizes_responses: self.sanitizes_responses };
+                let client = Self { agents: Arc::new(route), ..*self };
                 client.who_am_i().await.ok().map(|_| client)
             });
         let mut attempts: FuturesUnordered<_> = attempts.collect();
@@ -113,10 +109,7 @@ impl Client {
     }
 
     fn suspendable(&self) -> Self {
-        Self {
-            agents: Arc::new(self.agents.suspendable()),
-            sanitizes_responses: self.sanitizes_responses,
-        }
+        Self { agents: Arc::new(self.agents.suspendable()), ..*self }
     }
 
     /// Returns after two failed calls in a row. A single failure may only mean that this process
