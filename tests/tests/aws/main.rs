@@ -2,6 +2,7 @@
 
 mod alarms;
 mod buckets;
+mod changing_hosts;
 mod connectivity;
 mod discovery;
 mod idle;

@@ -14,7 +14,7 @@ use super::Adapters;
 pub(crate) trait LeaderHealth: Send + Sync {
     /// This host's health in a target group, at most `age` old, and the result's actual age.
     /// `target` has the port that is registered in the group. Returns `None` if no leader can
-    /// answer.
+    /// answer. With an `age` of zero, the leader's request to AWS begins during this call.
     ///
     /// Fails if AWS is throttling. This host must then not call AWS itself.
     #[cfg_attr(

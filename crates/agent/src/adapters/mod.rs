@@ -8,6 +8,7 @@ mod alarms;
 mod aws;
 mod balancer;
 mod channel;
+mod fresh_readings;
 mod headers;
 mod identity;
 mod instance;
@@ -33,6 +34,7 @@ use self::no_aws::Aws;
 pub(crate) use self::{
     alarms::alarm_warnings,
     balancer::{LeaderHealth, declared, target_groups_in},
+    fresh_readings::FreshReadings,
     headers::headers_for,
     identity::CloudIdentity,
     instance::{CHECK_TIMEOUT, STARTUP_TIMEOUT, SettingsError, resolve_settings},
@@ -142,6 +144,17 @@ impl Adapters {
     pub(crate) async fn warnings(&self, settings: &Settings, warnings: &mut Vec<String>) {
         if let Some(aws) = &self.aws {
             aws.warnings(settings, warnings).await;
+        }
+    }
+
+    /// Warnings about the settings that the cloud has for a service's balancer.
+    pub(crate) async fn balancer_warnings(
+        &self,
+        balancer: Option<&config::Balancer>,
+    ) -> Vec<String> {
+        match (&self.aws, balancer) {
+            (Some(aws), Some(config::Balancer::Aws { groups })) => aws.group_warnings(groups).await,
+            _ => Vec::new(),
         }
     }
 

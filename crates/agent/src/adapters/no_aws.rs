@@ -88,6 +88,10 @@ impl Aws {
         match *self {}
     }
 
+    pub(super) async fn group_warnings(&self, _: &[TargetGroup]) -> Vec<String> {
+        match *self {}
+    }
+
     pub(super) async fn warnings(&self, _: &Settings, _: &mut Vec<String>) {
         match *self {}
     }

@@ -25,6 +25,7 @@ use super::{
     outages,
 };
 use crate::{
+    adapters::FreshReadings,
     configuration::{
         Keys, Version,
         service::{Scope, Table, UpdateContext},
@@ -181,7 +182,7 @@ impl ServiceSettings {
         let is_site = context.configuration.has_site(&self.name);
         let responder = host::responder::open(&table.settings, &self.dir, &ledger, is_site);
         let balancer = |settings: &config::Balancer, port, dir: &Path| {
-            let leader = Arc::new(link.clone());
+            let leader = Arc::new(FreshReadings::new(link.clone(), assignments.clone()));
             context.adapters.balancer(&self.name, settings, port, dir, (leader, responder.as_ref()))
         };
         let configuration = context.configuration.clone();

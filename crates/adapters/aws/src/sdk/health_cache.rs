@@ -1,7 +1,7 @@
 //! Caches target health per group, so that one request serves all hosts.
 //!
 //! Guarantees: a result is no older than the caller allows, and each group has at most one request
-//! in flight.
+//! in flight. The rate of requests has a limit that does not depend on the number of callers.
 //!
 //! Out of scope: background refresh. Groups are only queried on demand.
 
@@ -18,10 +18,18 @@ use super::{
     Session,
     targets::{TargetGroups, health_of},
 };
-use crate::{Group, health::UnknownHealth, permissions::Action, rate_limit::Bucket};
+use crate::{
+    Group,
+    health::UnknownHealth,
+    permissions::Action,
+    rate_limit::{BURST, Bucket},
+};
 
 /// How long a failed request is cached.
 const ERROR_TTL: Duration = Duration::from_secs(2);
+/// The limit for each group. A lower one would delay admissions: a host that waits longer for an
+/// answer also polls less often.
+const READS_PER_SECOND: u32 = 10;
 
 /// The cached health of all targets in the queried groups. Clones share the cache.
 #[derive(Debug, Clone)]
@@ -48,21 +56,18 @@ struct Snapshot {
 type HealthByTarget = BTreeMap<(String, i32), Result<TargetHealth, UnknownHealth>>;
 
 impl Session {
-    /// Creates a cache with a separate rate limit, so that queries for other hosts do not delay
+    /// Creates a cache with separate rate limits, so that queries for other hosts do not delay
     /// this host's own calls.
     #[must_use]
     pub fn health_cache(&self) -> HealthCache {
-        HealthCache {
-            session: self.clone().with_rate_limit(Bucket::default()),
-            groups: Arc::default(),
-        }
+        HealthCache { session: self.clone(), groups: Arc::default() }
     }
 }
 
 impl HealthCache {
-    /// Returns the target's health and the age of that result. A cached result is used if it is no
-    /// older than `max_age`. `target` must have the port with which it is registered in the
-    /// group.
+    /// Returns the target's health and the age of that result. The request to AWS began at most
+    /// `max_age` before this call; with zero, it began during the call. `target` must have the port
+    /// with which it is registered in the group.
     ///
     /// # Errors
     /// The health is unavailable, or the target does not fit the group's target type.
@@ -87,7 +92,9 @@ impl HealthCache {
         let mut groups = self.groups.lock().unwrap_or_else(PoisonError::into_inner);
         let cache = groups.entry(group.arn.clone()).or_insert_with(|| {
             let group = Group { port: 0, ..group.clone() };
-            let group = self.session.target_groups(region, vec![group], 0);
+            let session =
+                self.session.clone().with_rate_limit(Bucket::new(READS_PER_SECOND, BURST));
+            let group = session.target_groups(region, vec![group], 0);
             Arc::new(GroupCache { group, last: tokio::sync::Mutex::default() })
         });
         cache.clone()
@@ -103,10 +110,17 @@ impl GroupCache {
         let group_state = &self.group.groups[0];
         let attempted =
             || format!("ask target group {} about {}", group_state.group.name, target.host);
+
+        let asked_at = Instant::now();
         let mut last = self.last.lock().await;
-        let snapshot = match last.take().filter(|snapshot| snapshot.is_within(max_age)) {
-            Some(snapshot) => last.insert(snapshot),
-            None => {
+        let snapshot = match last.take() {
+            Some(snapshot) if snapshot.is_within(max_age, asked_at) => last.insert(snapshot),
+            outdated => {
+                // All callers that arrive during this pause share the next request.
+                if let Some(outdated) = outdated {
+                    let due = outdated.fetched_at + Duration::from_secs(1) / READS_PER_SECOND;
+                    tokio::time::sleep_until(due.into()).await;
+                }
                 let fetched_at = Instant::now();
                 let health =
                     self.fetch().await.map_err(|fault| (fault.kind, Chain(&fault).to_string()));
@@ -116,6 +130,7 @@ impl GroupCache {
                 last.insert(Snapshot { fetched_at, health })
             }
         };
+
         let health = match &snapshot.health {
             Ok(health) => health,
             Err((kind, why)) => return Err(Fault::new(*kind, attempted(), why.clone())),
@@ -143,9 +158,9 @@ impl GroupCache {
 }
 
 impl Snapshot {
-    fn is_within(&self, max_age: Duration) -> bool {
+    fn is_within(&self, max_age: Duration, asked_at: Instant) -> bool {
         let max_age = if self.health.is_ok() { max_age } else { max_age.min(ERROR_TTL) };
-        self.fetched_at.elapsed() <= max_age
+        asked_at.saturating_duration_since(self.fetched_at) <= max_age
     }
 }
 

@@ -33,6 +33,9 @@ const TERMINATION_ATTRIBUTE: &str = "deregistration_delay.connection_termination
 /// An NLB may send new connections to a deregistered target for this long, regardless of the
 /// configured delay. AWS's NLB guide recommends at least this delay.
 const MIN_NLB_DRAIN: Duration = Duration::from_secs(120);
+/// A shorter drain behind an ALB gets a warning. Users report new requests for about 10 s after a
+/// deregistration, although AWS documents none.
+const ADVISED_ALB_DRAIN_SECS: u64 = 15;
 /// How long the delay is cached, so that instances that deregister together share one request.
 const DELAY_TTL: Duration = Duration::from_secs(10);
 /// Timeout for optional lookups, such as the deregistration delay. The drain proceeds without their
@@ -212,11 +215,11 @@ impl TargetGroups {
         let mut drain = Duration::from_secs(seconds);
         if is_network {
             drain = drain.max(self.network_drain);
-            if let Some(warning) = connection_termination_warning(&group_state.group, &attributes)
-                && cached.is_none()
-            {
-                warn!("{warning}");
-            }
+        }
+        if let Some(warning) = drain_warning(&group_state.group, is_network, &attributes)
+            && cached.is_none()
+        {
+            warn!("{warning}");
         }
         *cached = Some((Instant::now(), drain));
         Ok(drain)
@@ -243,10 +246,10 @@ impl TargetGroups {
     pub async fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         for group_state in &*self.groups {
-            if self.kind(group_state).await.is_ok_and(|kind| kind.is_network)
+            if let Ok(kind) = self.kind(group_state).await
                 && let Ok(attributes) = self.attributes(group_state).await
             {
-                warnings.extend(connection_termination_warning(&group_state.group, &attributes));
+                warnings.extend(drain_warning(&group_state.group, kind.is_network, &attributes));
             }
         }
         warnings
@@ -415,6 +418,26 @@ impl Balancer for TargetGroups {
 
 fn attributes_context(group: &Group) -> String {
     format!("ask target group {} how long its targets drain", group.name)
+}
+
+/// Warns if the old release may still have traffic when the group's drain ends.
+fn drain_warning(
+    group: &Group,
+    is_network: bool,
+    attributes: &BTreeMap<String, String>,
+) -> Option<String> {
+    if is_network {
+        return connection_termination_warning(group, attributes);
+    }
+
+    let seconds: u64 = attributes.get(DELAY_ATTRIBUTE)?.parse().ok()?;
+    (seconds < ADVISED_ALB_DRAIN_SECS).then(|| {
+        format!(
+            "target group {} drains for only {seconds} s, so its ALB may send requests to a release that has \
+             stopped: set {DELAY_ATTRIBUTE} (drain_seconds in Terraform) to {ADVISED_ALB_DRAIN_SECS} or more",
+            group.name
+        )
+    })
 }
 
 /// Warns if NLB connections can outlive the group's drain.

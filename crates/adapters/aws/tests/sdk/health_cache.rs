@@ -1,6 +1,9 @@
-//! The health cache, which serves all steady hosts from one request per group.
+//! The health cache, which serves all hosts from one request per group.
 
-use std::{net::SocketAddr, time::Duration};
+use std::{
+    net::SocketAddr,
+    time::{Duration, Instant},
+};
 
 use aws::{Group, HealthCache};
 use aws_sdk_elasticloadbalancingv2::{Client, types::TargetDescription};
@@ -8,7 +11,9 @@ use fakeaws::{Fault, FaultKind as Cause, GroupOptions, GroupView, Settings, Targ
 use futures_util::future::join_all;
 use ports::{Balancer as _, Fault as PortFault, FaultKind, Target, TargetHealth};
 
-use crate::fixture::{REGION, Service, TestAccount, balancer_and_target, fast_options, wait_for};
+use crate::fixture::{
+    DEADLINE, REGION, Service, TestAccount, balancer_and_target, fast_options, wait_for,
+};
 
 const HEALTH: &str = "elasticloadbalancing:DescribeTargetHealth";
 /// Maximum age of a cached result for a steady host.
@@ -136,4 +141,50 @@ async fn throttled_call_is_not_repeated_per_host() {
         cached_health(&health_cache, &group, &target, MAX_AGE).await.is_ok()
     })
     .await;
+}
+
+#[tokio::test]
+async fn thousand_changing_hosts_share_ten_calls_a_second() {
+    // Use AWS's default rate limits.
+    let account = TestAccount::with(Settings::default()).await;
+    let service = Service::new(0).await;
+    let (group, _) = account.group("web", &fast_options(TargetType::Ip)).await;
+    let (_, target) = balancer_and_target(&account.session(), &[&group], "h1", service.address);
+    let health_cache = account.session().health_cache();
+
+    let began = Instant::now();
+    let poll = async |host: u64| {
+        tokio::time::sleep(Duration::from_millis(host)).await;
+        for _ in 0..5 {
+            cached_health(&health_cache, &group, &target, Duration::ZERO)
+                .await
+                .expect("query health");
+        }
+    };
+    tokio::time::timeout(DEADLINE, join_all((0..1_000).map(poll))).await.expect("answer all hosts");
+    let took = began.elapsed();
+
+    let calls = account.calls(HEALTH).await;
+    println!("{calls} calls in {took:?}");
+    assert!(u128::from(calls) <= took.as_millis() / 100 + 1, "{calls} calls in {took:?}");
+}
+
+#[tokio::test]
+async fn fresh_query_ignores_a_request_in_flight() {
+    let account = TestAccount::new().await;
+    let service = Service::new(0).await;
+    let (group, _) = account.group("web", &fast_options(TargetType::Ip)).await;
+    let (_, target) = balancer_and_target(&account.session(), &[&group], "h1", service.address);
+    let health_cache = account.session().health_cache();
+    let slow = Fault::new(HEALTH, Cause::Slow { ms: 1_000 }).calls(1);
+    account.control.add_fault(&slow).await.unwrap();
+
+    let query = async || {
+        cached_health(&health_cache, &group, &target, Duration::ZERO).await.expect("query health")
+    };
+    tokio::join!(query(), async {
+        wait_for("the first request", async || account.calls(HEALTH).await == 1).await;
+        query().await
+    });
+    assert_eq!(account.calls(HEALTH).await, 2);
 }

@@ -147,20 +147,17 @@ impl Aws {
             .map(OpenArchive::boxed)
     }
 
+    pub(super) async fn group_warnings(&self, groups: &[TargetGroup]) -> Vec<String> {
+        self.target_groups(groups, 0, &SavedState::default()).warnings().await
+    }
+
     pub(super) async fn warnings(&self, settings: &Settings, warnings: &mut Vec<String>) {
         let infrastructure = async {
             warnings.extend(self.session.scaling_warnings(settings.cluster.bootstrap_expect).await);
             for (name, service) in &settings.services {
                 if let Some(config::Balancer::Aws { groups }) = &service.balancer {
-                    let groups =
-                        self.target_groups(groups, service.address.port(), &SavedState::default());
-                    warnings.extend(
-                        groups
-                            .warnings()
-                            .await
-                            .iter()
-                            .map(|text| format!("service {name}: {text}")),
-                    );
+                    let texts = self.group_warnings(groups).await;
+                    warnings.extend(texts.iter().map(|text| format!("service {name}: {text}")));
                 }
             }
         };

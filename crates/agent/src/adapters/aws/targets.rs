@@ -1,14 +1,15 @@
 //! The [`Balancer`] for one service's AWS target groups.
 //!
-//! An idle host gets its target health from the leader, which queries AWS once for all hosts. A
-//! host queries AWS itself during a change, and when the leader cannot answer: there is no leader,
-//! it runs an older release, or it may not query the group.
+//! A host gets its target health from the leader, which queries AWS once for all hosts. A host
+//! queries AWS itself to confirm the end of a drain, and when the leader cannot answer: there is no
+//! leader, it runs an older release, or it may not query the group.
 
-use std::{net::SocketAddr, path::Path, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
 use config::TargetGroup;
 use futures_util::future::join_all;
 use ports::{Balancer, Fault, Target, TargetHealth, balancer::combine_health};
+use tokio::sync::Mutex;
 
 use super::Aws;
 use crate::adapters::{LeaderHealth, target_registrations::Registrations};
@@ -21,6 +22,8 @@ pub(crate) struct Targets {
     first_port: u16,
     leader: Arc<dyn LeaderHealth>,
     registrations: Registrations,
+    /// The targets whose last call was `join`, even if it failed. No drain waits for them.
+    joined: Mutex<BTreeSet<Target>>,
 }
 
 impl Targets {
@@ -35,7 +38,14 @@ impl Targets {
         let registrations = Registrations::open(dir);
         let direct =
             aws.target_groups(groups, first_port, &registrations.saved_state(clock::now()));
-        Self { direct, groups: groups.to_vec(), first_port, leader, registrations }
+        Self {
+            direct,
+            groups: groups.to_vec(),
+            first_port,
+            leader,
+            registrations,
+            joined: Mutex::default(),
+        }
     }
 
     /// The target's health according to the leader, with the age of the oldest answer. Returns
@@ -68,10 +78,12 @@ impl Targets {
 impl Balancer for Targets {
     async fn join(&self, target: &Target) -> Result<(), Fault> {
         self.registrations.prepare_join()?;
+        self.joined.lock().await.insert(target.clone());
         self.direct.join(target).await
     }
 
     async fn leave(&self, target: &Target) -> Result<Option<Duration>, Fault> {
+        self.joined.lock().await.remove(target);
         self.registrations.prepare_leave(self.direct.registered(target).await)?;
         let drain = self.direct.leave(target).await?;
         self.registrations.mark_deregistered(clock::now())?;
@@ -87,10 +99,16 @@ impl Balancer for Targets {
         target: &Target,
         age: Duration,
     ) -> Result<(TargetHealth, Duration), Fault> {
-        if !age.is_zero()
-            && let Some(health) = self.health_from_leader(target, age).await?
-        {
-            return Ok(health);
+        if let Some((health, actual_age)) = self.health_from_leader(target, age).await? {
+            // The leader infers absence from a list, and does not know how long an NLB still sends
+            // connections to this host. That is not enough to stop a process.
+            let may_end_drain = age.is_zero()
+                && health == TargetHealth::Absent
+                && !self.joined.lock().await.contains(target);
+            if !may_end_drain {
+                // The caller counts the age back from its query, not from the answer.
+                return Ok((health, actual_age.min(age)));
+            }
         }
         self.direct.health_within(target, age).await
     }

@@ -33,11 +33,17 @@ impl LeaderHealth for Link {
             age_ms: u64::try_from(age.as_millis()).unwrap_or(u64::MAX),
             may_relay: true,
         };
-        let response = self.ask_leader(|mut leader| {
+        let ask = |mut leader: AgentClient<Channel>| {
             let request = request.clone();
             async move { leader.standing(request).await }
-        });
-        match response.await {
+        };
+        // A host that needs a fresh reading is changing, and must not wait for an election.
+        let response = if age.is_zero() {
+            self.ask_leader_once(&ask).await
+        } else {
+            self.ask_leader(ask).await
+        };
+        match response {
             // A newer leader may send a state that this agent cannot parse.
             Ok(response) => Ok(serde_json::from_slice(&response.standing)
                 .ok()

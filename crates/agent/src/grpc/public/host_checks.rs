@@ -88,6 +88,7 @@ impl Dispatcher {
             let (warnings, answers) = checked?;
             all.data.extend(warnings.data);
             all.job_changes.extend(warnings.job_changes);
+            all.settings.extend(warnings.settings);
             all.settings.extend(merge_warnings(&answers));
             reported.extend(answers.into_values().flat_map(|answer| answer.exposed_ports));
         }
@@ -131,13 +132,22 @@ impl Dispatcher {
             .filter(|(index, host)| *index < MAX_HOSTS || host.host == link.host().as_str())
             .map(|(_, host)| check_host(self.context(), link, host, request.clone()))
             .collect();
-        let answers: Answers = join_all(calls).await.into_iter().flatten().collect();
+        let (answers, settings) =
+            tokio::join!(join_all(calls), balancer_warnings(self.context(), service));
+        let answers: Answers = answers.into_iter().flatten().collect();
         refuse_obstacles(service, &answers)?;
         let job_changes = v1::Release::from(release.clone())
             .job_changes(status.completed.as_ref(), service.as_str());
         let data = dropped_folders::warnings_for(link, service, status, release).await;
-        Ok((Warnings { data, job_changes, settings: Vec::new() }, answers))
+        Ok((Warnings { data, job_changes, settings }, answers))
     }
+}
+
+/// Only this agent asks the cloud, because all hosts share the balancer and its rate limit.
+async fn balancer_warnings(context: &Context, service: &ServiceName) -> Vec<String> {
+    let settings = context.configuration.settings();
+    let balancer = settings.services.get(service).and_then(|service| service.balancer.as_ref());
+    timeout(TIMEOUT, context.adapters.balancer_warnings(balancer)).await.unwrap_or_default()
 }
 
 async fn check_host(
