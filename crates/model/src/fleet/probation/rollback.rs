@@ -82,10 +82,13 @@ impl View<'_> {
         push: &Rollout,
         failing: &ServiceName,
     ) -> Result<(ServiceName, Revert), RollbackObstacle> {
-        // Like the command, leave out a service that this push has added.
+        // Leave out a service that this push has added, or that already had its release.
+        let was_updated = |service: &Service| {
+            service.lineage().len() > 1
+                && service.rollouts().get(&push.id).is_some_and(|it| it.deploys_new_code())
+        };
         let all = push.services().iter().filter_map(|name| self.find_service(name));
-        let mut services =
-            all.filter(|(name, service)| *name == failing || service.lineage().len() > 1);
+        let mut services = all.filter(|(name, service)| *name == failing || was_updated(service));
         let (name, service) = services.next().ok_or(Refusal::NothingBefore)?;
         let request = Revert {
             also: services.map(|(name, _)| name.clone()).collect(),

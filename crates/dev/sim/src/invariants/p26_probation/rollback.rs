@@ -153,7 +153,10 @@ pub(super) fn check_obstacle(
 /// Tries an operator's rollback on a copy of the fleet.
 fn can_roll_back(world: &World, watch: &Watch, failing: &ServiceName) -> bool {
     let others = services(world, watch).filter(|(name, service)| {
-        *name != failing && service.completed().iter().any(|it| it.id != watch.release)
+        let before = service.rollouts()[&watch.push].before.as_ref();
+        *name != failing
+            && before.is_none_or(|it| it.id != watch.release)
+            && service.completed().iter().any(|it| it.id != watch.release)
     });
     let request = Request::Revert(Revert {
         also: others.map(|(name, _)| name.clone()).collect(),

@@ -85,6 +85,14 @@ fn most_hosts_take_the_whole_push_back_once() {
 }
 
 #[test]
+fn service_that_already_had_the_release_keeps_it() {
+    let mut fixture = with_probation(|_| ());
+    fixture.submit(WORKER, push(plain_release("c")));
+    fixture.submit(WEB, push_with(plain_release("c"), &[WORKER], false));
+    assert_eq!(crash(&mut fixture, &[1, 2]), "h1 b, h2 b");
+}
+
+#[test]
 fn only_the_second_plain_rollback_goes_further() {
     for first in [Request::Revert(rollback()), Request::Rollback] {
         let mut fixture = on_probation();
