@@ -2,14 +2,17 @@
 
 use std::{
     io,
-    sync::{Arc, OnceLock},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use bytes::Bytes;
 use futures_util::{Stream, TryStreamExt as _};
 use model::Revision;
 use openraft::{
-    EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot,
+    EntryPayload, LogIdOptionExt as _, OptionalSend, RaftSnapshotBuilder, Snapshot,
     storage::{EntryResponder, RaftStateMachine},
     type_config::alias::SnapshotOf,
 };
@@ -21,6 +24,10 @@ use crate::{
     types::{LogId, SnapshotMeta, StoredMembership, Types},
 };
 
+/// A snapshot is followed by at least one entry for this many of its bytes. Both the state and the
+/// rate of entries grow with the fleet, so a fixed interval would have a quadratic cost.
+const SNAPSHOT_BYTES_PER_ENTRY: u64 = 4096;
+
 /// The in-memory state machine. Entries are applied directly to the published state, so there is no
 /// second copy.
 pub(crate) struct Applier<M: Machine> {
@@ -29,6 +36,8 @@ pub(crate) struct Applier<M: Machine> {
     applied: Option<LogId<M>>,
     membership: StoredMembership<M>,
     unsupported_reason: Arc<OnceLock<String>>,
+    /// No snapshot is built before this log index.
+    next_snapshot: Arc<AtomicU64>,
 }
 
 impl<M: Machine> Applier<M> {
@@ -44,6 +53,7 @@ impl<M: Machine> Applier<M> {
             applied: None,
             membership: StoredMembership::<M>::default(),
             unsupported_reason,
+            next_snapshot: Arc::default(),
         }
     }
 
@@ -95,16 +105,28 @@ impl<M: Machine> RaftStateMachine<Types<M>> for Applier<M> {
         Ok(())
     }
 
+    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Builder<M>> {
+        if !force && self.applied.next_index() < self.next_snapshot.load(Ordering::Relaxed) {
+            return None;
+        }
+        Some(self.get_snapshot_builder().await)
+    }
+
     async fn get_snapshot_builder(&mut self) -> Builder<M> {
         let meta = SnapshotMeta::<M> {
             last_log_id: self.applied.clone(),
             last_membership: self.membership.clone(),
         };
-        Builder { store: self.store.clone(), state: self.state.borrow().clone(), meta }
+        Builder {
+            store: self.store.clone(),
+            state: self.state.borrow().clone(),
+            meta,
+            next_snapshot: self.next_snapshot.clone(),
+        }
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta<M>, state: Bytes) -> io::Result<()> {
-        let machine: M = serde_json::from_slice(&state)?;
+        let machine: M = atomicfile::blocking(|| serde_json::from_slice(&state))?;
         self.check(&machine)?;
         let snapshot = StoredSnapshot::<M> { meta: meta.clone(), state };
         self.store.save_snapshot(&snapshot)?;
@@ -125,13 +147,17 @@ pub(crate) struct Builder<M: Machine> {
     store: Store,
     state: Arc<M>,
     meta: SnapshotMeta<M>,
+    next_snapshot: Arc<AtomicU64>,
 }
 
 impl<M: Machine> RaftSnapshotBuilder<Types<M>> for Builder<M> {
     type SnapshotData = Bytes;
 
     async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<Types<M>, Bytes>> {
-        let state = Bytes::from(serde_json::to_vec(self.state.as_ref())?);
+        let state = Bytes::from(atomicfile::blocking(|| serde_json::to_vec(self.state.as_ref()))?);
+        let interval = state.len() as u64 / SNAPSHOT_BYTES_PER_ENTRY;
+        self.next_snapshot.store(self.meta.last_log_id.next_index() + interval, Ordering::Relaxed);
+
         let snapshot = StoredSnapshot::<M> { meta: self.meta.clone(), state };
         self.store.save_snapshot(&snapshot)?;
         Ok(Snapshot { meta: snapshot.meta, snapshot: snapshot.state })

@@ -93,7 +93,7 @@ impl Default for Timers {
 /// Log compaction thresholds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Compaction {
-    /// The number of entries between snapshots.
+    /// The number of entries between snapshots. A large state gets a multiple of it.
     pub every: u64,
     /// The number of entries to keep before a snapshot, for followers that are only slightly
     /// behind.

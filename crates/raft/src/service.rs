@@ -131,7 +131,7 @@ async fn install<M: Machine>(node: &Inner<M>, mut request: PeerRequest) -> Resul
     request.state = state.map_err(|error| refusal(&request, &error))?;
     // Parse the state here: an unreadable one then fails only the transfer, whereas during
     // installation it would stop the node.
-    let machine = serde_json::from_slice::<M>(&request.state)
+    let machine = atomicfile::blocking(|| serde_json::from_slice::<M>(&request.state))
         .map_err(|error| unreadable(&request, &error))?;
     if let Some(why) = machine.unsupported_reason() {
         node.stop_as_outdated(why.clone());

@@ -67,6 +67,24 @@ async fn snapshot_may_exceed_maximum_message_size() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_state_gets_fewer_snapshots() {
+    let mut group = Group::new();
+    group.compaction = Compaction { every: 10, keep: 0 };
+    group.bootstrap(["a"]).await;
+    let leader = group.leader().await;
+    group.commit(TallyCommand::AddNote("x".repeat(100 * 4096))).await;
+
+    let mut purge_marks = std::collections::BTreeSet::new();
+    for _ in 0..150 {
+        group.commit(TallyCommand::Add(1)).await;
+        purge_marks.extend(group.host("a").node.status().borrow().purged);
+    }
+    assert!(purge_marks.len() <= 2, "{purge_marks:?}");
+    let purged = |status: &raft::RaftStatus| status.purged > Some(model::Revision(100));
+    group.wait_for_status(&leader, "has taken its second snapshot", purged).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn group_keeps_working_after_voter_replacement() {
     let mut group = Group::bootstrapped(["a", "b", "c"]).await;
     group.commit(TallyCommand::Add(1)).await;
