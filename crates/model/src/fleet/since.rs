@@ -122,3 +122,5 @@ pub const URGENT_SLOTS: u32 = 6;
 pub const PROBATION: u32 = 6;
 /// Any leader answers concurrent queries for fresh target health with one request.
 pub const SHARED_READINGS: u32 = 6;
+/// Events that record a decision outlast the others.
+pub const KEPT_DECISIONS: u32 = 6;

@@ -1,6 +1,7 @@
 //! Order and retention of events.
 
 use super::*;
+use crate::fleet::since;
 
 fn texts(fixture: &Fixture, from: Revision) -> Vec<String> {
     let new = fixture.fleet.events.iter().filter(|event| from < event.revision);
@@ -76,6 +77,33 @@ fn oldest_events_are_evicted_and_the_gap_recorded() {
     assert_eq!(fixture.fleet.events.len(), EVENTS_KEPT);
     let oldest = fixture.fleet.events.front().unwrap().revision;
     assert_eq!(fixture.fleet.last_evicted.0 + 1, oldest.0);
+}
+
+#[test]
+fn decisions_outlast_a_large_rollout() {
+    for level in [since::KEPT_DECISIONS - 1, since::KEPT_DECISIONS] {
+        let mut fixture = Fixture::at_newest_level(300);
+        fixture.fleet.level = level;
+        let from = fixture.fleet.revision;
+        fixture.deploy("b");
+
+        let has_push = texts(&fixture, from).iter().any(|it| it.starts_with("push of b, by ann"));
+        assert_eq!(has_push, level == since::KEPT_DECISIONS);
+        let fleet = &fixture.fleet;
+        let first = fleet.first_recent_event().unwrap();
+        let recent = fleet.events.iter().skip_while(|event| event.as_ref() != first);
+        assert_eq!(recent.count(), EVENTS_KEPT);
+        assert!(from < fleet.last_evicted);
+    }
+}
+
+#[test]
+fn kept_decisions_are_bounded() {
+    let mut fixture = Fixture::at_newest_level(1);
+    for _ in 0..2 * EVENTS_KEPT {
+        fixture.submit(Request::Exclude { host: h(1) });
+    }
+    assert_eq!(fixture.fleet.events.len(), EVENTS_KEPT + 1000);
 }
 
 #[test]
