@@ -74,6 +74,7 @@ fn derive_json(mut builder: Builder, descriptors: &FileDescriptorSet) -> Builder
         builder = builder.field_attribute(format!("Provenance.{part}"), skip_if_empty);
     }
     builder = builder.field_attribute("Policy.knows_gates", "#[serde(skip)]");
+    builder = builder.field_attribute("HostStatus.similar", "#[serde(skip)]");
     builder
         .field_attribute("Operator.caller", "#[serde(skip_serializing_if = \"Option::is_none\")]")
 }

@@ -277,7 +277,7 @@ impl TestFleet {
 
     /// The rollouts, newest first, as one agent knows them.
     pub async fn history_at(&self, number: usize) -> Result<Vec<v1::Rollout>> {
-        let request = v1::HistoryRequest { service: SERVICE.into(), limit: 0 };
+        let request = v1::HistoryRequest { service: SERVICE.into(), limit: 0, brief: false };
         let mut client = client(self.fleet.agents[number].address).await?;
         Ok(client.history(request).await?.into_inner().rollouts)
     }

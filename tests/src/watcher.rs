@@ -149,6 +149,7 @@ impl RolloutWatcher {
             service: SERVICE.into(),
             rollout: Some(self.rollout),
             after: self.after,
+            brief: false,
         };
         let call =
             async { anyhow::Ok(client(self.address()).await?.watch(request).await?.into_inner()) };

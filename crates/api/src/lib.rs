@@ -10,6 +10,7 @@
 //! Out of scope: the layout of output. This crate provides only the shared wording, so that all
 //! clients agree.
 
+pub mod brief;
 pub mod calls;
 mod client;
 mod condition;
@@ -67,9 +68,10 @@ pub use model::SYSTEM;
 /// The descriptors of all proto files, for server reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
-/// The maximum message size in either direction. It fits the status of a large fleet, including
-/// failure output.
+/// The maximum size of a request, and of a message between agents.
 pub const MESSAGE_LIMIT_BYTES: usize = 8 * 1024 * 1024;
+/// The maximum size of a response to a client. A status grows with hosts and services.
+pub const RESPONSE_LIMIT_BYTES: usize = 1 << 30;
 /// The flow-control window of a client's connection. Each stream's own window, at most 2 MiB,
 /// limits the memory.
 ///
@@ -93,5 +95,5 @@ pub fn server<T: v1::deployinator_server::Deployinator>(
 ) -> v1::deployinator_server::DeployinatorServer<T> {
     v1::deployinator_server::DeployinatorServer::new(service)
         .max_decoding_message_size(MESSAGE_LIMIT_BYTES)
-        .max_encoding_message_size(MESSAGE_LIMIT_BYTES)
+        .max_encoding_message_size(RESPONSE_LIMIT_BYTES)
 }

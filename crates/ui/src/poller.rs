@@ -100,7 +100,9 @@ async fn poll(client: &Client, snapshot: &mut Snapshot) {
 
 async fn read_events(client: &Client, snapshot: &mut Snapshot) -> Result<(), String> {
     let buffer = &mut snapshot.events;
-    let mut events = client.events(None, buffer.back().and_then(|event| event.cursor), false);
+    // Without a cursor, no gap would mark the old rollouts whose steps are no longer kept.
+    let after = buffer.back().and_then(|event| event.cursor).unwrap_or_default();
+    let mut events = client.events(None, Some(after), false);
     while let Some(step) = events.next().await.map_err(|error| error.to_string())? {
         match step {
             Step::Item(Item::Event(event)) => buffer.push_back(Arc::new(event)),

@@ -35,7 +35,9 @@ async fn status(lab: &Lab) -> Result<StatusResponse> {
     for host in (0..lab.hosts.len()).filter(|host| lab.hosts[*host].is_on()) {
         let call = async {
             let mut client = lab.client(host).await?;
-            anyhow::Ok(client.status(StatusRequest { service: None }).await?.into_inner())
+            anyhow::Ok(
+                client.status(StatusRequest { service: None, brief: false }).await?.into_inner(),
+            )
         };
         if let Ok(Ok(status)) = timeout(STATUS_TIMEOUT, call).await
             && !status.stale

@@ -99,7 +99,7 @@ pub(crate) async fn serve(
         .max_decoding_message_size(WITNESS_LIMIT_BYTES);
     let public = DeployinatorServer::new(public::dispatch::Dispatcher::new(backend))
         .max_decoding_message_size(api::MESSAGE_LIMIT_BYTES)
-        .max_encoding_message_size(api::MESSAGE_LIMIT_BYTES);
+        .max_encoding_message_size(api::RESPONSE_LIMIT_BYTES);
     Server::builder()
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)

@@ -24,7 +24,7 @@ use model::{
 };
 use tonic::Status;
 
-use self::response::status;
+use self::response::{Scope, status};
 use crate::{
     cluster::{leadership::LeaderView, link::Link},
     context::Context,
@@ -61,7 +61,7 @@ pub(crate) async fn fleet_status(context: &Context, link: &Link) -> Option<v1::S
     if !link.node().confirm_leader(CONFIRM_TIMEOUT).await {
         return None;
     }
-    status(context, link, None, Source::Leader(view)).ok()
+    status(context, link, Scope::default(), Source::Leader(view)).ok()
 }
 
 pub(crate) fn find_service<'a>(

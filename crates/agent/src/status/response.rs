@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use api::{Stale, failure_to_wire, millis, v1};
+use api::{Stale, brief, failure_to_wire, millis, v1};
 use model::{
     Fence, HostId, ServiceName,
     fleet::{
@@ -22,14 +22,23 @@ use crate::{
     host_of,
 };
 
+/// The part of the status that a caller wants.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Scope<'a> {
+    pub(crate) only: Option<&'a ServiceName>,
+    pub(crate) is_brief: bool,
+}
+
 pub(crate) fn status(
     context: &Context,
     link: &Link,
-    only: Option<&ServiceName>,
+    scope: Scope<'_>,
     source: Source,
 ) -> Result<v1::StatusResponse, Status> {
     let fleet = link.node().state().borrow().clone();
-    status_of(context, link, &fleet, only, source)
+    let build = || status_of(context, link, &fleet, scope, source);
+    // A large status must not delay Raft's heartbeats.
+    if fleet.hosts.len() > brief::GROUP_ABOVE { atomicfile::blocking(build) } else { build() }
 }
 
 /// Like [`status`], for a state other than this agent's replica.
@@ -37,7 +46,7 @@ pub(crate) fn status_of(
     context: &Context,
     link: &Link,
     fleet: &Fleet,
-    only: Option<&ServiceName>,
+    Scope { only, is_brief }: Scope<'_>,
     source: Source,
 ) -> Result<v1::StatusResponse, Status> {
     let raft = link.node().status().borrow().clone();
@@ -50,7 +59,9 @@ pub(crate) fn status_of(
         .iter()
         .filter(|(name, service)| only.map_or(!service.is_removed(), |only| only == *name));
     let (mut system, services): (Vec<_>, Vec<_>) = services
-        .map(|(name, service)| service_status(context, fleet, name, service, view.as_ref()))
+        .map(|(name, service)| {
+            service_status(context, fleet, name, service, view.as_ref(), is_brief)
+        })
         .partition(v1::ServiceStatus::is_system);
     let (stale, stale_reason, missing) = Stale::fields(stale);
     let profiles = view.as_ref().map(|view| view.profiles.present(fleet)).unwrap_or_default();
@@ -96,6 +107,7 @@ fn service_status(
     name: &ServiceName,
     service: &Service,
     view: Option<&LeaderView>,
+    is_brief: bool,
 ) -> v1::ServiceStatus {
     let holds =
         view.iter().flat_map(|view| &view.holds).filter(|timed| timed.hold.service == *name);
@@ -116,10 +128,10 @@ fn service_status(
             .flat_map(|(sightings, now)| gate_statuses(fleet, sightings, *now, rollout));
         v1::Rollout { gates: gates.map(Into::into).collect(), ..rollout.clone().into() }
     };
-    let hosts: Vec<_> = fleet
-        .hosts_declaring(name)
-        .map(|member| host_status(fleet, (name, service), member, view))
-        .collect();
+    let hosts =
+        fleet.hosts_declaring(name).map(|member| host_status(fleet, (name, service), member, view));
+    let is_large = fleet.hosts_declaring(name).nth(brief::GROUP_ABOVE).is_some();
+    let hosts = if is_brief && is_large { brief::group(hosts) } else { hosts.collect() };
 
     v1::ServiceStatus {
         service: name.to_string(),
@@ -320,6 +332,7 @@ fn host_status(
             .then(|| super::system::of_host(host_service, target.or(service.last_completed()))),
         last_failure: last_failure
             .map(|(release, failure)| failure_to_wire(host, Some(release), failure)),
+        similar: Vec::new(),
         part: active
             .and_then(|active| active.parts.get(host))
             .map_or(v1::PartState::Unspecified, |part| part.state.into())

@@ -18,7 +18,7 @@ use tonic::transport::{Channel, Endpoint};
 
 use super::{Address, Attempt, Timeouts, error::root_cause};
 use crate::{
-    CONNECTION_WINDOW_BYTES, MESSAGE_LIMIT_BYTES, Signing,
+    CONNECTION_WINDOW_BYTES, MESSAGE_LIMIT_BYTES, RESPONSE_LIMIT_BYTES, Signing,
     v1::deployinator_client::DeployinatorClient,
 };
 
@@ -178,7 +178,7 @@ impl Agents {
             None => self.dial(agent, limit.min(self.timeouts.connect)).await?,
         };
         Ok(DeployinatorClient::new(Signing::new(channel, self.tls.clone()))
-            .max_decoding_message_size(MESSAGE_LIMIT_BYTES)
+            .max_decoding_message_size(RESPONSE_LIMIT_BYTES)
             .max_encoding_message_size(MESSAGE_LIMIT_BYTES))
     }
 

@@ -62,6 +62,7 @@ impl Default for Timeouts {
 pub struct Client {
     agents: Arc<Agents>,
     sanitizes_responses: bool,
+    is_brief: bool,
 }
 
 impl Client {
@@ -77,6 +78,7 @@ impl Client {
         Self {
             agents: Arc::new(Agents::new(addresses, timeouts, None)),
             sanitizes_responses: false,
+            is_brief: false,
         }
     }
 
@@ -87,7 +89,14 @@ impl Client {
         Self {
             agents: Arc::new(Agents::new(addresses, Timeouts::default(), Some(credentials))),
             sanitizes_responses: false,
+            is_brief: false,
         }
+    }
+
+    /// Asks for [brief](crate::brief) statuses, and for histories without the hosts' parts.
+    #[must_use]
+    pub fn brief(self) -> Self {
+        Self { is_brief: true, ..self }
     }
 
     /// Makes all responses [safe to print](Texts::sanitize).

@@ -25,11 +25,14 @@ impl Client {
         &self,
         service: Option<&ServiceName>,
     ) -> Result<v1::StatusResponse, ClientError> {
-        let request = v1::StatusRequest { service: service.map(ToString::to_string) };
+        let request =
+            v1::StatusRequest { service: service.map(ToString::to_string), brief: self.is_brief };
         let attempted =
             service.map_or_else(|| "status".to_owned(), |service| format!("status of {service}"));
         let call = async |mut stub: Stub<Signing>| stub.status(request.clone()).await;
-        let status = self.read(attempted, call).await?;
+        let mut status = self.read(attempted, call).await?;
+        status.ungroup();
+
         if status.dynamic_inventory && !status.stale {
             let hosts =
                 status.with_system().flat_map(|it| &it.hosts).filter(|it| it.silent_ms.is_none());
@@ -58,7 +61,8 @@ impl Client {
         service: &ServiceName,
         limit: u32,
     ) -> Result<v1::HistoryResponse, ClientError> {
-        let request = v1::HistoryRequest { service: service.to_string(), limit };
+        let request =
+            v1::HistoryRequest { service: service.to_string(), limit, brief: self.is_brief };
         let call = async |mut stub: Stub<Signing>| stub.history(request.clone()).await;
         self.read(format!("history of {service}"), call).await
     }

@@ -71,11 +71,15 @@ impl Source for WatchSource {
     async fn open(&self, mut stub: Stub<Signing>) -> Result<Streaming<Self::Message>, Status> {
         let rollout = self.rollout.map(|rollout| rollout.0);
         let after = self.after;
-        let request = v1::WatchRequest { service: self.service.to_string(), rollout, after };
+        let request =
+            v1::WatchRequest { service: self.service.to_string(), rollout, after, brief: true };
         Ok(stub.watch(request).await?.into_inner())
     }
 
-    fn item(message: Self::Message) -> Option<Self::Item> {
+    fn item(mut message: Self::Message) -> Option<Self::Item> {
+        if let Some(watch_response::Item::Picture(status)) = &mut message.item {
+            status.ungroup();
+        }
         message.item
     }
 

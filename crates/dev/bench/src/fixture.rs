@@ -160,7 +160,7 @@ impl Fixture {
     pub(crate) async fn client(&self, number: usize) -> Result<DeployinatorClient<api::Signing>> {
         let address = self.fleet.agents[number].address;
         let client = DeployinatorClient::new(trust::connect(address).await?);
-        Ok(client.max_decoding_message_size(api::MESSAGE_LIMIT_BYTES))
+        Ok(client.max_decoding_message_size(api::RESPONSE_LIMIT_BYTES))
     }
 
     /// Pushes a release through one agent.
@@ -215,6 +215,7 @@ impl Fixture {
                     service: SERVICE.into(),
                     rollout: Some(push.rollout),
                     after: after.take(),
+                    brief: true,
                 };
                 match exit_code(client, request).await {
                     // Retry, as the CLI does.

@@ -339,7 +339,7 @@ impl Demo {
         drop(fleet);
         let mut client = DeployinatorClient::new(trust::connect(address).await?);
         let history = client
-            .history(HistoryRequest { service: SERVICE.to_owned(), limit: 0 })
+            .history(HistoryRequest { service: SERVICE.to_owned(), limit: 0, brief: false })
             .await?
             .into_inner();
         let pushed = history

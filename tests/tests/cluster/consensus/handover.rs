@@ -38,7 +38,8 @@ async fn assert_fresh_until_handover(
     let agent = &fixture.fleet.agents[number];
     let mut client = client(agent.address).await?;
     loop {
-        let status = client.status(v1::StatusRequest { service: None }).await?.into_inner();
+        let status =
+            client.status(v1::StatusRequest { service: None, brief: false }).await?.into_inner();
         ensure!(!status.stale, "the status from {} is stale: {}", agent.host, status.stale_reason);
         if status.leader.is_some_and(|current| current != leader) {
             return Ok(());

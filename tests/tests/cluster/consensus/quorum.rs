@@ -162,7 +162,8 @@ async fn bootstrap_waits_for_and_reports_missing_host() -> Result<()> {
     fixture.fleet.start(1)?;
     let refused = tests::poll_until("an agent reports that h3 is missing", async || {
         let mut client = client(fixture.fleet.agents[0].address).await.ok()?;
-        let refusal = client.status(v1::StatusRequest { service: None }).await.err()?;
+        let refusal =
+            client.status(v1::StatusRequest { service: None, brief: false }).await.err()?;
         refusal.message().contains("h3").then_some(refusal)
     });
     let refusal = refused.await?;

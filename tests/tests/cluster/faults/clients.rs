@@ -29,7 +29,7 @@ fn slow_release() -> Recipe {
 }
 
 fn watch_request(rollout: u64) -> v1::WatchRequest {
-    v1::WatchRequest { service: SERVICE.into(), rollout: Some(rollout), after: None }
+    v1::WatchRequest { service: SERVICE.into(), rollout: Some(rollout), after: None, brief: false }
 }
 
 /// Reads a watch to its end, and checks that events are ordered and unique. Reported gaps are
@@ -161,9 +161,10 @@ async fn oversized_requests_are_refused_during_rollout() -> Result<()> {
         "bootstrap",
         &client.cluster_bootstrap(request).await.expect_err("oversized request"),
     );
-    let request = v1::StatusRequest { service: Some(long.clone()) };
+    let request = v1::StatusRequest { service: Some(long.clone()), brief: false };
     assert_refused("status", &client.status(request).await.expect_err("oversized request"));
-    let request = v1::WatchRequest { service: long.clone(), rollout: None, after: None };
+    let request =
+        v1::WatchRequest { service: long.clone(), rollout: None, after: None, brief: false };
     assert_refused("watch", &client.watch(request).await.expect_err("oversized request"));
     // A message above the transport's size limit is not even read.
     let request =

@@ -102,8 +102,12 @@ async fn lagging_agent_does_not_deny_an_unseen_rollout() -> Result<()> {
     network.cut(lagging);
     let release = fixture.release(&Recipe::good("release-2"))?;
     let push = fixture.push_at(leader, &release, Some(policy())).await??;
-    let request =
-        v1::WatchRequest { service: SERVICE.into(), rollout: Some(push.rollout), after: None };
+    let request = v1::WatchRequest {
+        service: SERVICE.into(),
+        rollout: Some(push.rollout),
+        after: None,
+        brief: false,
+    };
     let refused = client(fixture.fleet.agents[lagging].address).await?.watch(request).await.err();
     let refused = refused.context("the agent accepted a watch of an unseen rollout")?;
     assert_eq!(

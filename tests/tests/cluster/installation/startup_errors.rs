@@ -247,7 +247,7 @@ async fn cluster_name_mismatch_prevents_joining() -> Result<()> {
         .await?;
         let mut client = client(agent.address).await?;
         let refusal = client
-            .status(api::v1::StatusRequest { service: None })
+            .status(api::v1::StatusRequest { service: None, brief: false })
             .await
             .expect_err("the agent has no cluster");
         assert_eq!(tests::exit_code_of(&refusal), Some(69), "{refusal:?}");

@@ -305,7 +305,8 @@ async fn abort_reverts_updated_hosts() -> Result<()> {
     };
     client(fixture.fleet.agents[2].address).await?.abort(abort).await?;
     // During the rollback, a watch without a rollout id follows the aborted rollout.
-    let default_watch = v1::WatchRequest { service: SERVICE.into(), rollout: None, after: None };
+    let default_watch =
+        v1::WatchRequest { service: SERVICE.into(), rollout: None, after: None, brief: false };
     let mut default_watch =
         client(fixture.fleet.agents[1].address).await?.watch(default_watch).await?.into_inner();
     let ended = watch.wait_for_end().await?;

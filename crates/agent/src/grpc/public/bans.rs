@@ -1,7 +1,7 @@
 //! The calls for managing bans. Bans are enforced where callers are identified: in
 //! `auth::principal`, `auth::signed_calls` and the `tls` crate.
 
-use api::{Call, Stale, refusal, v1};
+use api::{Stale, refusal, v1};
 use model::fleet::{Ban, BanRecord, Fleet, Operator, Rollout};
 use tonic::Status;
 
@@ -22,10 +22,7 @@ impl Dispatcher {
                 "set transport.tls on all hosts",
             );
         };
-        let plaintext = self
-            .query_status(self.internal_call(Call::Status, v1::StatusRequest::default()))
-            .await?
-            .plaintext;
+        let plaintext = self.own_status(None).await?.plaintext;
         if !plaintext.is_empty() {
             return refused(
                 format!("callers can connect to {} without TLS", plaintext.join(", ")),

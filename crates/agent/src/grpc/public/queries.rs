@@ -21,7 +21,7 @@ use crate::{
     membership::local_view::local_view,
     status::{
         Source,
-        response::{status, status_of},
+        response::{Scope, status, status_of},
     },
 };
 
@@ -32,6 +32,7 @@ impl Dispatcher {
         incoming: Incoming<v1::StatusRequest>,
     ) -> Result<v1::StatusResponse, Status> {
         let only = api::service(incoming.message.service.as_deref())?;
+        let scope = Scope { only: only.as_ref(), is_brief: incoming.message.brief };
         let forward =
             async |mut agent: Client, request| Ok(agent.status(request).await?.into_inner());
         self.route(&incoming, forward, async |membership, source| {
@@ -40,19 +41,22 @@ impl Dispatcher {
                 && !membership.link.has_replica()
                 && let Ok(fleet) = local_view(self.context(), &membership)
             {
-                return status_of(self.context(), &membership.link, &fleet, only.as_ref(), source);
+                return status_of(self.context(), &membership.link, &fleet, scope, source);
             }
-            status(self.context(), &membership.link, only.as_ref(), source)
+            status(self.context(), &membership.link, scope, source)
         })
         .await
     }
 
-    /// Queries the status of one service, or of all, on this agent's own behalf.
+    /// Queries the brief status of one service, or of all, on this agent's own behalf.
     pub(crate) async fn own_status(
         &self,
         service: Option<String>,
     ) -> Result<v1::StatusResponse, Status> {
-        self.query_status(self.internal_call(Call::Status, v1::StatusRequest { service })).await
+        let request = v1::StatusRequest { service, brief: true };
+        let mut status = self.query_status(self.internal_call(Call::Status, request)).await?;
+        status.ungroup();
+        Ok(status)
     }
 
     /// The status to use for checks before a proposal. Empty if the status cannot be obtained.
@@ -64,9 +68,12 @@ impl Dispatcher {
         service: Option<&ServiceName>,
     ) -> v1::StatusResponse {
         let response = match (self.context().leadership.view(), self.membership()) {
-            (Some(view), Ok(membership)) => {
-                status(self.context(), &membership.link, service, Source::Leader(view))
-            }
+            (Some(view), Ok(membership)) => status(
+                self.context(),
+                &membership.link,
+                Scope { only: service, is_brief: false },
+                Source::Leader(view),
+            ),
             // Boxed, or the future of a push is nested too deeply for the compiler.
             _ => Box::pin(self.own_status(service.map(ToString::to_string))).await,
         };
@@ -79,11 +86,10 @@ impl Dispatcher {
         incoming: Incoming<v1::HistoryRequest>,
     ) -> Result<v1::HistoryResponse, Status> {
         let service = service_name(&incoming.message.service)?;
-        let limit = incoming.message.limit;
         let forward =
             async |mut agent: Client, request| Ok(agent.history(request).await?.into_inner());
         self.route(&incoming, forward, async |membership, source| {
-            history(&membership, &service, limit, source)
+            history(&membership, &service, &incoming.message, source)
         })
         .await
     }

@@ -65,10 +65,7 @@ impl Dispatcher {
             let cluster = self
                 .query_cluster(self.internal_call(Call::ClusterShow, v1::ClusterShowRequest {}))
                 .await?;
-            let mut without_tls = self
-                .query_status(self.internal_call(Call::Status, v1::StatusRequest::default()))
-                .await?
-                .plaintext;
+            let mut without_tls = self.own_status(None).await?.plaintext;
             let unreachable = cluster.hosts.into_iter().filter(|host| host.quiet_ms.is_none());
             without_tls.extend(unreachable.map(|host| host.host).chain(cluster.silent));
             without_tls.extend(

@@ -140,7 +140,7 @@ impl Dispatcher {
         if source.contains('/') {
             return Ok(None);
         }
-        let request = v1::HistoryRequest { service: service.to_string(), limit: 0 };
+        let request = v1::HistoryRequest { service: service.to_string(), limit: 0, brief: true };
         let history = self.query_history(self.internal_call(Call::History, request)).await?;
         let mut targets = history.rollouts.into_iter().filter_map(|rollout| rollout.target);
         Ok(targets.find(|target| target.id == source).map(Release::try_from).transpose()?)

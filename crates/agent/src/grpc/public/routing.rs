@@ -267,7 +267,7 @@ where
 {
     fn send(&self, address: SocketAddr, forwarded: Forwarded) -> P {
         let client = DeployinatorClient::new(self.membership.link.connections().get(address))
-            .max_decoding_message_size(api::MESSAGE_LIMIT_BYTES);
+            .max_decoding_message_size(api::RESPONSE_LIMIT_BYTES);
         (self.forward)(
             client,
             forwarded.mark(self.incoming.message.clone(), self.incoming.warrant.as_ref()),

@@ -53,7 +53,8 @@ impl Dispatcher {
     }
 
     async fn find_rollout(&self, service: &str, id: u64) -> Option<v1::Rollout> {
-        let request = v1::HistoryRequest { service: service.to_owned(), limit: LOOKUP_DEPTH };
+        let request =
+            v1::HistoryRequest { service: service.to_owned(), limit: LOOKUP_DEPTH, brief: true };
         let history = Box::pin(self.query_history(self.internal_call(Call::History, request)));
         let history = tokio::time::timeout(LOOKUP_TIMEOUT, history).await.ok()?.ok()?;
         history.rollouts.into_iter().find(|rollout| rollout.id == id)

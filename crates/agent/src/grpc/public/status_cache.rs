@@ -2,14 +2,14 @@
 //! the leader.
 
 use std::{
-    collections::BTreeMap,
+    collections::HashMap,
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 
 use crate::{membership::handle::Membership, tasks::Tasks};
 use api::v1;
-use model::{Revision, ServiceName, fleet::Fleet};
+use model::{Revision, fleet::Fleet};
 use tokio::{
     sync::{Notify, watch},
     time::{Instant, sleep_until, timeout},
@@ -32,7 +32,7 @@ type Cached = Option<Arc<v1::StatusResponse>>;
 /// The status of each watched service. Clones share it.
 #[derive(Clone, Default)]
 pub(crate) struct StatusCache {
-    entries: Arc<Mutex<BTreeMap<Option<ServiceName>, Entry>>>,
+    entries: Arc<Mutex<HashMap<v1::StatusRequest, Entry>>>,
 }
 
 #[derive(Clone)]
@@ -49,13 +49,13 @@ pub(crate) struct Subscription {
 }
 
 impl StatusCache {
-    /// Keeps the status of `service`, or of all services, fresh until the subscription is dropped.
+    /// Keeps the response to `request` fresh until the subscription is dropped.
     /// `fetch` queries the current status.
     pub(crate) fn subscribe<F, A>(
         &self,
         membership: &Membership,
         tasks: &Tasks,
-        service: Option<ServiceName>,
+        request: v1::StatusRequest,
         fetch: F,
     ) -> Subscription
     where
@@ -64,7 +64,7 @@ impl StatusCache {
     {
         let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
         let existing =
-            entries.get(&service).filter(|existing| existing.status.receiver_count() > 0);
+            entries.get(&request).filter(|existing| existing.status.receiver_count() > 0);
         if let Some(Entry { status, refresh_now }) = existing {
             let mut status = status.subscribe();
             // A new subscriber gets the cached status at once.
@@ -73,7 +73,7 @@ impl StatusCache {
         }
         let (status, receiver) = watch::channel(None);
         let fresh = Entry { status, refresh_now: Arc::default() };
-        entries.insert(service, fresh.clone());
+        entries.insert(request, fresh.clone());
         tasks.spawn("status cache", refresh(membership.link.node().state(), fetch, fresh.clone()));
         Subscription { status: receiver, refresh_now: fresh.refresh_now }
     }

@@ -41,7 +41,7 @@ impl Promotion {
                 Some("push the system's path"),
             ));
         }
-        let client = connection::client_of(fleet, &context.options).await?.for_printing();
+        let client = connection::client_of(fleet, &context.options).await?.for_printing().brief();
         Self::read(client, fleet, named).await.map_err(|failure| in_fleet(fleet, failure))
     }
 

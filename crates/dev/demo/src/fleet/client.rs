@@ -35,7 +35,9 @@ impl Fleet {
         let address = self.agents[number].address;
         let request = async {
             let mut client = DeployinatorClient::new(trust::connect(address).await?);
-            anyhow::Ok(client.status(StatusRequest { service: None }).await?.into_inner())
+            anyhow::Ok(
+                client.status(StatusRequest { service: None, brief: false }).await?.into_inner(),
+            )
         };
         timeout(REQUEST_TIMEOUT, request)
             .await

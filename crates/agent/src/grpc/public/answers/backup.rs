@@ -74,7 +74,8 @@ pub(in crate::grpc) fn backup(
         state_bytes: 0,
         state_checksum: String::new(),
     };
-    let file = backup::write(&metadata, &fleet).map_err(|error| unwritable(&error))?;
+    let file = atomicfile::blocking(|| backup::write(&metadata, &fleet))
+        .map_err(|error| unwritable(&error))?;
     let (stale, stale_reason, missing) = Stale::fields(stale);
     let first = v1::Backup {
         cluster: metadata.cluster.to_string(),

@@ -12,16 +12,23 @@ use crate::{
 pub(in crate::grpc) fn history(
     membership: &Membership,
     service: &ServiceName,
-    limit: u32,
+    request: &v1::HistoryRequest,
     source: Source,
 ) -> Result<v1::HistoryResponse, Status> {
     let fleet = membership.link.node().state().borrow().clone();
     let service = find_service(&fleet, service)?;
-    let limit = if limit == 0 { usize::MAX } else { limit as usize };
-    let rollouts = service.rollouts().values().rev().take(limit);
+    let limit = if request.limit == 0 { usize::MAX } else { request.limit as usize };
+    let rollouts = service.rollouts().values().rev().take(limit).map(|rollout| {
+        let mut rollout = Rollout::clone(rollout);
+        if request.brief {
+            rollout.parts.clear();
+        }
+        rollout.into()
+    });
+
     let (stale, stale_reason, missing) = Stale::fields(source.into_parts().1);
     Ok(v1::HistoryResponse {
-        rollouts: rollouts.map(|rollout| Rollout::clone(rollout).into()).collect(),
+        rollouts: rollouts.collect(),
         stale,
         stale_reason,
         missing,

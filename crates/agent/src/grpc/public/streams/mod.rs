@@ -6,7 +6,7 @@ mod sender;
 use std::{sync::Arc, time::Duration};
 
 use api::{
-    refusal,
+    Call, refusal,
     v1::{self, Cursor, Gap, events_response, watch_response::Item},
 };
 use model::{
@@ -129,14 +129,15 @@ async fn send_events(
     loop {
         let NewEvents { gap, events, revision } =
             NewEvents::since(&state.borrow_and_update(), cursor);
-        if let Some(gap) = gap
-            && resumed
-        {
-            sender.send(v1::EventsResponse { item: Some(events_response::Item::Gap(gap)) }).await?;
-        }
+        let gap = gap.filter(|_| resumed);
         // From here on the stream must be complete, so a reader that falls behind is sent a gap.
         resumed = true;
         for event in events {
+            if let Some(gap) = gap_before(&event, gap) {
+                sender
+                    .send(v1::EventsResponse { item: Some(events_response::Item::Gap(gap)) })
+                    .await?;
+            }
             cursor = cursor_of(&event);
             if is_wanted(&event) {
                 let item = Some(events_response::Item::Event((&*event).into()));
@@ -203,9 +204,15 @@ fn cursor_of(event: &Event) -> Cursor {
 }
 
 fn gap(fleet: &Fleet, cursor: Cursor) -> Option<Gap> {
-    let lost = cursor.revision < fleet.last_evicted.0;
-    let first = fleet.events.front()?;
-    if lost { Some(Gap { resumes_at: Some(cursor_of(first)) }) } else { None }
+    if cursor.revision >= fleet.last_evicted.0 {
+        return None;
+    }
+    Some(Gap { resumes_at: Some(cursor_of(fleet.first_recent_event()?)) })
+}
+
+/// The gap follows the older decisions, so that the stream is complete after it.
+fn gap_before(event: &Event, gap: Option<Gap>) -> Option<Gap> {
+    gap.filter(|gap| gap.resumes_at == Some(cursor_of(event)))
 }
 
 pub(crate) async fn watch(
@@ -232,7 +239,14 @@ async fn local_watch(
     let before = Cursor::end_of(Revision(rollout.0.saturating_sub(1)));
     let from = request.after.unwrap_or(before);
     let services = outcome::services(&membership.link.node().state().borrow(), &service, rollout);
-    let watcher = Watcher { dispatcher: dispatcher.clone(), membership, services, rollout, sender };
+    let watcher = Watcher {
+        dispatcher: dispatcher.clone(),
+        membership,
+        services,
+        rollout,
+        is_brief: request.brief,
+        sender,
+    };
     tokio::spawn(async move {
         // Ends when the client disconnects or has received the outcome.
         let _ = watcher.run(from).await;
@@ -293,6 +307,7 @@ struct Watcher {
     /// A joint push has several services, in the order given.
     services: Vec<ServiceName>,
     rollout: RolloutId,
+    is_brief: bool,
     sender: Sender<v1::WatchResponse>,
 }
 
@@ -302,16 +317,18 @@ impl Watcher {
         let is_joint = self.services.len() > 1;
         let only = if is_joint { None } else { self.services.first() };
         let dispatcher = self.dispatcher.clone();
-        let service = only.map(ToString::to_string);
+        let request =
+            v1::StatusRequest { service: only.map(ToString::to_string), brief: self.is_brief };
+        let query = request.clone();
         let fetch = move || {
             let dispatcher = dispatcher.clone();
-            let service = service.clone();
-            async move { dispatcher.own_status(service).await }
+            let call = dispatcher.internal_call(Call::Status, query.clone());
+            async move { dispatcher.query_status(call).await }
         };
         let mut statuses = self.dispatcher.backend().status_cache.subscribe(
             &self.membership,
             &self.dispatcher.backend().handle.context().tasks,
-            only.cloned(),
+            request,
             fetch,
         );
 
@@ -332,10 +349,10 @@ impl Watcher {
                 )
             };
             let was_gap = gap.is_some();
-            if let Some(gap) = gap {
-                self.send(Item::Gap(gap)).await?;
-            }
             for event in events {
+                if let Some(gap) = gap_before(&event, gap) {
+                    self.send(Item::Gap(gap)).await?;
+                }
                 cursor = cursor_of(&event);
                 if event.service.as_ref().is_some_and(|service| self.services.contains(service)) {
                     self.send(Item::Event((&*event).into())).await?;
