@@ -298,7 +298,7 @@ pub(crate) async fn measure_usage(
 
 /// A process's CPU time, to 10 ms. The finer per-thread counters would miss threads that have
 /// exited.
-fn cpu_time(pid: u32) -> Result<Duration> {
+pub(crate) fn cpu_time(pid: u32) -> Result<Duration> {
     let path = format!("/proc/{pid}/stat");
     let text = fs::read_to_string(&path).with_context(|| format!("read {path}"))?;
     let (_, fields) = text.rsplit_once(") ").with_context(|| format!("parse {path}"))?;
@@ -309,7 +309,7 @@ fn cpu_time(pid: u32) -> Result<Duration> {
 }
 
 /// A process's resident memory and its anonymous part, in MB.
-fn memory(pid: u32) -> Result<(f64, f64)> {
+pub(crate) fn memory(pid: u32) -> Result<(f64, f64)> {
     let path = format!("/proc/{pid}/status");
     let text = fs::read_to_string(&path).with_context(|| format!("read {path}"))?;
     let field = |name: &str| {

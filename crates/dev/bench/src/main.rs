@@ -28,6 +28,7 @@ mod report;
 mod responder;
 mod scale;
 mod spread;
+mod stand_ins;
 mod stats;
 mod tls;
 mod traffic;
@@ -58,8 +59,16 @@ struct Arguments {
     /// How many agents `scale` starts; each takes about 5 MB.
     #[arg(long, value_name = "N", default_value_t = 1000, value_parser = clap::value_parser!(u16).range(10..=1200))]
     agents: u16,
-    /// The agents' `timers.sighting` in `scale`. A host is silent after five intervals. Raise it
-    /// if idle agents saturate the machine.
+    /// The fleets of `stand-ins`, each as HOSTSxSERVICES.
+    #[arg(
+        long,
+        value_name = "SIZES",
+        value_delimiter = ',',
+        default_value = "250x1,500x1,1000x1,2000x1,4000x1,8000x1,250x10,1000x10,2000x10"
+    )]
+    fleets: Vec<String>,
+    /// The agents' `timers.sighting` in `scale` and `stand-ins`. A host is silent after five
+    /// intervals. Raise it if idle agents saturate the machine.
     #[arg(long, value_name = "SECONDS", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=60))]
     sighting: u16,
     /// Write the result as JSON to this file as well.
@@ -125,6 +134,8 @@ enum Part {
     Peers,
     /// A thousand agents on this machine.
     Scale,
+    /// Five voters with thousands of stand-in hosts.
+    StandIns,
     /// Uploads and transfers between hosts, compared with one origin and with rsync. Needs root.
     Spread,
     /// Releases of many files, whole and after a small change, compared with rsync. Needs root.
@@ -134,7 +145,7 @@ enum Part {
 }
 
 impl Part {
-    const ALL: [Self; 17] = [
+    const ALL: [Self; 18] = [
         Self::Deploy,
         Self::Caddy,
         Self::Overhead,
@@ -149,6 +160,7 @@ impl Part {
         Self::Beside,
         Self::Peers,
         Self::Scale,
+        Self::StandIns,
         Self::Spread,
         Self::Files,
         Self::Image,
@@ -170,6 +182,7 @@ impl Part {
             Self::Beside => "Blue-green updates",
             Self::Peers => "Compared with a script and Ansible",
             Self::Scale => "Many agents",
+            Self::StandIns => "Thousands of stand-in hosts",
             Self::Spread => "Uploads and transfers between hosts",
             Self::Files => "Releases of many files",
             Self::Image => "Container images",
@@ -182,6 +195,7 @@ struct Run {
     part: Part,
     quick: bool,
     agents: usize,
+    fleets: Vec<String>,
     sighting_s: u16,
     programs: Option<PathBuf>,
     dir: PathBuf,
@@ -222,6 +236,7 @@ impl Run {
             Part::Beside => beside::measure(self).await,
             Part::Peers => peers::measure(self).await,
             Part::Scale => scale::measure(self).await,
+            Part::StandIns => stand_ins::measure(self).await,
             Part::Spread => spread::measure(self).await,
             Part::Files => spread::files::measure(self).await,
             Part::Image => spread::image::measure(self).await,
@@ -268,6 +283,7 @@ async fn bench(arguments: Arguments) -> Result<()> {
             part,
             quick: arguments.quick,
             agents: arguments.agents.into(),
+            fleets: arguments.fleets.clone(),
             sighting_s: arguments.sighting,
             programs: arguments.programs.clone(),
             dir: arguments.dir.clone(),

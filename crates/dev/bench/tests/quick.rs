@@ -10,7 +10,7 @@ use std::{
 use serde_json::Value;
 
 /// Every part, with its minimum number of figures.
-const PARTS: [(&str, usize); 17] = [
+const PARTS: [(&str, usize); 18] = [
     // Needs the Nomad of `cargo xtask bench`.
     ("deploy", 0),
     // Needs its Caddy.
@@ -28,6 +28,7 @@ const PARTS: [(&str, usize); 17] = [
     ("beside", 4),
     ("peers", 2),
     ("scale", 4),
+    ("stand_ins", 1),
     // Needs root and rsync.
     ("spread", 0),
     ("files", 0),
