@@ -12,6 +12,7 @@ let
   unit = types.submodule {
     options = {
       description = text;
+      preStart = text;
       script = text;
       wantedBy = list;
       requiredBy = list;

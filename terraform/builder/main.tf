@@ -52,8 +52,9 @@ locals {
   cache   = "s3://${aws_s3_bucket.releases.id}?region=${local.region}"
   channel = "s3://${aws_s3_bucket.releases.id}/${var.channel}"
 
+  # A new key here would replace every existing builder.
   settings = {
-    organisation       = var.organisation
+    organisation       = join("/", compact([var.organisation, var.repository]))
     token_secret       = var.token_secret
     signing_key_secret = var.signing_key_secret
     cache              = local.cache
@@ -65,7 +66,7 @@ locals {
     # Unique even where two builders have the same name, and the same for an instance that replaces this one.
     runner_name = aws_s3_bucket.releases.id
   }
-  userdata = templatefile("${path.module}/userdata.sh.tftpl", merge(local.settings, { files = local.files }))
+  userdata = templatefile("${path.module}/userdata.sh.tftpl", merge(local.settings, { files = local.files, disk_gb = var.disk_gb }))
 
   # Not every NixOS image unpacks gzip. EC2 takes 16 KB, and Base64 has 4 characters for 3 bytes.
   is_plain = length(base64encode(local.userdata)) * 3 / 4 <= 16384

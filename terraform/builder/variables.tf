@@ -31,7 +31,7 @@ variable "subnet_id" {
 
 variable "organisation" {
   type        = string
-  description = "GitHub organisation that the runner serves. Every workflow can deploy, so use private repositories only."
+  description = "GitHub organisation that the runner serves. Every workflow on it can sign and publish releases and systems, so use private repositories only."
 
   validation {
     condition     = can(regex("^[A-Za-z0-9-]+$", var.organisation))
@@ -39,10 +39,21 @@ variable "organisation" {
   }
 }
 
+variable "repository" {
+  type        = string
+  default     = null
+  description = "Limits the runner to this repository of the organisation. By default it joins the organisation's default runner group."
+
+  validation {
+    condition     = var.repository == null || can(regex("^[A-Za-z0-9_.-]+$", var.repository))
+    error_message = "Give the repository's name alone, such as shop, without the organisation."
+  }
+}
+
 variable "token_secret" {
   type        = string
   default     = "/builder/github-token"
-  description = "Parameter Store name of an access token that can register organisation runners."
+  description = "Parameter Store name of a fine-grained access token that can register the runner; see README.md."
 
   validation {
     condition     = can(regex("^/[A-Za-z0-9_./-]+$", var.token_secret))

@@ -54,6 +54,39 @@ run "a_builder" {
   }
 }
 
+run "upgrade_and_larger_disk_keep_the_instance" {
+  variables {
+    disk_gb = 200
+  }
+
+  assert {
+    condition = jsonencode(terraform_data.settings.triggers_replace) == jsonencode([{
+      cache              = "s3://builder-1?region=eu-west-1"
+      channel            = "s3://builder-1/web/stable"
+      cli_source         = null
+      label              = "builder"
+      organisation       = "acme"
+      public_key         = var.public_key
+      region             = "eu-west-1"
+      runner_name        = "builder-1"
+      signing_key_secret = "/builder/signing-key"
+      token_secret       = "/builder/github-token"
+    }, null])
+    error_message = "Any other value than that of 0.5.0 replaces existing builders."
+  }
+}
+
+run "one_repository" {
+  variables {
+    repository = "shop"
+  }
+
+  assert {
+    condition     = strcontains(output.userdata, "organisation = \"acme/shop\";")
+    error_message = "The runner registers with the repository."
+  }
+}
+
 run "its_first_boot" {
   variables {
     name = "jobs"
@@ -110,6 +143,7 @@ run "wrong_values" {
   variables {
     name               = "Builder"
     organisation       = "https://github.com/acme"
+    repository         = "acme/shop"
     token_secret       = "github-token"
     signing_key_secret = "signing-key"
     public_key         = "builds-1:mXLl3qtKrWNPKXhcWMUDLFUVHTJrSjBBlKLHSK3nkTqXtKrWNPKXhcWMUDLFUVHTJrSjBBlKLHSK3nkToA=="
@@ -119,7 +153,7 @@ run "wrong_values" {
   }
 
   expect_failures = [
-    var.name, var.organisation, var.token_secret, var.signing_key_secret, var.public_key, var.channel, var.reader_account_ids, var.disk_gb,
+    var.name, var.organisation, var.repository, var.token_secret, var.signing_key_secret, var.public_key, var.channel, var.reader_account_ids, var.disk_gb,
   ]
 }
 

@@ -128,33 +128,61 @@ fn runner_uses_host_name_and_builds_flakes_on_disk() -> Result<()> {
     Ok(())
 }
 
-#[test]
-fn terraform_builder_has_auto_upgrade_name_and_label() -> Result<()> {
-    let fixture = NixosFixture::new()?;
+/// The configuration that Terraform's userdata writes, for a disk of 100 GB.
+fn terraform_builder() -> Result<String> {
     let template = fs::read_to_string(format!("{ROOT}/terraform/builder/userdata.sh.tftpl"))?;
     let (_, rest) =
         template.split_once("cat > configuration.nix <<'END_OF_FILE'\n").context("missing file")?;
     let (module, _) = rest.split_once("END_OF_FILE").context("missing end of the file")?;
     // Render the Terraform template, replacing each variable with its own name.
-    let module = module
+    Ok(module
         .replace("%{ if cli_source != null ~}", "")
         .replace("%{ endif ~}", "")
         .replace(r#"builtins.fetchTarball "${cli_source}""#, ROOT)
-        .replace("\"${", "\"")
+        .replace("${disk_gb}", "100")
+        .replace("${token_secret}", "token_secret")
+        .replace("${", "")
         .replace("}\"", "\"")
         .replace("./image.nix", "")
-        .replace("./deployinator/", &format!("{ROOT}/nixos/"));
+        .replace("./deployinator/", &format!("{ROOT}/nixos/")))
+}
+
+#[test]
+fn terraform_builder_collects_garbage_on_a_short_disk() -> Result<()> {
+    let settings = NixosFixture::new()?.eval(&terraform_builder()?, "nix.settings")?;
+    assert_eq!(settings["min-free"], 10_u64 << 30);
+    assert_eq!(settings["max-free"], 25_u64 << 30);
+    Ok(())
+}
+
+#[test]
+fn terraform_builder_logs_its_start_to_the_console() -> Result<()> {
+    let units = NixosFixture::new()?.eval(&terraform_builder()?, "systemd.services")?;
+    for name in ["deployinator-builder-secrets", "github-runner-deployinator"] {
+        let service = &units[name]["serviceConfig"];
+        assert_eq!(service["StandardOutput"], "journal+console", "{name}");
+        assert!(service["StandardError"].is_null(), "{name} should send errors there too");
+    }
+    Ok(())
+}
+
+#[test]
+fn terraform_builder_has_auto_upgrade_name_and_label() -> Result<()> {
+    let fixture = NixosFixture::new()?;
+    let module = terraform_builder()?;
     assert_eq!(fixture.eval(&module, "system.autoUpgrade.enable")?, json!(true));
     let runner = fixture.eval(&module, RUNNER)?;
     assert_eq!(
         (&runner["name"], &runner["extraLabels"]),
         (&json!("runner_name"), &json!(["label"]))
     );
-    assert_eq!(runner["extraEnvironment"], json!({ "AWS_REGION": "region" }));
     assert_eq!(
-        runner["extraPackages"][1],
-        path_str(&fixture.nix.path("programs")),
-        "the CLI should be on the PATH"
+        runner["extraEnvironment"],
+        json!({ "AWS_REGION": "region", "BUILDER_CHANNEL": "channel" })
     );
+    let packages = runner["extraPackages"].as_array().context("missing packages")?;
+    for package in [path_str(&fixture.nix.path("programs")), "/programs/awscli2"] {
+        assert!(packages.contains(&json!(package)), "{package} should be on the PATH");
+    }
     Ok(())
 }
