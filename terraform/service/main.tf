@@ -50,6 +50,14 @@ resource "aws_lb_target_group" "service" {
   }
 }
 
+# Only a warning, so that existing configurations still apply.
+check "drain" {
+  assert {
+    condition     = var.worker || var.drain_seconds >= 15
+    error_message = "${var.name} drains for ${var.drain_seconds} s, so its updates may fail requests: a load balancer can use a deregistered target for about 10 s. Set drain_seconds to 15 or more."
+  }
+}
+
 locals {
   certificate_arn = try(var.listener.certificate_arn, null)
 }

@@ -90,7 +90,7 @@ variable "health_path" {
 variable "drain_seconds" {
   type        = number
   default     = 15
-  description = "Deregistration delay: set it slightly above your longest request. Without `beside`, a rollout takes this long per host."
+  description = "Deregistration delay: your longest request plus 10 s for the load balancer's lag, and at least 15. Without `beside`, a rollout takes this long per host."
 
   validation {
     condition     = 0 <= var.drain_seconds && var.drain_seconds <= 3600

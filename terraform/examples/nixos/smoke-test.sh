@@ -21,6 +21,8 @@ END
 here=$(dirname "$(readlink -f "$0")")
 good='' bad='' nix_key='' outputs='' deadline=1800 confirmed=false
 step=start step_began=0 loaders=()
+# The example's drain_seconds. The load balancer follows a change of its targets within this time.
+drain=15
 
 misuse() {
     echo "error: $1; see --help" >&2
@@ -223,7 +225,7 @@ deploy_good_release() {
     push "$good" || push_failed "$good" $? 0
     # The load balancer's nodes may send the old release a few more requests.
     local took=$((SECONDS - step_began))
-    sleep 5
+    sleep "$drain"
     answer=$(request 2> "$work/log") || fail "GET $url/ failed" "check the targets with \`aws elbv2 describe-target-health\`"
     [[ $answer != "$before" ]] || fail "$url/ still answers \"$answer\"" "give a --good release with another version"
     end_load "rolled out in $took s"
@@ -257,7 +259,7 @@ replace_leader() {
         sleep 2
     done
     # Gives the new host its share of the requests.
-    sleep 5
+    sleep "$drain"
     end_load "$(status '.services[0].hosts[].host' | grep -vxF -e "$hosts" | xargs) replaced the leader, $leader" "$answer"
 }
 

@@ -245,3 +245,14 @@ run "a_worker_with_a_listener" {
 
   expect_failures = [var.listener, var.instances, var.channel_poll]
 }
+
+run "short_drain_warns" {
+  command = plan
+
+  variables {
+    listener      = { load_balancer_arn = "arn:aws:elasticloadbalancing:eu-west-1:123456789012:loadbalancer/app/all/0123456789abcdef" }
+    drain_seconds = 14
+  }
+
+  expect_failures = [check.drain]
+}
