@@ -121,6 +121,8 @@ resource "aws_autoscaling_group" "fleet" {
   suspended_processes = ["AZRebalance"]
   # An apply does not wait for the first boot.
   wait_for_capacity_timeout = "0"
+  # Without it, an instance refresh waits for the health check's grace period after each host.
+  default_instance_warmup = try(var.launch_hook.warmup_seconds, null)
 
   # The group has no target groups: agents register their hosts once a release runs there, and drain them before they go.
 

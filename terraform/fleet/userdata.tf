@@ -63,6 +63,7 @@ locals {
 
   common = join("", [
     file("${path.module}/userdata/common.sh"),
+    try(var.nixos.reboot_for_kernel, false) ? file("${path.module}/userdata/kernel.sh") : "",
     length(local.files) == 0 ? "" : templatefile("${path.module}/userdata/files.sh.tftpl", { files = local.files }),
     length(var.packages) == 0 ? "" : templatefile("${path.module}/userdata/packages.sh.tftpl", { packages = join(" ", var.packages) }),
     var.nixos != null || length(local.users) == 0 ? "" : templatefile("${path.module}/userdata/accounts.sh.tftpl", {

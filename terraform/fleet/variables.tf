@@ -201,9 +201,10 @@ variable "nixos" {
     trusted_public_keys = optional(list(string), [])
     release             = optional(string, "26")
     store               = optional(string, "nix")
+    reboot_for_kernel   = optional(bool, false)
   })
   default     = null
-  description = "For NixOS: the store path of a prebuilt system, or the URL of an object that contains the path, with the caches that serve it and their keys. The first boot adds these two lists to Nix's own. For releases, a list that is not empty replaces Nix's own: include NixOS' cache and its key if releases need them. `release` is a prefix of the image's NixOS version; a year alone selects its latest release that has images. With `store = \"directory\"`, services take folders, archives and container images instead of store paths."
+  description = "For NixOS: the store path of a prebuilt system, or the URL of an object that contains the path, with the caches that serve it and their keys. The first boot adds these two lists to Nix's own. For releases, a list that is not empty replaces Nix's own: include NixOS' cache and its key if releases need them. `release` is a prefix of the image's NixOS version; a year alone selects its latest release that has images. With `store = \"directory\"`, services take folders, archives and container images instead of store paths. With `reboot_for_kernel`, a new host reboots once before its agent starts, if the system's kernel differs from the image's."
 
   validation {
     condition     = contains(["nix", "directory"], try(var.nixos.store, "nix"))
@@ -285,9 +286,9 @@ variable "operator_cidrs" {
 }
 
 variable "launch_hook" {
-  type        = object({ timeout_seconds = optional(number, 900) })
+  type        = object({ timeout_seconds = optional(number, 900), warmup_seconds = optional(number) })
   default     = null
-  description = "With `{}`, a new instance counts as healthy only once its services serve, and is terminated if that takes longer than `timeout_seconds`. Needs agents of 0.5.0 or later: with older ones, every new instance is terminated."
+  description = "With `{}`, a new instance counts as healthy only once its services serve, and is terminated if that takes longer than `timeout_seconds`. An instance refresh then waits `warmup_seconds` after each host, or 300 without it. Needs agents of 0.5.0 or later: with older ones, every new instance is terminated."
 
   validation {
     condition     = alltrue([for seconds in var.launch_hook[*].timeout_seconds : 30 <= seconds && seconds <= 7200 && floor(seconds) == seconds])

@@ -17,6 +17,7 @@ module "builder" {
   vpc_id       = module.network.vpc_id
   subnet_id    = module.network.subnet_ids[0]
   organisation = var.organisation
+  repository   = var.repository
   public_key   = var.public_key
   # Names the system that new hosts boot. Releases need no channel, because the job pushes them.
   channel = "system"
@@ -100,12 +101,13 @@ module "fleet" {
   vpc_id      = module.network.vpc_id
   subnet_ids  = module.network.subnet_ids
   services    = { web = module.web.fleet, worker = module.worker.fleet }
-  launch_hook = {}
+  launch_hook = { warmup_seconds = 30 }
 
   nixos = {
     system              = module.builder.channel
     substituters        = [module.builder.cache]
     trusted_public_keys = [module.builder.public_key]
+    reboot_for_kernel   = true
   }
 
   people = {

@@ -26,6 +26,12 @@ variable "organisation" {
   description = "GitHub organisation that has your private copy of this repository."
 }
 
+variable "repository" {
+  type        = string
+  default     = null
+  description = "Name of that copy, to keep the organisation's other repositories off the runner."
+}
+
 variable "public_key" {
   type        = string
   description = "Public half of the key that signs releases."

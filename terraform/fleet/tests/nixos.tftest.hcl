@@ -22,6 +22,24 @@ run "plain_userdata_and_any_image_of_the_year" {
     condition     = one([for filter in data.aws_ami.host.filter : filter.values if filter.name == "name"]) == toset(["nixos/26*"])
     error_message = "Without images of November's release, any of the year will do."
   }
+
+  assert {
+    condition     = !strcontains(output.userdata, "booted-system")
+    error_message = "By default, a host keeps the image's kernel."
+  }
+}
+
+run "reboot_for_kernel" {
+  command = plan
+
+  variables {
+    nixos = { system = "s3://builds/systems/prod", reboot_for_kernel = true }
+  }
+
+  assert {
+    condition     = strcontains(base64decode(aws_launch_template.host.user_data), file("userdata/kernel.sh"))
+    error_message = "The userdata compares the kernels, and still fits without compression."
+  }
 }
 
 run "the_later_release_of_the_year" {

@@ -24,7 +24,7 @@ run "all_are_off_by_default" {
 
 run "a_launch_hook" {
   variables {
-    launch_hook = { timeout_seconds = 600 }
+    launch_hook = { timeout_seconds = 600, warmup_seconds = 30 }
   }
 
   assert {
@@ -38,6 +38,11 @@ run "a_launch_hook" {
   assert {
     condition     = length(aws_autoscaling_group.fleet.initial_lifecycle_hook) == 1
     error_message = "Another initial hook would replace the group."
+  }
+
+  assert {
+    condition     = aws_autoscaling_group.fleet.default_instance_warmup == 30
+    error_message = "An instance refresh waits only for the warm-up."
   }
 }
 

@@ -1,27 +1,33 @@
 //! Switches between fake systems in a folder, with a fake `systemctl` for which every unit is
-//! active.
+//! active, unless the file `inactive` exists.
 
 use std::{fs, os::unix::fs::symlink, path::PathBuf, process::Command};
 
 use anyhow::{Context, Result};
-use tests::userdata;
+use tests::{common_script, templates, userdata};
 
 use super::{LISTEN, NixosFixture, STORE, WEB, host, stdout_of};
 
 /// A fake `systemctl` that appends state-changing calls to the file `calls`. `reboot` also kills
 /// its caller.
 const SYSTEMCTL: &str = r#"case $1 in
-is-active) exit 0 ;;
+is-active) exec test ! -e "$DESTDIR/inactive" ;;
 is-failed) exec test -e "$DESTDIR/failed" ;;
 esac
 echo "$*" >> "$DESTDIR/calls"
 [ "$1" != reboot ] || kill $PPID"#;
+
+const BOOT_PARTS: [&str; 4] = ["kernel", "initrd", "kernel-modules", "kernel-params"];
+const KERNEL_WARNING: &str = "still differ";
+/// The `systemctl` calls of a first boot that needs no reboot.
+const SWITCH_AND_START: &str = "daemon-reload\nstart multi-user.target\nrestart deployinatord\n";
 
 /// A fake host, rooted in a temporary folder.
 struct Host {
     fixture: NixosFixture,
     root: PathBuf,
     path: String,
+    reboot_for_kernel: bool,
 }
 
 impl Host {
@@ -34,7 +40,28 @@ impl Host {
         fixture.fake("systemctl", SYSTEMCTL)?;
         fixture.fake("deployinatord", "")?;
         let path = fixture.fake("nix-env", r#"ln -sfn "$DESTDIR/wanted" "$2""#)?;
-        Ok(Self { fixture, root, path })
+        Ok(Self { fixture, root, path, reboot_for_kernel: false })
+    }
+
+    /// A new host with `reboot_for_kernel`. Also returns its system, and an image that differs from
+    /// it in the given parts.
+    fn with_other_kernel(parts: &[&str]) -> Result<(Self, String, String)> {
+        let host = Self { reboot_for_kernel: true, ..Self::new()? };
+        host.fixture.fake("sleep", "")?;
+        fs::write(host.root.join("inactive"), "")?;
+        let files = format!("for part in {}; do echo new > $out/$part; done", BOOT_PARTS.join(" "));
+        let system = host.system("", &format!("system.systemBuilderCommands = {files:?};"))?;
+        symlink(&system, host.root.join("wanted"))?;
+
+        let image = host.image("{ }")?;
+        for part in BOOT_PARTS {
+            if parts.contains(&part) {
+                fs::write(format!("{image}/{part}"), "old")?;
+            } else {
+                symlink(format!("{system}/{part}"), format!("{image}/{part}"))?;
+            }
+        }
+        Ok((host, system, image))
     }
 
     fn system(&self, settings: &str, extra: &str) -> Result<String> {
@@ -63,9 +90,10 @@ impl Host {
     /// Makes `system` the running system, and runs the EC2 user data script as amazon-init does at
     /// each boot.
     fn boot(&self, system: &str) -> Result<String> {
-        let current = self.root.join("run/current-system");
-        let _ = fs::remove_file(&current);
-        symlink(system, current)?;
+        for link in ["run/current-system", "run/booted-system"] {
+            let _ = fs::remove_file(self.root.join(link));
+            symlink(system, self.root.join(link))?;
+        }
         // The fake `nix-env` always points the system profile at the symlink `wanted`, which each
         // test creates.
         let wanted = fs::read_link(self.root.join("wanted"))?.display().to_string();
@@ -77,7 +105,12 @@ impl Host {
         ];
         let script = userdata("nixos.sh.tftpl", &variables)?.replace("/nix/store/a", &wanted);
         // The test's store is not in /nix.
-        let script = script.replace("/nix/store/*) return", "/*) return");
+        let mut script = script.replace("/nix/store/*) return", "/*) return");
+        if self.reboot_for_kernel {
+            let common = common_script()?;
+            let kernel = fs::read_to_string(templates().join("kernel.sh"))?;
+            script = script.replace(&common, &format!("{common}{kernel}"));
+        }
         stdout_of(self.command("bash").args(["-c", &script]).output()?)
     }
 
@@ -195,5 +228,49 @@ fn booting_the_image_again_restores_the_system() -> Result<()> {
     fs::remove_file(&profile)?;
     symlink(&image, &profile)?;
     assert!(host.boot(&image)?.ends_with("this host is set up already\n"));
+    Ok(())
+}
+
+#[test]
+fn other_kernel_reboots_before_the_agent_starts() -> Result<()> {
+    for part in BOOT_PARTS {
+        let (host, system, image) = Host::with_other_kernel(&[part])?;
+        host.boot(&image)?;
+        assert_eq!(host.take_calls(), "reboot\n", "{part}");
+        assert!(!host.boot(&system)?.contains(KERNEL_WARNING), "{part}");
+        assert_eq!(host.take_calls(), "restart deployinatord\n", "{part}");
+    }
+    Ok(())
+}
+
+#[test]
+fn same_kernel_needs_no_reboot() -> Result<()> {
+    let (host, _, image) = Host::with_other_kernel(&[])?;
+    assert!(!host.boot(&image)?.contains(KERNEL_WARNING));
+    assert_eq!(host.take_calls(), SWITCH_AND_START);
+    Ok(())
+}
+
+#[test]
+fn kernel_that_still_differs_warns_and_serves() -> Result<()> {
+    let (host, _, image) = Host::with_other_kernel(&["kernel"])?;
+    host.boot(&image)?;
+    assert_eq!(host.take_calls(), "reboot\n");
+
+    // Not even a system that was published during the reboot causes another one.
+    fs::remove_file(host.root.join("wanted"))?;
+    symlink(host.system("", "")?, host.root.join("wanted"))?;
+    host.boot(&image)?;
+    assert_eq!(host.take_calls(), SWITCH_AND_START);
+    assert!(fs::read_to_string(host.root.join("dev/console"))?.contains(KERNEL_WARNING));
+    Ok(())
+}
+
+#[test]
+fn running_agent_prevents_the_kernel_reboot() -> Result<()> {
+    let (host, _, image) = Host::with_other_kernel(&["kernel"])?;
+    fs::remove_file(host.root.join("inactive"))?;
+    assert!(host.boot(&image)?.contains(KERNEL_WARNING));
+    assert_eq!(host.take_calls(), SWITCH_AND_START);
     Ok(())
 }
