@@ -4,6 +4,7 @@
 #[path = "../../../crates/adapters/nixstore/tests/real/caches.rs"]
 #[allow(dead_code)]
 mod caches;
+mod costs;
 mod elixir;
 mod nixos;
 #[path = "../../../crates/adapters/nixstore/tests/real/test_nix.rs"]

@@ -21,7 +21,7 @@ use crate::{
     command::Invocation,
     content,
     error::StoreError,
-    listing::{self, Location, Node},
+    listing::{self, Location, Node, Span},
     path::StorePath,
 };
 
@@ -81,31 +81,42 @@ impl CachedRelease<'_> {
     /// Hashes `bin/contract`. Errors give an unknown digest instead of failing, because it is only
     /// used for a warning.
     async fn contract_digest(&self, bin: &Location) -> ContractDigest {
-        let Ok((location, Node::File)) = self.follow(bin.join("contract"), "bin/contract").await
+        let Ok((location, Node::File(span))) =
+            self.follow(bin.join("contract"), "bin/contract").await
         else {
             return ContractDigest(None);
         };
-        let invocation =
-            download_command(["store", "cat", "--store", self.cache, &location.to_string()]);
-        manifest::contract_digest(&self.store.nix.output(invocation).await.unwrap_or_default())
+        manifest::contract_digest(&self.read(&location, span).await.unwrap_or_default())
     }
 
     async fn manifest(&self) -> Result<Manifest, StoreError> {
-        let location = match self.find(manifest::FILE).await? {
+        let (location, span) = match self.find(manifest::FILE).await? {
             (location, Node::Missing) if location == Location::new(self.path, manifest::FILE) => {
                 return Ok(Manifest::default());
             }
-            (location, Node::File) => location,
+            (location, Node::File(span)) => (location, span),
             (location, _) => return Err(self.invalid(format!("{location} is not a regular file"))),
         };
-        let invocation =
-            download_command(["store", "cat", "--store", self.cache, &location.to_string()]);
-        manifest::parse(self.store.nix.output(invocation).await?.as_bytes())
-            .map_err(StoreError::Manifest)
+        manifest::parse(self.read(&location, span).await?.as_bytes()).map_err(StoreError::Manifest)
+    }
+
+    /// Reads a file. If its place is known, the download ends there: a NAR is sorted by name, so
+    /// most of a release usually follows the manifest.
+    async fn read(&self, file: &Location, span: Option<Span>) -> Result<String, StoreError> {
+        let nix = &self.store.nix;
+        let dump =
+            download_command(["store", "dump-path", "--store", self.cache, file.path().as_str()]);
+        if let Some(span) = span
+            && let Some(text) = nix.file_in_nar(dump, span).await?
+        {
+            return Ok(text);
+        }
+        nix.output(download_command(["store", "cat", "--store", self.cache, &file.to_string()]))
+            .await
     }
 }
 
-/// A command for which Nix downloads a whole store path into memory.
+/// A command for which Nix may download a whole store path into memory.
 fn download_command<const N: usize>(args: [&str; N]) -> Invocation {
     let invocation = Invocation::nix(DOWNLOAD_TIMEOUT).args(args).option("download-attempts", "2");
     invocation.option("connect-timeout", "5").option("stalled-download-timeout", "15")

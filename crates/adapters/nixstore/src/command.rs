@@ -4,6 +4,7 @@ use std::{
     ffi::OsString,
     path::{Path, PathBuf},
     process::Stdio,
+    sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
 
@@ -14,7 +15,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::{Options, error::StoreError};
+use crate::{Options, error::StoreError, listing::Span};
 
 /// The oldest supported Nix version.
 const MIN_VERSION: (u32, u32) = (2, 8);
@@ -82,6 +83,7 @@ impl CommandError {
 pub(crate) struct Nix {
     options: Options,
     bin_dir: OnceCell<PathBuf>,
+    rejects_json_format: AtomicBool,
 }
 
 /// A Nix command line and its timeout.
@@ -116,7 +118,7 @@ impl Invocation {
 
 impl Nix {
     pub(crate) fn new(options: Options) -> Self {
-        Self { options, bin_dir: OnceCell::new() }
+        Self { options, bin_dir: OnceCell::new(), rejects_json_format: AtomicBool::new(false) }
     }
 
     /// Runs the command and returns its stdout. `on_stderr` receives each stderr line, and returns
@@ -134,6 +136,34 @@ impl Nix {
     /// Like [`Self::run`], keeping stderr unfiltered.
     pub(crate) async fn output(&self, invocation: Invocation) -> Result<String, StoreError> {
         self.run(invocation, |line| Some(line.to_owned())).await
+    }
+
+    /// Runs a command that prints a NAR, and kills it after the file at `span`. Returns `None` if
+    /// the command fails, or no text file is there.
+    pub(crate) async fn file_in_nar(
+        &self,
+        invocation: Invocation,
+        span: Span,
+    ) -> Result<Option<String>, StoreError> {
+        let program = self.bin_dir.get_or_try_init(|| self.find()).await?.join(invocation.program);
+        let read = async {
+            let mut child =
+                self.command(&program, &invocation).stderr(Stdio::null()).spawn().ok()?;
+            let mut nar = child.stdout.take()?;
+
+            // The file's length precedes it. It exposes a listing of another build of the path.
+            let mut before = (&mut nar).take(span.nar_offset.checked_sub(8)?);
+            tokio::io::copy(&mut before, &mut tokio::io::sink()).await.ok()?;
+            let size = nar.read_u64_le().await.ok().filter(|size| *size == span.size)?;
+
+            let mut text = String::new();
+            nar.take(size).read_to_string(&mut text).await.ok()?;
+            (text.len() as u64 == size).then_some(text)
+        };
+        let result = timeout(invocation.limit, read).await;
+        result.map_err(|_| {
+            StoreError::nix("read from a cache")(CommandError::Timeout(invocation.limit))
+        })
     }
 
     /// Returns a function that builds the blocking `nix-store --dump` command for a store path,
@@ -157,12 +187,20 @@ impl Nix {
     ) -> Result<String, StoreError> {
         let invocation = || Invocation::nix(limit).args(["path-info", "--json"]);
         // Newer versions require `--json-format`. Older ones reject it and always use format 1.
-        match self.output(add_args(invocation().args(["--json-format", "1"]))).await {
-            Err(StoreError::Nix { source, .. }) if source.stderr_contains("unrecognised flag") => {
-                self.output(add_args(invocation())).await
+        if !self.rejects_json_format.load(Ordering::Relaxed) {
+            match self.output(add_args(invocation().args(["--json-format", "1"]))).await {
+                Err(StoreError::Nix { source, .. })
+                    if source.stderr_contains("unrecognised flag") =>
+                {
+                    ()
+                }
+                result => return result,
             }
-            result => result,
         }
+        let result = self.output(add_args(invocation())).await;
+        // After a failure, try the flag again: Nix may have been upgraded.
+        self.rejects_json_format.store(result.is_ok(), Ordering::Relaxed);
+        result
     }
 
     async fn run_in(

@@ -1,6 +1,8 @@
 //! Detects and repairs store paths that were modified outside Nix.
 
-use std::{fs, io::ErrorKind};
+use std::{fs, io::ErrorKind, time::Instant};
+
+use tokio::task::spawn_blocking;
 
 use crate::{
     Inner, READ_CLOSURE_TIMEOUT,
@@ -10,7 +12,8 @@ use crate::{
 };
 
 impl Inner {
-    /// Hashes `paths`, and returns those that are modified or missing.
+    /// Returns the `paths` that are modified or missing. Hashes all except those that are untouched
+    /// since a recent hash.
     ///
     /// # Errors
     /// Verification did not finish, for example because the Nix daemon is down. This does not imply
@@ -20,8 +23,15 @@ impl Inner {
         let is_gone = |path: &&String| {
             fs::symlink_metadata(path).is_err_and(|error| error.kind() == ErrorKind::NotFound)
         };
-        let (mut damaged, present): (Vec<String>, Vec<String>) =
+        let (mut damaged, mut present): (Vec<String>, Vec<String>) =
             paths.iter().cloned().partition(|path| is_gone(&path));
+        let verified = self.verified.clone();
+        let scan = spawn_blocking(move || {
+            (verified.skip_untouched(&mut present, Instant::now()), present)
+        });
+        let (stamps, present) = scan
+            .await
+            .map_err(|error| StoreError::io("inspect", &self.options.store_dir)(error.into()))?;
         if present.is_empty() {
             return Ok(damaged);
         }
@@ -36,7 +46,8 @@ impl Inner {
         match result.await {
             Err(StoreError::Nix { source, .. }) if !changed.is_empty() && verified_all(&source) => {
             }
-            result => drop(result?),
+            Err(error) => return Err(error),
+            Ok(_) => self.verified.record(stamps),
         }
         damaged.append(&mut changed);
         Ok(damaged)

@@ -2,8 +2,8 @@
 //!
 //! A release is a store path with `bin/serve`, and its id is the path's base name. To stage it, Nix
 //! fetches the closure from the host's caches, checks the signatures against the host's trusted
-//! keys, and adds a GC root. The whole closure is verified again before every use, at about 0.5
-//! GB/s.
+//! keys, and adds a GC root. The whole closure is verified again before every use: by hashing, at
+//! about 0.5 GB/s, or by the files' metadata if they were hashed in the last minutes.
 //!
 //! Guarantees: a staged release has been completely fetched or verified, and has a GC root. Each
 //! failure mode has its own variant in `error`, with a suggested fix.
@@ -45,6 +45,7 @@ mod progress;
 mod roots;
 mod staging;
 mod system;
+mod verified;
 
 use std::{
     collections::BTreeSet,
@@ -144,6 +145,7 @@ struct Inner {
     /// system does not wait for the download of a later release.
     pin_lock: Mutex<()>,
     imports: system::Imports,
+    verified: Arc<verified::Verified>,
 }
 
 impl Store {
@@ -168,9 +170,18 @@ impl Store {
         };
         let roots = open().map_err(|error| error.into_fault(&attempted))?;
         let nix = Nix::new(options.clone());
-        let (nix_lock, listings, pin_lock, imports) = Default::default();
+        let (nix_lock, listings, pin_lock, imports, verified) = Default::default();
         Ok(Self {
-            inner: Arc::new(Inner { options, nix, roots, nix_lock, listings, pin_lock, imports }),
+            inner: Arc::new(Inner {
+                options,
+                nix,
+                roots,
+                nix_lock,
+                listings,
+                pin_lock,
+                imports,
+                verified,
+            }),
         })
     }
 }

@@ -6,7 +6,7 @@ use std::{
 };
 
 use serde::{
-    Deserialize as _, Deserializer,
+    Deserialize, Deserializer,
     de::{DeserializeSeed, Error as _, IgnoredAny, MapAccess, Visitor},
 };
 use serde_json::Value;
@@ -27,9 +27,17 @@ pub(crate) enum Node {
     },
     /// A symlink and its target.
     Symlink(String),
-    /// Neither a directory nor a symlink.
-    File,
+    /// Neither a directory nor a symlink, with its place in the NAR if the listing has that.
+    File(Option<Span>),
     Missing,
+}
+
+/// The place of a file's content in a NAR.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Span {
+    pub(crate) nar_offset: u64,
+    pub(crate) size: u64,
 }
 
 /// Reads one entry of a listing.
@@ -55,7 +63,7 @@ fn parse_node(bin: &Value) -> Result<Node, String> {
             Some(target) => Ok(Node::Symlink(target.to_owned())),
             None => Err("a link without a target".into()),
         },
-        _ => Ok(Node::File),
+        _ => Ok(Node::File(Span::deserialize(bin).ok())),
     }
 }
 

@@ -40,25 +40,37 @@ impl Inner {
             return Err(StoreError::NotAPath(format!("is not the path of {}", release.id)));
         }
         let _guard = self.nix_lock.lock().await;
-        let plan = self.plan(&path).await?;
-        if !plan.fetched.is_empty() {
-            self.check_space(&self.options.store_dir, plan.unpacked_bytes)?;
+        // In a joint push, another service may have just staged the release.
+        if !self.roots.staged()?.contains(&release.id) || self.verify(&release.id).await.is_err() {
+            self.fetch_and_repair(&release.id, &path, progress).await?;
         }
-        if let Err(error) = self.fetch(&release.id, &path, &plan, progress).await {
-            return Err(self.diagnose(&path, &plan, error).await);
-        }
-        // Nix verified the paths that it just fetched. Paths that were already present may have
-        // been damaged.
-        let fetched: BTreeSet<&str> = plan.fetched.iter().map(String::as_str).collect();
-        let closure = self.closure(std::slice::from_ref(&path)).await?;
-        let old: Vec<String> =
-            closure.into_iter().filter(|path| !fetched.contains(path.as_str())).collect();
-        self.repair(&old, None).await?;
         let migrates = content::migrates(&path, self.options.target)?;
         if migrates != release.migrates {
             return Err(StoreError::MigrationMismatch { path: path.as_str().to_owned(), migrates });
         }
         self.roots.mark_staged(&release.id)
+    }
+
+    async fn fetch_and_repair(
+        &self,
+        id: &ReleaseId,
+        path: &StorePath,
+        progress: &Progress,
+    ) -> Result<(), StoreError> {
+        let plan = self.plan(path).await?;
+        if !plan.fetched.is_empty() {
+            self.check_space(&self.options.store_dir, plan.unpacked_bytes)?;
+        }
+        if let Err(error) = self.fetch(id, path, &plan, progress).await {
+            return Err(self.diagnose(path, &plan, error).await);
+        }
+        // Nix verified the paths that it just fetched. Paths that were already present may have
+        // been damaged.
+        let fetched: BTreeSet<&str> = plan.fetched.iter().map(String::as_str).collect();
+        let closure = self.closure(std::slice::from_ref(path)).await?;
+        let old: Vec<String> =
+            closure.into_iter().filter(|path| !fetched.contains(path.as_str())).collect();
+        self.repair(&old, None).await
     }
 
     /// Runs `nix-store --realise --dry-run` with these arguments. It may print a plan even if it

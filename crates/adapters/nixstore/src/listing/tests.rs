@@ -32,7 +32,7 @@ fn programs_are_parsed_from_bin_listing() {
         read(r#"{"type":"symlink","target":"/nix/store/x/bin"}"#),
         Ok(Node::Symlink("/nix/store/x/bin".into()))
     );
-    assert_eq!(read(r#"{"type":"regular","size":3}"#), Ok(Node::File));
+    assert_eq!(read(r#"{"type":"regular","size":3}"#), Ok(Node::File(None)));
     assert!(read(r#"{"type":"symlink"}"#).is_err());
 }
 
@@ -46,7 +46,7 @@ fn node_at_looks_up_nested_paths() {
         Ok(Node::Directory { serve: true, migrate: false, contract: false, switch: false });
     assert_eq!(node_at(&location("bin"), &whole), expected);
     assert_eq!(node_at(&location("lib/../lib/./bin"), &whole), expected);
-    assert_eq!(node_at(&location("lib/other"), &whole), Ok(Node::File));
+    assert_eq!(node_at(&location("lib/other"), &whole), Ok(Node::File(None)));
     for missing in ["sbin", "lib/sbin", "lib/other/bin"] {
         assert_eq!(node_at(&location(missing), &whole), Ok(Node::Missing), "{missing}");
     }

@@ -77,6 +77,7 @@ async fn only_reported_modification_counts_as_damage() {
         );
         store.stage(&release, &Progress::ignored()).await.expect("stage");
         fs::write(folder.path().join("later"), "").unwrap();
+        fs::write(Path::new(&release.source).join("bin/serve"), "changed").unwrap();
         let fault = store.verify(&release.id).await.expect_err(&verify_script);
         assert_eq!(fault.kind, kind, "{verify_script}: {fault:?}");
         let staged = store.staged().await.unwrap().contains(&release.id);

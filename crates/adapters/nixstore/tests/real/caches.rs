@@ -103,6 +103,7 @@ fn serve(mut stream: TcpStream, behaviour: &Behaviour, cache: &Cache) {
                     if stream.write_all(part).is_err() {
                         return;
                     }
+                    cache.sent.fetch_add(part.len(), Relaxed);
                     // This sleep throttles the transfer.
                     thread::sleep(std::time::Duration::from_millis(20));
                 }

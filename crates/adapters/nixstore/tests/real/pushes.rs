@@ -82,3 +82,19 @@ async fn schema_is_read_from_cache_or_store() {
         assert_eq!(resolve().await, expected, "without a listing");
     }
 }
+
+#[tokio::test]
+async fn manifest_is_read_despite_wrong_offsets_in_listing() {
+    let nix = TestNix::new();
+    let script =
+        "printf '[schema]\\ngeneration = 2\\ntolerates = 1' > $out/deployinator.toml".into();
+    let path = nix.build_into_cache(&Recipe { script, ..Recipe::default() });
+    let file = nix.path(&format!("cache/{}.ls", test_nix::hash(&path)));
+    let mut listing: serde_json::Value = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
+
+    for offset in [0, 8, u64::MAX] {
+        listing["root"]["entries"]["deployinator.toml"]["narOffset"] = offset.into();
+        fs::write(&file, listing.to_string()).unwrap();
+        assert_eq!(world::store(&nix).resolve(&path).await.unwrap().generation(), 2, "{offset}");
+    }
+}

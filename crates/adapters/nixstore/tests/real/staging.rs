@@ -225,3 +225,24 @@ async fn hashes_cover_closure_and_source_must_match_id() {
         store.stage(&Release { source: two, ..release }, &Progress::ignored()).await.unwrap_err();
     assert!(Chain(&swapped).to_string().contains("is not the path of"), "{swapped:?}");
 }
+
+#[tokio::test]
+async fn change_after_verification_is_found_despite_same_size_and_mtime() {
+    let nix = TestNix::new();
+    let store = world::store(&nix);
+    let (shared, one, _) = publish_related(&nix);
+    let release = resolve_and_stage(&store, &one).await;
+    store.verify(&release.id).await.expect("verify");
+
+    let file = Path::new(&shared).join("bin/serve");
+    let before = fs::metadata(&file).unwrap();
+    fs::set_permissions(&file, fs::Permissions::from_mode(0o755)).unwrap();
+    fs::write(&file, fs::read(&file).unwrap().to_ascii_uppercase()).unwrap();
+    fs::File::open(&file).unwrap().set_modified(before.modified().unwrap()).unwrap();
+    fs::set_permissions(&file, before.permissions()).unwrap();
+
+    for _ in 0..2 {
+        let fault = store.verify(&release.id).await.expect_err("modified dependency");
+        assert_eq!(fault.kind, FaultKind::Permanent);
+    }
+}
