@@ -4,7 +4,8 @@ let
   built = builtWith { };
   builtWith = more: name: script: derivation (more // {
     inherit name;
-    system = builtins.currentSystem;
+    # A flake cannot ask for the system.
+    system = builtins.currentSystem or "x86_64-linux";
     builder = "/bin/sh";
     args = [ "-ec" script ];
     PATH = "/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin";

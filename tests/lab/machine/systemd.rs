@@ -57,6 +57,17 @@ impl Machine {
     pub(crate) fn reboot(&mut self) -> Result<()> {
         // Ignore the exit status, because the shutdown may kill the command.
         self.command(Path::new("systemctl"))?.arg("reboot").output().context("reboot a host")?;
+        self.finish_reboot()
+    }
+
+    /// Whether the host has power, but has shut itself down.
+    pub(crate) fn has_shut_down(&mut self) -> Result<bool> {
+        let Some(running) = &mut self.running else { return Ok(false) };
+        Ok(running.launcher.try_wait().context("poll systemd-nspawn")?.is_some())
+    }
+
+    /// Waits for the shutdown of a rebooting host, and boots it.
+    pub(crate) fn finish_reboot(&mut self) -> Result<()> {
         let running = self.running.as_mut().with_context(|| format!("h{} is off", self.number))?;
         let status = wait_for_exit(&mut running.launcher)
             .with_context(|| format!("h{} failed to shut down", self.number))?;

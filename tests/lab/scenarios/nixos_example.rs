@@ -1,20 +1,21 @@
-//! Follows the guide "NixOS on AWS" with `terraform/examples/nixos`, and then replaces every host
-//! under load.
+//! Follows the guide "NixOS on AWS" with `terraform/examples/nixos`. On a second day, the
+//! builder's timer has run, nixpkgs has a new kernel, and every host is replaced under load.
 //!
 //! Taken from the example: its Terraform configuration, userdata, NixOS configuration, application,
-//! smoke test, and the workflow's last two steps.
+//! smoke test, and workflows.
 //!
 //! Stand-ins: fakeaws for AWS, a mock for Terraform's provider, and an HTTP cache for the S3
 //! bucket. `nixos/tests` stands in for NixOS, and `tests/elixir/shop.nix` for the application's
 //! flake. The scenario plays GitHub's runner, and launches the Auto Scaling group's instances.
 
+mod builder;
 mod commands;
 mod group;
+mod kernel;
 mod terraform;
 
 use std::{
     collections::BTreeSet,
-    fs,
     time::{Duration, Instant},
 };
 
@@ -22,10 +23,13 @@ use anyhow::{Context, Result, ensure};
 use demo::load::{Load, LoadOptions};
 use fakeaws::{GroupOptions, Settings};
 use serde_json::Value;
+use tokio::time::sleep;
 
 use self::{
-    commands::{Engineer, Workflow},
+    builder::BuilderConfig,
+    commands::{Engineer, Timing, Workflow},
     group::Group,
+    kernel::{BootLoader, IMAGE_KERNEL, NEW_KERNEL},
     terraform::TerraformState,
 };
 use super::{run_unbooted, userdata};
@@ -36,10 +40,12 @@ use crate::{
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../terraform/examples/nixos");
-/// The bucket and key of the object that names the hosts' system.
-const SYSTEM_CHANNEL: (&str, &str) = ("releases", "system");
+/// The object that names the hosts' system.
+const SYSTEM_CHANNEL: &str = "s3://releases/system";
 /// How long the load balancer takes to admit a new target.
 const ADMISSION: Duration = Duration::from_secs(10);
+/// How long the load balancer's nodes lag behind its API, for new and deregistered targets.
+const PROPAGATION: Duration = Duration::from_secs(10);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn example_deploys_and_survives_host_replacement() -> Result<()> {
@@ -54,7 +60,16 @@ async fn follow_the_guide(lab: &mut Lab) -> Result<()> {
     lab.cloud
         .allow(Some(&terraform.host_permissions()?.iter().map(String::as_str).collect::<Vec<_>>()))
         .await?;
-    publish_system(lab).await?;
+    lab.cloud.put_object("releases", "public-key", Vec::new()).await.context("create a bucket")?;
+
+    commands::install(lab)?;
+    let builder = BuilderConfig::evaluate(lab).await?;
+    let workflow = Workflow::new(lab, &builder).await?;
+    let programs = userdata::create_package_dir(lab, "0.1.0")?;
+    builder::lock_nixpkgs(lab, &programs, IMAGE_KERNEL).await?;
+    let too_early = format!("{:?}", workflow.find_cli(lab, lab.dir()).await);
+    ensure!(too_early.contains("Has the workflow 'system' run?"), "{too_early}");
+    workflow.publish_system(lab).await?;
     let first = build(lab, "1.0.0", false)?;
     let update = build(lab, "1.0.1", false)?;
     let good = build(lab, "1.1.0", false)?;
@@ -65,12 +80,9 @@ async fn follow_the_guide(lab: &mut Lab) -> Result<()> {
     let group = Group::create(lab, &terraform).await?;
     group.wait_for_capacity(lab).await?;
     for host in 0..lab.hosts.len() {
-        userdata::wait_for_console(lab, host, "deployinator: this host has joined its cluster")
-            .await?;
+        kernel::assert_boots(lab, host, &[IMAGE_KERNEL]).await?;
     }
-    commands::install(lab)?;
     let engineer = Engineer::sign_in(lab).await?;
-    let workflow = Workflow::new(lab).await?;
     for line in [
         "deployinator fleets add shop --agent ec2-public:shop --tls aws",
         "deployinator --fleet shop secrets grant --future-hosts --service web --service worker",
@@ -83,8 +95,8 @@ async fn follow_the_guide(lab: &mut Lab) -> Result<()> {
 
     lab.cloud.reset(WEB).await?;
     let load = start_load(lab);
-    let took = workflow.deploy(lab, &update).await?;
-    print_time("first update", &group, &target_group, took);
+    let timing = workflow.deploy(lab, &update).await?;
+    print_time("first update", &group, &target_group, &timing);
     assert_version(lab, &engineer, &group, "1.0.1").await?;
 
     // The smoke test uploads its releases, so they are in no cache.
@@ -92,15 +104,19 @@ async fn follow_the_guide(lab: &mut Lab) -> Result<()> {
     let report = group.maintain_during(lab, smoke_test).await?;
     report.lines().for_each(|line| println!("figures: smoke test: {line}"));
     group.wait_for_capacity(lab).await?;
-    let took = workflow.deploy(lab, &last).await?;
-    print_time("later update", &group, &target_group, took);
 
-    let began = Instant::now();
-    group.refresh(lab).await?;
-    println!(
-        "figures: NixOS example: {:.1} s to replace every host",
-        began.elapsed().as_secs_f64()
-    );
+    // The second day. The commit with the new lock file is deployed before `system` has built it.
+    builder.assert_warm_after_the_night(lab, &first).await?;
+    builder::lock_nixpkgs(lab, &programs, NEW_KERNEL).await?;
+    let timing = workflow.deploy(lab, &last).await?;
+    print_time("later update", &group, &target_group, &timing);
+
+    // A builder that has lost the system gets it from the cache.
+    builder::collect_garbage(lab).await?;
+    workflow.find_cli(lab, lab.dir()).await?;
+
+    workflow.publish_system(lab).await?;
+    replace_hosts(lab, &group).await?;
     assert_version(lab, &engineer, &group, "1.2.0").await?;
 
     // No remaining host has ever run this release, and all hosts that received its upload are gone.
@@ -117,27 +133,21 @@ async fn follow_the_guide(lab: &mut Lab) -> Result<()> {
     Ok(())
 }
 
-/// Builds the example's `configuration.nix`, and publishes it as the workflow `system` does.
-async fn publish_system(lab: &Lab) -> Result<()> {
-    let modules = lab.dir().join("nixos-modules");
-    fs::create_dir_all(modules.join("virtualisation"))?;
-    fs::write(modules.join("virtualisation/amazon-image.nix"), "{ }")?;
-    // The NixOS stand-in creates no accounts when it activates a system, so add a unit that creates
-    // them.
-    let module = format!(
-        r#"{{ pkgs, ... }}: {{
-          imports = [ (import {EXAMPLE}/system/configuration.nix {{ inherit pkgs; modulesPath = "{}"; }}) ];
-          systemd.services.accounts = {{
-            wantedBy = [ "multi-user.target" ];
-            before = [ "deployinatord.service" ];
-            serviceConfig = {{ Type = "oneshot"; ExecStart = "/bin/systemd-sysusers nixos.conf"; }};
-          }};
-        }}"#,
-        modules.display()
+/// Replaces every host with one whose system has a newer kernel than its image.
+async fn replace_hosts(lab: &mut Lab, group: &Group) -> Result<()> {
+    let first = lab.hosts.len();
+    let began = Instant::now();
+    group.refresh(lab, &[BootLoader::Working, BootLoader::Stuck, BootLoader::Working]).await?;
+    println!(
+        "figures: NixOS example: {:.1} s to replace every host, with one reboot each",
+        began.elapsed().as_secs_f64()
     );
-    let path = userdata::publish_system(lab, &module)?;
-    let (bucket, key) = SYSTEM_CHANNEL;
-    lab.cloud.put_object(bucket, key, format!(r#"{{"path":"{path}"}}"#).into_bytes()).await?;
+
+    for (host, running) in (first..).zip([NEW_KERNEL, IMAGE_KERNEL, NEW_KERNEL]) {
+        kernel::assert_boots(lab, host, &[IMAGE_KERNEL, running]).await?;
+    }
+    let warned = kernel::hosts_with_warning(lab);
+    ensure!(warned == [first + 1], "only the stuck host should warn of its kernel: {warned:?}");
     Ok(())
 }
 
@@ -184,6 +194,9 @@ async fn assert_version(
             "expected {version} on {instances:?}: {service:#}"
         );
     }
+
+    // After exactly this lag, no answer may be wrong. Polling would accept a longer one.
+    sleep(PROPAGATION).await;
     let expected = format!("shop {version} secret=present\n");
     // The load balancer uses round robin, but other requests interleave, so send enough to reach
     // every target.
@@ -194,12 +207,14 @@ async fn assert_version(
     Ok(())
 }
 
-fn print_time(name: &str, group: &Group, target_group: &GroupOptions, took: Duration) {
+fn print_time(name: &str, group: &Group, target_group: &GroupOptions, timing: &Timing) {
     println!(
-        "figures: NixOS example, {name}: {:.1} s from the published store path to done, with {} hosts, a drain of {} s and {} s of admission",
-        took.as_secs_f64(),
+        "figures: NixOS example, {name}: {:.1} s from the published store path to done, with {} hosts, a drain of {} s, {} s of admission and {} s of propagation",
+        timing.total.as_secs_f64(),
         group.size,
         target_group.deregistration_delay.as_secs(),
-        ADMISSION.as_secs()
+        ADMISSION.as_secs(),
+        PROPAGATION.as_secs()
     );
+    println!("figures:   {}", timing.parts);
 }

@@ -48,7 +48,12 @@ fn pipe(command: &mut Command, input: &[u8]) -> Result<Vec<u8>> {
 }
 
 /// Renders a template with Terraform, and encodes it with the same function as the module.
-fn render(lab: &Lab, template: &str, encode: &str, variables: &Value) -> Result<Vec<u8>> {
+pub(super) fn render(
+    lab: &Lab,
+    template: &str,
+    encode: &str,
+    variables: &Value,
+) -> Result<Vec<u8>> {
     let file = lab.dir().join("variables.json");
     let mut variables = variables.clone();
     variables["common"] = tests::common_script()?.into();
@@ -70,7 +75,7 @@ fn render(lab: &Lab, template: &str, encode: &str, variables: &Value) -> Result<
 }
 
 /// Lays out the built programs and the units as in a package. Each version gets distinct programs.
-fn create_package_dir(lab: &Lab, version: &str) -> Result<PathBuf> {
+pub(super) fn create_package_dir(lab: &Lab, version: &str) -> Result<PathBuf> {
     let folder = lab.dir().join(format!("package-{version}"));
     let bin = folder.join("bin");
     let units = folder.join("lib/systemd/system");
@@ -240,7 +245,7 @@ fn publish_default_system(lab: &Lab) -> Result<String> {
 }
 
 /// Builds a stand-in for a NixOS system from the text of a module, and copies it to the cache.
-pub(super) fn publish_system(lab: &Lab, text: &str) -> Result<String> {
+fn publish_system(lab: &Lab, text: &str) -> Result<String> {
     let programs = create_package_dir(lab, "0.1.0")?;
     let module = lab.dir().join("system.nix");
     fs::write(&module, text).context("write a module")?;

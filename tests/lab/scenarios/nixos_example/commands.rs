@@ -4,6 +4,7 @@
 use std::{
     env, fs,
     os::unix::fs::{PermissionsExt as _, symlink},
+    path::Path,
     time::{Duration, Instant},
 };
 
@@ -12,7 +13,11 @@ use demo::programs::Programs;
 use fakeaws::{AccessKey, NewKey, Settings};
 use tokio::{process::Command, task::JoinHandle, time::timeout};
 
-use super::{EXAMPLE, ROOT, terraform::TerraformState};
+use super::{
+    EXAMPLE, ROOT, SYSTEM_CHANNEL,
+    builder::{BuilderConfig, checkout},
+    terraform::TerraformState,
+};
 use crate::fleet::{ENGINEER, Lab};
 
 /// Longer than the timeouts of the workflow and the smoke test, so that their more detailed errors
@@ -24,9 +29,8 @@ const SMOKE_TEST_DEADLINE_SECS: u64 = 600;
 pub(super) fn install(lab: &Lab) -> Result<()> {
     let bin = lab.dir().join("bin");
     fs::create_dir(&bin)?;
-    symlink(Programs::find()?.cli, bin.join("deployinator"))?;
     let publish = format!(
-        "CACHE={} CHANNEL= SIGNING_KEY={} exec bash -euo pipefail {ROOT}/nixos/publish.sh",
+        "CACHE={} CHANNEL={SYSTEM_CHANNEL} SIGNING_KEY={} exec bash -euo pipefail {ROOT}/nixos/publish.sh",
         lab.cache.url,
         lab.builder.secret_key_file().display()
     );
@@ -44,7 +48,11 @@ pub(super) struct Engineer(Account);
 
 impl Engineer {
     pub(super) async fn sign_in(lab: &Lab) -> Result<Self> {
-        Account::create(lab, &NewKey::user(ENGINEER)).await.map(Self)
+        let account = Account::create(lab, &NewKey::user(ENGINEER)).await?;
+        let bin = lab.dir().join("home").join(ENGINEER).join("bin");
+        fs::create_dir(&bin)?;
+        symlink(Programs::find()?.cli, bin.join("deployinator"))?;
+        Ok(Self(account))
     }
 
     /// Runs a shell command that must succeed, and returns its standard output.
@@ -70,26 +78,64 @@ impl Engineer {
     }
 }
 
-/// Runs the steps of `workflows/deploy.yml` that follow the build, with the builder's role.
+pub(super) struct Timing {
+    /// From the publication of the store path to the end of the job.
+    pub(super) total: Duration,
+    /// The CLI's line with the time of each phase.
+    pub(super) parts: String,
+}
+
+/// Runs the example's workflows with the builder's role, except for the application's build.
 pub(super) struct Workflow {
     account: Account,
+    /// For the steps that use the bucket, because fakeaws gives every role the hosts' permissions.
+    bucket_owner: Account,
+    environment: Vec<(String, String)>,
     workflow: String,
     action: String,
 }
 
 impl Workflow {
-    pub(super) async fn new(lab: &Lab) -> Result<Self> {
+    pub(super) async fn new(lab: &Lab, builder: &BuilderConfig) -> Result<Self> {
         Ok(Self {
             account: Account::create(lab, &NewKey::session("builder", "i-0b000000000000000"))
                 .await?,
+            bucket_owner: Account::create(lab, &NewKey::user("bucket-owner")).await?,
+            environment: builder.job_environment()?,
             workflow: fs::read_to_string(format!("{EXAMPLE}/workflows/deploy.yml"))?,
             action: fs::read_to_string(format!("{ROOT}/action.yml"))?,
         })
     }
 
-    /// Deploys a store path, and returns the time from its publication to the end of the job.
-    pub(super) async fn deploy(&self, lab: &Lab, path: &str) -> Result<Duration> {
+    /// Runs the workflow `system`.
+    pub(super) async fn publish_system(&self, lab: &Lab) -> Result<()> {
+        let workflow = fs::read_to_string(format!("{EXAMPLE}/workflows/system.yml"))?;
+        for line in workflow.lines().filter_map(|line| yaml_value(line, "- run")) {
+            let mut command = self.bucket_owner.command(lab, line);
+            command.current_dir(checkout(lab)).envs(self.environment.clone());
+            run_ok(command, line).await?;
+        }
+        // The next job's checkout removes this root.
+        Ok(fs::remove_file(checkout(lab).join("result"))?)
+    }
+
+    /// Runs the step that finds the CLI, and returns the folder that it adds to the `PATH`. Any
+    /// build fails the step.
+    pub(super) async fn find_cli(&self, lab: &Lab, job: &Path) -> Result<String> {
+        let name = "Put the CLI on the PATH";
+        let (_, script) = self.step(name)?.split_once("run: |").context("the step has no `run`")?;
+        let line = r#"NIX_CONFIG="${NIX_CONFIG}max-jobs = 0" bash -ec "$STEP""#;
+        let mut command = self.bucket_owner.command(lab, line);
+        command.current_dir(checkout(lab)).envs(self.environment.clone()).env("STEP", script);
+        command.env("RUNNER_TEMP", job).env("GITHUB_PATH", job.join("path"));
+        run_ok(command, name).await?;
+        Ok(fs::read_to_string(job.join("path"))?.trim().to_owned())
+    }
+
+    /// Deploys a store path.
+    pub(super) async fn deploy(&self, lab: &Lab, path: &str) -> Result<Timing> {
         let job = tempfile::tempdir_in(lab.dir())?;
+        let cli = self.find_cli(lab, job.path()).await?;
         symlink(path, job.path().join("result"))?;
         let publish = yaml_value(self.step("Sign and copy to the cache")?, "run")
             .context("the step has no `run`")?;
@@ -99,7 +145,7 @@ impl Workflow {
 
         let published = Instant::now();
         let script = yaml_value(&self.action, "run").context("the action has no `run`")?;
-        let mut command = self.account.command(lab, script);
+        let mut command = self.account.command(lab, &format!("PATH={cli}:$PATH; {script}"));
         command.current_dir(&job).env("GITHUB_ACTION_PATH", ROOT).env("RUNNER_TEMP", job.path());
         command.env("GITHUB_OUTPUT", job.path().join("output"));
         command.env("GITHUB_STEP_SUMMARY", job.path().join("summary"));
@@ -114,7 +160,8 @@ impl Workflow {
         }
         let log = run_ok(command, "the step \"Push and wait\"").await?;
         println!("{log}");
-        Ok(published.elapsed())
+        let parts = log.lines().map(str::trim).find(|line| line.starts_with("took "));
+        Ok(Timing { total: published.elapsed(), parts: parts.unwrap_or_default().to_owned() })
     }
 
     fn step(&self, name: &str) -> Result<&str> {
@@ -141,7 +188,12 @@ impl Account {
 
     fn command(&self, lab: &Lab, line: &str) -> Command {
         let home = lab.dir().join("home").join(&self.name);
-        let path = format!("{}/bin:{}", lab.dir().display(), env::var("PATH").unwrap_or_default());
+        let path = format!(
+            "{}/bin:{}/bin:{}",
+            home.display(),
+            lab.dir().display(),
+            env::var("PATH").unwrap_or_default()
+        );
         let mut command = Command::from(lab.builder.command(line));
         command.current_dir(&home).env("HOME", &home).env("PATH", path).kill_on_drop(true);
         command
@@ -156,7 +208,7 @@ impl Account {
     }
 }
 
-async fn run_ok(mut command: Command, name: &str) -> Result<String> {
+pub(super) async fn run_ok(mut command: Command, name: &str) -> Result<String> {
     let output =
         timeout(TIMEOUT, command.output()).await.with_context(|| format!("wait for {name}"))??;
     let stdout = String::from_utf8_lossy(&output.stdout).into_owned();

@@ -11,7 +11,7 @@ use demo::programs::Programs;
 use fakeaws::{LifecycleState, SCALING_TAG};
 use tokio::{task::JoinHandle, time::sleep};
 
-use super::terraform::TerraformState;
+use super::{kernel::BootLoader, terraform::TerraformState};
 use crate::{
     fleet::{Lab, instance_id},
     machine::{FirstBoot, MachineOptions, UserdataRunner},
@@ -70,10 +70,13 @@ impl Group {
         task.await?
     }
 
-    /// An instance refresh that launches before it terminates, without a warm-up time.
-    pub(super) async fn refresh(&self, lab: &mut Lab) -> Result<()> {
-        for old in self.in_service(lab).await? {
-            self.launch(lab).await?;
+    /// An instance refresh that launches before it terminates, without a warm-up time. Each new
+    /// instance gets one of the boot loaders.
+    pub(super) async fn refresh(&self, lab: &mut Lab, loaders: &[BootLoader]) -> Result<()> {
+        let instances = self.in_service(lab).await?;
+        ensure!(instances.len() == loaders.len(), "the group has {instances:?}");
+        for (old, loader) in instances.into_iter().zip(loaders) {
+            self.launch(lab, *loader).await?;
             self.wait_for_capacity(lab).await?;
             lab.cloud.scale_in(&old).await?;
             self.wait_for_capacity(lab).await?;
@@ -89,18 +92,22 @@ impl Group {
         for host in &mut lab.hosts {
             if states.get(&instance_id(host.number)) == Some(&LifecycleState::Terminated) {
                 host.power_off();
+            } else if host.has_shut_down()? {
+                let has_state = host.disk.join("state").read_dir()?.next().is_some();
+                ensure!(!has_state, "h{} rebooted after its agent had started", host.number);
+                host.finish_reboot()?;
             }
         }
         let count = |state| states.values().filter(|it| **it == state).count();
         let pending = count(LifecycleState::Pending);
         if pending + count(LifecycleState::InService) < self.size {
-            self.launch(lab).await?;
+            self.launch(lab, BootLoader::Working).await?;
             return Ok(false);
         }
         Ok(pending == 0 && count(LifecycleState::Terminating) == 0)
     }
 
-    async fn launch(&self, lab: &mut Lab) -> Result<()> {
+    async fn launch(&self, lab: &mut Lab, loader: BootLoader) -> Result<()> {
         let options = MachineOptions {
             systemd: Some(Programs::find()?),
             first_boot: Some(FirstBoot {
@@ -114,6 +121,7 @@ impl Group {
         let id = instance_id(lab.hosts[host].number);
         lab.cloud.set_tags(&id, &self.tags).await?;
         lab.cloud.scale_out(&id).await?;
+        loader.install(&lab.hosts[host])?;
         lab.hosts[host].power_on()
     }
 }

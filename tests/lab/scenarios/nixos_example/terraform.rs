@@ -7,7 +7,7 @@ use fakeaws::{GroupOptions, LaunchHook, ScalingOptions, Settings, TerminationHoo
 use serde_json::Value;
 use tokio::process::Command;
 
-use super::{ROOT, SYSTEM_CHANNEL};
+use super::{PROPAGATION, ROOT, SYSTEM_CHANNEL, builder::checkout};
 use crate::{
     fleet::{ENGINEER, Lab, WEB},
     layout, net,
@@ -25,7 +25,7 @@ impl TerraformState {
         // Work in a copy, because Terraform writes next to its configuration. Copy only tracked
         // files, to leave out any state and variables from a developer's own `terraform
         // apply`.
-        let copy = lab.dir().join("repository");
+        let copy = checkout(lab);
         fs::create_dir(&copy)?;
         let archive = "git ls-files -z terraform nixos | tar --create --null --files-from=-";
         let script = format!("cd \"$1\" && {archive} | tar --extract --directory \"$2\"");
@@ -56,7 +56,10 @@ impl TerraformState {
     }
 
     pub(super) fn userdata(&self) -> Result<String> {
-        text(&self.outputs()["userdata"]["value"])
+        let userdata = text(&self.outputs()["userdata"]["value"])?;
+        // More would be compressed, which not every NixOS image supports.
+        ensure!(userdata.len() <= 16 * 1024, "the userdata has {} bytes", userdata.len());
+        Ok(userdata)
     }
 
     pub(super) fn target_group(&self) -> Result<GroupOptions> {
@@ -72,6 +75,7 @@ impl TerraformState {
             health_timeout: Duration::from_secs(number(&check["timeout"])?),
             healthy_threshold: number(&check["healthy_threshold"])?,
             unhealthy_threshold: number(&check["unhealthy_threshold"])?,
+            propagation: PROPAGATION,
             ..GroupOptions::default()
         })
     }
@@ -133,14 +137,13 @@ impl TerraformState {
 
 async fn test_file(lab: &Lab) -> Result<String> {
     let Settings { account, region, .. } = Settings::default();
-    let (bucket, key) = SYSTEM_CHANNEL;
     let values = [
         ("@ADMIN@", format!("arn:aws:iam::{account}:user/{ENGINEER}")),
         ("@CACHE@", lab.cache.url.clone()),
         ("@FRONT@", lab.frontends[WEB].to_string()),
         ("@PUBLIC_KEY@", lab.builder.public_key.clone()),
         ("@ROLES@", format!("arn:aws:iam::{account}:role")),
-        ("@SYSTEM@", format!("s3://{bucket}/{key}?region={region}")),
+        ("@SYSTEM@", format!("{SYSTEM_CHANNEL}?region={region}")),
         ("@TARGET_GROUP@", lab.cloud.put_group(WEB, &layout::instance_target_group()).await?.arn),
         ("@REGION@", region),
     ];

@@ -1,0 +1,30 @@
+# Stands in for nixpkgs' flake, beside a copy of nixos/tests. builder.rs fills in the values.
+{
+  outputs = _: {
+    lib.nixosSystem = { modules }:
+      let
+        programs = "@PROGRAMS@";
+        pkgs = import ./pkgs.nix { lib = import ./lib.nix; inherit programs; };
+        module = {
+          imports = map (file: import file { inherit pkgs; modulesPath = ./.; }) modules;
+          system.systemBuilderCommands = ''
+            ln -s @KERNEL@ $out/kernel
+            ln -s /initrd /kernel-modules $out/
+            touch $out/kernel-params
+          '';
+          # The stand-in creates no accounts when it activates a system.
+          systemd.services.accounts = {
+            wantedBy = [ "multi-user.target" ];
+            before = [ "deployinatord.service" ];
+            serviceConfig.Type = "oneshot";
+            serviceConfig.ExecStart = "/bin/systemd-sysusers /nix/var/nix/profiles/system/etc/sysusers.d/nixos.conf";
+          };
+        };
+      in
+      {
+        config.system.build.toplevel = import ./system.nix { inherit programs module; };
+        # As with the real package, each revision of nixpkgs needs another build.
+        config.services.deployinator.package = pkgs.runCommandLocal "deployinator" { } "ln -s ${programs} $out # @KERNEL@";
+      };
+  };
+}
