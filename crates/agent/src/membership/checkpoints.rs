@@ -1,6 +1,8 @@
 //! Saves the checkpoints of this host's services, and compares them with the log. Reads its
 //! holdings: the state that a new cluster can adopt.
 
+mod stored;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -20,16 +22,18 @@ use ports::fault::Chain;
 use tokio::{sync::watch, task::JoinSet, time::sleep};
 use tracing::warn;
 
+use self::stored::Stored;
 use crate::{cluster::link::Link, context::Context, tasks::Task};
 
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// A damaged file counts as missing, because the ledgers have the most important facts too.
 fn load(context: &Context) -> Option<Checkpoints> {
-    state_file::read(&context.state.checkpoints()).unwrap_or_else(|_| {
+    let stored = state_file::read(&context.state.checkpoints()).unwrap_or_else(|_| {
         warn!(file = %context.state.checkpoints().display(), "cannot read the checkpoints; they will be replaced");
         None
-    })
+    });
+    stored.map(Stored::unpack)
 }
 
 /// Preserves the secrets and holdings that this host has from an earlier cluster, so that the new
@@ -127,7 +131,8 @@ pub(super) async fn run(
         // A full disk must not keep the host from its assignment.
         let mut result = Ok(());
         if checkpoints != saved {
-            result = state_file::write_private(&context.state.checkpoints(), &checkpoints);
+            let stored = Stored::pack(checkpoints.clone());
+            result = state_file::write_private(&context.state.checkpoints(), &stored);
             if result.is_ok() {
                 saved = checkpoints.clone();
             }
