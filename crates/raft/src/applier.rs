@@ -129,7 +129,7 @@ impl<M: Machine> RaftStateMachine<Types<M>> for Applier<M> {
         let machine: M = atomicfile::blocking(|| serde_json::from_slice(&state))?;
         self.check(&machine)?;
         let snapshot = StoredSnapshot::<M> { meta: meta.clone(), state };
-        self.store.save_snapshot(&snapshot)?;
+        self.store.save_snapshot(&snapshot, machine.allows_compression())?;
         self.applied.clone_from(&meta.last_log_id);
         self.membership = meta.last_membership.clone();
         self.state.send_replace(Arc::new(machine));
@@ -159,7 +159,7 @@ impl<M: Machine> RaftSnapshotBuilder<Types<M>> for Builder<M> {
         self.next_snapshot.store(self.meta.last_log_id.next_index() + interval, Ordering::Relaxed);
 
         let snapshot = StoredSnapshot::<M> { meta: self.meta.clone(), state };
-        self.store.save_snapshot(&snapshot)?;
+        self.store.save_snapshot(&snapshot, self.state.allows_compression())?;
         Ok(Snapshot { meta: snapshot.meta, snapshot: snapshot.state })
     }
 }

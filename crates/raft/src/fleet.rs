@@ -2,7 +2,7 @@
 
 use model::{
     Revision,
-    fleet::{Command, Fleet, Reply},
+    fleet::{Command, Fleet, Reply, since},
 };
 
 use crate::Machine;
@@ -17,5 +17,9 @@ impl Machine for Fleet {
 
     fn unsupported_reason(&self) -> Option<String> {
         self.check_supported().err().map(|error| error.to_string())
+    }
+
+    fn allows_compression(&self) -> bool {
+        self.level >= since::COMPRESSED_SNAPSHOTS
     }
 }

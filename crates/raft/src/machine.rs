@@ -26,4 +26,9 @@ pub trait Machine: Clone + Default + Serialize + DeserializeOwned + Send + Sync 
     fn unsupported_reason(&self) -> Option<String> {
         None
     }
+
+    /// Whether this state rules out a return to releases that cannot read a compressed snapshot.
+    fn allows_compression(&self) -> bool {
+        true
+    }
 }

@@ -124,3 +124,5 @@ pub const PROBATION: u32 = 6;
 pub const SHARED_READINGS: u32 = 6;
 /// Events that record a decision outlast the others.
 pub const KEPT_DECISIONS: u32 = 6;
+/// Voters compress a large snapshot on their disks.
+pub const COMPRESSED_SNAPSHOTS: u32 = 6;

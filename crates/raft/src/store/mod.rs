@@ -37,8 +37,10 @@ pub use open::OpenError;
 pub(crate) use restarts::Restart;
 pub(crate) use snapshot::StoredSnapshot;
 
-/// The storage format version. Older releases reject a newer version.
-const FORMAT: u32 = 1;
+/// The newest storage format, which allows a compressed snapshot. Older releases reject it.
+const FORMAT: u32 = 2;
+/// The format of a file that has never had a compressed snapshot.
+const PLAIN_FORMAT: u32 = 1;
 /// Name of the file in the node's directory.
 const FILE_NAME: &str = "raft.redb";
 
@@ -46,7 +48,7 @@ const FILE_NAME: &str = "raft.redb";
 const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
 /// JSON values, stored under the keys below.
 const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
-/// The latest snapshot's metadata and state, as JSON.
+/// The latest snapshot's metadata and state, as JSON. The state may be compressed.
 const SNAPSHOT: TableDefinition<&str, &[u8]> = TableDefinition::new("snapshot");
 
 const KEY_FORMAT: &str = "format";

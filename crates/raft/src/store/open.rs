@@ -13,8 +13,8 @@ use model::ClusterId;
 use redb::{Database, DatabaseError, ReadableDatabase as _, StorageError};
 
 use super::{
-    FILE_NAME, FORMAT, KEY_CLUSTER, KEY_FORMAT, KEY_NODE, LOG, META, SNAPSHOT, Store, check,
-    file::StoreFile,
+    FILE_NAME, FORMAT, KEY_CLUSTER, KEY_FORMAT, KEY_NODE, LOG, META, PLAIN_FORMAT, SNAPSHOT, Store,
+    check, file::StoreFile,
 };
 use crate::{Machine, NodeId};
 
@@ -159,7 +159,7 @@ pub(super) fn initialize(
 ) -> io::Result<()> {
     let node = serde_json::to_vec(node)?;
     let cluster = serde_json::to_vec(cluster)?;
-    let format = serde_json::to_vec(&FORMAT)?;
+    let format = serde_json::to_vec(&PLAIN_FORMAT)?;
     let steps = || -> Result<(), redb::Error> {
         let transaction = database.begin_write()?;
         {

@@ -92,6 +92,25 @@ async fn entries_survive_reopening() {
     assert!(entries(&mut open(dir.path()).unwrap()).await.into_iter().eq((0..200).map(entry)));
 }
 
+#[test]
+fn large_snapshot_is_compressed_only_if_allowed() {
+    for may_compress in [false, true] {
+        let dir = TempDir::new().unwrap();
+        let store = open(dir.path()).unwrap();
+        let state = format!("7{}", " ".repeat(6 << 20));
+        let snapshot = StoredSnapshot::<Tally> { meta: Default::default(), state: state.into() };
+        store.save_snapshot(&snapshot, may_compress).unwrap();
+        store.close();
+
+        let store = open(dir.path()).unwrap();
+        assert!(store.snapshot::<Tally>().unwrap().unwrap().state == snapshot.state);
+        assert_eq!(store.path().metadata().unwrap().len() < 6 << 20, may_compress);
+        let format =
+            store.read(|it| Ok(it.open_table(META)?.get(KEY_FORMAT)?.unwrap().value().to_vec()));
+        assert_eq!(format.unwrap(), if may_compress { b"2" } else { b"1" });
+    }
+}
+
 #[tokio::test]
 async fn open_rejects_wrong_node_or_cluster() {
     let dir = populated_dir().await;
@@ -215,7 +234,7 @@ async fn purged_log_requires_covering_snapshot() {
 
     let dir = populated_dir().await;
     let mut store = open(dir.path()).unwrap();
-    store.save_snapshot(&snapshot(160)).unwrap();
+    store.save_snapshot(&snapshot(160), true).unwrap();
     RaftLogStorage::<Types<Tally>>::purge(&mut store, log_id(149)).await.unwrap();
     store.close();
     open(dir.path()).unwrap();
@@ -225,8 +244,8 @@ async fn purged_log_requires_covering_snapshot() {
 async fn late_snapshot_does_not_replace_a_newer_one() {
     let dir = populated_dir().await;
     let store = open(dir.path()).unwrap();
-    store.save_snapshot(&snapshot(160)).unwrap();
-    store.save_snapshot(&snapshot(120)).unwrap();
+    store.save_snapshot(&snapshot(160), true).unwrap();
+    store.save_snapshot(&snapshot(120), true).unwrap();
     let kept: StoredSnapshot<Tally> = store.snapshot().unwrap().unwrap();
     assert_eq!(kept.meta.last_log_id, Some(log_id(160)));
 }

@@ -307,7 +307,7 @@ impl Workload {
             expected.snapshot = Some((snapshot.meta.last_log_id.clone(), snapshot.state.to_vec()));
         }
         self.begin(action, expected);
-        self.store.save_snapshot(snapshot).unwrap();
+        self.store.save_snapshot(snapshot, true).unwrap();
         self.acknowledge();
     }
 
