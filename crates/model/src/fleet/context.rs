@@ -4,7 +4,10 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
     Fence, HostId, Incarnation, Revision, RolloutId, ServiceName,
-    fleet::{Event, EventKind, Freeze, Host, HostService, Refusal, Rollout, Service},
+    fleet::{
+        Event, EventKind, Freeze, Host, HostService, Refusal, Rollout, Service,
+        slots::census::Census,
+    },
     time::WallTime,
 };
 
@@ -58,6 +61,8 @@ pub(super) struct ServiceContext<'a> {
     pub(super) level: u32,
     pub(super) freeze: Option<&'a Freeze>,
     pub(super) writer: &'a mut EventWriter,
+    /// Set only during [`Self::with_census`].
+    pub(super) shared_census: Option<Census>,
 }
 
 impl ServiceContext<'_> {
@@ -126,6 +131,7 @@ impl ServiceContext<'_> {
     }
 
     pub(super) fn host_mut(&mut self, host: &HostId) -> Result<&mut HostService, Refusal> {
+        self.shared_census = None;
         let record = self.hosts.get_mut(host).filter(|record| record.departed.is_none());
         let host_service = record
             .and_then(|record| Arc::make_mut(record).services.get_mut(self.name).map(Box::as_mut));
@@ -147,8 +153,4 @@ impl ServiceContext<'_> {
         self.rollout(id)?;
         self.service.rollouts.get_mut(id).ok_or(Refusal::NoRollout)
     }
-}
-
-pub(super) fn count(items: impl Iterator) -> u32 {
-    u32::try_from(items.count()).unwrap_or(u32::MAX)
 }

@@ -307,6 +307,7 @@ impl Fleet {
             level: self.level,
             freeze: self.freeze.current(),
             writer,
+            shared_census: None,
         })
     }
 

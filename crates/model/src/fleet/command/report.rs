@@ -199,7 +199,7 @@ impl ServiceContext<'_> {
             Report::HandedOff { fence, rollout, next, wave } => {
                 self.on_changed(host, *fence)?;
                 self.advance_wave(*rollout, wave);
-                self.hand_off(*rollout, next);
+                self.with_census(|context| context.hand_off(*rollout, next));
             }
             Report::Reverted { fence } => self.on_reverted(host, *fence)?,
             Report::Stuck { fence, failure } => self.on_stuck(host, *fence, failure)?,

@@ -85,7 +85,15 @@ impl ServiceContext<'_> {
                 actual: self.service.changed.to_string(),
             });
         }
-        Ok(Reply::Planned(steps.iter().map(|step| self.apply_step(step)).collect()))
+
+        let is_grant = |step: &Step| matches!(step, Step::Grant { .. } | Step::Converge { .. });
+        let mut results = Vec::new();
+        for run in steps.chunk_by(|step, next| is_grant(step) == is_grant(next)) {
+            let mut apply =
+                |this: &mut Self| results.extend(run.iter().map(|it| this.apply_step(it)));
+            if is_grant(&run[0]) { self.with_census(apply) } else { apply(self) }
+        }
+        Ok(Reply::Planned(results))
     }
 
     fn apply_step(&mut self, step: &Step) -> Result<(), Refusal> {

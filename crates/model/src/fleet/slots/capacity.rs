@@ -2,10 +2,7 @@
 
 use crate::{
     HostId,
-    fleet::{
-        Availability, PhaseKind, Refusal,
-        context::{ServiceContext, count},
-    },
+    fleet::{Availability, PhaseKind, Refusal, context::ServiceContext},
 };
 
 impl ServiceContext<'_> {
@@ -17,14 +14,13 @@ impl ServiceContext<'_> {
         if !host_service.counts_toward_capacity() {
             return Ok(());
         }
-        if slots <= self.slots_taken() {
+
+        let census = self.census();
+        if slots <= census.slots_taken {
             return Err(Refusal::NoFreeSlot { limit: slots });
         }
         let limit = self.max_unavailable();
-        let others = self.members().filter(|(other, host_service)| {
-            *other != host && host_service.counts_toward_capacity() && host_service.is_out()
-        });
-        let out = count(others);
+        let out = census.unavailable - u32::from(host_service.is_out());
         if host_service.availability != Availability::Out && limit <= out {
             return Err(Refusal::Budget { out, limit });
         }
@@ -38,11 +34,7 @@ impl ServiceContext<'_> {
         if policy.max_unavailable_percent.is_none() {
             return policy.max_unavailable.get();
         }
-        policy.unavailable_limit(
-            self.members()
-                .filter(|(_, host_service)| host_service.counts_toward_capacity())
-                .count(),
-        )
+        policy.unavailable_limit(self.census().counted)
     }
 
     /// Revokes grants that exceed the budget after a host has stopped counting toward capacity,
@@ -53,26 +45,11 @@ impl ServiceContext<'_> {
         }
     }
 
-    /// P1: the number of counted hosts that are out of service, silent, or hold a slot.
-    fn unavailable_count(&self) -> u32 {
-        count(self.members().filter(|(_, host_service)| {
-            host_service.counts_toward_capacity() && host_service.is_out()
-        }))
-    }
-
-    /// The number of slots held by hosts that count toward capacity. A host that was never in
-    /// service does not count.
-    fn slots_taken(&self) -> u32 {
-        count(self.members().filter(|(_, host_service)| {
-            host_service.counts_toward_capacity() && host_service.change.is_some()
-        }))
-    }
-
     /// Revokes unstarted grants, newest first, until the service is within its budget. P1 must
     /// still hold when a change starts, and other hosts may have failed since the grant. A host
     /// that is already out of service keeps its grant.
     pub(in crate::fleet) fn revoke_over_budget(&mut self) {
-        while self.service.stopped().is_none() && self.max_unavailable() < self.unavailable_count()
+        while self.service.stopped().is_none() && self.max_unavailable() < self.census().unavailable
         {
             let granted = self.members().filter(|(_, host_service)| {
                 host_service.counts_toward_capacity()

@@ -176,7 +176,10 @@ impl ServiceContext<'_> {
         limit: u32,
     ) -> Result<(), Refusal> {
         self.check_not_stopped()?;
-        self.view().check_disks(self.name)?;
+        if self.census().has_claims {
+            self.view().check_disks(self.name)?;
+        }
+
         let host_service = self.host(host)?;
         let rollout = purpose.rollout().and_then(|id| self.rollout(id).ok());
         let takes_over = rollout.is_some_and(|rollout| rollout.takes_over(host_service));
@@ -233,6 +236,7 @@ impl ServiceContext<'_> {
             && !order.replaces()
             && rollout.is_some_and(Rollout::tests_overlap);
 
+        let census = self.shared_census.map(|census| census.with_slot(host_service));
         let host_service = self.host_mut(host)?;
         let from = host_service.current.clone();
         let phase = PhaseKind::Granted;
@@ -250,6 +254,7 @@ impl ServiceContext<'_> {
             pace,
             compares_ports,
         });
+        self.shared_census = census;
 
         self.emit(purpose.rollout(), Some(host), EventKind::Granted { fence, to: release });
         if pace.together {

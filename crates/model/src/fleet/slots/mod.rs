@@ -2,6 +2,7 @@
 
 mod break_lock;
 mod capacity;
+pub(super) mod census;
 mod change_reports;
 pub(super) mod fallback;
 pub(super) mod grants;
