@@ -25,9 +25,8 @@ use crate::{
     time::WallTime,
 };
 
-/// The amount of work after which a preview is truncated. Each simulation step costs one unit per
-/// host. The limit amounts to a second or two, and is enough for any fleet that rolls out within a
-/// day.
+/// The amount of work after which the previews of a push are truncated, which takes a few seconds.
+/// Each simulation step costs one unit for each service on each host.
 const WORK_LIMIT: usize = 6_000_000;
 
 /// The result of simulating a push.
@@ -70,8 +69,9 @@ pub fn preview_each(
     push: Push<'_>,
 ) -> Result<Vec<Preview>, Refusal> {
     let services = [push.service].into_iter().chain(&push.options.also);
+    let limit = WORK_LIMIT / services.clone().count();
     services
-        .map(|service| preview_with_limit(WORK_LIMIT, fleet, sightings, now, push, service))
+        .map(|service| preview_with_limit(limit, fleet, sightings, now, push, service))
         .collect()
 }
 

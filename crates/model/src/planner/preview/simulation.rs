@@ -17,7 +17,7 @@ pub(super) struct Simulation<'a> {
     pub(super) sandbox: Sandbox<'a>,
     pub(super) rollout: RolloutId,
     /// The work that remains before the preview is truncated. Each simulation step costs one unit
-    /// per host.
+    /// per host and service.
     pub(super) work_left: usize,
     pub(super) preview: Preview,
 }
@@ -42,12 +42,13 @@ impl Simulation<'_> {
     }
 
     pub(super) fn run(&mut self) -> End {
+        let step_cost: usize =
+            self.sandbox.fleet.hosts.values().map(|host| host.services.len()).sum();
         loop {
             if let Some(outcome) = self.sandbox.rollout(self.rollout).and_then(Rollout::outcome) {
                 return End::Finished(outcome.clone());
             }
-            let Some(work_left) = self.work_left.checked_sub(self.sandbox.fleet.hosts.len() + 1)
-            else {
+            let Some(work_left) = self.work_left.checked_sub(step_cost + 1) else {
                 return End::Truncated;
             };
             self.work_left = work_left;
