@@ -8,18 +8,25 @@ use crate::v1::{HostStatus, SimilarHost, StatusResponse};
 
 /// A smaller service keeps an entry for each host.
 pub const GROUP_ABOVE: usize = 100;
+/// Marks an instance as up, on a host that shared another's entry.
+pub const UNKNOWN_PID: u32 = 0;
 /// Times count as equal if they are within the same interval of this length.
 const TIME_STEP_MS: u64 = 10_000;
 
-/// Keeps the first host of each state, and lists the others in its entry.
+/// Keeps the host with most memory of each state, and lists the others in its entry.
 pub fn group(hosts: impl Iterator<Item = HostStatus>) -> Vec<HostStatus> {
     let mut groups: Vec<HostStatus> = Vec::new();
     let mut positions: HashMap<Vec<u8>, usize> = HashMap::new();
-    for entry in hosts {
+    let memory = |entry: &HostStatus| entry.health.as_ref()?.memory_bytes;
+    for mut entry in hosts {
         match positions.entry(state_of(entry.clone())) {
             Entry::Occupied(position) => {
-                let HostStatus { host, address, .. } = entry;
-                groups[*position.get()].similar.push(SimilarHost { host, address });
+                let group = &mut groups[*position.get()];
+                if memory(&entry) > memory(group) {
+                    std::mem::swap(group, &mut entry);
+                    group.similar = entry.similar;
+                }
+                group.similar.push(SimilarHost { host: entry.host, address: entry.address });
             }
             Entry::Vacant(position) => {
                 position.insert(groups.len());
@@ -31,10 +38,10 @@ pub fn group(hosts: impl Iterator<Item = HostStatus>) -> Vec<HostStatus> {
 }
 
 /// Encodes an entry without the fields in which all hosts differ.
-fn state_of(mut entry: HostStatus) -> Vec<u8> {
+fn state_of(entry: HostStatus) -> Vec<u8> {
+    let mut entry = without_process_details(entry);
     entry.host.clear();
     entry.address.clear();
-    entry.pid = entry.pid.and(Some(0));
     entry.silent_ms = entry.silent_ms.map(|ms| ms / TIME_STEP_MS);
 
     if let Some(change) = &mut entry.change {
@@ -42,12 +49,19 @@ fn state_of(mut entry: HostStatus) -> Vec<u8> {
         change.granted_at_ms = None;
         change.since_ms /= TIME_STEP_MS;
     }
-    if let Some(health) = &mut entry.health {
-        health.memory_bytes = None;
-        health.instances.iter_mut().for_each(|it| it.pid = it.pid.and(Some(0)));
-        health.probe.iter_mut().for_each(|it| it.ago_ms /= TIME_STEP_MS);
+    if let Some(probe) = entry.health.as_mut().and_then(|health| health.probe.as_mut()) {
+        probe.ago_ms /= TIME_STEP_MS;
     }
     entry.encode_to_vec()
+}
+
+fn without_process_details(mut entry: HostStatus) -> HostStatus {
+    entry.pid = entry.pid.and(Some(UNKNOWN_PID));
+    if let Some(health) = &mut entry.health {
+        health.memory_bytes = None;
+        health.instances.iter_mut().for_each(|it| it.pid = it.pid.and(Some(UNKNOWN_PID)));
+    }
+    entry
 }
 
 impl StatusResponse {
@@ -57,7 +71,11 @@ impl StatusResponse {
             let mut copies = Vec::new();
             for entry in &mut service.hosts {
                 for SimilarHost { host, address } in std::mem::take(&mut entry.similar) {
-                    copies.push(HostStatus { host, address, ..entry.clone() });
+                    copies.push(HostStatus {
+                        host,
+                        address,
+                        ..without_process_details(entry.clone())
+                    });
                 }
             }
 
@@ -91,8 +109,16 @@ mod tests {
     }
 
     #[test]
+    fn host_with_most_memory_keeps_its_entry() {
+        let mut hosts: Vec<_> = (0..4).map(|number| host(number, Some(UNKNOWN_PID))).collect();
+        hosts[2].health.as_mut().unwrap().memory_bytes = Some(9);
+        let groups = group(hosts.into_iter());
+        assert_eq!((groups[0].host.as_str(), groups[0].similar.len()), ("h2", 3));
+    }
+
+    #[test]
     fn every_state_survives_grouping() {
-        let mut hosts: Vec<_> = (0..9).map(|number| host(number, Some(7))).collect();
+        let mut hosts: Vec<_> = (0..9).map(|number| host(number, Some(UNKNOWN_PID))).collect();
         hosts[1] = host(1, None);
         hosts[3].silent_ms = Some(6000);
         hosts[4].current = Some(Release { id: "b".into(), ..Default::default() });

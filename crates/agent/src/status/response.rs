@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use api::{Stale, brief, failure_to_wire, millis, v1};
 use model::{
-    Fence, HostId, ServiceName,
+    Fence, HostId, Release, ServiceName,
     fleet::{
         Availability, Change, Fleet, HostService, MigrationState, PhaseKind, Purpose, Rollout,
         Service, since,
@@ -128,10 +128,11 @@ fn service_status(
             .flat_map(|(sightings, now)| gate_statuses(fleet, sightings, *now, rollout));
         v1::Rollout { gates: gates.map(Into::into).collect(), ..rollout.clone().into() }
     };
-    let hosts =
-        fleet.hosts_declaring(name).map(|member| host_status(fleet, (name, service), member, view));
-    let is_large = fleet.hosts_declaring(name).nth(brief::GROUP_ABOVE).is_some();
-    let hosts = if is_brief && is_large { brief::group(hosts) } else { hosts.collect() };
+    let is_brief = is_brief && fleet.hosts_declaring(name).nth(brief::GROUP_ABOVE).is_some();
+    let hosts = fleet
+        .hosts_declaring(name)
+        .map(|member| host_status(fleet, (name, service), member, view, is_brief));
+    let hosts = if is_brief { brief::group(hosts) } else { hosts.collect() };
 
     v1::ServiceStatus {
         service: name.to_string(),
@@ -264,6 +265,7 @@ fn host_status(
     (name, service): (&ServiceName, &Service),
     (host, host_service): (&HostId, &HostService),
     view: Option<&LeaderView>,
+    is_brief: bool,
 ) -> v1::HostStatus {
     let record = fleet.hosts.get(host);
     let last_report = view.and_then(|view| view.hosts.get(host));
@@ -296,18 +298,24 @@ fn host_status(
     let active = service.active();
     let target = active.and_then(|active| active.target.as_ref());
     let last_failure = host_service.failed.as_ref();
+    // Definitions would be most of the status, and the service's entry has these two.
+    let to_wire = |release: &Release| {
+        let mut listed = target.into_iter().chain(service.last_completed());
+        if is_brief && listed.any(|it| it.id == release.id) {
+            return Release { definition: None, ..release.clone() }.into();
+        }
+        release.clone().into()
+    };
+
     v1::HostStatus {
         host: host.to_string(),
         address: record.map(|record| record.address.to_string()).unwrap_or_default(),
         zone: record.and_then(|record| record.zone.clone()),
-        current: claim
-            .map_or(&host_service.current, |claim| &claim.running)
-            .clone()
-            .map(Into::into),
+        current: claim.map_or(&host_service.current, |claim| &claim.running).as_ref().map(to_wire),
         change: host_service
             .change
             .as_ref()
-            .map(|change| change_status(fleet, change, same_phase, report_age)),
+            .map(|change| change_status(fleet, change, same_phase, report_age, to_wire)),
         availability: v1::Availability::from(availability).into(),
         counted: host_service.counted,
         excluded: host_service.excluded.clone().map(Into::into),
@@ -345,11 +353,12 @@ fn change_status(
     change: &Change,
     same_phase: Option<&Sighting>,
     report_age: Duration,
+    to_wire: impl Fn(&Release) -> v1::Release,
 ) -> v1::Change {
     v1::Change {
         fence: Some(change.fence.into()),
-        to: change.to.clone().map(Into::into),
-        from: change.from.clone().map(Into::into),
+        to: change.to.as_ref().map(&to_wire),
+        from: change.from.as_ref().map(&to_wire),
         phase: v1::HostPhase::from(change.phase).into(),
         // The host measured up to its last status report; add the time since then.
         since_ms: same_phase.map_or(0, |sighting| millis(sighting.since + report_age)),

@@ -98,15 +98,12 @@ pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
     // replacing them.
     let is_exact = json || matches!(command, Command::Policy(Policy::Show(_)));
     let client = if is_exact { client } else { client.for_printing() };
-    let shows_host_details = matches!(
-        command,
-        Command::Status(_)
-            | Command::History(_)
-            | Command::Hosts(Hosts::List)
-            | Command::Locks(_)
-            | Command::System(_)
-            | Command::Ui(_)
-    );
+    let shows_host_details = match &command {
+        Command::Status(args) => json || args.all,
+        Command::Hosts(Hosts::List) | Command::System(_) => json,
+        Command::History(_) | Command::Locks(_) | Command::Ui(_) => true,
+        _ => false,
+    };
     let client = if shows_host_details { client } else { client.brief() };
     let mut context = Context {
         client,

@@ -47,6 +47,7 @@ fn describe_processes(health: &Health, paint: Paint) -> String {
     };
     if let [instance] = &health.instances[..] {
         let state = match (instance.pid, &instance.ended) {
+            (Some(api::brief::UNKNOWN_PID), _) => paint.faint("up"),
             (Some(pid), _) => paint.faint(&format!("up, pid {pid}")),
             (None, Some(ended)) => paint.bad(&format!("down: {ended}")),
             (None, None) => paint.bad("down"),

@@ -71,13 +71,15 @@ impl Dispatcher {
             (Some(view), Ok(membership)) => status(
                 self.context(),
                 &membership.link,
-                Scope { only: service, is_brief: false },
+                Scope { only: service, is_brief: true },
                 Source::Leader(view),
             ),
             // Boxed, or the future of a push is nested too deeply for the compiler.
             _ => Box::pin(self.own_status(service.map(ToString::to_string))).await,
         };
-        response.unwrap_or_default()
+        let mut status = response.unwrap_or_default();
+        status.ungroup();
+        status
     }
 
     /// The rollouts of a service.
