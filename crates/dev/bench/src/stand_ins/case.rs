@@ -11,7 +11,10 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use api::v1;
 use demo::{fleet::FleetOptions, releases::Recipe};
-use model::fleet::{COMPLETED_KEPT, ROLLOUTS_KEPT};
+use model::{
+    Release,
+    fleet::{COMPLETED_KEPT, ROLLOUTS_KEPT},
+};
 use tokio::{
     process::Command,
     task::{AbortHandle, JoinSet},
@@ -67,7 +70,7 @@ pub(super) async fn measure(run: &Run, size: Size) -> Result<Measurement> {
     let first_elections = case.elections()?;
 
     // Releases complete fastest while there is only one host.
-    case.add_host();
+    case.add_host(None);
     case.wait_until("the first host has enrolled", async |case| case.status().await.is_ok())
         .await?;
     for number in 0..run.size(1, COMPLETED_KEPT) {
@@ -120,19 +123,21 @@ impl Case {
         Ok(Self { tasks: JoinSet::new(), hosts: Vec::new(), shared: shared.into(), fixture })
     }
 
-    fn add_host(&mut self) {
-        let task = self.tasks.spawn(host::run(self.hosts.len(), self.shared.clone()));
+    fn add_host(&mut self, running: Option<Release>) {
+        let task = self.tasks.spawn(host::run(self.hosts.len(), self.shared.clone(), running));
         self.hosts.push(task);
     }
 
     async fn grow(&mut self, size: Size) -> Result<()> {
         let began = Instant::now();
+        let completed = self.status().await?.services.remove(0).completed;
+        let running = completed.map(Release::try_from).transpose()?;
         while self.hosts.len() < size.hosts {
             for _ in 0..BATCH.min(size.hosts - self.hosts.len()) {
-                self.add_host();
+                self.add_host(running.clone());
             }
             self.wait_until("the new hosts serve", async |case| {
-                case.shared.counters.serving.load(Relaxed) >= case.hosts.len() * size.services
+                case.shared.counters.joined.load(Relaxed) == case.hosts.len()
             })
             .await?;
         }
@@ -189,6 +194,7 @@ impl Case {
         }
 
         result.status = self.command(&["status"]).await?;
+        self.command(&["status", "--output", "json"]).await?;
         self.command(&["hosts", "list"]).await?;
         self.command(&["history", self.shared.services[0].as_str(), "--limit", "50"]).await?;
         self.command(&["events"]).await?;
@@ -275,9 +281,10 @@ impl Case {
     /// The status of the first service.
     async fn status(&self) -> Result<v1::StatusResponse> {
         let service = Some(self.shared.services[0].to_string());
-        let request = v1::StatusRequest { service, brief: false };
-        let status = self.fixture.client(0).await?.status(request).await?.into_inner();
+        let request = v1::StatusRequest { service, brief: true };
+        let mut status = self.fixture.client(0).await?.status(request).await?.into_inner();
         ensure!(!status.stale, "the status is stale: {}", status.stale_reason);
+        status.ungroup();
         Ok(status)
     }
 

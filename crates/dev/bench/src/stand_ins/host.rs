@@ -47,8 +47,7 @@ pub(super) struct Shared {
 
 #[derive(Default)]
 pub(super) struct Counters {
-    /// The services that have their first release, on all hosts together.
-    pub(super) serving: AtomicUsize,
+    pub(super) joined: AtomicUsize,
     pub(super) reports: AtomicUsize,
     pub(super) slowest_report_ms: AtomicU64,
     /// How often a running host found its first service marked as silent.
@@ -89,14 +88,28 @@ struct Host {
     is_large_fleet: AtomicBool,
 }
 
-/// Runs a host until the future is dropped.
-pub(super) async fn run(number: usize, shared: Arc<Shared>) -> Result<()> {
+/// Runs a host until the future is dropped. It begins with the release `running`, which saves the
+/// time of a first rollout.
+pub(super) async fn run(
+    number: usize,
+    shared: Arc<Shared>,
+    running: Option<model::Release>,
+) -> Result<()> {
     let link = Link::new(number, shared.cluster.clone())?;
     let host =
         Host { link, shared, assignment: watch::Sender::default(), is_large_fleet: false.into() };
     host.enrol().await?;
+    let work = async {
+        let mut reported = Revision(0);
+        for name in host.shared.services.iter().filter(|_| running.is_some()) {
+            host.report(name, Report::CurrentRelease { release: running.clone() }).await?;
+            reported = host.report(name, availability(Availability::In)).await?.0;
+        }
+        host.shared.counters.joined.fetch_add(1, Relaxed);
+        host.work(reported).await
+    };
     tokio::select! {
-        result = host.work() => result,
+        result = work => result,
         () = host.stay_connected() => Ok(()),
     }
 }
@@ -173,15 +186,15 @@ impl Host {
     }
 
     /// Acts on each assignment that includes this host's last report.
-    async fn work(&self) -> Result<()> {
+    async fn work(&self, mut reported: Revision) -> Result<()> {
         let mut assignments = self.assignment.subscribe();
-        let mut reported = Revision(0);
+        assignments.mark_changed();
         loop {
             assignments.changed().await?;
             let assignment = assignments.wait_for(|it| it.revision >= reported).await?.clone();
             for (name, service) in &assignment.services {
                 for report in self.reports_for(name, service) {
-                    let (revision, reply) = self.report(name, service, report).await?;
+                    let (revision, reply) = self.report(name, report).await?;
                     reported = revision;
                     if matches!(reply, Reply::Refused(_)) {
                         break;
@@ -210,27 +223,15 @@ impl Host {
             if serves && *name == self.shared.services[0] {
                 self.shared.counters.wrongly_silent.fetch_add(1, Relaxed);
             }
-            reports.push(Report::Availability {
-                availability: if serves { Availability::In } else { Availability::Out },
-                cause: Cause::Infrastructure,
-                reason: String::new(),
-                tail: "".into(),
-                release: None,
-            });
+            reports.push(availability(if serves { Availability::In } else { Availability::Out }));
         }
         reports
     }
 
-    async fn report(
-        &self,
-        name: &ServiceName,
-        service: &Service,
-        report: Report,
-    ) -> Result<(Revision, Reply)> {
+    async fn report(&self, name: &ServiceName, report: Report) -> Result<(Revision, Reply)> {
         let Shared { phase_ms, counters, .. } = &*self.shared;
         sleep(self.link.jitter(Duration::from_millis(phase_ms.load(Relaxed)))).await;
 
-        let is_first = matches!(report, Report::Changed { .. }) && service.current.is_none();
         let host = self.link.host.clone();
         let began = Instant::now();
         let answer =
@@ -238,8 +239,17 @@ impl Host {
 
         counters.slowest_report_ms.fetch_max(began.elapsed().as_millis() as u64, Relaxed);
         counters.reports.fetch_add(1, Relaxed);
-        counters.serving.fetch_add(is_first.into(), Relaxed);
         Ok(answer)
+    }
+}
+
+fn availability(availability: Availability) -> Report {
+    Report::Availability {
+        availability,
+        cause: Cause::Infrastructure,
+        reason: String::new(),
+        tail: "".into(),
+        release: None,
     }
 }
 
