@@ -82,6 +82,8 @@ impl Sharing {
     fn from_records<'a>(
         records: impl Iterator<Item = &'a model::definition::ServiceDefinition>,
     ) -> Self {
+        // Each service of a release asks this about all the others, and parsing is costly.
+        let records = records.filter(|record| record.keys.contains_key("container"));
         let services = records.filter_map(|record| {
             let definition = Definition::from_keys(&record.keys, &BTreeSet::new()).ok()?;
             definition.container.then(|| (record.name.clone(), definition.persistent))

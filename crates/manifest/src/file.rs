@@ -5,12 +5,14 @@ use std::{
     io::{self, Read as _},
     os::unix::fs::MetadataExt as _,
     path::Path,
+    sync::{Mutex, PoisonError},
 };
 
 use rustix::fs::{Mode, OFlags};
 
 use crate::{Error, FILE, MAX_BYTES, Manifest, contract_digest, parse};
 
+const MANIFESTS_CACHED: usize = 4;
 const CONTRACT: &str = "bin/contract";
 const REGULAR_FILE_HINT: &str = "replace it with a regular file, and push again";
 
@@ -20,7 +22,23 @@ const REGULAR_FILE_HINT: &str = "replace it with a regular file, and push again"
 /// # Errors
 /// The file exists, and is unreadable or invalid.
 pub fn read(root: &Path, nix_store: Option<&Path>) -> Result<Manifest, Error> {
-    read_file(root, FILE, nix_store)?.map_or_else(|| Ok(Manifest::default()), |bytes| parse(&bytes))
+    read_file(root, FILE, nix_store)?.map_or_else(|| Ok(Manifest::default()), parse_cached)
+}
+
+/// Each service of a release reads the whole manifest in every check. The key is the content, so a
+/// changed file is never missed.
+fn parse_cached(bytes: Vec<u8>) -> Result<Manifest, Error> {
+    static RECENT: Mutex<Vec<(Vec<u8>, Manifest)>> = Mutex::new(Vec::new());
+    let recent = || RECENT.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some((_, manifest)) = recent().iter().find(|(known, _)| *known == bytes) {
+        return Ok(manifest.clone());
+    }
+
+    let manifest = parse(&bytes)?;
+    let mut recent = recent();
+    recent.insert(0, (bytes, manifest.clone()));
+    recent.truncate(MANIFESTS_CACHED);
+    Ok(manifest)
 }
 
 /// Reads at most one byte more than [`MAX_BYTES`]. Returns `None` if the file does not exist.

@@ -47,12 +47,18 @@ impl DefinedChecks {
         name: &ServiceName,
         configured: &config::Service,
     ) -> Self {
-        let definitions = releases
-            .filter_map(|release| Definition::of(release, name, &configured.host_keys).ok());
-        definitions.fold(Self::default(), |checks, definition| Self {
-            probes: checks.probes || definition.probe.is_some(),
-            notifies: checks.notifies || definition.readiness == Some(Readiness::Notify),
-        })
+        let mut checks = Self::default();
+        for release in releases {
+            // This runs after each event, so parse only a definition that can change the result.
+            let sets = |key| release.service(name).is_some_and(|it| it.keys.contains_key(key));
+            let matters = (!checks.probes && sets("probe")) || (!checks.notifies && sets("ready"));
+            if matters && let Ok(definition) = Definition::of(release, name, &configured.host_keys)
+            {
+                checks.probes |= definition.probe.is_some();
+                checks.notifies |= definition.readiness == Some(Readiness::Notify);
+            }
+        }
+        checks
     }
 }
 

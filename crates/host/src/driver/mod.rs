@@ -5,6 +5,7 @@
 //! effect begins.
 
 mod assets;
+mod assignments;
 mod convert;
 mod definitions;
 mod effects;
@@ -123,7 +124,7 @@ pub async fn run(
         service,
         dir,
         reporter,
-        mut assignments,
+        assignments,
         sighting,
         failures,
         phase_changed,
@@ -141,7 +142,7 @@ pub async fn run(
     }
     current_link::update(&world, &service, machine.ledger());
     let mut staging = world.staging.subscribe();
-    assignments.mark_changed();
+    let mut assignments = assignments::Assignments::new(service.clone(), assignments);
     let mut requests = suspensions.requests.subscribe();
     requests.mark_changed();
     let mut next = Event::Booted;
@@ -241,8 +242,7 @@ pub async fn run(
             () = stop.cancelled() => break,
             () = settings.changed() => Event::DeadlinePassed,
             Some(event) = events.recv() => event,
-            Ok(()) = assignments.changed() => {
-                let assigned = assignments.borrow_and_update().clone();
+            Some(assigned) = assignments.next() => {
                 current_link::update(&world, &service, machine.ledger());
                 match assigned.services.get(&service) {
                     Some(assignment) => {

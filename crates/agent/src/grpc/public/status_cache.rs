@@ -23,6 +23,8 @@ const MIN_REFRESH_INTERVAL: Duration = Duration::from_millis(100);
 const WATCHERS_PER_STEP: usize = 100;
 /// The intervals also grow with the number of hosts, because a status has a row for each.
 const HOSTS_PER_STEP: usize = 200;
+/// And with the number of services: in a joint push, each one's status has the definitions of all.
+const SERVICES_PER_STEP: usize = 4;
 /// How long [`Subscription::latest`] waits for a sufficiently recent status.
 const LATEST_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -90,9 +92,11 @@ async fn refresh<F, A>(
 {
     while status.receiver_count() > 0 {
         let hosts = state.borrow().present().count();
-        let factor =
-            u32::try_from(1 + status.receiver_count() / WATCHERS_PER_STEP + hosts / HOSTS_PER_STEP)
-                .unwrap_or(u32::MAX);
+        let services = status.borrow().as_ref().map_or(0, |last| last.services.len());
+        let steps = status.receiver_count() / WATCHERS_PER_STEP
+            + hosts / HOSTS_PER_STEP
+            + services / SERVICES_PER_STEP;
+        let factor = u32::try_from(1 + steps).unwrap_or(u32::MAX);
         let started = Instant::now();
         state.mark_unchanged();
         if let Ok(current) = fetch().await {
