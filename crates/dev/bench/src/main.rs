@@ -19,6 +19,7 @@ mod etcd;
 mod fixture;
 mod handoff;
 mod idle;
+mod joint;
 mod leader;
 mod origin;
 mod overhead;
@@ -128,6 +129,8 @@ enum Part {
     Archive,
     /// A rollout with TLS, compared with one without.
     Tls,
+    /// The agent's processor time for a joint push of many services, and of two.
+    Joint,
     /// Rollouts with a second port and without: one host under load, and long drains.
     Beside,
     /// The same rollouts by Deployinator, by a shell script and by Ansible.
@@ -145,7 +148,7 @@ enum Part {
 }
 
 impl Part {
-    const ALL: [Self; 18] = [
+    const ALL: [Self; 19] = [
         Self::Deploy,
         Self::Caddy,
         Self::Overhead,
@@ -157,6 +160,7 @@ impl Part {
         Self::Traffic,
         Self::Archive,
         Self::Tls,
+        Self::Joint,
         Self::Beside,
         Self::Peers,
         Self::Scale,
@@ -179,6 +183,7 @@ impl Part {
             Self::Traffic => "Traffic between agents",
             Self::Archive => "Fetching an archive",
             Self::Tls => "TLS overhead",
+            Self::Joint => "Joint pushes",
             Self::Beside => "Blue-green updates",
             Self::Peers => "Compared with a script and Ansible",
             Self::Scale => "Many agents",
@@ -233,6 +238,7 @@ impl Run {
             Part::Traffic => traffic::measure(self).await,
             Part::Archive => archive::measure(self).await,
             Part::Tls => tls::measure(self).await,
+            Part::Joint => joint::measure(self).await,
             Part::Beside => beside::measure(self).await,
             Part::Peers => peers::measure(self).await,
             Part::Scale => scale::measure(self).await,

@@ -10,7 +10,7 @@ use std::{
 use serde_json::Value;
 
 /// Every part, with its minimum number of figures.
-const PARTS: [(&str, usize); 18] = [
+const PARTS: [(&str, usize); 19] = [
     // Needs the Nomad of `cargo xtask bench`.
     ("deploy", 0),
     // Needs its Caddy.
@@ -25,6 +25,7 @@ const PARTS: [(&str, usize); 18] = [
     // Needs curl, zstd and tar.
     ("archive", 0),
     ("tls", 1),
+    ("joint", 1),
     ("beside", 4),
     ("peers", 2),
     ("scale", 4),
