@@ -198,6 +198,9 @@ async fn adjust(
         if let Some((host, address)) = nodes.get(node) {
             info!(%host, "adding a voter");
             link.node().add_learner(node.clone(), *address, CHANGE_TIMEOUT).await?;
+            // This node may be about to leave, and must then know a member to follow.
+            link.peers()
+                .set_members(link.member_addresses().into_iter().chain([*address]).collect());
         }
     }
     link.node().set_voters(wanted, CHANGE_TIMEOUT).await?;
