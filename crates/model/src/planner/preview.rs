@@ -7,6 +7,7 @@
 //! Out of scope: predicting durations or failures.
 
 mod forecast;
+mod recorder;
 mod simulated_hosts;
 mod simulation;
 mod skipped_hosts;
@@ -54,7 +55,7 @@ pub fn preview(
     policy: Option<&Policy>,
 ) -> Result<Preview, Refusal> {
     let push = Push { service, release, policy, options: &PushOptions::default() };
-    preview_with_limit(WORK_LIMIT, fleet, sightings, now, push, service)
+    Ok(preview_each(fleet, sightings, now, push)?.remove(0))
 }
 
 /// Like [`preview`], with all options of a push. Returns one preview for each of its services, in
@@ -68,11 +69,7 @@ pub fn preview_each(
     now: Timestamp,
     push: Push<'_>,
 ) -> Result<Vec<Preview>, Refusal> {
-    let services = [push.service].into_iter().chain(&push.options.also);
-    let limit = WORK_LIMIT / services.clone().count();
-    services
-        .map(|service| preview_with_limit(limit, fleet, sightings, now, push, service))
-        .collect()
+    preview_with_limit(WORK_LIMIT, fleet, sightings, now, push)
 }
 
 /// The push to preview.
@@ -87,22 +84,21 @@ pub struct Push<'a> {
     pub options: &'a PushOptions,
 }
 
-/// Builds the preview for `service`, with at most `work_left` units of work (see [`WORK_LIMIT`]).
+/// Builds the previews with at most `work_left` units of work (see [`WORK_LIMIT`]).
 pub(super) fn preview_with_limit(
     work_left: usize,
     fleet: &Fleet,
     sightings: &Sightings,
     now: Timestamp,
     push: Push<'_>,
-    service: &ServiceName,
-) -> Result<Preview, Refusal> {
+) -> Result<Vec<Preview>, Refusal> {
     let Push { service: first, release, policy, options } = push;
     let mut sandbox = Sandbox {
-        others: [first].into_iter().chain(&options.also).filter(|name| *name != service).collect(),
+        services: [first].into_iter().chain(&options.also).collect(),
         fleet: fleet.clone(),
         sightings: sightings.clone(),
         now,
-        service,
+        service: first,
         silent: sightings.silent(fleet, now),
         sequence: 0,
     };
@@ -126,24 +122,28 @@ pub(super) fn preview_with_limit(
             return Err(Refusal::NotNow("a push was not answered".into()));
         }
     };
-    let start = start(&fleet.services[service], &sandbox.fleet, service, rollout, accepted);
-    let replaces = fleet.services[service].next_id().filter(|next| accepted && *next != rollout);
-    let forecast = sandbox.initial_forecast(release, rollout, start, replaces);
-    let gates = sandbox
-        .rollout(rollout)
-        .map(|it| gate_statuses(&sandbox.fleet, &sandbox.sightings, now, it))
-        .unwrap_or_default();
-    let open = sandbox.rollout(rollout).filter(|rollout| rollout.outcome().is_none());
-    let warnings = open.map(|rollout| rollout.warnings.clone()).unwrap_or_default();
-    let mut simulation = Simulation {
-        sandbox,
-        rollout,
-        work_left,
-        preview: Preview { forecast, gates, warnings, holds: Vec::new() },
-    };
-    simulation.hold_for_first_reports(sightings);
-    simulation.preview.forecast.end = simulation.run();
-    Ok(simulation.finish(accepted))
+
+    let mut previews = Vec::new();
+    for service in sandbox.services.clone() {
+        sandbox.service = service;
+        let start = start(&fleet.services[service], &sandbox.fleet, service, rollout, accepted);
+        let replaces =
+            fleet.services[service].next_id().filter(|next| accepted && *next != rollout);
+        let forecast = sandbox.initial_forecast(release, rollout, start, replaces);
+        let gates = sandbox
+            .rollout(rollout)
+            .map(|it| gate_statuses(&sandbox.fleet, &sandbox.sightings, now, it))
+            .unwrap_or_default();
+        let open = sandbox.rollout(rollout).filter(|rollout| rollout.outcome().is_none());
+        let warnings = open.map(|rollout| rollout.warnings.clone()).unwrap_or_default();
+        previews.push(Preview { forecast, gates, warnings, holds: Vec::new() });
+    }
+
+    let mut simulation = Simulation { sandbox, rollout, previews };
+    simulation.for_each(|it| it.hold_for_first_reports(sightings));
+    let end = simulation.run(work_left);
+    simulation.for_each(|it| it.finish(&end, accepted));
+    Ok(simulation.previews)
 }
 
 fn start(
@@ -171,11 +171,12 @@ struct Sandbox<'a> {
     fleet: Fleet,
     sightings: Sightings,
     now: Timestamp,
+    /// The service that the methods act on.
     service: &'a ServiceName,
     /// Hosts that are silent at the start stay silent.
     silent: BTreeSet<HostId>,
-    /// The other services of the push.
-    others: Vec<&'a ServiceName>,
+    /// All services of the push.
+    services: Vec<&'a ServiceName>,
     sequence: u64,
 }
 

@@ -38,18 +38,6 @@ impl Sandbox<'_> {
         self.fleet.hosts_declaring(self.service).filter(|(host, _)| !self.silent.contains(*host))
     }
 
-    /// Advances the hosts of the push's other services by one step. Returns whether any made
-    /// progress.
-    pub(super) fn step_other_services(&mut self) -> bool {
-        let previewed = self.service;
-        let progressed = self.others.clone().into_iter().any(|other| {
-            self.service = other;
-            self.fetch() || self.migrate() || self.change() || self.retire()
-        });
-        self.service = previewed;
-        progressed
-    }
-
     /// Records a status report from every host that is not silent.
     pub(super) fn record_reports(&mut self) {
         for (host, _) in self.fleet.present().filter(|(host, _)| !self.silent.contains(*host)) {

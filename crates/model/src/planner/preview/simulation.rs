@@ -1,81 +1,74 @@
-//! Runs a simulated push to its end, and records its waves, migrations and holds.
+//! Runs a simulated push to its end, once for all its services.
 
-use std::time::Duration;
-
-use super::{End, MigrationForecast, Preview, Sandbox, Turn, TurnHost, Wave, simulated_hosts};
+use super::{End, Preview, Sandbox, recorder::Recorder};
 use crate::{
     HostId, RolloutId,
-    fleet::{
-        Availability, EventKind, Mutation, Obstacle, PartState, PhaseKind, Purpose, Reply, Rollout,
-        Step,
-    },
-    planner::{Hold, HoldReason, Sightings, plan},
+    fleet::{Mutation, Obstacle, Reply, Step},
+    planner::{HoldReason, plan},
 };
 
-/// A running simulation and the preview recorded so far.
 pub(super) struct Simulation<'a> {
     pub(super) sandbox: Sandbox<'a>,
     pub(super) rollout: RolloutId,
-    /// The work that remains before the preview is truncated. Each simulation step costs one unit
-    /// per host and service.
-    pub(super) work_left: usize,
-    pub(super) preview: Preview,
+    /// One for each of the sandbox's services.
+    pub(super) previews: Vec<Preview>,
 }
 
 impl Simulation<'_> {
-    /// Adds a hold if a new leader does not know yet which hosts are silent. The preview assumes
-    /// that they all report.
-    pub(super) fn hold_for_first_reports(&mut self, sightings: &Sightings) {
-        let sandbox = &self.sandbox;
-        let members = sandbox.fleet.hosts_declaring(sandbox.service).map(|(host, _)| host);
-        let Some(left) = sightings.first_report_wait(members, sandbox.now) else { return };
-        let why = HoldReason::LeaderLearning;
-        let hold = Hold {
-            service: sandbox.service.clone(),
-            rollout: None,
-            abortable: false,
-            restartable: false,
-            needs_person: false,
-            why,
-        };
-        self.preview.holds.push((hold, Some(left)));
+    pub(super) fn for_each(&mut self, mut step: impl FnMut(&mut Recorder<'_, '_>)) {
+        for (index, preview) in self.previews.iter_mut().enumerate() {
+            self.sandbox.service = self.sandbox.services[index];
+            step(&mut Recorder { sandbox: &mut self.sandbox, rollout: self.rollout, preview });
+        }
     }
 
-    pub(super) fn run(&mut self) -> End {
+    /// Tries `step` for each service, until it returns true.
+    fn any(&mut self, step: impl Fn(&mut Recorder<'_, '_>) -> bool) -> bool {
+        let mut found = false;
+        self.for_each(|it| found = found || step(it));
+        found
+    }
+
+    /// Returns the end for the services whose rollout has no outcome.
+    pub(super) fn run(&mut self, work_limit: usize) -> End {
         let step_cost: usize =
             self.sandbox.fleet.hosts.values().map(|host| host.services.len()).sum();
-        loop {
-            if let Some(outcome) = self.sandbox.rollout(self.rollout).and_then(Rollout::outcome) {
-                return End::Finished(outcome.clone());
-            }
-            let Some(work_left) = self.work_left.checked_sub(step_cost + 1) else {
-                return End::Truncated;
-            };
-            self.work_left = work_left;
-            if self.sandbox.fetch() {
-                continue;
-            }
-            self.sandbox.record_reports();
-            let plan = plan(&self.sandbox.fleet, &self.sandbox.sightings, self.sandbox.now);
-            if self.apply_plan(plan.mutations)
-                || self.sandbox.migrate()
-                || self.complete_turn()
-                || self.sandbox.step_other_services()
-            {
-                continue;
-            }
-            let drains =
-                plan.holds.iter().any(|(hold, _)| matches!(hold.why, HoldReason::Retiring { .. }));
-            let awaits_job = plan.holds.iter().any(|(hold, _)| {
-                matches!(hold.why, HoldReason::Blocked { obstacle: Obstacle::JobRunning { .. } })
-            });
-            match self.record_holds(plan.holds) {
-                _ if drains && self.sandbox.retire() => (),
-                _ if awaits_job && self.sandbox.end_jobs() => (),
-                Some(time) => self.sandbox.now = self.sandbox.now + time,
-                None => return End::Held,
+        for _ in 0..work_limit / (step_cost + 1) {
+            if !self.any(|it| it.end().is_none()) || !self.step() {
+                return End::Held;
             }
         }
+        End::Truncated
+    }
+
+    /// Returns false if nothing can make progress.
+    fn step(&mut self) -> bool {
+        if self.any(|it| it.sandbox.fetch()) {
+            return true;
+        }
+        self.sandbox.record_reports();
+        let plan = plan(&self.sandbox.fleet, &self.sandbox.sightings, self.sandbox.now);
+        if self.apply_plan(plan.mutations)
+            || self.any(|it| it.sandbox.migrate() || it.complete_turn())
+        {
+            return true;
+        }
+
+        let mut next_deadline = None;
+        self.for_each(|it| next_deadline = it.record_holds(plan.holds.clone()));
+        let reasons = || plan.holds.iter().map(|(hold, _)| &hold.why);
+        let drains = reasons().any(|why| matches!(why, HoldReason::Retiring { .. }));
+        let awaits_job = reasons().any(|why| {
+            matches!(why, HoldReason::Blocked { obstacle: Obstacle::JobRunning { .. } })
+        });
+        if (drains && self.any(|it| it.sandbox.retire())) || (awaits_job && self.sandbox.end_jobs())
+        {
+            return true;
+        }
+
+        let Some(time) = next_deadline else { return self.any(|it| it.sandbox.retire()) };
+        self.sandbox.now = self.sandbox.now + time;
+        true
     }
 
     /// Applies the planned commands for the push's services. Returns whether any was accepted.
@@ -84,8 +77,7 @@ impl Simulation<'_> {
         for mutation in mutations {
             let grants = match &mutation {
                 Mutation::Plan { service, steps, .. }
-                    if service == self.sandbox.service
-                        || self.sandbox.others.contains(&service) =>
+                    if self.sandbox.services.contains(&service) =>
                 {
                     migrations(steps)
                 }
@@ -100,170 +92,12 @@ impl Simulation<'_> {
                 | Reply::JobGranted { .. }
                 | Reply::Refused(_) => (),
             }
-            self.record_migrations(&grants);
-            self.record_waves();
+            self.for_each(|it| {
+                it.record_migrations(&grants);
+                it.record_waves();
+            });
         }
         progressed
-    }
-
-    fn record_migrations(&mut self, grants: &[HostId]) {
-        let mut services = self.sandbox.others.iter().chain([&self.sandbox.service]);
-        let lock = services.find_map(|name| self.sandbox.fleet.services[*name].migration_lock());
-        let Some(lock) = lock.filter(|lock| lock.release.id == self.preview.forecast.release.id)
-        else {
-            return;
-        };
-        if !grants.contains(&lock.host) {
-            return;
-        }
-        let per = self.sandbox.service().policy.migrate;
-        let host = lock.host.clone();
-        match &mut self.preview.forecast.migration {
-            MigrationForecast::Runs { hosts, .. } => hosts.push(host),
-            other => *other = MigrationForecast::Runs { per, hosts: vec![host] },
-        }
-    }
-
-    fn record_waves(&mut self) {
-        let Some(last) = self.sandbox.fleet.events.back().map(|event| event.revision) else {
-            return;
-        };
-        let latest =
-            self.sandbox.fleet.events.iter().rev().take_while(|event| event.revision == last);
-        let ours = latest.filter(|event| {
-            event.rollout == Some(self.rollout)
-                && event.service.as_ref() == Some(self.sandbox.service)
-        });
-        let begun = ours.filter_map(|event| match &event.kind {
-            EventKind::WaveStarted { wave, .. } => Some(*wave),
-            _ => None,
-        });
-        let begun: Vec<u32> = begun.collect();
-        for number in begun {
-            self.wave(number);
-        }
-    }
-
-    /// Records the hosts whose wave has started, but that got no slot.
-    fn record_waiting(&mut self) {
-        let Some(rollout) = self.sandbox.rollout(self.rollout) else { return };
-        let waiting = rollout.parts.iter().filter(|(_, part)| part.state == PartState::Pending);
-        let waiting: Vec<_> =
-            waiting.filter_map(|(host, part)| Some((part.wave?, host.clone()))).collect();
-        for (number, host) in waiting {
-            self.wave(number).waiting.push(host);
-        }
-    }
-
-    /// Returns the wave with this number, adding it if necessary.
-    fn wave(&mut self, number: u32) -> &mut Wave {
-        // The canary wave is repeated only if no host passes it, and simulated hosts always pass.
-        let canary =
-            number == 0 && self.sandbox.rollout(self.rollout).is_some_and(Rollout::has_canary);
-        let waves = &mut self.preview.forecast.waves;
-        let at = waves.iter().position(|wave| wave.number == number).unwrap_or_else(|| {
-            waves.push(Wave { number, canary, ..Wave::default() });
-            waves.len() - 1
-        });
-        &mut waves[at]
-    }
-
-    /// Completes all changes in progress, and records them as one turn. Returns whether there were
-    /// any.
-    fn complete_turn(&mut self) -> bool {
-        let ours = Purpose::Rollout(self.rollout);
-        let sandbox = &self.sandbox;
-        let unavailable = sandbox
-            .fleet
-            .hosts_declaring(sandbox.service)
-            .filter(|(_, host_service)| {
-                host_service.counts_toward_capacity() && host_service.is_out()
-            })
-            .filter(|(_, host_service)| {
-                !host_service.change.as_ref().is_some_and(|change| change.pace.together)
-            });
-        let unavailable = u32::try_from(unavailable.count()).unwrap_or(u32::MAX);
-        let changing =
-            sandbox.fleet.hosts_declaring(sandbox.service).filter_map(|(host, host_service)| {
-                let change =
-                    host_service.change.as_ref().filter(|change| change.purpose == ours)?;
-                let serves = host_service.availability == Availability::In;
-                let already_unavailable = host_service.counts_toward_capacity()
-                    && !serves
-                    && change.phase == PhaseKind::Granted;
-                let will_finish =
-                    !sandbox.silent.contains(host) && simulated_hosts::will_finish(host_service);
-                will_finish.then(|| {
-                    (
-                        serves,
-                        TurnHost {
-                            host: host.clone(),
-                            already_unavailable,
-                            beside: !change.order.replaces(),
-                        },
-                    )
-                })
-            });
-        let mut changing: Vec<(bool, TurnHost)> = changing.collect();
-        // Match the planner's order, in which unavailable hosts go first.
-        changing.sort_by_key(|(serves, changing)| (*serves, changing.host.clone()));
-        let changing: Vec<TurnHost> = changing.into_iter().map(|(_, changing)| changing).collect();
-        let part = changing
-            .first()
-            .and_then(|first| sandbox.rollout(self.rollout)?.parts.get(&first.host));
-        let wave = part.and_then(|part| part.wave);
-        if let Some(wave) = wave {
-            self.wave(wave).turns.push(Turn { hosts: changing, unavailable });
-        }
-        self.sandbox.change()
-    }
-
-    /// Records the holds of a stalled simulation. Returns the time until the earliest deadline, if
-    /// any.
-    fn record_holds(&mut self, holds: Vec<(Hold, Option<Duration>)>) -> Option<Duration> {
-        let (ours, others): (Vec<_>, Vec<_>) = holds.into_iter().partition(|(hold, _)| {
-            hold.service == *self.sandbox.service || self.sandbox.others.contains(&&hold.service)
-        });
-        let mut next: Option<Duration> = None;
-        for (hold, ends_in) in ours {
-            let left = ends_in.filter(|left| !left.is_zero());
-            next = next.into_iter().chain(left).min();
-            match hold.why {
-                // The other service's preview reports its own holds.
-                _ if hold.service != *self.sandbox.service => (),
-                HoldReason::Blocked { obstacle: Obstacle::OtherService { ref service } }
-                    if self.sandbox.others.contains(&service) => {}
-                HoldReason::WaveSoak { wave } if hold.rollout == Some(self.rollout) => {
-                    self.wave(wave).soak = left.unwrap_or_default();
-                }
-                _ if self.preview.holds.iter().any(|(other, _)| other.why == hold.why) => (),
-                _ => self.preview.holds.push((hold, left)),
-            }
-        }
-        // If this push waits for another service, also report the gate or freeze that holds that
-        // service.
-        for (hold, ends_in) in
-            others.into_iter().filter(|(hold, _)| matches!(hold.why, HoldReason::Gate { .. }))
-        {
-            let recorded = || self.preview.holds.iter().map(|(recorded, _)| recorded);
-            if recorded().any(|own| own.blocking_service() == Some(&hold.service))
-                && recorded().all(|known| *known != hold)
-            {
-                self.preview.holds.push((hold, ends_in));
-            }
-        }
-        next
-    }
-
-    pub(super) fn finish(mut self, accepted: bool) -> Preview {
-        self.preview.forecast.skipped = self.skipped_hosts();
-        self.record_waiting();
-        for (hold, _) in &mut self.preview.holds {
-            // The new rollout has no real id yet.
-            hold.rollout = hold.rollout.filter(|rollout| !accepted || *rollout != self.rollout);
-            hold.abortable &= hold.rollout.is_some();
-        }
-        self.preview
     }
 }
 

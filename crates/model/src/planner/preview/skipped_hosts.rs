@@ -1,12 +1,12 @@
 //! Lists the hosts that a previewed rollout would skip.
 
-use super::Simulation;
+use super::recorder::Recorder;
 use crate::{
     HostId,
     fleet::{HostService, Operator, PartState},
 };
 
-impl Simulation<'_> {
+impl Recorder<'_, '_> {
     /// The service's hosts that are not part of the rollout when it ends, with the reasons.
     pub(super) fn skipped_hosts(&self) -> Vec<(HostId, String)> {
         let parts = self.sandbox.rollout(self.rollout).map(|rollout| &rollout.parts);

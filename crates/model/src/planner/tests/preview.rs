@@ -141,25 +141,15 @@ fn large_preview_is_marked_as_truncated() {
     let r2 = script::release("r2");
     let options = Default::default();
     let push = || Push { service: &web, release: &r2, policy: None, options: &options };
-    let truncated = preview_with_limit(
-        600,
-        &harness.fleet,
-        &harness.sightings,
-        harness.now,
-        push(),
-        push().service,
-    )
-    .unwrap();
+    let truncated =
+        preview_with_limit(600, &harness.fleet, &harness.sightings, harness.now, push())
+            .unwrap()
+            .remove(0);
     assert_eq!(truncated.forecast.end, End::Truncated);
-    let full = preview_with_limit(
-        30 * 200,
-        &harness.fleet,
-        &harness.sightings,
-        harness.now,
-        push(),
-        push().service,
-    )
-    .unwrap();
+    let full =
+        preview_with_limit(30 * 200, &harness.fleet, &harness.sightings, harness.now, push())
+            .unwrap()
+            .remove(0);
     assert_eq!(full.forecast.end, End::Finished(Outcome::Completed));
     let turns = |predicted: &Preview| {
         predicted.forecast.waves.iter().flat_map(|wave| wave.turns.clone()).collect::<Vec<_>>()
