@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
 use api::v1::{FollowRequest, FollowResponse};
 use host::clock;
 use model::{
-    Backoff,
+    Backoff, Revision,
     fleet::{Assignment, Mutation, Reply, Report},
 };
 use rand::seq::IteratorRandom as _;
@@ -31,6 +31,12 @@ struct Publisher {
     assignment: watch::Sender<Arc<Assignment>>,
     /// Stops the agent.
     failed: watch::Sender<Option<String>>,
+}
+
+struct MemberStream {
+    responses: Streaming<FollowResponse>,
+    /// The member does not repeat an unchanged assignment.
+    last_assignment: Vec<u8>,
 }
 
 /// Publishes this host's assignment until all receivers are dropped.
@@ -122,18 +128,17 @@ async fn follow(link: &Link, address: SocketAddr, sender: &Publisher) -> bool {
 }
 
 /// Opens a member's stream and reads the first message.
-async fn open(
-    link: &Link,
-    address: SocketAddr,
-) -> Option<(FollowResponse, Streaming<FollowResponse>)> {
+async fn open(link: &Link, address: SocketAddr) -> Option<(FollowResponse, MemberStream)> {
     let request = FollowRequest {
         version: VERSION,
         cluster: link.cluster().to_string(),
         host: link.host().to_string(),
+        accepts_unchanged: true,
     };
     let response = timeout(STREAM_TIMEOUT, link.client(address).follow(request)).await.ok()?;
-    let mut stream =
+    let responses =
         response.inspect_err(|refusal| link.apply_peer_hints(refusal)).ok()?.into_inner();
+    let mut stream = MemberStream { responses, last_assignment: Vec::new() };
     Some((next(&mut stream).await?, stream))
 }
 
@@ -145,7 +150,7 @@ async fn preferred_stream(
     link: &Link,
     followed: SocketAddr,
     sender: &Publisher,
-) -> (SocketAddr, Streaming<FollowResponse>) {
+) -> (SocketAddr, MemberStream) {
     loop {
         clock::tick(REBALANCE_INTERVAL).await;
         for candidate in preferred_members(link, followed) {
@@ -174,12 +179,7 @@ fn preferred_members(link: &Link, followed: SocketAddr) -> Vec<SocketAddr> {
     preferred.into_iter().chain(other).collect()
 }
 
-async fn read(
-    link: &Link,
-    address: SocketAddr,
-    mut stream: Streaming<FollowResponse>,
-    sender: &Publisher,
-) {
+async fn read(link: &Link, address: SocketAddr, mut stream: MemberStream, sender: &Publisher) {
     let mut outdated = 0;
     while !link.is_member()
         && let Some(response) = next(&mut stream).await
@@ -206,8 +206,14 @@ async fn has_log_gone_back(link: &Link, sender: &Publisher) -> bool {
     matches!(link.propose(probe, STREAM_TIMEOUT).await, Ok((revision, Reply::Done)) if revision <= seen.revision)
 }
 
-async fn next(stream: &mut Streaming<FollowResponse>) -> Option<FollowResponse> {
-    timeout(STREAM_TIMEOUT, stream.message()).await.ok()?.ok()?
+async fn next(stream: &mut MemberStream) -> Option<FollowResponse> {
+    let mut response = timeout(STREAM_TIMEOUT, stream.responses.message()).await.ok()?.ok()??;
+    if response.unchanged_at.is_some() {
+        response.assignment.clone_from(&stream.last_assignment);
+    } else {
+        stream.last_assignment.clone_from(&response.assignment);
+    }
+    Some(response)
 }
 
 /// Returns false if the assignment is outdated.
@@ -217,7 +223,8 @@ fn handle_response(
     response: FollowResponse,
     sender: &Publisher,
 ) -> bool {
-    let FollowResponse { assignment, members, member_hosts, relays, is_large } = response;
+    let FollowResponse { assignment, members, member_hosts, relays, is_large, unchanged_at } =
+        response;
     let members: BTreeSet<SocketAddr> =
         members.iter().filter_map(|member| member.parse().ok()).collect();
     link.peers().set_members(members);
@@ -225,7 +232,10 @@ fn handle_response(
     link.set_relay(relays.then_some(address));
     link.set_large(is_large);
     match serde_json::from_slice::<Assignment>(&assignment) {
-        Ok(assignment) => publish(link, sender, assignment),
+        Ok(assignment) => {
+            let revision = unchanged_at.map_or(assignment.revision, Revision);
+            publish(link, sender, Assignment { revision, ..assignment })
+        }
         Err(error) => {
             tracing::warn!(
                 %address,

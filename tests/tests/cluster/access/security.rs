@@ -162,7 +162,12 @@ async fn host_cannot_follow_or_propose_as_another() -> Result<()> {
     let person = trust::connect(address).await?;
 
     for (host, expected) in [("h2", None), ("h1", Some(Code::PermissionDenied))] {
-        let request = v1::FollowRequest { version: 1, cluster: cluster.clone(), host: host.into() };
+        let request = v1::FollowRequest {
+            version: 1,
+            cluster: cluster.clone(),
+            host: host.into(),
+            ..Default::default()
+        };
         let refused = second.follow(request.clone()).await.err().map(|status| status.code());
         assert_eq!(refused, expected, "follow for {host}");
 
@@ -189,7 +194,8 @@ async fn host_cannot_follow_or_propose_as_another() -> Result<()> {
             );
         }
     }
-    let request = v1::FollowRequest { version: 1, cluster, host: trust::PERSON.into() };
+    let request =
+        v1::FollowRequest { version: 1, cluster, host: trust::PERSON.into(), ..Default::default() };
     let refused = AgentClient::new(person).follow(request).await.err().map(|status| status.code());
     assert_eq!(refused, Some(Code::PermissionDenied), "a person must not act as an agent");
     Ok(())

@@ -367,3 +367,30 @@ async fn only_members_relay_and_only_for_one_hop() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn unchanged_assignment_is_repeated_only_for_older_hosts() -> Result<()> {
+    let fixture = TestFleet::formed(1).await?;
+    let agent = &fixture.fleet.agents[0];
+    let channel = trust::connect_as(fixture.fleet.credentials_of(0)?, agent.address).await?;
+    let cluster = fixture.fleet.status().await?.cluster;
+
+    for accepts_unchanged in [false, true] {
+        let request = v1::FollowRequest {
+            version: 1,
+            cluster: cluster.clone(),
+            host: agent.host.clone(),
+            accepts_unchanged,
+        };
+        let mut stream = AgentClient::new(channel.clone()).follow(request).await?.into_inner();
+        let mut omitted = Vec::new();
+        for _ in 0..4 {
+            let response = stream.message().await?.context("the stream has ended")?;
+            assert_eq!(response.assignment.is_empty(), response.unchanged_at.is_some());
+            omitted.push(response.assignment.is_empty());
+        }
+        assert_eq!((omitted[0], omitted.contains(&true)), (false, accepts_unchanged));
+    }
+    Ok(())
+}

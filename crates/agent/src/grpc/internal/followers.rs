@@ -11,7 +11,10 @@ use std::{
 use crate::tasks::Tasks;
 use api::v1::FollowResponse;
 use futures_util::{Stream, stream};
-use model::{HostId, fleet::Fleet};
+use model::{
+    HostId,
+    fleet::{Assignment, Fleet},
+};
 use tokio::sync::watch;
 use tonic::Status;
 
@@ -64,22 +67,22 @@ impl Followers {
         link: Link,
         relay: Relay,
         host: HostId,
+        accepts_unchanged: bool,
     ) -> impl Stream<Item = Result<FollowResponse, Status>> + use<> {
         let mut senders = self.lock();
         senders.retain(|_, follower| !follower.is_closed());
         let mut changes = senders.entry(host.clone()).or_default().subscribe();
         changes.mark_changed();
-        stream::unfold(
-            (link, relay, host, changes),
-            |(link, relay, host, mut changes)| async move {
-                tokio::select! {
-                    changed = changes.changed() => changed.ok()?,
-                    () = clock::tick(STREAM_TIMEOUT / 3) => (),
-                }
-                let response = link.is_member().then(|| response(&link, &relay, &host))?;
-                Some((response, (link, relay, host, changes)))
-            },
-        )
+
+        let follower = Follower { link, relay, host, accepts_unchanged, last: None };
+        stream::unfold((follower, changes), |(mut follower, mut changes)| async move {
+            tokio::select! {
+                changed = changes.changed() => changed.ok()?,
+                () = clock::tick(STREAM_TIMEOUT / 3) => (),
+            }
+            let response = follower.link.is_member().then(|| follower.next_response())?;
+            Some((response, (follower, changes)))
+        })
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<HostId, watch::Sender<()>>> {
@@ -87,14 +90,45 @@ impl Followers {
     }
 }
 
-fn response(link: &Link, relay: &Relay, host: &HostId) -> Result<FollowResponse, Status> {
-    let assignment = link.node().state().borrow().assignment(host);
-    Ok(FollowResponse {
-        assignment: serde_json::to_vec(&assignment)
-            .map_err(|error| Status::internal(error.to_string()))?,
-        members: link.member_addresses().iter().map(ToString::to_string).collect(),
-        member_hosts: link.member_hosts().into_iter().map(String::from).collect(),
-        relays: relay.is_active(),
-        is_large: relay.is_large(),
-    })
+struct Follower {
+    link: Link,
+    relay: Relay,
+    host: HostId,
+    accepts_unchanged: bool,
+    /// The assignment that the host has. Repeating it would be most of an idle member's work.
+    last: Option<Assignment>,
+}
+
+impl Follower {
+    fn next_response(&mut self) -> Result<FollowResponse, Status> {
+        let mut response = FollowResponse {
+            members: self.link.member_addresses().iter().map(ToString::to_string).collect(),
+            member_hosts: self.link.member_hosts().into_iter().map(String::from).collect(),
+            relays: self.relay.is_active(),
+            is_large: self.relay.is_large(),
+            ..FollowResponse::default()
+        };
+
+        if let Some(assignment) = self.changed_assignment() {
+            response.assignment = serde_json::to_vec(&assignment)
+                .map_err(|error| Status::internal(error.to_string()))?;
+            self.last = self.accepts_unchanged.then_some(assignment);
+        } else {
+            response.unchanged_at = self.last.as_ref().map(|last| last.revision.0);
+        }
+        Ok(response)
+    }
+
+    /// Brings the revision of `last` up to date, and returns the assignment if it still differs.
+    fn changed_assignment(&mut self) -> Option<Assignment> {
+        let state = self.link.node().state();
+        let fleet = state.borrow();
+        if let Some(last) = &mut self.last {
+            if last.revision == fleet.revision {
+                return None;
+            }
+            last.revision = fleet.revision;
+        }
+        Some(fleet.assignment(&self.host)).filter(|new| Some(new) != self.last.as_ref())
+    }
 }

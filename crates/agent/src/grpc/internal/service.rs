@@ -251,7 +251,7 @@ impl Agent for InternalService {
         request: Request<FollowRequest>,
     ) -> Result<Response<Self::FollowStream>, Status> {
         Principal::of(&request).check_is_host(&request.get_ref().host)?;
-        let FollowRequest { version, cluster, host } = request.into_inner();
+        let FollowRequest { version, cluster, host, accepts_unchanged } = request.into_inner();
         let membership = self.membership(version, &cluster)?;
         // A returning learner must not get an assignment from a log that is older than its own.
         outdated_voter::compare_logs(&membership.context, &membership.link).await;
@@ -268,6 +268,7 @@ impl Agent for InternalService {
             membership.link.clone(),
             self.relay(&membership).clone(),
             host,
+            accepts_unchanged,
         ))))
     }
 

@@ -58,7 +58,7 @@ pub(super) struct Counters {
 #[derive(Default, Deserialize)]
 struct Assignment {
     revision: Revision,
-    services: BTreeMap<ServiceName, Service>,
+    services: Arc<BTreeMap<ServiceName, Service>>,
 }
 
 #[derive(Deserialize)]
@@ -164,7 +164,12 @@ impl Host {
         let mut stream = self.link.follow().await?;
         while let Some(response) = stream.message().await? {
             self.is_large_fleet.store(response.is_large, Relaxed);
-            let assignment: Assignment = serde_json::from_slice(&response.assignment)?;
+            let assignment = match response.unchanged_at.map(Revision) {
+                Some(revision) => {
+                    Assignment { revision, services: self.assignment.borrow().services.clone() }
+                }
+                None => serde_json::from_slice(&response.assignment)?,
+            };
             self.assignment.send_replace(assignment.into());
         }
         Ok(())
@@ -192,7 +197,7 @@ impl Host {
         loop {
             assignments.changed().await?;
             let assignment = assignments.wait_for(|it| it.revision >= reported).await?.clone();
-            for (name, service) in &assignment.services {
+            for (name, service) in assignment.services.iter() {
                 for report in self.reports_for(name, service) {
                     let (revision, reply) = self.report(name, report).await?;
                     reported = revision;

@@ -70,6 +70,7 @@ impl Link {
             version: VERSION,
             cluster: self.cluster.id.clone(),
             host: self.host.to_string(),
+            accepts_unchanged: true,
         };
         Ok(self.client().follow(request).await?.into_inner())
     }
