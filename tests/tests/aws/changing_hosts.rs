@@ -55,6 +55,11 @@ async fn change_ends_without_a_majority() -> Result<()> {
         let targets = cloud.control.targets(SERVICE).await.ok()?;
         targets.iter().any(|target| target.id == host && target.state == "healthy").then_some(())
     })
+    .await?;
+    let name = fixture.fleet.agents[survivor].state.join("current/web/NAME");
+    poll_until("the host has the new release", async || {
+        (std::fs::read_to_string(&name).ok()? == "release-2\n").then_some(())
+    })
     .await
 }
 

@@ -30,6 +30,8 @@ const ERROR_TTL: Duration = Duration::from_secs(2);
 /// The limit for each group. A lower one would delay admissions: a host that waits longer for an
 /// answer also polls less often.
 const READS_PER_SECOND: u32 = 10;
+/// The limit for all groups together. It leaves half of ELB's default quota to the hosts.
+const TOTAL_READS_PER_SECOND: u32 = 25;
 
 /// The cached health of all targets in the queried groups. Clones share the cache.
 #[derive(Debug, Clone)]
@@ -56,11 +58,12 @@ struct Snapshot {
 type HealthByTarget = BTreeMap<(String, i32), Result<TargetHealth, UnknownHealth>>;
 
 impl Session {
-    /// Creates a cache with separate rate limits, so that queries for other hosts do not delay
+    /// Creates a cache with a separate rate limit, so that queries for other hosts do not delay
     /// this host's own calls.
     #[must_use]
     pub fn health_cache(&self) -> HealthCache {
-        HealthCache { session: self.clone(), groups: Arc::default() }
+        let session = self.clone().with_rate_limit(Bucket::new(TOTAL_READS_PER_SECOND, BURST));
+        HealthCache { session, groups: Arc::default() }
     }
 }
 
@@ -92,9 +95,7 @@ impl HealthCache {
         let mut groups = self.groups.lock().unwrap_or_else(PoisonError::into_inner);
         let cache = groups.entry(group.arn.clone()).or_insert_with(|| {
             let group = Group { port: 0, ..group.clone() };
-            let session =
-                self.session.clone().with_rate_limit(Bucket::new(READS_PER_SECOND, BURST));
-            let group = session.target_groups(region, vec![group], 0);
+            let group = self.session.target_groups(region, vec![group], 0);
             Arc::new(GroupCache { group, last: tokio::sync::Mutex::default() })
         });
         cache.clone()

@@ -188,3 +188,24 @@ async fn fresh_query_ignores_a_request_in_flight() {
     });
     assert_eq!(account.calls(HEALTH).await, 2);
 }
+
+#[tokio::test]
+async fn ten_changing_groups_share_one_rate_limit() {
+    let account = TestAccount::new().await;
+    let service = Service::new(0).await;
+    let health_cache = account.session().health_cache();
+
+    let began = Instant::now();
+    let poll = async |number: u32| {
+        let (group, _) =
+            account.group(&format!("web-{number}"), &fast_options(TargetType::Ip)).await;
+        let (_, target) = balancer_and_target(&account.session(), &[&group], "h1", service.address);
+        for _ in 0..10 {
+            cached_health(&health_cache, &group, &target, Duration::ZERO)
+                .await
+                .expect("query health");
+        }
+    };
+    join_all((0..10).map(poll)).await;
+    assert!(began.elapsed() >= Duration::from_secs(3), "100 reads in {:?}", began.elapsed());
+}

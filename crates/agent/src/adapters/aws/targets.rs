@@ -22,8 +22,8 @@ pub(crate) struct Targets {
     first_port: u16,
     leader: Arc<dyn LeaderHealth>,
     registrations: Registrations,
-    /// The targets whose last call was `join`, even if it failed. No drain waits for them.
-    joined: Mutex<BTreeSet<Target>>,
+    /// The targets that have joined, or whose absence AWS has confirmed, since they last left.
+    not_draining: Mutex<BTreeSet<Target>>,
 }
 
 impl Targets {
@@ -44,7 +44,7 @@ impl Targets {
             first_port,
             leader,
             registrations,
-            joined: Mutex::default(),
+            not_draining: Mutex::default(),
         }
     }
 
@@ -78,12 +78,13 @@ impl Targets {
 impl Balancer for Targets {
     async fn join(&self, target: &Target) -> Result<(), Fault> {
         self.registrations.prepare_join()?;
-        self.joined.lock().await.insert(target.clone());
-        self.direct.join(target).await
+        self.direct.join(target).await?;
+        self.not_draining.lock().await.insert(target.clone());
+        Ok(())
     }
 
     async fn leave(&self, target: &Target) -> Result<Option<Duration>, Fault> {
-        self.joined.lock().await.remove(target);
+        self.not_draining.lock().await.remove(target);
         self.registrations.prepare_leave(self.direct.registered(target).await)?;
         let drain = self.direct.leave(target).await?;
         self.registrations.mark_deregistered(clock::now())?;
@@ -102,15 +103,20 @@ impl Balancer for Targets {
         if let Some((health, actual_age)) = self.health_from_leader(target, age).await? {
             // The leader infers absence from a list, and does not know how long an NLB still sends
             // connections to this host. That is not enough to stop a process.
-            let may_end_drain = age.is_zero()
+            let needs_confirmation = age.is_zero()
                 && health == TargetHealth::Absent
-                && !self.joined.lock().await.contains(target);
-            if !may_end_drain {
+                && !self.not_draining.lock().await.contains(target);
+            if !needs_confirmation {
                 // The caller counts the age back from its query, not from the answer.
                 return Ok((health, actual_age.min(age)));
             }
         }
-        self.direct.health_within(target, age).await
+
+        let reading = self.direct.health_within(target, age).await?;
+        if reading.0 == TargetHealth::Absent {
+            self.not_draining.lock().await.insert(target.clone());
+        }
+        Ok(reading)
     }
 
     async fn two_targets_obstacle(&self) -> Result<Option<String>, Fault> {
