@@ -237,6 +237,7 @@ fn other_kernel_reboots_before_the_agent_starts() -> Result<()> {
         let (host, system, image) = Host::with_other_kernel(&[part])?;
         host.boot(&image)?;
         assert_eq!(host.take_calls(), "reboot\n", "{part}");
+        assert!(!host.root.join("etc/deployinator/20-fleet.toml").exists());
         assert!(!host.boot(&system)?.contains(KERNEL_WARNING), "{part}");
         assert_eq!(host.take_calls(), "restart deployinatord\n", "{part}");
     }
