@@ -45,12 +45,16 @@ impl ServiceContext<'_> {
         }
     }
 
+    fn is_over_budget(&self) -> bool {
+        let census = self.census();
+        census.unavailable > self.service.policy.unavailable_limit(census.counted)
+    }
+
     /// Revokes unstarted grants, newest first, until the service is within its budget. P1 must
     /// still hold when a change starts, and other hosts may have failed since the grant. A host
     /// that is already out of service keeps its grant.
     pub(in crate::fleet) fn revoke_over_budget(&mut self) {
-        while self.service.stopped().is_none() && self.max_unavailable() < self.census().unavailable
-        {
+        while self.service.stopped().is_none() && self.is_over_budget() {
             let granted = self.members().filter(|(_, host_service)| {
                 host_service.counts_toward_capacity()
                     && host_service.availability != Availability::Out
