@@ -6,8 +6,8 @@ use prost::Message as _;
 
 use crate::v1::{HostStatus, SimilarHost, StatusResponse};
 
-/// A smaller service keeps an entry for each host.
-pub const GROUP_ABOVE: usize = 100;
+/// Up to this size, a service keeps an entry for each host.
+pub const MAX_UNGROUPED_HOSTS: usize = 100;
 /// Marks an instance as up, on a host that shared another's entry.
 pub const UNKNOWN_PID: u32 = 0;
 /// Times count as equal if they are within the same interval of this length.
@@ -55,7 +55,8 @@ fn state_of(entry: HostStatus) -> Vec<u8> {
     entry.encode_to_vec()
 }
 
-fn without_process_details(mut entry: HostStatus) -> HostStatus {
+/// Removes the process ids and the memory use.
+pub fn without_process_details(mut entry: HostStatus) -> HostStatus {
     entry.pid = entry.pid.and(Some(UNKNOWN_PID));
     if let Some(health) = &mut entry.health {
         health.memory_bytes = None;

@@ -151,7 +151,7 @@ impl Nix {
                 self.command(&program, &invocation).stderr(Stdio::null()).spawn().ok()?;
             let mut nar = child.stdout.take()?;
 
-            // The file's length precedes it. It exposes a listing of another build of the path.
+            // The file's length precedes it. A different length means that the listing is stale.
             let mut before = (&mut nar).take(span.nar_offset.checked_sub(8)?);
             tokio::io::copy(&mut before, &mut tokio::io::sink()).await.ok()?;
             let size = nar.read_u64_le().await.ok().filter(|size| *size == span.size)?;

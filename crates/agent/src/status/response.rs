@@ -38,7 +38,11 @@ pub(crate) fn status(
     let fleet = link.node().state().borrow().clone();
     let build = || status_of(context, link, &fleet, scope, source);
     // A large status must not delay Raft's heartbeats.
-    if fleet.hosts.len() > brief::GROUP_ABOVE { atomicfile::blocking(build) } else { build() }
+    if fleet.hosts.len() > brief::MAX_UNGROUPED_HOSTS {
+        atomicfile::blocking(build)
+    } else {
+        build()
+    }
 }
 
 /// Like [`status`], for a state other than this agent's replica.
@@ -128,7 +132,8 @@ fn service_status(
             .flat_map(|(sightings, now)| gate_statuses(fleet, sightings, *now, rollout));
         v1::Rollout { gates: gates.map(Into::into).collect(), ..rollout.clone().into() }
     };
-    let is_brief = is_brief && fleet.hosts_declaring(name).nth(brief::GROUP_ABOVE).is_some();
+    let is_brief =
+        is_brief && fleet.hosts_declaring(name).nth(brief::MAX_UNGROUPED_HOSTS).is_some();
     let hosts = fleet
         .hosts_declaring(name)
         .map(|member| host_status(fleet, (name, service), member, view, is_brief));
@@ -298,7 +303,8 @@ fn host_status(
     let active = service.active();
     let target = active.and_then(|active| active.target.as_ref());
     let last_failure = host_service.failed.as_ref();
-    // Definitions would be most of the status, and the service's entry has these two.
+    // Definitions would be most of the status. The service's entry has those of the target and of
+    // the last completed release.
     let to_wire = |release: &Release| {
         let mut listed = target.into_iter().chain(service.last_completed());
         if is_brief && listed.any(|it| it.id == release.id) {

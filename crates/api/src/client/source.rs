@@ -71,6 +71,7 @@ impl Source for WatchSource {
     async fn open(&self, mut stub: Stub<Signing>) -> Result<Streaming<Self::Message>, Status> {
         let rollout = self.rollout.map(|rollout| rollout.0);
         let after = self.after;
+        // A watch shows no host's process ids or memory.
         let request =
             v1::WatchRequest { service: self.service.to_string(), rollout, after, brief: true };
         Ok(stub.watch(request).await?.into_inner())

@@ -10,7 +10,9 @@ pub(super) async fn run(context: &mut Context, args: Events) -> Result<u8, Failu
 }
 
 async fn print(context: &mut Context, args: Events) -> Result<u8, Failure> {
-    let mut events = context.client.events(args.service.name().as_ref(), args.after, args.follow);
+    // With a cursor, a gap marks where the complete log begins. Scripts get one only with `--after`.
+    let after = if context.json { args.after } else { Some(args.after.unwrap_or_default()) };
+    let mut events = context.client.events(args.service.name().as_ref(), after, args.follow);
     while let Some(step) = events.next().await? {
         match step {
             Step::Item(Item::Event(event)) => context.printer.event(&event),

@@ -100,8 +100,8 @@ pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
     let client = if is_exact { client } else { client.for_printing() };
     let shows_host_details = match &command {
         Command::Status(args) => json || args.all,
-        Command::Hosts(Hosts::List) | Command::System(_) => json,
-        Command::History(_) | Command::Locks(_) | Command::Ui(_) => true,
+        Command::History(_) | Command::Hosts(Hosts::List) | Command::System(_) => json,
+        Command::Locks(_) | Command::Ui(_) => true,
         _ => false,
     };
     let client = if shows_host_details { client } else { client.brief() };

@@ -23,7 +23,7 @@ impl Printer {
             self.write(&json::gap(gap).to_string());
         } else {
             let resumes_at = gap.resumes_at.unwrap_or_default();
-            self.line(&format!("(events before {resumes_at} are no longer kept)"));
+            self.line(&format!("(some events before {resumes_at} are no longer kept)"));
         }
     }
 

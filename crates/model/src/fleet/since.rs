@@ -126,3 +126,5 @@ pub const SHARED_READINGS: u32 = 6;
 pub const KEPT_DECISIONS: u32 = 6;
 /// Voters compress a large snapshot on their disks.
 pub const COMPRESSED_SNAPSHOTS: u32 = 6;
+/// A host's checkpoints store each definition once.
+pub const SHARED_DEFINITIONS: u32 = 6;

@@ -23,7 +23,7 @@ impl Stored {
     pub(super) fn pack(mut checkpoints: Checkpoints) -> Self {
         let mut definitions = BTreeMap::new();
         // Below this level, the host can go back to an agent that does not read `definitions`.
-        if checkpoints.level < since::DISK_COMPARISON {
+        if checkpoints.level < since::SHARED_DEFINITIONS {
             return Self { checkpoints, definitions };
         }
 
@@ -79,7 +79,7 @@ mod tests {
 
     #[test]
     fn file_grows_linearly() {
-        let size = |services| save(&joint(services, since::DISK_COMPARISON)).len();
+        let size = |services| save(&joint(services, since::SHARED_DEFINITIONS)).len();
         assert!(size(20) <= 10 * size(2));
     }
 
@@ -92,7 +92,7 @@ mod tests {
     #[test]
     fn different_records_of_one_release_are_kept() {
         for definition in [None, Some(Arc::default())] {
-            let mut checkpoints = joint(2, since::DISK_COMPARISON);
+            let mut checkpoints = joint(2, since::SHARED_DEFINITIONS);
             releases(&mut checkpoints).next().unwrap().definition = definition;
             save(&checkpoints);
         }

@@ -33,7 +33,13 @@ fn clear_timers(service: &mut ServiceStatus) {
         // Ignore the countdown, but keep whether the contract is due.
         contract.due_in_ms = contract.due_in_ms.map(|left| left.min(1));
     }
+
+    // In a brief status, it varies which hosts have their process ids.
+    let is_large = service.hosts.len() > api::brief::MAX_UNGROUPED_HOSTS;
     for host in &mut service.hosts {
+        if is_large {
+            *host = api::brief::without_process_details(std::mem::take(host));
+        }
         host.waits_for = without_durations(&host.waits_for);
         host.trouble = without_durations(&host.trouble);
         host.silent_ms = host.silent_ms.and(Some(0));

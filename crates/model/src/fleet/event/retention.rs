@@ -51,8 +51,8 @@ impl Event {
 impl Fleet {
     /// The event from which the log is complete. Only decisions precede it.
     pub fn first_recent_event(&self) -> Option<&Event> {
-        let recent = self.events.range(self.events.len().saturating_sub(EVENTS_KEPT)..);
-        recent.map(AsRef::as_ref).find(|event| event.revision >= self.last_evicted)
+        let index = self.events.partition_point(|event| event.revision < self.last_evicted);
+        self.events.get(index).map(AsRef::as_ref)
     }
 
     pub(in crate::fleet) fn append_events(&mut self, writer: EventWriter) {
