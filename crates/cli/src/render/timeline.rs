@@ -15,7 +15,7 @@ pub(super) struct Timeline {
     /// then counts too.
     pub(super) includes_request: bool,
     has_canary: bool,
-    /// Empty if the rollout's first event was not seen.
+    /// Empty if the rollout's first event was not seen, or if a gap followed it.
     steps: Vec<Step>,
     last_ms: u64,
 }
@@ -51,6 +51,10 @@ impl Timeline {
         self.steps.push(Step { name, service, began_ms: event.at_ms });
     }
 
+    pub(super) fn record_gap(&mut self) {
+        self.steps.clear();
+    }
+
     /// Such as "took 7.1 s: staging 0.2 s, canary 5.9 s, other hosts 1.0 s".
     pub(super) fn summary(&self, elapsed: Duration, names_services: bool) -> Option<String> {
         let span = self.last_ms.saturating_sub(self.steps.first()?.began_ms);
@@ -75,5 +79,21 @@ impl Timeline {
         let shown: Vec<String> =
             parts.iter().map(|(name, length)| format!("{name} {}", seconds(*length))).collect();
         Some(format!("took {total}: {}", shown.join(", ")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rollout_with_a_gap_has_no_summary() {
+        let mut timeline = Timeline::default();
+        let detail = Some(Detail::RolloutBegan(Default::default()));
+        timeline.record(&Event { detail, ..Default::default() });
+        assert!(timeline.summary(Duration::ZERO, false).is_some());
+
+        timeline.record_gap();
+        assert_eq!(timeline.summary(Duration::ZERO, false), None);
     }
 }

@@ -19,6 +19,7 @@ impl Printer {
     }
 
     pub(crate) fn gap(&mut self, gap: &Gap) {
+        self.deploy.timeline.record_gap();
         if self.json {
             self.write(&json::gap(gap).to_string());
         } else {
