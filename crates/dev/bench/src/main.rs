@@ -65,7 +65,7 @@ struct Arguments {
         long,
         value_name = "SIZES",
         value_delimiter = ',',
-        default_value = "250x1,500x1,1000x1,2000x1,4000x1,8000x1,250x10,1000x10,2000x10"
+        default_value = "250x1,1000x1,2000x1,250x10,1000x10"
     )]
     fleets: Vec<String>,
     /// The agents' `timers.sighting` in `scale` and `stand-ins`. A host is silent after five
