@@ -221,7 +221,10 @@ async fn tcp_probe_passes_on_connect() {
 
 #[tokio::test]
 async fn closed_port_reports_connection_refused() {
-    let address = unused_address().await;
+    // Never listen: a child process of another test could briefly keep a closed listener open.
+    let socket = tokio::net::TcpSocket::new_v4().expect("create a socket");
+    socket.bind(([127, 0, 0, 1], 0).into()).expect("bind a loopback port");
+    let address = socket.local_addr().expect("get the local address");
     let refused = Err(format!("connect to {address}: connection refused"));
     assert_eq!(probe(&ProbeSpec::Tcp { timeout: TEST_TIMEOUT }, address).await, refused);
     assert_eq!(probe(&http("/", TEST_TIMEOUT), address).await, refused);
