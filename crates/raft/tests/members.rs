@@ -8,7 +8,7 @@ use raft::{ChangeError, Compaction, OpenError, Options, ProposeError, Role, Tran
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshot_may_exceed_default_message_size() {
     let mut group = Group::new();
-    group.compaction = Compaction { every: 20, keep: 5 };
+    group.compaction = Compaction { every: 40, keep: 5 };
     group.bootstrap(["a"]).await;
     let leader = group.leader().await;
     for _ in 0..6 {

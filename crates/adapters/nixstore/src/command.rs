@@ -190,10 +190,7 @@ impl Nix {
         if !self.rejects_json_format.load(Ordering::Relaxed) {
             match self.output(add_args(invocation().args(["--json-format", "1"]))).await {
                 Err(StoreError::Nix { source, .. })
-                    if source.stderr_contains("unrecognised flag") =>
-                {
-                    ()
-                }
+                    if source.stderr_contains("unrecognised flag") => {}
                 result => return result,
             }
         }

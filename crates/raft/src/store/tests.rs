@@ -139,7 +139,7 @@ async fn newer_format_is_refused() {
         let newer = serde_json::to_vec(&(FORMAT + 1)).unwrap();
         transaction.open_table(META).unwrap().insert(KEY_FORMAT, newer.as_slice()).unwrap();
     });
-    assert!(matches!(open(dir.path()), Err(OpenError::NewerFormat { found: 2, supported: 1, .. })));
+    assert!(matches!(open(dir.path()), Err(OpenError::NewerFormat { found: 3, supported: 2, .. })));
 }
 
 #[tokio::test]

@@ -80,12 +80,15 @@ fn oldest_events_are_evicted_and_the_gap_recorded() {
 }
 
 #[test]
-fn decisions_outlast_a_large_rollout() {
+fn decisions_outlast_the_steps_of_hosts() {
     for level in [since::KEPT_DECISIONS - 1, since::KEPT_DECISIONS] {
-        let mut fixture = Fixture::at_newest_level(300);
+        let mut fixture = Fixture::at_newest_level(50);
         fixture.fleet.level = level;
         let from = fixture.fleet.revision;
-        fixture.deploy("b");
+        let push = fixture.deploy("b");
+        while fixture.fleet.last_evicted.0 <= push.0 + 10 {
+            fixture.deploy(&format!("r{}", fixture.fleet.revision));
+        }
 
         let has_push = texts(&fixture, from).iter().any(|it| it.starts_with("push of b, by ann"));
         assert_eq!(has_push, level == since::KEPT_DECISIONS);
@@ -93,7 +96,6 @@ fn decisions_outlast_a_large_rollout() {
         let first = fleet.first_recent_event().unwrap();
         let recent = fleet.events.iter().skip_while(|event| event.as_ref() != first);
         assert_eq!(recent.count(), EVENTS_KEPT);
-        assert!(from < fleet.last_evicted);
     }
 }
 
