@@ -351,7 +351,7 @@ async fn timeline_reports_pruned_events() {
         v1::ServiceStatus { active: Some(Default::default()), ..Default::default() },
         async |fixture| {
             let began = v1::Event {
-                cursor: Some(Default::default()),
+                cursor: Some(v1::Cursor { revision: 1, index: 0 }),
                 service: Some("web".into()),
                 rollout: Some(0),
                 detail: Some(v1::event::Detail::RolloutBegan(Default::default())),
