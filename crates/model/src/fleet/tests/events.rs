@@ -82,7 +82,7 @@ fn oldest_events_are_evicted_and_the_gap_recorded() {
 #[test]
 fn decisions_outlast_the_steps_of_hosts() {
     for level in [since::KEPT_DECISIONS - 1, since::KEPT_DECISIONS] {
-        let mut fixture = Fixture::at_newest_level(50);
+        let mut fixture = Fixture::at_newest_level(5);
         fixture.fleet.level = level;
         let from = fixture.fleet.revision;
         let push = fixture.deploy("b");
