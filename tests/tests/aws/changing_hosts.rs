@@ -88,6 +88,8 @@ async fn push_and_check_warn_of_a_short_drain() -> Result<()> {
     let agent = &fixture.fleet.agents[0];
     let mut daemon = AgentCommand::new(fixture.agent_program(), &agent.config);
     daemon.environment.clone_from(&agent.environment);
+    // That environment names the fake metadata service, which the caller's must not turn off.
+    daemon.environment.push(("AWS_EC2_METADATA_DISABLED".into(), "false".into()));
 
     for (seconds, expected) in [(14, 1), (15, 0)] {
         cloud.control.put_group(SERVICE, &draining_for(seconds)).await?;
