@@ -64,6 +64,8 @@ const MAX_SOAK: Duration = Duration::from_secs(3600);
 /// The size limit of a definition. It is small because the fleet stores a copy with every host's
 /// current release.
 const MAX_RECORD_BYTES: usize = 8 << 10;
+/// Raises that limit for over 32 jobs. Smaller files must stay readable for older agents.
+const RECORD_BYTES_PER_JOB: usize = 256;
 
 /// The commands that change the database.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -159,10 +161,11 @@ impl Application {
             fallback: None,
             jobs: jobs::read(&mut root, &names, &lines),
         };
-        if size(&record) > MAX_RECORD_BYTES {
+        let limit = MAX_RECORD_BYTES.max(record.jobs.len() * RECORD_BYTES_PER_JOB);
+        if size(&record) > limit {
             root.report_key(
                 "service",
-                format!("the definitions exceed {MAX_RECORD_BYTES} bytes; move long commands into scripts"),
+                format!("the definitions exceed {limit} bytes; move long commands into scripts"),
             );
         }
         root.finish(|key| {

@@ -5,6 +5,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
     time::Duration,
 };
 
@@ -14,11 +15,13 @@ use crate::{ApplicationName, JobName, Release, ServiceName, fleet::since};
 
 /// The keys that were added after release 0.4.0. Older agents cannot read a file that has one.
 pub const NEW_KEYS: &[NewKey] = &[
-    NewKey { path: "name", level: since::APPLICATIONS, line: None },
-    NewKey { path: "service.container", level: since::CONTAINER_AND_ASSETS, line: None },
-    NewKey { path: "service.assets", level: since::CONTAINER_AND_ASSETS, line: None },
-    NewKey { path: "job", level: since::JOBS, line: None },
+    NewKey::new("name", since::APPLICATIONS),
+    NewKey::new("service.container", since::CONTAINER_AND_ASSETS),
+    NewKey::new("service.assets", since::CONTAINER_AND_ASSETS),
+    NewKey::new("job", since::JOBS),
 ];
+/// The most jobs that agents read below [`since::CRONTABS`].
+const OLD_MAX_JOBS: usize = 32;
 
 /// A key of `deployinator.toml` that needs a fleet level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,9 +31,15 @@ pub struct NewKey {
     pub level: u32,
     /// Where a file sets the key, if the fleet records that.
     pub line: Option<u32>,
+    /// How to change the file so that it does not need the level.
+    workaround: &'static str,
 }
 
 impl NewKey {
+    const fn new(path: &'static str, level: u32) -> Self {
+        Self { path, level, line: None, workaround: "delete the key" }
+    }
+
     /// The key as it is written in its table.
     #[must_use]
     pub fn name(self) -> &'static str {
@@ -43,9 +52,10 @@ impl NewKey {
     pub fn refusal(self, upgrade: &str) -> String {
         let line = self.line.map(|line| format!(" (line {line})")).unwrap_or_default();
         format!(
-            "the key \"{}\" in deployinator.toml{line} needs fleet level {}: {upgrade}, or delete the key",
+            "the key \"{}\" in deployinator.toml{line} needs fleet level {}: {upgrade}, or {}",
             self.name(),
-            self.level
+            self.level,
+            self.workaround
         )
     }
 }
@@ -77,9 +87,22 @@ impl Definition {
         self.tasks.contains_key("migrate")
     }
 
-    /// Of the [`NEW_KEYS`] that are set, the one that needs the highest fleet level.
+    /// The key that needs the highest fleet level.
     #[must_use]
     pub fn newest_key(&self) -> Option<NewKey> {
+        let new_job = |job: &JobDefinition, workaround| {
+            Some(NewKey { path: "job", level: since::CRONTABS, line: Some(job.line), workaround })
+        };
+        if let Some(job) = self.jobs.get(OLD_MAX_JOBS) {
+            return new_job(job, "define at most 32 jobs");
+        }
+        if let Some(job) = self.jobs.iter().find(|job| job.schedule.has_step_without_range()) {
+            return new_job(
+                job,
+                "give its schedule's step a range, as in 1-23/3 for the hours 1/3",
+            );
+        }
+
         let key = NEW_KEYS.iter().filter(|key| self.sets(key.path)).max_by_key(|key| key.level)?;
         let line = self.jobs.first().filter(|_| key.path == "job").map(|job| job.line);
         Some(NewKey { line, ..*key })
@@ -121,14 +144,29 @@ pub struct JobDefinition {
 }
 
 /// A cron expression and the name of its time zone. The fleet machine compares these strings, but
-/// never parses them.
+/// never evaluates them.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Schedule {
     pub cron: String,
     pub zone: String,
 }
 
+impl Schedule {
+    fn has_step_without_range(&self) -> bool {
+        let mut steps = self.cron.split([' ', ',']).filter_map(|item| item.split_once('/'));
+        steps.any(|(start, _)| !start.contains(['*', '?', '-']))
+    }
+}
+
 impl Release {
+    /// Drops the other jobs from a copy of the release. A host keeps many copies, and jobs can be
+    /// most of their size.
+    pub fn retain_jobs(&mut self, keep: impl Fn(&JobDefinition) -> bool) {
+        if let Some(definition) = &mut self.definition {
+            Arc::make_mut(definition).jobs.retain(keep);
+        }
+    }
+
     /// The jobs that this release defines for a service.
     pub fn jobs<'a>(&'a self, service: &'a ServiceName) -> impl Iterator<Item = &'a JobDefinition> {
         self.definition

@@ -15,7 +15,7 @@ use crate::{
     values::{duration, name, text},
 };
 
-const MAX_JOBS: usize = 32;
+const MAX_JOBS: usize = 200;
 const DEFAULT_TIMEOUT: Duration = Duration::from_hours(1);
 const TIMEOUTS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_hours(7 * 24);
 

@@ -192,7 +192,7 @@ fn record_with_other_jobs_does_not_match() {
 
 #[test]
 fn bad_jobs_are_refused_with_their_line() {
-    let many: String = (0..33).map(|index| JOB.replace("cleanup", &format!("j{index}"))).collect();
+    let many: String = (0..201).map(|index| JOB.replace("cleanup", &format!("j{index}"))).collect();
     for (text, expected) in [
         (JOB.replace("17 3", "3 27"), "5: job.cleanup.schedule: is not valid cron syntax"),
         (JOB.replace("17 3", "3"), "5: job.cleanup.schedule: must have five fields"),
@@ -208,7 +208,7 @@ fn bad_jobs_are_refused_with_their_line() {
         (format!("{JOB}service = 'api'"), "6: job.cleanup.service: this file has no [service.api]"),
         (format!("{JOB}timeout = '0s'"), "6: job.cleanup.timeout: must be 1s to 7days"),
         (format!("{JOB}retries = 1"), "6: job.cleanup.retries: unknown key"),
-        (many, "99: job.j32: a file can have at most 32 jobs"),
+        (many, "603: job.j200: a file can have at most 200 jobs"),
         ("jobs = false".into(), "3: service.web.jobs: only the hosts can set it"),
     ] {
         let error = read(&format!("[service.web]\n{text}")).unwrap_err();
@@ -220,4 +220,21 @@ fn bad_jobs_are_refused_with_their_line() {
 fn only_the_jobs_key_disables_jobs() {
     assert!(host("run = false").allows_jobs());
     assert!(!host("jobs = false").allows_jobs());
+}
+
+#[test]
+fn only_jobs_that_older_agents_refuse_need_level_6() {
+    let level = |count, command_bytes, times| {
+        let job = JOB.replace("rake", &"a".repeat(command_bytes)).replace("17 3", times);
+        let jobs: String = (0..count).map(|it| job.replace("cleanup", &format!("j{it}"))).collect();
+        Some(read(&format!("[service.web]\n{jobs}")).ok()?.record.newest_key()?.level)
+    };
+    assert_eq!(level(32, 200, "*/5 1-23/3"), Some(5));
+    assert_eq!(level(32, 250, "0 0"), None);
+    assert_eq!(level(33, 1, "0 0"), Some(6));
+    assert_eq!(level(200, 200, "0 0"), Some(6));
+    assert_eq!(level(200, 250, "0 0"), None);
+    for times in ["0 1/3", "1-2,5/10 0", "/5 0"] {
+        assert_eq!(level(1, 1, times), Some(6), "{times}");
+    }
 }

@@ -128,3 +128,5 @@ pub const KEPT_DECISIONS: u32 = 6;
 pub const COMPRESSED_SNAPSHOTS: u32 = 6;
 /// A host's checkpoints store each definition once.
 pub const SHARED_DEFINITIONS: u32 = 6;
+/// A file can have over 32 jobs, and a schedule's step needs no range.
+pub const CRONTABS: u32 = 6;

@@ -106,7 +106,9 @@ impl Ledger {
 
     /// Records a new migration, and moves the previous one to `migrated_before`.
     pub(super) fn record_migration(&mut self, entry: MigrationEntry) {
-        if let Some(before) = self.migration.replace(entry) {
+        if let Some(mut before) = self.migration.replace(entry) {
+            // The whole list must fit in the host's enrolment.
+            before.release.retain_jobs(|_| false);
             self.migrated_before.push_back((before.fence, before.release));
         }
         let current = self.migration.as_ref().map(|entry| &entry.release.id);

@@ -77,6 +77,7 @@ impl JobPlanner<'_> {
                 plan.forecasts.insert((name.clone(), job.clone()), forecast);
             }
         }
+        super::job_limit::defer_excess_grants(self.fleet, &mut plan);
         plan
     }
 

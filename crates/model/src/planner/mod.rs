@@ -15,6 +15,7 @@ mod gates;
 mod handoff;
 pub mod hold;
 mod host_index;
+mod job_limit;
 pub mod jobs;
 mod joiners;
 mod maintenance;

@@ -7,7 +7,7 @@
 #[cfg(test)]
 mod tests;
 
-use croner::Cron;
+use croner::{Cron, parser::CronParser};
 use jiff::{Timestamp, ZonedDateTime, civil::DateTime, tz::TimeZone};
 use model::{definition::Schedule, planner::jobs::DueTimes, time::WallTime};
 
@@ -134,7 +134,9 @@ fn parse(text: &str) -> Result<Cron, CronError> {
     if text.split_whitespace().count() != 5 && !NICKNAMES.contains(&text) {
         return Err(CronError::Fields);
     }
-    let cron = text.parse::<Cron>().map_err(|error| {
+    // Accept steps without a range, such as `1/3`, as Kubernetes does.
+    let parser = CronParser::builder().sloppy_ranges(true).build();
+    let cron = parser.parse(text).map_err(|error| {
         let message = error.to_string();
         let cause = message.split_once(": ").map_or(message.as_str(), |(_, cause)| cause);
         CronError::Syntax(cause.trim_end_matches('.').replace(char::is_control, "?"))

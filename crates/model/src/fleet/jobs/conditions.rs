@@ -42,6 +42,8 @@ pub enum JobWait {
     RolledBack,
     #[error("no host that allows jobs is in service and has the release")]
     NoHost,
+    #[error("{0} runs as many jobs as it can at once")]
+    HostFull(HostId),
     #[error("a schema change or downtime is waiting for running jobs")]
     DatabaseFirst,
     #[error("most voters have not confirmed the leader's clock")]

@@ -378,3 +378,27 @@ fn job_commands_need_level_5() {
         );
     }
 }
+
+#[test]
+fn jobs_take_turns_on_a_full_host() {
+    let mut release = with_job("b", 10);
+    let jobs = &mut std::sync::Arc::make_mut(release.definition.as_mut().unwrap()).jobs;
+    for number in 0..48 {
+        jobs.push(JobDefinition { name: format!("a{number}").parse().unwrap(), ..jobs[0].clone() });
+    }
+    let mut fixture = Fixture::at_newest_level(2);
+    stage(&mut fixture, release, false);
+    fixture.finish_rollout();
+    tick(&mut fixture, 5);
+
+    assert_eq!(tick(&mut fixture, 10), None);
+    assert_eq!(wait_reason(&fixture, 10), Some(JobWait::HostFull(h(1))));
+
+    // The job that ends is due again, but `mail` has waited longer.
+    let JobRun { job, fence, .. } =
+        fixture.service().jobs().values().find_map(|it| it.lock.clone()).unwrap();
+    report(&mut fixture, &h(1), JobReport::Start { job: job.clone(), fence });
+    let ended = JobReport::Ended { job, fence, end: JobEnd::Succeeded, duration: Duration::ZERO };
+    report(&mut fixture, &h(1), ended);
+    assert!(tick(&mut fixture, 20).is_some());
+}

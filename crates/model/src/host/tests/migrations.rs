@@ -285,3 +285,24 @@ fn started_grant_does_not_run_after_late_staging() {
     );
     assert_eq!(world.actions, [""; 0]);
 }
+
+#[test]
+fn earlier_migrations_omit_their_jobs() {
+    let mut world = serving(WITH_BALANCER, Some("a"));
+    world.migrate("b", 5);
+    world.run(secs(1));
+    let mut ledger = world.host.ledger().clone();
+    let entry = ledger.migration.clone().unwrap();
+    let definition = serde_json::json!({ "name": "shop", "services": [], "jobs": [{
+        "name": "mail", "line": 1, "service": "web", "command": ["true"],
+        "schedule": { "cron": "@daily", "zone": "UTC" }, "timeout": secs(1),
+    }]});
+    let earlier = &mut ledger.migration.as_mut().unwrap().release;
+    *earlier = release("c");
+    earlier.definition = serde_json::from_value(definition).unwrap();
+
+    ledger.record_migration(entry);
+
+    let kept = ledger.migrated_before[0].1.definition.as_ref().unwrap();
+    assert!(kept.jobs.is_empty() && kept.name.is_some());
+}

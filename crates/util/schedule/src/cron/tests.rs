@@ -156,3 +156,15 @@ fn backward_range_suggests_two_ranges() {
     assert_eq!(check_cron("0 22-2 * * *"), Err(CronError::Backwards("22-23,0-2".into())));
     assert_eq!(check_cron("0 22-23,0-2 * * *"), Ok(()));
 }
+
+#[test]
+fn step_without_a_range_runs_to_the_end_of_its_field() {
+    assert_sequence(
+        "0 1/3 * * *",
+        "UTC",
+        &["2027-01-01 22:00", "2027-01-02 01:00", "2027-01-02 04:00"],
+    );
+    // The week ends on Saturday, although 7 also means Sunday.
+    assert_sequence("0 0 * * MON/2", "UTC", &["2027-01-01 00:00", "2027-01-04 00:00"]);
+    assert!(check_cron("0 24/3 * * *").is_err());
+}
