@@ -31,7 +31,7 @@ pub(super) const PARTS: [Part; 13] = [
     },
     Part {
         name: "test",
-        about: "OpenSSH, curl, jq, nftables, xfsprogs, zstd, and Python with gRPC, for the tests of signatures, access, uploads, userdata, examples and benchmarks",
+        about: "OpenSSH, curl, jq, nftables, xfsprogs, zstd, Laravel, and Python with gRPC, for the tests of signatures, access, uploads, userdata, examples and benchmarks",
         packages: &[
             "openssh-client",
             SSH_SERVER,
@@ -40,6 +40,8 @@ pub(super) const PARTS: [Part; 13] = [
             "jq",
             "nftables",
             "openssl",
+            "php-cli",
+            "php-laravel-framework",
             "protobuf-compiler",
             "python3",
             "python3-cryptography",
@@ -56,6 +58,8 @@ pub(super) const PARTS: [Part; 13] = [
             "jq",
             "nft",
             "openssl",
+            "php",
+            "/usr/share/php/Illuminate/autoload.php",
             "protoc",
             "python3",
             "/usr/sbin/mkfs.xfs",
