@@ -198,3 +198,24 @@ async fn pushing_current_release_reports_no_change() {
         &["joined rollout r42", "follow it: `deployinator watch r42 --service web`"],
     );
 }
+
+#[tokio::test]
+#[ignore = "needs script(1)"]
+async fn push_asks_before_it_sends_credentials() {
+    let agent =
+        crate::support::operators::agent_with_statuses(vec![crate::gates::status(&[])]).await;
+    let root = tempfile::tempdir().unwrap();
+    std::fs::write(root.path().join(".npmrc"), "token").unwrap();
+    for (option, asks) in [
+        ("", true),
+        ("--dry-run", true),
+        ("--exclude .npmrc", false),
+        ("--exclude '!.npmrc'", false),
+    ] {
+        let arguments = format!("push {} --service web {option}", root.path().display());
+        let Some(output) = crate::policy::on_terminal(&agent, &arguments, "no\n").await else {
+            return;
+        };
+        assert_eq!(output.out.contains("not confirmed"), asks, "{}", output.out);
+    }
+}

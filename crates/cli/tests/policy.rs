@@ -24,7 +24,7 @@ async fn gated_agent_and_file(text: &str) -> (FakeAgent, NamedTempFile) {
 }
 
 /// Runs the CLI on a terminal. `None` if `script` is not installed.
-async fn on_terminal(agent: &FakeAgent, arguments: &str, input: &str) -> Option<Output> {
+pub(crate) async fn on_terminal(agent: &FakeAgent, arguments: &str, input: &str) -> Option<Output> {
     let line = format!("'{}' {arguments}", env!("CARGO_BIN_EXE_deployinator"));
     let mut script = Command::new("script");
     script

@@ -3,14 +3,13 @@
 use std::{
     collections::BTreeMap,
     fs,
-    io::Read,
     path::{Path, PathBuf},
 };
 
 use crate::{Instance, Loaded, Problem, Settings, instance, problem::Sink, tree};
 
 /// The largest size of a configuration file.
-pub const FILE_LIMIT_BYTES: u64 = 1024 * 1024;
+pub const FILE_LIMIT_BYTES: usize = 1024 * 1024;
 
 /// The name of the file that `deployinator setup --domain` keeps for a service.
 #[must_use]
@@ -67,9 +66,11 @@ impl Files {
         for file in
             files(path).map_err(|problem| snapshot.problems.push(problem)).unwrap_or_default()
         {
-            match read(&file) {
+            match ports::text::read_file(&file, FILE_LIMIT_BYTES) {
                 Ok(text) => snapshot.sources.push((file.display().to_string(), text)),
-                Err(text) => snapshot.problems.push(file_problem(&file, text)),
+                Err(error) => {
+                    snapshot.problems.push(file_problem(&file, format!("cannot be read: {error}")));
+                }
             }
         }
         snapshot
@@ -115,21 +116,6 @@ fn files(path: &Path) -> Result<Vec<PathBuf>, Problem> {
     }
     files.sort();
     Ok(files)
-}
-
-fn read(file: &Path) -> Result<String, String> {
-    let unreadable = |error: std::io::Error| format!("cannot be read: {error}");
-    // Check the type before opening, because opening a FIFO blocks until it has a writer.
-    if !fs::metadata(file).map_err(unreadable)?.is_file() {
-        return Err("must be a regular file".into());
-    }
-    let mut bytes = Vec::new();
-    let limited = fs::File::open(file).map_err(unreadable)?.take(FILE_LIMIT_BYTES + 1);
-    { limited }.read_to_end(&mut bytes).map_err(unreadable)?;
-    if bytes.len() as u64 > FILE_LIMIT_BYTES {
-        return Err(format!("must be at most {} KiB long", FILE_LIMIT_BYTES / 1024));
-    }
-    model::text::decode(&bytes).map_err(|error| error.to_string())
 }
 
 #[cfg(test)]
@@ -203,9 +189,9 @@ mod tests {
         fs::create_dir(folder.path().join("40-dir.toml")).unwrap();
         assert_eq!(
             problems(folder.path()),
-            "DIR/20-latin.toml: must be UTF-8 text, but line 1 is in another encoding: save it as UTF-8\n\
-             DIR/30-long.toml: must be at most 1024 KiB long\n\
-             DIR/40-dir.toml: must be a regular file\n\
+            "DIR/20-latin.toml: cannot be read: it must be UTF-8 text, but line 1 is in another encoding: save it as UTF-8\n\
+             DIR/30-long.toml: cannot be read: it is larger than the limit of 1024 KiB\n\
+             DIR/40-dir.toml: cannot be read: it is not a regular file\n\
              DIR/10-site.toml: agent.log_format: must be \"text\" or \"json\""
         );
     }

@@ -27,7 +27,7 @@ mod files;
 mod fragment;
 mod instance;
 mod log_filter;
-mod lookalikes;
+pub mod lookalikes;
 mod monitoring;
 mod people;
 mod policy;

@@ -1,5 +1,4 @@
-//! Explains TOML syntax errors caused by lookalike characters, such as typographic quotes pasted
-//! from a web page.
+//! Names lookalike characters, such as typographic quotes pasted from a web page.
 
 use std::collections::BTreeMap;
 
@@ -7,9 +6,10 @@ use toml::de::DeTable;
 
 use crate::tree::line_of;
 
-/// Returns an explanation, by line number, for each line that has a lookalike character and that
-/// becomes valid once all lookalikes are replaced.
-pub(crate) fn explanations(text: &str) -> BTreeMap<usize, String> {
+/// Explains TOML syntax errors, by line number: a Markdown fence, and each line that becomes valid
+/// once its lookalikes are replaced.
+#[must_use]
+pub fn explanations(text: &str) -> BTreeMap<usize, String> {
     let mut plain = String::new();
     for c in text.chars() {
         match lookalike(c) {
@@ -20,16 +20,34 @@ pub(crate) fn explanations(text: &str) -> BTreeMap<usize, String> {
     if tomldepth::check(&plain).is_err() {
         return BTreeMap::new();
     }
-    let explain = |(number, line): (usize, &str)| {
-        let (column, c, (_, name, fix)) =
-            (1..).zip(line.chars()).find_map(|(column, c)| Some((column, c, lookalike(c)?)))?;
-        Some((number, format!("column {column} has {name} (U+{:04X}); {fix}", u32::from(c))))
-    };
+    let explain = |(number, line)| Some((number, describe_first(line, |_| true)?));
     let mut messages: BTreeMap<_, _> = (1..).zip(text.lines()).filter_map(explain).collect();
     for span in DeTable::parse_recoverable(&plain).1.iter().filter_map(toml::de::Error::span) {
         messages.remove(&line_of(&plain, span.start));
     }
+
+    for (number, _) in (1..).zip(text.lines()).filter(|(_, line)| line.starts_with("```")) {
+        messages.insert(number, "it is a Markdown code fence; delete it".to_owned());
+    }
     messages
+}
+
+/// Describes the first special space or invisible character outside `#` comments. It is for formats
+/// in which those are valid, but make a pattern match nothing.
+#[must_use]
+pub fn odd_space(text: &str) -> Option<String> {
+    let mut lines = (1..).zip(text.lines()).filter(|(_, line)| !line.trim_start().starts_with('#'));
+    lines.find_map(|(number, line)| {
+        Some(format!("line {number}: {}", describe_first(line, |plain| plain.trim().is_empty())?))
+    })
+}
+
+/// Describes the first lookalike whose plain form is selected.
+fn describe_first(line: &str, is_selected: fn(&str) -> bool) -> Option<String> {
+    (1..).zip(line.chars()).find_map(|(column, c)| {
+        let (_, name, fix) = lookalike(c).filter(|(plain, ..)| is_selected(plain))?;
+        Some(format!("column {column} has {name} (U+{:04X}); {fix}", u32::from(c)))
+    })
 }
 
 /// The character's plain form, its name, and the fix.

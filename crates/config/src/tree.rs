@@ -76,12 +76,15 @@ pub(crate) fn merge(origin: &str, sources: &[(String, String)], sink: &Sink) -> 
 }
 
 fn read(file: &str, text: &str, sink: &Sink) -> Option<Table> {
+    let text = &model::text::fix_line_ends(text);
     if let Err(error) = tomldepth::check(text) {
         sink.add(Problem {
             file: file.to_owned(),
             line: Some(error.line),
             key: String::new(),
-            text: error.to_string(),
+            text: lookalikes::explanations(text)
+                .remove(&error.line)
+                .unwrap_or_else(|| error.to_string()),
         });
         return None;
     }

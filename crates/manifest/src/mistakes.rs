@@ -107,13 +107,34 @@ fn ignored_services(document: &Table) -> Vec<String> {
             || (["migrate", "contract"].contains(&key.as_str()) && value.is_array())
             || (*key == "name" && document.get("version") == Some(&Value::Integer(1)))
     };
-    let advice =
-        "to define services, begin the file with version = 1, and name each table [service.NAME]";
+    let advice = how_to_define_services(document);
     document
         .iter()
         .filter(is_ignored)
         .map(|(key, _)| format!("{key} is ignored; {advice}"))
         .collect()
+}
+
+fn how_to_define_services(document: &Table) -> &'static str {
+    match document.get("version") {
+        Some(Value::Integer(1)) => "to define services, name each table [service.NAME]",
+        Some(Value::String(_)) => "to define services, write version = 1, without quotes",
+        _ => {
+            "to define services, begin the file with version = 1, and name each table [service.NAME]"
+        }
+    }
+}
+
+/// The refusal of a release whose valid manifest defines no services, and that has no `bin/serve`.
+#[must_use]
+pub fn without_services(root: &Path) -> String {
+    let bytes = read_file(root, FILE, None).ok().flatten().unwrap_or_default();
+    let (document, _) = document(&bytes).unwrap_or_default();
+    let state = if document.is_empty() { "is empty" } else { "defines no services" };
+    format!(
+        "{FILE} {state}, and the release has no bin/serve; {}",
+        how_to_define_services(&document)
+    )
 }
 
 fn unexpanded_ports(bytes: &[u8]) -> Vec<String> {

@@ -69,15 +69,23 @@ pub(crate) fn document(bytes: &[u8]) -> Result<(Table, String), Error> {
         .map_err(|error| Error::new(error.to_string(), "then push again"))?;
     // Normalize line endings, so that multi-line values do not depend on git's checkout settings.
     let text = text.replace("\r\n", "\n");
-    tomldepth::check(&text)
-        .map_err(|error| Error::new(format!("line {}: {error}", error.line), DEFAULT_HINT))?;
+    let explain = |line: usize, message: &str| {
+        config::lookalikes::explanations(&text).remove(&line).unwrap_or_else(|| message.to_owned())
+    };
+    tomldepth::check(&text).map_err(|error| {
+        let cause = explain(error.line, &error.to_string());
+        Error::new(format!("line {}: {cause}", error.line), DEFAULT_HINT)
+    })?;
     let document = text.parse().map_err(|error: toml::de::Error| {
         let Some(span) = error.span() else {
             return Error::new(format!("is not valid TOML: {}", error.message()), DEFAULT_HINT);
         };
         let before = text.bytes().take(span.start);
         let line = 1 + before.filter(|byte| *byte == b'\n').count();
-        Error::new(format!("line {line} is not valid TOML: {}", error.message()), DEFAULT_HINT)
+        Error::new(
+            format!("line {line} is not valid TOML: {}", explain(line, error.message())),
+            DEFAULT_HINT,
+        )
     })?;
     Ok((document, text))
 }

@@ -194,3 +194,23 @@ fn job_without_a_service_is_reported() {
     fs::write(root.join(FILE), JOB).unwrap();
     assert!(likely_mistakes(root, None, None)[0].contains("job is ignored"));
 }
+
+#[test]
+fn refusals_of_pasted_text_name_the_cause() {
+    let large = format!("a =\u{a0}1\n{}", "[[b]]\n".repeat(100));
+    for (text, cause) in [
+        ("version =\u{a0}1", "no-break space"),
+        (&large, "no-break space"),
+        ("```toml\na = 1\n```", "code fence"),
+    ] {
+        let problem = parse(text.as_bytes()).unwrap_err().problem;
+        assert!(problem.contains(cause), "{problem}");
+    }
+    assert!(parse(b"# a\r[schema]\rgeneration = 1\rtolerates = 0").unwrap().schema.is_some());
+
+    let root = tempfile::tempdir().unwrap();
+    for (text, cause) in [("", "is empty"), ("version = '1'\n[service.web]", "without quotes")] {
+        fs::write(root.path().join(FILE), text).unwrap();
+        assert!(without_services(root.path()).contains(cause), "{text}");
+    }
+}

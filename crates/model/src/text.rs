@@ -1,7 +1,7 @@
 //! Decodes text files that users have edited.
 //!
 //! Guarantees: UTF-8 with or without a byte-order mark, and UTF-16 with one, decode to the same
-//! text. Any other encoding is rejected with a suggested fix.
+//! text. Any other encoding is rejected with a suggested fix. LF, CRLF and CR all end a line.
 //!
 //! Out of scope: guessing other encodings, which a file does not identify.
 
@@ -24,11 +24,25 @@ pub enum DecodeError {
     Unmarked,
 }
 
-/// Decodes the bytes, and strips any byte-order mark.
+/// Decodes the bytes, strips any byte-order mark, and applies [`fix_line_ends`].
 ///
 /// # Errors
 /// The input is neither valid UTF-8 nor valid UTF-16 with a byte-order mark.
 pub fn decode(bytes: &[u8]) -> Result<String, DecodeError> {
+    decode_exact(bytes).map(|text| fix_line_ends(&text))
+}
+
+/// Turns each bare CR into LF. Most parsers would read on, so a comment would hide later lines.
+#[must_use]
+pub fn fix_line_ends(text: &str) -> String {
+    text.split("\r\n").map(|part| part.replace('\r', "\n")).collect::<Vec<_>>().join("\r\n")
+}
+
+/// Like [`decode`], for text in which a CR can be data, as in a secret.
+///
+/// # Errors
+/// See [`decode`].
+pub fn decode_exact(bytes: &[u8]) -> Result<String, DecodeError> {
     match bytes {
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),

@@ -20,6 +20,7 @@ pub mod prober;
 pub mod secret;
 pub mod store;
 pub mod supervisor;
+pub mod text;
 
 pub use async_trait::async_trait;
 pub use balancer::{Balancer, BalancerGroups, Target, TargetHealth};

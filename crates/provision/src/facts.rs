@@ -220,7 +220,7 @@ pub fn version_number(output: &str) -> Option<[u32; 3]> {
 pub(crate) fn decode_hex(hex: &str) -> Option<String> {
     let bytes =
         (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok());
-    model::text::decode(&bytes.collect::<Option<Vec<u8>>>()?).ok()
+    model::text::decode_exact(&bytes.collect::<Option<Vec<u8>>>()?).ok()
 }
 
 #[cfg(test)]

@@ -227,7 +227,8 @@ pub fn is_generated(name: &str) -> bool {
 }
 
 fn parse(text: &str) -> Option<Table> {
-    tomldepth::check(text).ok()?;
+    let text = model::text::fix_line_ends(text);
+    tomldepth::check(&text).ok()?;
     text.parse().ok()
 }
 

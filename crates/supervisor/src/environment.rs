@@ -13,7 +13,7 @@
 use std::{
     collections::BTreeMap,
     fs::OpenOptions,
-    io::{self, Read},
+    io,
     iter::{self, Peekable},
     os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
@@ -23,7 +23,7 @@ use std::{
 use ports::supervisor::EnvironmentFile;
 use rustix::fs::OFlags;
 
-const FILE_LIMIT_BYTES: u64 = 1 << 20;
+const FILE_LIMIT_BYTES: usize = 1 << 20;
 
 #[derive(Debug, thiserror::Error)]
 pub enum EnvironmentError {
@@ -68,12 +68,7 @@ fn read_text(path: &Path) -> io::Result<String> {
     if !file.metadata()?.is_file() {
         return Err(io::Error::other("it is not a file"));
     }
-    let mut bytes = Vec::new();
-    file.take(FILE_LIMIT_BYTES + 1).read_to_end(&mut bytes)?;
-    if bytes.len() as u64 > FILE_LIMIT_BYTES {
-        return Err(io::Error::other(format!("it is larger than {FILE_LIMIT_BYTES} bytes")));
-    }
-    model::text::decode(&bytes).map_err(io::Error::other)
+    ports::text::read_exact(file, FILE_LIMIT_BYTES)
 }
 
 /// A line number and an error message.
@@ -107,7 +102,17 @@ impl<'a> Reader<'a> {
         iter::from_fn(|| self.variable().transpose()).collect()
     }
 
+    /// Outside quotes, a bare CR ends the line, as it does for systemd.
     fn next(&mut self) -> Option<char> {
+        let next = self.next_in_quotes()?;
+        if next == '\r' && self.rest.peek() != Some(&'\n') {
+            self.line += 1;
+            return Some('\n');
+        }
+        Some(next)
+    }
+
+    fn next_in_quotes(&mut self) -> Option<char> {
         let next = self.rest.next()?;
         self.line += usize::from(next == '\n');
         Some(next)
@@ -148,7 +153,8 @@ impl<'a> Reader<'a> {
 
     fn value(&mut self, name: &str, line: usize) -> Result<String, ParseError> {
         let spaces =
-            iter::from_fn(|| self.rest.next_if(|&c| c.is_whitespace() && c != '\n')).count();
+            iter::from_fn(|| self.rest.next_if(|&c| c.is_whitespace() && c != '\n' && c != '\r'))
+                .count();
         match self.rest.peek() {
             Some(&quote @ ('\'' | '"')) => {
                 self.next();
@@ -199,10 +205,10 @@ impl<'a> Reader<'a> {
     fn quoted(&mut self, quote: char, line: usize) -> Result<String, ParseError> {
         let mut value = String::new();
         loop {
-            match self.next() {
+            match self.next_in_quotes() {
                 None => return Err((line, format!("the quote {quote} opened here is not closed"))),
                 Some(c) if c == quote => return Ok(value),
-                Some('\\') if quote == '"' => match self.next() {
+                Some('\\') if quote == '"' => match self.next_in_quotes() {
                     Some('\n') | None => (),
                     Some(c @ ('"' | '\\' | '`' | '$')) => value.push(c),
                     Some(c) => value.extend(['\\', c]),

@@ -80,9 +80,6 @@ pub(crate) fn check_entry_points(
         {
             "looks like a root file system, as from `docker export`; push the output of `docker save` instead"
         }
-        Target::Service if has(manifest::FILE) => {
-            "has no bin/serve, and its deployinator.toml defines no services: that needs version = 1 before the first table, and a [service.NAME] table"
-        }
         Target::Service => {
             "has no bin/serve; a release is a directory with an executable file bin/serve, or with a deployinator.toml from `deployinator init`"
         }

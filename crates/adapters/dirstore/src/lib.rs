@@ -251,7 +251,7 @@ impl ReleaseStore for Store {
         let program = content::entry_point(self.release_dir.target);
         let invalid = |problem: String| ResolveSourceError::Invalid {
             source_name: source.to_owned(),
-            next: match problem.contains(manifest::FILE) && !problem.contains(program) {
+            next: match problem.starts_with(manifest::FILE) {
                 true => "correct it, and push again".to_owned(),
                 false => format!(
                     "push a directory that every host can read, with an executable {program}"

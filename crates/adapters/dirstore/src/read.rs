@@ -50,6 +50,7 @@ pub(crate) fn check_entry_points(
     target: Target,
 ) -> Result<bool, StoreError> {
     let defines_services = || match manifest::definition_of(root, None) {
+        Ok(None) if !root.join("bin/apply").exists() => Err(manifest::without_services(root)),
         Ok(definition) => Ok(definition.is_some()),
         Err(error) => Err(format!("{}: {}", manifest::FILE, error.problem)),
     };

@@ -190,7 +190,12 @@ impl StoreError {
     pub(crate) fn push_advice(&self) -> Option<&'static str> {
         match self {
             Self::NotAPath(_) => Some("push a store path, or a link to one such as ./result"),
-            Self::InvalidRelease { .. } => Some("push a store path with an executable bin/serve"),
+            Self::InvalidRelease { problem, .. } if problem.contains(manifest::FILE) => {
+                Some("correct the file, build, and push again")
+            }
+            Self::InvalidRelease { .. } => Some(
+                "push a store path with an executable bin/serve, or with a deployinator.toml that has version = 1 and a [service.NAME] table",
+            ),
             Self::NotASystem { .. } => Some(
                 "push a NixOS configuration's system.build.toplevel, or an index from `deployinator system pack NAME=PATH`",
             ),

@@ -1,7 +1,5 @@
 //! Credentials for web servers, from the files that `store.headers` and `alarms.headers` name.
 
-use std::fs;
-
 use config::HeaderFile;
 use ports::{
     Fault, FaultKind,
@@ -24,9 +22,8 @@ pub(crate) fn headers_for(
     let Some(HeaderFile { file, .. }) = entry_for(files, address) else {
         return Ok(Headers::default());
     };
-    let text = fs::read(file).map_err(|error| error.to_string());
     let text =
-        text.and_then(|bytes| model::text::decode(&bytes).map_err(|error| format!("it {error}")));
+        ports::text::read_file(file, ports::text::LIMIT_BYTES).map_err(|error| error.to_string());
     text.and_then(|text| parse(&text)).map_err(|why| {
         Fault::new(
             FaultKind::Permanent,
@@ -60,7 +57,7 @@ mod tests {
     fn longest_prefix_selects_headers_and_errors_hide_them() {
         let dir = tempfile::tempdir().unwrap();
         let entry = |url: &str, name: &str, text: &str| {
-            fs::write(dir.path().join(name), text).unwrap();
+            std::fs::write(dir.path().join(name), text).unwrap();
             HeaderFile { url: url.into(), file: dir.path().join(name) }
         };
         let files = [

@@ -3,7 +3,7 @@
 //! Only voters propose it, because other hosts may not change a policy. The fleet ignores it once
 //! the service has a policy or a release.
 
-use std::{fs, path::Path, sync::Arc, time::Duration};
+use std::{path::Path, sync::Arc, time::Duration};
 
 use config::Settings;
 use model::{
@@ -117,7 +117,8 @@ pub(crate) fn warnings(settings: &Settings) -> impl Iterator<Item = String> {
 
 fn read(file: &Path) -> Result<Policy, String> {
     let name = file.display().to_string();
-    let text = fs::read_to_string(file).map_err(|error| format!("read {name}: {error}"))?;
+    let text = ports::text::read_file(file, ports::text::LIMIT_BYTES)
+        .map_err(|error| format!("read {name}: {error}"))?;
     config::policy(&text, &name)
         .map_err(|problems| problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))
 }

@@ -113,3 +113,10 @@ fn fuzzed_files_parse_or_fail_without_leaking() {
         }
     });
 }
+
+#[test]
+fn bare_cr_ends_a_line_outside_quotes() {
+    let expected = [("A", ""), ("B", "1"), ("C", "x\ry")]
+        .map(|(name, value)| (name.to_owned(), value.to_owned()));
+    assert_eq!(parse("# top\rA=\rB=1\rC='x\ry'\r").unwrap(), expected);
+}

@@ -1,7 +1,5 @@
 //! Settings that are valid but almost certainly unintended.
 
-use std::fs;
-
 use config::Settings;
 
 /// The targets that `agent.log` may name without a level: the crates that log, and their aliases.
@@ -40,7 +38,7 @@ pub(super) fn warnings(settings: &Settings) -> Vec<String> {
         .collect();
     for (name, service) in &settings.services {
         for file in &service.programs.environment_files {
-            let text = fs::read(&file.path).ok().and_then(|bytes| model::text::decode(&bytes).ok());
+            let text = ports::text::read_file(&file.path, ports::text::LIMIT_BYTES);
             let problems = environment_file(&text.unwrap_or_default()).into_iter();
             warnings.extend(
                 problems.map(|text| format!("service {name}: {}{text}", file.path.display())),
@@ -58,12 +56,7 @@ fn environment_file(text: &str) -> Vec<String> {
             ", line {line}: the # and the text after it are part of the value of {name}; put the comment on its own line, or quote the value"
         )
     };
-    let mut warnings: Vec<String> =
-        supervisor::environment::trailing_comments(text).into_iter().map(comment).collect();
-    if text.trim_end().replace("\r\n", "").contains('\r') {
-        warnings.push(" has lines that end with a bare carriage return, which does not end a comment; save it with LF line endings".into());
-    }
-    warnings
+    supervisor::environment::trailing_comments(text).into_iter().map(comment).collect()
 }
 
 #[cfg(test)]
@@ -82,9 +75,5 @@ mod tests {
         );
         assert!(problems[1].starts_with(", line 5: "), "{problems:?}");
         assert_eq!(environment_file("A=\"a\" # b"), [""; 0], "this line is an error, not a value");
-        assert_eq!(
-            [environment_file("# top\rA=1\r").len(), environment_file("A=1\r\nB=2\r\n").len()],
-            [1, 0]
-        );
     }
 }

@@ -107,7 +107,7 @@ fn read(args: &Configure) -> Result<String, Failure> {
         )
     };
     let text = input::text(&args.file).map_err(failed)?;
-    if text.len() as u64 > config::FILE_LIMIT_BYTES {
+    if text.len() > config::FILE_LIMIT_BYTES {
         Err(failed("it is larger than 1 MiB".to_owned()))
     } else {
         Ok(text)

@@ -1,9 +1,9 @@
 //! Reads a project's text files.
 
-use std::{fs, path::Path};
+use std::path::Path;
 
 pub(super) fn read(root: &Path, file: &str) -> Option<String> {
-    model::text::decode(&fs::read(root.join(file)).ok()?).ok()
+    ports::text::read_file(&root.join(file), ports::text::LIMIT_BYTES).ok()
 }
 
 /// A file without its comment lines.

@@ -1,6 +1,6 @@
 //! Reads a Procfile.
 
-use std::{fs, path::Path};
+use std::{io::ErrorKind, path::Path};
 
 use model::{ServiceName, output::sanitize};
 
@@ -28,12 +28,12 @@ pub(super) struct Procfile {
 
 impl Procfile {
     pub(super) fn find(root: &Path) -> Option<Self> {
-        Some(match model::text::decode(&fs::read(root.join("Procfile")).ok()?) {
+        Some(match ports::text::read_file(&root.join("Procfile"), ports::text::LIMIT_BYTES) {
             Ok(text) => Self::parse(&text),
-            Err(error) => Self {
-                notes: vec![format!("skipped the Procfile, which {error}")],
-                ..Self::default()
-            },
+            Err(error) if error.kind() == ErrorKind::NotFound => return None,
+            Err(error) => {
+                Self { notes: vec![format!("skipped the Procfile: {error}")], ..Self::default() }
+            }
         })
     }
 
@@ -47,7 +47,7 @@ impl Procfile {
             procfile.notes.push("read the Procfile's no-break spaces as ordinary spaces".into());
         }
         let text = text.replace(NO_BREAK_SPACES, " ");
-        let lines = text.split(['\r', '\n']).map(str::trim);
+        let lines = text.lines().map(str::trim);
         for line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {
             let entry = line.split_once(':').map(|(name, command)| (name.trim(), command.trim()));
             match entry.filter(|(name, command)| {

@@ -44,7 +44,7 @@ pub(super) fn value(name: &str) -> Result<BTreeMap<String, String>, Failure> {
     };
     let text = match io::stdin().is_terminal() {
         true => prompt(name)?,
-        false => input::text(Path::new("-"))
+        false => input::exact_text(Path::new("-"))
             .map_err(|why| failed(&why, "encode a binary value, for example with base64"))?,
     };
     let value = text.strip_suffix("\r\n").or_else(|| text.strip_suffix('\n')).unwrap_or(&text);
@@ -80,7 +80,7 @@ pub(super) fn file(path: &Path) -> Result<BTreeMap<String, String>, Failure> {
             Some("nothing was changed; correct the input"),
         )
     };
-    let parsed = dotenv::parse(&input::text(path).map_err(failed)?).map_err(failed)?;
+    let parsed = dotenv::parse(&input::exact_text(path).map_err(failed)?).map_err(failed)?;
     if parsed.values.is_empty() {
         return Err(failed("it has no NAME=VALUE line".into()));
     }

@@ -2,7 +2,7 @@
 //! fleet's only one. In the folder of a named application, the services of other applications are
 //! refused.
 
-use std::{fs, path::Path};
+use std::path::Path;
 
 use api::{
     Client, Exit,
@@ -127,7 +127,7 @@ pub(crate) fn project_services() -> Result<Vec<ServiceName>, Failure> {
 /// The application name in `./deployinator.toml`. Parses leniently, so that a mistake elsewhere in
 /// the file does not switch off [`check_owner`].
 fn project_name() -> Option<String> {
-    let text = fs::read_to_string(manifest::FILE).ok()?;
+    let text = ports::text::read_file(Path::new(manifest::FILE), ports::text::LIMIT_BYTES).ok()?;
     let (document, errors) = toml::de::DeTable::parse_recoverable(&text);
     let document = document.get_ref();
     // A file of this name may be meant for another tool.

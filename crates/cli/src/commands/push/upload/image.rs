@@ -130,7 +130,7 @@ pub(super) fn refuse_image_flags(source: &Source, args: &Push) -> Result<(), Fai
 }
 
 fn read_manifest(path: &Path) -> Result<Vec<u8>, Failure> {
-    let read = |file| crate::commands::shared::input::read_at_most(file, manifest::MAX_BYTES);
+    let read = |file| ports::text::read_bytes(file, manifest::MAX_BYTES);
     fs::File::open(path).and_then(read).map_err(|error| {
         let next = "name a deployinator.toml; `deployinator init` writes one";
         Failure::new(
