@@ -1,10 +1,11 @@
-//! `init`: writes a `deployinator.toml` for the project in the current folder.
+//! `init`: writes a `deployinator.toml` and an ignore file for the project in the current folder.
 
 mod command;
 mod dockerfile;
 mod files;
 mod frameworks;
 mod healthcheck;
+mod ignore_file;
 mod mix;
 mod name;
 mod procfile;
@@ -72,6 +73,7 @@ pub(super) fn run(printer: &mut Printer, args: &Init) -> Result<u8, Failure> {
     ));
     done.details.push(format!("the application is named {name}"));
     done.details.extend(project.notes.iter().cloned());
+    done.details.extend(ignore_file::write(&root, &project.artifact)?);
     printer.done(&Done { services, ..done }.next(project.next_step(&name)));
     Ok(Exit::Done.code())
 }

@@ -8,6 +8,7 @@ use model::ServiceName;
 use crate::{
     args::Push,
     commands::shared::{
+        confirm,
         folder::{Folder, IGNORE_FILE},
         scratch::blocking,
         source::{Source, SourceKind},
@@ -60,7 +61,7 @@ pub(super) async fn before_upload(
     if !args.no_upload {
         folder.check_commands(&format!("push {source}"))?;
     }
-    warn(client, folder.clone()).await;
+    review(client, folder.clone(), args).await?;
     Ok(Some(folder))
 }
 
@@ -88,12 +89,22 @@ fn is_only_a_dockerfile(root: &Path) -> bool {
         && !has_commands
 }
 
-pub(super) async fn warn(client: &Client, folder: Arc<Folder>) {
+/// Prints the warnings, and asks before credentials are sent. A dry run sends them too.
+pub(super) async fn review(
+    client: &Client,
+    folder: Arc<Folder>,
+    args: &Push,
+) -> Result<(), Failure> {
     let cluster = cluster_name(client, folder.root()).await;
-    blocking(move || folder.warnings(cluster.as_deref()))
-        .await
-        .iter()
-        .for_each(|warning| render::warn(warning));
+    let may_ask = confirm::may_ask() && !args.no_upload;
+    blocking(move || {
+        folder.warnings(cluster.as_deref()).iter().for_each(|warning| render::warn(warning));
+        if may_ask && folder.credentials().next().is_some() {
+            confirm::prompt("send files that may contain credentials")?;
+        }
+        Ok(())
+    })
+    .await
 }
 
 /// Fetches the cluster's name, but only if the release has a manifest, because only the manifest

@@ -123,7 +123,7 @@ pub(super) async fn deliver(
     if let Some(root) = local.unpacked() {
         let unpacked = blocking(move || Folder::unpacked(&root)).await;
         unpacked.check_commands(&format!("push {source}"))?;
-        checks::warn(client, unpacked.into()).await;
+        checks::review(client, unpacked.into(), args).await?;
     }
     if local.id.is_image() {
         image::warn_of_lost_manifest(client, services, &local).await;

@@ -1,7 +1,7 @@
 //! The rules that leave files out of a release: `.deployinatorignore` and `--exclude`, in git's
 //! syntax.
 
-use std::{fs, io::ErrorKind, path::Path};
+use std::{fs::File, io::ErrorKind, path::Path};
 
 use api::Exit;
 use ignore::{
@@ -13,11 +13,14 @@ use crate::{commands::shared::scratch, failure::Failure};
 
 pub(crate) const IGNORE_FILE: &str = ".deployinatorignore";
 
-pub(super) struct Exclusions(Gitignore);
+pub(super) struct Exclusions {
+    rules: Gitignore,
+    pub(super) warning: Option<String>,
+}
 
 impl Exclusions {
     pub(super) fn none() -> Self {
-        Self(Gitignore::empty())
+        Self { rules: Gitignore::empty(), warning: None }
     }
 
     /// Reads the ignore file in `root`, if there is one. `patterns` are appended to its lines, and
@@ -28,15 +31,18 @@ impl Exclusions {
             let next = "correct the file; it has the syntax of .gitignore";
             Failure::new(Exit::Rejected, format!("read {}: {why}", file.display()), Some(next))
         };
-        let bytes = match fs::read(&file) {
+        let read = File::open(&file).and_then(|it| ports::text::read(it, ports::text::LIMIT_BYTES));
+        let text = match read {
             // A broken link is an error, because the files that it should exclude may be secret.
-            Err(error) if error.kind() == ErrorKind::NotFound && !file.is_symlink() => Vec::new(),
+            Err(error) if error.kind() == ErrorKind::NotFound && !file.is_symlink() => {
+                String::new()
+            }
             read => read.map_err(|error| invalid(error.to_string()))?,
         };
-        let text = model::text::decode(&bytes).map_err(|error| invalid(error.to_string()))?;
+
         // Paths are matched relative to the release, so the matcher must strip no prefix from them.
         let mut rules = GitignoreBuilder::new(".");
-        for (number, line) in (1..).zip(text.replace("\r\n", "\n").split(['\n', '\r'])) {
+        for (number, line) in (1..).zip(text.lines()) {
             if !line.starts_with('#') && line.contains(" #") {
                 return Err(invalid(format!(
                     "line {number}: a comment needs its own line; in a name, write \\#"
@@ -55,23 +61,27 @@ impl Exclusions {
                 )
             })?;
         }
-        rules.build().map(Self).map_err(|error| invalid(error.to_string()))
+        Ok(Self {
+            rules: rules.build().map_err(|error| invalid(error.to_string()))?,
+            warning: config::lookalikes::odd_space(&text)
+                .map(|cause| format!("{IGNORE_FILE}: {cause}")),
+        })
     }
 
     /// Whether the entry belongs to the release, provided that its directory does.
     pub(super) fn includes(&self, path: &Path, is_dir: bool) -> bool {
         let is_ours = is_dir && scratch::is_scratch(path);
-        !is_ours && !self.0.matched(path, is_dir).is_ignore()
+        !is_ours && !self.rules.matched(path, is_dir).is_ignore()
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.rules.is_empty()
     }
 
     /// Whether a `!PATH` rule without wildcards names the entry, which shows that it is in the
     /// release on purpose.
     pub(super) fn is_wanted(&self, path: &Path, is_dir: bool) -> bool {
-        matches!(self.0.matched(path, is_dir), Match::Whitelist(rule) if !rule.original().contains(['*', '?', '[']))
+        matches!(self.rules.matched(path, is_dir), Match::Whitelist(rule) if !rule.original().contains(['*', '?', '[']))
     }
 }
 

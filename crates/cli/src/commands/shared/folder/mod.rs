@@ -3,7 +3,7 @@
 
 mod exclusions;
 pub(crate) mod macos;
-mod secrets;
+pub(crate) mod secrets;
 mod shebangs;
 #[cfg(test)]
 mod tests;
@@ -120,6 +120,7 @@ impl Folder {
     /// if known.
     pub(crate) fn warnings(&self, cluster: Option<&str>) -> Vec<String> {
         let files = [
+            self.exclusions.warning.clone(),
             self.excluded_essentials(),
             self.unread_ignore_files(),
             self.secrets(),
@@ -159,12 +160,24 @@ impl Folder {
         ))
     }
 
-    fn secrets(&self) -> Option<String> {
+    /// The entries that usually contain credentials, unless a rule names them as wanted.
+    pub(crate) fn credentials(&self) -> impl Iterator<Item = &Path> {
         let secrets = self.entries.iter().filter(|(path, metadata)| {
             secrets::is_secret(&self.root, path, metadata)
                 && !self.exclusions.is_wanted(path, metadata.is_dir())
         });
-        let paths = join_paths(secrets.map(|(path, _)| path.as_path()))?;
+        secrets.map(|(path, _)| path.as_path())
+    }
+
+    /// The topmost entries that the rules leave out.
+    pub(crate) fn excluded(&self) -> Vec<PathBuf> {
+        let is_included = |path: &Path| path == "" || self.entries.contains_key(path);
+        let all = walk(&self.root, &Exclusions::none()).into_keys();
+        all.filter(|path| !is_included(path) && path.parent().is_some_and(is_included)).collect()
+    }
+
+    fn secrets(&self) -> Option<String> {
+        let paths = join_paths(self.credentials())?;
         let advice = match self.supports_exclusions {
             true => format!(
                 "To leave one out, add its path to {}, or pass --exclude with that path. To keep it without this warning, add !PATH",

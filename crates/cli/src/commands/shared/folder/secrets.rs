@@ -4,6 +4,33 @@ use std::{fs::Metadata, path::Path};
 
 use super::head;
 
+/// The usual files with credentials, as the last parts of their paths.
+pub(crate) const USUAL_FILES: [&str; 24] = [
+    ".env",
+    ".env.local",
+    ".env.development",
+    ".env.development.local",
+    ".env.test",
+    ".env.test.local",
+    ".env.staging",
+    ".env.production",
+    ".env.production.local",
+    ".envrc",
+    ".aws/credentials",
+    ".git-credentials",
+    ".kamal/secrets",
+    ".kamal/secrets-common",
+    ".netrc",
+    ".npmrc",
+    ".pypirc",
+    "config/master.key",
+    "config/credentials/production.key",
+    "id_ecdsa",
+    "id_ed25519",
+    "id_rsa",
+    "terraform.tfstate",
+    "terraform.tfstate.backup",
+];
 /// Directories of third-party code, whose sample keys are no secret.
 const DEPENDENCIES: [&str; 3] = ["node_modules", "site-packages", "vendor"];
 const TEMPLATE_EXTENSIONS: [&str; 4] = ["example", "sample", "template", "dist"];
@@ -13,8 +40,7 @@ const KEY_EXTENSIONS: [&str; 5] = ["key", "p12", "pfx", "ppk", "jks"];
 const AMBIGUOUS_EXTENSIONS: [&str; 4] = ["", "pem", "p8", "json"];
 const MAX_KEY_BYTES: u64 = 32 << 10;
 
-/// Whether the entry at `path`, below `root`, is a git repository, an environment file or a private
-/// key.
+/// Whether the entry at `path`, below `root`, is a git repository, or a file with credentials.
 pub(super) fn is_secret(root: &Path, path: &Path, metadata: &Metadata) -> bool {
     // Look at the parents only, so that a repository is reported once and not with the files inside
     // it.
@@ -27,12 +53,29 @@ pub(super) fn is_secret(root: &Path, path: &Path, metadata: &Metadata) -> bool {
     if !metadata.is_file() {
         return metadata.is_dir() && name == ".git";
     }
-    if name.starts_with(".env") || extension == "env" {
-        return !TEMPLATE_EXTENSIONS.contains(&&*extension);
+    if is_environment_file(path)
+        || is_composer_login(root, path)
+        || USUAL_FILES.iter().any(|usual| path.ends_with(usual))
+    {
+        return true;
     }
     let has_key = |text: String| text.contains("-----BEGIN ") && text.contains("PRIVATE KEY-----");
     KEY_EXTENSIONS.contains(&&*extension)
         || (AMBIGUOUS_EXTENSIONS.contains(&&*extension)
             && metadata.len() <= MAX_KEY_BYTES
             && head(&root.join(path), MAX_KEY_BYTES).is_some_and(has_key))
+}
+
+pub(crate) fn is_environment_file(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let extension = path.extension().unwrap_or_default().to_string_lossy();
+    let is_kamal = path.with_extension("").ends_with(".kamal/secrets");
+    (name.starts_with(".env") || extension == "env" || is_kamal)
+        && !TEMPLATE_EXTENSIONS.contains(&&*extension)
+}
+
+/// Elsewhere, an `auth.json` is usually a translation or a built page.
+pub(crate) fn is_composer_login(root: &Path, path: &Path) -> bool {
+    path == "auth.json"
+        || (path.ends_with("auth.json") && root.join(path).with_file_name("composer.json").exists())
 }

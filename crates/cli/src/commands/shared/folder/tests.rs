@@ -123,3 +123,12 @@ fn ineffective_patterns_are_reported() {
         "{warnings:?}"
     );
 }
+
+#[test]
+fn ignore_file_has_a_size_limit_and_odd_spaces_are_named() {
+    let root = folder(&[(IGNORE_FILE, "# a\u{a0}b\n\u{200b}dump.sql")]);
+    assert!(open(&root, &[]).warnings(None)[0].contains("line 2: column 1 has an invisible"));
+
+    File::create(root.path().join(IGNORE_FILE)).unwrap().set_len(3 << 30).unwrap();
+    assert!(Folder::open(root.path(), &[]).err().unwrap().text.contains("larger than the limit"));
+}
