@@ -4,6 +4,7 @@
 //! the fleet's folder on an admin's machine. Every admin therefore sees the same sites.
 
 pub mod access_log;
+mod adapted;
 mod features;
 pub mod reload;
 
@@ -12,7 +13,7 @@ use std::collections::BTreeMap;
 use model::ServiceName;
 use serde::{Deserialize, Serialize};
 
-pub use self::features::Features;
+pub use self::{adapted::Adapted, features::Features};
 use crate::{
     Report,
     facts::{decode_hex, version_number},
@@ -74,6 +75,7 @@ pub struct Caddy {
     /// The programs that listen on port 80 or 443.
     pub web_servers: Vec<String>,
     pub has_openssl: bool,
+    pub adapted: Adapted,
 }
 
 /// The settings of one service's site.
@@ -150,6 +152,7 @@ impl Caddy {
             is_reload_due: report.all("pending").any(|action| action == "caddy"),
             web_servers: text("web-servers").split_whitespace().map(str::to_owned).collect(),
             has_openssl: report.get("openssl").is_some(),
+            adapted: Adapted::parse(report),
         }
     }
 

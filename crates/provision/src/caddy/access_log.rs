@@ -8,6 +8,8 @@ use serde::{Deserialize, Deserializer, de::Error as _};
 
 use crate::{HostError, Request, Session, facts::Host};
 
+const MAX_SHOWN_CHARS: usize = 300;
+
 /// The path of a service's access log. `scripts/caddy.sh` creates and deletes the log folders that
 /// site files refer to.
 pub(crate) fn path(service: &ServiceName) -> String {
@@ -42,7 +44,10 @@ impl Entry {
     pub fn line(&self, front: &HostId) -> String {
         let LoggedRequest { remote_ip, method, host, uri } = &self.request;
         // This text is untrusted, so it is escaped.
-        let request = format!("{method} {host}{uri}");
+        let mut request = format!("{method} {host}{uri}");
+        if let Some((end, _)) = request.char_indices().nth(MAX_SHOWN_CHARS) {
+            request.replace_range(end.., "…");
+        }
         let millis = self.duration.as_millis();
         format!("{front} {} {} {millis}ms from {remote_ip}", self.status, request.escape_debug())
     }

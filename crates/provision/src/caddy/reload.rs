@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use api::Failure;
+use api::{Exit, Failure};
 use atomicfile::PUBLIC;
 
-use super::{CADDYFILE, Caddy, SITES_DIR};
+use super::{Adapted, CADDYFILE, Caddy, SITES_DIR, Site};
 use crate::{Request, Session, edits::apply_or_restore, facts::Host, request::Action};
 
 /// A warning if reloading Caddy on this host could do more harm than closing connections. Before
@@ -54,7 +54,7 @@ pub fn remove_sites(session: &Session, host: &Host) -> Result<(), Failure> {
         return Ok(());
     }
     if !caddy.is_ours() {
-        return load(session, host, &caddy.other_files(), false);
+        return load(session, host, &caddy.other_files(), false).map(drop);
     }
     let requests =
         [Request::Schedule(Action::ReloadCaddy), Request::UninstallCaddy, Request::CaddyReloaded];
@@ -69,7 +69,7 @@ pub(crate) fn load(
     host: &Host,
     files: &BTreeMap<String, String>,
     starts: bool,
-) -> Result<(), Failure> {
+) -> Result<Adapted, Failure> {
     let caddy = &host.facts.caddy;
     warn(session, host);
     let import = |is_wanted| if is_wanted { Request::ImportSites } else { Request::RemoveImport };
@@ -79,26 +79,41 @@ pub(crate) fn load(
     restore.push(import(caddy.imports_sites()));
     let attempt = |change: &[Request<'_>], last: Option<Request<'static>>| {
         let undo: Vec<_> = restore.iter().cloned().chain(last).collect();
-        apply_or_restore(session, host, "Caddy configuration", change, &undo).map(drop).map_err(
-            |failure| Failure {
-                next: failure.next.or_else(|| Some(advice(host, files))),
-                ..failure
-            },
-        )
+        apply_or_restore(session, host, "Caddy configuration", change, &undo).map_err(|failure| {
+            Failure { next: failure.next.or_else(|| Some(advice(host, files))), ..failure }
+        })
     };
 
     let mut write = vec![Request::Schedule(Action::ReloadCaddy)];
     write.extend(replace_files(&caddy.files, files));
-    let has_sites = Caddy { files: files.clone(), ..Caddy::default() }.sites().next().is_some();
+    let after = Caddy { files: files.clone(), ..Caddy::default() };
+    let has_sites = after.sites().next().is_some();
     write.push(import(has_sites || (caddy.imports_sites() && !files.is_empty())));
     // Skip the check when removing the last site from a stopped Caddy: an error in the user's own
     // files must not prevent that removal.
     write.extend((has_sites || caddy.is_running).then_some(Request::CheckCaddy));
-    attempt(&write, (!caddy.is_reload_due).then_some(Request::CaddyReloaded))?;
+    let nothing_due = (!caddy.is_reload_due).then_some(Request::CaddyReloaded);
+    let adapted = Adapted::parse(&attempt(&write, nothing_due.clone())?);
+
+    // A site that was broken before must not block changes of the others.
+    if let Some(Site { service, .. }) =
+        after.sites().find(|it| adapted.lacks_proxy(it) && !caddy.adapted.lacks_proxy(it))
+    {
+        let undo: Vec<_> = restore.iter().cloned().chain(nothing_due).collect();
+        session.run(&host.ssh, "restore the Caddy configuration", &undo)?;
+        let text = format!(
+            "the directives of {service} close the site's block, so it would lose its proxy\n  {} keeps its old Caddy configuration",
+            host.name()
+        );
+        let next = format!("remove the extra `}}`; other sites belong in {CADDYFILE}");
+        return Err(Failure::new(Exit::Failed, text, Some(&next)));
+    }
+
     attempt(
         &[Request::ReloadCaddy { starts }, Request::CaddyReloaded],
         Some(Request::EndCaddyReload),
-    )
+    )?;
+    Ok(adapted)
 }
 
 /// The requests that turn the files `from` into `to`. Caddy may restart after any request, so they

@@ -18,6 +18,13 @@ inspect_caddy() {
     for file in "$sites"/*; do
         [ ! -f "$file" ] || report caddy-file "$(hex < "$file") ${file##*/}"
     done
+    report_adapted
+}
+
+# Caddy's JSON form of its files shows what users' directives do.
+report_adapted() {
+    grep -sq '\.directives$' "$sites"/*.caddy || return 0
+    report caddy-adapted "$(run_caddy adapt | grep '"apps":')"
 }
 
 import_sites() {
@@ -79,6 +86,7 @@ check_caddy() {
         chown -h "$(caddy_account)" "$folder"
     done
     has_hidden_settings || output=$(run_caddy validate) || reject_configuration "$output"
+    report_adapted
 }
 
 # After Caddy has rejected a reload, systemd waits until it accepts one, and passes no further one on.
@@ -120,7 +128,7 @@ read_access_log() {
         [ -e "$file" ] || continue
         # shellcheck disable=SC2016
         lines=$(as_caddy awk -F '"status":' -v min="$2" '$2 + 0 >= min' "$file")
-        printf '%s\n' "$lines" | tail -n "$3" | while read -r line; do report request "$line"; done
+        printf '%s\n' "$lines" | tail -n "$3" | sed 's/^/deployinator-setup request /'
     done
 }
 

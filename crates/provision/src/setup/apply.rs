@@ -1,6 +1,6 @@
 //! Carries out a plan.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use api::{
     Failure, Operation,
@@ -44,7 +44,7 @@ pub(super) async fn run(
     backup: Option<&Backup>,
     operator: &str,
 ) -> Result<Vec<String>, Failure> {
-    install(session, args, plan).map_err(incomplete)?;
+    let features = install(session, args, plan).map_err(incomplete)?;
     let installed = Instant::now();
     session.connect().await?;
     let settings: Vec<_> = plan.hosts.iter().map(|host| &host.settings).collect();
@@ -81,11 +81,13 @@ pub(super) async fn run(
         session.progress("waiting until the hosts count only Caddy's new checks");
         sleep_until(installed + OLD_CHECKS_EXPIRY).await;
     }
+    sites.extend(features);
     Ok(sites)
 }
 
-/// Gives every host its files, and starts or refreshes its agent.
-fn install(session: &mut Session, args: &Setup, plan: &Plan) -> Result<(), Failure> {
+/// Gives every host its files, and starts or refreshes its agent. Returns the summary's lines
+/// about the sites' features.
+fn install(session: &mut Session, args: &Setup, plan: &Plan) -> Result<BTreeSet<String>, Failure> {
     for host in &plan.hosts {
         session.progress(&summary::installing(host));
         install_prerequisites(session, host)?;
@@ -93,8 +95,9 @@ fn install(session: &mut Session, args: &Setup, plan: &Plan) -> Result<(), Failu
     let edits: Vec<Edit> = plan.hosts.iter().map(HostPlan::edit).collect();
     edits::check(session, &edits)?;
     // Caddy goes first: if it rejects a site, no host waits for its health checks.
+    let mut features = BTreeSet::new();
     for front in &plan.fronts {
-        https::apply(session, front)?;
+        features.extend(https::apply(session, front)?);
     }
     // Record the new services first: once the hosts have their files, a resumed run could not tell
     // that they are new.
@@ -119,7 +122,7 @@ fn install(session: &mut Session, args: &Setup, plan: &Plan) -> Result<(), Failu
             session.run(&edit.host.ssh, "start the agent", &[Request::Activate])?;
         }
     }
-    Ok(())
+    Ok(features)
 }
 
 /// Installs what the agent needs to check a configuration. None of it affects a running agent.

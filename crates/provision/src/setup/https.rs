@@ -125,8 +125,8 @@ impl Front {
 }
 
 /// Installs Caddy if necessary, and writes the site files. If Caddy rejects them, the old files are
-/// restored.
-pub(super) fn apply(session: &Session, front: &Front) -> Result<(), Failure> {
+/// restored. Returns the summary's lines about the sites' features.
+pub(super) fn apply(session: &Session, front: &Front) -> Result<Vec<String>, Failure> {
     let name = front.host.name();
     if front.sites.is_empty() {
         let rest = if front.host.facts.caddy.is_ours() {
@@ -135,7 +135,7 @@ pub(super) fn apply(session: &Session, front: &Front) -> Result<(), Failure> {
             ""
         };
         session.progress(&format!("{name}: removing the site from Caddy{rest}"));
-        return reload::remove_sites(session, &front.host);
+        return reload::remove_sites(session, &front.host).map(|()| Vec::new());
     }
     let installed = install(session, front)?;
     let host = installed.as_ref().unwrap_or(&front.host);
@@ -150,15 +150,23 @@ pub(super) fn apply(session: &Session, front: &Front) -> Result<(), Failure> {
         session.run(&host.ssh, "change Caddy's unit", &[write, Request::ReloadUnits])?;
     }
     let files = front.files(caddy.is_recent());
+    let mut adapted = caddy.adapted.clone();
     if front.needs_reload(&files) {
         session.progress(&format!("{name}: configuring Caddy"));
-        reload::load(session, host, &files, front.is_requested())?;
+        adapted = reload::load(session, host, &files, front.is_requested())?;
     } else if files != caddy.files {
         session.progress(&format!("{name}: writing the maintenance page"));
         let requests = Request::replace_files(SITES_DIR, PUBLIC, &caddy.files, &files);
         session.run(&host.ssh, "write the maintenance page", &requests)?;
     }
-    Ok(())
+
+    let mut lines = Vec::new();
+    for mut site in front.sites.iter().map(|it| it.site.clone()) {
+        adapted.warnings(&site).iter().for_each(|it| session.warn(&format!("{name}: {it}")));
+        site.features.has_access_log &= !adapted.lacks_log(&site);
+        lines.extend(site.describe_features());
+    }
+    Ok(lines)
 }
 
 /// Installs the missing packages, and returns the host's new state if there were any.

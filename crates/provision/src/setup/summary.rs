@@ -174,10 +174,6 @@ pub(super) fn ready(
     let mut summary =
         Summary::default().line(format!("fleet {} is ready: {}", local.fleet, hosts.join(", ")));
     summary.details.extend(sites);
-    let planned = plan.fronts.iter().flat_map(|front| &front.sites);
-    summary
-        .details
-        .extend(planned.filter_map(|it| it.site.describe_features()).collect::<BTreeSet<_>>());
     if plans.iter().any(|plan| plan.host.is_new()) {
         summary = summary
             .line(format!("the hosts' certificates are valid for {CERTIFICATE_DAYS} days; to renew them: `deployinator ca renew`"))

@@ -17,6 +17,9 @@ use crate::{
 const SERVE: &str = r#"#!/usr/bin/python3
 import http.server, os
 class Handler(http.server.BaseHTTPRequestHandler):
+    def do_POST(self):
+        self.rfile.read(int(self.headers["Content-Length"]))
+        self.do_GET()
     def do_GET(self):
         body = f"<{self.headers['X-Forwarded-For']} {self.headers['CF-Connecting-IP']}>{' ' * 2000}\n".encode()
         streams = self.path.startswith("/text/")
@@ -98,7 +101,10 @@ fn curl(user: &Workstation, arguments: &str) -> Result<String> {
 }
 
 async fn assert_features_work(user: &Workstation) -> Result<()> {
-    fs::write(user.home.join("good.caddy"), "header X-Own kept\nerror /private 403\n")?;
+    fs::write(
+        user.home.join("good.caddy"),
+        "# Old line ends\rheader X-Own kept\rerror /private 403\rrequest_body {\rmax_size 1KB\r}\r",
+    )?;
     let site =
         format!("h1 --service web --port 8080 --domain {DOMAIN},www.{DOMAIN} {ACME} --install");
     user.setup(
@@ -117,6 +123,7 @@ async fn assert_features_work(user: &Workstation) -> Result<()> {
         &[" 308", &format!("location: {SITE}a?b")],
     )?;
     assert_contains(&curl(user, &format!("{SITE}private"))?, &[" 403"])?;
+    assert_contains(&curl(user, &format!("-d {} {SITE}", "a".repeat(5000)))?, &[" 413"])?;
     let forged = || curl(user, &format!("{FORGED_HEADERS} {SITE}"));
     assert_contains(
         &forged()?,
@@ -130,6 +137,7 @@ async fn assert_features_work(user: &Workstation) -> Result<()> {
     }
     assert_log_has_no_credentials(user).await?;
     assert_bad_directives_refused(user, &site).await?;
+    assert_lost_features_are_named(user).await?;
 
     user.setup(&format!("--trusted-proxy {}", net::LAB_ADDRESS), 0).await?;
     assert_contains(&forged()?, &["<192.0.2.2 192.0.2.2>", "x-own: kept"])?;
@@ -147,6 +155,11 @@ async fn assert_log_has_no_credentials(user: &Workstation) -> Result<()> {
     let output = user.cli_over_ssh("hosts requests -n 1", 0).await?;
     assert_contains(&output, &[&format!("h1 500 GET {DOMAIN}/fail ")])?;
     ensure!(!output.contains("/fine") && !output.contains("/fail-first"), "{output}");
+
+    curl(user, &format!("-H Host:{} {SITE}fail{}", DOMAIN.to_uppercase(), "a".repeat(5000)))?;
+    let output = user.cli_over_ssh("hosts requests -n 1", 0).await?;
+    ensure!(output.contains("aaa…") && output.len() < 1000, "{output}");
+
     ensure!(!user.shell(0, &format!("cat {LOGS}/*"))?.contains("SECRET"));
     ensure!(user.shell(0, &format!("runuser -u web -- cat {LOGS}/access.log")).is_err());
     Ok(())
@@ -159,6 +172,8 @@ async fn assert_bad_directives_refused(user: &Workstation, site: &str) -> Result
         &user.setup("--directives bad.caddy", 1).await?,
         &["web.directives:1", "heder", "--directives FILE"],
     )?;
+    fs::write(user.home.join("bad.caddy"), "}\nhttp://other.example.com {\n")?;
+    assert_contains(&user.setup("--directives bad.caddy", 1).await?, &["lose its proxy"])?;
     ensure!(!user.setup(site, 0).await?.contains("invalid frame"));
     ensure!(user.shell(0, COUNT_RELOADS)? == reloads, "Caddy was reloaded");
 
@@ -170,6 +185,21 @@ async fn assert_bad_directives_refused(user: &Workstation, site: &str) -> Result
     )?;
     ensure!(user.shell(0, "systemctl is-active caddy")? == "active\n");
     assert_contains(&curl(user, SITE)?, &["x-own: kept"])
+}
+
+async fn assert_lost_features_are_named(user: &Workstation) -> Result<()> {
+    // Only Caddy 2.6 lets a second log replace the first.
+    let is_old = user.shell(0, "caddy version")?.starts_with("2.6");
+    let log = if is_old { "log {\noutput discard\n}" } else { "log_skip" };
+    fs::write(user.home.join("bad.caddy"), format!("{log}\nhandle {{\nrespond closed\n}}\n"))?;
+    let output = user.setup("--directives bad.caddy", 0).await?;
+    assert_contains(&output, &["answer all requests", "skip its access log"])?;
+    ensure!(!output.contains("an access log"), "{output}");
+    assert_contains(&user.cli_over_ssh("hosts requests", 69).await?, &["skip its access log"])?;
+
+    let output = user.setup("--directives good.caddy", 0).await?;
+    ensure!(output.contains("an access log") && !output.contains("the directives of"), "{output}");
+    Ok(())
 }
 
 async fn assert_caddy_restarts(user: &Workstation) -> Result<()> {

@@ -23,7 +23,7 @@ pub(super) async fn run(context: &mut Context, args: &Requests) -> Result<u8, Fa
     let mut logs = Vec::new();
     let mut failures = Vec::from_iter(session.check_all_recorded().err());
     for host in session.current_hosts() {
-        match read_logs(&session, &host.ssh, args) {
+        match read_logs(&session, &host.ssh, args, &mut failures) {
             Ok(found) => logs.extend(found.into_iter().map(|log| (host.name.clone(), log))),
             Err(failure) => failures.push(failure),
         }
@@ -54,6 +54,7 @@ fn read_logs(
     session: &Session,
     ssh: &Destination,
     args: &Requests,
+    failures: &mut Vec<Failure>,
 ) -> Result<Vec<Vec<Entry>>, Failure> {
     let host = session.inspect(ssh, None)?;
     let mut logs = Vec::new();
@@ -64,7 +65,15 @@ fn read_logs(
         .filter(|site| args.service.as_ref().is_none_or(|it| *it == site.service))
     {
         let service = &site.service;
-        if site.features.has_access_log {
+        if host.facts.caddy.adapted.lacks_log(&site) {
+            let next = format!(
+                "remove that directive: `deployinator setup --service {service} --directives FILE`"
+            );
+            failures.push(host.refusal(
+                &format!("the directives of {service} replace or skip its access log"),
+                &next,
+            ));
+        } else if site.features.has_access_log {
             logs.push(access_log::read(session, &host, service, args.min_status, args.tail)?);
         } else {
             warn(&format!(

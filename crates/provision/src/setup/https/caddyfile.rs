@@ -15,8 +15,10 @@ const BUFFER_SMALL_BODIES: &str =
 ";
 
 /// Directives such as `basicauth` refuse a request with an error, which must not become the
-/// maintenance page.
-const PASS_REFUSALS: &str = "\t\t@failed expression `{http.error.status_code} >= 500`
+/// maintenance page. The proxy can report the refusal of `request_body` as its own failure.
+const PASS_REFUSALS: &str = "\t\t@failed expression `{http.error.status_code} >= 500 && !{http.error.message}.contains('request body too large')`
+\t\t@large expression `{http.error.message}.contains('request body too large')`
+\t\trespond @large \"Request Entity Too Large\" 413
 \t\t@refused expression `{http.error.status_code} < 500`
 \t\trespond @refused \"{http.error.status_text}\" {http.error.status_code}
 ";
@@ -39,7 +41,7 @@ pub(super) fn site(site: &FrontSite, is_recent: bool) -> String {
 {domains} {{
 {tls}{features}{BUFFER_SMALL_BODIES}{proxy}
 	handle_errors {{
-{refusals}		method GET
+{host}{refusals}		method GET
 		rewrite * /{page}
 		request_header -If-Modified-Since
 		request_header -If-None-Match
@@ -58,6 +60,7 @@ pub(super) fn site(site: &FrontSite, is_recent: bool) -> String {
         domains = join(&site.site.domains),
         features = features::in_site(site, is_recent),
         proxy = proxy(&site.backends, features::in_proxy(&site.site), is_recent),
+        host = features::lower_case_host(&site.site, "\t\t"),
         page = site.site.page_file(),
     )
 }

@@ -37,6 +37,7 @@ pub(super) fn in_site(FrontSite { site, directives, .. }: &FrontSite, is_recent:
     let mut text: String =
         site.redirects().enumerate().map(|(index, (from, to))| redirect(index, from, to)).collect();
     text.extend(features.has_access_log.then(|| log(site)));
+    text += &lower_case_host(site, "\t");
     text.extend(features.compresses.then(|| compression(is_recent)));
     text.extend(
         (!features.trusted_proxies.is_empty()).then(|| visitor_address(&features.trusted_proxies)),
@@ -90,6 +91,16 @@ fn log(site: &Site) -> String {
 "#,
         access_log::path(&site.service)
     )
+}
+
+/// Caddy routes a domain in any case, but logs it to the unfiltered journal unless it matches
+/// exactly.
+pub(super) fn lower_case_host(site: &Site, indent: &str) -> String {
+    let line = |domain: &Domain| {
+        let pattern = domain.to_string().replace('.', r"\.");
+        format!("{indent}request_header Host (?i)^{pattern} {domain}\n")
+    };
+    site.served_domains().filter(|_| site.features.has_access_log).map(line).collect()
 }
 
 fn compression(is_recent: bool) -> String {

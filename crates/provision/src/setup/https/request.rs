@@ -1,7 +1,7 @@
 //! Reads the HTTPS options, checks the domains' DNS and ports from this machine, and chooses the
 //! front hosts.
 
-use std::{collections::BTreeSet, fs::File, io::Read as _, net::IpAddr, path::Path};
+use std::{collections::BTreeSet, fs::File, net::IpAddr, path::Path};
 
 use api::{Exit, Failure};
 use model::{HostId, ServiceName};
@@ -41,6 +41,9 @@ impl SiteRequest {
         let options = &args.https;
         let page = options.maintenance_page.as_deref().map(read).transpose()?;
         let directives = options.features.directives.as_deref().map(read).transpose()?;
+        if let Some(cause) = directives.as_deref().and_then(config::lookalikes::odd_space) {
+            session.warn(&format!("--directives: {cause}"));
+        }
         let acme_root = options.acme_root.as_deref().map(read).transpose()?;
         if acme_root
             .as_ref()
@@ -103,15 +106,9 @@ fn confirm_default_ca(
 
 fn read(file: &Path) -> Result<String, Failure> {
     let source = if file == Path::new("-") { Path::new("/dev/stdin") } else { file };
-    let mut bytes = Vec::new();
-    let text = match File::open(source)
-        .and_then(|it| it.take(FILE_LIMIT_BYTES as u64 + 1).read_to_end(&mut bytes))
-    {
-        Ok(0) => Err("it is empty".to_owned()),
-        Ok(1..=FILE_LIMIT_BYTES) => {
-            model::text::decode(&bytes).map_err(|error| format!("it {error}"))
-        }
-        Ok(_) => Err("it is larger than 1 MiB".to_owned()),
+    let text = match File::open(source).and_then(|it| ports::text::read(it, FILE_LIMIT_BYTES)) {
+        Ok(text) if text.is_empty() => Err("it is empty".to_owned()),
+        Ok(text) => Ok(text),
         Err(error) => Err(error.to_string()),
     };
     text.map_err(|cause| {

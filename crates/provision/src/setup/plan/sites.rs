@@ -491,7 +491,9 @@ port = {port}
             acme_root: asset(&self.https.acme_root, wanted.site.root_file())
                 .filter(|_| wanted.site.has_acme_root),
             directives: asset(&self.https.directives, wanted.site.directives_file())
-                .filter(|_| wanted.site.features.has_directives),
+                .filter(|_| wanted.site.features.has_directives)
+                // 0.5.0 stored bare CRs, which Caddy skips.
+                .map(|text| model::text::fix_line_ends(&text)),
             is_requested: is_named && self.https.fronts.contains(front),
             peers: peers(wanted, front, plans),
             is_new: self.is_new_site(name),
