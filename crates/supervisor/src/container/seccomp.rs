@@ -18,14 +18,19 @@ const DENIED: &[&str] = &[
     "io_uring_enter",
     "io_uring_register",
     "io_uring_setup",
+    "kcmp",
     "keyctl",
+    "migrate_pages",
     "mount",
     "mount_setattr",
     "move_mount",
+    "move_pages",
     "open_by_handle_at",
     "open_tree",
     "perf_event_open",
+    "pidfd_getfd",
     "pivot_root",
+    "process_madvise",
     "request_key",
     "setns",
     "syslog",
@@ -51,6 +56,7 @@ pub(super) fn filter() -> Value {
             // A filter cannot read this call's flags. With this error, C libraries fall back to
             // `clone`.
             deny(&["clone3"], ENOSYS),
+            // A 32-bit x86 program can bypass these with `socketcall`, whose arguments are in memory.
             deny_if("socket", u32::MAX, AF_ALG),
             deny_if("socket", u32::MAX, AF_VSOCK),
         ],
@@ -67,4 +73,16 @@ fn deny_if(name: &str, mask: u32, value: i32) -> Value {
     rule["args"] =
         json!([{ "index": 0, "op": "SCMP_CMP_MASKED_EQ", "value": mask, "valueTwo": value }]);
     rule
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn calls_on_other_processes_are_denied() {
+        let filter = super::filter();
+        let denied = filter["syscalls"][0]["names"].as_array().unwrap();
+        for call in ["kcmp", "migrate_pages", "move_pages", "pidfd_getfd", "process_madvise"] {
+            assert!(denied.contains(&call.into()), "{call}");
+        }
+    }
 }
