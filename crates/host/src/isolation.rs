@@ -7,6 +7,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs, io,
+    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     sync::{Mutex, PoisonError},
 };
@@ -16,7 +17,7 @@ use dirstore::isolation::{Isolation, deny};
 use model::{ReleaseId, ServiceName};
 use supervisor::account;
 
-use crate::{checks::service::directories, data, ledger, writable};
+use crate::{checks::service::directories, data, ledger, orphans, writable};
 
 static NOTICE: Mutex<Option<String>> = Mutex::new(None);
 
@@ -40,15 +41,28 @@ pub fn notice() -> Option<String> {
 fn set_acls(settings: &Settings, starting: Option<(&ServiceName, &ReleaseId)>) -> io::Result<()> {
     let releases = directories(settings).releases;
     let store = Isolation::lock(&releases);
-    let access = Access::read(settings, &store, starting);
+    let folders: Vec<(ServiceName, PathBuf)> = [writable::MIRRORS, writable::HOMES, data::FOLDER]
+        .iter()
+        .flat_map(|parent| entries(&settings.agent.state_dir.join(parent)))
+        .collect();
+    // A service counts for as long as it has files here, even if it is no longer declared.
+    let has_several = settings.services.len() > 1
+        || orphans::removed(settings).next().is_some()
+        || folders.iter().any(|(service, _)| !settings.services.contains_key(service));
+    let access = Access::read(settings, &store, starting, has_several);
+
     let mut allowed: BTreeMap<PathBuf, BTreeSet<u32>> = BTreeMap::new();
     for (release, root) in entries::<ReleaseId>(&releases) {
         allowed.insert(root, access.release_readers(&release));
     }
-    for parent in [writable::MIRRORS, writable::HOMES, data::FOLDER] {
-        for (service, folder) in entries::<ServiceName>(&settings.agent.state_dir.join(parent)) {
-            allowed.entry(folder).or_default().extend(access.folder_readers(&service));
+    for (service, folder) in folders {
+        let mut readers = access.folder_readers(&service);
+        if !settings.services.contains_key(&service) {
+            // Only its files still show its account, which a renamed service may have too.
+            let files = fs::read_dir(&folder).into_iter().flatten().flatten();
+            readers.extend(files.filter_map(|file| Some(file.metadata().ok()?.uid())));
         }
+        allowed.entry(folder).or_default().extend(readers);
     }
     // A shared persistent folder is a link to that of another service, which may have left the
     // host.
@@ -87,6 +101,7 @@ impl<'a> Access<'a> {
         settings: &'a Settings,
         store: &Isolation<'_>,
         starting: Option<(&ServiceName, &ReleaseId)>,
+        has_several: bool,
     ) -> Self {
         let agent = rustix::process::geteuid().as_raw();
         let staged = store
@@ -99,7 +114,7 @@ impl<'a> Access<'a> {
             users: staged.collect(),
             current: BTreeMap::new(),
         };
-        for (name, service) in settings.services.iter().filter(|_| settings.services.len() > 1) {
+        for (name, service) in settings.services.iter().filter(|_| has_several) {
             let login = account::resolve(
                 service.programs.user.as_deref(),
                 service.programs.group.as_deref(),

@@ -136,3 +136,32 @@ async fn other_applications_need_readable_by() -> Result<()> {
     fixture.fleet.signal(0, Signal::HUP)?;
     poll_until("blog is admitted", async || (readable(BLOG) == 3).then_some(())).await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
+async fn kept_folders_stay_closed() -> Result<()> {
+    if !rustix::process::geteuid().is_root() {
+        report_skip("it needs root");
+        return Ok(());
+    }
+    let shop = "[service.shop]\nuser = '61002'\ngroup = '61002'\n";
+    let fixture = start(TestFleet::headless(1, shop)?, "user = '61001'\ngroup = '61001'\n").await?;
+    for service in ["web", "shop"] {
+        run_ok(&fixture, &[0], &push_command(&fixture, &[service], "storage")?).await?;
+    }
+    run_ok(&fixture, &[0], "run shop -- chmod 755 storage/").await?;
+    let agent = &fixture.fleet.agents[0];
+    let folder = agent.state.join("data/shop/storage");
+    let can_read = |user| {
+        Command::new("ls").arg(&folder).uid(user).gid(user).output().unwrap().status.success()
+    };
+
+    AgentCommand::new(fixture.agent_program(), &agent.config).replace(shop, "")?;
+    fixture.fleet.signal(0, Signal::HUP)?;
+    wait_for_output(&fixture, "status", "no longer needed").await?;
+    for command in ["restart web --wait", "remove shop --yes", "restart web --wait"] {
+        run_ok(&fixture, &[0], command).await?;
+        assert_eq!([61001, 61002].map(can_read), [false, true], "after {command}");
+    }
+    Ok(())
+}
